@@ -16,13 +16,13 @@ mod sent;
 mod step;
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::HashMap,
     panic::AssertUnwindSafe,
     sync::{Arc, atomic::AtomicU32},
     time::Duration,
 };
 
-use futures::FutureExt as _;
+use futures::{FutureExt as _, future::BoxFuture};
 use tidemill_access::secrets::KEYLESS_FOR;
 use tidemill_flow::Builtin;
 use tidemill_node::clock;
@@ -33,7 +33,7 @@ use tidemill_proto::{
 };
 use tidemill_types::{TaskId, TenantId, limits::LEASE_MS_DEFAULT};
 use tokio::{
-    sync::{Notify, mpsc},
+    sync::{Notify, Semaphore, mpsc},
     task::{AbortHandle, JoinHandle, JoinSet},
     time::{Instant, interval, sleep, sleep_until},
 };
@@ -53,8 +53,6 @@ use crate::{
 const RENEW_EVERY: Duration = Duration::from_millis(LEASE_MS_DEFAULT as u64 / 3);
 /// Pause before a completion is sent again, because the partition's leader has changed.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// How long a stopping node waits for steps that are still on their way to it.
-const LEAVE_WAIT: Duration = Duration::from_secs(1);
 /// Number of answers to the completion of one step that may wait. A completion is sent again only after its answer.
 const ANSWERS: usize = 1;
 
@@ -67,6 +65,8 @@ pub struct HttpSteps {
     keyless: Notify,
     /// Number of nodes of the cluster. Each one has an equal share of the rate limits.
     nodes: AtomicU32,
+    /// One permit for each step that may run. Further steps wait here, and their leases are renewed.
+    places: Semaphore,
 }
 
 /// A step that this node runs, until its completion has an answer.
@@ -89,6 +89,7 @@ pub fn start(gateway: &Arc<WorkerGateway>) -> JoinHandle<()> {
             rates: Rates::default(),
             keyless: Notify::new(),
             nodes: AtomicU32::new(1),
+            places: Semaphore::new(gateway.node().config.http_calls as usize),
         });
         addresses::update(&steps).await;
         let node = Arc::clone(&steps.node);
@@ -97,6 +98,7 @@ pub fn start(gateway: &Arc<WorkerGateway>) -> JoinHandle<()> {
             () = addresses::keep_current(&steps) => {}
             () = linger(&node) => {}
         }
+        node.pause.http.send_replace(false);
     })
 }
 
@@ -129,6 +131,30 @@ async fn work(gateway: &WorkerGateway, steps: &Arc<HttpSteps>) {
     }
 }
 
+/// Whether a worker asks for steps.
+enum Intake<'a> {
+    Open,
+    /// The node lacks the key for the secrets of steps. It tries again at this time.
+    Keyless(Instant),
+    /// The node leaves, but steps may still be on their way to it until this future ends.
+    Closing(BoxFuture<'a, ()>),
+    /// The node leaves, and no further step arrives.
+    Closed,
+}
+
+impl Intake<'_> {
+    /// Waits until the present state ends by itself.
+    async fn ends(&mut self, node: &Node) {
+        match self {
+            Self::Keyless(until) => sleep_until(*until).await,
+            Self::Closing(all_arrived) => all_arrived.await,
+            // The removal has failed.
+            Self::Closed if !node.finishing.is_cancelled() => node.pause.over().await,
+            Self::Open | Self::Closed => std::future::pending().await,
+        }
+    }
+}
+
 /// One session with the partitions' leaders.
 struct Worker {
     inside: Arc<Inside>,
@@ -142,57 +168,64 @@ impl Worker {
     /// Runs steps until the node stops. Returns false if another session must be opened.
     async fn run(&mut self) -> bool {
         let node = Arc::clone(&self.steps.node);
-        self.inside.accept(node.config.http_calls);
+        let inside = Arc::clone(&self.inside);
         let mut renewals = interval(RENEW_EVERY);
-        // The markers of `Inside::leave` without an answer. `None` until the node stops.
-        let mut markers: Option<HashSet<String>> = None;
-        let mut leave_at = Instant::now();
-        // When this node accepts steps again, after it has lacked a key.
-        let mut accept_at: Option<Instant> = None;
-        while markers.as_ref().is_none_or(|left| !left.is_empty()) || !self.running.is_empty() {
-            node.pause.http.send_replace(self.running.len());
-            let inside = Arc::clone(&self.inside);
-            let waits_for_markers = markers.as_ref().is_some_and(|left| !left.is_empty());
+        let mut intake = self.open();
+        let mut is_stopping = false;
+        loop {
+            let is_closed = matches!(intake, Intake::Closed);
+            let may_close = matches!(intake, Intake::Open | Intake::Keyless(_));
+            if is_closed && self.running.is_empty() && !inside.has_steps() {
+                if is_stopping {
+                    inside.give_back_rest();
+                    return true;
+                }
+                node.pause.http.send_replace(false);
+            }
             tokio::select! {
-                received = inside.receive() => self.handle(received, markers.as_mut()),
+                received = inside.receive() => self.handle(received),
                 Some(_) = self.tasks.join_next() => {}
                 _ = renewals.tick() => self.renew(),
                 () = inside.superseded() => return false,
-                () = self.steps.keyless.notified(), if markers.is_none() => {
+                () = self.steps.keyless.notified(), if may_close => {
                     tracing::warn!("other nodes run the http steps now, because this one lacks the key for their secrets");
                     inside.accept(0);
-                    accept_at = Some(Instant::now() + KEYLESS_FOR);
+                    intake = Intake::Keyless(Instant::now() + KEYLESS_FOR);
                 }
-                until = node.pause.begun(), if accept_at.is_none() && markers.is_none() => {
-                    tracing::info!("the node takes no http steps for a while, because somebody removes it from the cluster");
+                () = leaves(&node), if may_close => {
+                    if !node.finishing.is_cancelled() {
+                        tracing::info!("the node takes no http steps for a while, because somebody removes it from the cluster");
+                    }
                     inside.accept(0);
-                    accept_at = Some(until);
+                    intake = Intake::Closing(Box::pin(inside.all_arrived(&node)));
                 }
-                () = sleep_until(accept_at.unwrap_or(leave_at)), if accept_at.is_some() && markers.is_none() => {
-                    inside.accept(node.config.http_calls);
-                    accept_at = None;
-                }
-                () = node.finishing.cancelled(), if markers.is_none() => {
+                () = node.finishing.cancelled(), if !is_stopping => {
+                    is_stopping = true;
                     if !self.running.is_empty() {
                         let steps = self.running.len();
                         tracing::info!(steps, "the node stops when its running http steps have ended");
                     }
-                    markers = Some(inside.leave().await);
-                    leave_at = Instant::now() + LEAVE_WAIT;
                 }
-                // A partition without a leader does not answer, but it sends no steps either.
-                () = sleep_until(leave_at), if waits_for_markers => markers = Some(HashSet::new()),
+                () = intake.ends(&node) => intake = match intake {
+                    Intake::Closing(_) => Intake::Closed,
+                    Intake::Open | Intake::Keyless(_) | Intake::Closed => self.open(),
+                },
             }
         }
-        true
     }
 
-    fn handle(&mut self, received: Received, markers: Option<&mut HashSet<String>>) {
-        if let Some(markers) = markers {
-            for result in &received.results {
-                markers.remove(&result.task_id);
-            }
+    /// Asks for steps, unless the node leaves. Then the next turn of the loop closes the intake again.
+    fn open<'a>(&self) -> Intake<'a> {
+        let node = &self.steps.node;
+        // This comes first. So a removal that begins now either waits for the worker, or the worker sees its pause.
+        node.pause.http.send_replace(true);
+        if !node.pause.lasts() && !node.finishing.is_cancelled() {
+            self.inside.accept(node.config.http_calls);
         }
+        Intake::Open
+    }
+
+    fn handle(&mut self, received: Received) {
         for result in received.results {
             let status = result.status();
             if let Some(running) = self.running.get(&result.task_id) {
@@ -253,6 +286,14 @@ impl Worker {
     }
 }
 
+/// Returns when the node must begin no more steps, because it stops or is being removed from its cluster.
+async fn leaves(node: &Node) {
+    tokio::select! {
+        () = node.finishing.cancelled() => {}
+        _ = node.pause.begun() => {}
+    }
+}
+
 /// Runs a step, and sends its completion until the partition's leader has answered.
 async fn run(
     inside: Arc<Inside>,
@@ -260,8 +301,18 @@ async fn run(
     mut step: ServedStep,
     mut statuses: mpsc::Receiver<CompletionStatus>,
 ) {
-    let ended = AssertUnwindSafe(steps.run(&mut step)).catch_unwind().await;
-    let (ended, sent) = ended.unwrap_or_else(|_| (Ended::panicked(), None));
+    let place = tokio::select! {
+        biased;
+        () = leaves(&steps.node) => None,
+        place = steps.places.acquire() => place.ok(),
+    };
+    let (ended, sent) = match place {
+        Some(_place) => {
+            let ended = AssertUnwindSafe(steps.run(&mut step)).catch_unwind().await;
+            ended.unwrap_or_else(|_| (Ended::panicked(), None))
+        }
+        None => (Ended::NotBegun(Duration::ZERO), None),
+    };
     steps.observe(&step, &ended);
     let (id, completion) = (step.id, completion(step, ended, sent));
     loop {

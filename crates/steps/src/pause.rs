@@ -6,21 +6,19 @@ use std::time::Duration;
 
 use tokio::{
     sync::watch,
-    time::{Instant, sleep, sleep_until, timeout},
+    time::{Instant, sleep_until, timeout},
 };
 
 /// For how long the workers take no steps. If the node still belongs to the cluster then, its removal has failed, and they
 /// continue. A removal takes less time.
 const PAUSE: Duration = Duration::from_secs(120);
-/// Steps that a leader has just granted still arrive for this time.
-const ARRIVAL: Duration = Duration::from_secs(1);
 
-/// Whether the node's own workers take steps, and how many they run.
+/// Whether the node's own workers take steps, and whether they have some.
 pub struct Pause {
     /// Until when they take none.
     until: watch::Sender<Instant>,
-    /// Number of `http` steps that run.
-    pub http: watch::Sender<usize>,
+    /// Whether the worker for `http` steps has steps, or may still get some.
+    pub http: watch::Sender<bool>,
     /// Whether the worker for Python code runs. It ends after its steps.
     pub python: watch::Sender<bool>,
 }
@@ -29,7 +27,7 @@ impl Default for Pause {
     fn default() -> Self {
         Self {
             until: watch::Sender::new(Instant::now()),
-            http: watch::Sender::new(0),
+            http: watch::Sender::new(false),
             python: watch::Sender::new(false),
         }
     }
@@ -41,12 +39,16 @@ impl Pause {
     pub async fn begin(&self, wait: Duration) -> bool {
         self.until.send_replace(Instant::now() + PAUSE);
         let ended = async {
-            sleep(ARRIVAL).await;
             // An error is impossible: this struct has the senders.
-            let _ = self.http.subscribe().wait_for(|steps| *steps == 0).await;
+            let _ = self.http.subscribe().wait_for(|has_steps| !has_steps).await;
             let _ = self.python.subscribe().wait_for(|runs| !runs).await;
         };
         timeout(wait, ended).await.is_ok()
+    }
+
+    /// Returns true if the workers must take no steps now.
+    pub fn lasts(&self) -> bool {
+        *self.until.borrow() > Instant::now()
     }
 
     /// Waits until the workers must take no more steps. Returns when they may take some again.
@@ -76,13 +78,13 @@ mod tests {
     async fn workers_finish_their_steps_and_continue_if_the_node_stays() {
         let pause = Pause::default();
         pause.over().await;
-        pause.http.send_replace(1);
+        pause.http.send_replace(true);
         let start = Instant::now();
         assert!(!pause.begin(Duration::from_secs(9)).await, "a step runs");
         assert_eq!(start.elapsed(), Duration::from_secs(9));
         let finish = async {
             let until = pause.begun().await;
-            pause.http.send_replace(0);
+            pause.http.send_replace(false);
             until
         };
         let (is_idle, until) = tokio::join!(pause.begin(Duration::from_secs(9)), finish);

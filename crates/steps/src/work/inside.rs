@@ -1,16 +1,25 @@
 //! The connection of the worker inside this node to the partitions' leaders. It receives the steps of built-in components
 //! from all tenants, with the same sessions, leases and completions as the workers of users, but without a stream.
 
-use std::{collections::HashSet, sync::Arc};
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
+use futures::future::join_all;
 use tidemill_leader::checks::CheckResult;
 use tidemill_proto::{
     peer::v1::{ServedTask, SessionCompletion},
-    v1::{CompletionResult, ComponentFunction, Hello, Renewal, Task},
+    v1::{CompletionResult, CompletionStatus, ComponentFunction, Hello, Renewal, Task},
 };
 use tidemill_types::{
-    Scope, TaskId, TenantId,
+    PartitionId, Scope, TaskId, TenantId,
     limits::{LEASE_MS_DEFAULT, WORKER_TASKS_BYTES_MAX},
+};
+use tokio::{
+    sync::oneshot,
+    time::{sleep, timeout},
 };
 
 use super::{
@@ -18,6 +27,13 @@ use super::{
     session::{News, ReceivedTask},
     stream::{Connected, WorkerGateway},
 };
+use crate::Node;
+
+/// Maximum time for which a node that leaves waits for the steps on their way to it. The node may be the only one that
+/// runs, or it may be removed because it reaches nobody.
+const ARRIVAL_WAIT: Duration = Duration::from_secs(10);
+/// The same for a partition without a leader. It is enough for a few elections.
+const LEADERLESS_WAIT: Duration = Duration::from_secs(3);
 
 /// A step for the worker inside this node.
 pub struct ServedStep {
@@ -48,6 +64,8 @@ pub struct Received {
 pub struct Inside {
     hub: Arc<Hub>,
     connected: Connected,
+    /// The markers without an answer, by their task ids.
+    markers: Mutex<HashMap<String, oneshot::Sender<CompletionStatus>>>,
 }
 
 impl Inside {
@@ -79,10 +97,12 @@ impl Inside {
         Ok(Self {
             connected: Connected::open(hub, (&scope, 0), hello, WORKER_TASKS_BYTES_MAX)?,
             hub: Arc::clone(hub),
+            markers: Mutex::default(),
         })
     }
 
-    /// Sets how many steps the worker accepts at once.
+    /// Sets how many steps the worker wants at once. It may receive some more, because each partition may lease at least
+    /// one, and the leaders hear of a lower number later.
     pub fn accept(&self, steps: u32) {
         let session = &self.connected.session;
         self.hub.send_limits(session, session.set_credits(steps));
@@ -98,6 +118,13 @@ impl Inside {
                 lost_leases,
             }) = session.take()
             {
+                let mut markers = self.markers();
+                for result in &results {
+                    if let Some(waiting) = markers.remove(&result.task_id) {
+                        // Nobody may wait for it any more.
+                        let _ = waiting.send(result.status());
+                    }
+                }
                 return Received {
                     steps: tasks.into_iter().filter_map(step).collect(),
                     results,
@@ -129,9 +156,69 @@ impl Inside {
         self.hub.renew(session, tenant, task, renewal).await;
     }
 
-    /// Asks for no more steps. When the returned markers have been answered like completions, no further step can arrive.
-    pub async fn leave(&self) -> HashSet<String> {
-        self.connected.leave_now().await
+    /// Returns true if steps have arrived that are not completed yet, whether the worker has received them or not.
+    pub fn has_steps(&self) -> bool {
+        self.connected.session.has_tasks()
+    }
+
+    /// Waits until each step that is leased to this node has arrived, or until its leader knows that it has not. Call
+    /// this after `accept(0)`, and poll it in the same task as [`receive`](Self::receive), which reads the answers.
+    pub async fn all_arrived(&self, node: &Node) {
+        let partitions = (1..=node.partition_count()).map(async |id| {
+            tokio::select! {
+                () = self.arrived_from(usize::from(id) - 1) => {}
+                () = stays_leaderless(node, PartitionId(id)) => {}
+            }
+        });
+        if timeout(ARRIVAL_WAIT, join_all(partitions)).await.is_err() {
+            tracing::warn!(
+                "a leader does not answer; steps may still be on their way to this node"
+            );
+        }
+    }
+
+    async fn arrived_from(&self, partition: usize) {
+        loop {
+            let (sender, answer) = oneshot::channel();
+            let session = &self.connected.session;
+            let marker = self.hub.send_marker(session, partition).await;
+            self.markers().insert(marker, sender);
+            // Steps may have been lost with the former leader. Only this process can tell the next one that they have
+            // not arrived, so the marker is sent again, behind that report.
+            if answer.await != Ok(CompletionStatus::Retry) {
+                return;
+            }
+        }
+    }
+
+    /// Lets the leaders free all leases of the session when it closes. Call this only if each step that the worker has
+    /// begun has its answer: the other steps are taken as not begun.
+    pub fn give_back_rest(&self) {
+        self.connected.has_delivered.store(false, Relaxed);
+    }
+
+    fn markers(&self) -> MutexGuard<'_, HashMap<String, oneshot::Sender<CompletionStatus>>> {
+        self.markers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns when a partition has had no leader for [`LEADERLESS_WAIT`].
+async fn stays_leaderless(node: &Node, id: PartitionId) {
+    let Some(partition) = node.partition(id) else {
+        return;
+    };
+    let mut leadership = partition.leadership();
+    loop {
+        let is_led = {
+            let now = leadership.borrow_and_update();
+            now.leader.is_some() || now.is_self
+        };
+        // Each failed election changes the term, so wait for the leader and not for the next change.
+        let changed = leadership.wait_for(|now| (now.leader.is_some() || now.is_self) != is_led);
+        tokio::select! {
+            is_open = async { changed.await.is_ok() } => if !is_open { return },
+            () = sleep(LEADERLESS_WAIT), if !is_led => return,
+        }
     }
 }
 

@@ -91,7 +91,7 @@ async fn poll(
         answer: PollTasksResponse::default(),
         on_way: Vec::new(),
     };
-    poll.connected.has_delivered = false;
+    *poll.connected.has_delivered.get_mut() = false;
     let completions = reports.completions.iter();
     let unanswered = completions.map(|(_, c)| c.task_id.clone()).collect();
     let renewed = reports.renewed_partitions(hub.partitions());
@@ -122,7 +122,7 @@ async fn poll(
     }
     let delivered = &hub.metrics.worker_tasks_delivered;
     delivered.add(poll.answer.tasks.len() as u64);
-    poll.connected.has_delivered = true;
+    *poll.connected.has_delivered.get_mut() = true;
     Ok(poll.answer)
 }
 

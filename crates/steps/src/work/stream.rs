@@ -3,7 +3,7 @@
 use std::{
     collections::HashSet,
     pin::{Pin, pin},
-    sync::Arc,
+    sync::{Arc, atomic::AtomicBool},
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -153,13 +153,13 @@ impl WorkerGateway {
 pub(super) struct Connected {
     hub: Arc<Hub>,
     pub session: Arc<Session>,
-    /// False if the worker has certainly received no task yet.
-    pub has_delivered: bool,
+    /// False if the worker has certainly begun none of the tasks that are still leased to it.
+    pub has_delivered: AtomicBool,
 }
 
 impl Drop for Connected {
     fn drop(&mut self) {
-        if !self.has_delivered {
+        if !*self.has_delivered.get_mut() {
             self.hub.give_back(&self.session);
         }
         self.hub.close(&self.session);
@@ -177,7 +177,7 @@ impl Connected {
         Ok(Self {
             session: hub.open(worker, hello, bytes_max)?,
             hub: Arc::clone(hub),
-            has_delivered: true,
+            has_delivered: AtomicBool::new(true),
         })
     }
 
@@ -281,11 +281,6 @@ impl Connected {
     /// its lease expires.
     async fn leave(&self, node: &Node) -> HashSet<String> {
         node.shutdown.cancelled().await;
-        self.leave_now().await
-    }
-
-    /// Asks for no more tasks and sends a marker to each leader.
-    pub async fn leave_now(&self) -> HashSet<String> {
         self.hub
             .send_limits(&self.session, self.session.end_credits());
         let mut markers = HashSet::new();
