@@ -99,7 +99,7 @@ fix: deps ## Format the code and apply clippy's fixes (changes files)
 .PHONY: demo
 demo: deps console ## Run 1,000 executions on three local nodes, kill the leader, and verify the journal
 	@echo "== build (demo profile) into $(CARGO_TARGET_DIR)"
-	@cargo build --profile demo -p tidemill -p tidemill-tests --bin tidemill --bin demo_apis
+	@cargo build --profile demo --no-default-features -p tidemill -p tidemill-tests --bin tidemill --bin demo_apis
 	@TIDEMILL_BIN=$(demo_binary) cluster/demo.sh
 
 .PHONY: bench

@@ -28,6 +28,7 @@ use output::Output;
 
 /// With glibc's malloc, a partition's thread spent a third of its time on many small allocations of different ages
 /// (plans, rows). See docs/performance.md.
+#[cfg(feature = "jemalloc")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
