@@ -98,11 +98,20 @@ fn methods(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
             } else {
                 "None"
             };
+            let text_field = |name| match request.get_field_by_name(name) {
+                Some(field) if matches!(field.kind(), Kind::String) => {
+                    format!("Some(&mut self.{name})")
+                }
+                _ => "None".to_owned(),
+            };
+            let (flow, environment) = (text_field("flow"), text_field("environment"));
             writeln!(
                 impls,
                 "impl Method for v1::{} {{\n    type Answer = v1::{};\n    const NAME: &'static str = {:?};\n    \
                  const PATH: &'static str = {path:?};\n    const PERMISSION: &'static str = {permission:?};\n    \
-                 const IS_WRITE: bool = {is_write};\n    fn request_id_mut(&mut self) -> Option<&mut String> {{ {id} }}\n}}",
+                 const IS_WRITE: bool = {is_write};\n    fn request_id_mut(&mut self) -> Option<&mut String> {{ {id} }}\n    \
+                 fn flow_mut(&mut self) -> Option<&mut String> {{ {flow} }}\n    \
+                 fn environment_mut(&mut self) -> Option<&mut String> {{ {environment} }}\n}}",
                 request.name(),
                 answer.name(),
                 method.name(),

@@ -4,6 +4,8 @@
 mod claims;
 #[path = "access/data.rs"]
 mod data;
+#[path = "access/environments.rs"]
+mod environments;
 #[path = "access/limited_logins.rs"]
 mod limited_logins;
 #[path = "access/logins.rs"]
@@ -262,6 +264,7 @@ async fn callers_without_a_valid_token_are_rejected_everywhere() -> Result<()> {
     let admin = |disabled| {
         let grants = vec![Grant {
             role: "admin".into(),
+            environments: Vec::new(),
         }];
         Spec::User(User {
             grants,
@@ -501,6 +504,7 @@ async fn lost_administrator_gets_a_new_token_on_any_node() -> Result<()> {
     let service = ServiceAccount {
         grants: vec![Grant {
             role: "worker".into(),
+            environments: Vec::new(),
         }],
         ..ServiceAccount::default()
     };

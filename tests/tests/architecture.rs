@@ -238,6 +238,8 @@ const SYSTEM_READERS: &[&str] = &[
     "steps/src/activator.rs",
     // The leader of the catalog renews the tokens of all tenants' connections.
     "steps/src/oauth/rows.rs",
+    // Makes the rows of one tenant from them, to find the environment of a worker.
+    "steps/src/work/environment.rs",
 ];
 
 /// Returns the packages of the workspace by their short names (without `tidemill-`).

@@ -116,8 +116,16 @@ async fn every_kind_is_applied_changed_and_deleted_through_every_interface() -> 
     Ok(())
 }
 
+/// Returns this name, with spaces and capitals if the kind allows them.
+fn name_for(kind: &str, name: &str) -> String {
+    match kind {
+        "environment" => name.to_lowercase().replace(' ', "-"),
+        _ => name.to_owned(),
+    }
+}
+
 async fn by_grpc(client: &Client, kind: &str, spec: &str, changed: &str) -> Result<()> {
-    let name = "by gRPC";
+    let name = &*name_for(kind, "by gRPC");
     let asked = document(kind, name, spec)?;
     let is_new = prepare(client, kind, name, &asked).await?;
     let apply = |document: &Value, request_id: &str| ApplyResourceRequest {
@@ -223,7 +231,7 @@ async fn by_command_line(
     spec: &str,
     changed: &str,
 ) -> Result<()> {
-    let name = "by command line";
+    let name = &*name_for(kind, "by command line");
     let asked = document(kind, name, spec)?;
     let is_new = prepare(client, kind, name, &asked).await?;
     let run = async |command: &str, document: &Value| {

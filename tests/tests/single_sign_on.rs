@@ -253,6 +253,7 @@ async fn person_has_the_roles_of_the_groups_until_they_change() -> Result<()> {
     // Other groups replace the roles of the former ones. The role that an administrator has given stays.
     let worker = Grant {
         role: "worker".to_owned(),
+        environments: Vec::new(),
     };
     let changed = User {
         grants: vec![worker.clone()],

@@ -231,7 +231,7 @@ pub async fn answer_login(
         token_hash: token_hash.0.to_vec().into(),
         tenant: person.tenant.0,
         user: user.to_owned(),
-        permissions: person.permissions.bits(),
+        permissions: person.for_own_account().permissions.bits(),
         confirmed,
         token_name: new_name(),
         token: Some(Lifetime::COMMAND_LINE.token()),

@@ -26,6 +26,8 @@ mod stream;
 mod table;
 mod trusted;
 
+use std::sync::Arc;
+
 use axum::http::HeaderMap;
 use tidemill_leader::status::{DOMAIN, grpc_code};
 use tidemill_types::{ErrorClass, Permissions, Scope, TenantId};
@@ -55,12 +57,18 @@ const SCOPE: &str = "tidemill-scope";
 /// The first part of that text. Another format gets another number.
 const SCOPE_FORMAT: &str = "1";
 
+/// Metadata of a forwarded call whose client has grants for some environments: `staging=1c,default=8`.
+const ENVIRONMENTS: &str = "tidemill-environments";
+
 /// Returns a request for another node that contains the scope of the client.
 pub fn with_scope<M>(scope: &Scope, message: M) -> Request<M> {
     let Scope {
         tenant,
         actor,
         permissions,
+        environments,
+        // The other node finds it again from the method.
+        needed: _,
         withheld: _,
     } = scope;
     let text = format!("{SCOPE_FORMAT} {tenant} {:x} {actor}", permissions.bits());
@@ -68,6 +76,16 @@ pub fn with_scope<M>(scope: &Scope, message: M) -> Request<M> {
     let mut request = Request::new(message);
     let metadata = request.metadata_mut();
     metadata.insert(SCOPE, value.expect("an actor has no control characters"));
+    if let Some(environments) = environments {
+        let parts = environments
+            .iter()
+            .map(|(name, permissions)| format!("{name}={:x}", permissions.bits()));
+        let value = MetadataValue::try_from(parts.collect::<Vec<_>>().join(","));
+        metadata.insert(
+            ENVIRONMENTS,
+            value.expect("names of environments are ASCII"),
+        );
+    }
     request
 }
 
@@ -79,10 +97,29 @@ pub fn forwarded_scope(headers: &HeaderMap) -> Result<Scope, Status> {
         let (tenant, text) = text.split_once(' ')?;
         let (permissions, actor) = text.split_once(' ')?;
         let permissions = u64::from_str_radix(permissions, 16).ok()?;
+        let of_environment = |part: &str| {
+            let (name, bits) = part.split_once('=')?;
+            Some((
+                name.to_owned(),
+                Permissions::from_bits(u64::from_str_radix(bits, 16).ok()?),
+            ))
+        };
+        let environments = match headers.get(ENVIRONMENTS) {
+            Some(text) => Some(Arc::new(
+                text.to_str()
+                    .ok()?
+                    .split(',')
+                    .map(of_environment)
+                    .collect::<Option<_>>()?,
+            )),
+            None => None,
+        };
         Some(Scope {
             tenant: TenantId(tenant.parse().ok()?),
             actor: actor.into(),
             permissions: Permissions::from_bits(permissions),
+            environments,
+            needed: Permissions::default(),
             withheld: Permissions::default(),
         })
     };
@@ -92,7 +129,16 @@ pub fn forwarded_scope(headers: &HeaderMap) -> Result<Scope, Status> {
     })
 }
 
-/// Checks that the caller has the permission that the method with this path needs. `signed_in` means that every caller
+/// Checks that the caller has a permission in at least one environment. Something else must check the environment that the
+/// request concerns: `Scope::needed` does it for all flows and executions in the partitions.
+pub fn check_somewhere(scope: &Scope, path: &str, permission: &str) -> Result<(), Status> {
+    if scope.environments.is_some() && scope.has_somewhere(permission) {
+        return Ok(());
+    }
+    check(scope, path, permission)
+}
+
+/// Checks that the caller has the permission that the method with this path needs, in all environments. `signed_in` means that every caller
 /// may use the method, or that the method has a check of its own.
 pub fn check(scope: &Scope, path: &str, permission: &str) -> Result<(), Status> {
     // A permission that does not exist is never granted.
@@ -134,6 +180,8 @@ fn why_withheld(scope: &Scope, permission: &str) -> &'static str {
     if needed.is_some_and(|needed| scope.withheld.contains(needed)) {
         "; the account has it, but this login or token is limited: ask somebody who has the permission for a new \
          invitation or token"
+    } else if !scope.has(permission) && scope.has_somewhere(permission) {
+        "; the account has it only in some environments"
     } else {
         ""
     }
@@ -186,13 +234,19 @@ mod tests {
             tenant: TenantId(7),
             actor: "service:ü 1".into(),
             permissions: Permissions::named(permission).expect("a permission"),
-            withheld: Permissions::default(),
+            ..Scope::open()
         }
     }
 
     #[test]
     fn forwarded_call_keeps_its_scope() {
-        for scope in [Scope::open(), scope("flows.read")] {
+        let control = Permissions::named("flows.control").expect("a permission");
+        let environments = ["", "staging"].map(|name| (name.to_owned(), control));
+        let limited = Scope {
+            environments: Some(Arc::new(environments.into())),
+            ..scope("flows.read")
+        };
+        for scope in [Scope::open(), scope("flows.read"), limited] {
             let headers = with_scope(&scope, ()).into_parts().0.into_headers();
             assert_eq!(forwarded_scope(&headers).expect("a scope"), scope);
         }

@@ -13,8 +13,8 @@ use tidemill_leader::{
 use tidemill_rows::{
     key::{self, TENANT_PREFIX_LEN, Table as RowTable},
     table::{
-        FlowRow, ResourceId, access_revision_key, flow_key, reference_of_key, references_prefix,
-        resource_key, resource_of_key, resources_prefix,
+        DeploymentRow, ResourceId, access_revision_key, deployment_key, reference_of_key,
+        references_prefix, resource_key, resource_of_key, resources_prefix,
     },
 };
 use tidemill_types::{FlowId, PartitionId, Scope, TenantId};
@@ -33,7 +33,7 @@ pub(super) async fn committed_revision(catalog: PartitionHandle<Catalog>) -> Res
 
 /// Returns the tenant of a flow, or `None` if there is no such flow.
 pub(super) fn tenant_of(rows: &dyn Rows, flow: FlowId) -> Result<Option<TenantId>, AskError> {
-    let row: Option<FlowRow> = stored(rows, &flow_key(flow))?;
+    let row: Option<DeploymentRow> = stored(rows, &deployment_key(flow))?;
     Ok(row.map(|row| row.tenant))
 }
 

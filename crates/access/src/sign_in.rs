@@ -7,6 +7,7 @@
 use std::{
     fmt,
     future::pending,
+    hash::{DefaultHasher, Hash as _, Hasher as _},
     sync::{
         Arc,
         atomic::{
@@ -19,6 +20,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use axum::http::HeaderMap;
+use tidemill_leader::actor::AskError;
 use tidemill_node::clock;
 use tidemill_types::{Permissions, Scope, Timestamp};
 use tokio::{
@@ -28,7 +30,7 @@ use tokio::{
 use tonic::Status;
 
 use super::{
-    Refusal, SCOPE, check,
+    Refusal, SCOPE, check, check_somewhere,
     device::BegunLogins,
     guesses::Guesses,
     log_in::FailedLogins,
@@ -50,6 +52,34 @@ pub struct Credential {
     pub(super) token: TokenHash,
     /// The revision of the table with which the token was checked last.
     pub(super) revision: u64,
+    /// The [`reach`] of the caller at that time.
+    reach: u64,
+}
+
+impl Credential {
+    /// Checks that a call may continue, now that its token has this scope. Nobody knows here which environment the call
+    /// uses. So if the permission counts only in some, the call continues only while they stay the same.
+    fn check(self, now: &Scope, path: &str, permission: &str) -> Result<(), Status> {
+        check_somewhere(now, path, permission)?;
+        if check(now, path, permission).is_ok() || reach(now) == self.reach {
+            return Ok(());
+        }
+        let reason = "the environments of the account have changed; call again";
+        Err(AskError::Unavailable(reason.into()).into())
+    }
+}
+
+/// Returns a number that changes with the caller's permissions in any environment. 0 if no grant names environments.
+fn reach(scope: &Scope) -> u64 {
+    let Some(environments) = &scope.environments else {
+        return 0;
+    };
+    let mut hasher = DefaultHasher::new();
+    scope.permissions.bits().hash(&mut hasher);
+    for (name, permissions) in environments.iter() {
+        (name, permissions.bits()).hash(&mut hasher);
+    }
+    hasher.finish().max(1)
 }
 
 impl fmt::Debug for Credential {
@@ -284,6 +314,7 @@ impl Access {
             credential: Some(Credential {
                 token: *token,
                 revision: table.revision,
+                reach: reach(&known.scope),
             }),
             ..known.into()
         })
@@ -306,8 +337,8 @@ impl Access {
         permission: &str,
     ) -> Result<(), Status> {
         match credential {
-            Some(Credential { token, revision }) if revision != self.table.load().revision => {
-                check(&self.look_up(&token)?.scope, path, permission)
+            Some(earlier) if earlier.revision != self.table.load().revision => {
+                earlier.check(&self.look_up(&earlier.token)?.scope, path, permission)
             }
             _ => Ok(()),
         }
@@ -324,7 +355,7 @@ impl Access {
         let access = Arc::clone(self);
         async move {
             // Calls from other nodes have no token. The node that the client has called ends them.
-            let Some(Credential { token, .. }) = credential else {
+            let Some(earlier @ Credential { token, .. }) = credential else {
                 return pending().await;
             };
             let mut revision = access.revision.subscribe();
@@ -334,7 +365,7 @@ impl Access {
                     Ok(caller) => caller,
                     Err(refusal) => return refusal.into(),
                 };
-                if let Err(status) = check(&caller.scope, path, permission) {
+                if let Err(status) = earlier.check(&caller.scope, path, permission) {
                     return status;
                 }
                 tokio::select! {

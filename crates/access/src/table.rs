@@ -17,7 +17,10 @@ use tidemill_core::{
     },
 };
 use tidemill_proto::v1::{self, resource::Spec, token::Owner};
-use tidemill_types::{Permissions, Scope, TenantId, Timestamp, limits::TOKENS_REPORTED_MAX};
+use tidemill_types::{
+    Permissions, Scope, TenantId, Timestamp, environment, limits::TOKENS_REPORTED_MAX,
+    scope::EnvironmentPermissions,
+};
 
 pub use self::token::{KnownToken, TokenHash};
 use super::Refusal;
@@ -45,7 +48,7 @@ struct Tenant {
 }
 
 struct Account {
-    roles: Vec<String>,
+    grants: Vec<v1::Grant>,
     is_disabled: bool,
     /// The components whose steps its workers may run. Empty means all.
     components: Vec<String>,
@@ -118,13 +121,18 @@ impl Table {
         let own = self.tenants.get(&tenant)?;
         let owner = principal(token.owner.as_ref()?);
         let (actor, account) = own.accounts.get_key_value(&owner)?;
-        let of_account = own.permissions(account);
-        let permissions = token_permissions(&token, of_account);
+        let limit = token_permissions(&token, Permissions::ALL);
+        let (everywhere, mut environments) = own.by_environment(account);
+        for permissions in environments.values_mut() {
+            *permissions = permissions.limited_to(limit);
+        }
         let scope = Scope {
             tenant,
             actor: Arc::clone(actor),
-            permissions,
-            withheld: of_account.without(permissions),
+            permissions: everywhere.limited_to(limit),
+            environments: (!environments.is_empty()).then(|| Arc::new(environments)),
+            needed: Permissions::default(),
+            withheld: own.permissions(account).without(limit),
         };
         let known = KnownToken::new(scope, account.is_disabled, name, created_at, &token);
         Some((hash, known))
@@ -166,7 +174,7 @@ impl Table {
         let hashes = self.tokens.keys();
         let valid = hashes.filter(|hash| {
             let token = self.token(hash, now);
-            token.is_ok_and(|token| token.scope.permissions.contains(work))
+            token.is_ok_and(|token| token.scope.somewhere().contains(work))
         });
         valid.map(|hash| hash.mark()).collect()
     }
@@ -237,7 +245,8 @@ impl Table {
         let own = self.tenants.get(&TenantId::DEFAULT);
         let accounts = own.into_iter().flat_map(|own| &own.accounts);
         let mut users = accounts.filter(|(name, _)| name.starts_with(USER));
-        users.any(|(_, user)| !user.is_disabled && user.roles.iter().any(|role| role == ADMIN))
+        let is_admin = |grant: &v1::Grant| grant.role == ADMIN && grant.environments.is_empty();
+        users.any(|(_, user)| !user.is_disabled && user.grants.iter().any(is_admin))
     }
 }
 
@@ -257,17 +266,46 @@ impl Tenant {
         self.roles.get(name).copied().unwrap_or_default()
     }
 
-    /// Returns the permissions of all roles of an account together.
+    /// Returns the permissions of all roles of an account in all environments together.
     fn permissions(&self, account: &Account) -> Permissions {
-        let roles = account.roles.iter().map(|role| self.role(role));
-        roles.fold(Permissions::default(), Permissions::and)
+        let (everywhere, environments) = self.by_environment(account);
+        environments
+            .into_values()
+            .fold(everywhere, Permissions::and)
+    }
+
+    /// Returns the permissions that an account has everywhere, and those in each environment that its grants name.
+    fn by_environment(&self, account: &Account) -> (Permissions, EnvironmentPermissions) {
+        let (mut everywhere, mut environments) =
+            (Permissions::default(), EnvironmentPermissions::new());
+        for grant in &account.grants {
+            let role = self.role(&grant.role);
+            let (shared, there) = role.split_by_environment();
+            everywhere = everywhere.and(if grant.environments.is_empty() {
+                role
+            } else {
+                shared
+            });
+            // Older releases allowed other names for environments, which count nowhere.
+            for name in grant
+                .environments
+                .iter()
+                .filter(|name| environment::is_name(name))
+            {
+                let known = environments
+                    .entry(environment::stored(name).to_owned())
+                    .or_default();
+                *known = known.and(there);
+            }
+        }
+        (everywhere, environments)
     }
 }
 
 impl Account {
     fn new(grants: Vec<v1::Grant>, is_disabled: bool) -> Self {
         Self {
-            roles: grants.into_iter().map(|grant| grant.role).collect(),
+            grants,
             is_disabled,
             components: Vec::new(),
             password_permissions: Permissions::ALL,
@@ -332,6 +370,7 @@ mod tests {
     pub(super) fn user(name: &str, roles: &[&str], disabled: bool) -> v1::Resource {
         let grant = |role: &&str| v1::Grant {
             role: (*role).into(),
+            environments: Vec::new(),
         };
         let spec = v1::User {
             grants: roles.iter().map(grant).collect(),
@@ -528,7 +567,10 @@ mod tests {
     #[test]
     fn administrator_is_an_enabled_user_with_the_role_admin() {
         let service = v1::ServiceAccount {
-            grants: vec![v1::Grant { role: ADMIN.into() }],
+            grants: vec![v1::Grant {
+                role: ADMIN.into(),
+                environments: Vec::new(),
+            }],
             ..v1::ServiceAccount::default()
         };
         let others = vec![

@@ -64,6 +64,12 @@ pub trait Method: prost::Message + Default + Clone + 'static {
 
     /// Returns the request id with which the request can be repeated. `None` if the method only reads.
     fn request_id_mut(&mut self) -> Option<&mut String>;
+
+    /// Returns the field `flow`, with the id or the name of a flow. `None` if the request has no such field.
+    fn flow_mut(&mut self) -> Option<&mut String>;
+
+    /// Returns the field `environment`. `None` if the request has no such field.
+    fn environment_mut(&mut self) -> Option<&mut String>;
 }
 
 include!(concat!(env!("OUT_DIR"), "/methods.rs"));

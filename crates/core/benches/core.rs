@@ -79,6 +79,7 @@ impl Driver {
             number: 0,
             holds: Vec::new(),
             token: 0,
+            environment: Default::default(),
         }));
         driver.untimed(PartitionCommand::Arm(ArmFlow {
             tenant: TenantId::DEFAULT,
@@ -91,6 +92,7 @@ impl Driver {
             without_workers: false,
             owners: Default::default(),
             started_by: Default::default(),
+            environment: Default::default(),
         }));
         driver
     }

@@ -8,7 +8,9 @@ mod apply;
 mod aside;
 mod config;
 mod connections;
+mod deploy;
 mod event;
+mod find;
 mod lifecycle;
 mod owners;
 mod patch;
@@ -22,7 +24,7 @@ mod trial;
 use std::collections::{BTreeMap, BTreeSet};
 
 use self::aside::concerns_one;
-pub use self::{config::CatalogConfig, push::pushed_code};
+pub use self::{config::CatalogConfig, find::FlowIn, push::pushed_code};
 
 use tidemill_rows::{
     EncodedBatch, Epoch, Hash, Stored,
@@ -30,15 +32,14 @@ use tidemill_rows::{
     key::{self, Table},
     table::{
         CatalogRequestRow, DeploymentRow, FlowRow, FlowTransitionRow, catalog_request_expiry_key,
-        catalog_request_expiry_of_key, catalog_request_key, deployment_key, flow_by_name_key,
-        flow_draft_key, flow_key, flow_of_key,
+        catalog_request_expiry_of_key, catalog_request_key, deployment_key, flow_draft_key,
+        flow_key, flow_of_key,
     },
 };
 use tidemill_types::{
     FlowId, PartitionId, Scope, TenantId, Timestamp,
     level::{Feature, Levels},
     limits::KEPT_ANSWER_BYTES_MAX,
-    short_id,
 };
 
 use crate::{
@@ -46,7 +47,6 @@ use crate::{
     command::{ApplyFlow, CatalogCommand, CatalogEffect, CatalogReply, PatchFlow},
     journal::{self, ChangeJournal},
     jumps::Jumps,
-    owners::Owned as _,
     quarantine::{Aside, contain},
     write_buffer::{Damage, Rows, WriteBuffer},
 };
@@ -159,6 +159,7 @@ impl Decider for Catalog {
             | CatalogCommand::Patch(PatchFlow { scope, .. })
             | CatalogCommand::Publish { scope, .. }
             | CatalogCommand::Start { scope, .. }
+            | CatalogCommand::Deploy { scope, .. }
             | CatalogCommand::PushCode { scope, .. }
             | CatalogCommand::ChangeCodeSettings { scope, .. }
             | CatalogCommand::ApplyResource { scope, .. }
@@ -278,6 +279,7 @@ impl Catalog {
                 without_workers,
                 request_id,
             } => self.start(&scope, &flow, version, without_workers, &request_id, rows),
+            CatalogCommand::Deploy { scope, request } => self.deploy(&scope, &request, rows),
             CatalogCommand::Stop {
                 scope,
                 flow,
@@ -373,86 +375,6 @@ impl Catalog {
         self.writes
             .get(rows, &flow_draft_key(id))?
             .ok_or_else(|| Damage::Missing(format!("the draft of {id}")))
-    }
-
-    /// Finds a flow by its id, its name or the short form of its id, if the caller sees it.
-    fn find(
-        &self,
-        scope: &Scope,
-        flow: &str,
-        rows: &dyn Rows,
-    ) -> Result<(FlowId, FlowRow), DecideError> {
-        self.find_any(scope.tenant, |row| row.is_seen_by(scope), flow, rows)
-    }
-
-    /// Finds a flow of this tenant, if `is_seen` accepts it.
-    fn find_any(
-        &self,
-        tenant: TenantId,
-        is_seen: impl Fn(&FlowRow) -> bool,
-        flow: &str,
-        rows: &dyn Rows,
-    ) -> Result<(FlowId, FlowRow), DecideError> {
-        let id = match flow.parse::<FlowId>() {
-            Ok(id) => Some(id),
-            // Older releases allowed a flow to have the short id of another one as its name.
-            Err(_) => match self.flow_by_short_id(&is_seen, flow, rows)? {
-                Some(id) => Some(id),
-                None => self.flow_by_name(tenant, flow, rows)?,
-            },
-        };
-        let row = match id {
-            Some(id) => self.flow(id, rows)?.map(|row| (id, row)),
-            None => None,
-        };
-        row.filter(|(_, row)| is_seen(row))
-            .ok_or_else(|| Rejection::FlowNotFound(flow.into()).into())
-    }
-
-    fn flow_by_name(
-        &self,
-        tenant: TenantId,
-        name: &str,
-        rows: &dyn Rows,
-    ) -> Result<Option<FlowId>, Damage> {
-        let key = flow_by_name_key(tenant, name);
-        let Some(value) = self.writes.get(rows, &key)? else {
-            return Ok(None);
-        };
-        let id = value
-            .as_ref()
-            .try_into()
-            .map_err(|_| Damage::Missing(format!("the id of {name:?}")))?;
-        Ok(Some(FlowId(id)))
-    }
-
-    fn flow_by_short_id(
-        &self,
-        is_seen: impl Fn(&FlowRow) -> bool,
-        text: &str,
-        rows: &dyn Rows,
-    ) -> Result<Option<FlowId>, DecideError> {
-        let Some(short) = short_id(text) else {
-            return Ok(None);
-        };
-        let mut prefix = key::prefix(PartitionId::CATALOG, Table::Flow).to_vec();
-        prefix.extend_from_slice(&short);
-        let mut found = Vec::new();
-        // Flows that the caller does not see may have the same short id. They must not make it ambiguous.
-        for (key, value) in self.writes.scan_prefix(rows, &prefix)? {
-            if is_seen(&FlowRow::from_bytes(value)?) {
-                found.extend(flow_of_key(&key));
-            }
-        }
-        match found.as_slice() {
-            [] => Ok(None),
-            [id] => Ok(Some(*id)),
-            _ => Err(Rejection::invalid(
-                "flow",
-                "two flows have ids that begin so: use the whole id",
-            )
-            .into()),
-        }
     }
 
     fn put_flow(&mut self, id: FlowId, row: &FlowRow) {

@@ -81,6 +81,8 @@ pub enum PartitionCommand {
     /// Lists the workers of the caller's tenant, and the functions that they serve or that steps wait for. Changes
     /// nothing.
     ListComponents {
+        /// The environment whose workers and steps count; empty for `default`.
+        environment: Arc<str>,
         /// The caller.
         scope: Scope,
     },
@@ -105,6 +107,8 @@ pub enum PartitionCommand {
         name: String,
         /// The owners, from the catalog.
         owners: FlowOwners,
+        /// The environment of the deployment; empty for `default`.
+        environment: Arc<str>,
     },
     /// Pauses or resumes the schedule of a flow.
     ChangeSchedule(ChangeSchedule),
@@ -157,6 +161,8 @@ pub struct StartExecution {
 pub struct StartTrial {
     /// Name of the flow if the catalog does not have it yet. Empty for flows that exist.
     pub new_flow: String,
+    /// The environment of that flow; empty for `default`.
+    pub new_environment: Arc<str>,
     /// The start of the execution.
     pub start: StartExecution,
     /// The draft, or a part of it, as canonical JSON.
@@ -298,6 +304,8 @@ pub struct ArmFlow {
     pub owners: FlowOwners,
     /// The account that has started the flow. Empty if no account has.
     pub started_by: Arc<str>,
+    /// The environment of the deployment; empty for `default`.
+    pub environment: Arc<str>,
 }
 
 /// Disarms a flow in its home partition.
@@ -305,6 +313,12 @@ pub struct ArmFlow {
 pub struct DisarmFlow {
     /// The flow to disarm.
     pub flow: FlowId,
+    /// Name of the flow. The partition needs it, the owners and the environment if it has refused to arm the flow.
+    pub name: String,
+    /// The owners of the flow, from the catalog.
+    pub owners: FlowOwners,
+    /// The environment of the deployment; empty for `default`.
+    pub environment: Arc<str>,
     /// The tenant that the flow belongs to.
     pub tenant: TenantId,
     /// Number of the activation that ends, from the catalog.
@@ -378,6 +392,8 @@ pub enum PartitionReply {
 /// A task for a worker, with everything that the worker needs to run it.
 #[derive(Clone, Debug)]
 pub struct TaskGrant {
+    /// The environment of the flow; empty for `default`.
+    pub environment: Arc<str>,
     /// Identifies the attempt.
     pub task: TaskId,
     /// Lets other systems recognise a repeated step. All attempts have the same key.

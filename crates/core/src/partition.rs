@@ -450,9 +450,9 @@ impl Partition {
             PartitionCommand::EndTokens { ended } => {
                 Ok(PartitionReply::LeaseTokens(self.work.end_tokens(&ended)))
             }
-            PartitionCommand::ListComponents { scope } => Ok(PartitionReply::Components(
-                self.list_components(&scope, rows)?,
-            )),
+            PartitionCommand::ListComponents { scope, environment } => Ok(
+                PartitionReply::Components(self.list_components(&scope, &environment, rows)?),
+            ),
             PartitionCommand::Arm(command) => self.arm(command, rows),
             PartitionCommand::Disarm(command) => self.disarm(command, rows),
             PartitionCommand::ChangeSchedule(command) => self.change_schedule(command, rows),
@@ -473,7 +473,12 @@ impl Partition {
                 tenant,
                 name,
                 owners,
-            } => Ok(self.change_owners(flow, tenant, name, owners, rows)?),
+                environment,
+            } => Ok(self.change_owners(
+                flow,
+                armed::unarmed(tenant, name, owners, environment),
+                rows,
+            )?),
         }
     }
 

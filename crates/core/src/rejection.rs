@@ -3,7 +3,7 @@
 use thiserror::Error;
 use tidemill_flow::Problem;
 use tidemill_rows::table::{ExecutionState, FlowStatus};
-use tidemill_types::{ErrorClass, ExecutionId, FlowId};
+use tidemill_types::{ErrorClass, ExecutionId, FlowId, environment};
 
 /// Why a command was rejected. Nothing has changed, except as described for [`FlowBusy`](Self::FlowBusy).
 ///
@@ -22,11 +22,14 @@ pub enum Rejection {
     #[error("the document has {} problem(s)", .0.len())]
     InvalidDocument(Vec<Problem>),
     /// The tenant has no flow with this id or name.
-    #[error("there is no flow {0:?}; `tidemill flow list` shows those that exist")]
+    #[error("there is no flow {:?}{}; `tidemill flow list` shows those that exist", .0, or_environment(.0))]
     FlowNotFound(String),
     /// The flow cannot start executions because it is not active.
     #[error("flow {0} is not active; start it with `tidemill flow start`")]
     FlowNotActive(FlowId),
+    /// The flow has no deployment in the environment. The text is its name there, such as `orders@staging`.
+    #[error("{0} has never been started; start it with `tidemill flow start` or `tidemill deploy`")]
+    NotDeployed(String),
     /// The request id was already used for a different request.
     #[error("request id {0:?} was used before with another meaning; use a new one")]
     RequestIdReused(String),
@@ -108,6 +111,40 @@ pub enum Rejection {
         /// What the client must do first.
         needed: &'static str,
     },
+    /// The flow's status in another environment does not allow the request.
+    #[error("{flow} is {status}: {needed}")]
+    WrongStatusElsewhere {
+        /// Name of the flow in that environment, such as `orders@staging`.
+        flow: String,
+        /// Its status there.
+        status: FlowStatus,
+        /// What the client must do first.
+        needed: &'static str,
+    },
+    /// Somebody has started another version since the client looked.
+    #[error("version {current} has been started last, not {expected}: look at the flow again")]
+    OtherVersion {
+        /// The version in the request.
+        expected: u32,
+        /// The version that is active, or was active last.
+        current: u32,
+    },
+    /// Somebody has taken the version back in this environment.
+    #[error(
+        "version {version} of {flow} was taken back by {by}{}; publish a newer one, or insist with `tidemill deploy \
+         --flow-version {version} --force`",
+        because(.reason)
+    )]
+    TakenBack {
+        /// Name of the flow with its environment.
+        flow: String,
+        /// The version in the request.
+        version: u32,
+        /// Who has taken it back, as in the journal.
+        by: String,
+        /// Their reason. May be empty.
+        reason: String,
+    },
     /// The flow is busy with work that takes several batches.
     ///
     /// A stop that gets this error may have begun. The flow then starts no more executions, and a repeated stop
@@ -180,6 +217,16 @@ pub enum Rejection {
         /// Name of the permission.
         permission: &'static str,
     },
+    /// The caller has the permission only in other environments.
+    #[error("{actor} does not have the permission {permission} in the environment {}", environment::shown(.environment))]
+    PermissionElsewhere {
+        /// The caller, as in the journal.
+        actor: String,
+        /// Name of the permission.
+        permission: &'static str,
+        /// The environment in the request; empty for `default`.
+        environment: String,
+    },
     /// The node cannot encrypt or decrypt secrets. The text says what to configure.
     #[error("{0}")]
     NoSecretsKey(String),
@@ -209,6 +256,20 @@ pub enum Rejection {
     },
 }
 
+fn or_environment(flow: &str) -> String {
+    match environment::split(flow) {
+        None | Some((_, "")) => String::new(),
+        Some((_, environment)) => format!(", or no environment {environment:?}"),
+    }
+}
+
+fn because(reason: &str) -> String {
+    match reason {
+        "" => String::new(),
+        reason => format!(" ({reason:?})"),
+    }
+}
+
 fn by_name(flow: Option<&FlowId>) -> String {
     flow.map_or_else(
         || "a private flow of somebody else: use another one".to_owned(),
@@ -224,7 +285,7 @@ impl Rejection {
             Self::Invalid { .. } => "TM0001",
             Self::InvalidDocument(_) => "TM0002",
             Self::FlowNotFound(_) => "TM0101",
-            Self::FlowNotActive(_) => "TM0102",
+            Self::FlowNotActive(_) | Self::NotDeployed(_) => "TM0102",
             Self::RequestIdReused(_) => "TM0103",
             Self::ExecutionNotFound(_) => "TM0104",
             Self::NotRedrivable { .. } => "TM0105",
@@ -234,12 +295,14 @@ impl Rejection {
             Self::StaleActivation { .. } => "TM0109",
             Self::Quarantined(_) => "TM0110",
             Self::NameTaken { .. } => "TM0111",
-            Self::RevisionMismatch { .. } => "TM0112",
+            Self::RevisionMismatch { .. } | Self::OtherVersion { .. } => "TM0112",
             Self::NothingPublished(_) => "TM0113",
             Self::VersionNotFound { .. } => "TM0114",
-            Self::WrongStatus { .. } => "TM0115",
+            Self::WrongStatus { .. } | Self::WrongStatusElsewhere { .. } => "TM0115",
             Self::LimitReached { .. } => "TM0116",
-            Self::PermissionNotHeld { .. } | Self::PermissionMissing { .. } => "TM0118",
+            Self::PermissionNotHeld { .. }
+            | Self::PermissionMissing { .. }
+            | Self::PermissionElsewhere { .. } => "TM0118",
             Self::FlowBusy { .. } => "TM0130",
             Self::ResourceNotFound { .. } => "TM0141",
             Self::ResourceInUse { .. } => "TM0142",
@@ -250,6 +313,7 @@ impl Rejection {
             Self::CodeArchived(_) => "TM0147",
             Self::CodeNotLoaded { .. } => "TM0148",
             Self::Damaged(_) => "TM0149",
+            Self::TakenBack { .. } => "TM0170",
             Self::BacklogFull { .. } => "TM0205",
         }
     }
@@ -263,9 +327,9 @@ impl Rejection {
             | Self::ExecutionNotFound(_)
             | Self::VersionNotFound { .. }
             | Self::ResourceNotFound { .. } => ErrorClass::NotFound,
-            Self::PermissionNotHeld { .. } | Self::PermissionMissing { .. } => {
-                ErrorClass::NotAllowed
-            }
+            Self::PermissionNotHeld { .. }
+            | Self::PermissionMissing { .. }
+            | Self::PermissionElsewhere { .. } => ErrorClass::NotAllowed,
             Self::FlowBusy { .. } | Self::SealReplaced => ErrorClass::Unavailable,
             Self::BacklogFull { .. } => ErrorClass::Overloaded,
             Self::FlowNotActive(_)
@@ -281,6 +345,10 @@ impl Rejection {
             | Self::RevisionMismatch { .. }
             | Self::NothingPublished(_)
             | Self::WrongStatus { .. }
+            | Self::WrongStatusElsewhere { .. }
+            | Self::NotDeployed(_)
+            | Self::OtherVersion { .. }
+            | Self::TakenBack { .. }
             | Self::ResourceInUse { .. }
             | Self::ResourceExists { .. }
             | Self::LastAdministrator(_)

@@ -35,8 +35,12 @@ pub use self::{
     account_name::visible,
     change::{Change, Resources},
     connection::uses_tokens,
+    grant::names_environments,
     secret::{SEALED, hide_secrets, seal_of},
-    token::{end as token_end, limit_of_creator, permissions as token_permissions},
+    token::{
+        creator as token_creator, end as token_end, limit_of_creator,
+        permissions as token_permissions,
+    },
     user::{grants as user_grants, identity_id, password_limit},
 };
 pub(crate) use self::{
@@ -59,6 +63,8 @@ pub trait Resource: Kind {
     /// True if every node must know a change at once, as access control needs it. A change is then answered when all
     /// nodes enforce it.
     const IS_ACCESS: bool = false;
+    /// True if each environment has resources of its own, with names such as `crm@staging`.
+    const IN_ENVIRONMENT: bool = false;
 
     /// Returns the names and messages of the resources that always exist. Nobody can change or delete them.
     fn built_in() -> Vec<(&'static str, Self)> {
@@ -181,6 +187,8 @@ pub struct Declared {
     pub is_part: bool,
     /// Whether every node must know a change at once.
     pub is_access: bool,
+    /// Whether each environment has its own.
+    pub in_environment: bool,
 }
 
 /// Returns what the kind of this spec declares.
@@ -192,6 +200,7 @@ pub fn declared(kind: &Spec) -> Declared {
             write: T::WRITE,
             is_part: T::IS_PART,
             is_access: T::IS_ACCESS,
+            in_environment: T::IN_ENVIRONMENT,
         }
     }
     with_message!(kind, message => of(message))

@@ -23,7 +23,7 @@ use tidemill_replica::PeerChannel;
 use tidemill_shares::Share;
 use tidemill_steps::work::{WorkerGateway, too_many_watchers};
 use tidemill_types::{
-    PartitionId, Scope, Timestamp,
+    PartitionId, Permissions, Scope, Timestamp,
     limits::{ANSWER_BYTES_MAX, GRPC_REQUEST_BYTES_MAX},
 };
 use tonic::{Response, Status, metadata::MetadataMap};
@@ -67,6 +67,25 @@ impl<G: Clone> Caller<G> {
             memory: Memory::default(),
         }
     }
+
+    /// Checks that the caller has the permissions for a method in some environment. If that is not every environment,
+    /// returns the caller for this call, which sees only the flows and executions there.
+    pub fn admitted(
+        &self,
+        path: &str,
+        permissions: [Option<&str>; 2],
+    ) -> Result<Option<Self>, Status> {
+        let permissions = || permissions.into_iter().flatten();
+        for permission in permissions() {
+            access::check_somewhere(&self.scope, path, permission)?;
+        }
+        Ok(self.scope.environments.is_some().then(|| {
+            let mut limited = self.clone();
+            let needed = permissions().filter_map(Permissions::named);
+            limited.scope.needed = needed.fold(Permissions::default(), Permissions::and);
+            limited
+        }))
+    }
 }
 
 impl Caller {
@@ -107,6 +126,11 @@ pub trait Handle: Method {
         Ok(())
     }
 
+    /// Returns a permission that this request needs besides that of its method.
+    fn also_needs(&self) -> Option<&'static str> {
+        None
+    }
+
     /// Returns the permission that the caller needs until the answer, if the call waits for something that happens later.
     /// Such a call ends as soon as the caller loses it.
     fn waits_with(&self, _: &Scope) -> Option<&'static str> {
@@ -126,6 +150,11 @@ pub trait Call: Method {
     type Decider: Supervised;
     /// What [`check`](Self::check) has read from the request.
     type Checked: Send + Sync;
+
+    /// See [`Handle::also_needs`].
+    fn also_needs(&self) -> Option<&'static str> {
+        None
+    }
 
     /// Checks the request without the leader, and finds its partition.
     fn check<'a>(&mut self, caller: &'a Caller) -> impl Future<Output = Found<'a, Self>> + Send;
@@ -163,7 +192,8 @@ pub async fn answer<M: Handle>(
     caller: &Caller<M::Gateway>,
     mut request: M,
 ) -> Result<M::Answer, Status> {
-    access::check(&caller.scope, M::PATH, M::PERMISSION)?;
+    let limited = caller.admitted(M::PATH, [Some(M::PERMISSION), request.also_needs()])?;
+    let caller = limited.as_ref().unwrap_or(caller);
     let access = caller.gateway.access();
     let check_again = || match access {
         Some(access) => access.check_again(caller.credential, M::PATH, M::PERMISSION),
@@ -198,6 +228,10 @@ pub async fn answer<M: Handle>(
 
 impl<C: Call> Handle for C {
     type Gateway = Arc<GatewayState>;
+
+    fn also_needs(&self) -> Option<&'static str> {
+        Call::also_needs(self)
+    }
 
     async fn handle(mut self, caller: &Caller) -> Result<C::Answer, Status> {
         let (partition, checked) = self.check(caller).await?;

@@ -92,9 +92,10 @@ impl Calls {
         let permission = declared.expect("the API declares the method").permission;
         let (access, incoming) = (Arc::clone(&self.access), self.incoming.clone());
         self.add(path, permission, gateway, move |caller, request| {
-            if let Err(status) = access::check(&caller.scope, path, permission) {
-                return rejected(status);
-            }
+            let caller = match caller.admitted(path, [Some(permission), None]) {
+                Ok(limited) => limited.unwrap_or(caller),
+                Err(status) => return rejected(status),
+            };
             let kept = match permission {
                 "executions.read" => data_or(&caller.scope, permission),
                 other => other,

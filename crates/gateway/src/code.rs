@@ -23,13 +23,13 @@ use tidemill_core::{
 use tidemill_flow::{parse_value, python};
 use tidemill_leader::{
     actor::AskError,
-    checks::{CheckResult, Checks, FlowRef},
+    checks::{CheckResult, Checks},
     route::{CallKind, Origin},
     rows::damaged,
     status::start_rejected,
 };
 use tidemill_node::clock;
-use tidemill_types::{FlowId, TenantId, flow::FlowDocument, text::url_encoded};
+use tidemill_types::{FlowId, TenantId, environment, flow::FlowDocument, text::url_encoded};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
@@ -48,7 +48,7 @@ impl Handle for PushCodeRequest {
     async fn handle(mut self, caller: &Caller) -> Result<PushCodeResponse, Status> {
         Checks::flow("flow", &self.flow)?;
         if !self.no_start {
-            access::check(&caller.scope, Self::PATH, StartFlowRequest::PERMISSION)?;
+            access::check_somewhere(&caller.scope, Self::PATH, StartFlowRequest::PERMISSION)?;
         }
         if caller.origin == Origin::Peer {
             return ask_catalog(caller, &self).await;
@@ -119,7 +119,8 @@ async fn push(
             reply => break reply?,
         }
     };
-    let id = FlowRef::Id(reply.flow);
+    // By name, because the flow may have no deployment in this environment yet.
+    let id = Checks::flow("flow", &request.flow)?;
     if !request.check_only {
         enforce_everywhere(&leader.gateway.node).await;
         settled(&leader, reply.flow, request.no_start).await?;
@@ -195,7 +196,10 @@ async fn seal_settings(
     let mut name = if_found(flow)?.name;
     if name.is_empty() {
         // The name of a new flow.
-        name = given.to_owned();
+        name = match environment::split(given) {
+            Some((name, "")) => name.to_owned(),
+            _ => given.to_owned(),
+        };
     }
     let stored = parts::resource(caller, CodeSettings::INFO.name, &name).await;
     let stored = if_found(stored)?;
@@ -250,5 +254,5 @@ fn address(caller: &Caller, flow: &Flow) -> String {
         TenantId::DEFAULT => &flow.name,
         _ => &flow.id,
     };
-    format!("{url}/hook/{}", url_encoded(name, ""))
+    format!("{url}/hook/{}", url_encoded(name, "@"))
 }

@@ -3,7 +3,7 @@
 //! Each gateway reports its workers to the leaders of all partitions, so every leader knows all workers. But each
 //! leader knows only the tasks and the pending steps of its own partition.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tidemill_core::{
     Partition,
@@ -15,13 +15,23 @@ use tidemill_proto::v1::{
     ComponentFunction, ConnectedWorker, ListComponentsRequest, ListComponentsResponse,
     ServedFunction,
 };
-use tidemill_types::limits::{FUNCTIONS_LISTED_MAX, WORKERS_LISTED_MAX};
+use tidemill_types::{
+    environment,
+    limits::{FUNCTIONS_LISTED_MAX, WORKERS_LISTED_MAX},
+};
+use tokio::time::{Instant, sleep};
 use tonic::Status;
 
 use super::{
     Caller, GatewayState, Handle, Leader,
+    call::stale,
     gather::{OfPartition, ask_all, ask_leader},
+    parts,
 };
+
+/// How long to wait for missing workers. After a change of leader, the gateways must first report theirs.
+const SERVED_WAIT: Duration = Duration::from_secs(3);
+const SERVED_PAUSE: Duration = Duration::from_millis(200);
 
 impl Handle for ListComponentsRequest {
     type Gateway = Arc<GatewayState>;
@@ -30,8 +40,11 @@ impl Handle for ListComponentsRequest {
         if let Some(partition) = self.partition {
             return ask_leader(caller, partition, &self).await;
         }
-        let of = |_: &Self, partition| Self {
+        let catalog = stale(&caller.gateway.node.catalog, &caller.scope);
+        catalog.environment("environment", &self.environment)?;
+        let of = |request: &Self, partition| Self {
             partition: Some(partition),
+            ..request.clone()
         };
         Ok(merge(ask_all(caller, of, &self).await))
     }
@@ -40,7 +53,8 @@ impl Handle for ListComponentsRequest {
 impl OfPartition for ListComponentsRequest {
     async fn serve(&self, leader: Leader<'_, Partition>) -> CheckResult<ListComponentsResponse> {
         let scope = leader.scope.clone();
-        let command = PartitionCommand::ListComponents { scope };
+        let environment = environment::stored(&self.environment).into();
+        let command = PartitionCommand::ListComponents { scope, environment };
         let PartitionReply::Components(Components { functions, workers }) =
             leader.ask(command).await?
         else {
@@ -74,6 +88,22 @@ impl OfPartition for ListComponentsRequest {
             workers: workers.collect(),
             missing_partitions: Vec::new(),
         })
+    }
+}
+
+/// Returns the functions of an environment as soon as `is_enough` accepts them, or after [`SERVED_WAIT`].
+pub async fn served_soon(
+    caller: &Caller,
+    environment: &str,
+    is_enough: impl Fn(&[ServedFunction]) -> bool,
+) -> Result<Vec<ServedFunction>, Status> {
+    let deadline = Instant::now() + SERVED_WAIT;
+    loop {
+        let functions = parts::served(caller, environment).await?.functions;
+        if is_enough(&functions) || Instant::now() >= deadline {
+            return Ok(functions);
+        }
+        sleep(SERVED_PAUSE).await;
     }
 }
 

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 
 use tidemill_access::secrets::rotate;
-use tidemill_api::Kind as _;
-use tidemill_core::{Catalog, Rejection};
+use tidemill_api::{Kind as _, Method as _};
+use tidemill_core::{Catalog, Rejection, owners::require_in};
 use tidemill_leader::{
     actor::AskError,
     checks::{CheckResult, invalid},
+    scoped::Scoped,
 };
 use tidemill_proto::v1::{
     AuthorizeConnectionRequest, AuthorizeConnectionResponse, Connection, RotateSecretsRequest,
@@ -21,14 +22,22 @@ use tonic::Status;
 
 use super::{
     GatewayState,
-    call::{Call, Caller, Found, Handle, Leader},
+    call::{Call, Caller, Found, Handle, Leader, stale},
 };
+
+/// Checks that the caller has a permission in the environment of a connection.
+fn check_environment(rows: &Scoped, permission: &'static str, connection: &str) -> CheckResult<()> {
+    require_in(rows.scope(), permission, rows.environment_of(connection)?)
+        .map_err(AskError::Rejected)
+}
 
 // Any node answers: all of them send the requests of flows.
 impl Handle for TestConnectionRequest {
     type Gateway = Arc<GatewayState>;
 
     async fn handle(self, caller: &Caller) -> Result<TestConnectionResponse, Status> {
+        let rows = stale(&caller.gateway.node.catalog, &caller.scope);
+        check_environment(&rows, Self::PERMISSION, &self.name)?;
         let tested = test_connection(&caller.gateway.node, caller.scope.tenant, &self.name).await;
         Ok(tested.map_err(|error| invalid("name", error.message))?)
     }
@@ -49,7 +58,9 @@ impl Call for AuthorizeConnectionRequest {
     ) -> CheckResult<AuthorizeConnectionResponse> {
         let name = self.name.as_str();
         let kind = Spec::from(Connection::default());
-        let found = leader.read().await?.resource(&kind, name)?;
+        let rows = leader.read().await?;
+        check_environment(&rows, Self::PERMISSION, name)?;
+        let found = rows.resource(&kind, name)?;
         let Some(Spec::Connection(connection)) = found.and_then(|found| found.spec) else {
             return Err(AskError::Rejected(Rejection::ResourceNotFound {
                 kind: Connection::INFO.name,

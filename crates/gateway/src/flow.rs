@@ -3,6 +3,7 @@
 
 mod apply;
 mod delete;
+mod deploy;
 mod evaluate;
 mod find;
 mod get;
@@ -18,7 +19,7 @@ mod validate;
 mod versions;
 
 pub(super) use self::{
-    find::{HomeFlow, api_flow, find_home, resolve},
+    find::{HomeFlow, api_flow, check_filter, find_home, resolve},
     names::FlowNames,
     owners::settled as home_knows_owners,
     start::{SWITCH_WAIT, not_started, settled},

@@ -204,6 +204,7 @@ fn forwarded_calls(calls: Calls, gateway: &Arc<GatewayState>) -> Calls {
         .unary::<ListFlowVersionsRequest>(gateway)
         .unary::<GetFlowVersionRequest>(gateway)
         .unary::<StartFlowRequest>(gateway)
+        .unary::<DeployFlowRequest>(gateway)
         .unary::<StopFlowRequest>(gateway)
         .unary::<GetNodeStateRequest>(gateway)
         .unary::<DeleteFlowRequest>(gateway)

@@ -103,10 +103,17 @@ pub(super) async fn flow(caller: &Caller, flow: String) -> Result<Flow, Status> 
     Ok(found.flow.unwrap_or_default())
 }
 
-/// Lists the functions that workers serve, for a push of code.
-pub(super) async fn served(caller: &Caller) -> Result<ListComponentsResponse, Status> {
+/// Lists the functions that workers serve in an environment, for a push of code or the check of a deployment.
+pub(super) async fn served(
+    caller: &Caller,
+    environment: &str,
+) -> Result<ListComponentsResponse, Status> {
     let caller = with(caller, ListComponentsRequest::PERMISSION);
-    answer(&caller, ListComponentsRequest::default()).await
+    let request = ListComponentsRequest {
+        environment: environment.to_owned(),
+        partition: None,
+    };
+    answer(&caller, request).await
 }
 
 /// Waits until a trial has ended that a push of code has started, but only for a limited time.

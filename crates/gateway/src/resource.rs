@@ -1,6 +1,7 @@
 //! `ResourceService`: applies, reads, lists and deletes resources of all kinds.
 //!
-//! The permission depends on the kind, so these methods check it themselves.
+//! The permission depends on the kind, so these methods check it themselves. The catalog and `Scoped` check
+//! the environment.
 
 use tidemill_access::{self as access, enforce_everywhere};
 use tidemill_api::{
@@ -22,7 +23,7 @@ use tidemill_leader::{
     route::Origin,
 };
 use tidemill_steps::Node;
-use tidemill_types::level::Feature;
+use tidemill_types::{environment, level::Feature};
 
 use super::{
     call::{Call, Caller, Found, Leader},
@@ -43,6 +44,15 @@ pub fn require_settings(node: &Node) -> CheckResult<()> {
     Err(AskError::Unavailable(reason.to_owned()))
 }
 
+/// Rejects requests that need environments until all nodes know them.
+pub fn require_environments(node: &Node) -> CheckResult<()> {
+    if node.replica.has(Feature::Environments) {
+        return Ok(());
+    }
+    let reason = "a node of the cluster has an older release, which knows no environments";
+    Err(AskError::Unavailable(reason.to_owned()))
+}
+
 impl Call for ApplyResourceRequest {
     type Decider = Catalog;
     type Checked = ();
@@ -51,12 +61,20 @@ impl Call for ApplyResourceRequest {
         let resource = self.resource.get_or_insert_default();
         // The core rejects a resource without a spec, and lists its other problems too.
         if let Some(spec) = &mut resource.spec {
-            access::check(&caller.scope, Self::PATH, declared(spec).write)?;
+            access::check_somewhere(&caller.scope, Self::PATH, declared(spec).write)?;
             set_server_fields(spec, None);
         }
         let node = &caller.gateway.node;
         if matches!(resource.spec, Some(Spec::Code(_))) {
             require_settings(node)?;
+        }
+        // An older leader would drop the environments, and the grant would count everywhere.
+        if resource
+            .spec
+            .as_ref()
+            .is_some_and(resource::names_environments)
+        {
+            require_environments(node)?;
         }
         // The secrets never leave the node that the client has called.
         if caller.origin == Origin::Client {
@@ -87,6 +105,15 @@ impl Call for ApplyResourceRequest {
                 let table = leader.gateway.node.access.table();
                 table.note_of_limit(leader.scope.tenant, name)
             }
+            Some((Spec::Connection(_), name)) if reply.created => {
+                let is_plain = leader.applied().environment_of(name)?.is_empty();
+                let end = environment::split(name).filter(|_| is_plain);
+                end.map(|(_, end)| {
+                    format!(
+                        "There is no environment {end:?}, so this connection belongs to default."
+                    )
+                })
+            }
             _ => None,
         };
         Ok(ApplyResourceResponse {
@@ -104,7 +131,7 @@ impl Call for GetResourceRequest {
 
     async fn check<'a>(&mut self, caller: &'a Caller) -> Found<'a, Self> {
         let kind = kind(&self.kind)?;
-        access::check(&caller.scope, Self::PATH, declared(&kind).read)?;
+        access::check_somewhere(&caller.scope, Self::PATH, declared(&kind).read)?;
         Ok((&caller.gateway.node.catalog, kind))
     }
 
@@ -131,7 +158,7 @@ impl Call for ListResourcesRequest {
 
     async fn check<'a>(&mut self, caller: &'a Caller) -> Found<'a, Self> {
         let kind = kind(&self.kind)?;
-        access::check(&caller.scope, Self::PATH, declared(&kind).read)?;
+        access::check_somewhere(&caller.scope, Self::PATH, declared(&kind).read)?;
         let page = Page::check(self.page.clone())?;
         let last = page.after.clone().map(String::from_utf8).transpose();
         let last =
@@ -164,7 +191,7 @@ impl Call for DeleteResourceRequest {
 
     async fn check<'a>(&mut self, caller: &'a Caller) -> Found<'a, Self> {
         let kind = kind(&self.kind)?;
-        access::check(&caller.scope, Self::PATH, declared(&kind).write)?;
+        access::check_somewhere(&caller.scope, Self::PATH, declared(&kind).write)?;
         Ok((&caller.gateway.node.catalog, ()))
     }
 

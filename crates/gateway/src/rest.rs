@@ -6,6 +6,7 @@
 
 mod answer;
 mod bulk;
+mod deployments;
 mod executions;
 mod flows;
 mod ids;
@@ -79,6 +80,8 @@ fn routes() -> Router<Arc<Rest>> {
         .route("/flows/multiple/stop", post(switch::stop_multiple))
         .route("/executions", get(executions::list))
         .route("/executions/{id}", get(executions::get))
+        .route("/v1/deployments", get(deployments::list))
+        .route("/v1/deployments/{flow}", post(deployments::deploy))
         .route("/v1/{kind}", get(resources::list))
         .route(
             "/v1/{kind}/{name}",
@@ -137,7 +140,11 @@ impl FromRequestParts<Arc<Rest>> for Caller {
 /// Checks the permission for a method. Clients of the Open Integration Hub expect this error before all others, so call
 /// it before you look at ids and bodies.
 pub(super) fn check<M: Method>(caller: &Caller) -> Result<(), HttpError> {
-    Ok(access::check(&caller.scope, M::PATH, M::PERMISSION)?)
+    Ok(access::check_somewhere(
+        &caller.scope,
+        M::PATH,
+        M::PERMISSION,
+    )?)
 }
 
 /// Reads the body of a request as JSON.

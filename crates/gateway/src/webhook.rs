@@ -36,7 +36,8 @@ use tidemill_node::{
 use tidemill_proto::v1::{StartExecutionRequest, TraceContext};
 use tidemill_rows::table::Message;
 use tidemill_types::{
-    FlowId,
+    FlowId, Scope,
+    environment::qualified,
     flow::{Authentication, Reply, WebhookSignature, WebhookTrigger},
     limits::REQUEST_ID_CHARS_MAX,
 };
@@ -198,7 +199,9 @@ impl Webhooks {
         if trigger.authentication == Authentication::Token {
             // Other headers do not count. Pages of other websites may call webhooks, and browsers would add cookies.
             let token = request.headers().get(AUTHORIZATION).cloned();
-            let signed_in = self.sign_in(&mut caller, &flow, token).await;
+            let signed_in = self
+                .sign_in(&mut caller, (&flow, &found.environment), token)
+                .await;
             credential = signed_in.map_err(|error| self.hidden(&caller, &flow, error))?;
         }
         let caller = &caller;
@@ -211,7 +214,7 @@ impl Webhooks {
         };
         let deadline = Instant::now() + reply::timeout_of(trigger);
         let checked = self
-            .check(caller, id, trigger, method, suffix, request)
+            .check(caller, &found, trigger, method, suffix, request)
             .await
             .map_err(|error| self.hidden(caller, &flow, error))?;
         // The body may have taken long to arrive.
@@ -258,7 +261,7 @@ impl Webhooks {
         let rows = stale(&caller.gateway.node.catalog, &caller.scope);
         // Without access control, there are no private flows.
         self.callers.access.needs_token()
-            && matches!(rows.named_flow(&name), Ok(Some((_, row))) if row.owners.is_private)
+            && matches!(rows.named_flow(&name), Ok(Some(found)) if found.row.owners.is_private)
     }
 
     /// Checks the token of a request to a flow that needs one. The journal then names the account of the token. Returns the
@@ -266,7 +269,7 @@ impl Webhooks {
     async fn sign_in(
         &self,
         caller: &mut Caller,
-        flow: &str,
+        (flow, environment): (&str, &str),
         token: Option<HeaderValue>,
     ) -> Result<Option<Credential>, HttpError> {
         let callers = &self.callers;
@@ -282,7 +285,11 @@ impl Webhooks {
         if scope.tenant != caller.scope.tenant {
             return Err(HttpError::not_found(flow));
         }
-        access::check(&scope, CALL, PERMISSION)
+        let there = Scope {
+            permissions: scope.permissions_in(environment),
+            ..scope.clone()
+        };
+        access::check(&there, CALL, PERMISSION)
             .map_err(|status| HttpError::of(&status, flow, ""))?;
         caller.scope.actor = scope.actor;
         Ok(signed_in.credential)
@@ -292,7 +299,7 @@ impl Webhooks {
     async fn check(
         &self,
         caller: &Caller,
-        id: FlowId,
+        found: &Trigger,
         trigger: &WebhookTrigger,
         method: webhook::Method,
         suffix: String,
@@ -308,7 +315,7 @@ impl Webhooks {
                 .or(config.webhook_flow_rate),
             tenant: config.webhook_tenant_rate,
         };
-        let owner = owner(caller, id);
+        let owner = owner(caller, found.flow);
         self.rates.check(owner, rate_limits, Instant::now())?;
         let (parts, body) = request.into_parts();
         let bytes_max = config.message_bytes_max;
@@ -321,7 +328,7 @@ impl Webhooks {
             body: body.bytes.clone(),
         };
         if let Some(signature) = &trigger.signature {
-            let secret = secret(config, id, signature)?;
+            let secret = secret(config, found, signature)?;
             webhook::verify(signature, &secret, &request, (node.clock)())
                 .map_err(|error| HttpError::forbidden(&error))?;
         }
@@ -390,22 +397,33 @@ fn headers(headers: &HeaderMap) -> Headers {
 }
 
 /// Returns the secret for a flow's signatures. Reading it for each request is cheap compared to a signature check.
+///
+/// Each environment has its own secret. Otherwise, a signed test could be sent to production again.
 fn secret(
     config: &Config,
-    flow: FlowId,
+    Trigger {
+        flow, environment, ..
+    }: &Trigger,
     signature: &WebhookSignature,
 ) -> Result<Secret, HttpError> {
     let (name, text) = if signature.secret.is_empty() {
-        let name = &signature.secret_env;
-        let text = if config.allows_secret_env(name) {
-            std::env::var(name).map_err(|error| error.to_string())
+        let name = match environment.as_str() {
+            "" => signature.secret_env.clone(),
+            other => format!(
+                "{}_{}",
+                signature.secret_env,
+                other.to_uppercase().replace('-', "_")
+            ),
+        };
+        let text = if config.allows_secret_env(&name) {
+            std::env::var(&name).map_err(|error| error.to_string())
         } else {
             Err("webhook.secret_env does not contain this variable".to_owned())
         };
         (name, text)
     } else {
-        let name = &signature.secret;
-        let text = config.webhook_secrets.get(name).map(SecretText::expose);
+        let name = qualified(&signature.secret, environment);
+        let text = config.webhook_secrets.get(&name).map(SecretText::expose);
         let missing = || "webhook.secrets has none of this name".to_owned();
         (name, text.map(str::to_owned).ok_or_else(missing))
     };

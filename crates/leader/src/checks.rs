@@ -11,7 +11,7 @@ use tidemill_node::clock;
 use tidemill_proto::v1;
 use tidemill_rows::table::Message;
 use tidemill_types::{
-    ExecutionId, FlowId, IdError,
+    ExecutionId, FlowId, IdError, environment,
     limits::{FLOW_NAME_CHARS_MAX, REASON_CHARS_MAX, REQUEST_ID_CHARS_MAX, TRACE_BYTES_MAX},
 };
 
@@ -122,7 +122,8 @@ impl Checks {
                 return Ok(FlowRef::Id(id));
             }
         }
-        Self::text(field, text, FLOW_NAME_CHARS_MAX)?;
+        let name = environment::split(text).map_or(text, |(name, _)| name);
+        Self::text(field, name, FLOW_NAME_CHARS_MAX)?;
         Ok(FlowRef::Name(text.to_owned()))
     }
 

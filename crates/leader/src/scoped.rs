@@ -3,17 +3,18 @@
 //! Everything that belongs to another tenant looks as if it did not exist, and so do private flows of others, with their
 //! executions and schedules.
 
+mod environments;
 mod executions;
 mod resource;
 
 use bytes::Bytes;
-use tidemill_core::{Owned as _, Rejection, Rows, RowsError};
+use tidemill_core::{Owned as _, Rejection, Rows, RowsError, catalog::FlowIn};
 use tidemill_rows::{
     Key, Stored,
     key::{PREFIX_LEN, TENANT_PREFIX_LEN},
     table::{
         ArmedFlowRow, ExecutionRow, FlowRow, armed_flow_key, execution_key, execution_of_key,
-        flow_by_name_key, flow_key, flow_of_key, flows_by_name_prefix,
+        flow_by_name_key, flow_key, flow_of_key, flows_by_name_prefix, owners_change_key,
     },
 };
 use tidemill_types::{ExecutionId, FlowId, SHORT_ID_BYTES, Scope, short_id};
@@ -29,6 +30,8 @@ use crate::{
 pub struct Scoped<R = PartitionReader> {
     rows: R,
     scope: Scope,
+    /// If set, lists of executions leave out the other environments.
+    only_in: Option<String>,
 }
 
 /// The rows of one flow or execution that the caller sees.
@@ -38,13 +41,17 @@ pub struct OwnRows<'a> {
     ids: [[u8; 16]; 2],
 }
 
-/// A flow in the catalog, with access to its draft, its versions and its deployment.
+/// A flow in the catalog, with access to its draft and its versions.
 pub type FoundFlow<'a> = (FlowId, FlowRow, OwnRows<'a>);
 
 impl<R: Rows + Sync> Scoped<R> {
     pub fn new(rows: R, scope: &Scope) -> Self {
         let scope = scope.clone();
-        Self { rows, scope }
+        Self {
+            rows,
+            scope,
+            only_in: None,
+        }
     }
 
     /// Returns who reads the rows.
@@ -52,19 +59,14 @@ impl<R: Rows + Sync> Scoped<R> {
         &self.scope
     }
 
-    /// Finds a flow in the catalog.
+    /// Finds a flow in the catalog, whatever environment the caller names.
     pub fn flow(&self, flow: &FlowRef) -> CheckResult<FoundFlow<'_>> {
-        let found = match flow {
-            FlowRef::Id(id) => self.flow_row(*id)?.map(|row| (*id, row)),
-            FlowRef::Name(name) => self.named_flow(name)?,
-        };
-        let not_found = || AskError::Rejected(Rejection::FlowNotFound(flow.to_string()));
-        let (id, row) = found.ok_or_else(not_found)?;
+        let FlowIn { flow: id, row, .. } = self.flow_in(flow)?;
         Ok((id, row, self.own([id.0, id.0])))
     }
 
-    /// Returns the flow with this name or short id.
-    pub fn named_flow(&self, name: &str) -> CheckResult<Option<(FlowId, FlowRow)>> {
+    /// Returns the flow with exactly this name or short id.
+    fn plain_flow(&self, name: &str) -> CheckResult<Option<(FlowId, FlowRow)>> {
         if let Some(short) = short_id(name) {
             let first = flow_key(FlowId(padded(short)));
             let is_seen = |row: &FlowRow| Ok(row.is_seen_by(&self.scope));
@@ -119,18 +121,29 @@ impl<R: Rows + Sync> Scoped<R> {
     }
 
     /// Returns the row of a flow that the caller has just changed. The caller may not see the flow any more.
-    pub fn changed_flow(&self, id: FlowId) -> CheckResult<Option<(FlowRow, OwnRows<'_>)>> {
+    /// Also returns whether the home partitions of all its deployments know its owners.
+    pub fn changed_flow(&self, id: FlowId) -> CheckResult<Option<(FlowRow, bool)>> {
         let row: Option<FlowRow> = stored(&self.rows, &flow_key(id))?;
-        let row = row.filter(|row| row.tenant == self.scope.tenant);
-        Ok(row.map(|row| (row, self.own([id.0, id.0]))))
+        let Some(row) = row.filter(|row| row.tenant == self.scope.tenant) else {
+            return Ok(None);
+        };
+        let mut are_known = true;
+        for id in row.deployment_ids(id) {
+            are_known &= get(&self.rows, &owners_change_key(id))?.is_none();
+        }
+        Ok(Some((row, are_known)))
     }
 
     /// Finds a flow in its home partition. Also returns access to its versions, schedule and list of executions there.
-    /// Returns `None` if the flow was never armed.
+    /// Returns `None` if the flow was never armed. Rejects callers with the permission only for other environments.
     pub fn armed_flow(&self, id: FlowId) -> CheckResult<Option<(ArmedFlowRow, OwnRows<'_>)>> {
         let row: Option<ArmedFlowRow> = stored(&self.rows, &armed_flow_key(id))?;
-        let row = row.filter(|row| row.is_seen_by(&self.scope));
-        Ok(row.map(|row| (row, self.own([id.0, id.0]))))
+        Ok(match row {
+            Some(row) if row.is_open_to(&self.scope).map_err(AskError::Rejected)? => {
+                Some((row, self.own([id.0, id.0])))
+            }
+            _ => None,
+        })
     }
 
     /// Finds an execution. Also returns access to its steps and messages, and to the versions of its flow.
@@ -345,7 +358,11 @@ mod tests {
             let rows = Scoped::new(rows_of(&owners), &scope(OTHER, actor));
             for name in ["same", &short()] {
                 let found = rows.named_flow(name).expect("readable");
-                assert_eq!(found.map(|(id, _)| id), is_seen.then_some(own), "{actor}");
+                assert_eq!(
+                    found.map(|found| found.flow),
+                    is_seen.then_some(own),
+                    "{actor}"
+                );
             }
             assert_eq!(listed(&rows, None).len(), usize::from(is_seen));
             let hidden = rows.flows(true, None, 9, |_| true).expect("readable");
@@ -369,7 +386,7 @@ mod tests {
             let (own, other, unknown) = (flow_of(tenant), flow_of(other), flow_of(TenantId(8)));
             for name in ["same", short.as_str()] {
                 let found = rows.named_flow(name).expect("readable");
-                assert_eq!(found.map(|(id, _)| id), Some(own), "{name}");
+                assert_eq!(found.map(|found| found.flow), Some(own), "{name}");
             }
             assert_eq!(listed(&rows, None), [("same".to_owned(), own)]);
             assert!(listed(&rows, Some("same")).is_empty());

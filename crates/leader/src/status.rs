@@ -76,6 +76,11 @@ pub fn status(error: AskError) -> Status {
                 | Rejection::NothingPublished(_)
                 | Rejection::VersionNotFound { .. }
                 | Rejection::WrongStatus { .. }
+                | Rejection::WrongStatusElsewhere { .. }
+                | Rejection::NotDeployed(_)
+                | Rejection::OtherVersion { .. }
+                | Rejection::TakenBack { .. }
+                | Rejection::PermissionElsewhere { .. }
                 | Rejection::ResourceNotFound { .. }
                 | Rejection::ResourceInUse { .. }
                 | Rejection::ResourceExists { .. }

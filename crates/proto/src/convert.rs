@@ -11,6 +11,7 @@ pub use execution::{
     step_state, step_state_filter,
 };
 pub use flow::{
-    FlowText, flow, flow_owners, flow_status, flow_status_filter, flow_version, flow_without_draft,
+    FlowText, flow_owners, flow_status, flow_status_filter, flow_version, flow_without_draft,
+    with_draft,
 };
 pub use time::{timestamp, timestamp_from};

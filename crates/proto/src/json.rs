@@ -125,6 +125,7 @@ mod tests {
                 display_name: "Ada".to_owned(),
                 grants: vec![Grant {
                     role: "viewer".to_owned(),
+                    environments: Vec::new(),
                 }],
                 ..User::default()
             })),

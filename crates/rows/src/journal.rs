@@ -95,6 +95,13 @@ pub mod kind {
     pub const FLOW_MODIFIED: &str = "flow.modified";
     /// The owners of a flow were changed. `detail` lists the new ones.
     pub const FLOW_OWNERS_CHANGED: &str = "flow.owners_changed";
+    /// A flow has got a deployment in another environment than `default`. `flow` is the id of the deployment. `detail` has
+    /// the id of the flow, a space, and its name with the environment.
+    pub const FLOW_DEPLOYED: &str = "flow.deployed";
+    /// Somebody has taken a version back. `detail` is the reason.
+    pub const FLOW_TAKEN_BACK: &str = "flow.taken_back";
+    /// A pipeline has put a deployment into the group in `detail`.
+    pub const FLOW_GROUPED: &str = "flow.grouped";
     /// A flow was deleted.
     pub const FLOW_DELETED: &str = "flow.deleted";
     /// Ledger rows were removed after their retention. `number` is the number of rows.

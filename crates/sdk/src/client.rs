@@ -61,6 +61,7 @@ pub struct ClientBuilder {
     discover: bool,
     token: Option<Token>,
     ca: Option<Vec<u8>>,
+    environment: String,
 }
 
 impl ClientBuilder {
@@ -112,6 +113,14 @@ impl ClientBuilder {
     #[must_use]
     pub fn ca(mut self, pem: impl Into<Option<Vec<u8>>>) -> Self {
         self.ca = pem.into();
+        self
+    }
+
+    /// Sets the environment of flows whose names do not end with one, and of lists. With `staging`, the flow `orders` means
+    /// `orders@staging`. Ids and the names of resources stay as they are. Default: none.
+    #[must_use]
+    pub fn environment(mut self, name: impl Into<String>) -> Self {
+        self.environment = name.into();
         self
     }
 
@@ -179,6 +188,7 @@ impl Client {
             discover: true,
             token: None,
             ca: None,
+            environment: String::new(),
         }
     }
 

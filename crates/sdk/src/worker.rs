@@ -8,6 +8,7 @@ use std::{collections::HashMap, fmt, future::Future, pin::Pin, sync::Arc, time::
 
 use thiserror::Error;
 use tidemill_proto::v1::{ComponentFunction, Hello};
+use tidemill_types::environment;
 
 use crate::{
     client::{Client, ClientBuilder},
@@ -119,6 +120,7 @@ pub struct WorkerBuilder {
     drain_timeout: Duration,
     instance: String,
     sessions: u64,
+    environment: String,
 }
 
 /// A worker with valid settings.
@@ -143,6 +145,7 @@ impl Worker {
             drain_timeout: DRAIN_TIMEOUT,
             instance: format!("{:032x}", rand::random::<u128>()),
             sessions: 0,
+            environment: String::new(),
         }
     }
 
@@ -158,6 +161,13 @@ impl WorkerBuilder {
     #[must_use]
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = name.into();
+        self
+    }
+
+    /// Sets the environment whose steps the worker runs, such as `staging`. `*` means all. Default: `default`.
+    #[must_use]
+    pub fn environment(mut self, name: impl Into<String>) -> Self {
+        self.environment = name.into();
         self
     }
 
@@ -264,6 +274,11 @@ impl WorkerBuilder {
                 format!("{LEASE_MIN:?} to {LEASE_MAX:?} is allowed"),
             );
         }
+        if !["", environment::ALL].contains(&&*self.environment)
+            && !environment::is_name(&self.environment)
+        {
+            return refuse("environment", environment::NAME_RULE.to_owned());
+        }
         let lease_ms = u32::try_from(self.lease.as_millis()).expect("an hour of ms fits 32 bits");
         Ok(Worker {
             client: self.client.lazy()?,
@@ -273,6 +288,7 @@ impl WorkerBuilder {
                 lease_ms,
                 instance: self.instance,
                 session: self.sessions,
+                environment: self.environment,
                 ..Hello::default()
             },
             functions: self.functions,

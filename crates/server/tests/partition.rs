@@ -55,6 +55,7 @@ async fn arm(running: &Running) -> FlowId {
         without_workers: true,
         owners: Default::default(),
         started_by: Default::default(),
+        environment: Default::default(),
     });
     let reply = running.node.partitions[0].ask(arm).await;
     assert_eq!(reply, Ok(PartitionReply::Done { changed: true }));

@@ -32,7 +32,7 @@ use tidemill_rows::table::{
     DeploymentRow, FlowDeletionRow, FlowOwners, FlowRow, FlowStatus, FlowVersionRow,
     deployment_key, flow_deletion_key, flow_key, flow_version_key, owners_change_key,
 };
-use tidemill_types::{FlowId, TenantId, limits::HAND_OVERS_MAX};
+use tidemill_types::{FlowId, TenantId, environment::qualified, limits::HAND_OVERS_MAX};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep_until},
@@ -233,14 +233,16 @@ async fn attempt(
             HomeAnswer::Retry(reason) => Err(AskError::Unavailable(reason)),
         };
     };
-    let row: FlowRow = stored(&applied, &flow_key(deployment.flow))?
+    let mut row: FlowRow = stored(&applied, &flow_key(deployment.flow))?
         .ok_or_else(|| AskError::Corrupt(format!("the flow of {flow} is missing")))?;
+    // Partitions know only deployments.
+    row.name = qualified(&row.name, &deployment.environment);
     let has_new_owners = get(&applied, &owners_change_key(flow))?.is_some();
     let activation = deployment.activation;
     let answer = match deployment.status {
         FlowStatus::Active | FlowStatus::Inactive if has_new_owners => {
             let revision = row.owners.revision;
-            match change_owners(node, flow, row).await {
+            match change_owners(node, flow, row, &deployment).await {
                 HomeAnswer::Done => CatalogCommand::OwnersKnown { flow, revision },
                 HomeAnswer::Rejected(reason)
                 | HomeAnswer::NotServed(reason)
@@ -248,7 +250,7 @@ async fn attempt(
             }
         }
         FlowStatus::Active | FlowStatus::Inactive => return Ok(None),
-        FlowStatus::Stopping => match disarm(node, flow, &deployment).await {
+        FlowStatus::Stopping => match disarm(node, flow, row, &deployment).await {
             HomeAnswer::Done => CatalogCommand::Disarmed { flow, activation },
             // Whatever the answer, the flow still runs. Its status must not become `inactive` yet.
             HomeAnswer::Rejected(reason)
@@ -317,6 +319,7 @@ async fn arm(
         tenant: row.tenant.0,
         owners: Some(message(&row.owners)),
         started_by: deployment.started_by.to_string(),
+        environment: deployment.environment.to_string(),
     };
     let command = PartitionCommand::Arm(ArmFlow {
         flow,
@@ -329,6 +332,7 @@ async fn arm(
         without_workers: deployment.without_workers,
         owners: row.owners,
         started_by: deployment.started_by.clone(),
+        environment: deployment.environment.clone(),
     });
     change_home(node, flow, command, |channel| {
         let request = request.clone();
@@ -337,18 +341,24 @@ async fn arm(
     .await
 }
 
-async fn disarm(node: &Node, flow: FlowId, row: &DeploymentRow) -> HomeAnswer {
+async fn disarm(node: &Node, flow: FlowId, row: FlowRow, deployment: &DeploymentRow) -> HomeAnswer {
     let request = DisarmRequest {
         flow_id: flow.to_string(),
-        activation: row.activation,
-        cancel_running: row.cancel_running,
+        activation: deployment.activation,
+        cancel_running: deployment.cancel_running,
         tenant: row.tenant.0,
+        name: row.name.clone(),
+        owners: Some(message(&row.owners)),
+        environment: deployment.environment.to_string(),
     };
     let command = PartitionCommand::Disarm(DisarmFlow {
         flow,
         tenant: row.tenant,
-        activation: row.activation,
-        cancel_running: row.cancel_running,
+        activation: deployment.activation,
+        cancel_running: deployment.cancel_running,
+        name: row.name,
+        owners: row.owners,
+        environment: deployment.environment.clone(),
     });
     change_home(node, flow, command, |channel| {
         let request = request.clone();
@@ -357,14 +367,21 @@ async fn disarm(node: &Node, flow: FlowId, row: &DeploymentRow) -> HomeAnswer {
     .await
 }
 
-async fn change_owners(node: &Node, flow: FlowId, row: FlowRow) -> HomeAnswer {
+async fn change_owners(
+    node: &Node,
+    flow: FlowId,
+    row: FlowRow,
+    deployment: &DeploymentRow,
+) -> HomeAnswer {
     let request = ChangeOwnersRequest {
         flow_id: flow.to_string(),
         owners: Some(message(&row.owners)),
         tenant: row.tenant.0,
         name: row.name.clone(),
+        environment: deployment.environment.to_string(),
     };
     let command = PartitionCommand::ChangeOwners {
+        environment: deployment.environment.clone(),
         flow,
         tenant: row.tenant,
         name: row.name,

@@ -17,7 +17,7 @@ use anyhow::Context as _;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tidemill_node::config::{Config, PythonOptions};
 use tidemill_types::{
-    Permissions, Scope,
+    Permissions, Scope, environment,
     token::{TokenKind, TokenText},
 };
 use tokio::{
@@ -227,6 +227,7 @@ impl Start {
             .arg0("tidemill")
             .args(["worker", "python", "--stop-at-eof", "--only-endpoint"])
             .args(["--endpoint", &self.endpoint])
+            .args(["--environment", environment::ALL])
             .arg("--folder")
             .arg(&self.folder)
             .arg("--uv")

@@ -16,6 +16,7 @@ mod control;
 mod credentials;
 mod credits;
 mod ends;
+mod environment;
 #[doc(hidden)]
 pub mod fuzz;
 mod hub;

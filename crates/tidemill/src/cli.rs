@@ -3,7 +3,7 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Parser, Subcommand};
-use tidemill_types::duration::FlowDuration;
+use tidemill_types::{duration::FlowDuration, environment};
 
 use crate::{commands, output::Format};
 
@@ -20,6 +20,7 @@ Examples:
   tidemill worker example                        a worker that serves the sample components
   tidemill flow validate orders.yaml             check a file; needs no server
   tidemill flow apply orders.yaml --publish --start
+  tidemill deploy orders --from staging          start the version that runs in staging
   tidemill code push signup.py                   run a Python file at an address of its own
   tidemill execution start orders --data '{\"n\": 1}' --wait
   tidemill execution watch exe_01k…              show the steps as they run
@@ -52,6 +53,10 @@ pub struct Global {
     /// File that contains your token; TIDEMILL_TOKEN can contain the token itself. Not necessary after `tidemill login`.
     #[arg(long, global = true, env = "TIDEMILL_TOKEN_FILE", value_name = "FILE", help_heading = COMMON)]
     pub token_file: Option<PathBuf>,
+    /// Environment of flows and connections whose names do not end with one, and of workers. With staging, `orders` means
+    /// `orders@staging`.
+    #[arg(long, global = true, env = "TIDEMILL_ENVIRONMENT", default_value = "", hide_default_value = true, value_parser = environment_name, value_name = "NAME", help_heading = COMMON)]
+    pub environment: String,
     /// Output format. JSON is one document, or one document per line if the command streams its results.
     #[arg(long, global = true, value_enum, default_value_t = Format::Table, help_heading = COMMON)]
     pub output: Format,
@@ -81,6 +86,7 @@ pub enum Command {
     Describe(commands::resource::describe::Describe),
     Apply(commands::resource::apply::Apply),
     Diff(commands::resource::diff::Diff),
+    Deploy(commands::deploy::Deploy),
     Delete(commands::resource::delete::Delete),
     /// List and test the connections to other APIs, and take their secrets away.
     #[command(subcommand)]
@@ -122,6 +128,14 @@ pub enum Command {
     #[command(subcommand)]
     Worker(commands::worker::Worker),
     Completions(commands::completions::Completions),
+}
+
+/// Checks the name of an environment. Workers can also have `*`, for all.
+fn environment_name(text: &str) -> Result<String, &'static str> {
+    let is_valid = ["", environment::ALL].contains(&text) || environment::is_name(text);
+    is_valid
+        .then(|| text.to_owned())
+        .ok_or(environment::NAME_RULE)
 }
 
 /// Parses a duration with its unit.

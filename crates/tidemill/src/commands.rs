@@ -1,5 +1,7 @@
 //! One file per command.
 
+use tidemill_types::environment;
+
 use crate::{cli::Command, context::Context, failure::Failure};
 
 pub mod access;
@@ -10,6 +12,7 @@ pub mod cluster;
 pub mod code;
 pub mod completions;
 pub mod connection;
+pub mod deploy;
 pub mod dev;
 pub mod execution;
 pub mod flow;
@@ -28,6 +31,11 @@ pub mod whoami;
 pub mod worker;
 
 pub async fn run(command: Command, context: &Context) -> Result<(), Failure> {
+    if context.environment == environment::ALL && !matches!(command, Command::Worker(_)) {
+        return Err(Failure::usage(
+            "--environment: only workers can have all environments",
+        ));
+    }
     match command {
         Command::Dev(dev) => dev.run(context).await,
         Command::Server(server) => server.run(context).await,
@@ -40,6 +48,7 @@ pub async fn run(command: Command, context: &Context) -> Result<(), Failure> {
         Command::Describe(describe) => describe.run(context).await,
         Command::Apply(apply) => apply.run(context).await,
         Command::Diff(diff) => diff.run(context).await,
+        Command::Deploy(deploy) => deploy.run(context).await,
         Command::Delete(delete) => delete.run(context).await,
         Command::Connection(connection) => connection.run(context).await,
         Command::Secrets(secrets) => secrets.run(context).await,

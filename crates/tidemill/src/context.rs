@@ -2,7 +2,9 @@
 
 use std::{ffi::OsString, path::PathBuf, time::Duration};
 
+use tidemill_core::resource;
 use tidemill_sdk::{Client, ClientBuilder, ClientError, Method, Token};
+use tidemill_types::environment;
 use tokio::time::{Instant, sleep};
 
 use crate::{cli::Global, failure::Failure, logins::Logins, output::Output};
@@ -30,6 +32,8 @@ pub struct Context {
     /// The same, if the user has set it.
     pub timeout_given: Option<Duration>,
     pub output: Output,
+    /// The environment that the user has chosen, also `default`. Empty if there is none.
+    pub environment: String,
     token_file: Option<PathBuf>,
     ca: Option<PathBuf>,
 }
@@ -41,9 +45,25 @@ impl Context {
             timeout: global.timeout.unwrap_or(TIMEOUT_DEFAULT),
             timeout_given: global.timeout,
             output,
+            environment: global.environment.clone(),
             token_file: global.token_file.clone(),
             ca: global.ca.clone(),
         }
+    }
+
+    /// Returns the name of a resource in the chosen environment, if each environment has its own of this kind.
+    pub fn resource_name(&self, kind: &str, name: String) -> String {
+        let spec = resource::kind(kind).ok();
+        if spec.is_some_and(|spec| resource::declared(&spec).in_environment) {
+            environment::by_default(&name, &self.environment)
+        } else {
+            name
+        }
+    }
+
+    /// Returns the name that the flow of a document has in the chosen environment.
+    pub fn flow_name(&self, name: &str) -> String {
+        environment::qualified(name, &self.environment)
     }
 
     /// Returns the caller's token: from the file if there is one, otherwise from `TIDEMILL_TOKEN`, otherwise from
@@ -88,6 +108,7 @@ impl Context {
         Ok(client
             .token(token)
             .ca(self.ca()?)
+            .environment(&self.environment)
             .timeout(self.timeout)
             .connect_timeout(self.timeout.min(CONNECT_TIMEOUT_MAX)))
     }
@@ -197,6 +218,7 @@ mod tests {
                 token_file: None,
                 output: Format::Table,
                 timeout,
+                environment: String::new(),
             };
             let context = Context::new(&global, Output::new(Format::Table));
             let failure = Failure::failed("X", message);

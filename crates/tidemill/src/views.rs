@@ -8,6 +8,7 @@ use tidemill_sdk::api::{
     Message, Step, StepError, StepState,
 };
 use tidemill_types::account_name;
+use tidemill_types::environment;
 
 use crate::table::{Cell, Style};
 
@@ -138,6 +139,7 @@ pub fn flow(flow: &Flow) -> Value {
         "active_version": flow.active_version,
         "previous_version": flow.previous_version,
         "partition": flow.partition,
+        "environment": environment::shown(&flow.environment),
         "created_at": optional(time(flow.created_at.as_ref())),
         "updated_at": optional(time(flow.updated_at.as_ref())),
     });
@@ -191,6 +193,7 @@ pub fn execution(execution: &Execution) -> Value {
         "flow_id": execution.flow_id,
         "flow_name": execution.flow_name,
         "flow_version": execution.flow_version,
+        "environment": environment::shown(&execution.environment),
         "trigger": execution_trigger(execution.trigger()),
         "state": execution_state(execution.state()).0,
         "reason": execution.reason,

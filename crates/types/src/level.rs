@@ -35,6 +35,9 @@ pub enum Feature {
     /// Partitions remember request ids for longer than the executions. An older leader would not know the timers that
     /// remove them, and stop.
     KeptRequests = 11,
+    /// Flows run in several environments, and versions can be taken back. An older leader would send the steps of `staging`
+    /// to the workers of production, and an older node would let a grant for one environment count in all.
+    Environments = 12,
 }
 
 impl Feature {
@@ -58,7 +61,7 @@ impl Levels {
     /// The levels that this release knows. Level 0 is a cluster without any [`Feature`].
     pub const KNOWN: Self = Self {
         min: 0,
-        max: Feature::KeptRequests.level(),
+        max: Feature::Environments.level(),
     };
 
     /// Returns why a node with these levels cannot work in a cluster of this level, and what to do. Returns `None` if

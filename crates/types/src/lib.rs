@@ -5,6 +5,7 @@
 pub mod address;
 pub mod credential;
 pub mod duration;
+pub mod environment;
 pub mod error;
 pub mod flow;
 pub mod id;

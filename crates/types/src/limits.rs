@@ -111,6 +111,12 @@ pub const RESOURCE_LABEL_VALUE_CHARS_MAX: usize = 200;
 pub const RESOURCE_TEXT_CHARS_MAX: usize = 1_000;
 /// Maximum number of roles that one account has.
 pub const GRANTS_MAX: usize = 100;
+/// Maximum number of environments that a tenant has besides `default`.
+pub const ENVIRONMENTS_MAX: usize = 20;
+/// Maximum length of the name of an environment.
+pub const ENVIRONMENT_NAME_CHARS_MAX: usize = 32;
+/// Maximum number of earlier versions to which a deployment can go back, and of those that it remembers as taken back.
+pub const VERSIONS_REMEMBERED_MAX: usize = 10;
 /// Maximum number of accounts that own one flow.
 pub const FLOW_OWNERS_MAX: usize = 32;
 /// Maximum number of private flows that one account has created, and of those that others share with it.

@@ -51,6 +51,9 @@ pub struct ScheduleSpec {
     /// Maximum delay of an occurrence. Each occurrence has a fixed delay, which differs from the others'.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub jitter: Option<DurationText>,
+    /// The environments in which the schedule fires. Empty means all in which the flow runs.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub environments: Vec<String>,
 }
 
 impl ScheduleSpec {
@@ -76,6 +79,12 @@ impl ScheduleSpec {
         self
     }
 
+    /// Returns whether the schedule fires in this environment.
+    pub fn fires_in(&self, environment: &str) -> bool {
+        let name = crate::environment::shown(environment);
+        self.environments.is_empty() || self.environments.iter().any(|known| known == name)
+    }
+
     fn empty() -> Self {
         Self {
             cron: None,
@@ -88,6 +97,7 @@ impl ScheduleSpec {
             start_at: None,
             end: None,
             jitter: None,
+            environments: Vec::new(),
         }
     }
 }

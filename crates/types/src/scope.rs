@@ -2,7 +2,7 @@
 //!
 //! A node creates the scope when a request arrives, and passes it on with the request, also to other nodes.
 
-use std::{fmt, sync::Arc};
+use std::{collections::BTreeMap, fmt, sync::Arc};
 
 /// A tenant. Everything that people define belongs to exactly one tenant, and nobody sees the data of another one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -30,12 +30,20 @@ pub struct Scope {
     pub tenant: TenantId,
     /// The caller's name in the journal, such as `user:7`.
     pub actor: Arc<str>,
-    /// What the caller may do.
+    /// What the caller may do in all environments.
     pub permissions: Permissions,
+    /// What else the caller may do in some environments. `None` for most callers.
+    pub environments: Option<Arc<EnvironmentPermissions>>,
+    /// The permissions that the present call needs in the environment of each flow that it touches. Only set for callers
+    /// with `environments`: the others have passed the same check when the call began.
+    pub needed: Permissions,
     /// Permissions that the caller's account has, but this login or token lacks. Only error messages and `whoami` use them,
     /// and only the node that the client has called knows them.
     pub withheld: Permissions,
 }
+
+/// Permissions by the stored names of their environments.
+pub type EnvironmentPermissions = BTreeMap<String, Permissions>;
 
 impl Scope {
     /// Returns the scope of all requests on a node without access control: everything is allowed in the tenant `default`.
@@ -45,15 +53,58 @@ impl Scope {
             tenant: TenantId::DEFAULT,
             actor: "client".into(),
             permissions: Permissions::ALL,
+            environments: None,
+            needed: Permissions::default(),
             withheld: Permissions::default(),
         }
     }
 
-    /// Returns whether the caller has the permission with this name, such as `flows.read`.
+    /// Returns whether the caller has the permission with this name, such as `flows.read`, in all environments.
     #[must_use]
     pub fn has(&self, permission: &str) -> bool {
         let needed = Permissions::named(permission);
         needed.is_some_and(|needed| self.permissions.contains(needed))
+    }
+
+    /// Returns whether the caller has this permission in an environment.
+    #[must_use]
+    pub fn has_in(&self, permission: &str, environment: &str) -> bool {
+        let needed = Permissions::named(permission);
+        needed.is_some_and(|needed| self.permissions_in(environment).contains(needed))
+    }
+
+    /// Returns whether the caller has this permission in at least one environment.
+    #[must_use]
+    pub fn has_somewhere(&self, permission: &str) -> bool {
+        let needed = Permissions::named(permission);
+        needed.is_some_and(|needed| self.somewhere().contains(needed))
+    }
+
+    /// Returns what the caller may do in an environment.
+    #[must_use]
+    pub fn permissions_in(&self, environment: &str) -> Permissions {
+        let more = self
+            .environments
+            .as_ref()
+            .and_then(|all| all.get(environment));
+        self.permissions.and(more.copied().unwrap_or_default())
+    }
+
+    /// Returns what the caller may do in at least one environment.
+    #[must_use]
+    pub fn somewhere(&self) -> Permissions {
+        let more = self.environments.iter().flat_map(|all| all.values());
+        more.copied().fold(self.permissions, Permissions::and)
+    }
+
+    /// Returns the scope with which the caller creates and deletes logins and tokens of its own account. These can do
+    /// nothing in other environments than the account, so permissions in some environments are enough.
+    #[must_use]
+    pub fn for_own_account(&self) -> Self {
+        Self {
+            permissions: self.somewhere(),
+            ..self.clone()
+        }
     }
 
     /// Returns whether the caller is a user or a service account. Otherwise, it is a webhook, the server itself, or any
@@ -130,6 +181,22 @@ const OF_CLUSTER: [&str; 5] = [
     "cluster.backup",
 ];
 
+/// The permissions to run flows and to use connections. A grant can limit them to some environments.
+const IN_ENVIRONMENT: [&str; 9] = [
+    "flows.control",
+    "executions.read",
+    "executions.data",
+    "executions.start",
+    "executions.control",
+    "webhooks.execute",
+    "tasks.work",
+    "connections.use",
+    "connections.write",
+];
+
+/// The permissions that such a grant gives everywhere, because all environments share drafts and versions.
+const OF_ALL_ENVIRONMENTS: [&str; 2] = ["flows.read", "flows.write"];
+
 impl Permissions {
     /// All permissions, including those of later releases.
     pub const ALL: Self = Self(u64::MAX);
@@ -141,8 +208,20 @@ impl Permissions {
         if tenant == TenantId::DEFAULT {
             return Self::ALL;
         }
-        let of_cluster = OF_CLUSTER.iter().filter_map(|name| Self::named(name));
-        Self(!of_cluster.fold(Self::default(), Self::and).0)
+        Self::ALL.without(Self::all_named(&OF_CLUSTER))
+    }
+
+    /// Returns what a role with these permissions gives if its grant names environments: first everywhere, then only in
+    /// these environments. Its other permissions, such as `access.write`, do not count at all.
+    #[must_use]
+    pub fn split_by_environment(self) -> (Self, Self) {
+        let part = |names| self.limited_to(Self::all_named(names));
+        (part(&OF_ALL_ENVIRONMENTS), part(&IN_ENVIRONMENT))
+    }
+
+    fn all_named(names: &[&str]) -> Self {
+        let known = names.iter().filter_map(|name| Self::named(name));
+        known.fold(Self::default(), Self::and)
     }
 
     /// Returns the permission with this name, such as `flows.read`. Returns `None` if there is no such permission.

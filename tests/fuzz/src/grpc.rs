@@ -85,6 +85,7 @@ pub const REQUESTS: &[(&str, Read)] = &{
         ReadBackupRequest
         GetTaskFieldsRequest GetNodeStateRequest PushCodeRequest
         GetCodeSettingsRequest ChangeCodeSettingsRequest DeleteExecutionsRequest
+        DeployFlowRequest
     );
     let mut all = [checked[0]; 3 + REST.len()];
     let mut at = 0;

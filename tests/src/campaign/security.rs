@@ -157,6 +157,7 @@ impl Credentials {
         let account = ServiceAccount {
             grants: vec![Grant {
                 role: "worker".to_owned(),
+                environments: Vec::new(),
             }],
             ..ServiceAccount::default()
         };

@@ -11,6 +11,7 @@ fn administrator() -> Spec {
     Spec::User(User {
         grants: vec![Grant {
             role: "admin".to_owned(),
+            environments: Vec::new(),
         }],
         ..User::default()
     })

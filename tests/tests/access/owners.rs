@@ -24,7 +24,10 @@ fn names_a_flow(line: &str) -> bool {
 fn user(role: &str) -> Spec {
     let role = role.to_owned();
     Spec::User(User {
-        grants: vec![Grant { role }],
+        grants: vec![Grant {
+            role,
+            environments: Vec::new(),
+        }],
         ..User::default()
     })
 }

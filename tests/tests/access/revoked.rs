@@ -135,6 +135,7 @@ async fn calls_that_wait_end_with_their_token() -> Result<()> {
     let admin = |disabled| {
         let grants = vec![Grant {
             role: "admin".into(),
+            environments: Vec::new(),
         }];
         Spec::User(User {
             grants,
@@ -174,6 +175,7 @@ async fn thief_of_a_worker_token_gets_and_keeps_no_task_after_its_end() -> Resul
     let service = ServiceAccount {
         grants: vec![Grant {
             role: "worker".into(),
+            environments: Vec::new(),
         }],
         ..ServiceAccount::default()
     };

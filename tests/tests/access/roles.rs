@@ -23,6 +23,8 @@ pub(super) const ROUTES: &[(&str, &str)] = &[
     ("POST /flows/multiple/stop", "flows.control"),
     ("GET /executions", "executions.read"),
     ("GET /executions/x", "executions.read"),
+    ("GET /v1/deployments", "flows.read"),
+    ("POST /v1/deployments/x", "flows.control"),
     ("GET /v1/environment", "flows.read"),
     ("GET /v1/user/x", "access.read"),
     ("DELETE /v1/user/x", "access.write"),

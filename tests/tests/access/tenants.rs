@@ -423,6 +423,7 @@ async fn tenant_does_not_notice_what_another_tenant_has() -> Result<()> {
     // Another worker of the same tenant names the task too, but has not received it.
     let grants = vec![Grant {
         role: "worker".into(),
+        environments: Vec::new(),
     }];
     let account = ServiceAccount {
         grants,

@@ -113,6 +113,7 @@ fn hello() -> api::Hello {
         instance: "i1".to_owned(),
         session: 2,
         holds: vec![task()],
+        environment: String::new(),
     }
 }
 
@@ -290,6 +291,7 @@ fn peers(seeds: &mut Vec<Seed>) {
             is_private: true,
             revision: 2,
         }),
+        environment: "staging".to_owned(),
     };
     for (kind, name, bytes) in [
         (0, "append", append.encode_to_vec()),

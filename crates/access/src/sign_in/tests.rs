@@ -25,6 +25,7 @@ fn table(revision: u64, disabled: bool) -> Table {
     let token = TokenText::new(TokenKind::Personal, [1; 32]);
     let grant = v1::Grant {
         role: "auditor".into(),
+        environments: Vec::new(),
     };
     let specs = [
         Spec::User(v1::User {
@@ -49,7 +50,11 @@ fn table(revision: u64, disabled: bool) -> Table {
 
 fn credential(token: u8) -> Option<Credential> {
     let token = TokenHash::of_request(&request(token)).ok()?;
-    Some(Credential { token, revision: 1 })
+    Some(Credential {
+        token,
+        revision: 1,
+        reach: 0,
+    })
 }
 
 fn access() -> Arc<Access> {
@@ -195,7 +200,10 @@ fn worker_token_ends_with_its_account_or_its_permission() {
     let worker = |revision, role: &str, disabled| {
         let text = TokenText::new(TokenKind::Service, [1; 32]);
         let account = v1::ServiceAccount {
-            grants: vec![v1::Grant { role: role.into() }],
+            grants: vec![v1::Grant {
+                role: role.into(),
+                environments: Vec::new(),
+            }],
             disabled,
             ..v1::ServiceAccount::default()
         };

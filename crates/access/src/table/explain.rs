@@ -24,17 +24,23 @@ impl Table {
         let account = own.accounts.get(principal)?;
         let needed = Permissions::named(permission)?;
         let mut reasons = Vec::new();
-        for role in &account.roles {
-            let includes = if own.role(role).contains(needed) {
-                "includes"
+        for grant in &account.grants {
+            let (role, environments) = (&grant.role, grant.environments.join(", "));
+            let (shared, there) = own.role(role).split_by_environment();
+            let rest = if !own.role(role).contains(needed) {
+                format!("does not include {permission}")
+            } else if environments.is_empty() || shared.contains(needed) {
+                format!("includes {permission}")
+            } else if there.contains(needed) {
+                format!("includes {permission}, but only in these environments: {environments}")
             } else {
-                "does not include"
+                format!(
+                    "includes {permission}, but a grant that names environments does not give it"
+                )
             };
-            reasons.push(format!(
-                "{principal} has the role {role}, which {includes} {permission}."
-            ));
+            reasons.push(format!("{principal} has the role {role}, which {rest}."));
         }
-        if account.roles.is_empty() {
+        if account.grants.is_empty() {
             reasons.push(format!("{principal} has no role."));
         }
         let has_permission = own.permissions(account).contains(needed);

@@ -8,18 +8,18 @@ use tidemill_rows::{
     Hash, Stored as _,
     journal::{NewRecord, kind},
     table::{
-        DeploymentRow, FlowDeletionRow, FlowOwners, FlowRow, FlowStatus, deployment_key,
-        flow_by_name_key, flow_deletion_key, flow_draft_key, flow_key, flow_source_key,
-        flow_sources_prefix, flow_version_by_hash_prefix, flow_versions_prefix, owners_change_key,
+        DeploymentRow, FlowDeletionRow, FlowOwners, FlowRow, deployment_key, flow_by_name_key,
+        flow_deletion_key, flow_draft_key, flow_key, flow_source_key, flow_sources_prefix,
+        flow_version_by_hash_prefix, flow_versions_prefix, owners_change_key,
     },
 };
-use tidemill_types::{FlowId, Scope, flow::FlowDocument};
+use tidemill_types::{FlowId, Scope, Timestamp, environment::qualified, flow::FlowDocument};
 
-use super::{Catalog, fingerprint, owners::meaning, resource::check_revision};
+use super::{Catalog, FlowIn, fingerprint, owners::meaning, resource::check_revision};
 use crate::{
     DecideError, Rejection,
     command::{ApplyFlow, CatalogEffect, CatalogReply},
-    owners::{Owned as _, check_running},
+    owners::{CONTROL, Owned as _, check_running, require_in},
     write_buffer::{Damage, Rows},
 };
 
@@ -55,8 +55,9 @@ impl Catalog {
         let named = self.flow_by_name(tenant, &draft.name, rows)?;
         let found = match command.flow.or(named) {
             Some(id) => {
-                let row = self.flow(id, rows)?;
-                Some((id, row.filter(|row| row.is_seen_by(scope))))
+                // The id of a deployment stands for its flow.
+                let found = self.flow_of(id, rows)?;
+                Some((id, found.filter(|found| found.row.is_seen_by(scope))))
             }
             None => None,
         };
@@ -67,6 +68,7 @@ impl Catalog {
         let reply = match found {
             None => {
                 check_revision(command.expected_revision, 0)?;
+                self.require_plain_name(tenant, &draft.name, rows)?;
                 let owners = self.first_owners(scope, &command.owners, rows)?;
                 let now = self.writes.now();
                 let flow = FlowId::anywhere(now, command.partitions, command.entropy);
@@ -80,7 +82,7 @@ impl Catalog {
                 }
             }
             Some((id, None)) => return Err(Rejection::FlowNotFound(id.to_string()).into()),
-            Some((id, Some(row))) => {
+            Some((_, Some(FlowIn { flow: id, row, .. }))) => {
                 check_revision(command.expected_revision, row.revision)?;
                 let request_id = &command.request_id;
                 self.replace_draft(scope, id, row, draft, request_id, rows)?
@@ -113,6 +115,7 @@ impl Catalog {
             updated_at: now,
             owners,
             owners_at: now,
+            deployments: Vec::new(),
             creator: if is_owner {
                 actor.to_string()
             } else {
@@ -192,10 +195,19 @@ impl Catalog {
         if let Some(other) = named.filter(|other| *other != id) {
             return Err(self.name_taken(scope, name, other, rows)?.into());
         }
+        // The draft belongs to the deployment in `default`, but the name to all.
+        let mut affected = vec![id];
         if row.name != name {
-            // Webhooks find the flow by its new name at once.
-            let status = self.deployment(id, rows)?.status;
-            check_running(scope, status, "rename an active flow")?;
+            self.require_plain_name(scope.tenant, &name, rows)?;
+            affected = row.deployment_ids(id).collect();
+            for id in &affected {
+                // Webhooks find the flow by its new name at once.
+                let deployment = self.deployment(*id, rows)?;
+                if deployment.activation > 0 {
+                    let state = (&*deployment.environment, deployment.status);
+                    check_running(scope, state, "rename an active flow")?;
+                }
+            }
         }
         self.check_new_name(id, &row, &name, rows)?;
         let old = self.draft(id, rows)?;
@@ -228,7 +240,7 @@ impl Catalog {
             row.name = name;
             row.revision += 1;
             row.updated_at = self.writes.now();
-            self.update_uses(id, rows, |catalog| {
+            self.update_all_uses(&affected, rows, |catalog| {
                 catalog.writes.put(flow_draft_key(id), json);
                 catalog.put_flow(id, &row);
             })?;
@@ -260,12 +272,54 @@ impl Catalog {
         if let Some(reply) = self.repeated(scope, request_id, fingerprint, rows)? {
             return Ok(reply);
         }
-        let (id, row) = self.find(scope, flow, rows)?;
+        let found = self.find(scope, flow, rows)?;
+        let (id, is_whole) = (found.flow, found.environment.is_empty());
+        let ids: Vec<FlowId> = match is_whole {
+            true => found.row.deployment_ids(id).collect(),
+            false => found.deployment_id().into_iter().collect(),
+        };
+        let mut deployments = Vec::new();
+        for id in &ids {
+            deployments.push((*id, self.deployment_to_delete(scope, &found, *id, rows)?));
+        }
+        self.delete_settings(scope, &found, request_id, rows)?;
+        self.update_all_uses(&ids, rows, |catalog| {
+            for (id, deployment) in &deployments {
+                catalog.delete_deployment(scope, &found.row.name, *id, deployment, request_id);
+            }
+            if is_whole {
+                catalog.delete_flow(id, &found.row);
+            } else {
+                let mut row = found.row.clone();
+                row.deployments.retain(|other| !ids.contains(&other.id));
+                // A new deployment gets another id by it, even in the same moment.
+                row.updated_at = catalog.writes.now().max(Timestamp(row.updated_at.0 + 1));
+                catalog.put_flow(id, &row);
+            }
+        })?;
+        let reply = CatalogReply {
+            flow: id,
+            ..CatalogReply::changed(true)
+        };
+        self.remember(scope, request_id, fingerprint, &reply);
+        Ok(reply)
+    }
+
+    /// Returns a deployment of a flow, if the caller can delete it now.
+    fn deployment_to_delete(
+        &self,
+        scope: &Scope,
+        found: &FlowIn,
+        id: FlowId,
+        rows: &dyn Rows,
+    ) -> Result<DeploymentRow, DecideError> {
         let deployment = self.deployment(id, rows)?;
-        Self::require(
-            id,
+        if deployment.activation > 0 {
+            // The deletion cancels the executions, and removes the states of the nodes.
+            require_in(scope, CONTROL, &deployment.environment)?;
+        }
+        found.require_inactive(
             &deployment,
-            FlowStatus::Inactive,
             "only an inactive flow can be deleted: stop it first",
         )?;
         // The executions remain. Their partition must know who sees them.
@@ -273,19 +327,19 @@ impl Catalog {
             let with = "changing its owners";
             return Err(Rejection::FlowBusy { flow: id, with }.into());
         }
-        self.delete_settings(scope, &row.name, request_id, rows)?;
-        self.index_owners(scope.tenant, id, "", &row.owners, &FlowOwners::default());
-        self.writes
-            .delete(flow_by_name_key(scope.tenant, &row.name));
-        self.update_uses(id, rows, |catalog| {
-            catalog.writes.delete(flow_draft_key(id));
-            catalog.writes.delete(flow_key(id));
-        })?;
+        Ok(deployment)
+    }
+
+    fn delete_deployment(
+        &mut self,
+        scope: &Scope,
+        name: &str,
+        id: FlowId,
+        row: &DeploymentRow,
+        request_id: &str,
+    ) {
         self.writes.delete(deployment_key(id));
-        self.writes.delete_prefix(flow_sources_prefix(id));
-        self.writes.delete_prefix(flow_versions_prefix(id));
-        self.writes.delete_prefix(flow_version_by_hash_prefix(id));
-        if deployment.activation > 0 {
+        if row.activation > 0 {
             // The flow has been started at least once, so its home partition has rows to delete.
             let deletion = FlowDeletionRow {
                 tenant: scope.tenant,
@@ -298,16 +352,21 @@ impl Catalog {
             id,
             NewRecord {
                 request_id,
-                detail: &row.name,
+                detail: &qualified(name, &row.environment),
                 ..NewRecord::of(kind::FLOW_DELETED, &scope.actor)
             },
         );
-        let reply = CatalogReply {
-            flow: id,
-            ..CatalogReply::changed(true)
-        };
-        self.remember(scope, request_id, fingerprint, &reply);
-        Ok(reply)
+    }
+
+    /// Deletes the rows that all environments share.
+    fn delete_flow(&mut self, id: FlowId, row: &FlowRow) {
+        self.index_owners(row.tenant, id, "", &row.owners, &FlowOwners::default());
+        self.writes.delete(flow_by_name_key(row.tenant, &row.name));
+        self.writes.delete(flow_draft_key(id));
+        self.writes.delete(flow_key(id));
+        self.writes.delete_prefix(flow_sources_prefix(id));
+        self.writes.delete_prefix(flow_versions_prefix(id));
+        self.writes.delete_prefix(flow_version_by_hash_prefix(id));
     }
 
     /// Completes the deletion of a flow, because its home partition now deletes the remaining rows.

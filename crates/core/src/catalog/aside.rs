@@ -1,7 +1,6 @@
 //! Sets a flow aside on which due work of the catalog fails, so that everything else continues. Partitions do the same, see
 //! `partition/aside.rs`.
 
-use tidemill_rows::table::{FlowRow, flow_key};
 use tidemill_types::{FlowId, TenantId};
 
 use super::Catalog;
@@ -37,8 +36,8 @@ impl Catalog {
         quarantine::delete_expired(&mut self.writes, &panic.build, rows)?;
         let culprit = Culprit::Flow(flow);
         self.aside.culprits.insert(culprit);
-        let tenant = match self.writes.read::<FlowRow>(rows, &flow_key(flow)) {
-            Ok(Some(row)) => row.tenant,
+        let tenant = match self.flow_of(flow, rows) {
+            Ok(Some(found)) => found.row.tenant,
             // Nobody knows whose flow this is.
             _ => TenantId::default(),
         };

@@ -1,23 +1,25 @@
 //! The connections that flows use. References from drafts and from running versions protect them from being deleted.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use bytes::Bytes;
 use serde_json::Value;
-use tidemill_api::{Kind as _, v1::Connection};
+use tidemill_api::v1::{Connection, Environment};
 use tidemill_flow::{Builtin, Problem, code};
 use tidemill_rows::table::{
     FLOW_KIND, FlowVersionRow, ReferenceId, ResourceId, flow_version_key, reference_key,
 };
 use tidemill_types::{
-    FlowId, Scope, TenantId,
+    FlowId, Scope,
+    environment::qualified,
     flow::{FlowDocument, FlowNode},
 };
 
 use super::Catalog;
 use crate::{
     DecideError, Rejection,
-    resource::Resources,
+    owners::require_in,
+    resource::{self, Resources},
     write_buffer::{Damage, Rows},
 };
 
@@ -27,38 +29,44 @@ const USE: &str = "connections.use";
 const OIH_ID_DIGITS: usize = 24;
 
 impl Catalog {
-    /// Checks before a flow is published or tried that its connections exist, and that the caller may use them. Only
-    /// looks at the nodes for which `runs` returns true.
+    /// Checks that the connections of a flow exist in an environment, and that the caller may use them there. Without an
+    /// environment, any one will do for each connection: a version belongs to all of them. Only looks at the nodes for
+    /// which `runs` returns true.
     pub(super) fn check_connections(
         &self,
         scope: &Scope,
         document: &FlowDocument,
+        environment: Option<&str>,
         runs: impl Fn(&FlowNode) -> bool,
         rows: &dyn Rows,
     ) -> Result<(), DecideError> {
         let resources = Resources::new(scope.tenant, &self.writes, rows);
-        let may_use = scope.has(USE);
+        let environments = match environment {
+            Some(only) => vec![only.to_owned()],
+            None => [vec![String::new()], resources.environments()?].concat(),
+        };
         let mut problems = Vec::new();
-        // Whether each connection has an address, or `None` if it does not exist. Many nodes may use the same connection,
-        // and reading a large one takes time.
-        let mut known: BTreeMap<&str, Option<bool>> = BTreeMap::new();
+        // Many nodes may use the same connection, and reading a large one takes time.
+        let mut known: BTreeMap<&str, Usable> = BTreeMap::new();
         for (position, node) in document.graph.nodes.iter().enumerate() {
             let Some(name) = node.connection_name().filter(|_| runs(node)) else {
                 continue;
             };
-            let has_address = match known.get(name) {
-                Some(has_address) => *has_address,
-                None => {
-                    let found = resources.get::<Connection>(name)?;
-                    let has_address = found.map(|found| !found.base_url.is_empty());
-                    known.insert(name, has_address);
-                    has_address
-                }
+            let usable = match known.entry(name) {
+                Entry::Occupied(known) => *known.get(),
+                Entry::Vacant(new) => *new.insert(usable(scope, resources, name, &environments)?),
             };
-            let message = match has_address {
-                None if is_foreign(node) => continue,
-                None => format!("there is no connection {name:?}: apply it first"),
-                Some(_) if !may_use => {
+            let full = qualified(name, environment.unwrap_or_default());
+            let message = match usable {
+                Usable::Missing if is_foreign(node) => continue,
+                Usable::Missing => format!("there is no connection {full:?}: apply it first"),
+                Usable::NamesEnvironment => format!(
+                    "{name:?} must not name an environment: each environment uses its own connection of the same name"
+                ),
+                Usable::NotAllowed => {
+                    if let Some(environment) = environment {
+                        require_in(scope, USE, environment)?;
+                    }
                     return Err(Rejection::PermissionMissing {
                         actor: scope.actor.to_string(),
                         what: "use connections in flows",
@@ -66,10 +74,10 @@ impl Catalog {
                     }
                     .into());
                 }
-                Some(false) if node.component_id == Builtin::Http.component() => {
-                    format!("the connection {name:?} has no `baseUrl`, so only workers can use it")
+                Usable::ByWorkers if node.component_id == Builtin::Http.component() => {
+                    format!("the connection {full:?} has no `baseUrl`, so only workers can use it")
                 }
-                Some(_) => continue,
+                Usable::ByWorkers | Usable::ByAll => continue,
             };
             let key = match node.connection {
                 Some(_) => "connection",
@@ -93,16 +101,33 @@ impl Catalog {
         Ok(())
     }
 
-    /// Makes a change to a flow, and then updates its references to connections.
+    /// Makes a change to a deployment, and then updates its references.
     pub(super) fn update_uses<T>(
         &mut self,
-        flow: FlowId,
+        deployment: FlowId,
         rows: &dyn Rows,
         change: impl FnOnce(&mut Self) -> T,
     ) -> Result<T, Damage> {
-        let old = self.uses_of(flow, rows)?;
+        self.update_all_uses(&[deployment], rows, change)
+    }
+
+    /// Does the same for several deployments.
+    pub(super) fn update_all_uses<T>(
+        &mut self,
+        deployments: &[FlowId],
+        rows: &dyn Rows,
+        change: impl FnOnce(&mut Self) -> T,
+    ) -> Result<T, Damage> {
+        let uses = |catalog: &Self| {
+            let mut all = BTreeSet::new();
+            for id in deployments {
+                all.extend(catalog.uses_of(*id, rows)?);
+            }
+            Ok::<_, Damage>(all)
+        };
+        let old = uses(self)?;
         let done = change(self);
-        let new = self.uses_of(flow, rows)?;
+        let new = uses(self)?;
         for gone in old.difference(&new) {
             self.writes.delete(reference_key(gone));
         }
@@ -112,24 +137,71 @@ impl Catalog {
         Ok(done)
     }
 
-    /// Returns the connections in the draft of a flow and in the versions that run.
-    fn uses_of(&self, flow: FlowId, rows: &dyn Rows) -> Result<BTreeSet<ReferenceId>, Damage> {
-        let Some(row) = self.flow(flow, rows)? else {
+    /// Returns what a deployment uses: the connections in the versions that run. In `default`, also those in the draft;
+    /// elsewhere, also the environment.
+    fn uses_of(&self, id: FlowId, rows: &dyn Rows) -> Result<BTreeSet<ReferenceId>, Damage> {
+        let Some(found) = self.flow_of(id, rows)? else {
             return Ok(BTreeSet::new());
         };
-        let draft = self.draft(flow, rows)?;
-        let mut uses = references(row.tenant, &row.name, &draft);
-        let deployment = self.deployment(flow, rows)?;
+        let mut used = match found.environment.as_str() {
+            "" => connections_in(&self.draft(id, rows)?, ""),
+            other => vec![resource::id::<Environment>(other)],
+        };
+        let deployment = self.deployment(id, rows)?;
         for version in [deployment.version, deployment.previous] {
-            let key = flow_version_key(flow, version);
+            let key = flow_version_key(found.flow, version);
             if version > 0
                 && let Some(version) = self.writes.read::<FlowVersionRow>(rows, &key)?
             {
-                uses.extend(references(row.tenant, &row.name, &version.document));
+                used.extend(connections_in(&version.document, &found.environment));
             }
         }
-        Ok(uses)
+        let reference = |used| ReferenceId {
+            tenant: found.row.tenant,
+            used,
+            user: ResourceId {
+                kind: FLOW_KIND,
+                name: found.name(),
+            },
+        };
+        Ok(used.into_iter().map(reference).collect())
     }
+}
+
+/// How a caller can use a connection, from worst to best.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Usable {
+    /// Otherwise, a flow in `default` could use the passwords of another environment.
+    NamesEnvironment,
+    Missing,
+    NotAllowed,
+    /// It has no address.
+    ByWorkers,
+    ByAll,
+}
+
+/// Returns how the caller can use the connection with this name, in the best of these environments.
+fn usable(
+    scope: &Scope,
+    resources: Resources<'_>,
+    name: &str,
+    environments: &[String],
+) -> Result<Usable, Damage> {
+    if !resources.environment_of(name)?.is_empty() {
+        return Ok(Usable::NamesEnvironment);
+    }
+    let mut best = Usable::Missing;
+    for environment in environments {
+        best = best.max(
+            match resources.get::<Connection>(&qualified(name, environment))? {
+                None => Usable::Missing,
+                Some(_) if !scope.has_in(USE, environment) => Usable::NotAllowed,
+                Some(found) if found.base_url.is_empty() => Usable::ByWorkers,
+                Some(_) => return Ok(Usable::ByAll),
+            },
+        );
+    }
+    Ok(best)
 }
 
 /// Returns whether a node has an id from the Open Integration Hub. Tidemill does not know the secrets there, so the
@@ -140,8 +212,9 @@ fn is_foreign(node: &FlowNode) -> bool {
     node.connection.is_none() && is_id
 }
 
-fn references(tenant: TenantId, flow: &str, draft: &[u8]) -> BTreeSet<ReferenceId> {
-    let draft: Value = serde_json::from_slice(draft).unwrap_or_default();
+/// Returns the connections that a document uses in an environment.
+fn connections_in(document: &[u8], environment: &str) -> Vec<ResourceId> {
+    let draft: Value = serde_json::from_slice(document).unwrap_or_default();
     let nodes = draft["graph"]["nodes"].as_array().into_iter().flatten();
     let names = nodes.filter_map(|node| {
         let name = node["connection"].as_str();
@@ -149,16 +222,6 @@ fn references(tenant: TenantId, flow: &str, draft: &[u8]) -> BTreeSet<ReferenceI
     });
     // A name with control characters belongs to no resource, and has no place in a key.
     let names = names.filter(|name| !name.is_empty() && !name.chars().any(char::is_control));
-    let reference = |name: &str| ReferenceId {
-        tenant,
-        used: ResourceId {
-            kind: Connection::INFO.number,
-            name: name.to_owned(),
-        },
-        user: ResourceId {
-            kind: FLOW_KIND,
-            name: flow.to_owned(),
-        },
-    };
-    names.map(reference).collect()
+    let id = |name| resource::id::<Connection>(&qualified(name, environment));
+    names.map(id).collect()
 }

@@ -11,18 +11,27 @@ use tidemill_rows::{
     Stored as _,
     journal::{NewRecord, kind},
     table::{
-        DeploymentRow, FlowRow, FlowStatus, FlowTransitionRow, FlowVersionRow, deployment_key,
+        DeploymentRow, FlowStatus, FlowTransitionRow, FlowVersionRow, TakenBack, deployment_key,
         flow_transition_key, flow_version_key,
     },
 };
 use tidemill_types::{FlowId, Scope, limits::LATE_STARTS_PER_TURN_MAX};
 
-use super::{Catalog, SYSTEM, fingerprint, publish::parse_draft};
+use super::{Catalog, FlowIn, SYSTEM, deploy::note_active, fingerprint, publish::parse_draft};
 use crate::{
     DecideError, Decider as _, Rejection,
     command::{CatalogEffect, CatalogReply},
+    owners::{CONTROL, require_in},
     write_buffer::{Damage, Rows},
 };
+
+/// What a caller wants to start.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Wish {
+    pub version: u32,
+    /// Whether the flow starts even if no worker serves its components.
+    pub without_workers: bool,
+}
 
 impl Catalog {
     pub(super) fn start(
@@ -43,41 +52,61 @@ impl Catalog {
         if let Some(reply) = self.repeated(scope, request_id, fingerprint, rows)? {
             return Ok(reply);
         }
-        let (id, found) = self.find(scope, flow, rows)?;
+        let found = self.find(scope, flow, rows)?;
         let version = if version == 0 {
-            found.latest_version
+            found.row.latest_version
         } else {
             version
         };
-        let how = (version, without_workers);
-        let reply = self.start_version(scope, id, &found, how, request_id, rows)?;
+        let wish = Wish {
+            version,
+            without_workers,
+        };
+        let reply = self.start_version(scope, &found, wish, request_id, rows)?;
         if reply.changed {
             self.remember(scope, request_id, fingerprint, &reply);
         }
         Ok(reply)
     }
 
-    /// Starts a version of a flow that the caller sees, perhaps even if no worker serves it.
+    /// Starts a version of a flow that the caller sees.
     pub(super) fn start_version(
         &mut self,
         scope: &Scope,
-        id: FlowId,
-        found: &FlowRow,
-        (version, without_workers): (u32, bool),
+        found: &FlowIn,
+        wish: Wish,
         request_id: &str,
         rows: &dyn Rows,
     ) -> Result<CatalogReply, DecideError> {
-        self.require_not_archived(id, found, rows)?;
-        let mut row = self.deployment(id, rows)?;
+        require_in(scope, CONTROL, &found.environment)?;
+        let (id, row) = self.deployment_or_new(found, rows)?;
+        let changed = self.check_start(found, id, &row, wish.version, rows)?;
+        if changed {
+            self.add_deployment(scope, found, id, request_id);
+            self.begin_start(scope, id, row, wish, request_id, rows)?;
+        }
+        Ok(CatalogReply {
+            flow: id,
+            version: wish.version,
+            created: false,
+            changed,
+        })
+    }
+
+    /// Checks that a deployment can start this version. Returns false if it is starting or active already.
+    pub(super) fn check_start(
+        &self,
+        found: &FlowIn,
+        id: FlowId,
+        row: &DeploymentRow,
+        version: u32,
+        rows: &dyn Rows,
+    ) -> Result<bool, DecideError> {
+        let flow = found.flow;
+        self.require_not_archived(flow, &found.row, rows)?;
         let is_running = matches!(row.status, FlowStatus::Starting | FlowStatus::Active);
         if is_running && version == row.version {
-            let reply = CatalogReply {
-                flow: id,
-                version: row.version,
-                created: false,
-                changed: false,
-            };
-            return Ok(reply);
+            return Ok(false);
         }
         let needed = match row.status {
             FlowStatus::Inactive | FlowStatus::Active => None,
@@ -93,47 +122,71 @@ impl Catalog {
             .into());
         }
         if version == 0 {
-            return Err(Rejection::NothingPublished(id).into());
+            return Err(Rejection::NothingPublished(flow).into());
+        }
+        if let Some(TakenBack { by, reason, .. }) = row.taken_back(version).cloned() {
+            let flow = found.name();
+            return Err(Rejection::TakenBack {
+                flow,
+                version,
+                by,
+                reason,
+            }
+            .into());
         }
         let published: Option<FlowVersionRow> =
-            self.writes.read(rows, &flow_version_key(id, version))?;
+            self.writes.read(rows, &flow_version_key(flow, version))?;
         let Some(published) = published else {
-            return Err(Rejection::VersionNotFound { flow: id, version }.into());
+            return Err(Rejection::VersionNotFound { flow, version }.into());
         };
-        match parse_draft(id, &published.document) {
-            // Somebody may have deleted a connection that only an old version uses.
+        match parse_draft(flow, &published.document) {
+            // Somebody may have deleted a connection that only an old version uses, or this environment may lack it.
             Ok(document) => {
                 // The person who published the version was allowed to use its connections.
                 let publisher = Scope {
-                    tenant: scope.tenant,
+                    tenant: row.tenant,
                     ..Scope::open()
                 };
-                self.check_connections(&publisher, &document, |_| true, rows)?;
+                let environment = Some(found.environment.as_str());
+                self.check_connections(&publisher, &document, environment, |_| true, rows)?;
+                let schedule = document.trigger.schedule;
+                if schedule.is_some_and(|schedule| !schedule.environments.is_empty()) {
+                    self.require_environments("/trigger/schedule/environments")?;
+                }
             }
             // This release cannot read the document. The home partition says why.
             Err(DecideError::Rejected(_)) => {}
             Err(damage) => return Err(damage),
         }
+        Ok(true)
+    }
+
+    /// Begins a start that [`check_start`](Self::check_start) has allowed.
+    pub(super) fn begin_start(
+        &mut self,
+        scope: &Scope,
+        id: FlowId,
+        mut row: DeploymentRow,
+        wish: Wish,
+        request_id: &str,
+        rows: &dyn Rows,
+    ) -> Result<(), Damage> {
+        // An older release may have started the active version.
+        note_active(&mut row);
         let deadline = self.writes.now().plus_millis(self.config.start_deadline_ms);
         // An inactive flow has version 0.
         row.previous = row.version;
         row.status = FlowStatus::Starting;
         row.reason.clear();
-        row.version = version;
+        row.version = wish.version;
         row.activation += 1;
         row.deadline = Some(deadline);
-        row.without_workers = without_workers;
+        row.without_workers = wish.without_workers;
         row.started_by = scope.account();
         row.cancel_running = false;
         let actor = &scope.actor;
         self.update_uses(id, rows, |catalog| {
             catalog.transition(id, &mut row, kind::FLOW_STARTING, actor, request_id);
-        })?;
-        Ok(CatalogReply {
-            flow: id,
-            version,
-            created: false,
-            changed: true,
         })
     }
 
@@ -149,8 +202,12 @@ impl Catalog {
         if let Some(reply) = self.repeated(scope, request_id, fingerprint, rows)? {
             return Ok(reply);
         }
-        let (id, _) = self.find(scope, flow, rows)?;
+        let found = self.find(scope, flow, rows)?;
+        require_in(scope, CONTROL, &found.environment)?;
+        let id = found.deployment_id();
+        let id = id.ok_or_else(|| Rejection::NotDeployed(found.name()))?;
         let mut row = self.deployment(id, rows)?;
+        note_active(&mut row);
         let version = row.version;
         let is_running = matches!(row.status, FlowStatus::Starting | FlowStatus::Active);
         // Executions go on when their flow is stopped, so somebody may want to cancel them later. The home partition only
@@ -193,6 +250,7 @@ impl Catalog {
             row.status = FlowStatus::Active;
             row.deadline = None;
             row.previous = 0;
+            note_active(&mut row);
             self.update_uses(id, rows, |catalog| {
                 catalog.transition(id, &mut row, kind::FLOW_STARTED, SYSTEM, "");
             })?;
@@ -382,23 +440,5 @@ impl Catalog {
             },
         );
         self.effects.push(CatalogEffect::StatusChanged(id));
-    }
-
-    /// Rejects the request if the deployment does not have the required status.
-    pub(super) fn require(
-        flow: FlowId,
-        row: &DeploymentRow,
-        status: FlowStatus,
-        needed: &'static str,
-    ) -> Result<(), Rejection> {
-        if row.status == status {
-            Ok(())
-        } else {
-            Err(Rejection::WrongStatus {
-                flow,
-                status: row.status,
-                needed,
-            })
-        }
     }
 }

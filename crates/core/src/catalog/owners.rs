@@ -19,7 +19,7 @@ use tidemill_types::{
     limits::{FLOW_OWNERS_MAX, PRIVATE_FLOWS_MAX},
 };
 
-use super::{Catalog, fingerprint};
+use super::{Catalog, FlowIn, fingerprint};
 use crate::{
     DecideError, Rejection,
     command::{CatalogEffect, CatalogReply},
@@ -49,7 +49,7 @@ impl Catalog {
         if let Some(reply) = self.repeated(scope, request_id, fingerprint, rows)? {
             return Ok(reply);
         }
-        let (id, row) = if may_take_over(scope) {
+        let FlowIn { flow: id, row, .. } = if may_take_over(scope) {
             let is_own = |row: &FlowRow| row.tenant == scope.tenant;
             self.find_any(scope.tenant, is_own, flow, rows)?
         } else {
@@ -245,9 +245,11 @@ impl Catalog {
         if !owners.accounts.contains(&row.creator) {
             row.creator.clear();
         }
-        if self.deployment(id, rows)?.activation > 0 {
-            self.writes.put(owners_change_key(id), Bytes::new());
-            self.effects.push(CatalogEffect::HandOver(id));
+        for id in row.deployment_ids(id) {
+            if self.deployment(id, rows)?.activation > 0 {
+                self.writes.put(owners_change_key(id), Bytes::new());
+                self.effects.push(CatalogEffect::HandOver(id));
+            }
         }
         self.index_owners(row.tenant, id, &row.creator, &row.owners, &owners);
         self.record_owners(scope, id, &owners, request_id);
@@ -265,13 +267,14 @@ impl Catalog {
         revision: u64,
         rows: &dyn Rows,
     ) -> Result<CatalogReply, DecideError> {
-        let row = self.flow(id, rows)?;
-        let is_newest = row.is_some_and(|row| row.owners.revision == revision);
+        let found = self.flow_of(id, rows)?;
+        let newest = found.filter(|found| found.row.owners.revision == revision);
         let key = owners_change_key(id);
-        let changed = is_newest && self.writes.get(rows, &key)?.is_some();
-        if changed {
+        let changed = newest.is_some() && self.writes.get(rows, &key)?.is_some();
+        if let (Some(found), true) = (newest, changed) {
             self.writes.delete(key);
-            self.effects.push(CatalogEffect::StatusChanged(id));
+            // Callers wait for all deployments of a flow at once.
+            self.effects.push(CatalogEffect::StatusChanged(found.flow));
         }
         Ok(CatalogReply {
             flow: id,

@@ -5,7 +5,6 @@
 
 use serde_json::{Map, Value};
 use tidemill_flow as flow;
-use tidemill_rows::table::FlowStatus;
 use tidemill_types::flow::FlowDocument;
 
 use super::{Catalog, apply::Draft, fingerprint, owners::meaning};
@@ -37,10 +36,10 @@ impl Catalog {
         if let Some(reply) = self.repeated(&scope, &request_id, fingerprint, rows)? {
             return Ok(reply);
         }
-        let (id, row) = self.find(&scope, &flow, rows)?;
+        let found = self.find(&scope, &flow, rows)?;
         let needed = "only an inactive flow can be patched: stop it first";
-        let deployment = self.deployment(id, rows)?;
-        Self::require(id, &deployment, FlowStatus::Inactive, needed)?;
+        found.require_inactive(&self.deployment(found.flow, rows)?, needed)?;
+        let (id, row) = (found.flow, found.row);
         let draft = serde_json::from_slice(&self.draft(id, rows)?)
             .map_err(|e| Damage::Missing(format!("the draft of {id}: {e}")))?;
         let draft = Draft::check(&merge(draft, &changes)?)?;

@@ -28,8 +28,8 @@ impl Catalog {
         if let Some(reply) = self.repeated(scope, request_id, fingerprint, rows)? {
             return Ok(reply);
         }
-        let (id, row) = self.find(scope, flow, rows)?;
-        let reply = self.publish_draft(scope, id, row, request_id, rows)?;
+        let found = self.find(scope, flow, rows)?;
+        let reply = self.publish_draft(scope, found.flow, found.row, request_id, rows)?;
         self.remember(scope, request_id, fingerprint, &reply);
         Ok(reply)
     }
@@ -51,7 +51,7 @@ impl Catalog {
         if !problems.is_empty() {
             return Err(Rejection::InvalidDocument(problems).into());
         }
-        self.check_connections(scope, &document, |_| true, rows)?;
+        self.check_connections(scope, &document, None, |_| true, rows)?;
         let hash = Hash(flow::content_hash(&document));
         let by_hash = flow_version_by_hash_key(id, hash);
         let known = self.writes.get(rows, &by_hash)?;

@@ -8,13 +8,19 @@ use tidemill_flow::python::{self, PushedCode};
 use tidemill_rows::table::FlowRow;
 use tidemill_types::{
     FlowId, Scope,
+    environment::qualified,
     limits::{PYTHON_MEMORY_MIB_DEFAULT, PYTHON_TIME_MS_DEFAULT},
 };
 
-use super::{Catalog, apply::Draft, fingerprint, publish::parse_draft, settings::SettingsChange};
+use super::{
+    Catalog, FlowIn, apply::Draft, fingerprint, lifecycle::Wish, publish::parse_draft,
+    settings::SettingsChange,
+};
 use crate::{
     DecideError, Rejection,
     command::CatalogReply,
+    owners::{CONTROL, require_in},
+    resource::Resources,
     write_buffer::{Damage, Rows},
 };
 
@@ -63,8 +69,12 @@ impl Catalog {
         rows: &dyn Rows,
     ) -> Result<CatalogReply, DecideError> {
         let request_id = &request.request_id;
-        let drafted = match self.find(scope, &request.flow, rows) {
-            Ok((id, row)) => {
+        let (drafted, environment) = match self.find(scope, &request.flow, rows) {
+            Ok(FlowIn {
+                flow: id,
+                row,
+                environment,
+            }) => {
                 let mut document = parse_draft(id, &self.draft(id, rows)?)?;
                 let replaced = code.replace_in(&mut document, &request.node);
                 replaced.map_err(|reason| Rejection::invalid("node", reason))?;
@@ -75,18 +85,26 @@ impl Catalog {
                     return Err(Rejection::invalid("schedule", reason).into());
                 }
                 let draft = Draft::check(&document)?;
-                self.replace_draft(scope, id, row, draft, request_id, rows)?
+                (
+                    self.replace_draft(scope, id, row, draft, request_id, rows)?,
+                    environment,
+                )
             }
             Err(DecideError::Rejected(Rejection::FlowNotFound(name)))
                 if name.parse::<FlowId>().is_err() =>
             {
-                self.push_new(scope, request, code, rows)?
+                let resources = Resources::new(scope.tenant, &self.writes, rows);
+                let (name, environment) = resources.split(&name)?.unwrap_or((&name, ""));
+                (
+                    self.push_new(scope, name, request, code, rows)?,
+                    environment.to_owned(),
+                )
             }
             Err(error) => return Err(error),
         };
         let id = drafted.flow;
         let row = self.pushed_flow(id, rows)?;
-        let name = row.name.clone();
+        let name = qualified(&row.name, &environment);
         let published = self.publish_draft(scope, id, row, request_id, rows)?;
         let change = SettingsChange {
             set: &request.settings,
@@ -95,25 +113,45 @@ impl Catalog {
         };
         self.set_settings(scope, &name, &change, request_id, rows)?;
         let version = published.version;
+        let found = FlowIn {
+            flow: id,
+            row: self.pushed_flow(id, rows)?,
+            environment,
+        };
+        let mut flow = found.deployment_id().unwrap_or(id);
+        if !request.no_start {
+            require_in(scope, CONTROL, &found.environment)?;
+        }
         // A start also changes memory that cannot be taken back, so it is the last part.
         if !(request.no_start || request.check_only) {
-            let row = self.pushed_flow(id, rows)?;
-            self.start_version(scope, id, &row, (version, false), request_id, rows)?;
+            let wish = Wish {
+                version,
+                without_workers: false,
+            };
+            flow = self
+                .start_version(scope, &found, wish, request_id, rows)?
+                .flow;
         }
-        Ok(CatalogReply { version, ..drafted })
+        Ok(CatalogReply {
+            flow,
+            version,
+            ..drafted
+        })
     }
 
     /// Creates a flow that runs only this code.
     fn push_new(
         &mut self,
         scope: &Scope,
+        name: &str,
         request: &PushCodeRequest,
         code: &PushedCode,
         rows: &dyn Rows,
     ) -> Result<CatalogReply, DecideError> {
         let id = request.new_flow_id.parse::<FlowId>();
         let id = id.map_err(|error| Rejection::invalid("new_flow_id", error.to_string()))?;
-        let draft = Draft::check(&code.new_flow(&request.flow))?;
+        let draft = Draft::check(&code.new_flow(name))?;
+        self.require_plain_name(scope.tenant, name, rows)?;
         // The caller does not see this flow.
         if let Some(other) = self.flow_by_name(scope.tenant, &draft.name, rows)? {
             return Err(self.name_taken(scope, draft.name, other, rows)?.into());

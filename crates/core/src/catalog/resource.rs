@@ -26,13 +26,13 @@ use tidemill_rows::{
     journal::{NewRecord, payload_hash},
     table::{FLOW_KIND, ReferenceId, ResourceId, access_revision_key, reference_key, resource_key},
 };
-use tidemill_types::{Scope, limits::RESOURCES_DELETED_MAX};
+use tidemill_types::{Scope, environment, limits::RESOURCES_DELETED_MAX};
 
 use super::{Catalog, fingerprint, settings::stored_for};
 use crate::{
     DecideError, Rejection,
     command::CatalogReply,
-    owners::Owned as _,
+    owners::{Owned as _, require_in},
     resource::{self, Change, Resource, Resources},
     write_buffer::{Damage, Rows},
 };
@@ -149,10 +149,16 @@ impl Catalog {
             // Tells all nodes to read the accounts, roles and tokens again.
             self.count(access_revision_key(), rows)?;
         }
+        let resources = Resources::new(scope.tenant, &self.writes, rows);
+        let environment =
+            Some(environment_of(resources, spec, &id.name)?).filter(|name| !name.is_empty());
         let [old, new] = [before, after.as_ref()].map(|resource| {
             let references = resource.map(resource::references).unwrap_or_default();
             let used = references.into_iter().map(|reference| reference.to);
-            used.collect::<BTreeSet<_>>()
+            let environment = resource
+                .and(environment)
+                .map(resource::id::<v1::Environment>);
+            used.chain(environment).collect::<BTreeSet<_>>()
         });
         let key_of = |used: &ResourceId| {
             reference_key(&ReferenceId {
@@ -232,6 +238,34 @@ fn identify(resource: &v1::Resource) -> Option<(&Spec, ResourceId)> {
     Some((spec, id))
 }
 
+/// Returns the environment of a resource. Empty for `default`, and for kinds that all environments share.
+fn environment_of<'a>(
+    resources: Resources<'_>,
+    spec: &Spec,
+    name: &'a str,
+) -> Result<&'a str, Damage> {
+    if resource::declared(spec).in_environment {
+        resources.environment_of(name)
+    } else {
+        Ok("")
+    }
+}
+
+/// Checks that the caller may change resources in the environment of this one. Call it first: even the answer that a
+/// resource is unchanged would confirm a guess of its secrets.
+fn check_environment(
+    scope: &Scope,
+    resources: Resources<'_>,
+    spec: &Spec,
+    name: &str,
+) -> Result<(), DecideError> {
+    let declared = resource::declared(spec);
+    if declared.in_environment {
+        require_in(scope, declared.write, resources.environment_of(name)?)?;
+    }
+    Ok(())
+}
+
 /// Checks a request to apply a resource. Returns the stored resource and the new one. They are equal if the request
 /// changes nothing.
 fn check_apply(
@@ -242,7 +276,17 @@ fn check_apply(
     create_only: bool,
 ) -> Result<(Option<v1::Resource>, v1::Resource), DecideError> {
     let before = match identify(&asked) {
-        Some((_, id)) => stored_for(scope, resources, &id)?,
+        Some((spec, id)) => {
+            check_environment(scope, resources, spec, &id.name)?;
+            let stored = stored_for(scope, resources, &id)?;
+            let names_default = matches!(environment::split(&id.name), Some((_, "")));
+            if stored.is_none() && names_default && resource::declared(spec).in_environment {
+                let reason =
+                    "must not end with @default: names without an environment belong to it";
+                return Err(Rejection::invalid("/name", reason).into());
+            }
+            stored
+        }
         None => None,
     };
     let mut kept_secrets = Vec::new();
@@ -294,6 +338,7 @@ fn check_delete(
 ) -> Result<Vec<v1::Resource>, DecideError> {
     let spec = resource::kind(&request.kind)?;
     let (kind, name) = (spec.kind(), &request.name);
+    check_environment(scope, resources, &spec, name)?;
     if resource::built_in(&spec)
         .iter()
         .any(|known| known.name == *name)
@@ -368,7 +413,7 @@ fn user_name(
 ) -> Result<String, Damage> {
     if *kind == FLOW_KIND {
         let flow = resources.flow(name)?;
-        return Ok(if flow.is_some_and(|(_, flow)| flow.is_seen_by(scope)) {
+        return Ok(if flow.is_some_and(|found| found.row.is_seen_by(scope)) {
             format!("flow {name:?}")
         } else {
             "a private flow of somebody else".to_owned()

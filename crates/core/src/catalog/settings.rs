@@ -10,13 +10,13 @@ use tidemill_api::{
 };
 use tidemill_flow::python::runs_code;
 use tidemill_rows::table::{FlowRow, ResourceId};
-use tidemill_types::{FlowId, Scope};
+use tidemill_types::{FlowId, Scope, environment::qualified};
 
-use super::{Catalog, fingerprint, publish::parse_draft};
+use super::{Catalog, FlowIn, fingerprint, publish::parse_draft};
 use crate::{
     DecideError, Rejection,
     command::CatalogReply,
-    owners::Owned as _,
+    owners::{CONTROL, Owned as _, require_in},
     resource::{Resource as _, Resources, SET_AGAIN, id},
     write_buffer::{Damage, Rows},
 };
@@ -41,10 +41,10 @@ impl Catalog {
         if let Some(reply) = self.repeated(scope, request_id, fingerprint, rows)? {
             return Ok(reply);
         }
-        let (flow, row) = self.find(scope, &request.flow, rows)?;
-        let document = parse_draft(flow, &self.draft(flow, rows)?)?;
+        let found = self.find(scope, &request.flow, rows)?;
+        let document = parse_draft(found.flow, &self.draft(found.flow, rows)?)?;
         if !document.graph.nodes.iter().any(runs_code) {
-            let reason = format!("{:?} has no node that runs Python code", row.name);
+            let reason = format!("{:?} has no node that runs Python code", found.row.name);
             return Err(Rejection::invalid("flow", reason).into());
         }
         let change = SettingsChange {
@@ -52,7 +52,7 @@ impl Catalog {
             remove: &request.remove,
             again: true,
         };
-        let reply = self.set_settings(scope, &row.name, &change, request_id, rows)?;
+        let reply = self.set_settings(scope, &found.name(), &change, request_id, rows)?;
         self.remember(scope, request_id, fingerprint, &reply);
         Ok(reply)
     }
@@ -119,31 +119,38 @@ impl Catalog {
         rows: &dyn Rows,
     ) -> Result<(), DecideError> {
         let resources = Resources::new(row.tenant, &self.writes, rows);
-        match resources.get::<CodeSettings>(&row.name)? {
-            Some(settings) if settings.archived => Err(Rejection::CodeArchived(id).into()),
-            Some(_) if row.name != name => {
-                let reason = format!(
-                    "must stay {:?}, because the settings of the flow are encrypted for this name: delete them first",
-                    row.name
-                );
-                Err(Rejection::invalid("/name", reason).into())
-            }
-            _ => Ok(()),
+        let of_default = resources.get::<CodeSettings>(&row.name)?;
+        if of_default.is_some_and(|settings| settings.archived) {
+            return Err(Rejection::CodeArchived(id).into());
         }
+        if row.name != name && !all_settings(resources, &row.name)?.is_empty() {
+            let reason = format!(
+                "must stay {:?}, because the settings of the flow are encrypted for this name: delete them first",
+                row.name
+            );
+            return Err(Rejection::invalid("/name", reason).into());
+        }
+        Ok(())
     }
 
-    /// Deletes the settings of a flow that is being deleted.
+    /// Deletes the settings of a flow that is being deleted: in all environments, unless it only leaves one.
     pub(super) fn delete_settings(
         &mut self,
         scope: &Scope,
-        flow: &str,
+        found: &FlowIn,
         request_id: &str,
         rows: &dyn Rows,
-    ) -> Result<(), Damage> {
-        let id = id::<CodeSettings>(flow);
-        let stored = Resources::new(scope.tenant, &self.writes, rows).stored(&id)?;
-        if stored.is_some() {
-            self.write_resource(scope, request_id, stored.as_ref(), None, rows)?;
+    ) -> Result<(), DecideError> {
+        let resources = Resources::new(scope.tenant, &self.writes, rows);
+        let mut all = all_settings(resources, &found.row.name)?;
+        all.retain(|(environment, _)| {
+            found.environment.is_empty() || *environment == found.environment
+        });
+        for (environment, _) in &all {
+            require_in(scope, CONTROL, environment)?;
+        }
+        for (_, stored) in &all {
+            self.write_resource(scope, request_id, Some(stored), None, rows)?;
         }
         Ok(())
     }
@@ -160,6 +167,16 @@ impl Catalog {
     }
 }
 
+/// Returns the settings of a flow in all environments.
+fn all_settings(resources: Resources<'_>, flow: &str) -> Result<Vec<(String, Resource)>, Damage> {
+    let mut all = Vec::new();
+    for environment in std::iter::once(String::new()).chain(resources.environments()?) {
+        let stored = resources.stored(&id::<CodeSettings>(&qualified(flow, &environment)))?;
+        all.extend(stored.map(|stored| (environment, stored)));
+    }
+    Ok(all)
+}
+
 /// Returns a resource that is not built in, if it exists for the caller. The settings of a private flow exist only for
 /// its owners.
 pub(super) fn stored_for(
@@ -169,7 +186,7 @@ pub(super) fn stored_for(
 ) -> Result<Option<Resource>, Damage> {
     if id.kind == CodeSettings::INFO.number {
         let flow = resources.flow(&id.name)?;
-        if !flow.is_some_and(|(_, row)| row.is_seen_by(scope)) {
+        if !flow.is_some_and(|found| found.row.is_seen_by(scope)) {
             return Ok(None);
         }
     }

@@ -162,9 +162,9 @@ impl Bench {
     }
 
     fn found(&self) -> (FlowId, FlowRow) {
-        self.catalog
-            .find(&Scope::open(), "orders", &self.rows)
-            .expect("a flow")
+        let found = self.catalog.find(&Scope::open(), "orders", &self.rows);
+        let FlowIn { flow, row, .. } = found.expect("a flow");
+        (flow, row)
     }
 
     fn row(&self) -> FlowRow {

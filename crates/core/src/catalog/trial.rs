@@ -14,6 +14,7 @@ use super::{Catalog, publish::parse_draft};
 use crate::{
     DecideError, Rejection,
     command::{CatalogEffect, CatalogReply, PrepareTrial},
+    owners::{CONTROL, require_in},
     write_buffer::Rows,
 };
 
@@ -24,15 +25,19 @@ impl Catalog {
         rows: &dyn Rows,
     ) -> Result<CatalogReply, DecideError> {
         let scope = &command.scope;
-        let (id, row) = self.find(scope, &command.flow, rows)?;
-        self.require_not_archived(id, &row, rows)?;
+        let found = self.find(scope, &command.flow, rows)?;
+        let (id, row) = (found.flow, &found.row);
+        for permission in ["executions.start", CONTROL] {
+            require_in(scope, permission, &found.environment)?;
+        }
+        self.require_not_archived(id, row, rows)?;
         let (expected, current) = (command.revision, row.revision);
         if expected != current {
             return Err(Rejection::RevisionMismatch { expected, current }.into());
         }
         let document = parse_draft(id, &self.draft(id, rows)?)?;
         let runs = |node: &FlowNode| command.node.is_empty() || command.node == node.id;
-        self.check_connections(scope, &document, runs, rows)?;
+        self.check_connections(scope, &document, Some(&found.environment), runs, rows)?;
         let mut nodes = document.graph.nodes.iter().filter(|node| runs(node));
         let calls_api = |node: &&FlowNode| {
             Builtin::from_component(&node.component_id).is_some_and(Builtin::calls_others)
@@ -45,13 +50,18 @@ impl Catalog {
             );
             return Err(Rejection::invalid("call_apis", reason).into());
         }
-        let mut deployment = self.deployment(id, rows)?;
+        let (id, mut deployment) = self.deployment_or_new(&found, rows)?;
         let changed = deployment.activation == 0;
         if changed {
             // The flow was never started. From now on, its home partition gets changes of its owners, and hears if it is
             // deleted.
             deployment.activation = 1;
-            self.writes.put(deployment_key(id), deployment.to_bytes());
+            self.add_deployment(scope, &found, id, "");
+            self.update_uses(id, rows, |catalog| {
+                catalog
+                    .writes
+                    .put(deployment_key(id), deployment.to_bytes())
+            })?;
             self.writes.put(owners_change_key(id), Bytes::new());
             self.effects.push(CatalogEffect::HandOver(id));
         }

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use tidemill_api::v1::{
     ApplyResourceRequest, ChangeCodeSettingsRequest, ChangeFlowOwnersRequest,
-    DeleteResourceRequest, FlowOwner, PushCodeRequest, RecordEventRequest, Resource,
-    SetPasswordRequest,
+    DeleteResourceRequest, DeployFlowRequest, FlowOwner, PushCodeRequest, RecordEventRequest,
+    Resource, SetPasswordRequest,
 };
 pub use tidemill_rows::table::CatalogReply;
 use tidemill_rows::{
@@ -44,6 +44,13 @@ pub enum CatalogCommand {
         without_workers: bool,
         /// Makes the request safe to repeat.
         request_id: String,
+    },
+    /// Starts a flow with the version of another environment or an earlier one, or only checks that.
+    Deploy {
+        /// The caller.
+        scope: Scope,
+        /// The request as the API defines it, with a request id.
+        request: DeployFlowRequest,
     },
     /// Stops a flow: `active | starting → stopping`.
     Stop {

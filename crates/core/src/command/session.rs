@@ -24,6 +24,9 @@ pub struct SessionUpdate {
     /// The worker's account, such as `service:orders`. Empty on nodes without access control, and for the workers inside
     /// the nodes.
     pub account: Arc<str>,
+    /// The session receives only tasks of this environment. Empty for `default`, and
+    /// [`ALL`](tidemill_types::environment::ALL) for all.
+    pub environment: Arc<str>,
     /// Name of the worker, for people.
     pub worker: Arc<str>,
     /// Names of the components and functions that the worker serves. An empty function name means all functions.

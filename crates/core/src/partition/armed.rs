@@ -14,7 +14,7 @@ use tidemill_rows::{
         plan_version_key,
     },
 };
-use tidemill_types::{FlowId, Scope, TenantId, limits::PLANS_CACHED_MAX};
+use tidemill_types::{FlowId, Scope, TenantId, environment::qualified, limits::PLANS_CACHED_MAX};
 
 use super::{Partition, SYSTEM, budget::fuel_of_bytes, timers::SLICE_PAUSE_MS};
 use crate::{
@@ -70,15 +70,30 @@ impl Partition {
         Ok(self.flows.get(&id))
     }
 
-    /// Returns the row of a flow, or `None` if the caller sees no such flow in this partition.
+    /// Returns the row of a flow, or `None` if the caller sees no such flow in this partition. Rejects callers with the
+    /// permission only for other environments.
     pub(super) fn flow_seen_by(
         &mut self,
         scope: &Scope,
         id: FlowId,
         rows: &dyn Rows,
-    ) -> Result<Option<&ArmedFlow>, Damage> {
-        let flow = self.known_flow(id, rows)?;
-        Ok(flow.filter(|flow| flow.row.is_seen_by(scope)))
+    ) -> Result<Option<&ArmedFlow>, DecideError> {
+        Ok(match self.known_flow(id, rows)? {
+            Some(flow) if flow.row.is_open_to(scope)? => Some(flow),
+            _ => None,
+        })
+    }
+
+    /// Returns the environment of a flow that has a row in this partition.
+    pub(super) fn environment_of(
+        &mut self,
+        id: FlowId,
+        rows: &dyn Rows,
+    ) -> Result<Arc<str>, Damage> {
+        match self.known_flow(id, rows)? {
+            Some(flow) => Ok(flow.row.environment.clone()),
+            None => Err(Damage::Missing(format!("the row of {id}"))),
+        }
     }
 
     /// Returns the tenant of a flow that has a row in this partition.
@@ -120,7 +135,8 @@ impl Partition {
             .writes
             .read::<PlanVersionRow>(rows, &plan_version_key(id, version))?
             .ok_or_else(|| Damage::Missing(format!("version {version} of {id}")))?;
-        let plan = compile(&row.document).map_err(|reason| Damage::Plan {
+        let environment = self.environment_of(id, rows)?;
+        let plan = compile(&row.document, &environment).map_err(|reason| Damage::Plan {
             flow: id,
             version,
             reason,
@@ -163,9 +179,14 @@ impl Partition {
                 owners = row.owners;
             }
         }
-        let plan =
-            compile(&command.document).map_err(|reason| Rejection::invalid("document", reason))?;
-        self.check_served(command.tenant, &plan, command.without_workers)?;
+        let plan = compile(&command.document, &command.environment)
+            .map_err(|reason| Rejection::invalid("document", reason))?;
+        self.check_served(
+            command.tenant,
+            &command.environment,
+            &plan,
+            command.without_workers,
+        )?;
         // If another version is armed, this one replaces it. The same schedule just continues, so that no occurrence is
         // lost that is delayed by its jitter or waits for the previous execution.
         let is_same_schedule = self.has_schedule_of(id, &command.document, rows)?;
@@ -191,6 +212,7 @@ impl Partition {
             owners,
             trials,
             started_by: command.started_by,
+            environment: command.environment,
             ..ArmedFlowRow::default()
         };
         self.put_armed(id, row);
@@ -230,11 +252,12 @@ impl Partition {
         }))
     }
 
-    /// Rejects a plan with a component that no worker of the tenant serves, or with a built-in component that is not
+    /// Rejects a plan with a component that no worker of the tenant serves in the environment, or with a built-in component that is not
     /// available.
     pub(super) fn check_served(
         &self,
         tenant: TenantId,
+        environment: &Arc<str>,
         plan: &Plan,
         without_workers: bool,
     ) -> Result<(), Rejection> {
@@ -248,8 +271,11 @@ impl Partition {
                 None if without_workers => {}
                 None => {
                     let name = format!("{}/{}", node.component, node.function);
-                    let (component, function) = (&node.component, &node.function);
-                    let is_served = self.work.is_served(tenant, component, function);
+                    let name = qualified(&name, environment);
+                    let (component, function) = (node.component.clone(), node.function.clone());
+                    let is_served =
+                        self.work
+                            .is_served(&(tenant, component, function, environment.clone()));
                     if !is_served && !missing.contains(&name) {
                         missing.push(name);
                     }
@@ -267,28 +293,25 @@ impl Partition {
     pub(super) fn change_owners(
         &mut self,
         id: FlowId,
-        tenant: TenantId,
-        name: String,
-        owners: FlowOwners,
+        told: ArmedFlowRow,
         rows: &dyn Rows,
     ) -> Result<PartitionReply, Damage> {
-        let mut row = match self.armed_flow(id, rows)? {
+        let row = match self.armed_flow(id, rows)? {
             // The catalog has the flow now.
             Some(flow) if flow.is_planned() => ArmedFlowRow {
                 deleted_at: None,
+                owners: told.owners,
                 ..flow.row
             },
-            Some(ArmedFlow { row }) if row.owners.revision >= owners.revision => {
+            Some(ArmedFlow { row }) if row.owners.revision >= told.owners.revision => {
                 return Ok(PartitionReply::Done { changed: false });
             }
-            Some(ArmedFlow { row }) => row,
-            None => ArmedFlowRow {
-                tenant,
-                name,
-                ..ArmedFlowRow::default()
+            Some(ArmedFlow { row }) => ArmedFlowRow {
+                owners: told.owners,
+                ..row
             },
+            None => told,
         };
-        row.owners = needed(owners);
         self.put_armed(id, row);
         Ok(PartitionReply::Done { changed: true })
     }
@@ -312,9 +335,15 @@ impl Partition {
         }
         let was_armed = known.as_ref().is_some_and(|flow| flow.row.armed);
         let is_planned = known.as_ref().is_some_and(ArmedFlow::is_planned);
-        let mut row = known.map(|flow| flow.row).unwrap_or_default();
+        let told = unarmed(
+            command.tenant,
+            command.name,
+            command.owners,
+            command.environment,
+        );
+        let mut row = known.map_or_else(|| told.clone(), |flow| flow.row);
         if is_planned {
-            row.deleted_at = None;
+            (row.deleted_at, row.owners) = (None, told.owners);
         }
         // Disarm the schedule first: its occurrences are only known while the flow is armed.
         if was_armed {
@@ -433,6 +462,23 @@ impl Partition {
     }
 }
 
+/// Returns the row of a flow that was never armed here. Trials can run with it, so it must say who sees them, and whose
+/// connections they use.
+pub(super) fn unarmed(
+    tenant: TenantId,
+    name: String,
+    owners: FlowOwners,
+    environment: Arc<str>,
+) -> ArmedFlowRow {
+    ArmedFlowRow {
+        tenant,
+        name,
+        owners: needed(owners),
+        environment,
+        ..ArmedFlowRow::default()
+    }
+}
+
 /// Returns the part of the owners that a partition needs. Starts copy the row, so it should be small.
 fn needed(mut owners: FlowOwners) -> FlowOwners {
     if !owners.is_private {
@@ -450,13 +496,22 @@ fn schedule_in(document: &[u8]) -> Option<[serde_json::Value; 2]> {
     ])
 }
 
-/// Compiles a document that the catalog has validated.
-pub(super) fn compile(document: &[u8]) -> Result<Plan, String> {
+/// Compiles a document that the catalog has validated. The plan has no schedule if that is for other environments.
+pub(super) fn compile(document: &[u8], environment: &str) -> Result<Plan, String> {
     let first = |problems: Vec<flow::Problem>| {
         problems
             .first()
             .map_or_else(String::new, |p| format!("{}: {}", p.pointer, p.message))
     };
     let value = serde_json::from_slice(document).map_err(|e| e.to_string())?;
-    flow::compile(&flow::parse_value(&value).map_err(first)?).map_err(first)
+    let document = flow::parse_value(&value).map_err(first)?;
+    let mut plan = flow::compile(&document).map_err(first)?;
+    if document
+        .trigger
+        .schedule
+        .is_some_and(|spec| !spec.fires_in(environment))
+    {
+        plan.schedule = None;
+    }
+    Ok(plan)
 }

@@ -25,6 +25,7 @@ use super::{
     budget::{Unwritten, fuel_of_rows},
 };
 use crate::{
+    DecideError,
     command::{NotifyEnd, PartitionEffect},
     write_buffer::{Damage, Rows, WriteBuffer},
 };
@@ -280,7 +281,7 @@ impl Partition {
         scope: &Scope,
         id: ExecutionId,
         rows: &dyn Rows,
-    ) -> Result<bool, Damage> {
+    ) -> Result<bool, DecideError> {
         if !self.hydrate(id, rows)? {
             return Ok(false);
         }

@@ -88,7 +88,7 @@ mod tests {
 
     fn plan() -> Plan {
         let document = br#"{"name":"f","graph":{"nodes":[{"id":"a","componentId":"log","function":"write"}],"edges":[]}}"#;
-        compile(document).expect("a valid flow")
+        compile(document, "").expect("a valid flow")
     }
 
     #[test]

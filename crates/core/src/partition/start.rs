@@ -37,7 +37,7 @@ impl Partition {
         // The flow's row stays as long as its executions. So without a flow, the caller does not see it.
         let is_seen = flow.is_some();
         let armed = flow.filter(|flow| flow.row.armed);
-        let version = armed.map(|flow| flow.row.version);
+        let version = armed.map(|flow| (flow.row.version, flow.row.environment.clone()));
         if let Some(reply) = self.started_before(&command, &mut identity, is_seen, rows)? {
             return Ok(reply);
         }
@@ -153,11 +153,11 @@ impl Partition {
         })
     }
 
-    /// Starts an execution of this version. The caller has checked the command.
+    /// Starts an execution of this version, in the environment of its flow. The caller has checked the command.
     pub(super) fn start_version(
         &mut self,
         command: StartExecution,
-        version: u32,
+        (version, environment): (u32, Arc<str>),
         identity: Identity,
         rows: &dyn Rows,
     ) -> Result<PartitionReply, DecideError> {
@@ -167,6 +167,7 @@ impl Partition {
             actor,
             flow: command.flow,
             version,
+            environment,
             message: command.message,
             request_id: command.request_id,
             request_key: identity.request_key,
@@ -254,6 +255,7 @@ impl Partition {
             keys_follow_request: self.level >= Feature::RepeatableKeys.level(),
             account,
             starter: starter.into(),
+            environment: begin.environment,
             bytes: EXECUTION_BYTES,
             ..ExecutionRow::default()
         };
@@ -404,6 +406,7 @@ pub(super) struct Begin<'a> {
     pub actor: &'a str,
     pub flow: FlowId,
     pub version: u32,
+    pub environment: Arc<str>,
     pub message: Message,
     pub request_id: String,
     /// The key for the row of the request. `None` if no other flow can have this request id.

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use tidemill_flow::{Builtin, NodeIndex, python::COMPONENT};
+use tidemill_flow::{Builtin, NodeIndex, PlanNode, python::COMPONENT};
 use tidemill_rows::{
     Stored,
     journal::{NewRecord, kind},
     table::{
-        ErrorRow, ExecutionState, InputRow, QueueRow, STEP_BYTES, StepRow, StepState, Timer,
-        TimerKind, queue_key,
+        ErrorRow, ExecutionRow, ExecutionState, InputRow, QueueRow, STEP_BYTES, StepRow, StepState,
+        Timer, TimerKind, queue_key,
     },
 };
-use tidemill_types::{ExecutionId, StepId};
+use tidemill_types::{ExecutionId, StepId, environment::qualified};
 
 use super::{Partition, SYSTEM, activity::Counted, execution::step_bytes, work::owner};
 use crate::command::FlowFailure;
@@ -81,8 +81,7 @@ impl Partition {
         let (execution, step) = self.executions.step(id);
         let node = execution.node(step.node);
         // Only built-in components have a queue for each connection.
-        let connection = node.credentials_id.clone();
-        let connection = connection.filter(|_| node.builtin.is_some());
+        let connection = node.builtin.map(|_| connection_of(node, &execution.row));
         QueueRow {
             component: node.component.clone(),
             function: node.function.clone(),
@@ -91,6 +90,7 @@ impl Partition {
             concurrency: node.concurrency.unwrap_or(0),
             tenant: execution.row.tenant,
             connection: connection.unwrap_or_default(),
+            environment: execution.row.environment.clone(),
             // A step that runs again has already sent its input on.
             sends_input: node.is_detached && step.outputs == 0,
             account: if *node.component == *COMPONENT {
@@ -218,6 +218,16 @@ impl Partition {
                 ..NewRecord::of(kind, actor)
             },
         );
+    }
+}
+
+/// Returns the name of the connection that a flow node uses in an execution, such as `crm@staging`. Empty if it has none.
+/// Everything else knows connections only by this name, so each environment has its own rate limits, pauses and tokens.
+pub(super) fn connection_of(node: &PlanNode, execution: &ExecutionRow) -> Arc<str> {
+    match (&node.credentials_id, &*execution.environment) {
+        (None, _) => Arc::default(),
+        (Some(name), "") => name.clone(),
+        (Some(name), environment) => qualified(name, environment).into(),
     }
 }
 

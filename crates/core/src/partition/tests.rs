@@ -8,6 +8,7 @@ mod defaults;
 mod deleting;
 mod disk_use;
 mod ending;
+mod environments;
 mod failing;
 mod flowing;
 mod jumping;
@@ -240,6 +241,7 @@ impl Bench {
             without_workers: true,
             owners: Default::default(),
             started_by: self.scope.account(),
+            environment: Default::default(),
         }));
         assert_eq!(reply, Ok(PartitionReply::Done { changed: true }));
     }
@@ -451,6 +453,7 @@ fn new_session(gateway: u64, session: u64, limit: u32) -> SessionUpdate {
         number: 0,
         holds: Vec::new(),
         token: 0,
+        environment: Default::default(),
     }
 }
 

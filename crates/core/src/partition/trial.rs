@@ -36,6 +36,7 @@ impl Partition {
             document,
             node,
             new_flow,
+            new_environment,
         } = command;
         let start = StartExecution {
             trigger: ExecutionTrigger::Trial,
@@ -47,6 +48,10 @@ impl Partition {
         let mut flow = self.flow_seen_by(&start.scope, id, rows)?.cloned();
         if !new_flow.is_empty() && self.armed_flow(id, rows)?.is_none() {
             let row = planned_flow(new_flow, &start.scope, self.writes.now());
+            let row = ArmedFlowRow {
+                environment: new_environment,
+                ..row
+            };
             flow = Some(ArmedFlow { row });
         }
         let is_seen = flow.is_some();
@@ -59,15 +64,17 @@ impl Partition {
         };
         self.check_start(&start)?;
         self.spend(fuel_of_bytes(document.len()));
-        let plan = compile(&document).map_err(|reason| Rejection::invalid("document", reason))?;
+        let plan = compile(&document, &flow.row.environment)
+            .map_err(|reason| Rejection::invalid("document", reason))?;
         let tenant = start.scope.tenant;
-        self.check_served(tenant, &plan, true)?;
+        self.check_served(tenant, &flow.row.environment, &plan, true)?;
         let mut row = flow.row;
         row.trials += 1;
         let version = FIRST_TRIAL_VERSION + row.trials;
         self.plans.insert(id, version, plan, document.len());
         let (scope, request_id) = (start.scope.clone(), start.request_id.clone());
-        let reply = self.start_version(start, version, identity, rows)?;
+        let environment = row.environment.clone();
+        let reply = self.start_version(start, (version, environment), identity, rows)?;
         self.put_armed(id, row);
         let content_hash = payload_hash(&document);
         let plan = PlanVersionRow {

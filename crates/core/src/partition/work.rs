@@ -1,7 +1,7 @@
 //! Assigns pending steps to workers. Keeps the worker sessions, the queues of pending steps, and the leases.
 //!
-//! Each function has a queue in which flows take turns. Tenants have queues and workers of their own, even if their
-//! functions have the same names. The exception are the built-in components that do not run on the leader, such as
+//! Each function has a queue in which flows take turns. Tenants and their environments have queues and workers of their
+//! own, even if their functions have the same names. The exception are the built-in components that do not run on the leader, such as
 //! `http`. A worker inside each node serves them for all tenants, and they have a queue for each connection. Steps
 //! without a connection call different APIs, so they have a queue for each flow.
 //!
@@ -50,9 +50,9 @@ mod window;
 /// Without this time, a rolling restart of the workers could make the start of a flow fail.
 const SERVED_FOR_MS: u64 = 60_000;
 
-/// A tenant, and the names of a component and its function. For a queue of a built-in component, the last part is the
-/// name of a connection, or a flow.
-type Function = (TenantId, Arc<str>, Arc<str>);
+/// A tenant, the names of a component and its function, and an environment. A queue of a built-in component has the name of
+/// a connection or a flow instead of the function, and no environment.
+type Function = (TenantId, Arc<str>, Arc<str>, Arc<str>);
 
 /// The pending steps of one function. Flows take turns.
 type Queue = Turns<FlowId, (StepId, QueueRow)>;
@@ -162,34 +162,25 @@ fn is_built_in(component: &str) -> bool {
 
 /// Returns the queue that a pending step belongs to.
 fn queue_of(row: &QueueRow) -> Function {
-    let last = if !is_built_in(&row.component) {
-        row.function.clone()
-    } else if row.connection.is_empty() {
+    let (tenant, component) = (row.tenant, row.component.clone());
+    if !is_built_in(&component) {
+        return (
+            tenant,
+            component,
+            row.function.clone(),
+            row.environment.clone(),
+        );
+    }
+    let name = if row.connection.is_empty() {
         // No connection has a name with a line break.
         format!("\n{}", row.flow).into()
     } else {
         row.connection.clone()
     };
-    (row.tenant, row.component.clone(), last)
+    (tenant, component, name, Arc::default())
 }
 
 impl Work {
-    /// Returns true if a worker of the tenant serves the function or did so recently, see [`SERVED_FOR_MS`].
-    pub fn is_served(&self, tenant: TenantId, component: &Arc<str>, function: &Arc<str>) -> bool {
-        [function.clone(), Arc::from("")]
-            .into_iter()
-            .any(|function| {
-                let key = (tenant, component.clone(), function);
-                self.served_by
-                    .get(&key)
-                    .is_some_and(|sessions| !sessions.is_empty())
-                    || self
-                        .last_served
-                        .get(&key)
-                        .is_some_and(|at| self.now.millis_since(*at) <= SERVED_FOR_MS)
-            })
-    }
-
     /// Returns the number of pending steps of one flow, and of all flows.
     pub fn waiting(&self, flow: &FlowId) -> (usize, usize) {
         let of_flow = self.queued_of.get(flow).copied().unwrap_or_default();
@@ -516,7 +507,14 @@ impl Work {
         let serves = update.serves.into_iter();
         let serves: Vec<Function> = serves
             .filter(|(component, _)| is_built_in(component) == of_nodes)
-            .map(|(component, function)| (update.tenant, component, function))
+            .map(|(component, function)| {
+                (
+                    update.tenant,
+                    component,
+                    function,
+                    update.environment.clone(),
+                )
+            })
             .collect();
         for function in &serves {
             self.served_by

@@ -1,19 +1,25 @@
 //! A change of a resource, with everything that the rules of its kind may look at.
 
 use bytes::Bytes;
-use tidemill_api::v1;
+use tidemill_api::{
+    Kind as _,
+    v1::{self, Environment},
+};
 use tidemill_rows::{
     Key,
     key::after_prefix,
     table::{
-        DeploymentRow, FlowRow, FlowStatus, ResourceId, SealsRow, deployment_key, flow_by_name_key,
-        flow_key, reference_of_key, references_prefix, resource_key, seals_key,
+        DeploymentRow, FlowRow, ResourceId, SealsRow, deployment_key, flow_by_name_key, flow_key,
+        reference_of_key, references_prefix, resource_key, resources_prefix, seals_key,
     },
 };
-use tidemill_types::{FlowId, Scope, TenantId, Timestamp};
+use tidemill_types::{FlowId, Scope, TenantId, Timestamp, environment};
 
 use super::{Resource, from_row, id};
-use crate::write_buffer::{Damage, Rows, WriteBuffer};
+use crate::{
+    catalog::FlowIn,
+    write_buffer::{Damage, Rows, WriteBuffer},
+};
 
 /// A change of a resource that is valid on its own.
 #[derive(Debug)]
@@ -100,25 +106,63 @@ impl<'a> Resources<'a> {
         Ok(row.and_then(|row| Some(row.seals.last()?.number)))
     }
 
-    /// Returns the flow with this name, or `None` if the tenant has none.
-    pub(crate) fn flow(self, name: &str) -> Result<Option<(FlowId, FlowRow)>, Damage> {
-        let key = flow_by_name_key(self.tenant, name);
-        let Some(id) = self.writes.get(self.rows, &key)? else {
-            return Ok(None);
-        };
-        let id = id
-            .as_ref()
-            .try_into()
-            .map(FlowId)
-            .map_err(|_| Damage::Missing(format!("the id of {name:?}")))?;
-        let row: Option<FlowRow> = self.writes.read(self.rows, &flow_key(id))?;
-        Ok(row.map(|row| (id, row)))
+    /// Returns the names of all environments but `default`.
+    pub(crate) fn environments(self) -> Result<Vec<String>, Damage> {
+        let prefix = resources_prefix(self.tenant, Environment::INFO.number);
+        let found = self.scan(&prefix, usize::MAX)?.into_iter();
+        let names =
+            found.map(|(key, _)| String::from_utf8_lossy(&key[prefix.len()..]).into_owned());
+        // Older releases allowed other names, which count nowhere.
+        Ok(names.filter(|name| environment::is_name(name)).collect())
     }
 
-    /// Returns whether a flow runs, or is starting or stopping.
-    pub(crate) fn flow_status(self, flow: FlowId) -> Result<FlowStatus, Damage> {
-        let row: Option<DeploymentRow> = self.writes.read(self.rows, &deployment_key(flow))?;
-        Ok(row.unwrap_or_default().status)
+    /// Splits a name that ends with an existing environment. That is empty for `@default`.
+    pub(crate) fn split(self, name: &str) -> Result<Option<(&str, &str)>, Damage> {
+        let Some((rest, end)) = environment::split(name) else {
+            return Ok(None);
+        };
+        let exists = self.get::<Environment>(environment::shown(end))?.is_some();
+        Ok(exists.then_some((rest, end)))
+    }
+
+    /// Returns the environment that a name belongs to; empty for `default`.
+    pub(crate) fn environment_of(self, name: &str) -> Result<&str, Damage> {
+        Ok(self.split(name)?.map_or("", |(_, environment)| environment))
+    }
+
+    /// Returns the flow with this name, which may end with another environment than `default`.
+    pub(crate) fn flow(self, name: &str) -> Result<Option<FlowIn>, Damage> {
+        let (mut id, mut environment) = (self.flow_id(name)?, "");
+        if id.is_none()
+            && let Some((rest, end)) = self.split(name)?.filter(|(_, end)| !end.is_empty())
+        {
+            (id, environment) = (self.flow_id(rest)?, end);
+        }
+        let Some(flow) = id else {
+            return Ok(None);
+        };
+        let row: Option<FlowRow> = self.writes.read(self.rows, &flow_key(flow))?;
+        let environment = environment.to_owned();
+        Ok(row.map(|row| FlowIn {
+            flow,
+            row,
+            environment,
+        }))
+    }
+
+    /// Returns the id of the flow with exactly this name.
+    pub(crate) fn flow_id(self, name: &str) -> Result<Option<FlowId>, Damage> {
+        let id = self
+            .writes
+            .get(self.rows, &flow_by_name_key(self.tenant, name))?;
+        let id = id.map(|id| id.as_ref().try_into().map(FlowId)).transpose();
+        id.map_err(|_| Damage::Missing(format!("the id of {name:?}")))
+    }
+
+    /// Returns a deployment. One that does not exist is inactive.
+    pub(crate) fn deployment(self, id: Option<FlowId>) -> Result<DeploymentRow, Damage> {
+        let row = id.map(|id| self.writes.read(self.rows, &deployment_key(id)));
+        Ok(row.transpose()?.flatten().unwrap_or_default())
     }
 
     /// Returns at most `limit` resources that refer to this one.
@@ -137,7 +181,15 @@ impl<'a> Resources<'a> {
 
     /// Returns at most `limit` rows whose keys have this prefix.
     pub(super) fn scan(self, prefix: &[u8], limit: usize) -> Result<Vec<(Key, Bytes)>, Damage> {
-        let to = after_prefix(prefix);
-        self.writes.scan(self.rows, prefix, &to, limit)
+        self.scan_between(prefix, &after_prefix(prefix), limit)
+    }
+
+    pub(super) fn scan_between(
+        self,
+        from: &[u8],
+        to: &[u8],
+        limit: usize,
+    ) -> Result<Vec<(Key, Bytes)>, Damage> {
+        self.writes.scan(self.rows, from, to, limit)
     }
 }

@@ -78,6 +78,7 @@ impl Resource for Connection {
     const WRITE: &'static str = "connections.write";
     // When the change of a connection is answered, no node uses the old secrets any more.
     const IS_ACCESS: bool = true;
+    const IN_ENVIRONMENT: bool = true;
 
     fn copy_server_fields(&mut self, from: &Self) {
         self.status.clone_from(&from.status);

@@ -2,9 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use tidemill_api::v1::{Grant, Role};
+use tidemill_api::v1::{Environment, Grant, Role, resource::Spec};
 use tidemill_flow::code;
-use tidemill_types::{Permissions, Scope, limits::GRANTS_MAX};
+use tidemill_types::{
+    Permissions, Scope,
+    limits::{ENVIRONMENTS_MAX, GRANTS_MAX},
+};
 
 use super::{Problems, Reference, Resources, role};
 use crate::{DecideError, write_buffer::Damage};
@@ -17,7 +20,15 @@ pub(super) fn validate(pointer: &str, grants: &[Grant], problems: &mut Problems)
         return;
     }
     let mut seen = BTreeSet::new();
-    for (position, Grant { role }) in grants.iter().enumerate() {
+    for (position, Grant { role, environments }) in grants.iter().enumerate() {
+        if environments.len() > ENVIRONMENTS_MAX + 1 {
+            let message = format!("at most {} environments are allowed", ENVIRONMENTS_MAX + 1);
+            problems.error(
+                format!("{pointer}/{position}/environments"),
+                code::LIMIT,
+                message,
+            );
+        }
         let pointer = format!("{pointer}/{position}/role");
         if role.is_empty() {
             problems.error(pointer, code::MISSING, "a grant needs a role");
@@ -28,15 +39,35 @@ pub(super) fn validate(pointer: &str, grants: &[Grant], problems: &mut Problems)
     }
 }
 
-/// Returns the references to the roles.
+/// Returns the references to the roles and the environments.
 pub(super) fn references(pointer: &str, grants: &[Grant]) -> Vec<Reference> {
-    let of = |(position, grant): (usize, &Grant)| {
-        Reference::to::<Role>(&grant.role, format!("{pointer}/{position}/role"))
-    };
-    grants.iter().enumerate().map(of).collect()
+    let mut references = Vec::new();
+    for (position, grant) in grants.iter().enumerate() {
+        let pointer = format!("{pointer}/{position}");
+        references.push(Reference::to::<Role>(
+            &grant.role,
+            format!("{pointer}/role"),
+        ));
+        for (position, name) in grant.environments.iter().enumerate() {
+            let pointer = format!("{pointer}/environments/{position}");
+            references.push(Reference::to::<Environment>(name, pointer));
+        }
+    }
+    references
 }
 
-/// Returns the permissions of all roles together, as far as accounts of the tenant can have them.
+/// Returns whether a resource is an account with a grant for some environments.
+#[must_use]
+pub fn names_environments(spec: &Spec) -> bool {
+    let grants = match spec {
+        Spec::User(user) => &user.grants,
+        Spec::ServiceAccount(account) => &account.grants,
+        _ => return false,
+    };
+    grants.iter().any(|grant| !grant.environments.is_empty())
+}
+
+/// Returns the permissions of all roles in all environments together, as far as accounts of the tenant can have them.
 pub(super) fn permissions(
     grants: &[Grant],
     resources: Resources<'_>,
@@ -44,7 +75,12 @@ pub(super) fn permissions(
     let mut all = Permissions::default();
     for grant in grants {
         let role = resources.get::<Role>(&grant.role)?.unwrap_or_default();
-        all = all.and(role::permissions(&role.permissions));
+        let mut given = role::permissions(&role.permissions);
+        if !grant.environments.is_empty() {
+            let (everywhere, there) = given.split_by_environment();
+            given = everywhere.and(there);
+        }
+        all = all.and(given);
     }
     Ok(all.limited_to(Permissions::of_tenant(resources.tenant())))
 }

@@ -1,4 +1,5 @@
-//! The settings of a flow's Python code. They have the name of the flow. Only accounts that see the flow see them.
+//! The settings of a flow's Python code. They have the name of the flow, and each environment has its own. Only accounts
+//! that see the flow see them.
 //!
 //! Runs can store values of their own in the state of their flow node. Such a value replaces the setting until somebody
 //! sets it here. Therefore each change of a setting has a number that is never used again. `tidemill_flow::python::Written`
@@ -8,13 +9,13 @@ use prost::Message as _;
 use serde_json::Value;
 use tidemill_api::v1::{CodeSetting, CodeSettings};
 use tidemill_flow::{child, code};
-use tidemill_rows::table::FlowStatus;
 use tidemill_types::limits::{CODE_SETTINGS_BYTES_MAX, CODE_SETTINGS_MAX, RESOURCE_NAME_CHARS_MAX};
 
 use super::{Change, Problems, Resource};
 use crate::{
     DecideError, Rejection,
-    owners::{Owned as _, check_running},
+    catalog::FlowIn,
+    owners::{CONTROL, Owned as _, check_running, require_in},
 };
 
 /// The `change` of a setting that gets a new number even if its value is the same. Clients cannot choose it.
@@ -25,6 +26,7 @@ impl Resource for CodeSettings {
     const WRITE: &'static str = "flows.write";
     // When a change is answered, no run gets the old settings any more.
     const IS_ACCESS: bool = true;
+    const IN_ENVIRONMENT: bool = true;
 
     fn copy_server_fields(&mut self, from: &Self) {
         self.changes = from.changes;
@@ -69,30 +71,24 @@ impl Resource for CodeSettings {
     }
 
     fn changing(change: &Change<'_, Self>) -> Result<(), DecideError> {
-        let flow = change.resources.flow(change.name)?;
-        let Some((flow, _)) = flow.filter(|(_, row)| row.is_seen_by(change.scope)) else {
+        let found = change.resources.flow(change.name)?;
+        let Some(found) = found.filter(|found| found.row.is_seen_by(change.scope)) else {
             return Err(Rejection::FlowNotFound(change.name.to_owned()).into());
         };
         if change.before.is_some_and(|before| before.archived) {
-            return Err(Rejection::CodeArchived(flow).into());
+            return Err(Rejection::CodeArchived(found.flow).into());
         }
-        let status = change.resources.flow_status(flow)?;
-        if change.after.is_some_and(|after| after.archived) && status != FlowStatus::Inactive {
-            let needed = "only an inactive flow can be archived: stop it first";
-            return Err(Rejection::WrongStatus {
-                flow,
-                status,
-                needed,
-            }
-            .into());
+        if change.after.is_some_and(|after| after.archived) {
+            check_archiving(change, &found)?;
         }
+        let status = change.resources.deployment(found.deployment_id())?.status;
         // The code may send its secrets to an address that is another setting.
         let [before, after] = [change.before, change.after]
             .map(|code| code.map(|code| &code.settings).filter(|it| !it.is_empty()));
         if before != after {
             check_running(
                 change.scope,
-                status,
+                (&found.environment, status),
                 "change the settings of an active flow",
             )?;
         }
@@ -110,6 +106,21 @@ impl Resource for CodeSettings {
             Err(Rejection::InvalidDocument(problems.0).into())
         }
     }
+}
+
+/// Checks that a flow can be archived, which concerns all environments.
+fn check_archiving(change: &Change<'_, CodeSettings>, found: &FlowIn) -> Result<(), DecideError> {
+    if !found.environment.is_empty() {
+        let reason = "concerns all environments: use the name of the flow without an environment";
+        return Err(Rejection::invalid("/code/archived", reason).into());
+    }
+    for id in found.row.deployment_ids(found.flow) {
+        let deployment = change.resources.deployment(Some(id))?;
+        require_in(change.scope, CONTROL, &deployment.environment)?;
+        let needed = "only an inactive flow can be archived: stop it first";
+        found.require_inactive(&deployment, needed)?;
+    }
+    Ok(())
 }
 
 /// Returns whether a setting stays as it was. A secret that is left out is kept, and an empty one is removed.

@@ -99,24 +99,22 @@ impl Resource for Token {
         check_number(token, change)?;
         // Otherwise a token with few permissions could create one with many.
         let of_owner = owner_permissions(token, change.resources)?;
-        role::require(change.scope, permissions(token, of_owner))?;
+        let scope = &creator(change.scope, token);
+        role::require(scope, permissions(token, of_owner))?;
         // The owner may get more permissions later. The token must not have them if its creator could not give them.
         // If the token belonged to another account before, it counts as new.
         let before = change.before.filter(|before| before.owner == token.owner);
         let was_unlimited = before.is_some_and(|before| before.permissions.is_empty());
-        if token.permissions.is_empty()
-            && !was_unlimited
-            && !limit_of_creator(change.scope).is_empty()
-        {
+        if token.permissions.is_empty() && !was_unlimited && !limit_of_creator(scope).is_empty() {
             let reason =
                 "must stay limited, because you have fewer permissions than the owner can get";
             return Err(Rejection::invalid("/token/permissions", reason).into());
         }
         let known = before.map_or(&[][..], |before| &before.permissions);
         let mut new = token.permissions.iter();
-        let not_held = new.find(|name| !known.contains(name) && !change.scope.has(name));
+        let not_held = new.find(|name| !known.contains(name) && !scope.has(name));
         if let Some(permission) = not_held.and_then(|name| Permissions::named(name)) {
-            role::require(change.scope, permission)?;
+            role::require(scope, permission)?;
         }
         // The user chooses a password with it, and then has all permissions. So the invitation needs all of them too.
         if token.invitation && !permissions(token, of_owner).contains(of_owner) {
@@ -126,6 +124,16 @@ impl Resource for Token {
         // Even a limited token acts as its account: it sees the account's private flows, and records name the account.
         require_control(token, change)?;
         Ok(())
+    }
+}
+
+/// Returns the scope that counts when the caller creates, changes or deletes this token.
+#[must_use]
+pub fn creator(caller: &Scope, token: &Token) -> Scope {
+    if belongs_to(token, &caller.actor) {
+        caller.for_own_account()
+    } else {
+        caller.clone()
     }
 }
 
@@ -152,8 +160,11 @@ pub(crate) fn limit_of_login(
     login: &str,
     resources: Resources<'_>,
 ) -> Result<Vec<String>, DecideError> {
-    if login.is_empty() || *creator.actor != *account {
+    if *creator.actor != *account {
         return Ok(limit_of_creator(creator));
+    }
+    if login.is_empty() {
+        return Ok(limit_of_creator(&creator.for_own_account()));
     }
     match resources.get::<Token>(login)? {
         Some(token) if belongs_to(&token, account) => Ok(token.permissions),
@@ -172,7 +183,11 @@ fn require_control(token: &Token, change: &Change<'_, Token>) -> Result<(), Deci
         of_owner
     };
     let what = "create, change or delete a token of an account with more permissions";
-    Ok(role::require_as_much(change.scope, needed, what)?)
+    Ok(role::require_as_much(
+        &creator(change.scope, token),
+        needed,
+        what,
+    )?)
 }
 
 /// Returns whether a token belongs to this account, which has its name from the journal, such as `user:ada`.

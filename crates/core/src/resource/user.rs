@@ -68,7 +68,11 @@ impl Resource for User {
         require_all_components(change.scope, change.resources)?;
         let [before, after]: [Vec<Grant>; 2] = [change.before, change.after]
             .map(|user| user.into_iter().flat_map(grants).cloned().collect());
-        grant::require(change.scope, &before, &after, change.resources)?;
+        // People with grants for some environments choose their password and their name too.
+        let is_own = account(&change.scope.actor) == Some((User::INFO.name, change.name));
+        let own = (is_own && before == after).then(|| change.scope.for_own_account());
+        let scope = own.as_ref().unwrap_or(change.scope);
+        grant::require(scope, &before, &after, change.resources)?;
         let was_admin = change.before.is_some_and(is_admin);
         let stays_admin = change.after.is_some_and(is_admin);
         if was_admin && !stays_admin && !has_other_admin(change)? {
@@ -113,7 +117,7 @@ pub fn identity_id(issuer: &str, subject: &str) -> ResourceId {
 }
 
 fn is_admin(user: &User) -> bool {
-    !user.disabled && grants(user).any(|grant| grant.role == ADMIN)
+    !user.disabled && grants(user).any(|grant| grant.role == ADMIN && grant.environments.is_empty())
 }
 
 fn has_other_admin(change: &Change<'_, User>) -> Result<bool, Damage> {

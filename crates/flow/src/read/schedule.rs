@@ -6,10 +6,23 @@ use tidemill_types::schedule::{
     ScheduleSpec, TIMEZONE_DEFAULT,
 };
 
+use tidemill_types::{environment, limits::ENVIRONMENTS_MAX};
+
 use super::fields::{Object, Reader};
+use crate::code;
 
 const SCHEDULE_KEYS: &[&str] = &[
-    "cron", "every", "anchor", "timezone", "dst", "catchUp", "overlap", "startAt", "end", "jitter",
+    "cron",
+    "every",
+    "anchor",
+    "timezone",
+    "dst",
+    "catchUp",
+    "overlap",
+    "startAt",
+    "end",
+    "jitter",
+    "environments",
 ];
 const DST_KEYS: &[&str] = &["gap", "overlap"];
 const CATCH_UP_KEYS: &[&str] = &["policy", "window"];
@@ -50,7 +63,30 @@ pub(super) fn read_schedule(reader: &mut Reader, object: &Object<'_>) -> Schedul
             }
         }),
         jitter: duration_text(reader, object, "jitter"),
+        environments: read_environments(reader, object),
     }
+}
+
+fn read_environments(reader: &mut Reader, object: &Object<'_>) -> Vec<String> {
+    let key = "environments";
+    let Some(value) = object.get(key) else {
+        return Vec::new();
+    };
+    let pointer = object.at(key);
+    let Some(values) = reader.array(value, &pointer) else {
+        return Vec::new();
+    };
+    let names = values.iter().filter_map(|value| value.as_str());
+    let names: Vec<&str> = names.filter(|name| environment::is_name(name)).collect();
+    // An empty list would mean all environments, which nobody expects.
+    if names.len() < values.len() || !(1..=ENVIRONMENTS_MAX + 1).contains(&names.len()) {
+        let message = format!(
+            "must be a list of 1 to {} names of environments, such as [default]",
+            ENVIRONMENTS_MAX + 1
+        );
+        reader.error(pointer, code::INVALID_VALUE, message);
+    }
+    names.into_iter().map(str::to_owned).collect()
 }
 
 fn duration_text(reader: &mut Reader, object: &Object<'_>, key: &str) -> Option<DurationText> {

@@ -6,7 +6,7 @@ use tidemill_access::{Lifetime, TokenHash, enforce_everywhere, invitation_url};
 use tidemill_core::{
     Catalog,
     command::CatalogCommand,
-    resource::{hide_secrets, limit_of_creator},
+    resource::{hide_secrets, limit_of_creator, token_creator},
 };
 use tidemill_leader::{
     checks::{CheckResult, invalid},
@@ -68,7 +68,7 @@ impl Call for CreateTokenRequest {
     ) -> CheckResult<CreateTokenResponse> {
         let mut token = self.token.clone().unwrap_or_default();
         if token.permissions.is_empty() {
-            token.permissions = limit_of_creator(leader.scope);
+            token.permissions = limit_of_creator(&token_creator(leader.scope, &token));
         }
         let spec = Spec::Token(token);
         let resource = Resource {

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use tidemill_access::{public_url, webhook_url};
 use tidemill_proto::{
     convert,
-    v1::{WhoAmIRequest, WhoAmIResponse},
+    v1::{EnvironmentPermissions, WhoAmIRequest, WhoAmIResponse},
 };
+use tidemill_types::environment;
 use tonic::Status;
 
 use crate::{Caller, GatewayState, Handle};
@@ -17,7 +18,13 @@ impl Handle for WhoAmIRequest {
     async fn handle(self, caller: &Caller) -> Result<WhoAmIResponse, Status> {
         let access = &caller.gateway.node.access;
         let permissions = caller.scope.permissions.names();
+        let environments = caller.scope.environments.iter().flat_map(|all| all.iter());
+        let environments = environments.map(|(name, permissions)| EnvironmentPermissions {
+            environment: environment::shown(name).to_owned(),
+            permissions: permissions.names().map(str::to_owned).collect(),
+        });
         Ok(WhoAmIResponse {
+            environments: environments.collect(),
             principal: caller.scope.actor.to_string(),
             tenant: access.table().tenant_name(caller.scope.tenant),
             permissions: permissions.map(str::to_owned).collect(),

@@ -15,24 +15,22 @@ use tidemill_leader::{
     checks::{CheckResult, Checks, invalid},
     turns::party,
 };
+use tidemill_node::clock;
 use tidemill_proto::{
     peer::v1::StartTrialRequest,
     v1::{ExecutionState, Message, PushCodeRequest, PushCodeResponse, ServedFunction},
 };
 use tidemill_steps::work::too_many_watchers;
-use tidemill_types::limits::PYTHON_BUILD_MS_MAX;
-use tokio::time::{Instant, sleep};
+use tidemill_types::{FlowId, environment::qualified, limits::PYTHON_BUILD_MS_MAX};
+use tokio::time::Instant;
 use tonic::Status;
 
-use crate::{Caller, execution::start_at_home, parts};
+use crate::{Caller, call::stale, components::served_soon, execution::start_at_home, parts};
 
 /// Maximum number of workers that install the packages in advance.
 const WORKERS_MAX: u32 = 100;
 /// After this time, the code starts even if some workers are not ready.
 const WAIT_MAX: Duration = Duration::from_millis(PYTHON_BUILD_MS_MAX);
-/// How long a push waits for the first worker. After a change of leader, the gateways must first report theirs.
-const SERVED_WAIT: Duration = Duration::from_secs(3);
-const SERVED_PAUSE: Duration = Duration::from_millis(200);
 
 /// Waits until the workers have loaded the code. Returns a note if some workers are not ready.
 ///
@@ -47,12 +45,22 @@ pub(super) async fn install(
     if checked.version == flow.active_version {
         return Ok(None);
     }
-    let workers = workers(caller).await?;
+    let node = &caller.gateway.node;
+    let environment = match flow.name.as_str() {
+        "" => stale(&node.catalog, &caller.scope).environment_of(&request.flow)?,
+        _ => &flow.environment,
+    };
+    let workers = workers(caller, environment).await?;
     let place = caller.gateway.waiting.try_take(party(&caller.scope));
     let _place = place.ok_or_else(too_many_watchers)?;
-    let (id, name) = match flow.id.as_str() {
-        "" => (&request.new_flow_id, &request.flow),
-        _ => (&flow.id, &flow.name),
+    let (id, name) = match (flow.id.as_str(), environment) {
+        ("", "") => (request.new_flow_id.clone(), &request.flow),
+        // The id of a new flow belongs to `default`, and the catalog has not drawn one for the deployment yet.
+        ("", _) => (
+            FlowId::anywhere(clock::now(), node.partition_count(), rand::random()).to_string(),
+            &request.flow,
+        ),
+        _ => (flow.id.clone(), &flow.name),
     };
     let document = caller.compute(|| only_code(request, name)).await?;
     let mut trials = Vec::new();
@@ -69,6 +77,7 @@ pub(super) async fn install(
             }),
             request_id: Checks::request_id(String::new())?,
             new_flow: name.clone(),
+            new_environment: environment.to_owned(),
         };
         trials.push(start_at_home(caller, trial).await?.execution_id);
     }
@@ -92,24 +101,25 @@ pub(super) async fn install(
 }
 
 /// Returns the number of workers for Python code.
-async fn workers(caller: &Caller) -> Result<u32, Status> {
-    let deadline = Instant::now() + SERVED_WAIT;
-    loop {
-        let functions = parts::served(caller).await?.functions;
+async fn workers(caller: &Caller, environment: &str) -> Result<u32, Status> {
+    let count = |functions: &[ServedFunction]| {
         // A worker that serves the whole component names no function.
         let runs_code = |served: &&ServedFunction| {
             served.component == python::COMPONENT
                 && ["", python::FUNCTION].contains(&served.function.as_str())
         };
         let workers = functions.iter().filter(runs_code).map(|code| code.workers);
-        match workers.max().unwrap_or_default() {
-            0 if Instant::now() < deadline => sleep(SERVED_PAUSE).await,
-            0 => {
-                let missing = format!("{}/{}", python::COMPONENT, python::FUNCTION);
-                return Err(AskError::Rejected(Rejection::NotServed(vec![missing])).into());
-            }
-            workers => return Ok(workers),
+        workers.max().unwrap_or_default()
+    };
+    match count(&served_soon(caller, environment, |functions| count(functions) > 0).await?) {
+        0 => {
+            let missing = qualified(
+                &format!("{}/{}", python::COMPONENT, python::FUNCTION),
+                environment,
+            );
+            Err(AskError::Rejected(Rejection::NotServed(vec![missing])).into())
         }
+        workers => Ok(workers),
     }
 }
 

@@ -46,7 +46,11 @@ impl Handle for GetCodeSettingsRequest {
         let spec = stored.and_then(|stored| stored.spec);
         let code = spec.as_ref().and_then(CodeSettings::of).cloned();
         let mut written = Written::default();
-        if caller.scope.has(GetNodeStateRequest::PERMISSION) {
+        if !flow.id.is_empty()
+            && caller
+                .scope
+                .has_in(GetNodeStateRequest::PERMISSION, &flow.environment)
+        {
             let request = GetNodeStateRequest {
                 flow: flow.id,
                 node: draft.graph.nodes[node].id.clone(),

@@ -25,7 +25,7 @@ use tonic::Status;
 
 use crate::{
     Caller, GatewayState, Handle, Leader,
-    flow::find_home,
+    flow::{check_filter, find_home},
     gather::{OfPartition, ask_all, ask_leader},
 };
 
@@ -42,6 +42,7 @@ impl Handle for GetActivityRequest {
             let (_, flow) = find_home(caller, &mut self.flow, false).await?;
             self.partition = Some(flow.id.partition().0.into());
         }
+        check_filter(caller, !self.flow.is_empty(), &mut self.environment)?;
         if self.to.is_none() {
             // All partitions must count the same range.
             self.to = Some(timestamp(clock::now()));
@@ -64,7 +65,7 @@ impl OfPartition for GetActivityRequest {
     async fn serve(&self, leader: Leader<'_, Partition>) -> CheckResult<GetActivityResponse> {
         let range = Range::check(self)?;
         let partition = leader.partition_id();
-        let rows = leader.read().await?;
+        let rows = leader.read().await?.only_in(&self.environment);
         leader.list(|| read(&rows, partition, self, &range)).await
     }
 }

@@ -26,7 +26,7 @@ use tonic::Status;
 use super::read;
 use crate::{
     Caller, GatewayState, Handle, Leader,
-    flow::{find_home, resolve},
+    flow::{check_filter, find_home, resolve},
     gather::{OfPartition, ask_all, ask_leader},
     page::{self, Page},
 };
@@ -47,6 +47,7 @@ impl Handle for ListExecutionsRequest {
             // An id is not looked up here, so that the executions of a deleted flow can still be listed by its id.
             Some(find_home(caller, &mut self.flow, false).await?.1)
         };
+        check_filter(caller, flow.is_some(), &mut self.environment)?;
         let filter = Filter::check(&self, PartitionId::CATALOG)?;
         if let Some(flow) = flow {
             let partition = u32::from(flow.id.partition().0);
@@ -82,7 +83,7 @@ impl Handle for ListExecutionsRequest {
 impl OfPartition for ListExecutionsRequest {
     async fn serve(&self, leader: Leader<'_, Partition>) -> CheckResult<ListExecutionsResponse> {
         let filter = Filter::check(self, leader.partition_id())?;
-        let rows = leader.read().await?;
+        let rows = leader.read().await?.only_in(&self.environment);
         leader.list(|| list(&rows, &filter)).await
     }
 }

@@ -22,7 +22,11 @@ pub const DATA: &str = "executions.data";
 /// Returns the permission that a caller must keep while they wait for an execution. They see its data if they may when the
 /// call begins. `permission` is the one that the method needs from everybody.
 pub fn data_or(scope: &Scope, permission: &'static str) -> &'static str {
-    if scope.has(DATA) { DATA } else { permission }
+    if scope.has_somewhere(DATA) {
+        DATA
+    } else {
+        permission
+    }
 }
 
 /// Replaces the text of an error.
@@ -79,15 +83,16 @@ pub(super) fn step(number: u32, row: StepRow, names: &Names) -> CheckResult<v1::
 
 /// Converts an execution to the API's format, as the caller may see it.
 pub(super) fn execution(scope: &Scope, id: ExecutionId, row: ExecutionRow) -> v1::Execution {
-    convert::execution(id, row, scope.has(DATA))
+    let with_data = scope.has_in(DATA, &row.environment);
+    convert::execution(id, row, with_data)
 }
 
 /// Removes the texts of workers and APIs from steps, unless the caller may read data. An error or the progress of a step
 /// can repeat the data of its messages. The codes of errors stay, because they are names.
 ///
 /// Call it last, with everything that the client gets of a step.
-pub(super) fn hide_data(scope: &Scope, steps: &mut [v1::Step]) {
-    if scope.has(DATA) {
+pub(super) fn hide_data(scope: &Scope, environment: &str, steps: &mut [v1::Step]) {
+    if scope.has_in(DATA, environment) {
         return;
     }
     for step in steps {

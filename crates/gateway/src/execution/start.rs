@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tidemill_access as access;
 use tidemill_api::Method as _;
 use tidemill_core::{
     Partition, Rejection,
@@ -86,11 +85,12 @@ impl Handle for StartExecutionRequest {
         (self.wait_ms > 0).then(|| read::data_or(scope, Self::PERMISSION))
     }
 
+    /// The request id may be that of somebody else's execution, such as one that a webhook has started.
+    fn also_needs(&self) -> Option<&'static str> {
+        self.with_output.then_some(read::DATA)
+    }
+
     async fn handle(self, caller: &Caller) -> Result<StartExecutionResponse, Status> {
-        // The request id may be that of somebody else's execution, such as one that a webhook has started.
-        if self.with_output {
-            access::check(&caller.scope, Self::PATH, read::DATA)?;
-        }
         let flow = Checks::flow("flow", &self.flow)?;
         let bytes_max = caller.gateway.node.config.message_bytes_max;
         let wait_ms = wait::check_wait_ms("wait_ms", self.wait_ms)?;

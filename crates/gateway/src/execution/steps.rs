@@ -3,8 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use tidemill_access as access;
-use tidemill_api::Method as _;
 use tidemill_core::{Partition, Rows, partition::attempt_log};
 use tidemill_leader::{
     checks::{CheckResult, Checks, invalid},
@@ -41,10 +39,11 @@ impl Call for ListStepsRequest {
     type Decider = Partition;
     type Checked = (ExecutionId, Checked);
 
+    fn also_needs(&self) -> Option<&'static str> {
+        (self.with_messages || self.with_logs).then_some(read::DATA)
+    }
+
     async fn check<'a>(&mut self, caller: &'a Caller) -> Found<'a, Self> {
-        if self.with_messages || self.with_logs {
-            access::check(&caller.scope, Self::PATH, read::DATA)?;
-        }
         let (home, id) = Checks::execution(&self.execution_id, &caller.gateway.node)?;
         let mut states = Vec::new();
         for number in &self.states {
@@ -76,7 +75,10 @@ impl Call for ListStepsRequest {
                 step.progress = text;
             }
         }
-        read::hide_data(leader.scope, &mut answer.steps);
+        if !leader.scope.has(read::DATA) {
+            let (row, _) = rows.execution(execution)?;
+            read::hide_data(leader.scope, &row.environment, &mut answer.steps);
+        }
         Ok(answer)
     }
 
@@ -88,7 +90,9 @@ impl Call for ListStepsRequest {
     ) -> Result<ListStepsResponse, Status> {
         let mut answer = answer?;
         // During an upgrade, the leader may have an older release, which does not hide anything.
-        read::hide_data(&caller.scope, &mut answer.steps);
+        if !caller.scope.has_somewhere(read::DATA) {
+            read::hide_data(&caller.scope, "", &mut answer.steps);
+        }
         Ok(answer)
     }
 }

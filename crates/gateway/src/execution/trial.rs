@@ -5,8 +5,7 @@
 //! partition.
 
 use bytes::Bytes;
-use tidemill_access::{self as access, with_scope};
-use tidemill_api::Method as _;
+use tidemill_access::with_scope;
 use tidemill_core::{
     Catalog, Partition, Rejection,
     command::{CatalogCommand, PrepareTrial},
@@ -14,7 +13,7 @@ use tidemill_core::{
 use tidemill_flow as flow;
 use tidemill_leader::{
     actor::{AskError, PartitionHandle},
-    checks::{CheckResult, Checks, invalid},
+    checks::{CheckResult, Checks, FlowRef, invalid},
     route::{CallKind, Origin},
     rows::damaged,
 };
@@ -34,10 +33,13 @@ impl Call for StartTrialRequest {
     type Decider = Catalog;
     type Checked = (Message, Flow);
 
+    /// The draft may do what no active version does. So the caller must be allowed to activate flows.
+    fn also_needs(&self) -> Option<&'static str> {
+        Some("flows.control")
+    }
+
     async fn check<'a>(&mut self, caller: &'a Caller) -> Found<'a, Self> {
         Checks::flow("flow", &self.flow)?;
-        // The draft may do what no active version does. So the caller must be allowed to activate flows.
-        access::check(&caller.scope, Self::PATH, "flows.control")?;
         Checks::text("node", &self.node, FLOW_NODE_ID_CHARS_MAX)?;
         let node = &caller.gateway.node;
         let message = self.message.clone().unwrap_or_default();
@@ -70,7 +72,8 @@ impl Call for StartTrialRequest {
             calls_apis: self.call_apis,
         });
         let reply = leader.ask(command).await?;
-        home_knows_owners(&leader, reply.flow).await?;
+        let found = leader.applied().flow_in(&FlowRef::Id(reply.flow))?;
+        home_knows_owners(&leader, found.flow).await?;
         Ok(StartTrialResponse::default())
     }
 
@@ -83,13 +86,19 @@ impl Call for StartTrialRequest {
     ) -> Result<StartTrialResponse, Status> {
         prepared?;
         let parse = || document(found.document.clone(), &self.node);
+        let mut flow_id = found.id.clone();
+        if flow_id.is_empty() {
+            // The trial is the first thing that the flow does in this environment.
+            flow_id = Box::pin(parts::flow(caller, self.flow.clone())).await?.id;
+        }
         let request = peer::StartTrialRequest {
-            flow_id: found.id.clone(),
+            flow_id,
             document: caller.compute(parse).await?,
             node: self.node.clone(),
             message: Some(message.clone()),
             request_id: self.request_id.clone(),
             new_flow: String::new(),
+            new_environment: String::new(),
         };
         let started = start_at_home(caller, request).await?;
         Ok(StartTrialResponse {

@@ -2,7 +2,6 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tidemill_access as access;
 use tidemill_api::Method as _;
 use tidemill_core::Partition;
 use tidemill_leader::{
@@ -29,10 +28,11 @@ impl Handle for WaitExecutionRequest {
         Some(read::data_or(scope, Self::PERMISSION))
     }
 
+    fn also_needs(&self) -> Option<&'static str> {
+        (self.with_output || self.or_reply).then_some(read::DATA)
+    }
+
     async fn handle(self, caller: &Caller) -> Result<WaitExecutionResponse, Status> {
-        if self.with_output || self.or_reply {
-            access::check(&caller.scope, Self::PATH, read::DATA)?;
-        }
         let node = &caller.gateway.node;
         let (home, id) = Checks::execution(&self.execution_id, node)?;
         let timeout = Duration::from_millis(timeout_ms(&self)?.into());

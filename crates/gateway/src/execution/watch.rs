@@ -138,7 +138,7 @@ async fn send_changes(
                     step.progress = progress.unwrap_or_default();
                     shown.push(step);
                 }
-                read::hide_data(leader.scope, &mut shown);
+                read::hide_data(leader.scope, &execution.environment, &mut shown);
                 let is_last = next.is_empty();
                 let message = WatchExecutionResponse {
                     execution: Some(execution.clone()),

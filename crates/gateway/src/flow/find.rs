@@ -1,16 +1,16 @@
 //! Finds flows by id or name, in this node's copy of the catalog or at the catalog's leader.
 
 use bytes::Bytes;
-use tidemill_core::{Partition, Rejection, Rows};
+use tidemill_core::{Partition, Rejection, Rows, catalog::FlowIn};
 use tidemill_leader::{
     actor::{AskError, PartitionHandle},
     checks::{CheckResult, Checks, FlowRef},
     route::Origin,
-    rows::{damaged, get, stored},
+    rows::{damaged, get},
     scoped::Scoped,
 };
 use tidemill_proto::{convert, v1};
-use tidemill_rows::table::{DeploymentRow, deployment_key, flow_draft_key, flow_source_key};
+use tidemill_rows::table::{flow_draft_key, flow_source_key};
 use tidemill_types::FlowId;
 use tonic::Status;
 
@@ -28,25 +28,35 @@ pub(super) fn source(rows: &dyn Rows, id: FlowId, version: u32) -> CheckResult<S
     String::from_utf8(source.into()).map_err(damaged)
 }
 
-/// Reads the deployment of a flow in the environment `default`.
-pub(super) fn deployment(rows: &dyn Rows, id: FlowId) -> CheckResult<DeploymentRow> {
-    stored(rows, &deployment_key(id))?
-        .ok_or_else(|| AskError::Corrupt(format!("the deployment of {id} is missing")))
-}
-
 /// Reads a flow in the API's format, optionally with its draft.
 pub fn api_flow(rows: &Scoped, flow: &FlowRef, with_document: bool) -> CheckResult<v1::Flow> {
-    let (id, row, own) = rows.flow(flow)?;
-    let deployment = deployment(&own, id)?;
-    let draft = draft(&own, id)?;
-    let mut flow = convert::flow(id, row, deployment, &draft, with_document);
+    let FlowIn {
+        flow: id,
+        row,
+        environment,
+    } = rows.flow_in(flow)?;
+    let deployments = rows.deployments(id, &row)?;
+    let flow = convert::flow_without_draft(id, row, &environment, &deployments);
+    let (_, _, own) = rows.flow(&FlowRef::Id(id))?;
+    let mut flow = convert::with_draft(flow, &draft(&own, id)?, with_document);
     if with_document {
         flow.source = source(&own, id, 0)?;
     }
     Ok(flow)
 }
 
-/// Returns the id of a flow. Looks up names in this node's copy of the catalog first, which can be outdated.
+/// Checks the environment to which a client limits a list of executions. A flow in the request replaces it.
+pub fn check_filter(caller: &Caller, has_flow: bool, environment: &mut String) -> CheckResult<()> {
+    if has_flow {
+        environment.clear();
+    } else if caller.origin == Origin::Client {
+        stale(&caller.gateway.node.catalog, &caller.scope)
+            .environment("environment", environment)?;
+    }
+    Ok(())
+}
+
+/// Returns the id of a flow in the environment that the caller names. Looks up names in this node's copy of the catalog first, which can be outdated.
 /// With `fresh`, always asks the catalog's leader: use it when the first result turned out to be wrong.
 pub async fn resolve(caller: &Caller, flow: &FlowRef, fresh: bool) -> Result<FlowId, Status> {
     if !fresh {
@@ -61,9 +71,11 @@ pub async fn resolve(caller: &Caller, flow: &FlowRef, fresh: bool) -> Result<Flo
                 }
                 // If this copy is damaged, the leader still knows the flow.
                 let known = stale(catalog, &caller.scope).named_flow(name);
-                if let Ok(Some((id, row))) = known {
+                if let Ok(Some(found)) = known
+                    && let Some(id) = found.deployment_id()
+                {
                     // Everybody in the tenant gets ids from the cache, so private flows must not be in it.
-                    if !row.owners.is_private {
+                    if !found.row.owners.is_private {
                         gateway.flows.note(tenant, name, id, applied);
                     }
                     return Ok(id);
@@ -78,6 +90,9 @@ pub async fn resolve(caller: &Caller, flow: &FlowRef, fresh: bool) -> Result<Flo
 /// Asks the catalog's leader for the id of a flow. Returns an error if the flow does not exist.
 async fn id_at_leader(caller: &Caller, flow: &FlowRef) -> Result<FlowId, Status> {
     let found = parts::flow(caller, flow.to_string()).await?;
+    if found.id.is_empty() {
+        return Err(AskError::Rejected(Rejection::NotDeployed(found.name)).into());
+    }
     found.id.parse().map_err(|_| {
         let reason = "the catalog's leader returned a flow without id";
         AskError::Corrupt(reason.into()).into()

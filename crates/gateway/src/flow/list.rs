@@ -1,5 +1,6 @@
 //! `ListFlows`: lists flows, sorted by name.
 
+use prost::Message as _;
 use tidemill_access as access;
 use tidemill_api::Method as _;
 use tidemill_core::{Catalog, Rows};
@@ -14,7 +15,7 @@ use tidemill_proto::{
 use tidemill_rows::table::FlowStatus;
 use tidemill_types::limits::{FLOW_NAME_CHARS_MAX, LISTED_ROWS_MAX, PAGE_BYTES_MAX};
 
-use super::find::{deployment, draft, source};
+use super::find::{draft, source};
 use crate::{
     Call, Caller, Found, Leader,
     page::{self, Page},
@@ -29,6 +30,7 @@ pub struct Filter {
     name_contains: String,
     /// Lists the private flows that the caller does not see.
     hidden: bool,
+    environment: String,
 }
 
 impl Call for ListFlowsRequest {
@@ -61,6 +63,7 @@ fn check(request: &ListFlowsRequest) -> CheckResult<(Page, Filter)> {
         status,
         name_contains: request.name_contains.to_lowercase(),
         hidden: request.hidden,
+        environment: request.environment.clone(),
     };
     Ok((Page::check(request.page.clone())?, filter))
 }
@@ -74,7 +77,10 @@ fn read(
     let mut last =
         last.map_err(|_| invalid("page.token", "must be the next_token of the previous page"))?;
     let is_wanted = |name: &str| name.to_lowercase().contains(&filter.name_contains);
+    let environment = rows.environment("environment", &filter.environment)?;
     let mut answer = ListFlowsResponse::default();
+    // Without the environment.
+    let mut last_listed = String::new();
     let mut bytes = 0;
     let mut rows_read = 0;
     loop {
@@ -84,26 +90,24 @@ fn read(
             rows_read += 1;
             let mut is_listed = false;
             if let Some((id, row, own)) = flow {
-                let deployment = deployment(&own, id)?;
+                let deployments = rows.deployments(id, &row)?;
+                let mut flow = convert::flow_without_draft(id, row, environment, &deployments);
                 is_listed = filter
                     .status
-                    .is_none_or(|status| status == deployment.status);
+                    .is_none_or(|status| convert::flow_status(status) == flow.status());
                 if is_listed {
                     if answer.flows.len() == page.size || bytes >= PAGE_BYTES_MAX {
-                        let last = answer.flows.last().map(|flow| flow.name.as_bytes());
-                        answer.next_token = page::token(last.unwrap_or_default());
+                        answer.next_token = page::token(last_listed.as_bytes());
                         return Ok(answer);
                     }
-                    let mut flow = if filter.hidden {
-                        convert::flow_without_draft(id, row, deployment)
-                    } else {
-                        let draft = draft(&own, id)?;
-                        convert::flow(id, row, deployment, &draft, filter.with_documents)
-                    };
+                    last_listed.clone_from(&name);
+                    if !filter.hidden {
+                        flow = convert::with_draft(flow, &draft(&own, id)?, filter.with_documents);
+                    }
                     if filter.with_documents && !filter.hidden {
                         flow.source = source(&own, id, 0)?;
                     }
-                    bytes += flow.document.len() + flow.source.len();
+                    bytes += flow.encoded_len();
                     answer.flows.push(flow);
                 }
             }

@@ -6,14 +6,12 @@ use tidemill_core::{Catalog, command::CatalogCommand, owners::may_take_over};
 use tidemill_leader::{
     actor::AskError,
     checks::{CheckResult, Checks},
-    rows::get,
     scoped::Scoped,
 };
 use tidemill_proto::{
     convert,
     v1::{ChangeFlowOwnersRequest, ChangeFlowOwnersResponse, FlowOwner},
 };
-use tidemill_rows::table::owners_change_key;
 use tidemill_steps::work::too_many_watchers;
 use tidemill_types::FlowId;
 use tokio::time::{Instant, timeout_at};
@@ -74,10 +72,9 @@ pub async fn settled(leader: &Leader<'_, Catalog>, flow: FlowId) -> CheckResult<
 
 /// Returns the owners of a flow, or `None` if its home partition does not know them yet.
 fn known(rows: &Scoped, flow: FlowId) -> CheckResult<Option<Vec<FlowOwner>>> {
-    let Some((row, own)) = rows.changed_flow(flow)? else {
+    let Some((row, is_known)) = rows.changed_flow(flow)? else {
         // The flow was deleted in the meantime.
         return Ok(Some(Vec::new()));
     };
-    let is_known = get(&own, &owners_change_key(flow))?.is_none();
     Ok(is_known.then(|| convert::flow_owners(&row.owners)))
 }

@@ -92,7 +92,10 @@ impl Person {
         if roles.is_empty() {
             roles.extend(&options.default_role);
         }
-        let grant = |role: &String| Grant { role: role.clone() };
+        let grant = |role: &String| Grant {
+            role: role.clone(),
+            environments: Vec::new(),
+        };
         let display_name = readable(claims, "name").unwrap_or_default();
         Ok(Self {
             identity: ExternalIdentity {

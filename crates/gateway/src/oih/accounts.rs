@@ -385,7 +385,13 @@ pub(super) fn update(resource: &mut Resource, body: &Value, tenant: &str) -> Res
                 let grant = |role: &Value| {
                     let id = role["_id"].as_str().or(role.as_str());
                     let role = id.unwrap_or_default().to_owned();
-                    Grant { role }
+                    // OIH knows no environments. A role that was limited to some must not count in all afterwards.
+                    let known = user.grants.iter().find(|known| known.role == role);
+                    let environments = known.map(|known| known.environments.clone());
+                    Grant {
+                        role,
+                        environments: environments.unwrap_or_default(),
+                    }
                 };
                 // The roles in a document include those of the user's groups. They must not become permanent.
                 let is_of_group = |grant: &Grant| {
@@ -439,6 +445,7 @@ mod tests {
             display_name: "Ada Lovelace".into(),
             grants: vec![Grant {
                 role: "viewer".into(),
+                environments: Vec::new(),
             }],
             disabled: true,
             ..User::default()

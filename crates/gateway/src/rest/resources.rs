@@ -29,11 +29,7 @@ pub(super) async fn list(
     RawQuery(query): RawQuery,
 ) -> Answer {
     let query = Query::parse(&query.unwrap_or_default())?;
-    let page = PageRequest {
-        size: number(&query, "size")?,
-        token: query.get("token").unwrap_or_default().to_owned(),
-    };
-    let page = Some(page);
+    let page = Some(page(&query)?);
     let found = answer(&caller, ListResourcesRequest { kind, page }).await?;
     Ok(Json(to_json(&found)).into_response())
 }
@@ -93,8 +89,16 @@ pub(super) async fn delete(
     Ok(Json(to_json(&deleted)).into_response())
 }
 
+/// Returns the page that `size` and `token` select.
+pub(super) fn page(query: &Query) -> Result<PageRequest, HttpError> {
+    Ok(PageRequest {
+        size: number(query, "size")?,
+        token: query.get("token").unwrap_or_default().to_owned(),
+    })
+}
+
 /// Returns the error for a mistake in the body.
-fn wrong(pointer: &str, reason: &str) -> HttpError {
+pub(super) fn wrong(pointer: &str, reason: &str) -> HttpError {
     let place = if pointer.is_empty() { "body" } else { pointer };
     Status::from(invalid(place, reason)).into()
 }

@@ -81,7 +81,7 @@ fn read(rows: &Scoped, flow: FlowId) -> CheckResult<Option<GetScheduleResponse>>
         let request_id = request_of_backfill_key(&key)
             .ok_or_else(|| damaged(format!("a backfill's key of {flow} is damaged")))?;
         // Clients need different ids for different backfills.
-        let request_id = if rows.scope().has(DATA) {
+        let request_id = if rows.scope().has_in(DATA, &armed.environment) {
             request_id
         } else {
             hashed_request_id(&request_id)

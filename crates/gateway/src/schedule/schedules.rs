@@ -36,6 +36,7 @@ impl Handle for ListSchedulesRequest {
             let request = ListFlowsRequest {
                 page: self.page.take(),
                 name_contains: mem::take(&mut self.name_contains),
+                environment: mem::take(&mut self.environment),
                 ..ListFlowsRequest::default()
             };
             let found = answer(caller, request).await?;

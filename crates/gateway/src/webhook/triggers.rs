@@ -28,6 +28,8 @@ use crate::{Caller, answer, call::stale, flow::resolve};
 #[derive(Debug)]
 pub(super) struct Trigger {
     pub flow: FlowId,
+    /// Empty for `default`.
+    pub environment: String,
     /// `None` if the flow has a schedule. Such a flow accepts no webhook requests.
     pub webhook: Option<WebhookTrigger>,
     /// Whether the log already says that answers of the flow lack headers.
@@ -103,7 +105,8 @@ impl Triggers {
         }
         let row: Option<PlanVersionRow> = stored(&own, &plan_version_key(id, version))?;
         let row = row.ok_or_else(|| damaged(format!("version {version} of {id} is missing")))?;
-        self.keep(id, version, &row.document).map(Some)
+        self.keep((id, &armed.environment), version, &row.document)
+            .map(Some)
     }
 
     /// Asks the catalog's leader for the trigger. Returns `None` if the flow is not active.
@@ -132,12 +135,17 @@ impl Triggers {
         if let Some(trigger) = self.known(id, version) {
             return Ok(Some(trigger));
         }
+        let environment = found.environment;
         let request = GetFlowVersionRequest {
             flow: found.id,
             version,
         };
         let found = answer(caller, request).await?.version.unwrap_or_default();
-        Ok(Some(self.keep(id, version, found.document.as_bytes())?))
+        Ok(Some(self.keep(
+            (id, &environment),
+            version,
+            found.document.as_bytes(),
+        )?))
     }
 
     fn known(&self, flow: FlowId, version: u32) -> Option<Arc<Trigger>> {
@@ -145,8 +153,13 @@ impl Triggers {
         known.get(&(flow, version)).cloned()
     }
 
-    fn keep(&self, flow: FlowId, version: u32, document: &[u8]) -> Result<Arc<Trigger>, AskError> {
-        let trigger = Arc::new(trigger_of(flow, version, document)?);
+    fn keep(
+        &self,
+        (flow, environment): (FlowId, &str),
+        version: u32,
+        document: &[u8],
+    ) -> Result<Arc<Trigger>, AskError> {
+        let trigger = Arc::new(trigger_of((flow, environment), version, document)?);
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         while known.len() >= PLANS_CACHED_MAX {
             known.pop_first();
@@ -157,7 +170,11 @@ impl Triggers {
 }
 
 /// Reads the trigger in the document of a version.
-fn trigger_of(flow: FlowId, version: u32, document: &[u8]) -> Result<Trigger, AskError> {
+fn trigger_of(
+    (flow, environment): (FlowId, &str),
+    version: u32,
+    document: &[u8],
+) -> Result<Trigger, AskError> {
     let unreadable = |reason: String| {
         damaged(format!(
             "version {version} of {flow} cannot be read: {reason}"
@@ -175,6 +192,7 @@ fn trigger_of(flow: FlowId, version: u32, document: &[u8]) -> Result<Trigger, As
     })?;
     Ok(Trigger {
         flow,
+        environment: environment.to_owned(),
         webhook: document.webhook(),
         has_warned: AtomicBool::new(false),
     })
@@ -192,7 +210,7 @@ mod tests {
         let document = br#"{"name": "x", "graph": {"nodes": [{"id": "a", "componentId": "c", "function": "f"}], "edges": []}}"#;
         let flow = |number| FlowId::new(0, PartitionId(1), number);
         for number in 0..PLANS_CACHED_MAX as u64 + 1 {
-            let kept = triggers.keep(flow(number), 1, document);
+            let kept = triggers.keep((flow(number), ""), 1, document);
             assert_eq!(kept.expect("a version").flow, flow(number));
         }
         assert_eq!(

@@ -283,6 +283,7 @@ impl Supervised for Catalog {
             CatalogCommand::Patch(_) => "patch",
             CatalogCommand::Publish { .. } => "publish",
             CatalogCommand::Start { .. } => "start_flow",
+            CatalogCommand::Deploy { .. } => "deploy_flow",
             CatalogCommand::Stop { .. } => "stop_flow",
             CatalogCommand::Delete { .. } => "delete_flow",
             CatalogCommand::ApplyResource { .. } => "apply_resource",

@@ -141,8 +141,8 @@ impl<'a, R: Rows + Sync> SeenFlows<'a, R> {
         if let Some(known) = self.names.get(&flow) {
             return Ok(known.clone());
         }
-        let armed = self.rows.armed_flow(flow)?;
-        let name = armed.map(|(row, _)| Arc::from(row.name));
+        let armed = self.rows.listed_flow(flow)?;
+        let name = armed.map(|row| Arc::from(row.name));
         self.names.insert(flow, name.clone());
         Ok(name)
     }

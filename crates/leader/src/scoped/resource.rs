@@ -5,7 +5,7 @@ use tidemill_api::v1::{CodeSettings, Connection, ConnectionStatus, Resource, res
 use tidemill_core::{Rows, resource};
 use tidemill_proto::convert::timestamp;
 use tidemill_rows::table::{
-    ConnectionTokenRow, FlowRow, ResourceId, connection_token_key, resource_key, resources_prefix,
+    ConnectionTokenRow, ResourceId, connection_token_key, resource_key, resources_prefix,
 };
 use tidemill_types::{FlowId, limits::PAGE_BYTES_MAX};
 
@@ -46,17 +46,22 @@ impl<R: Rows + Sync> Scoped<R> {
     /// Returns the settings of a flow's Python code, with the fields that nobody may read. They must not leave the
     /// server. Returns an empty resource if the flow has no settings, and `None` if there is no such flow.
     pub fn stored_settings(&self, flow: FlowId) -> CheckResult<Option<Resource>> {
-        let Some(FlowRow { name, .. }) = self.flow_row(flow)? else {
+        let Some(found) = self.flow_of_deployment(flow)? else {
             return Ok(None);
         };
         let kind = Spec::from(CodeSettings::default());
-        let stored = self.stored_resource(&kind, &name)?;
+        let stored = self.stored_resource(&kind, &found.name())?;
         Ok(Some(stored.unwrap_or_default()))
     }
 
     /// Returns whether a stored resource exists for the caller. The settings of a private flow exist only for its
-    /// owners.
+    /// owners, and the connections of an environment for those who may use them.
     fn sees(&self, kind: &Spec, name: &str) -> CheckResult<bool> {
+        let declared = resource::declared(kind);
+        let is_limited = declared.in_environment && self.scope.environments.is_some();
+        if is_limited && !self.scope.has_in(declared.read, self.environment_of(name)?) {
+            return Ok(false);
+        }
         Ok(!matches!(kind, Spec::Code(_)) || self.named_flow(name)?.is_some())
     }
 
@@ -155,7 +160,7 @@ mod tests {
     use tidemill_core::memory::MemoryRows;
     use tidemill_rows::{
         Mutation, Stored as _,
-        table::{FlowOwners, flow_by_name_key, flow_key},
+        table::{FlowOwners, FlowRow, flow_by_name_key, flow_key},
     };
     use tidemill_types::{PartitionId, Scope, TenantId};
 

@@ -2,7 +2,7 @@
 
 use std::{fmt, path::PathBuf};
 
-use tidemill_types::limits::WEBHOOK_NAME_CHARS_MAX;
+use tidemill_types::{environment, limits::WEBHOOK_NAME_CHARS_MAX};
 use toml::Value;
 
 /// Maximum size of a secret's file. A larger file is probably the wrong one.
@@ -25,11 +25,12 @@ impl SecretText {
         &self.0
     }
 
-    /// Reads `name = "secret"` or `name = { file = "/run/secrets/name" }`.
+    /// Reads `name = "secret"` or `name = { file = "/run/secrets/name" }`. The name may end with an environment.
     pub(super) fn read(name: &str, value: &Value) -> Result<Self, String> {
-        let is_name = !name.is_empty()
-            && name.len() <= WEBHOOK_NAME_CHARS_MAX
-            && name
+        let plain = environment::split(name).map_or(name, |(plain, _)| plain);
+        let is_name = !plain.is_empty()
+            && plain.len() <= WEBHOOK_NAME_CHARS_MAX
+            && plain
                 .bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.'));
         if !is_name {

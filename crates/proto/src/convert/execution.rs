@@ -168,6 +168,7 @@ pub fn execution(id: ExecutionId, row: ExecutionRow, sees_data: bool) -> v1::Exe
         failed_node: row.failed_node,
         error_code: row.error_code,
         flow_name: String::new(),
+        environment: row.environment.to_string(),
     }
 }
 

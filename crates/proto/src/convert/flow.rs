@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use tidemill_rows::table::{DeploymentRow, FlowOwners, FlowRow, FlowStatus, FlowVersionRow};
-use tidemill_types::{FlowId, account};
+use tidemill_types::{FlowId, account, environment};
 
 use super::timestamp;
 use crate::v1;
@@ -63,12 +63,24 @@ impl FlowText {
     }
 }
 
-/// Converts a flow and its deployment in the environment `default` to the API, without anything from its draft.
+/// Converts a flow in an environment to the API, without anything from its draft. `deployments` are all that the flow with
+/// this id has, with their own ids.
 #[must_use]
-pub fn flow_without_draft(id: FlowId, row: FlowRow, deployment: DeploymentRow) -> v1::Flow {
+pub fn flow_without_draft(
+    id: FlowId,
+    row: FlowRow,
+    environment: &str,
+    deployments: &[(FlowId, DeploymentRow)],
+) -> v1::Flow {
+    let own = deployments
+        .iter()
+        .find(|(_, row)| *row.environment == *environment);
+    let deployment = own.map(|(_, row)| row.clone()).unwrap_or_default();
     v1::Flow {
-        id: id.to_string(),
-        name: row.name,
+        id: own.map(|(id, _)| id.to_string()).unwrap_or_default(),
+        name: environment::qualified(&row.name, environment),
+        environment: environment.to_owned(),
+        deployments: deployments.iter().map(self::deployment).collect(),
         status: flow_status(deployment.status).into(),
         status_reason: deployment.reason,
         draft_revision: row.revision,
@@ -83,16 +95,30 @@ pub fn flow_without_draft(id: FlowId, row: FlowRow, deployment: DeploymentRow) -
     }
 }
 
-/// Converts a flow and its deployment in the environment `default` to the API, optionally with its document. The
-/// description and the labels come from the draft. `source` stays empty.
+fn deployment((id, row): &(FlowId, DeploymentRow)) -> v1::Deployment {
+    let taken_back = row.taken_back.iter().map(|back| v1::TakenBack {
+        version: back.version,
+        by: back.by.clone(),
+        reason: back.reason.clone(),
+        at: Some(timestamp(back.at)),
+    });
+    v1::Deployment {
+        environment: environment::shown(&row.environment).to_owned(),
+        id: id.to_string(),
+        status: flow_status(row.status).into(),
+        status_reason: row.reason.clone(),
+        version: row.version,
+        version_before: row.version_before(),
+        taken_back: taken_back.collect(),
+        group: row.group.clone(),
+        started_by: row.started_by.to_string(),
+        updated_at: Some(timestamp(row.updated_at)),
+    }
+}
+
+/// Adds the description and the labels of its draft to a flow, and optionally the document. `source` stays empty.
 #[must_use]
-pub fn flow(
-    id: FlowId,
-    row: FlowRow,
-    deployment: DeploymentRow,
-    draft: &[u8],
-    with_document: bool,
-) -> v1::Flow {
+pub fn with_draft(flow: v1::Flow, draft: &[u8], with_document: bool) -> v1::Flow {
     let text = FlowText::of(draft);
     v1::Flow {
         description: text.description,
@@ -102,7 +128,7 @@ pub fn flow(
         } else {
             String::new()
         },
-        ..flow_without_draft(id, row, deployment)
+        ..flow
     }
 }
 

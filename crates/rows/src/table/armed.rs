@@ -25,7 +25,7 @@ stored! {
         /// False after the flow was disarmed. The row stays, so that a delayed request of an earlier activation cannot
         /// arm the flow again.
         armed: bool = 4,
-        /// Name of the flow, for display.
+        /// Name of the flow with its environment, such as `orders@staging`, for display.
         name: String = 5,
         /// When the flow was deleted. Its other rows are removed when no execution needs them. This row is the last
         /// one, because it rejects delayed requests to arm the flow.
@@ -46,6 +46,8 @@ stored! {
         trials: u32 = 13,
         /// The account that has started the flow. Empty if no account has.
         started_by: Arc<str> = 14,
+        /// The environment of this deployment; empty for `default`.
+        environment: Arc<str> = 15,
     }
 }
 

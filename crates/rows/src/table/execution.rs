@@ -154,6 +154,8 @@ stored! {
         /// The account that has started the execution, as in the journal. The request id belongs to it. Empty without an
         /// account, and for executions that began when the cluster had a lower level.
         starter: Arc<str> = 29,
+        /// The environment in which the execution runs; empty for `default`.
+        environment: Arc<str> = 30,
     }
 }
 

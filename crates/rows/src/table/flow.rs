@@ -2,7 +2,8 @@
 //! versions, deployments and owners, and request ids.
 //!
 //! A deployment is a flow in an environment. It has an id of the same form as a flow's, and a home partition. In the
-//! environment `default`, both ids are the same. Rows of partitions have the id of the deployment.
+//! environment `default`, both ids are the same. The flow's row has the ids of the others. Rows of partitions have the id of
+//! the deployment.
 
 use std::sync::Arc;
 
@@ -45,6 +46,37 @@ stored! {
         owners_at: Timestamp = 8,
         /// The account that has created the flow, as in the journal. Empty if it has been removed from the owners since.
         creator: String = 9,
+        /// The deployments in other environments than `default`, sorted by environment.
+        deployments: Vec<DeployedIn> = 10,
+    }
+}
+
+stored! {
+    /// The deployment of a flow in another environment than `default`.
+    pub struct DeployedIn {
+        /// Name of the environment.
+        environment: String = 1,
+        /// Id of the deployment.
+        id: FlowId = 2,
+    }
+}
+
+impl FlowRow {
+    /// Returns the ids of all deployments of this flow, which has the id `flow`. That of `default` comes first.
+    pub fn deployment_ids(&self, flow: FlowId) -> impl Iterator<Item = FlowId> {
+        std::iter::once(flow).chain(self.deployments.iter().map(|other| other.id))
+    }
+
+    /// Returns the id of its deployment in an environment, or `None` if the flow has never been started there.
+    #[must_use]
+    pub fn deployment_in(&self, flow: FlowId, environment: &str) -> Option<FlowId> {
+        if environment.is_empty() {
+            return Some(flow);
+        }
+        let mut others = self.deployments.iter();
+        others
+            .find(|other| other.environment == environment)
+            .map(|other| other.id)
     }
 }
 
@@ -88,6 +120,55 @@ stored! {
         previous: u32 = 11,
         /// The account that has started this version, as in the journal. Empty if no account has.
         started_by: Arc<str> = 12,
+        /// The environment; empty for `default`.
+        environment: Arc<str> = 13,
+        /// The last versions that have been active, each once. The latest one comes last.
+        history: Vec<u32> = 14,
+        /// The versions that start only if somebody insists. The one that was taken back last comes last.
+        taken_back: Vec<TakenBack> = 15,
+        /// The name under which a pipeline has started the flow, to stop it when its file is gone. Usually empty.
+        group: String = 16,
+    }
+}
+
+stored! {
+    /// A version that somebody has taken back in an environment.
+    pub struct TakenBack {
+        /// Number of the version.
+        version: u32 = 1,
+        /// The caller, as in the journal.
+        by: String = 2,
+        /// The caller's reason, for people.
+        reason: String = 3,
+        /// When the version was taken back.
+        at: Timestamp = 4,
+    }
+}
+
+impl DeploymentRow {
+    /// Returns the version that is active, or that was active last. 0 if there is none.
+    #[must_use]
+    pub fn last_active(&self) -> u32 {
+        match self.status {
+            // Older releases have written no history.
+            FlowStatus::Active => self.version,
+            _ => self.history.last().copied().unwrap_or_default(),
+        }
+    }
+
+    /// Returns the version that would run if somebody took the last one back. 0 if there is none.
+    #[must_use]
+    pub fn version_before(&self) -> u32 {
+        let last = self.last_active();
+        let mut earlier = self.history.iter().rev().copied();
+        let is_good = |version: &u32| *version != last && self.taken_back(*version).is_none();
+        earlier.find(is_good).unwrap_or_default()
+    }
+
+    /// Returns who has taken a version back, and why.
+    #[must_use]
+    pub fn taken_back(&self, version: u32) -> Option<&TakenBack> {
+        self.taken_back.iter().find(|back| back.version == version)
     }
 }
 

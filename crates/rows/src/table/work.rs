@@ -34,6 +34,8 @@ stored! {
         sends_input: bool = 8,
         /// The account whose share of the places for Python code the step uses. Empty for other steps.
         account: Arc<str> = 9,
+        /// The environment of the flow; empty for `default`. Only its workers can run the step.
+        environment: Arc<str> = 12,
     }
 }
 

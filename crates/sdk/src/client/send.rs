@@ -15,10 +15,12 @@ use tidemill_api::Method;
 use tidemill_proto::{
     LEADER_HEADER,
     v1::{
-        AddMemberRequest, PollTasksRequest, PushCodeRequest, RemoveMemberRequest,
-        StartExecutionRequest, StartFlowRequest, StopFlowRequest, WaitExecutionRequest,
+        AddMemberRequest, DeployFlowRequest, PollTasksRequest, PushCodeRequest,
+        RemoveMemberRequest, StartExecutionRequest, StartFlowRequest, StopFlowRequest,
+        WaitExecutionRequest,
     },
 };
+use tidemill_types::{FlowId, environment};
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Request, Response, Status};
 
@@ -72,6 +74,7 @@ impl Client {
         F: Fn(Node, M) -> Fut,
         Fut: Future<Output = Result<Response<M::Answer>, Status>>,
     {
+        set_environment(&mut request, &self.shared.options.environment);
         let mut is_repeatable = !M::IS_WRITE;
         if let Some(id) = request.request_id_mut() {
             request_id::ensure(id);
@@ -175,6 +178,22 @@ pub(super) async fn unary<M: Method>(
     tidemill_proto::unary::send(channel, request, ANSWER_BYTES_MAX).await
 }
 
+/// Puts the client's environment into a request that names none.
+fn set_environment(request: &mut impl Method, name: &str) {
+    if name.is_empty() {
+        return;
+    }
+    if let Some(flow) = request.flow_mut()
+        && !flow.is_empty()
+        && flow.parse::<FlowId>().is_err()
+    {
+        *flow = environment::by_default(flow, name);
+    }
+    if let Some(given) = request.environment_mut().filter(|given| given.is_empty()) {
+        name.clone_into(given);
+    }
+}
+
 /// Returns the flow whose leader should get the request. Empty if any node can answer.
 fn flow_of(request: &dyn Any) -> &str {
     request
@@ -201,7 +220,10 @@ fn timeouts(options: &ClientBuilder, request: &dyn Any) -> (Duration, Duration) 
         }
     } else if let Some(poll) = request.downcast_ref::<PollTasksRequest>() {
         waiting(poll.wait_ms)
-    } else if request.is::<StartFlowRequest>() || request.is::<StopFlowRequest>() {
+    } else if request.is::<StartFlowRequest>()
+        || request.is::<DeployFlowRequest>()
+        || request.is::<StopFlowRequest>()
+    {
         (FLOW_SWITCH_TIMEOUT, call.max(FLOW_SWITCH_TIMEOUT))
     } else if request.is::<PushCodeRequest>() {
         (CODE_PUSH_TIMEOUT, call.max(CODE_PUSH_TIMEOUT))

@@ -114,6 +114,12 @@ impl TaskContext {
         &self.task.node
     }
 
+    /// Returns the environment of the flow, such as `default` or `staging`.
+    #[must_use]
+    pub fn environment(&self) -> &str {
+        tidemill_types::environment::shown(&self.task.environment)
+    }
+
     /// Returns the input messages: one, or with `join: all` every message that arrived.
     #[must_use]
     pub fn messages(&self) -> &[Message] {

@@ -74,6 +74,9 @@ fn next(flow: FlowId, rows: &MemoryRows) -> Option<(HandOver, PartitionCommand)>
                 tenant: row.tenant,
                 activation,
                 cancel_running: row.cancel_running,
+                name: String::new(),
+                owners: Default::default(),
+                environment: Default::default(),
             };
             (false, PartitionCommand::Disarm(disarm))
         }
@@ -93,6 +96,7 @@ fn next(flow: FlowId, rows: &MemoryRows) -> Option<(HandOver, PartitionCommand)>
                 without_workers: row.without_workers,
                 owners,
                 started_by: row.started_by,
+                environment: Default::default(),
             };
             (true, PartitionCommand::Arm(arm))
         }

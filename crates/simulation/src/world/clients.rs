@@ -227,6 +227,7 @@ fn of_partition(request: &Request) -> PartitionCommand {
                 without_workers: true,
                 owners: Default::default(),
                 started_by: Default::default(),
+                environment: Default::default(),
             })
         }
         Op::Disarm(flow) => PartitionCommand::Disarm(DisarmFlow {
@@ -234,6 +235,9 @@ fn of_partition(request: &Request) -> PartitionCommand {
             flow: *flow,
             activation: 1,
             cancel_running: false,
+            name: String::new(),
+            owners: Default::default(),
+            environment: Default::default(),
         }),
         Op::Start(flow) => PartitionCommand::Start(StartExecution {
             scope,

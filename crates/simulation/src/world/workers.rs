@@ -102,6 +102,7 @@ impl World {
                 number: 0,
                 holds: Vec::new(),
                 token: 0,
+                environment: Default::default(),
             });
             self.ask(node, group, session, |_| Report::Nothing);
         }

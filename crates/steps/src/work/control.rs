@@ -71,6 +71,7 @@ pub async fn start_trial(
         document: request.document,
         node: request.node,
         new_flow: request.new_flow,
+        new_environment: request.new_environment.into(),
     });
     match home.ask(command).await? {
         PartitionReply::Started { execution, created } => Ok(StartTrialResponse {
@@ -116,6 +117,7 @@ impl PartitionControlService for PeerService {
             without_workers: request.without_workers,
             owners: owners(request.owners),
             started_by: request.started_by.into(),
+            environment: request.environment.into(),
         };
         let changed = changed(home.ask(PartitionCommand::Arm(command)).await)?;
         Ok(Response::new(ArmResponse { changed }))
@@ -132,6 +134,9 @@ impl PartitionControlService for PeerService {
             tenant: TenantId(request.tenant),
             activation: request.activation,
             cancel_running: request.cancel_running,
+            name: request.name,
+            owners: owners(request.owners),
+            environment: request.environment.into(),
         };
         let changed = changed(home.ask(PartitionCommand::Disarm(command)).await)?;
         Ok(Response::new(DisarmResponse { changed }))
@@ -159,6 +164,7 @@ impl PartitionControlService for PeerService {
             tenant: TenantId(request.tenant),
             name: request.name,
             owners: owners(request.owners),
+            environment: request.environment.into(),
         };
         let changed = changed(home.ask(command).await)?;
         Ok(Response::new(ChangeOwnersResponse { changed }))

@@ -89,6 +89,7 @@ impl Inside {
             }],
             lease_ms: LEASE_MS_DEFAULT,
             holds: Vec::new(),
+            environment: String::new(),
         };
         let scope = Scope {
             tenant: TenantId::ALL,

@@ -19,6 +19,7 @@ use tonic::Status;
 
 use super::{
     credentials,
+    environment::check_environment,
     hub::Hub,
     stream::{Connected, Reports, WorkerGateway, check_hello},
     window::OnWay,
@@ -72,6 +73,7 @@ async fn poll(
         .hello
         .ok_or_else(|| invalid("hello", "must contain the functions that the worker serves"))?;
     check_hello(&hello)?;
+    check_environment(node, worker.0, &hello.environment)?;
     // Calls of one client may overlap. Without an instance id, none of them ends the session of another.
     hello.instance.clear();
     hello.holds.clear();

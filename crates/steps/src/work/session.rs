@@ -15,7 +15,7 @@ use tidemill_proto::{
     v1::{CompletionResult, CompletionStatus, Hello, Task},
 };
 use tidemill_types::{
-    Scope, TaskId, TenantId,
+    Scope, TaskId, TenantId, environment,
     limits::{WORKER_HOLDS_MAX, WORKER_RESULTS_MAX},
 };
 use tokio::sync::Notify;
@@ -174,6 +174,7 @@ impl Session {
         }
         let all = state.held.keys().chain(state.kept.keys());
         peer::Session {
+            environment: environment::stored(&self.hello.environment).to_owned(),
             worker: self.hello.worker.clone(),
             serves: self.hello.serves.clone(),
             lease_ms: self.hello.lease_ms,

@@ -28,7 +28,10 @@ use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::Stream;
 use tonic::{Status, Streaming};
 
-use super::{credentials, hub::Hub, linger, revoked, session::Session, window::OnWay};
+use super::{
+    credentials, environment::check_environment, hub::Hub, linger, revoked, session::Session,
+    window::OnWay,
+};
 use crate::Node;
 
 /// Number of messages that wait to be written. Everything that arrives in the meantime goes into the next message
@@ -120,6 +123,7 @@ impl WorkerGateway {
             .ok_or_else(|| status(invalid("hello", "must be in the first message")))?;
         check_hello(&hello).map_err(status)?;
         node.access.check_components(scope, &hello.serves)?;
+        check_environment(node, scope, &hello.environment)?;
         let first = Checked::check(first).map_err(status)?;
         let connected = Connected::open(hub, (scope, token), hello, WORKER_TASKS_BYTES_MAX);
         let connected = connected.map_err(status)?;

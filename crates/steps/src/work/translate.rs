@@ -62,6 +62,7 @@ fn task(grant: TaskGrant) -> v1::Task {
         component: grant.component.to_string(),
         function: grant.function.to_string(),
         flow_id: grant.flow.to_string(),
+        environment: grant.environment.to_string(),
         flow_version: published_version(grant.version),
         node: grant.node.to_string(),
         input,
@@ -116,6 +117,7 @@ pub(super) fn session(gateway: u64, session: Session) -> SessionUpdate {
         },
         tenant: TenantId(session.tenant),
         account: session.account.into(),
+        environment: session.environment.into(),
         worker: session.worker.into(),
         serves: session
             .serves

@@ -50,6 +50,7 @@ fn next(flow: FlowId, rows: &MemoryRows) -> Option<(HandOver, PartitionCommand)>
                 without_workers: deployment.without_workers,
                 owners: row.owners,
                 started_by: deployment.started_by.clone(),
+                environment: deployment.environment.clone(),
             };
             (HandOver::Arm(activation), PartitionCommand::Arm(arm))
         }
@@ -59,6 +60,9 @@ fn next(flow: FlowId, rows: &MemoryRows) -> Option<(HandOver, PartitionCommand)>
                 tenant: row.tenant,
                 activation,
                 cancel_running: deployment.cancel_running,
+                name: row.name,
+                owners: row.owners,
+                environment: deployment.environment.clone(),
             };
             (
                 HandOver::Disarm(activation),
@@ -73,6 +77,7 @@ fn next(flow: FlowId, rows: &MemoryRows) -> Option<(HandOver, PartitionCommand)>
                 tenant: row.tenant,
                 name: row.name,
                 owners: row.owners.clone(),
+                environment: deployment.environment.clone(),
             };
             (HandOver::Owners(row.owners.revision), command)
         }

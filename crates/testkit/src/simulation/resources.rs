@@ -87,5 +87,10 @@ fn spec(random: &mut Random) -> Spec {
 fn grants(random: &mut Random) -> Vec<Grant> {
     let roles = ["admin", "viewer", "r0", "r1", "r2"];
     let granted = roles.into_iter().filter(|_| random.chance(250));
-    granted.map(|role| Grant { role: role.into() }).collect()
+    granted
+        .map(|role| Grant {
+            role: role.into(),
+            environments: Vec::new(),
+        })
+        .collect()
 }

@@ -173,6 +173,7 @@ impl Workers {
             number: worker.number,
             holds,
             token: 0,
+            environment: Default::default(),
         }))
     }
 

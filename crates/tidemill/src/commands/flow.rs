@@ -6,6 +6,7 @@ use crate::{context::Context, failure::Failure};
 
 mod apply;
 mod delete;
+mod deployments;
 mod get;
 pub mod list;
 pub mod owners;
@@ -24,6 +25,7 @@ pub enum Flow {
     Validate(validate::Validate),
     List(list::List),
     Get(get::Get),
+    Deployments(deployments::Deployments),
     Owners(owners::Owners),
     Versions(versions::Versions),
     Publish(publish::Publish),
@@ -48,6 +50,7 @@ impl Flow {
             Self::Validate(command) => command.run(context),
             Self::List(command) => command.run(context).await,
             Self::Get(command) => command.run(context).await,
+            Self::Deployments(command) => command.run(context).await,
             Self::Owners(command) => command.run(context).await,
             Self::Versions(command) => command.run(context).await,
             Self::Publish(command) => command.run(context).await,

@@ -17,6 +17,7 @@ pub mod describe;
 pub mod diff;
 pub mod documents;
 pub mod get;
+mod starting;
 
 /// Flows have a service of their own, but the same commands.
 const FLOW: &str = "flow";
@@ -37,6 +38,7 @@ pub async fn all(client: &Client, kind: &str) -> Result<Vec<Resource>, Failure> 
 
 /// Deletes a resource, for kinds with a command of their own.
 pub async fn delete_one(context: &Context, kind: &str, name: String) -> Result<(), Failure> {
+    let name = context.resource_name(kind, name);
     let request = DeleteResourceRequest {
         kind: kind.to_owned(),
         name: name.clone(),

@@ -1,5 +1,7 @@
 //! `tidemill whoami`
 
+use std::collections::BTreeMap;
+
 use clap::Args;
 use serde_json::json;
 use tidemill_sdk::api::WhoAmIRequest;
@@ -22,11 +24,16 @@ impl Whoami {
         let output = &context.output;
         let login = context.logins().find().map(|_| "tidemill login".to_owned());
         let token_from = context.given_token().or(login);
+        let environments = caller.environments.iter();
+        let environments: BTreeMap<_, _> = environments
+            .map(|one| (&one.environment, &one.permissions))
+            .collect();
         if output.is_json() {
             return output.document(&json!({
                 "principal": caller.principal,
                 "tenant": caller.tenant,
                 "permissions": caller.permissions,
+                "environments": environments,
                 "withheld": caller.withheld,
                 "expires_at": expires_at.map(|at| time(Some(at))),
                 "token_from": token_from,
@@ -45,6 +52,12 @@ impl Whoami {
             ("token expires (UTC)", short_time(expires_at).into()),
             ("permissions", caller.permissions.join(", ").into()),
         ];
+        for (name, permissions) in environments {
+            lines.push((
+                "only in",
+                format!("{name}: {}", permissions.join(", ")).into(),
+            ));
+        }
         if !withheld.is_empty() {
             lines.push(("not with this login", withheld.into()));
         }

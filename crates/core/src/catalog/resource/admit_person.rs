@@ -112,7 +112,10 @@ fn renew(
     match check_rules(scope, resources, [Some(&before), Some(&after)], &[]) {
         // A change of groups must not leave the tenant without an administrator.
         Err(DecideError::Rejected(Rejection::LastAdministrator(_))) => {
-            identity.grants.push(Grant { role: ADMIN.into() });
+            identity.grants.push(Grant {
+                role: ADMIN.into(),
+                environments: Vec::new(),
+            });
             after = with_identity(&before, identity);
         }
         checked => checked?,

@@ -123,7 +123,10 @@ fn check(
     token: Token,
 ) -> Result<Recovery, DecideError> {
     let user = User {
-        grants: vec![Grant { role: ADMIN.into() }],
+        grants: vec![Grant {
+            role: ADMIN.into(),
+            environments: Vec::new(),
+        }],
         disabled: false,
         ..resources.get::<User>(name)?.unwrap_or_default()
     };

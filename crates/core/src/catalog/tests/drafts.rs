@@ -43,6 +43,7 @@ impl Bench {
     fn find(&self, flow: &str) -> Result<(FlowId, FlowRow), Rejection> {
         self.catalog
             .find(&Scope::open(), flow, &self.rows)
+            .map(|found| (found.flow, found.row))
             .map_err(|error| error.rejection().expect("no damage"))
     }
 }

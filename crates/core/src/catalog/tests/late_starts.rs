@@ -71,7 +71,7 @@ fn damaged_flow_is_set_aside_and_everything_else_continues() {
     bench.start_many(2);
     let [broken, other] = ["flow-0", "flow-1"].map(|name| {
         let found = bench.catalog.find(&Scope::open(), name, &bench.rows);
-        found.expect("a flow").0
+        found.expect("a flow").flow
     });
     bench.rows.apply(&[Mutation::Put {
         key: deployment_key(broken),

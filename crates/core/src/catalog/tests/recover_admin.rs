@@ -66,7 +66,8 @@ fn new_administrator_gets_the_role_and_a_token() {
     assert_eq!(
         ada.grants,
         [Grant {
-            role: "admin".into()
+            role: "admin".into(),
+            environments: Vec::new(),
         }]
     );
     let token: Token = bench.of("admin-same").expect("a token");

@@ -2,6 +2,8 @@
 
 mod account_tokens;
 mod connections;
+mod deploying;
+mod environments;
 mod limited_logins;
 mod logins;
 mod passwords;
@@ -64,6 +66,7 @@ fn role(permissions: &[&str]) -> Role {
 fn grants(roles: &[&str]) -> Vec<Grant> {
     let grant = |role: &&str| Grant {
         role: (*role).into(),
+        environments: Vec::new(),
     };
     roles.iter().map(grant).collect()
 }
@@ -296,9 +299,9 @@ fn change_is_rejected_when_the_revision_differs_or_the_resource_must_be_new() {
 fn names_labels_and_texts_are_limited() {
     let mut bench = Bench::new();
     let longest = "é".repeat(RESOURCE_NAME_CHARS_MAX);
-    assert!(bench.store(&longest, Environment::default()).is_ok());
+    assert!(bench.store(&longest, role(&[])).is_ok());
     for name in ["", "a\nb", "a\0", &format!("{longest}é")] {
-        let answer = bench.store(name, Environment::default());
+        let answer = bench.store(name, role(&[]));
         assert_eq!(pointers(answer), ["/name"], "{name:?}");
     }
     let labelled = |count: usize, key: &str, value: &str| {

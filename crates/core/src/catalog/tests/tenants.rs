@@ -1,6 +1,7 @@
 //! Tests that tenants do not notice each other in the catalog.
 
 use proptest::{collection::vec, prelude::*};
+use tidemill_rows::table::flow_by_name_key;
 
 use super::{drafts::short, *};
 use crate::command::PatchFlow;
@@ -155,7 +156,7 @@ fn flows_of_different_tenants_may_have_the_same_short_id() {
         let found = bench
             .catalog
             .find(&scope(tenant), &short(flow), &bench.rows);
-        assert_eq!(found.expect("found").0, expected, "tenant {tenant}");
+        assert_eq!(found.expect("found").flow, expected, "tenant {tenant}");
     }
 }
 
@@ -174,7 +175,7 @@ fn id_of_a_flow_wins_over_the_name_of_another() {
     let id = bytes::Bytes::copy_from_slice(&other.0);
     bench.catalog.writes.put(key, id);
     let found = bench.catalog.find(&scope(1), &short, &bench.rows);
-    assert_eq!(found.expect("found").0, flow);
+    assert_eq!(found.expect("found").flow, flow);
 }
 
 /// Returns the answers that tenant 1 gets when this number of tenants send random requests.

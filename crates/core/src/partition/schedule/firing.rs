@@ -167,6 +167,7 @@ impl Partition {
         let digest: [u8; 32] = digest.finalize().into();
         let begin = Begin {
             tenant: self.tenant_of(flow, rows)?,
+            environment: self.environment_of(flow, rows)?,
             actor: SYSTEM,
             flow,
             version,

@@ -40,7 +40,10 @@ impl Bench {
 
     fn components(&mut self) -> Components {
         let scope = self.scope.clone();
-        match self.ask(PartitionCommand::ListComponents { scope }) {
+        match self.ask(PartitionCommand::ListComponents {
+            scope,
+            environment: Default::default(),
+        }) {
             Ok(PartitionReply::Components(components)) => components,
             other => panic!("not listed: {other:?}"),
         }
@@ -256,6 +259,7 @@ fn component_of_a_private_flow_is_not_listed_for_others() {
             is_private: true,
             revision: 2,
         },
+        environment: Default::default(),
     });
     for (actor, count) in [("user:ada", 1), ("user:bob", 0)] {
         bench.scope.actor = actor.into();

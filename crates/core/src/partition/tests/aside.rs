@@ -225,6 +225,9 @@ graph:
         tenant: bench.scope.tenant,
         activation: bench.activation,
         cancel_running: false,
+        name: String::new(),
+        owners: Default::default(),
+        environment: Default::default(),
     }));
     bench.arm_again(broken, document);
     assert_eq!(bench.advance_with_failures(60_000), 0);

@@ -56,6 +56,9 @@ impl Bench {
             flow,
             activation: self.activation,
             cancel_running: false,
+            name: String::new(),
+            owners: Default::default(),
+            environment: Default::default(),
         };
         self.send(PartitionCommand::Disarm(stop));
     }

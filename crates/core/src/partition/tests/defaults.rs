@@ -82,6 +82,9 @@ fn rows_of_a_deleted_flow_are_removed_in_several_batches() {
         flow,
         activation,
         cancel_running: true,
+        name: String::new(),
+        owners: Default::default(),
+        environment: Default::default(),
     }));
     // The retention of the last executions ends, so they are removed.
     bench.advance(2_000);

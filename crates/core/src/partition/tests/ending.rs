@@ -69,6 +69,9 @@ impl Bench {
             flow,
             activation,
             cancel_running: false,
+            name: String::new(),
+            owners: Default::default(),
+            environment: Default::default(),
         }));
     }
 
@@ -228,6 +231,7 @@ fn deleted_flow_leaves_no_rows_after_its_executions_are_removed() {
         without_workers: true,
         owners: Default::default(),
         started_by: Default::default(),
+        environment: Default::default(),
     };
     assert!(matches!(
         bench.ask(PartitionCommand::Arm(late)),

@@ -211,6 +211,9 @@ fn stopped_flow_cancels_many_executions_in_several_batches() {
             flow,
             activation: 1,
             cancel_running: true,
+            name: String::new(),
+            owners: Default::default(),
+            environment: Default::default(),
         })
     };
     bench.batch_bytes_max = 0;
@@ -243,6 +246,9 @@ fn stopped_flow_cancels_its_executions_for_each_new_activation() {
             flow,
             activation,
             cancel_running,
+            name: String::new(),
+            owners: Default::default(),
+            environment: Default::default(),
         })
     };
     bench.send(stop(1, false));

@@ -297,6 +297,9 @@ fn flows_still_run_when_the_plan_cache_is_full() {
             flow: *flow,
             activation,
             cancel_running: false,
+            name: String::new(),
+            owners: Default::default(),
+            environment: Default::default(),
         }));
         assert_eq!(in_memory(&bench), full);
         bench.send(PartitionCommand::Forget {

@@ -176,6 +176,9 @@ fn schedule_stops_at_its_end_or_with_its_flow() {
         flow: stopped,
         activation,
         cancel_running: false,
+        name: String::new(),
+        owners: Default::default(),
+        environment: Default::default(),
     };
     bench.send(PartitionCommand::Disarm(stop));
     for _ in 0..3 {
@@ -249,6 +252,9 @@ fn tenant_with_hundreds_of_fast_schedules_delays_nobody_else() {
             flow: *flow,
             activation: bench.activation,
             cancel_running: false,
+            name: String::new(),
+            owners: Default::default(),
+            environment: Default::default(),
         }));
     }
     let started = bench.count(Table::Execution);

@@ -130,6 +130,9 @@ fn disarmed_flow_rejects_starts() {
         flow,
         activation: 1,
         cancel_running: false,
+        name: String::new(),
+        owners: Default::default(),
+        environment: Default::default(),
     };
     assert_eq!(
         bench.ask(PartitionCommand::Disarm(stop.clone())),
@@ -151,6 +154,9 @@ fn disarmed_flow_rejects_starts() {
         flow,
         activation: 1,
         cancel_running: true,
+        name: String::new(),
+        owners: Default::default(),
+        environment: Default::default(),
     };
     bench.send(PartitionCommand::Disarm(stop));
     assert_eq!(bench.state(running), ExecutionState::Cancelled);
@@ -165,6 +171,9 @@ fn delayed_arm_is_rejected_after_disarm() {
         flow,
         activation: 3,
         cancel_running: false,
+        name: String::new(),
+        owners: Default::default(),
+        environment: Default::default(),
     }));
     let document =
         tidemill_flow::canonical_json(&tidemill_flow::parse(&chain(1)).expect("valid")[0]);
@@ -179,6 +188,7 @@ fn delayed_arm_is_rejected_after_disarm() {
         without_workers: true,
         owners: Default::default(),
         started_by: Default::default(),
+        environment: Default::default(),
     };
     assert_eq!(
         bench.ask(PartitionCommand::Arm(arm)),
@@ -208,6 +218,7 @@ fn arm_is_rejected_when_no_worker_serves_the_flow() {
             without_workers,
             owners: Default::default(),
             started_by: Default::default(),
+            environment: Default::default(),
         })
     };
     assert_eq!(

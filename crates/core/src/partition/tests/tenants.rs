@@ -124,6 +124,7 @@ fn private_flow_and_its_executions_are_unknown_to_others() {
             is_private,
             revision,
         },
+        environment: Default::default(),
     };
     let done = |changed| Ok(PartitionReply::Done { changed });
     assert_eq!(bench.ask(owners(2, true)), done(true));
@@ -208,6 +209,7 @@ fn flow_starts_only_if_workers_of_its_tenant_serve_it() {
             without_workers: false,
             owners: Default::default(),
             started_by: Default::default(),
+            environment: Default::default(),
         })
     };
     assert!(bench.ask(arm(0)).is_ok());

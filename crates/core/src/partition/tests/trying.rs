@@ -16,6 +16,7 @@ impl Bench {
             tenant: self.scope.tenant,
             name: "draft".into(),
             owners: FlowOwners::default(),
+            environment: Default::default(),
         });
         flow
     }
@@ -48,6 +49,7 @@ impl Bench {
             document: Bytes::from(tidemill_flow::canonical_json(&documents[0])),
             node: node.into(),
             new_flow: new_flow.into(),
+            new_environment: Default::default(),
         }))
     }
 }
@@ -175,6 +177,7 @@ fn flow_that_was_tried_before_it_was_created_stays() {
                 tenant: bench.scope.tenant,
                 name: "signup".into(),
                 owners: FlowOwners::default(),
+                environment: Default::default(),
             });
         }
         for _ in 0..4 {

@@ -7,12 +7,14 @@ use std::{collections::BTreeMap, sync::Arc};
 use tidemill_flow::Builtin;
 use tidemill_types::{
     FlowId, Scope, TenantId,
+    environment::ALL,
     limits::{FUNCTIONS_LISTED_MAX, WORKERS_LISTED_MAX},
 };
 
-use super::{Function, Work, is_built_in};
+use super::{Function, SERVED_FOR_MS, Work, grant::served_as, is_built_in};
 use crate::{
     command::{Components, ConnectedWorker, ServedFunction},
+    owners::Owned as _,
     partition::Partition,
     write_buffer::{Damage, Rows},
 };
@@ -26,11 +28,12 @@ impl Partition {
     pub(in crate::partition) fn list_components(
         &mut self,
         scope: &Scope,
+        environment: &Arc<str>,
         rows: &dyn Rows,
     ) -> Result<Components, Damage> {
         let mut functions = Vec::new();
         let mut left = FLOWS_EXAMINED_IN_ALL_MAX;
-        for (function, served) in self.work.functions(scope.tenant) {
+        for (function, served) in self.work.functions(scope.tenant, environment) {
             // Without a worker, only the waiting steps tell that the function exists. They may belong to private flows.
             let mut is_seen = served.workers > 0 || is_built_in(&function.1);
             let mut flows = self.work.flows_waiting_for(&function).into_iter();
@@ -39,41 +42,62 @@ impl Partition {
                 && let Some(flow) = flows.next()
             {
                 left -= 1;
-                is_seen = self.flow_seen_by(scope, flow, rows)?.is_some();
+                let flow = self.known_flow(flow, rows)?;
+                is_seen = flow.is_some_and(|flow| flow.row.is_seen_by(scope));
             }
             if is_seen {
-                let (_, component, name) = function;
+                let (_, component, name, _) = function;
                 functions.push(((component, name), served));
             }
         }
         Ok(Components {
             functions,
-            workers: self.work.workers(scope.tenant),
+            workers: self.work.workers(scope.tenant, environment),
         })
     }
 }
 
 impl Work {
+    /// Returns true if a worker of the tenant serves the function or did so recently, see [`SERVED_FOR_MS`].
+    pub fn is_served(&self, function: &Function) -> bool {
+        served_as(function).any(|key| {
+            let (sessions, left_at) = (self.served_by.get(&key), self.last_served.get(&key));
+            sessions.is_some_and(|sessions| !sessions.is_empty())
+                || left_at.is_some_and(|at| self.now.millis_since(*at) <= SERVED_FOR_MS)
+        })
+    }
+
     /// Returns the functions that workers of the tenant serve or that its steps wait for. The latter include built-in
     /// ones, which the workers inside the nodes serve.
-    fn functions(&self, tenant: TenantId) -> BTreeMap<Function, ServedFunction> {
-        let first: Function = (tenant, Arc::from(""), Arc::from(""));
+    fn functions(
+        &self,
+        tenant: TenantId,
+        environment: &Arc<str>,
+    ) -> BTreeMap<Function, ServedFunction> {
+        let first: Function = (tenant, Arc::default(), Arc::default(), Arc::default());
         let is_own = |function: &Function| function.0 == tenant;
         let mut functions: BTreeMap<Function, ServedFunction> = BTreeMap::new();
         let served = self.served_by.range::<Function, _>(&first..);
         let served = served.take_while(|&(function, _)| is_own(function));
-        for (function, sessions) in served.take(FUNCTIONS_LISTED_MAX) {
-            functions.entry(function.clone()).or_default().workers = sessions.len();
+        let served = served.filter(|(function, _)| serves(function, environment));
+        for ((_, component, name, _), sessions) in served.take(FUNCTIONS_LISTED_MAX) {
+            let function = (tenant, component.clone(), name.clone(), environment.clone());
+            functions.entry(function).or_default().workers += sessions.len();
         }
         let queues = self.queues.range::<Function, _>(&first..);
         let queues = queues.take_while(|&(function, _)| is_own(function));
-        for ((_, component, last), queue) in queues.take(FUNCTIONS_LISTED_MAX) {
+        // The queues of built-in components have no environment in their key.
+        let queues = queues.filter(|(_, queue)| {
+            let first = queue.fronts().next();
+            first.is_some_and(|(_, row)| row.environment == *environment)
+        });
+        for ((_, component, last, _), queue) in queues.take(FUNCTIONS_LISTED_MAX) {
             // Built-in components have a queue for each connection.
             let function = match Builtin::from_component(component) {
                 Some(builtin) => Arc::from(builtin.function()),
                 None => last.clone(),
             };
-            let function = (tenant, component.clone(), function);
+            let function = (tenant, component.clone(), function, environment.clone());
             functions.entry(function).or_default().pending += queue.len();
         }
         functions
@@ -87,12 +111,12 @@ impl Work {
         flows.take(FLOWS_EXAMINED_MAX).collect()
     }
 
-    /// Returns the connected workers of the tenant.
-    fn workers(&self, tenant: TenantId) -> Vec<ConnectedWorker> {
+    /// Returns the connected workers of the tenant in an environment.
+    fn workers(&self, tenant: TenantId, environment: &str) -> Vec<ConnectedWorker> {
         let mut functions = 0;
         let sessions = self.sessions.values().filter(|session| {
             let first = session.serves.first();
-            first.is_some_and(|function| function.0 == tenant)
+            first.is_some_and(|function| function.0 == tenant && serves(function, environment))
         });
         let listed = sessions.take(WORKERS_LISTED_MAX).take_while(|session| {
             functions += session.serves.len();
@@ -104,10 +128,15 @@ impl Work {
             serves: session
                 .serves
                 .iter()
-                .map(|(_, component, function)| (component.clone(), function.clone()))
+                .map(|(_, component, function, _)| (component.clone(), function.clone()))
                 .collect(),
             tasks: self.instances.leases_of(session.instance),
         };
         listed.map(worker).collect()
     }
+}
+
+/// Returns true if a function of a worker includes this environment.
+fn serves(function: &Function, environment: &str) -> bool {
+    [environment, ALL].contains(&&*function.3)
 }

@@ -1,6 +1,9 @@
 //! Sends tasks to workers, and takes them back when their lease expires.
 
-use std::sync::Arc;
+use std::{
+    borrow::Cow,
+    sync::{Arc, LazyLock},
+};
 
 use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
@@ -14,7 +17,7 @@ use tidemill_rows::{
     },
 };
 use tidemill_types::{
-    StepId, TaskId, TenantId, Timestamp,
+    StepId, TaskId, TenantId, Timestamp, environment,
     limits::{JOIN_BYTES_MAX, LEASE_MS_MIN},
 };
 
@@ -22,7 +25,12 @@ use super::{Function, Work, is_built_in, lease_deadline, minus_millis, owner, sh
 use crate::{
     Culprit, HeldSteps, Turns,
     command::{PartitionEffect, ServedTask, SessionKey, TaskGrant},
-    partition::{Partition, SYSTEM, budget::fuel_of_bytes, builtin::join_too_large, steps::error},
+    partition::{
+        Partition, SYSTEM,
+        budget::fuel_of_bytes,
+        builtin::join_too_large,
+        steps::{connection_of, error},
+    },
     write_buffer::{Damage, Rows},
 };
 
@@ -37,20 +45,40 @@ const TASK_BYTES: usize = 256;
 const SERVED_GRACE_MS: u64 = 10 * 60_000;
 
 /// Returns the key of workers that serve all functions of the same component.
-pub(super) fn whole_component((tenant, component, _): &Function) -> Function {
+pub(super) fn whole_component((tenant, component, _, environment): &Function) -> Function {
     let tenant = if is_built_in(component) {
         TenantId::ALL
     } else {
         *tenant
     };
-    (tenant, component.clone(), Arc::default())
+    (
+        tenant,
+        component.clone(),
+        Arc::default(),
+        environment.clone(),
+    )
+}
+
+/// Returns the keys of all workers that serve a function: by its name or with its whole component, and in its environment
+/// or in all. Later keys are only made if they are needed.
+pub(super) fn served_as(function: &Function) -> impl Iterator<Item = Cow<'_, Function>> {
+    static ALL: LazyLock<Arc<str>> = LazyLock::new(|| environment::ALL.into());
+    let everywhere = |(tenant, component, function, _): Function| {
+        Cow::Owned((tenant, component, function, ALL.clone()))
+    };
+    (0..4).map(move |way| match way {
+        0 => Cow::Borrowed(function),
+        1 => Cow::Owned(whole_component(function)),
+        2 => everywhere(function.clone()),
+        _ => everywhere(whole_component(function)),
+    })
 }
 
 impl Work {
     /// Returns a session that serves the function and can accept a task. Moves the session to the end of the turns.
     fn next_session(&mut self, function: &Function) -> Option<SessionKey> {
-        for served in [function, &whole_component(function)] {
-            let Some(turns) = self.served_by.get_mut(served) else {
+        for served in served_as(function) {
+            let Some(turns) = self.served_by.get_mut(&served) else {
                 continue;
             };
             for _ in 0..turns.len() {
@@ -83,9 +111,8 @@ impl Work {
 
     /// Returns true if a session that serves the function can accept a task.
     fn has_free_session(&self, function: &Function) -> bool {
-        [function, &whole_component(function)]
-            .into_iter()
-            .filter_map(|function| self.served_by.get(function))
+        served_as(function)
+            .filter_map(|served| self.served_by.get(&served))
             .flatten()
             .any(|session| self.free.contains(session))
     }
@@ -340,7 +367,8 @@ impl Partition {
             targets,
             rebounds: step.rebounds,
             may_have_run: step.may_have_run,
-            connection: node.credentials_id.clone().unwrap_or_default(),
+            connection: connection_of(node, &execution.row),
+            environment: execution.row.environment.clone(),
             account: starter,
             served: node.builtin.is_some().then(|| ServedTask {
                 tenant: execution.row.tenant,

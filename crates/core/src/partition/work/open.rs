@@ -7,7 +7,7 @@
 
 use std::{collections::BTreeSet, ops::Bound, sync::Arc};
 
-use tidemill_types::{TenantId, Timestamp};
+use tidemill_types::{TenantId, Timestamp, environment};
 
 use super::{Function, Work, is_built_in};
 use crate::command::SessionKey;
@@ -63,15 +63,20 @@ impl Work {
             return;
         };
         for served in &session.serves {
-            let (tenant, component, function) = served;
+            let (tenant, component, function, environment) = served;
+            let is_everywhere = **environment == *environment::ALL;
             if is_built_in(component) {
                 self.open.open_crowded();
-            } else if function.is_empty() {
-                let later = self.queues.range::<Function, _>(served..);
-                let of_component = later
-                    .map(|(queue, _)| queue)
-                    .take_while(|queue| queue.0 == *tenant && queue.1 == *component);
-                self.open.queues.extend(of_component.cloned());
+            } else if function.is_empty() || is_everywhere {
+                let first = (*tenant, component.clone(), function.clone(), Arc::default());
+                let is_of_function = |queue: &&Function| {
+                    (queue.0, &queue.1) == (*tenant, component)
+                        && (function.is_empty() || queue.2 == *function)
+                };
+                let later = self.queues.range(first..).map(|(queue, _)| queue);
+                let queues = later.take_while(is_of_function);
+                let queues = queues.filter(|queue| is_everywhere || queue.3 == *environment);
+                self.open.queues.extend(queues.cloned());
             } else if self.queues.contains_key(served) {
                 self.open.open(served.clone());
             }
@@ -124,7 +129,12 @@ impl Work {
     /// Returns true if a worker inside a node can accept a step.
     fn is_node_free(&self) -> bool {
         // This is the highest tenant, so all later entries belong to workers inside nodes.
-        let first: Function = (TenantId::ALL, Arc::default(), Arc::default());
+        let first: Function = (
+            TenantId::ALL,
+            Arc::default(),
+            Arc::default(),
+            Arc::default(),
+        );
         let inside_nodes = self.served_by.range::<Function, _>(&first..);
         let mut sessions = inside_nodes.flat_map(|(_, sessions)| sessions);
         sessions.any(|session| self.free.contains(session))

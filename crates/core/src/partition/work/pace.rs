@@ -129,7 +129,12 @@ mod tests {
     const ROOM: usize = 1_000;
 
     fn queue(connection: &str) -> Function {
-        (TenantId::DEFAULT, "http".into(), connection.into())
+        (
+            TenantId::DEFAULT,
+            "http".into(),
+            connection.into(),
+            "".into(),
+        )
     }
 
     fn at(ms: i64) -> Timestamp {
@@ -167,7 +172,7 @@ mod tests {
             free -= fill(&mut paces, &number.to_string(), free, at(0));
         }
         assert_eq!(free, 62);
-        let of_other: Function = (TenantId(7), "http".into(), "shop".into());
+        let of_other: Function = (TenantId(7), "http".into(), "shop".into(), "".into());
         assert!(paces.admits(&of_other, free, at(0)));
         paces.started(of_other.clone());
         paces.ended(&of_other);

@@ -20,11 +20,11 @@ use std::{
 use tidemill_flow::python::COMPONENT;
 use tidemill_rows::table::{LeaseRow, QueueRow};
 use tidemill_types::{
-    FlowId, StepId, TenantId,
+    FlowId, StepId, TenantId, environment,
     sharing::{HELD_PER_FREE, may_have},
 };
 
-use super::{Function, Session, Work, grant::whole_component, owner, queue_of};
+use super::{Function, Session, Work, grant::served_as, owner, queue_of};
 use crate::{HeldSteps, command::SessionKey};
 
 /// How many times the number of free places all flows of an account may hold: seven eighths of all places, while nobody
@@ -92,6 +92,13 @@ pub(super) fn is_shared(function: &Function) -> bool {
 }
 
 impl Session {
+    /// Returns true if steps in several queues may wait for a share of this worker.
+    fn serves_all_environments(&self) -> bool {
+        self.serves
+            .first()
+            .is_some_and(|served| *served.3 == *environment::ALL)
+    }
+
     /// Returns true if the step may run at this worker, which can accept one.
     fn has_place_for(&self, row: &QueueRow) -> bool {
         let free = self.limit.saturating_sub(self.held);
@@ -108,8 +115,8 @@ impl Work {
         held: &HeldSteps,
     ) -> Option<((StepId, QueueRow), SessionKey)> {
         let queue = self.queues.get_mut(function)?;
-        for served in [function, &whole_component(function)] {
-            let Some(turns) = self.served_by.get_mut(served) else {
+        for served in served_as(function) {
+            let Some(turns) = self.served_by.get_mut(&served) else {
                 continue;
             };
             for _ in 0..turns.len() {
@@ -148,6 +155,13 @@ impl Work {
         }
         if let Some(session) = self.sessions.get_mut(&key) {
             session.shared.give_back(row);
+        }
+        if self
+            .sessions
+            .get(&key)
+            .is_some_and(Session::serves_all_environments)
+        {
+            self.open_queues_of(key);
         }
         self.open_again(queue);
     }

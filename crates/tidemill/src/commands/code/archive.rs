@@ -37,6 +37,14 @@ impl Archive {
             let message = format!("{} runs no Python code", flow.name);
             return Err(Failure::failed("NO_CODE", message).hint("use `tidemill flow stop`"));
         }
+        if !flow.environment.is_empty() {
+            let message = "a flow can only be archived in all environments together";
+            let hint = format!(
+                "to remove it from one, run `tidemill flow delete {}`",
+                flow.name
+            );
+            return Err(Failure::usage(message).hint(hint));
+        }
         let stored = stored(&client, &flow.name).await?;
         let settings = settings_of(stored.clone()).settings;
         let retention_ms = draft.retention.map_or(found.retention_ms, |own| own.ms);

@@ -43,6 +43,7 @@ pub struct Authorize {
 impl Authorize {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
         let Self { name, no_browser } = self;
+        let name = context.resource_name(KIND, name);
         let client = context.client().await?;
         let before = status(&client, &name).await?;
         let request = AuthorizeConnectionRequest {

@@ -22,7 +22,7 @@ pub struct Revoke {
 
 impl Revoke {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
-        let name = self.name;
+        let name = context.resource_name(KIND, self.name);
         let client = context.client().await?;
         let request = GetResourceRequest {
             kind: KIND.to_owned(),

@@ -20,7 +20,7 @@ pub struct Test {
 
 impl Test {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
-        let name = self.name;
+        let name = context.resource_name(super::KIND, self.name);
         let checks = context
             .send(TestConnectionRequest { name: name.clone() })
             .await?

@@ -7,7 +7,10 @@ use serde_json::{Value, json};
 use tidemill_flow::canonical_json;
 use tidemill_sdk::{
     Client,
-    api::{ApplyFlowRequest, FlowOwner, FlowStatus, PublishFlowRequest, StartFlowRequest},
+    api::{
+        ApplyFlowRequest, FlowOwner, FlowStatus, GetFlowRequest, PublishFlowRequest,
+        StartFlowRequest,
+    },
 };
 
 use super::{
@@ -15,9 +18,10 @@ use super::{
     read::{FlowFile, read},
 };
 use crate::{
+    commands::deploy::TAKEN_BACK,
     context::Context,
     failure::{Exit, Failure},
-    table::Table,
+    table::{Table, printable},
     views::{cell, flow_status},
 };
 
@@ -138,7 +142,7 @@ impl Apply {
                 };
                 let text = file.text.clone();
                 let text = text.unwrap_or_else(|| canonical_json(document));
-                let result = self.apply(&client, text, &mut done).await;
+                let result = self.apply(&client, context, text, &mut done).await;
                 if let Err(failure) = result {
                     let name = if done.name.is_empty() {
                         "(no name)"
@@ -172,6 +176,7 @@ impl Apply {
     async fn apply(
         &self,
         client: &Client,
+        context: &Context,
         document: String,
         done: &mut Applied,
     ) -> Result<(), Failure> {
@@ -201,18 +206,32 @@ impl Apply {
         }
         if self.start {
             let request = StartFlowRequest {
-                flow: done.id.clone(),
+                flow: context.flow_name(&done.id),
                 // Another version may be active. The new one replaces it without a gap.
                 version: done.version,
                 without_workers: self.without_workers,
                 ..StartFlowRequest::default()
             };
-            let answer = client.send(request).await?;
-            let flow = answer.flow.unwrap_or_default();
+            let flow = match client.send(request).await {
+                Err(error) if error.code == TAKEN_BACK => {
+                    context.output.note(printable(&format!(
+                        "{}: skipped: {}",
+                        done.name, error.message
+                    )));
+                    let request = GetFlowRequest {
+                        flow: context.flow_name(&done.id),
+                    };
+                    let flow = client.send(request).await?.flow.unwrap_or_default();
+                    (done.status, done.version) = (flow.status(), flow.active_version);
+                    return Ok(());
+                }
+                answer => answer?.flow.unwrap_or_default(),
+            };
             done.status = flow.status();
             if done.status != FlowStatus::Active {
                 return Err(super::start::not_started(&flow));
             }
+            (done.name, done.id) = (flow.name, flow.id);
         }
         Ok(())
     }

@@ -83,6 +83,7 @@ impl List {
                 name_contains: self.name_contains.clone(),
                 with_documents: false,
                 hidden: self.hidden,
+                environment: String::new(),
             };
             let answer = client.send(request).await?;
             flows.add(answer.flows, answer.next_token);

@@ -8,7 +8,10 @@ use tidemill_sdk::{
     api::{ApplyFlowRequest, ApplyResourceRequest},
 };
 
-use super::documents::{Document, read};
+use super::{
+    documents::{Document, read_for},
+    starting::Starting,
+};
 use crate::{
     context::Context,
     failure::{Exit, Failure},
@@ -18,22 +21,27 @@ use crate::{
 /// Create or change everything in files, such as connections, roles, accounts and the drafts of flows.
 ///
 /// Applies nothing unless all documents are valid. What others need comes first, whatever the order in the files is.
-/// Resources that are missing in the files stay as they are.
+/// Resources that are missing in the files stay as they are. With --environment, connections and settings of code belong to
+/// that environment, and those of others are left out.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   tidemill apply -f things.yaml            one file, also with several documents
   tidemill apply -f setup/                 all .yaml, .yml and .json files in a folder
+  tidemill apply -f . --start --environment staging --prune shop        in a pipeline
   tidemill describe role deployer | sed s/deployer/tester/ | tidemill apply -f -")]
 pub struct Apply {
     /// Files or folders; `-` reads stdin.
     #[arg(short, long = "file", required = true, num_args = 1.., value_name = "FILE")]
     files: Vec<String>,
+    #[command(flatten)]
+    starting: Starting,
 }
 
 impl Apply {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
-        let documents = read(&self.files)?;
+        let documents = read_for(context, &self.files)?;
+        self.starting.check(&documents)?;
         let client = context.client().await?;
         let mut failed = Vec::new();
         for document in &documents {
@@ -70,7 +78,11 @@ impl Apply {
             let message = format!("{} of {} documents failed", failed.len(), documents.len());
             return Err(Failure::several(message, failed));
         }
-        failed.pop().map_or(Ok(()), |(_, only)| Err(only))
+        match failed.pop() {
+            Some((_, only)) => Err(only),
+            None if self.starting.start => self.starting.run(&client, context, &documents).await,
+            None => Ok(()),
+        }
     }
 }
 

@@ -1,10 +1,10 @@
-//! Secrets from files and environment variables, in documents of connections and of settings for Python code. Documents
+//! Texts from files and environment variables, in documents of connections and of settings for Python code. Documents
 //! of connections can also have a short form.
 
 use std::{fs::File, io::Read as _, path::Path};
 
 use serde_json::{Map, Value};
-use tidemill_flow::code;
+use tidemill_flow::{child, code};
 use tidemill_types::limits::CONNECTION_BYTES_MAX;
 
 /// The kind of connections, which is their key in a document.
@@ -13,8 +13,8 @@ const KIND: &str = "connection";
 const SHORT_KEYS: [&str; 2] = ["baseUrl", "auth"];
 /// The keys that belong to the resource in the short form. All others belong to the connection.
 const OF_RESOURCE: [&str; 2] = ["name", "labels"];
-/// The parts of a connection whose fields can be `{env: NAME}` or `{file: PATH}` instead of a text.
-const WITH_SOURCES: [&str; 2] = ["auth", "tls"];
+/// The part of a connection whose keys people choose. So `env` and `file` are names there.
+const HEADERS: &str = "headers";
 
 /// A problem: JSON pointer, code and message.
 pub type Found = (String, &'static str, String);
@@ -39,16 +39,9 @@ pub fn lengthen(document: &mut Value) -> bool {
 /// Replaces `{env: NAME}` and `{file: PATH}` with the texts that they stand for. Paths begin in `folder`.
 pub fn read_sources(document: &mut Value, folder: &Path) -> Result<(), Vec<Found>> {
     let mut problems = Vec::new();
-    for (pointer, fields) in with_sources(document) {
-        for (field, value) in fields {
-            match source(value).map(|(kind, name)| text(kind, name, folder)) {
-                None => {}
-                Some(Ok(text)) => *value = Value::String(text),
-                Some(Err(message)) => {
-                    let pointer = format!("{pointer}/{field}");
-                    problems.push((pointer, code::INVALID_VALUE, message));
-                }
-            }
+    for pointer in [&format!("/{KIND}"), "/code/settings"] {
+        if let Some(part) = document.pointer_mut(pointer) {
+            replace_below(part, pointer, folder, &mut problems);
         }
     }
     if problems.is_empty() {
@@ -58,24 +51,25 @@ pub fn read_sources(document: &mut Value, folder: &Path) -> Result<(), Vec<Found
     }
 }
 
-/// Returns the objects whose fields can be `{env: NAME}` or `{file: PATH}`, each with its JSON pointer.
-fn with_sources(document: &mut Value) -> Vec<(String, &mut Map<String, Value>)> {
-    let mut found = Vec::new();
-    for (kind, spec) in document.as_object_mut().into_iter().flatten() {
-        let (place, parts) = match kind.as_str() {
-            KIND => (format!("/{KIND}"), Some(spec)),
-            "code" => ("/code/settings".to_owned(), spec.get_mut("settings")),
-            _ => continue,
-        };
-        for (part, fields) in parts.and_then(Value::as_object_mut).into_iter().flatten() {
-            if let Value::Object(fields) = fields
-                && (kind != KIND || WITH_SOURCES.contains(&part.as_str()))
-            {
-                found.push((format!("{place}/{part}"), fields));
-            }
+/// Replaces the sources in all parts of a value, which has this JSON pointer.
+fn replace_below(value: &mut Value, pointer: &str, folder: &Path, problems: &mut Vec<Found>) {
+    let parts: Vec<(String, &mut Value)> = match value {
+        Value::Object(fields) => fields
+            .iter_mut()
+            .map(|(key, part)| (key.clone(), part))
+            .collect(),
+        Value::Array(items) => (0..).map(|at: usize| at.to_string()).zip(items).collect(),
+        _ => return,
+    };
+    for (key, part) in parts {
+        let pointer = child(pointer, &key);
+        let source = source(part).filter(|_| key != HEADERS);
+        match source.map(|(kind, name)| text(kind, name, folder)) {
+            None => replace_below(part, &pointer, folder, problems),
+            Some(Ok(text)) => *part = Value::String(text),
+            Some(Err(message)) => problems.push((pointer, code::INVALID_VALUE, message)),
         }
     }
-    found
 }
 
 /// Returns the key and the value of `{env: NAME}` or `{file: PATH}`.

@@ -33,6 +33,7 @@ impl Delete {
             name,
             request,
         } = self;
+        let name = context.resource_name(&kind, name);
         let request_id = request.request_id;
         let client = context.client().await?;
         let deleted = if kind == FLOW {

@@ -45,6 +45,7 @@ impl Describe {
             }
             return context.output.line(describe_flow(&flow)?);
         }
+        let name = context.resource_name(&kind, name);
         let answer = context.send(GetResourceRequest { kind, name }).await?;
         let resource = answer.resource.unwrap_or_default();
         if context.output.is_json() {

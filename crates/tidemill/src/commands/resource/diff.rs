@@ -10,10 +10,14 @@ use tidemill_flow::canonical_json;
 use tidemill_proto::json::to_json;
 use tidemill_sdk::{
     Client, ClientError, ErrorKind,
-    api::{GetFlowRequest, GetResourceRequest, Resource, resource::Spec},
+    api::{GetFlowRequest, GetFlowVersionRequest, GetResourceRequest, Resource, resource::Spec},
 };
+use tidemill_types::flow::FlowDocument;
 
-use super::documents::{Document, read};
+use super::{
+    documents::{Document, read_for},
+    starting::{Starting, show_gone},
+};
 use crate::{
     context::Context,
     failure::Failure,
@@ -22,17 +26,26 @@ use crate::{
 
 /// Stands for a secret.
 const SEALED: &str = "(sealed)";
+const UNCHANGED: &str = "unchanged";
 
 /// Show what `tidemill apply` would change, without changing it. It cannot see whether a secret has changed.
+///
+/// With --start, it compares flows with the versions that run, and not with their drafts.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Examples:
   tidemill diff -f things.yaml
+  tidemill diff -f . --start --exit-code        does production run what the files say?
   tidemill diff -f setup/ --output json | jq 'select(.result != \"unchanged\")'")]
 pub struct Diff {
     /// Files or folders; `-` reads stdin.
     #[arg(short, long = "file", required = true, num_args = 1.., value_name = "FILE")]
     files: Vec<String>,
+    #[command(flatten)]
+    starting: Starting,
+    /// Exit with 1 if something differs.
+    #[arg(long)]
+    exit_code: bool,
 }
 
 /// A value that differs. A missing value is null.
@@ -45,28 +58,116 @@ struct Difference {
 
 impl Diff {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
-        let documents = read(&self.files)?;
+        let documents = read_for(context, &self.files)?;
+        self.starting.check(&documents)?;
         let client = context.client().await?;
+        let gone = self.starting.gone(&client, &documents).await?;
+        let mut count = gone.len();
         for document in documents {
-            let (kind, name) = (document.kind(), document.name().to_owned());
-            let stored = stored(&client, &document).await?;
+            let (kind, mut name) = (document.kind(), document.name().to_owned());
             let mut differences = Vec::new();
-            let result = match stored {
-                None => "would be created",
-                Some(stored) => {
-                    let (old, new) = comparable(stored, document)?;
-                    compare("", &old, &new, &mut differences);
-                    if differences.is_empty() {
-                        "unchanged"
-                    } else {
-                        "would be changed"
-                    }
+            let result = match &document {
+                Document::Flow(flow) if self.starting.start => {
+                    name = context.flow_name(&name);
+                    self.compare_running(&client, &name, flow, &mut differences)
+                        .await?
                 }
+                _ => compare_stored(&client, document, &mut differences)
+                    .await?
+                    .to_owned(),
             };
-            print(context, kind, &name, result, &differences)?;
+            count += usize::from(result != UNCHANGED);
+            print(context, kind, &name, &result, &differences)?;
+        }
+        for flow in gone {
+            show_gone(context, &flow.name, "would be stopped")?;
+        }
+        if self.exit_code && count > 0 {
+            return Err(Failure::failed(
+                "DIFFERENT",
+                format!("the server differs from the files in {count} place(s)"),
+            ));
         }
         Ok(())
     }
+
+    /// Compares a flow with the version that runs under this name. Returns what `apply --start` would do.
+    async fn compare_running(
+        &self,
+        client: &Client,
+        name: &str,
+        document: &FlowDocument,
+        differences: &mut Vec<Difference>,
+    ) -> Result<String, Failure> {
+        let Some(found) = if_found(
+            client
+                .send(GetFlowRequest {
+                    flow: name.to_owned(),
+                })
+                .await,
+        )?
+        else {
+            return Ok("would be created and started".to_owned());
+        };
+        let flow = found.flow.unwrap_or_default();
+        let new = json_of(&canonical_json(document))?;
+        let published = async |version| {
+            let request = GetFlowVersionRequest {
+                flow: name.to_owned(),
+                version,
+            };
+            json_of(
+                &client
+                    .send(request)
+                    .await?
+                    .version
+                    .unwrap_or_default()
+                    .document,
+            )
+        };
+        if flow.active_version != 0 {
+            compare(
+                "",
+                &published(flow.active_version).await?,
+                &new,
+                differences,
+            );
+            if differences.is_empty() {
+                return Ok(UNCHANGED.to_owned());
+            }
+        }
+        let own = flow
+            .deployments
+            .iter()
+            .filter(|one| one.id == flow.id && !self.starting.force);
+        for back in own.flat_map(|one| &one.taken_back) {
+            if published(back.version).await? == new {
+                return Ok(format!(
+                    "would be skipped: version {} was taken back by {}",
+                    back.version, back.by
+                ));
+            }
+        }
+        Ok("would be started".to_owned())
+    }
+}
+
+/// Compares a document with the stored resource or draft. Returns what `apply` would do.
+async fn compare_stored(
+    client: &Client,
+    document: Document,
+    differences: &mut Vec<Difference>,
+) -> Result<&'static str, Failure> {
+    let Some(stored) = stored(client, &document).await? else {
+        return Ok("would be created");
+    };
+    let (old, new) = comparable(stored, document)?;
+    compare("", &old, &new, differences);
+    Ok(if differences.is_empty() {
+        UNCHANGED
+    } else {
+        "would be changed"
+    })
 }
 
 fn print(
@@ -85,7 +186,7 @@ fn print(
         return output
             .stream(&json!({ "kind": kind, "name": name, "result": result, "changes": changes }));
     }
-    output.line(format!("{}: {result}", printable(name)))?;
+    output.line(printable(&format!("{name}: {result}")))?;
     for Difference { pointer, old, new } in differences {
         for (sign, value, style) in [("-", old, Style::Red), ("+", new, Style::Green)] {
             if !value.is_null() {
@@ -111,6 +212,10 @@ async fn stored(client: &Client, document: &Document) -> Result<Option<Stored>, 
             answer.map(|answer| Stored::Flow(answer.flow.unwrap_or_default().document))
         }
     };
+    if_found(answer)
+}
+
+fn if_found<T>(answer: Result<T, ClientError>) -> Result<Option<T>, Failure> {
     match answer {
         Ok(stored) => Ok(Some(stored)),
         Err(ClientError {
@@ -127,12 +232,13 @@ enum Stored {
     Flow(String),
 }
 
+fn json_of(text: &str) -> Result<Value, Failure> {
+    serde_json::from_str(text)
+        .map_err(|error| Failure::failed("DOCUMENT", format!("not JSON: {error}")))
+}
+
 /// Returns both documents as JSON, without what only the server sets.
 fn comparable(stored: Stored, document: Document) -> Result<(Value, Value), Failure> {
-    let read = |text: &str| {
-        let value: Result<Value, _> = serde_json::from_str(text);
-        value.map_err(|error| Failure::failed("DOCUMENT", format!("not JSON: {error}")))
-    };
     let own = |resource: Resource| {
         to_json(&Resource {
             name: resource.name,
@@ -152,7 +258,9 @@ fn comparable(stored: Stored, document: Document) -> Result<(Value, Value), Fail
             }
             (own(old), own(new))
         }
-        (Stored::Flow(old), Document::Flow(new)) => (read(&old)?, read(&canonical_json(&new))?),
+        (Stored::Flow(old), Document::Flow(new)) => {
+            (json_of(&old)?, json_of(&canonical_json(&new))?)
+        }
         _ => unreachable!("both have the same kind"),
     })
 }

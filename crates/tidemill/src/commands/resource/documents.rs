@@ -8,12 +8,14 @@ use tidemill_core::resource;
 use tidemill_flow as flow;
 use tidemill_proto::json::from_json;
 use tidemill_sdk::api::{Resource, resource::Spec};
-use tidemill_types::{flow::FlowDocument, limits::FLOW_DOCUMENT_BYTES_MAX};
+use tidemill_types::{environment, flow::FlowDocument, limits::FLOW_DOCUMENT_BYTES_MAX};
 
 use super::connections::{self, Found};
 use crate::{
+    context::Context,
     failure::{Failure, Problem},
     input,
+    table::printable,
 };
 
 /// Endings of the files that are read from a folder.
@@ -116,8 +118,25 @@ pub fn is_resource(document: &Value) -> bool {
 
 /// Reads all documents in these files and folders; `-` is stdin. Each one comes after those that it needs. Flows come
 /// last, but before the settings of their code. Fails if one of them is invalid, or is there twice.
-pub fn read(paths: &[String]) -> Result<Vec<Document>, Failure> {
-    let mut documents = Vec::new();
+pub fn read_for(context: &Context, paths: &[String]) -> Result<Vec<Document>, Failure> {
+    let mut skipped = Vec::new();
+    let documents = read(paths, &context.environment, &mut skipped)?;
+    for name in skipped {
+        let (name, environment) = (printable(&name), &context.environment);
+        context.output.note(format!(
+            "{name}: left out, because it does not belong to {environment}"
+        ));
+    }
+    Ok(documents)
+}
+
+/// Does the same for an environment, if there is one. Adds the names of the documents for others to `skipped`.
+fn read(
+    paths: &[String],
+    environment: &str,
+    skipped: &mut Vec<String>,
+) -> Result<Vec<Document>, Failure> {
+    let mut found = Vec::new();
     let mut problems = Vec::new();
     for file in files(paths)? {
         let bytes = input::read(&file, FLOW_DOCUMENT_BYTES_MAX)?;
@@ -125,28 +144,43 @@ pub fn read(paths: &[String]) -> Result<Vec<Document>, Failure> {
             let reason = error.utf8_error();
             Failure::failed("FILE", format!("{file}: not UTF-8 text: {reason}"))
         })?;
-        let problem = |pointer: String, code: &str, message: String| Problem {
-            file: file.clone(),
-            pointer,
-            code: code.to_owned(),
-            message,
-        };
-        let values = match flow::read_values(&text) {
-            Ok(values) => values,
+        match flow::read_values(&text) {
+            Ok(values) => found.extend(
+                values
+                    .into_iter()
+                    .map(|(place, value)| (file.clone(), place, value)),
+            ),
             Err(found) => {
                 let found = found.into_iter();
-                problems.extend(found.map(|one| problem(one.pointer, one.code, one.message)));
+                problems
+                    .extend(found.map(|one| problem(&file, (one.pointer, one.code, one.message))));
+            }
+        }
+    }
+    let named: BTreeSet<_> = found
+        .iter()
+        .filter_map(|(_, _, value)| name_in_environment(value))
+        .collect();
+    let mut documents = Vec::new();
+    for (file, place, mut value) in found {
+        // Before the secrets are read: a pipeline has only those of its own environment.
+        if let Some((kind, name)) = name_in_environment(&value).filter(|_| !environment.is_empty())
+        {
+            let own = environment::by_default(&name, environment);
+            let is_other = environment::split(&own)
+                .is_some_and(|(_, end)| end != environment::stored(environment));
+            if is_other || (own != name && named.contains(&(kind, own.clone()))) {
+                skipped.push(name);
                 continue;
             }
-        };
+            value["name"] = own.into();
+        }
         let folder = Path::new(&file).parent().unwrap_or(Path::new(""));
-        for (place, value) in values {
-            match Document::read(value, folder) {
-                Ok(document) => documents.push(document),
-                Err(found) => problems.extend(found.into_iter().map(|(pointer, code, message)| {
-                    problem(format!("{place}{pointer}"), code, message)
-                })),
-            }
+        match Document::read(value, folder) {
+            Ok(document) => documents.push(document),
+            Err(found) => problems.extend(found.into_iter().map(|(pointer, code, message)| {
+                problem(&file, (format!("{place}{pointer}"), code, message))
+            })),
         }
     }
     if !problems.is_empty() {
@@ -154,6 +188,29 @@ pub fn read(paths: &[String]) -> Result<Vec<Document>, Failure> {
         return Err(Failure::invalid("INVALID_DOCUMENT", message, problems));
     }
     sorted(documents)
+}
+
+fn problem(file: &str, (pointer, code, message): Found) -> Problem {
+    Problem {
+        file: file.to_owned(),
+        pointer,
+        code: code.to_owned(),
+        message,
+    }
+}
+
+/// Returns the kind and the name of a document, if each environment has its own resources of this kind.
+fn name_in_environment(document: &Value) -> Option<(&'static str, String)> {
+    let mut document = Some(document)
+        .filter(|value| value.get("graph").is_none())?
+        .clone();
+    connections::lengthen(&mut document);
+    let is_own = |kind: &&str| {
+        resource::kind(kind).is_ok_and(|spec| resource::declared(&spec).in_environment)
+    };
+    let mut kinds = KINDS.iter().map(|kind| kind.name).filter(is_own);
+    let kind = kinds.find(|kind| document.get(kind).is_some())?;
+    Some((kind, document["name"].as_str()?.to_owned()))
 }
 
 /// Replaces folders with the files in them, sorted by name.
@@ -203,12 +260,13 @@ fn sorted(documents: Vec<Document>) -> Result<Vec<Document>, Failure> {
         waiting = later;
     }
     sorted.sort_by_key(|document| match document {
-        Document::Flow(_) => 1,
-        Document::Resource(Resource {
-            spec: Some(Spec::Code(_)),
-            ..
-        }) => 2,
-        Document::Resource(_) => 0,
+        Document::Flow(_) => 2,
+        Document::Resource(resource) => match resource.spec {
+            // The names of others may end with it.
+            Some(Spec::Environment(_)) => 0,
+            Some(Spec::Code(_)) => 3,
+            _ => 1,
+        },
     });
     Ok(sorted)
 }
@@ -239,7 +297,7 @@ environment: {}
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("all.yaml"), text).unwrap();
         std::fs::write(folder.path().join("notes.txt"), "not read").unwrap();
-        read(&[folder.path().display().to_string()])
+        read(&[folder.path().display().to_string()], "", &mut Vec::new())
     }
 
     #[test]

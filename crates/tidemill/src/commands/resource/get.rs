@@ -38,6 +38,7 @@ impl Get {
             return flows(name, context).await;
         }
         if let Some(name) = name {
+            let name = context.resource_name(&kind, name);
             let answer = context.send(GetResourceRequest { kind, name }).await?;
             let resource = answer.resource.unwrap_or_default();
             return context

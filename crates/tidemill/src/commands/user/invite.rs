@@ -7,6 +7,7 @@ use tidemill_sdk::api::{
     ApplyResourceRequest, CreateTokenRequest, Grant, Resource, Token, User, resource::Spec,
     token::Owner,
 };
+use tidemill_types::environment;
 
 use crate::{context::Context, failure::Failure};
 
@@ -21,7 +22,7 @@ The user logs in with the password in a browser. `tidemill login` then logs a co
 pub struct Invite {
     /// Name of the user.
     user: String,
-    /// Create the user, with this role. Repeat it for each role.
+    /// Create the user, with this role. Repeat it for each role. ROLE@ENVIRONMENT limits it to an environment.
     #[arg(long = "role", value_name = "ROLE")]
     roles: Vec<String>,
 }
@@ -31,7 +32,7 @@ impl Invite {
         let Self { user, roles } = self;
         let client = context.client().await?;
         if !roles.is_empty() {
-            let grants = roles.into_iter().map(|role| Grant { role }).collect();
+            let grants = grants(&roles);
             let created = User {
                 grants,
                 ..User::default()
@@ -78,4 +79,24 @@ impl Invite {
         ));
         Ok(())
     }
+}
+
+/// Returns one grant for each role, with all environments that the texts name for it.
+fn grants(roles: &[String]) -> Vec<Grant> {
+    let mut grants: Vec<Grant> = Vec::new();
+    for text in roles {
+        let (role, environments) = match environment::split(text) {
+            Some((role, name)) => (role, vec![environment::shown(name).to_owned()]),
+            None => (text.as_str(), Vec::new()),
+        };
+        let is_limited = |grant: &&mut Grant| grant.role == role && !grant.environments.is_empty();
+        match grants.iter_mut().find(is_limited) {
+            Some(known) if !environments.is_empty() => known.environments.extend(environments),
+            _ => grants.push(Grant {
+                role: role.to_owned(),
+                environments,
+            }),
+        }
+    }
+    grants
 }

@@ -52,6 +52,7 @@ impl Example {
             .name(name)
             .token(context.token()?)
             .ca(context.ca()?)
+            .environment(&context.environment)
             .concurrency(self.concurrency)
             .lease(self.lease);
         let worker = example::register(builder, settings)

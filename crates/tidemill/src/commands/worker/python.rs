@@ -162,6 +162,7 @@ impl Python {
             .token(token)
             .ca(ca)
             .discover(!self.only_endpoint)
+            .environment(&context.environment)
             .concurrency(self.concurrency)
             .drain_timeout(drain + GIVE_BACK)
             .function(COMPONENT, FUNCTION, move |task: TaskContext| {

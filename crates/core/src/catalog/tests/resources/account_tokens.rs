@@ -189,7 +189,7 @@ fn changes_of_accounts_and_roles_are_counted_for_access_control() {
         row.map(|bytes| bytes.to_vec())
     };
     bench
-        .store("staging", Environment::default())
+        .store("crm", connections::connection())
         .expect("created");
     assert_eq!(revision(&bench), None);
     bench.store("ada", user(&[])).expect("created");

@@ -1,0 +1,197 @@
+//! `Deploy`: chooses the version to start in an environment, and remembers which versions were taken back there.
+
+use prost::Message as _;
+use tidemill_api::v1::DeployFlowRequest;
+use tidemill_rows::{
+    Stored as _,
+    journal::{NewRecord, kind},
+    table::{DeploymentRow, FlowStatus, TakenBack, deployment_key},
+};
+use tidemill_types::{
+    Scope, environment,
+    limits::{RESOURCE_TEXT_CHARS_MAX, VERSIONS_REMEMBERED_MAX},
+};
+
+use super::{Catalog, FlowIn, fingerprint, lifecycle::Wish};
+use crate::{
+    DecideError, Rejection,
+    command::CatalogReply,
+    owners::{CONTROL, require_in},
+    resource::Resources,
+    write_buffer::Rows,
+};
+
+impl Catalog {
+    pub(super) fn deploy(
+        &mut self,
+        scope: &Scope,
+        request: &DeployFlowRequest,
+        rows: &dyn Rows,
+    ) -> Result<CatalogReply, DecideError> {
+        check(request)?;
+        let request_id = &request.request_id;
+        let fingerprint = fingerprint("deploy", &[&request.encode_to_vec()]);
+        if let Some(reply) = self.repeated(scope, request_id, fingerprint, rows)? {
+            return Ok(reply);
+        }
+        self.require_environments("flow")?;
+        let found = self.find(scope, &request.flow, rows)?;
+        require_in(scope, CONTROL, &found.environment)?;
+        let (id, mut row) = self.deployment_or_new(&found, rows)?;
+        let (expected, last) = (request.expected_version, row.last_active());
+        if expected != 0 && expected != last {
+            return Err(Rejection::OtherVersion {
+                expected,
+                current: last,
+            }
+            .into());
+        }
+        let version = self.chosen_version(&found, &row, request, rows)?;
+        let stored = row.clone();
+        if request.force {
+            row.taken_back.retain(|back| back.version != version);
+        }
+        let changed = self.check_start(&found, id, &row, version, rows)?;
+        let reply = CatalogReply {
+            flow: id,
+            version,
+            created: false,
+            changed,
+        };
+        if request.check_only {
+            return Ok(reply);
+        }
+        self.add_deployment(scope, &found, id, request_id);
+        let record = |kind| NewRecord {
+            request_id,
+            ..NewRecord::of(kind, &scope.actor)
+        };
+        if request.back && row.taken_back(last).is_none() {
+            row.taken_back.push(TakenBack {
+                version: last,
+                by: scope.actor.to_string(),
+                reason: request.reason.clone(),
+                at: self.writes.now(),
+            });
+            keep_last(&mut row.taken_back, VERSIONS_REMEMBERED_MAX);
+            let (version, detail) = (last, request.reason.as_str());
+            self.record(
+                scope.tenant,
+                id,
+                NewRecord {
+                    version,
+                    detail,
+                    ..record(kind::FLOW_TAKEN_BACK)
+                },
+            );
+        }
+        if !request.group.is_empty() && request.group != row.group {
+            row.group.clone_from(&request.group);
+            let detail = request.group.as_str();
+            self.record(
+                scope.tenant,
+                id,
+                NewRecord {
+                    detail,
+                    ..record(kind::FLOW_GROUPED)
+                },
+            );
+        }
+        if changed {
+            let wish = Wish {
+                version,
+                without_workers: request.without_workers,
+            };
+            self.begin_start(scope, id, row, wish, request_id, rows)?;
+        } else if row != stored {
+            self.writes.put(deployment_key(id), row.to_bytes());
+        }
+        // Also if nothing has changed: the other environment may have another version when the request is repeated.
+        self.remember(scope, request_id, fingerprint, &reply);
+        Ok(reply)
+    }
+
+    /// Returns the version that a request means.
+    fn chosen_version(
+        &self,
+        found: &FlowIn,
+        row: &DeploymentRow,
+        request: &DeployFlowRequest,
+        rows: &dyn Rows,
+    ) -> Result<u32, DecideError> {
+        if request.back {
+            let reason = format!(
+                "{} has no earlier version to go back to; stop it, or start a version by its number",
+                found.name()
+            );
+            let before = Some(row.version_before()).filter(|version| *version > 0);
+            return Ok(before.ok_or_else(|| Rejection::invalid("back", reason))?);
+        }
+        if request.from.is_empty() {
+            let given = Some(request.version).filter(|version| *version > 0);
+            return Ok(given.unwrap_or(found.row.latest_version));
+        }
+        let from = environment::stored(&request.from);
+        if from == found.environment {
+            let reason = "must be another environment than the one in which the version is to run";
+            return Err(Rejection::invalid("from", reason).into());
+        }
+        let flow = environment::qualified(&found.row.name, from);
+        let Some(id) = found.row.deployment_in(found.flow, from) else {
+            return Err(Rejection::NotDeployed(flow).into());
+        };
+        let source = Resources::new(found.row.tenant, &self.writes, rows).deployment(Some(id))?;
+        if source.status != FlowStatus::Active {
+            let (status, needed) = (source.status, "only an active version can be promoted");
+            return Err(Rejection::WrongStatusElsewhere {
+                flow,
+                status,
+                needed,
+            }
+            .into());
+        }
+        Ok(source.version)
+    }
+}
+
+/// Checks everything that depends only on the request.
+fn check(request: &DeployFlowRequest) -> Result<(), Rejection> {
+    let chosen = [request.version > 0, !request.from.is_empty(), request.back];
+    if chosen.into_iter().filter(|is_set| *is_set).count() > 1 {
+        return Err(Rejection::invalid(
+            "version",
+            "only one of `version`, `from` and `back` may be set",
+        ));
+    }
+    for (field, name) in [("from", &request.from), ("group", &request.group)] {
+        if !name.is_empty() && !environment::is_name(name) {
+            return Err(Rejection::invalid(field, environment::NAME_RULE));
+        }
+    }
+    let reason = &request.reason;
+    if !reason.is_empty() && !request.back {
+        return Err(Rejection::invalid(
+            "reason",
+            "is only allowed together with `back`",
+        ));
+    }
+    if reason.chars().count() > RESOURCE_TEXT_CHARS_MAX || reason.chars().any(char::is_control) {
+        let allowed = format!("must be one line of at most {RESOURCE_TEXT_CHARS_MAX} characters");
+        return Err(Rejection::invalid("reason", allowed));
+    }
+    Ok(())
+}
+
+/// Notes the version of an active deployment in its history.
+pub(super) fn note_active(row: &mut DeploymentRow) {
+    if row.status == FlowStatus::Active {
+        let active = row.version;
+        row.history.retain(|version| *version != active);
+        row.history.push(active);
+        keep_last(&mut row.history, VERSIONS_REMEMBERED_MAX + 1);
+    }
+}
+
+fn keep_last<T>(list: &mut Vec<T>, count: usize) {
+    list.drain(..list.len().saturating_sub(count));
+}

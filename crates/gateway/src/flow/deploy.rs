@@ -1,0 +1,291 @@
+//! `DeployFlow`: promotes a version or takes one back, and answers when the result is active. With `check_only`, says what
+//! would change.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+use tidemill_api::Kind as _;
+use tidemill_core::{Catalog, Rejection, command::CatalogCommand};
+use tidemill_flow::{Builtin, parse_value, schedule::Schedule};
+use tidemill_leader::{
+    actor::AskError,
+    checks::{CheckResult, Checks},
+    rows::damaged,
+    status::start_rejected,
+};
+use tidemill_proto::{
+    convert::timestamp,
+    json::to_json,
+    v1::{
+        Connection, DeployFlowRequest, DeployFlowResponse, Flow, GetFlowVersionRequest,
+        GetResourceRequest, ServedFunction,
+    },
+};
+use tidemill_types::{
+    Timestamp,
+    environment::{qualified, shown, stored},
+    flow::{FlowDocument, FlowNode},
+    schedule::ScheduleSpec,
+};
+use tonic::Status;
+
+use super::{
+    find::api_flow,
+    start::{not_started, settled},
+};
+use crate::{
+    Call, Caller, Found, Leader, answer, components::served_soon, resource::require_environments,
+};
+
+/// Maximum number of connections that a check compares, and of the names in one note.
+const NAMED_MAX: usize = 20;
+
+impl Call for DeployFlowRequest {
+    type Decider = Catalog;
+    type Checked = ();
+
+    /// The notes describe the versions.
+    fn also_needs(&self) -> Option<&'static str> {
+        self.check_only.then_some("flows.read")
+    }
+
+    async fn check<'a>(&mut self, caller: &'a Caller) -> Found<'a, Self> {
+        Checks::flow("flow", &self.flow)?;
+        require_environments(&caller.gateway.node)?;
+        Ok((&caller.gateway.node.catalog, ()))
+    }
+
+    async fn serve(&self, _: &(), leader: Leader<'_, Catalog>) -> CheckResult<DeployFlowResponse> {
+        let command = CatalogCommand::Deploy {
+            scope: leader.scope.clone(),
+            request: self.clone(),
+        };
+        let reply = leader.ask(command).await?;
+        let flow = match self.check_only {
+            // The deployment may not exist yet.
+            true => api_flow(
+                &leader.read().await?,
+                &Checks::flow("flow", &self.flow)?,
+                false,
+            )?,
+            false => settled(&leader, reply.flow, false).await?,
+        };
+        Ok(DeployFlowResponse {
+            flow: Some(flow),
+            changed: reply.changed,
+            version: reply.version,
+            notes: Vec::new(),
+        })
+    }
+
+    async fn finish(
+        &self,
+        _: &(),
+        caller: &Caller,
+        answer: Result<DeployFlowResponse, Status>,
+    ) -> Result<DeployFlowResponse, Status> {
+        let mut answer = answer?;
+        let flow = answer.flow.clone().unwrap_or_default();
+        if !self.check_only {
+            return match not_started(&flow, answer.version, answer.changed) {
+                Some(reason) => Err(start_rejected(reason)),
+                None => Ok(answer),
+            };
+        }
+        if answer.changed {
+            answer.notes = Box::pin(notes(caller, self, &flow, answer.version)).await?;
+        }
+        Ok(answer)
+    }
+}
+
+/// Returns what changes if this version replaces the active one. Fails if no worker would serve it.
+async fn notes(
+    caller: &Caller,
+    request: &DeployFlowRequest,
+    flow: &Flow,
+    version: u32,
+) -> Result<Vec<String>, Status> {
+    let new = document(caller, flow, version).await?;
+    if !request.without_workers {
+        check_workers(caller, &new, &flow.environment).await?;
+    }
+    let mut notes = Vec::new();
+    let mut schedule_before = None;
+    if flow.active_version != 0 {
+        let old = document(caller, flow, flow.active_version).await?;
+        notes = caller.compute(|| Ok(differences(&old, &new))).await?;
+        schedule_before = schedule_in(&old, &flow.environment);
+    }
+    let schedule = schedule_in(&new, &flow.environment);
+    if schedule != schedule_before {
+        let now = (caller.gateway.node.clock)();
+        notes.push(
+            caller
+                .compute(|| Ok(first_run(schedule.as_ref(), now)))
+                .await?,
+        );
+    }
+    if !request.from.is_empty() {
+        let names: BTreeSet<&str> = new
+            .graph
+            .nodes
+            .iter()
+            .filter_map(FlowNode::connection_name)
+            .collect();
+        for name in names.into_iter().take(NAMED_MAX) {
+            notes.extend(
+                compare_connection(caller, name, [stored(&request.from), &flow.environment]).await,
+            );
+        }
+    }
+    Ok(notes)
+}
+
+async fn document(caller: &Caller, flow: &Flow, version: u32) -> Result<FlowDocument, Status> {
+    let request = GetFlowVersionRequest {
+        flow: flow.name.clone(),
+        version,
+    };
+    let text = answer(caller, request)
+        .await?
+        .version
+        .unwrap_or_default()
+        .document;
+    let parse = || {
+        let value = serde_json::from_str(&text).map_err(damaged)?;
+        parse_value(&value)
+            .map_err(|problems| AskError::Rejected(Rejection::InvalidDocument(problems)))
+    };
+    Ok(caller.compute(parse).await?)
+}
+
+/// Rejects a version with functions that no worker serves in the environment, as its home partition would.
+async fn check_workers(
+    caller: &Caller,
+    document: &FlowDocument,
+    environment: &str,
+) -> Result<(), Status> {
+    let nodes = document.graph.nodes.iter();
+    let nodes = nodes.filter(|node| Builtin::from_component(&node.component_id).is_none());
+    let needed: BTreeSet<(&str, &str)> = nodes
+        .map(|node| (&*node.component_id, &*node.function))
+        .collect();
+    if needed.is_empty() {
+        return Ok(());
+    }
+    let missing = |functions: &[ServedFunction]| -> Vec<String> {
+        let served = functions.iter().filter(|served| served.workers > 0);
+        let served: BTreeSet<(&str, &str)> = served
+            .map(|served| (&*served.component, &*served.function))
+            .collect();
+        let missing = needed
+            .iter()
+            .filter(|key| !served.contains(*key) && !served.contains(&(key.0, "")));
+        missing
+            .map(|(component, function)| qualified(&format!("{component}/{function}"), environment))
+            .collect()
+    };
+    let functions = served_soon(caller, environment, |functions| {
+        missing(functions).is_empty()
+    })
+    .await?;
+    match missing(&functions) {
+        none if none.is_empty() => Ok(()),
+        some => Err(AskError::Rejected(Rejection::NotServed(some)).into()),
+    }
+}
+
+/// Describes how the nodes, the edges and the webhook of two versions differ.
+fn differences(old: &FlowDocument, new: &FlowDocument) -> Vec<String> {
+    let [before, after] = [old, new].map(|document| {
+        let nodes = document.graph.nodes.iter();
+        nodes
+            .map(|node| (node.id.as_str(), node))
+            .collect::<BTreeMap<_, _>>()
+    });
+    let added = after.keys().filter(|id| !before.contains_key(*id));
+    let removed = before.keys().filter(|id| !after.contains_key(*id));
+    let changed = after
+        .keys()
+        .filter(|id| before.get(*id).is_some_and(|node| *node != after[*id]));
+    let mut notes = Vec::new();
+    for (what, ids) in [
+        ("new nodes", added.copied().collect::<Vec<_>>()),
+        ("changed nodes", changed.copied().collect()),
+        ("removed nodes", removed.copied().collect()),
+    ] {
+        if !ids.is_empty() {
+            notes.push(format!("{what}: {}", listed(&ids)));
+        }
+    }
+    if old.graph.edges != new.graph.edges {
+        notes.push("the edges change".to_owned());
+    }
+    if old.webhook() != new.webhook() {
+        notes.push("the webhook changes".to_owned());
+    }
+    notes
+}
+
+fn listed(names: &[&str]) -> String {
+    match names.len().saturating_sub(NAMED_MAX) {
+        0 => names.join(", "),
+        more => format!("{} and {more} more", names[..NAMED_MAX].join(", ")),
+    }
+}
+
+/// Returns the schedule of a document, if it fires in this environment.
+fn schedule_in(document: &FlowDocument, environment: &str) -> Option<ScheduleSpec> {
+    let spec = document.trigger.schedule.clone();
+    let spec = spec.or_else(|| document.cron.clone().map(ScheduleSpec::from_cron));
+    spec.filter(|spec| spec.fires_in(environment))
+}
+
+/// Says when a new schedule fires first.
+fn first_run(spec: Option<&ScheduleSpec>, now: Timestamp) -> String {
+    let schedule = spec.and_then(|spec| Schedule::compile(spec).ok());
+    match schedule.and_then(|schedule| schedule.next_after(now.as_millis())) {
+        Some(first) => format!(
+            "the schedule runs first at {}",
+            timestamp(Timestamp::from_millis(first.at_ms))
+        ),
+        None => "no schedule runs any more".to_owned(),
+    }
+}
+
+/// Names the fields that a connection has in only one of two environments. The values differ on purpose. Returns nothing if
+/// the caller may not read both.
+async fn compare_connection(caller: &Caller, name: &str, environments: [&str; 2]) -> Vec<String> {
+    let mut fields = Vec::new();
+    for environment in environments {
+        let request = GetResourceRequest {
+            kind: Connection::INFO.name.to_owned(),
+            name: qualified(name, environment),
+        };
+        let found = answer(caller, request)
+            .await
+            .ok()
+            .and_then(|found| found.resource?.spec);
+        let Some(Value::Object(mut set)) = found.as_ref().and_then(Connection::of).map(to_json)
+        else {
+            return Vec::new();
+        };
+        set.retain(|field, _| !["description", "status"].contains(&field.as_str()));
+        fields.push(set);
+    }
+    let only_in = |own: usize| {
+        let only = fields[own]
+            .keys()
+            .filter(|field| !fields[1 - own].contains_key(*field));
+        let only: Vec<&str> = only.map(String::as_str).collect();
+        let environment = shown(environments[own]);
+        (!only.is_empty()).then(|| {
+            format!(
+                "connection {name}: only {environment} has {}",
+                listed(&only)
+            )
+        })
+    };
+    [0, 1].into_iter().filter_map(only_in).collect()
+}

@@ -1,0 +1,50 @@
+//! `/v1/deployments`: what runs in which environment. Bodies are the messages of `FlowService` in JSON.
+
+use axum::{
+    body::Body,
+    extract::{Path, RawQuery},
+    http::HeaderMap,
+    response::IntoResponse as _,
+};
+use tidemill_proto::{
+    json::{from_json, to_json},
+    v1::{DeployFlowRequest, ListFlowsRequest},
+};
+
+use super::{
+    Answer, body, check,
+    query::Query,
+    request_id,
+    resources::{page, wrong},
+};
+use crate::{Caller, answer, json::Json};
+
+/// `GET /v1/deployments`: lists the flows by name, each with all its deployments. `size` and `token` select the page.
+pub(super) async fn list(caller: Caller, RawQuery(query): RawQuery) -> Answer {
+    let query = Query::parse(&query.unwrap_or_default())?;
+    let request = ListFlowsRequest {
+        page: Some(page(&query)?),
+        ..ListFlowsRequest::default()
+    };
+    Ok(Json(to_json(&answer(&caller, request).await?)).into_response())
+}
+
+/// `POST /v1/deployments/{flow}`: starts, promotes or takes back a version.
+pub(super) async fn deploy(
+    caller: Caller,
+    Path(flow): Path<String>,
+    headers: HeaderMap,
+    content: Body,
+) -> Answer {
+    check::<DeployFlowRequest>(&caller)?;
+    let request: Result<DeployFlowRequest, _> = from_json(&body(&headers, content).await?);
+    let mut request = request.map_err(|error| wrong(&error.pointer, &error.reason))?;
+    if !request.flow.is_empty() && request.flow != flow {
+        return Err(wrong("/flow", "must be the flow in the path"));
+    }
+    request.flow = flow;
+    if request.request_id.is_empty() {
+        request.request_id = request_id(&headers);
+    }
+    Ok(Json(to_json(&answer(&caller, request).await?)).into_response())
+}

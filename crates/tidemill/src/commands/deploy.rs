@@ -1,0 +1,274 @@
+//! `tidemill deploy`, and the part that `tidemill apply --start` shares with it.
+
+use clap::{ArgGroup, Args};
+use serde_json::json;
+use tidemill_sdk::{
+    Client, Pages,
+    api::{DeployFlowRequest, DeployFlowResponse, Flow, ListFlowsRequest},
+};
+use tidemill_types::{FlowId, environment};
+
+use crate::{
+    context::Context,
+    failure::{Exit, Failure},
+    table::printable,
+};
+
+/// Code of the error for a version that somebody has taken back.
+pub const TAKEN_BACK: &str = "TM0170";
+
+/// Promote the versions that run in another environment, or take a version back.
+///
+/// Checks all flows first, and changes nothing unless all of them can start. Each new version replaces the active one
+/// without a gap; running executions finish with their version. Versions that were taken back are skipped.
+#[derive(Args, Debug)]
+#[command(group = ArgGroup::new("source").required(true), after_help = "\
+Examples:
+  tidemill deploy --from staging --dry-run                       shows what would change in default
+  tidemill deploy --from staging                                 all flows that run in staging
+  tidemill deploy orders --from test --to staging
+  tidemill deploy orders --back --reason \"doubles invoices\"      starts the version that ran before
+
+`tidemill flow deployments` shows what runs where.")]
+pub struct Deploy {
+    /// Ids or names of the flows. With --from, the default is all flows that run there.
+    #[arg(value_name = "FLOW", required_unless_present = "from")]
+    flows: Vec<String>,
+    /// Start the versions that are active in this environment.
+    #[arg(long, group = "source", value_name = "ENVIRONMENT")]
+    from: Option<String>,
+    /// Start the version that ran before, and keep pipelines from starting the present one again.
+    #[arg(long, group = "source")]
+    back: bool,
+    /// Start this version.
+    #[arg(long, group = "source", value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
+    flow_version: Option<u32>,
+    /// The environment in which the versions start; default: that of --environment, or else default.
+    #[arg(long, value_name = "ENVIRONMENT")]
+    to: Option<String>,
+    /// With --back: why. Everybody sees it whose pipeline skips the version.
+    #[arg(long, conflicts_with_all = ["from", "flow_version"], value_name = "TEXT")]
+    reason: Option<String>,
+    /// Start versions even if they were taken back.
+    #[arg(long, conflicts_with = "back")]
+    force: bool,
+    /// Start even if no worker serves a flow's components.
+    #[arg(long)]
+    without_workers: bool,
+    /// Only check, and show what would change.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+impl Deploy {
+    pub async fn run(self, context: &Context) -> Result<(), Failure> {
+        let client = context.client().await?;
+        let from = self.from.clone().unwrap_or_default();
+        let mut names = Vec::new();
+        for flow in &self.flows {
+            names.push(self.target(flow, context)?);
+        }
+        if self.flows.is_empty() {
+            let flows = all_flows(&client, &from).await?;
+            let running = flows.iter().filter(|flow| flow.active_version != 0);
+            let to = environment::shown(self.to.as_deref().unwrap_or(&context.environment));
+            names.extend(running.map(|flow| format!("{}@{to}", plain_name(flow))));
+        }
+        if names.is_empty() {
+            let hint = format!(
+                "start them there first: `tidemill apply -f FILE --start --environment {from}`"
+            );
+            return Err(
+                Failure::failed("NOTHING_RUNS", format!("no flow runs in {from}")).hint(hint),
+            );
+        }
+        let request = |flow| DeployFlowRequest {
+            flow,
+            version: self.flow_version.unwrap_or_default(),
+            from: from.clone(),
+            back: self.back,
+            reason: self.reason.clone().unwrap_or_default(),
+            force: self.force,
+            without_workers: self.without_workers,
+            ..DeployFlowRequest::default()
+        };
+        let manner = Manner {
+            is_dry_run: self.dry_run,
+            skips_taken_back: self.from.is_some(),
+        };
+        deploy_all(
+            &client,
+            context,
+            names.into_iter().map(request).collect(),
+            manner,
+        )
+        .await
+    }
+
+    /// Returns the name of a flow in the environment of `--to`.
+    fn target(&self, flow: &str, context: &Context) -> Result<String, Failure> {
+        let named = environment::split(flow).map(|(_, end)| environment::shown(end));
+        match (&self.to, named) {
+            (Some(to), Some(named)) if to != named => Err(Failure::usage(format!(
+                "{flow} names another environment than --to {to}"
+            ))),
+            // Also `@default`, which `--environment` must not replace.
+            (Some(to), None) => Ok(format!("{flow}@{to}")),
+            _ if flow.parse::<FlowId>().is_ok() => Ok(flow.to_owned()),
+            _ => Ok(environment::by_default(flow, &context.environment)),
+        }
+    }
+}
+
+/// How [`deploy_all`] works.
+pub struct Manner {
+    pub is_dry_run: bool,
+    /// Whether a version that was taken back is skipped. Otherwise it is a failure.
+    pub skips_taken_back: bool,
+}
+
+/// Checks all requests. If none fails, sends one after the other, each for exactly the version that was checked.
+pub async fn deploy_all(
+    client: &Client,
+    context: &Context,
+    requests: Vec<DeployFlowRequest>,
+    Manner {
+        is_dry_run,
+        skips_taken_back,
+    }: Manner,
+) -> Result<(), Failure> {
+    let count = requests.len();
+    let mut checked = Vec::new();
+    let mut failed = Vec::new();
+    for request in requests {
+        let check = DeployFlowRequest {
+            check_only: true,
+            ..request.clone()
+        };
+        match client.send(check).await {
+            Ok(plan) => checked.push((request, plan)),
+            Err(error) if error.code == TAKEN_BACK && skips_taken_back => {
+                show_skipped(context, shown(&request.flow), &error.message)?;
+            }
+            Err(error) => note_failure(&mut failed, &request, error.into())?,
+        }
+    }
+    if is_dry_run {
+        for (_, plan) in &checked {
+            show(context, plan, "would start")?;
+        }
+    }
+    if !failed.is_empty() {
+        let message = format!(
+            "nothing was started, because {} of {count} flows cannot start",
+            failed.len()
+        );
+        return Err(together(message, failed));
+    }
+    for (mut request, plan) in checked.into_iter().filter(|_| !is_dry_run) {
+        request.expected_version = plan.flow.as_ref().map_or(0, |flow| flow.active_version);
+        if !request.back {
+            (request.version, request.from) = (plan.version, String::new());
+        }
+        match client.send(request.clone()).await {
+            Ok(DeployFlowResponse { changed, .. }) => {
+                show(context, &DeployFlowResponse { changed, ..plan }, "started")?
+            }
+            Err(error) => note_failure(&mut failed, &request, error.into())?,
+        }
+    }
+    if failed.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "{} of {count} flows did not start; their old versions stay",
+        failed.len()
+    );
+    Err(together(message, failed).hint("run the same command again to continue"))
+}
+
+fn note_failure(
+    failed: &mut Vec<(String, Failure)>,
+    request: &DeployFlowRequest,
+    failure: Failure,
+) -> Result<(), Failure> {
+    // Without a server or a valid token, the remaining flows would fail in the same way.
+    if matches!(failure.exit(), Exit::Unreachable | Exit::NotSignedIn) {
+        return Err(failure);
+    }
+    failed.push((shown(&request.flow).to_owned(), failure));
+    Ok(())
+}
+
+/// Returns one failure for all. A missing permission keeps its exit code.
+fn together(message: String, mut failed: Vec<(String, Failure)>) -> Failure {
+    if failed
+        .iter()
+        .all(|(_, failure)| failure.exit() == Exit::NotAllowed)
+    {
+        return failed.swap_remove(0).1;
+    }
+    Failure::several(message, failed)
+}
+
+fn shown(name: &str) -> &str {
+    name.strip_suffix("@default").unwrap_or(name)
+}
+
+/// Prints what has happened to a flow, or would happen. `plan` is the answer to the check.
+fn show(context: &Context, plan: &DeployFlowResponse, result: &str) -> Result<(), Failure> {
+    let flow = plan.flow.clone().unwrap_or_default();
+    let (before, version, output) = (flow.active_version, plan.version, &context.output);
+    if output.is_json() {
+        return output.stream(&json!({
+            "kind": "deployment",
+            "name": flow.name,
+            "result": if plan.changed { result } else { "unchanged" },
+            "version_before": before,
+            "version": version,
+            "notes": plan.notes,
+        }));
+    }
+    let change = match before {
+        _ if !plan.changed => format!("version {version} runs already"),
+        0 => format!("{result} version {version}"),
+        _ => format!("{result} version {version} instead of {before}"),
+    };
+    output.line(format!("{}: {change}", printable(&flow.name)))?;
+    plan.notes
+        .iter()
+        .try_for_each(|note| output.line(format!("  {}", printable(note))))
+}
+
+/// Prints that a version stays out, because somebody has taken it back.
+fn show_skipped(context: &Context, name: &str, why: &str) -> Result<(), Failure> {
+    if context.output.is_json() {
+        let line =
+            json!({ "kind": "deployment", "name": name, "result": "skipped", "notes": [why] });
+        return context.output.stream(&line);
+    }
+    context
+        .output
+        .line(printable(&format!("{name}: skipped: {why}")))
+}
+
+/// Returns all flows with their status in an environment. An empty name means the client's environment.
+pub async fn all_flows(client: &Client, environment: &str) -> Result<Vec<Flow>, Failure> {
+    let mut flows = Pages::new(0);
+    while let Some(page) = flows.next_page() {
+        let request = ListFlowsRequest {
+            page: Some(page),
+            environment: environment.to_owned(),
+            ..ListFlowsRequest::default()
+        };
+        let answer = client.send(request).await?;
+        flows.add(answer.flows, answer.next_token);
+    }
+    Ok(flows.entries)
+}
+
+/// Returns the name of a flow without its environment.
+pub fn plain_name(flow: &Flow) -> &str {
+    let plain = environment::split(&flow.name).filter(|_| !flow.environment.is_empty());
+    plain.map_or(&flow.name, |(name, _)| name)
+}
