@@ -23,18 +23,28 @@ export interface Place {
   icon: IconName
   /** Second key after `g`. */
   key: string
-  /** Only people with this permission see it. */
+  /** Only people with this permission in some environment see it. */
   needs: string
+  /** Shows one environment, and keeps the one that somebody has chosen at another such place. */
+  inEnvironment?: boolean
   /** Stands at the lower end of the column. */
   below?: boolean
 }
 
 export const PLACES: Place[] = [
-  { label: 'Flows', path: 'flows', icon: 'flows', key: 'f', needs: 'flows.read' },
-  { label: 'Executions', path: 'executions', icon: 'executions', key: 'e', needs: 'executions.read' },
-  { label: 'Schedules', path: 'schedules', icon: 'schedules', key: 's', needs: 'flows.read' },
+  { label: 'Flows', path: 'flows', icon: 'flows', key: 'f', needs: 'flows.read', inEnvironment: true },
+  {
+    label: 'Executions',
+    path: 'executions',
+    icon: 'executions',
+    key: 'e',
+    needs: 'executions.read',
+    inEnvironment: true,
+  },
+  { label: 'Schedules', path: 'schedules', icon: 'schedules', key: 's', needs: 'flows.read', inEnvironment: true },
   { label: 'Connections', path: 'connections', icon: 'connections', key: 'c', needs: 'connections.use' },
-  { label: 'Workers', path: 'workers', icon: 'workers', key: 'w', needs: 'flows.read' },
+  { label: 'Workers', path: 'workers', icon: 'workers', key: 'w', needs: 'flows.read', inEnvironment: true },
+  { label: 'Environments', path: 'environments', icon: 'layers', key: 'v', needs: 'flows.read' },
   { label: 'Journal', path: 'journal', icon: 'journal', key: 'j', needs: 'logs.read' },
   { label: 'Access', path: 'access', icon: 'key', key: 'a', needs: 'access.read', below: true },
   { label: 'Cluster', path: 'cluster', icon: 'cluster', key: 'l', needs: 'cluster.read', below: true },
@@ -54,6 +64,7 @@ export const SCREENS: Screen[] = [
     load: () => import('./screens/access/Access.svelte'),
   },
   { paths: ['workers'], load: () => import('./screens/workers/Workers.svelte') },
+  { paths: ['environments'], load: () => import('./screens/environments/Environments.svelte') },
   { paths: ['journal'], load: () => import('./screens/journal/Journal.svelte') },
   { paths: ['cluster'], load: () => import('./screens/cluster/Cluster.svelte') },
   { paths: ['about'], load: () => import('./screens/about/About.svelte') },

@@ -18,7 +18,7 @@ test('stored secret stays hidden until somebody replaces it', async ({ page }) =
 test('another address needs the secret again', async ({ page }) => {
   await page.goto('connections/CRM%20production')
   await page.getByLabel('Domain').fill('https://other.example')
-  await expect(page.getByText('Give it again: requests now go to another address.')).toBeVisible()
+  await expect(page.getByText('Give it again: it is now sent in another way, or to another address.')).toBeVisible()
 })
 
 test('what was typed stays while somebody looks at another connection', async ({ page }) => {

@@ -30,6 +30,7 @@ const PAGES = {
   'schedules?flow=flw_invoice-sync': 'Last 24 hours',
   workers: 'erp.listPaid',
   'workers?show=workers': 'crm-2',
+  environments: 'An environment, such as staging',
   journal: 'flow.published',
   cluster: 'node 3 does not answer',
   'errors/TM0107': 'Otherwise steps would wait unnoticed',

@@ -3,6 +3,7 @@
 import { access } from './client'
 import { connection } from './connection.svelte'
 import { type ApiError, apiError } from './error'
+import { DEFAULT } from '../lib/environment'
 import { BASE } from '../lib/route.svelte'
 
 /** Time between two checks for a lost server or login, in ms. */
@@ -19,10 +20,26 @@ class Session {
   /** Why the console cannot begin. */
   error = $state.raw<ApiError>()
   #permissions = $state.raw<ReadonlySet<string>>(new Set())
+  /** The permissions that count only in some environments. */
+  #limited = $state.raw<ReadonlyMap<string, string[]>>(new Map())
 
-  /** Returns whether the person has a permission, such as `flows.control`. Hide what the server would reject. */
-  can(permission: string): boolean {
-    return this.#permissions.has(permission)
+  /**
+   * Returns whether the person has a permission, such as `flows.control`. Hide what the server would reject. Without an
+   * environment, the permission must count in all of them. An empty text means `default`.
+   */
+  can(permission: string, environment?: string): boolean {
+    if (this.#permissions.has(permission)) return true
+    return environment !== undefined && (this.#limited.get(environment || DEFAULT)?.includes(permission) ?? false)
+  }
+
+  /** Returns whether the person has a permission in at least one environment. */
+  canSomewhere(permission: string): boolean {
+    return this.can(permission) || this.environments.some((environment) => this.can(permission, environment))
+  }
+
+  /** Returns the environments that the person's grants name. */
+  get environments(): string[] {
+    return [...this.#limited.keys()]
   }
 
   /** Returns whether this server knows people. A node for development answers everybody. */
@@ -61,6 +78,7 @@ class Session {
     this.tenant = me.tenant
     this.webhooks = me.webhookUrl
     this.#permissions = new Set(me.permissions)
+    this.#limited = new Map(me.environments.map(({ environment, permissions }) => [environment, permissions]))
     this.error = undefined
     if (this.ended) {
       this.ended = false

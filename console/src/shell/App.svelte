@@ -1,5 +1,6 @@
 <script lang="ts">
   import { type Component, untrack } from 'svelte'
+  import { watchEnvironments } from '../api/environments.svelte'
   import { session, watchSession } from '../api/session.svelte'
   import { announcement } from '../lib/announce.svelte'
   import { commands, press } from '../lib/commands.svelte'
@@ -28,6 +29,7 @@
 
   $effect(followLinks)
   $effect(watchSession)
+  watchEnvironments()
   void session.begin()
 
   $effect(() => {
@@ -58,10 +60,10 @@
     { title: 'Find', keys: 'ctrl+k', run: () => (open = 'finder'), hidden: true },
     { title: 'Keys', keys: '?', run: () => (open = 'keys') },
     { title: 'Search on this page', keys: '/', run: search, hidden: true },
-    ...PLACES.filter(({ needs }) => session.can(needs)).map(({ label, path, key }) => ({
+    ...PLACES.filter(({ needs }) => session.canSomewhere(needs)).map(({ label, path, key, inEnvironment }) => ({
       title: `Go to ${label}`,
       keys: `g ${key}`,
-      run: () => route.go(path),
+      run: () => route.go(path, { query: inEnvironment ? { environment: route.get('environment') } : {} }),
     })),
     { title: 'About', run: () => route.go('about') },
   ])
@@ -122,6 +124,10 @@
   .wrong {
     max-width: 480px;
     margin: 15vh auto;
+  }
+  /* Below the shell, it would give each page a scrollbar. */
+  [aria-live] {
+    top: 0;
   }
   .skip {
     position: absolute;

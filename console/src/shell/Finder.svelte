@@ -1,8 +1,10 @@
 <script lang="ts">
   import { untrack } from 'svelte'
   import { flows } from '../api/client'
+  import { environments } from '../api/environments.svelte'
   import { allCommands } from '../lib/commands.svelte'
   import { load } from '../lib/data.svelte'
+  import { reference } from '../lib/environment'
   import { wholeId } from '../lib/id'
   import { route } from '../lib/route.svelte'
   import Dialog from '../ui/Dialog.svelte'
@@ -31,7 +33,7 @@
     const nameContains = wanted
     if (!session.can('flows.read')) return []
     const page = { size: FLOWS_MAX, token: '' }
-    return (await flows.listFlows({ nameContains, page }, { signal })).flows
+    return (await flows.listFlows({ nameContains, page, environment: environments.chosen }, { signal })).flows
   })
 
   // The commands of the page behind this dialog.
@@ -40,7 +42,7 @@
   const found = $derived<Found[]>([
     ...byId(wanted),
     ...(named.data ?? []).map((flow) => ({
-      id: flow.id,
+      id: reference(flow),
       icon: 'flows' as const,
       title: flow.name,
       note: flow.description,
@@ -55,15 +57,15 @@
 
   /** Finds an execution by its whole id. */
   function byId(text: string): Found[] {
-    if (!wholeId(text) || !session.can('executions.read')) return []
+    if (!wholeId(text) || !session.canSomewhere('executions.read')) return []
     const run = () => route.go(`executions/${text}`)
     return [{ id: 'execution', icon: 'executions', title: 'Open this execution', run }]
   }
 
   /** The text may also be a part of an id, the id of a request, or the code of an error. */
   function inExecutions(text: string): Found[] {
-    if (text === '' || byId(text).length > 0 || !session.can('executions.read')) return []
-    const run = () => route.go('executions', { query: { q: text } })
+    if (text === '' || byId(text).length > 0 || !session.canSomewhere('executions.read')) return []
+    const run = () => route.go('executions', { query: { q: text, environment: route.get('environment') } })
     return [{ id: 'search', icon: 'search', title: `Search executions for “${text}”`, run }]
   }
 

@@ -19,7 +19,7 @@
   })
   const trouble = $derived(status.data?.problems.slice(0, 1).map(line)[0])
 
-  const places = $derived(PLACES.filter(({ needs }) => session.can(needs)))
+  const places = $derived(PLACES.filter(({ needs }) => session.canSomewhere(needs)))
   const lost = $derived(connection.lostAt === undefined ? '' : duration(Math.max(1000, now() - connection.lostAt)))
 
   const THEMES: { theme: Theme; label: string }[] = [
@@ -34,7 +34,8 @@
 </script>
 
 {#snippet place(each: Place)}
-  <a href={href(each.path)} aria-current={isCurrent(each) ? 'page' : undefined}>
+  {@const environment = each.inEnvironment ? route.get('environment') : ''}
+  <a href={href(each.path, { environment })} aria-current={isCurrent(each) ? 'page' : undefined}>
     <Icon name={each.icon} size={20} />{each.label}
     {#if each.path === 'cluster' && trouble}<span class="trouble" title={trouble}>
         <span class="spoken">{trouble}</span>
@@ -95,7 +96,7 @@
     flex: none;
     gap: 2px;
     width: 84px;
-    padding: 14px 6px 8px;
+    padding: 14px 3px 8px;
     border-right: 1px solid var(--line);
     background: var(--paper);
     overflow: hidden auto;

@@ -25,4 +25,7 @@
     color: var(--ink-2);
     text-align: center;
   }
+  p {
+    max-width: 620px;
+  }
 </style>

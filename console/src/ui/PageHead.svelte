@@ -85,4 +85,17 @@
     align-items: center;
     gap: 8px;
   }
+  @media (max-width: 860px) {
+    header,
+    .line,
+    .actions {
+      flex-wrap: wrap;
+    }
+    .left {
+      flex-basis: auto;
+    }
+    .tabbed .actions {
+      margin-bottom: 8px;
+    }
+  }
 </style>

@@ -29,6 +29,7 @@ const SCREENS = {
   schedules: 'Daily at 06:30',
   connections: 'A connection is an API',
   workers: 'transform.jsonata',
+  environments: 'An environment, such as staging',
   journal: 'flow.published',
   cluster: 'Node 1',
 }

@@ -49,6 +49,33 @@ test('pictures', async ({ page }) => {
   }
 })
 
+test('picture of environments', async ({ page }) => {
+  const server = await Server.start()
+  const publish = (name: string, version: number) => {
+    const node = `{id: step-${version}, componentId: transform, function: jsonata, fields: {expression: '$'}}`
+    return server.command(['flow', 'apply', '-', '--publish'], { input: `{name: ${name}, graph: {nodes: [${node}]}}` })
+  }
+  try {
+    await server.command(['apply', '-f', '-'], { input: '{name: staging, environment: {}}' })
+    // The number of versions of each flow, and how many of them have reached `default`.
+    const flows = { 'lead-intake': [3, 3], 'orders-to-crm': [8, 8], returns: [2, 1], 'stock-nightly': [1, 0] }
+    for (const [name, [newest, released]] of Object.entries(flows)) {
+      for (let version = 1; version <= newest; version += 1) {
+        await publish(name, version)
+        if (version <= released) await server.command(['flow', 'start', name])
+      }
+      await server.command(['flow', 'start', `${name}@staging`])
+    }
+    await server.command(['deploy', 'orders-to-crm', '--back', '--reason', 'doubles invoices'])
+    await page.goto(`${server.url}/console/environments?flow=orders-to-crm`)
+    await expect(page.getByText('doubles invoices')).toBeVisible()
+    await take(page, 'environments')
+  } finally {
+    await page.close()
+    await server.stop()
+  }
+})
+
 /**
  * Returns a function that sets the clock of the next server back by some minutes, and returns the variables for it.
  * Uses the library with which the fault campaigns change clocks.

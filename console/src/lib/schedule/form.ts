@@ -126,6 +126,7 @@ export function writeForm(
   const times: ScheduleSpec = keepsTimes ? pick(original) : timesOf(form)
   const spec: ScheduleSpec = { ...times, timezone: form.timezone }
   if (original?.startAt !== undefined) spec.startAt = original.startAt
+  if (original?.environments !== undefined) spec.environments = original.environments
   if (form.end === 'after') spec.end = { after: form.endAfter }
   if (form.end === 'at') spec.end = { at: form.endAt }
   if (form.overlap !== 'allow') spec.overlap = form.overlap

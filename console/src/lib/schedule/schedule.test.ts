@@ -1,7 +1,7 @@
 import { describe, expect, it } from 'vitest'
 import { clockChange } from './clock-change'
 import { formProblem, readForm, writeForm } from './form'
-import { type ScheduleSpec, scheduleOf } from './spec'
+import { type ScheduleSpec, firesIn, scheduleOf } from './spec'
 import { ordinal, scheduleWords } from './words'
 
 const ZONE = 'Europe/Berlin'
@@ -112,6 +112,14 @@ it('clocks go forward in Berlin on 28 March 2027', () => {
   expect(clockChange(ZONE, from, to)).toEqual({ at: Date.parse('2027-03-28T01:00:00Z'), forward: true })
   expect(clockChange('UTC', from, to)).toBeUndefined()
   expect(clockChange(ZONE, from, from + 86_400_000)).toBeUndefined()
+})
+
+it('changed schedule keeps its environments', () => {
+  const original = { cron: '30 6 * * *', environments: ['default'] }
+  const changed = writeForm({ ...readForm(original, ZONE), time: '07:00' }, original, ZONE)
+  expect(changed).toEqual({ cron: '0 7 * * *', environments: ['default'] })
+  expect([firesIn(original, 'default'), firesIn(original, 'staging')]).toEqual([true, false])
+  expect(firesIn({ cron: '30 6 * * *' }, 'staging')).toBe(true)
 })
 
 it('ordinals have their endings', () => {

@@ -19,6 +19,14 @@ export interface ScheduleSpec {
   catchUp?: CatchUp | { policy?: CatchUp; window?: string }
   dst?: { gap?: Gap; overlap?: Fold }
   jitter?: string
+  /** The schedule runs only in these environments. By default, it runs wherever the flow runs. */
+  environments?: string[]
+}
+
+/** Returns whether a schedule runs in an environment, such as `default`. */
+export function firesIn({ environments }: ScheduleSpec, environment: string): boolean {
+  // A draft can have anything here.
+  return !Array.isArray(environments) || environments.length === 0 || environments.includes(environment)
 }
 
 /** Returns the schedule of a flow document, also if it is written as in the Open Integration Hub. */

@@ -18,7 +18,7 @@
   import NewToken from './NewToken.svelte'
   import RolePanel from './RolePanel.svelte'
   import TokenPanel from './TokenPanel.svelte'
-  import { LISTS, type ListName, accountOf, ownerOf, roleOf, tokenOf } from './accounts'
+  import { LISTS, type ListName, accountOf, grantWords, grantsOf, ownerOf, roleOf, tokenOf } from './accounts'
 
   let { params }: ScreenProps = $props()
 
@@ -116,7 +116,7 @@
                   {@const account = accountOf(one)}
                   <td>{account.text}</td>
                   <td>
-                    {account.roles.join(', ')}
+                    {grantWords(grantsOf(account))}
                     {#if account.disabled}<span class="quiet">locked out</span>{/if}
                   </td>
                 {/if}

@@ -1,6 +1,7 @@
 <script lang="ts">
   import { untrack } from 'svelte'
   import { access } from '../../api/client'
+  import { environments } from '../../api/environments.svelte'
   import type { Resource } from '../../api/generated/tidemill/v1/resource_pb'
   import { session } from '../../api/session.svelte'
   import { ask } from '../../lib/ask.svelte'
@@ -12,7 +13,7 @@
   import Field from '../../ui/Field.svelte'
   import Panel from '../../ui/Panel.svelte'
   import SaveBar from '../../ui/SaveBar.svelte'
-  import { accountOf, permissionsOf, roleOf } from './accounts'
+  import { accountOf, grantWords, grantsOf, permissionsOf, roleOf } from './accounts'
 
   interface Props {
     kind: 'user' | 'service_account'
@@ -33,8 +34,9 @@
         kind,
         resource: () => resource,
         read: accountOf,
-        write: ({ text, roles, disabled }) => {
-          const grants = roles.map((role) => ({ role }))
+        write: (account) => {
+          const { text, disabled } = account
+          const grants = grantsOf(account)
           if (kind === 'user') return { case: 'user', value: { displayName: text, grants, disabled } }
           const components = resource?.spec.case === 'serviceAccount' ? resource.spec.value.components : []
           return { case: 'serviceAccount', value: { description: text, grants, disabled, components } }
@@ -46,6 +48,13 @@
   const canWrite = $derived(session.can('access.write'))
   const identity = $derived(resource?.spec.case === 'user' ? resource.spec.value.identity : undefined)
   const pointer = $derived(isUser ? '/user' : '/service_account')
+
+  const limits = $derived(new Map(form.limits))
+  function limit(role: string, environment: string, isChosen: boolean) {
+    const others = (limits.get(role) ?? []).filter((each) => each !== environment)
+    const next = new Map(limits).set(role, isChosen ? [...others, environment] : others)
+    change({ limits: [...next].filter(([, names]) => names.length > 0) })
+  }
 
   async function submit() {
     const saved = await save.run()
@@ -108,6 +117,21 @@
             {role.name}
             <span class="quiet one-line">{roleOf(role).description}</span>
           </label>
+          {#if environments.areSeveral && form.roles.includes(role.name)}
+            <div class="limits" role="group" aria-label="Environments of {role.name}">
+              <span class="quiet">{limits.has(role.name) ? 'Only in' : 'Everywhere, or only in'}</span>
+              {#each environments.names as environment (environment)}
+                <label>
+                  <input
+                    type="checkbox"
+                    checked={limits.get(role.name)?.includes(environment) ?? false}
+                    onchange={(event) => limit(role.name, environment, event.currentTarget.checked)}
+                  />
+                  {environment}
+                </label>
+              {/each}
+            </div>
+          {/if}
         </li>
       {/each}
     </ul>
@@ -128,7 +152,7 @@
     <p class="note">
       Logs in by single sign-on at {identity.issuer}.
       {#if identity.grants.length > 0}
-        The groups there also give {identity.grants.map(({ role }) => role).join(', ')}.
+        The groups there also give {grantWords(identity.grants)}.
       {/if}
     </p>
   {/if}
@@ -168,6 +192,13 @@
     align-items: center;
     gap: 8px;
     min-height: 26px;
+  }
+  .limits {
+    display: flex;
+    flex-wrap: wrap;
+    align-items: center;
+    gap: 0 8px;
+    padding-left: 28px;
   }
   details,
   .locked {

@@ -1,7 +1,7 @@
 import { create } from '@bufbuild/protobuf'
 import { expect, test } from 'vitest'
 import { ResourceSchema } from '../../api/generated/tidemill/v1/resource_pb'
-import { accountOf, byArea, permissionsOf } from './accounts'
+import { accountOf, byArea, grantWords, grantsOf, permissionsOf } from './accounts'
 
 test('account has the permissions of all its roles', () => {
   const role = (name: string, permissions: string[]) => {
@@ -19,6 +19,21 @@ test('account has the permissions of all its roles', () => {
 test('users and programs have one form', () => {
   const value = { displayName: 'Ada', grants: [{ role: 'admin' }], disabled: true }
   const user = create(ResourceSchema, { name: 'ada', spec: { case: 'user', value } })
-  expect(accountOf(user)).toEqual({ name: 'ada', text: 'Ada', roles: ['admin'], disabled: true })
-  expect(accountOf(undefined)).toEqual({ name: '', text: '', roles: [], disabled: false })
+  expect(accountOf(user)).toEqual({ name: 'ada', text: 'Ada', roles: ['admin'], limits: [], disabled: true })
+  expect(accountOf(undefined)).toEqual({ name: '', text: '', roles: [], limits: [], disabled: false })
+})
+
+test('saved account keeps the environments of its grants', () => {
+  const grants = [
+    { role: 'developer', environments: ['staging'] },
+    { role: 'viewer', environments: ['test'] },
+    { role: 'developer', environments: ['test'] },
+    { role: 'viewer' },
+  ]
+  const saved = grantsOf(accountOf(create(ResourceSchema, { name: 'ada', spec: { case: 'user', value: { grants } } })))
+  expect(saved).toEqual([
+    { role: 'developer', environments: ['staging', 'test'] },
+    { role: 'viewer', environments: [] },
+  ])
+  expect(grantWords(saved)).toBe('developer (staging, test), viewer')
 })

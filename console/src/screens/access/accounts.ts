@@ -18,15 +18,36 @@ export interface Account {
   /** Name of the person, or what the program is for. */
   text: string
   roles: string[]
+  /** The roles that count only in some environments, with these environments. */
+  limits: [role: string, environments: string[]][]
   disabled: boolean
 }
 
 export function accountOf(resource: Resource | undefined): Account {
   const { name = '', spec } = resource ?? {}
-  if (spec?.case !== 'user' && spec?.case !== 'serviceAccount') return { name, text: '', roles: [], disabled: false }
+  if (spec?.case !== 'user' && spec?.case !== 'serviceAccount')
+    return { name, text: '', roles: [], limits: [], disabled: false }
   const { grants, disabled } = spec.value
   const text = spec.case === 'user' ? spec.value.displayName : spec.value.description
-  return { name, text, roles: grants.map(({ role }) => role), disabled }
+  const roles = [...new Set(grants.map(({ role }) => role))]
+  const limits = roles.flatMap((role): Account['limits'] => {
+    const own = grants.filter((grant) => grant.role === role).map(({ environments }) => environments)
+    return own.some(({ length }) => length === 0) ? [] : [[role, [...new Set(own.flat())]]]
+  })
+  return { name, text, roles, limits, disabled }
+}
+
+/** Returns the grants of an account. A grant without environments counts in all. */
+export function grantsOf({ roles, limits }: Account): { role: string; environments: string[] }[] {
+  const limited = new Map(limits)
+  return roles.map((role) => ({ role, environments: limited.get(role) ?? [] }))
+}
+
+/** Returns grants in words: `viewer, developer (staging)`. */
+export function grantWords(grants: readonly { role: string; environments: string[] }[]): string {
+  return grants
+    .map(({ role, environments }) => (environments.length > 0 ? `${role} (${environments.join(', ')})` : role))
+    .join(', ')
 }
 
 export interface RoleForm {

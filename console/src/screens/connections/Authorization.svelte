@@ -1,5 +1,6 @@
 <script lang="ts">
   import { connections } from '../../api/client'
+  import { environments } from '../../api/environments.svelte'
   import type { Resource } from '../../api/generated/tidemill/v1/resource_pb'
   import { session } from '../../api/session.svelte'
   import { announce } from '../../lib/announce.svelte'
@@ -80,7 +81,7 @@
       {#if address}<a href={address} target="_blank" rel="noreferrer">Sign in at the provider</a>
       {:else if waits}Waiting until you have signed in.{/if}
     </p>
-    {#if session.can('connections.write')}
+    {#if session.can('connections.write', environments.of(resource.name))}
       <button
         type="button"
         class="button small"

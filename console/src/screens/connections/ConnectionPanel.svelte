@@ -1,10 +1,12 @@
 <script lang="ts">
   import { untrack } from 'svelte'
   import { resources } from '../../api/client'
+  import { environments } from '../../api/environments.svelte'
   import type { Resource } from '../../api/generated/tidemill/v1/resource_pb'
   import { session } from '../../api/session.svelte'
   import { ask } from '../../lib/ask.svelte'
   import { action } from '../../lib/data.svelte'
+  import { DEFAULT } from '../../lib/environment'
   import { ResourceForm } from '../../lib/resource-form.svelte'
   import { href, route } from '../../lib/route.svelte'
   import ErrorNote from '../../ui/ErrorNote.svelte'
@@ -43,7 +45,13 @@
   const { save, remove, change } = editing
   const { form, stored, isChanged } = $derived(editing)
   const moved = $derived(isMoved(form, stored))
-  const canWrite = $derived(session.can('connections.write'))
+  const canWrite = $derived(
+    resource ? session.can('connections.write', environments.of(name)) : session.canSomewhere('connections.write'),
+  )
+  const nameHint = $derived.by(() => {
+    const other = environments.names.find((each) => each !== DEFAULT && session.can('connections.write', each))
+    return `Flows use this name, and it stays.${other ? ` Flows in ${other} get crm@${other} as crm.` : ''}`
+  })
 
   function secret(path: string, value: string | undefined) {
     const { [path]: _, ...others } = form.secrets
@@ -144,7 +152,7 @@
 
   <fieldset disabled={!canWrite}>
     {#if !resource}
-      <Field label="Name" error={save.error} pointer="/name" hint="Flows use this name, and it stays.">
+      <Field label="Name" error={save.error} pointer="/name" hint={nameHint}>
         {#snippet children(field)}
           <input {...field} value={form.name} oninput={(event) => change({ name: event.currentTarget.value })} />
         {/snippet}

@@ -62,7 +62,7 @@
     <PageHead title="Connections">
       {#snippet facts()}<Search label="Search connections" placeholder="Name or domain" />{/snippet}
       {#snippet actions()}
-        {#if session.can('connections.write')}
+        {#if session.canSomewhere('connections.write')}
           <a class="button first" href={href('connections', { new: 1 })}>New connection</a>
         {/if}
       {/snippet}

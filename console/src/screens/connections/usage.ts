@@ -1,6 +1,7 @@
 // Finds the flows that use a connection. The server does not list them, so the console reads the drafts.
 
 import { flows } from '../../api/client'
+import { DEFAULT, qualified } from '../../lib/environment'
 import { connectionsIn } from './connections-in'
 
 /** More flows would take too long. The server still rejects the deletion of a connection that one of them uses. */
@@ -13,9 +14,14 @@ export async function usage(signal: AbortSignal): Promise<(connection: string) =
   do {
     const page = { size: 100, token }
     const answer = await flows.listFlows({ withDocuments: true, page }, { signal })
-    for (const { name, document } of answer.flows) {
+    for (const { name, document, deployments } of answer.flows) {
+      // A flow needs the connections of another environment only while it runs there.
+      const running = deployments.filter(({ version }) => version > 0).map(({ environment }) => environment)
       for (const connection of connectionsIn(JSON.parse(document || '{}'))) {
-        used.set(connection, [...(used.get(connection) ?? []), name])
+        for (const environment of new Set([DEFAULT, ...running])) {
+          const own = qualified(connection, environment)
+          used.set(own, [...(used.get(own) ?? []), qualified(name, environment)])
+        }
       }
     }
     count += answer.flows.length

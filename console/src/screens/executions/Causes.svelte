@@ -13,12 +13,13 @@
     causes: FailureCause[]
     /** The chosen cause, as the address has it. */
     chosen: string
+    environment: string
     /** Returns the executions that failed for the chosen cause. */
     query: () => Query | undefined
     /** Executions run again. */
     onchange: () => void
   }
-  let { causes, chosen, query, onchange }: Props = $props()
+  let { causes, chosen, environment, query, onchange }: Props = $props()
 
   const FIRST = 3
   let isOpen = $state(false)
@@ -81,7 +82,7 @@
           : ''}
       </span>
     {/if}
-    {#if current?.state === ExecutionState.FAILED && session.can('executions.control') && !runAgain.running}
+    {#if current?.state === ExecutionState.FAILED && session.can('executions.control', environment) && !runAgain.running}
       <button type="button" class="button small" onclick={() => run(current)}>
         Run all {current.executions.toLocaleString('en-US')} again
       </button>

@@ -97,7 +97,9 @@
   })
 
   // The version that a new execution would run. The flow may have been mended since.
-  const canStart = $derived(['flows.read', 'executions.data', 'executions.start'].every((one) => session.can(one)))
+  const canStart = $derived(
+    ['flows.read', 'executions.data', 'executions.start'].every((one) => session.can(one, execution?.environment)),
+  )
   const flowId = $derived(isPast && canStart ? execution?.flowId : undefined)
   const flow = load(async (signal) => (flowId ? (await flows.getFlow({ flow: flowId }, { signal })).flow : undefined), {
     of: () => flowId,
@@ -110,6 +112,16 @@
     route.go(`executions/${answer.executionId}`, { query: filters })
     onchange()
   })
+
+  // The stream does not contain the name of the flow, which also says in which environment the execution runs.
+  const isListed = $derived(row !== undefined)
+  const named = load(
+    async (signal) => (isListed ? undefined : executions.getExecution({ executionId: id }, { signal })),
+    {
+      of: () => id,
+    },
+  )
+  const flowName = $derived(execution?.flowName || (row ?? named.data?.execution)?.flowName)
 
   const graph = $derived(
     execution
@@ -145,8 +157,7 @@
       <StateIcon state={look} size={18} label="" />
       <div class="title">
         <p class="one-line">
-          <!-- Only lists contain the name. -->
-          <b>{execution.flowName || row?.flowName || 'Deleted flow'}</b>
+          <b>{flowName === '' ? 'Deleted flow' : flowName}</b>
           <span class="verdict {look}">{verdict(execution)}</span>
         </p>
         <p class="facts one-line">
@@ -158,7 +169,7 @@
         </p>
       </div>
       <a class="button" href={graph}>Open in graph</a>
-      {#if session.can('executions.control')}
+      {#if session.can('executions.control', execution?.environment)}
         {#if !isPast}
           <button type="button" class="button" onclick={cancel.run} disabled={cancel.running}>Cancel</button>
         {:else if dead > 0}
@@ -227,7 +238,7 @@
           wide
         >
           {#snippet actions(failed)}
-            {#if session.can('executions.control') && dead > 0}
+            {#if session.can('executions.control', execution?.environment) && dead > 0}
               <button
                 type="button"
                 class="button first small"

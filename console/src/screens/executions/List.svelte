@@ -1,6 +1,7 @@
 <script lang="ts">
   import { timestampFromMs } from '@bufbuild/protobuf/wkt'
   import { executions } from '../../api/client'
+  import { environments } from '../../api/environments.svelte'
   import type { Execution } from '../../api/generated/tidemill/v1/execution_pb'
   import { session } from '../../api/session.svelte'
   import { commands } from '../../lib/commands.svelte'
@@ -12,6 +13,7 @@
   import Chip from '../../ui/Chip.svelte'
   import Data from '../../ui/Data.svelte'
   import Empty from '../../ui/Empty.svelte'
+  import EnvironmentChoice from '../../ui/EnvironmentChoice.svelte'
   import ErrorNote from '../../ui/ErrorNote.svelte'
   import PageHead from '../../ui/PageHead.svelte'
   import Search from '../../ui/Search.svelte'
@@ -42,10 +44,12 @@
   const chosen = $derived(filtersNow())
   // Many flows run once a day.
   const from = $derived(chosen.from || (flow ? '7d' : '1h'))
-  const key = $derived(JSON.stringify({ ...chosen, from, flow: flow || chosen.flow }))
+  // The numbers never mix environments. The name of a flow decides about its own.
+  const environment = $derived(flow || chosen.flow ? environments.of(flow || chosen.flow) : environments.chosen)
+  const key = $derived(JSON.stringify({ ...chosen, from, flow: flow || chosen.flow, environment }))
   // The address changes with the open execution, too. The filters stay the same object then, so nothing is fetched.
   const filters = $derived<Filters>(JSON.parse(key))
-  const isFiltered = $derived(Object.values(chosen).some((value) => value !== ''))
+  const isFiltered = $derived(Object.values({ ...chosen, environment: '' }).some((value) => value !== ''))
   const rangeNow = (): Range => rangeOf(filters.from, filters.to, Date.now())
 
   // A whole id needs no search.
@@ -58,9 +62,9 @@
     (signal): Promise<Meaning> => {
       return filters.q === ''
         ? Promise.resolve(EVERYTHING)
-        : understand(filters.q, flow === '' && session.can('flows.read'), signal)
+        : understand(filters.q, environment, flow === '' && session.can('flows.read'), signal)
     },
-    { of: () => filters.q },
+    { of: () => `${environment} ${filters.q}` },
   )
 
   const activity = load(
@@ -68,11 +72,11 @@
       const range = rangeNow()
       const wanted = filters.flow || understood.data?.flow
       const [from, to] = [timestampFromMs(range.from), timestampFromMs(range.to)]
-      const request = { flow: wanted, from, to, intervalMinutes: range.minutes }
+      const request = { flow: wanted, environment, from, to, intervalMinutes: range.minutes }
       const answer = await executions.getActivity(request, { signal })
       return { range, bars: barsOf(answer.intervals, range), causes: answer.causes, since: ms(answer.countedFrom) ?? 0 }
     },
-    { every: 5000 },
+    { every: 5000, of: () => environment },
   )
   const range = $derived(activity.data?.range ?? rangeNow())
   const bars = $derived(activity.data?.bars ?? barsOf([], range))
@@ -126,6 +130,7 @@
 </script>
 
 {#snippet search()}
+  {#if !flow}<EnvironmentChoice value={environment} />{/if}
   <Search
     label="Search executions"
     placeholder={flow ? 'Execution, request id or error' : 'Flow, execution, request id or error'}
@@ -166,7 +171,7 @@
   {#if activity.data && activity.data.since > range.from}
     <p class="note">The bars and numbers begin at {moment(activity.data.since)}: before, there is too much to count.</p>
   {/if}
-  <Causes causes={activity.data?.causes ?? []} chosen={filters.cause} {query} onchange={refresh} />
+  <Causes causes={activity.data?.causes ?? []} chosen={filters.cause} {environment} {query} onchange={refresh} />
   {#if understood.data?.words}<p class="note">{understood.data.words}</p>{/if}
   <ErrorNote error={understood.error} />
 

@@ -10,5 +10,6 @@ export function filtersNow(): Filters {
     from: route.get('from'),
     to: route.get('to'),
     q: route.get('q'),
+    environment: route.get('environment'),
   }
 }

@@ -4,7 +4,7 @@ import { ExecutionSchema, ExecutionState } from '../../api/generated/tidemill/v1
 import { type Filters, queryOf } from './query'
 import type { Range } from './range'
 
-const NONE: Filters = { state: '', flow: '', cause: '', from: '', to: '', q: '' }
+const NONE: Filters = { state: '', flow: '', cause: '', from: '', to: '', q: '', environment: '' }
 const range: Range = { from: 60_000, to: 120_000, minutes: 1, isLive: true }
 const { FAILED, TIMED_OUT } = ExecutionState
 
@@ -26,6 +26,12 @@ test('executions without time are those without a code', () => {
   const { keep } = queryOf({ ...NONE, cause: 'orders/push/' }, range, { words: '' })
   expect(keep?.(create(ExecutionSchema, { errorCode: 'TIMEOUT' }))).toBe(false)
   expect(keep?.(create(ExecutionSchema, {}))).toBe(true)
+})
+
+test('list has one environment, but a request id is found in all', () => {
+  const filters = { ...NONE, environment: 'staging' }
+  expect(queryOf(filters, range, { words: '' }).request.environment).toBe('staging')
+  expect(queryOf(filters, range, { requestId: 'r-1', isAnyTime: true, words: '' }).request.environment).toBeUndefined()
 })
 
 test('request id finds its execution at any time', () => {

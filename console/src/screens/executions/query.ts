@@ -9,6 +9,7 @@ import { causeOf } from './words'
 export interface Query {
   request: {
     flow?: string
+    environment?: string
     states: ExecutionState[]
     errorCode?: string
     failedNode?: string
@@ -30,10 +31,14 @@ export const STATES = [
 ] as const
 
 /** The filters in the address, so that a shared link shows the same list. Unused filters are empty. */
-export type Filters = Record<'state' | 'flow' | 'cause' | 'from' | 'to' | 'q', string>
+export type Filters = Record<'state' | 'flow' | 'cause' | 'from' | 'to' | 'q' | 'environment', string>
 
 /** Returns the query for these filters. All of them must match. */
-export function queryOf({ state, flow, cause }: Filters, { from, to, isLive }: Range, meaning: Meaning): Query {
+export function queryOf(
+  { state, flow, cause, environment }: Filters,
+  { from, to, isLive }: Range,
+  meaning: Meaning,
+): Query {
   const failure = causeOf(cause)
   const states = STATES.find(({ value }) => value === state)?.states ?? []
   const request: Query['request'] = {
@@ -44,6 +49,7 @@ export function queryOf({ state, flow, cause }: Filters, { from, to, isLive }: R
     requestId: meaning.requestId,
   }
   if (!meaning.isAnyTime) {
+    request.environment = environment
     request.from = timestampFromMs(from)
     if (!isLive) request.to = timestampFromMs(to)
   }

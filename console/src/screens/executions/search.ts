@@ -10,7 +10,7 @@ export interface Meaning {
   requestId?: string
   /** Applies the filters that the server does not support. */
   keep?: (execution: Execution) => boolean
-  /** The time range does not matter: there is only one such execution. */
+  /** The time range and the environment do not matter: there is only one such execution. */
   isAnyTime?: boolean
   /** Explains the interpretation to the person. */
   words: string
@@ -21,15 +21,20 @@ export const EVERYTHING: Meaning = { words: '' }
 const FLOWS_MAX = 100
 
 /** Asks the server for requests, errors and flows that match the text. */
-export async function understand(text: string, mayReadFlows: boolean, signal: AbortSignal): Promise<Meaning> {
+export async function understand(
+  text: string,
+  environment: string,
+  mayReadFlows: boolean,
+  signal: AbortSignal,
+): Promise<Meaning> {
   if (text === '') return EVERYTHING
   if (text.startsWith('exe_')) return byPart(text)
   const page = { size: 1, token: '' }
   const [started, failed, named] = await Promise.all([
     executions.listExecutions({ requestId: text, page }, { signal }),
-    executions.listExecutions({ errorCode: text, page }, { signal }),
+    executions.listExecutions({ errorCode: text, environment, page }, { signal }),
     mayReadFlows
-      ? flows.listFlows({ nameContains: text, page: { size: FLOWS_MAX, token: '' } }, { signal })
+      ? flows.listFlows({ nameContains: text, environment, page: { size: FLOWS_MAX, token: '' } }, { signal })
       : undefined,
   ])
   if (started.executions.length > 0) {

@@ -1,5 +1,6 @@
 <script lang="ts">
   import { code } from '../../api/client'
+  import { environments } from '../../api/environments.svelte'
   import type { Resource } from '../../api/generated/tidemill/v1/resource_pb'
   import { session } from '../../api/session.svelte'
   import { load } from '../../lib/data.svelte'
@@ -27,8 +28,10 @@
   })
   const { save, change } = editing
   const { settings } = $derived(editing.form)
-  const canWrite = $derived(session.can('flows.write'))
   const { name: flow } = $derived(resource)
+  // People with grants for some environments may change the settings only there.
+  const isOwn = $derived(session.environments.length === 0 || session.can('flows.control', environments.of(flow)))
+  const canWrite = $derived(session.can('flows.write') && isOwn)
 
   const effective = load(async (signal) => (await code.getCodeSettings({ flow, node }, { signal })).settings, {
     every: 10_000,

@@ -1,12 +1,13 @@
 <script lang="ts">
   import { create } from '@bufbuild/protobuf'
-  import { executions, flows, resources } from '../../api/client'
+  import { flows, resources } from '../../api/client'
   import { apiError } from '../../api/error'
   import { type Flow, FlowStatus } from '../../api/generated/tidemill/v1/flow_pb'
   import { ResourceSchema } from '../../api/generated/tidemill/v1/resource_pb'
   import { session } from '../../api/session.svelte'
   import { ask } from '../../lib/ask.svelte'
   import { action, load } from '../../lib/data.svelte'
+  import { reference, runsElsewhere } from '../../lib/environment'
   import { isObject } from '../../lib/graph/graph'
   import { href } from '../../lib/route.svelte'
   import { ms } from '../../lib/time'
@@ -18,6 +19,7 @@
   import { executionState } from '../../ui/state'
   import { lengthWords } from '../executions/words'
   import CodeSettings from './CodeSettings.svelte'
+  import { lastExecutions } from './last-executions'
   import RunLog from './RunLog.svelte'
   import WebhookAddress from './WebhookAddress.svelte'
   import { codeNode, codeOf } from './code'
@@ -33,7 +35,8 @@
   /** Number of runs that are listed. */
   const RUNS = 20
 
-  const { id, name } = $derived(flow)
+  const { name } = $derived(flow)
+  const id = $derived(reference(flow))
   const content = $derived<unknown>(JSON.parse(document))
   const code = $derived(codeNode(content))
   const numbers = $derived(code?.source.split('\n').map((_, index) => index + 1))
@@ -54,7 +57,7 @@
   )
   const isArchived = $derived(codeOf(settings.data)?.archived ?? false)
 
-  const runs = load((signal) => executions.listExecutions({ flow: name, page: { size: RUNS } }, { signal }), {
+  const runs = load((signal) => lastExecutions(name, RUNS, signal), {
     every: 5000,
     of: () => id,
   })
@@ -62,6 +65,8 @@
   /** The run whose log is shown: by default, the last one that has failed. */
   const open = $derived(chosen ?? runs.data?.executions.find(({ errorCode }) => errorCode !== '')?.id)
 
+  // Archiving concerns all environments, and the flow must not run in any other.
+  const isArchivable = $derived(flow.environment === '' && runsElsewhere(flow).length === 0)
   const archive = action(async (requestId) => {
     if (flow.status !== FlowStatus.INACTIVE) await flows.stopFlow({ flow: id, requestId: `${requestId}-stop` })
     const labels = settings.data?.labels
@@ -109,7 +114,7 @@
               </button>
               {#if open === one.id}
                 <div class="log">
-                  {#if session.can('executions.data')}<RunLog execution={one} />{/if}
+                  {#if session.can('executions.data', flow.environment)}<RunLog execution={one} />{/if}
                   <a href={href(`flows/${encodeURIComponent(name)}`, { execution: one.id })}>Show the run</a>
                 </div>
               {/if}
@@ -139,7 +144,7 @@
       {/if}
     {/if}
 
-    {#if !isArchived && session.can('flows.write') && session.can('flows.control')}
+    {#if !isArchived && isArchivable && session.can('flows.write') && session.can('flows.control', flow.environment)}
       <p class="end">
         <button type="button" class="button" disabled={archive.running} onclick={askArchive}>Archive</button>
         <span class="quiet">An archived flow never runs again, but its code stays readable.</span>

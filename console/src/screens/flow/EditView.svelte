@@ -61,7 +61,8 @@
     return placeGraph(next, (placed) => ([layout, drawn] = [placed, next]), before)
   })
 
-  const served = load((signal) => workers.listComponents({}, { signal }), { every: 30_000 })
+  const environment = $derived(draft.flow?.environment ?? '')
+  const served = load((signal) => workers.listComponents({ environment }, { signal }), { every: 30_000 })
   const functions = $derived(served.data?.functions ?? [])
   const actions = $derived(functions.map((each) => `${each.component}.${each.function}`))
 
@@ -211,7 +212,7 @@
       onselect={select}
       onconnect={(target) => connect(node.key, target)}
       onerrorpath={() => addAfter(node.key, 'error')}
-      onplay={session.can('executions.start') && session.can('flows.control')
+      onplay={session.can('executions.start', environment) && session.can('flows.control', environment)
         ? (message) => onplay(node.id, message)
         : undefined}
       onremove={remove}

@@ -6,15 +6,17 @@
   import { commands } from '../../lib/commands.svelte'
   import { action, load } from '../../lib/data.svelte'
   import { differences } from '../../lib/document/difference'
+  import { DEFAULT, plainName, qualified, reference, sharedId } from '../../lib/environment'
   import { targetOf } from '../../lib/graph/target'
   import { href, route } from '../../lib/route.svelte'
   import { counted } from '../../lib/run/time-words'
-  import { scheduleOf } from '../../lib/schedule/spec'
+  import { firesIn, scheduleOf } from '../../lib/schedule/spec'
   import { scheduleWords } from '../../lib/schedule/words'
   import { moment, ms } from '../../lib/time'
   import Chip from '../../ui/Chip.svelte'
   import Data from '../../ui/Data.svelte'
   import Empty from '../../ui/Empty.svelte'
+  import EnvironmentChoice from '../../ui/EnvironmentChoice.svelte'
   import ErrorNote from '../../ui/ErrorNote.svelte'
   import Icon from '../../ui/Icon.svelte'
   import Menu from '../../ui/Menu.svelte'
@@ -23,6 +25,7 @@
   import { codeNode } from './code'
   import type { Draft } from './draft.svelte'
   import { kept } from './kept-drafts'
+  import { lastExecutions } from './last-executions'
   import { type Play, firstMessage, play } from './play'
   import PlayDialog from './PlayDialog.svelte'
   import RunView from './RunView.svelte'
@@ -35,7 +38,7 @@
   const tab = $derived(params.tab ?? '')
 
   const loaded = load((signal) => flows.getFlow({ flow: name }, { signal }), { every: 10_000, of: () => name })
-  const newest = load((signal) => executions.listExecutions({ flow: name, page: { size: 1 } }, { signal }), {
+  const newest = load((signal) => lastExecutions(name, 1, signal), {
     every: 5000,
     of: () => name,
   })
@@ -46,12 +49,14 @@
   let tools = $state.raw<typeof import('./editing')>()
   let draft = $state.raw<Draft>()
   let isLost = $state(false)
-  const flow = $derived(draft?.flow?.id === loaded.data?.flow?.id ? draft?.flow : loaded.data?.flow)
+  const isSame = (one?: Flow, other?: Flow) => (one && reference(one)) === (other && reference(other))
+  const flow = $derived(isSame(draft?.flow, loaded.data?.flow) ? draft?.flow : loaded.data?.flow)
+  const environment = $derived(loaded.data?.flow?.environment || DEFAULT)
   const needsDraft = $derived.by(() => {
     if (['document', 'versions', 'settings'].includes(tab) || editing) return true
     return (
       (dialog !== undefined && dialog !== 'play') ||
-      (loaded.data?.flow !== undefined && kept(loaded.data.flow.id) !== undefined)
+      (loaded.data?.flow !== undefined && kept(sharedId(loaded.data.flow)) !== undefined)
     )
   })
   $effect(() => {
@@ -68,19 +73,20 @@
     const [stored, into] = [loaded.data?.flow, draft]
     if (!stored || !into) return
     untrack(() => {
-      if (!into.flow || into.flow.id === stored.id) return into.receive(stored)
-      // Somebody has gone from one flow to another. The text that was typed there is saved.
+      if (!into.flow || isSame(into.flow, stored)) return into.receive(stored)
+      // Somebody has gone to another flow or environment. The text that was typed there is saved.
       into.end()
       if (tools) draft = new tools.Draft()
     })
   })
   onDestroy(() => draft?.end())
 
-  // The document's name is that of the flow, and the address follows it.
+  // The address follows the flow's name: when the document changes it, and when a link has the id.
   $effect(() => {
-    const now = draft?.flow?.name
-    if (!now || now === untrack(() => name) || draft?.flow?.id !== loaded.data?.flow?.id) return
-    untrack(() => route.go(path(tab, now), { replace: true }))
+    const now = flow?.name
+    if (!now || now === untrack(() => name)) return
+    const query = Object.fromEntries(new URLSearchParams(location.search))
+    untrack(() => route.go(path(tab, now), { query, replace: true }))
   })
 
   // The execution that is shown. A newer one does not replace it while somebody looks.
@@ -122,14 +128,17 @@
   })
 
   const spec = $derived(scheduleOf(draft && flow === draft.flow ? draft.source.value : content))
+  const fires = $derived(spec !== undefined && firesIn(spec, environment))
   const isActive = $derived(loaded.data?.flow?.status === FlowStatus.ACTIVE)
   const schedule = load(
-    async (signal) => (spec && isActive ? schedules.getSchedule({ flow: name }, { signal }) : undefined),
+    async (signal) => (fires && isActive ? schedules.getSchedule({ flow: name }, { signal }) : undefined),
     { every: 15_000, of: () => name },
   )
   const ownZone = Intl.DateTimeFormat().resolvedOptions().timeZone
 
-  const canPlayDraft = $derived(session.can('executions.start') && session.can('flows.control'))
+  const canPlayDraft = $derived(
+    session.can('executions.start', environment) && session.can('flows.control', environment),
+  )
   /** `Play` runs what somebody looks at: the draft while they edit, else the active version. */
   const playsDraft = $derived(canPlayDraft && (editing || tab === 'document' || !isActive))
   /** The execution that was started here. Its button is *Cancel* as long as it runs. */
@@ -137,6 +146,8 @@
   const start = action(async (requestId, flow: Flow, wish: Play) => {
     const id = await play(flow, draft, requestId, { like: first || undefined, ...wish })
     played = id
+    // The first run in an environment gives the flow its id there.
+    if (flow.id === '') loaded.refresh()
     route.go(path(''), { query: { execution: id } })
   })
   /** Starts the active version on the message with which the shown execution began. */
@@ -176,7 +187,7 @@
     if (!flow) return []
     const own = flow
     return [
-      ...(session.can('executions.start') && (isActive || canPlayDraft)
+      ...(session.can('executions.start', environment) && (isActive || canPlayDraft)
         ? [
             { title: 'Play', keys: 'ctrl+enter', run: () => void start.run(own, { draft: playsDraft }) },
             { title: 'Play with another message', run: () => (dialog = 'play') },
@@ -208,6 +219,10 @@
     {#snippet facts()}
       {@const stored = loaded.data?.flow}
       {#if stored}
+        <EnvironmentChoice
+          value={environment}
+          onchange={(next) => route.go(path(tab, qualified(plainName(stored), next)))}
+        />
         {#if stored.status === FlowStatus.STARTING || stored.status === FlowStatus.STOPPING}
           <Chip title={stored.statusReason}>
             <span class="dot moving"></span>
@@ -234,7 +249,9 @@
     {#snippet actions()}
       {#if flow}
         <button type="button" class="button schedule" onclick={() => (dialog = 'schedule')}>
-          {#if spec}
+          {#if spec && !fires}
+            No schedule in {environment}
+          {:else if spec}
             {scheduleWords(spec, ownZone)}
             {#if schedule.data?.pausedAt}<span>paused</span>
             {:else if schedule.data?.nextAt}<span>next {moment(ms(schedule.data.nextAt))}</span>{/if}
@@ -244,14 +261,14 @@
         </button>
         {#if session.can('flows.write') && (changes.length > 0 || flow.latestVersion === 0)}
           <button type="button" class="button publish" disabled={draft?.hasErrors} onclick={() => (dialog = 'publish')}>
-            {session.can('flows.control') ? 'Publish and deploy' : 'Publish'}
+            {session.can('flows.control', environment) ? 'Publish and deploy' : 'Publish'}
           </button>
-        {:else if session.can('flows.control') && flow.activeVersion !== flow.latestVersion}
+        {:else if session.can('flows.control', environment) && flow.activeVersion !== flow.latestVersion}
           <button type="button" class="button publish" onclick={() => (dialog = 'publish')}>Deploy</button>
         {/if}
         {#if isPlaying}
           <button type="button" class="button first" disabled={cancel.running} onclick={cancel.run}>Cancel</button>
-        {:else if session.can('executions.start') && (isActive || canPlayDraft)}
+        {:else if session.can('executions.start', environment) && (isActive || canPlayDraft)}
           <span class="play">
             <button
               type="button"
@@ -298,6 +315,8 @@
     {#snippet children({ flow: stored })}
       {#if !stored}
         <!-- The server always sends the flow. -->
+      {:else if tab === 'executions' && stored.id === ''}
+        <Empty text="This flow has never run in {environment}." />
       {:else if tab === 'executions'}
         {#await import('../executions/List.svelte') then { default: List }}
           <div class="executions">
@@ -309,7 +328,7 @@
         {/await}
       {:else if tab === 'code'}
         {#await import('./CodeView.svelte') then { default: CodeView }}
-          {#key stored.id}
+          {#key reference(stored)}
             <CodeView flow={stored} document={published.data?.document || stored.document} onchanged={loaded.refresh} />
           {/key}
         {:catch}
@@ -321,7 +340,7 @@
         </RunView>
       {:else if isLost}
         {@render lost()}
-      {:else if tools && draft?.flow}
+      {:else if tools && draft?.flow && draft.flow === flow}
         {#if tab === 'document'}
           <tools.DocumentView {draft} />
         {:else if tab === 'versions'}
@@ -378,13 +397,13 @@
       if (flow) void start.run(flow, { draft: isDraft, message })
     }}
   />
-{:else if tools && draft?.flow}
+{:else if tools && draft?.flow && draft.flow === flow}
   {#if dialog === 'publish'}
     <tools.PublishDialog
       flow={draft.flow}
       {draft}
       {changes}
-      canDeploy={session.can('flows.control')}
+      canDeploy={session.can('flows.control', environment)}
       onclose={() => (dialog = undefined)}
       ondone={loaded.refresh}
     />

@@ -1,8 +1,8 @@
 <script lang="ts">
-  import { executions } from '../../api/client'
   import type { Message } from '../../api/generated/tidemill/v1/common_pb'
   import type { Flow } from '../../api/generated/tidemill/v1/flow_pb'
   import { load } from '../../lib/data.svelte'
+  import { reference } from '../../lib/environment'
   import { shortId } from '../../lib/id'
   import { readJson, writeTree } from '../../lib/json/tree'
   import { clock, moment, ms } from '../../lib/time'
@@ -11,6 +11,7 @@
   import Segments from '../../ui/Segments.svelte'
   import { LOOKS, executionState } from '../../ui/state'
   import CodeEditor from './CodeEditor.svelte'
+  import { lastExecutions } from './last-executions'
   import { firstMessage, messageOf } from './play'
   import { lastMessage } from './used-messages'
 
@@ -24,7 +25,7 @@
   let { flow, draft, onplay, onclose }: Props = $props()
 
   // svelte-ignore state_referenced_locally
-  let text = $state(lastMessage(flow.id) || '{}')
+  let text = $state(lastMessage(reference(flow)) || '{}')
   // svelte-ignore state_referenced_locally
   let what = $state<'draft' | 'version'>(draft || flow.activeVersion === 0 ? 'draft' : 'version')
   /** The message of an earlier execution, with its headers and attachments. */
@@ -35,7 +36,7 @@
   const EDITED_BYTES = 256 * 1024
   const isLarge = $derived(from !== '' && taken !== undefined && taken.data.length > EDITED_BYTES)
 
-  const earlier = load((signal) => executions.listExecutions({ flow: flow.name, page: { size: 20 } }, { signal }))
+  const earlier = load((signal) => lastExecutions(flow.name, 20, signal))
 
   // Without a message of one's own, that of the last execution is a good start.
   // svelte-ignore state_referenced_locally
@@ -60,7 +61,7 @@
   function submit() {
     if (isLarge && taken) return onplay(what === 'draft', taken)
     if (!json) return
-    const message = messageOf(flow.id, text)
+    const message = messageOf(reference(flow), text)
     onplay(what === 'draft', taken && from !== '' ? { ...taken, data: message.data } : message)
   }
 </script>

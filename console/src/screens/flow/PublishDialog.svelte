@@ -1,11 +1,14 @@
 <script lang="ts">
   import { executions, flows } from '../../api/client'
+  import { environments } from '../../api/environments.svelte'
   import { ApiError } from '../../api/error'
   import { ExecutionState } from '../../api/generated/tidemill/v1/execution_pb'
   import type { Flow } from '../../api/generated/tidemill/v1/flow_pb'
   import { announce } from '../../lib/announce.svelte'
   import { action, load } from '../../lib/data.svelte'
   import type { Difference } from '../../lib/document/difference'
+  import { DEFAULT, plainName, reference } from '../../lib/environment'
+  import { href } from '../../lib/route.svelte'
   import { counted } from '../../lib/run/time-words'
   import Dialog from '../../ui/Dialog.svelte'
   import ErrorNote from '../../ui/ErrorNote.svelte'
@@ -29,6 +32,8 @@
   const next = $derived(publishes ? flow.latestVersion + 1 : flow.latestVersion)
   const verb = $derived(publishes ? 'Publish and deploy' : 'Deploy')
 
+  const where = $derived(environments.areSeveral && canDeploy ? ` in ${flow.environment || DEFAULT}` : '')
+
   const running = load(async (signal) => {
     if (flow.activeVersion === 0) return 0
     const request = { flow: flow.name, states: [ExecutionState.RUNNING], page: { size: 100 } }
@@ -37,15 +42,18 @@
 
   /** The error code for a component that no worker serves. */
   const NOT_SERVED = 'TM0107'
+  /** The error code for a version that somebody has taken back. */
+  const TAKEN_BACK = 'TM0170'
 
   const run = action(async (requestId, deploys: boolean, withoutWorkers: boolean) => {
     let version = flow.latestVersion
     if (publishes) {
       if (!(await draft.flush())) throw new ApiError('invalid', `The draft is not saved: ${draft.reason}`)
-      const answer = await flows.publishFlow({ flow: flow.id, requestId })
+      const answer = await flows.publishFlow({ flow: reference(flow), requestId })
       version = answer.version?.version ?? version
     }
-    if (deploys) await flows.startFlow({ flow: flow.id, version, withoutWorkers, requestId: `${requestId}-start` })
+    if (deploys)
+      await flows.startFlow({ flow: reference(flow), version, withoutWorkers, requestId: `${requestId}-start` })
     announce(deploys ? `Version ${version} is active` : `Version ${version} is published`, { always: true })
     ondone()
   })
@@ -58,7 +66,7 @@
 
 <Dialog
   title={canDeploy ? verb : 'Publish'}
-  subtitle="{flow.name}, version {next}"
+  subtitle="{plainName(flow)}{where}, version {next}"
   width={560}
   {onclose}
   onsubmit={() => void go(canDeploy)}
@@ -86,6 +94,8 @@
   {#if run.error?.code === NOT_SERVED}
     <button type="button" class="button" onclick={() => void go(true, true)}>Deploy without workers</button>
     <span class="quiet">Its steps then wait for one.</span>
+  {:else if run.error?.code === TAKEN_BACK}
+    <a class="button" href={href('environments', { flow: plainName(flow) })}>Show it in Environments</a>
   {/if}
   {#snippet footer()}
     <button type="button" class="button" onclick={onclose}>Cancel</button>

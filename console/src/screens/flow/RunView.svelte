@@ -94,10 +94,11 @@
     return nodeView(at, isLive ? watched.shown : NOW)
   }
 
+  const environment = $derived(flow.environment)
   // A step that waits although nobody serves it waits for a person.
   const waits = $derived(watched.isRunning && step?.state === 'pending')
   const served = load(
-    async (signal) => (waits ? (await workers.listComponents({}, { signal })).functions : undefined),
+    async (signal) => (waits ? (await workers.listComponents({ environment }, { signal })).functions : undefined),
     { every: 5000 },
   )
   const missing = $derived.by(() => {
@@ -200,9 +201,9 @@
         <RunBar {execution} length={watched.shown - watched.start}>
           {#if isPlaying}
             <!-- Its button is in the head. -->
-          {:else if watched.isRunning && session.can('executions.control')}
+          {:else if watched.isRunning && session.can('executions.control', environment)}
             <button type="button" class="button small" onclick={cancel.run} disabled={cancel.running}>Cancel</button>
-          {:else if dead > 0 && session.can('executions.control')}
+          {:else if dead > 0 && session.can('executions.control', environment)}
             <button type="button" class="button small" onclick={() => redrive.run([])} disabled={redrive.running}>
               Run {counted(dead, 'dead step')} again
             </button>
@@ -259,7 +260,7 @@
       {missing}
     >
       {#snippet actions(failed)}
-        {#if session.can('executions.control') && dead > 0}
+        {#if session.can('executions.control', environment) && dead > 0}
           <button
             type="button"
             class="button first small"
@@ -269,7 +270,7 @@
             Run again from here
           </button>
         {/if}
-        {#if session.can('executions.start') && flow.activeVersion > 0}
+        {#if session.can('executions.start', environment) && flow.activeVersion > 0}
           <button type="button" class="button small" onclick={onanew}>
             Start anew with version {flow.activeVersion}
           </button>

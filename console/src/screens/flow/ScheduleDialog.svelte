@@ -1,8 +1,10 @@
 <script lang="ts">
   import { schedules } from '../../api/client'
+  import { environments } from '../../api/environments.svelte'
   import type { Flow } from '../../api/generated/tidemill/v1/flow_pb'
   import { load } from '../../lib/data.svelte'
   import { removeValue, setValue } from '../../lib/document/edit'
+  import { plainName } from '../../lib/environment'
   import { clockChange } from '../../lib/schedule/clock-change'
   import { EVERY_DAY, WEEKDAYS, formProblem, readForm, writeForm } from '../../lib/schedule/form'
   import { scheduleOf } from '../../lib/schedule/spec'
@@ -30,6 +32,13 @@
 
   const spec = $derived(writeForm($state.snapshot(form), original, ownZone))
   const wrong = $derived(formProblem(form))
+
+  // All environments share the schedule, because it is a part of the draft.
+  const subtitle = $derived.by(() => {
+    const only = Array.isArray(original?.environments) ? original.environments.join(', ') : ''
+    if (only) return `${plainName(flow)}, only in ${only}`
+    return environments.areSeveral ? `${plainName(flow)}, in all environments` : flow.name
+  })
 
   const SHOWN = 5
   const PREVIEW_MAX = 1000
@@ -108,7 +117,7 @@
   }
 </script>
 
-<Dialog title="Schedule" subtitle={flow.name} width={720} {onclose} onsubmit={save}>
+<Dialog title="Schedule" {subtitle} width={720} {onclose} onsubmit={save}>
   <div class="columns">
     <div class="fields">
       <div class="row">

@@ -6,6 +6,7 @@
   import { action } from '../../lib/data.svelte'
   import { changeValue, removeValue, setValue } from '../../lib/document/edit'
   import type { Path } from '../../lib/document/flow-text'
+  import { plainName, reference, runsElsewhere } from '../../lib/environment'
   import { isObject } from '../../lib/graph/graph'
   import { route } from '../../lib/route.svelte'
   import { scheduleOf } from '../../lib/schedule/spec'
@@ -49,21 +50,32 @@
       verb: 'Stop',
     }
     if (!(await ask(question))) return
-    await flows.stopFlow({ flow: flow.id, requestId })
+    await flows.stopFlow({ flow: reference(flow), requestId })
     onchanged()
   })
+  /** In `default`, the whole flow is deleted. Elsewhere, it is only removed from that environment. */
+  const isWhole = $derived(flow.environment === '')
+  // The server would reject the deletion, but only after the flow has been stopped here.
+  const blocking = $derived(isWhole ? runsElsewhere(flow) : [])
+  const canRemove = $derived.by(() => {
+    if (!session.can('flows.write') || flow.id === '' || blocking.length > 0) return false
+    return session.can('flows.control', flow.environment) || (isWhole && !isActive)
+  })
   const remove = action(async (requestId) => {
+    const lost = isWhole
+      ? `Its draft, its versions, its schedule's ledger and its node states are deleted for good${flow.deployments.length > 1 ? ', in all environments' : ''}. `
+      : `Its schedule's ledger and its node states there are deleted for good. Its draft and its versions stay. `
     const question = {
-      title: `Delete ${flow.name}?`,
+      title: isWhole ? `Delete ${flow.name}?` : `Remove ${plainName(flow)} from ${flow.environment}?`,
       text:
-        `${isActive ? 'The flow stops first. ' : ''}Its draft, its versions, its schedule's ledger and its node states are deleted for good. ` +
+        `${isActive ? 'The flow stops first. ' : ''}${lost}` +
         'Finished executions stay until their retention ends, and the journal keeps its records.',
-      verb: 'Delete',
+      verb: isWhole ? 'Delete' : 'Remove',
       typed: flow.name,
     }
     if (!(await ask(question))) return
-    if (isActive) await flows.stopFlow({ flow: flow.id, requestId: `${requestId}-stop` })
-    await flows.deleteFlow({ flow: flow.id, requestId })
+    if (isActive) await flows.stopFlow({ flow: reference(flow), requestId: `${requestId}-stop` })
+    await flows.deleteFlow({ flow: reference(flow), requestId })
     route.go('flows')
   })
 
@@ -248,14 +260,18 @@
   <section>
     <h2>End</h2>
     <div class="end">
-      {#if isActive && session.can('flows.control')}
+      {#if isActive && session.can('flows.control', flow.environment)}
         <button type="button" class="button" disabled={stop.running} onclick={stop.run}>Stop</button>
       {/if}
-      {#if session.can('flows.write')}
-        <button type="button" class="button" disabled={remove.running} onclick={remove.run}>Delete</button>
+      {#if canRemove}
+        <button type="button" class="button" disabled={remove.running} onclick={remove.run}>
+          {isWhole ? 'Delete' : `Remove from ${flow.environment}`}
+        </button>
       {/if}
       <span class="quiet">
-        {isActive ? 'A stopped flow can be started again.' : 'The flow is stopped.'} A deleted one is gone.
+        {isActive ? 'A stopped flow can be started again.' : 'The flow is stopped.'}
+        {#if blocking.length > 0}To delete it, first stop it in {blocking.join(' and ')}.{:else if isWhole}A deleted one
+          is gone.{/if}
       </span>
     </div>
     <ErrorNote action={stop} />

@@ -129,7 +129,7 @@
         {#if missing}
           <div class="missing">
             <p>No worker serves <code>{missing}</code>. The step waits until one does.</p>
-            <a href={href('workers')}>Show the workers</a>
+            <a href={href('workers', { environment: execution.environment })}>Show the workers</a>
           </div>
         {/if}
 

@@ -1,11 +1,13 @@
 <script lang="ts">
   import { flows } from '../../api/client'
+  import { environments } from '../../api/environments.svelte'
   import type { Flow, FlowVersion } from '../../api/generated/tidemill/v1/flow_pb'
   import { session } from '../../api/session.svelte'
   import { announce } from '../../lib/announce.svelte'
   import { ask } from '../../lib/ask.svelte'
   import { action, load } from '../../lib/data.svelte'
   import { differences } from '../../lib/document/difference'
+  import { DEFAULT, reference } from '../../lib/environment'
   import { route } from '../../lib/route.svelte'
   import { ms } from '../../lib/time'
   import Data from '../../ui/Data.svelte'
@@ -33,18 +35,20 @@
       const all: FlowVersion[] = []
       let token = ''
       do {
-        const answer = await flows.listFlowVersions({ flow: flow.id, page: { size: PAGE, token } }, { signal })
+        const answer = await flows.listFlowVersions({ flow: reference(flow), page: { size: PAGE, token } }, { signal })
         all.push(...answer.versions)
         token = answer.nextToken
       } while (token !== '')
       return all.reverse()
     },
-    { of: () => `${flow.id} ${flow.latestVersion}` },
+    { of: () => `${reference(flow)} ${flow.latestVersion}` },
   )
 
   const chosen = $derived(Number(route.get('version')))
   const document = async (version: number, signal: AbortSignal) => {
-    return version > 0 ? (await flows.getFlowVersion({ flow: flow.id, version }, { signal })).version : undefined
+    return version > 0
+      ? (await flows.getFlowVersion({ flow: reference(flow), version }, { signal })).version
+      : undefined
   }
   const shown = load(
     async (signal) => {
@@ -58,19 +62,19 @@
         }
       )
     },
-    { of: () => `${flow.id} ${chosen}` },
+    { of: () => `${reference(flow)} ${chosen}` },
   )
   let view = $state<'changes' | 'text'>('changes')
 
   const deploy = action(async (requestId, version: number) => {
     const question = {
-      title: `Deploy version ${version}?`,
+      title: `Deploy version ${version}${environments.areSeveral ? ` to ${flow.environment || DEFAULT}` : ''}?`,
       text:
         flow.activeVersion > 0 ? `Version ${flow.activeVersion} is active. Its running executions finish.` : undefined,
       verb: 'Deploy',
     }
     if (!(await ask(question))) return
-    await flows.startFlow({ flow: flow.id, version, requestId })
+    await flows.startFlow({ flow: reference(flow), version, requestId })
     announce(`Version ${version} is active`, { always: true })
     onchanged()
   })
@@ -142,7 +146,7 @@
       </Data>
       <ErrorNote action={deploy} />
       {#snippet footer()}
-        {#if session.can('flows.control') && chosen !== flow.activeVersion}
+        {#if session.can('flows.control', flow.environment) && chosen !== flow.activeVersion}
           <button type="button" class="button first" disabled={deploy.running} onclick={() => deploy.run(chosen)}>
             Deploy
           </button>

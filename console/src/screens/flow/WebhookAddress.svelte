@@ -5,13 +5,18 @@
 
   let { flow }: { flow: Flow } = $props()
 
+  const name = $derived(session.tenant === 'default' ? flow.name : flow.id)
   const address = $derived(
-    `${session.webhooks || location.origin}/hook/${encodeURIComponent(session.tenant === 'default' ? flow.name : flow.id)}`,
+    `${session.webhooks || location.origin}/hook/${encodeURIComponent(name).replaceAll('%40', '@')}`,
   )
 </script>
 
 <!-- @component The address for requests that start a flow. -->
-<p><code>{address}</code> <Copy text={address} what="the address" /></p>
+{#if name}
+  <p><code>{address}</code> <Copy text={address} what="the address" /></p>
+{:else}
+  <div class="quiet">The flow gets its address in {flow.environment} when it first starts there.</div>
+{/if}
 
 <style>
   p {

@@ -8,6 +8,7 @@ import { Action } from '../../lib/data.svelte'
 import { readText } from '../../lib/document/flow-text'
 import { History } from '../../lib/document/history'
 import { yamlOfJson } from '../../lib/document/style'
+import { reference, seenIn, sharedId } from '../../lib/environment'
 import { type FlowGraph, readGraph } from '../../lib/graph/graph'
 import { writeJson } from '../../lib/json/write'
 import { forget, keep, kept } from './kept-drafts'
@@ -55,7 +56,7 @@ export class Draft {
   /** A request is on its way. While the server does not answer, `saving` stays `lost`. */
   #isSending = false
   readonly #apply = new Action((requestId, document: string, flow: Flow) => {
-    return flows.applyFlow({ document, flowId: flow.id, expectedRevision: flow.draftRevision, requestId })
+    return flows.applyFlow({ document, flowId: sharedId(flow), expectedRevision: flow.draftRevision, requestId })
   })
 
   readonly hasErrors = $derived(
@@ -69,7 +70,7 @@ export class Draft {
 
   /** Takes what the server has: at the start, and when somebody else has changed the draft. */
   receive(flow: Flow): void {
-    const isOther = flow.id !== this.flow?.id
+    const isOther = !this.flow || reference(flow) !== reference(this.flow)
     // The server may have taken what is being sent, and its answer is still on the way.
     if (!isOther && this.#isSending) return
     if (!isOther && flow.draftRevision <= (this.flow?.draftRevision ?? 0n)) {
@@ -78,7 +79,7 @@ export class Draft {
     }
     const text = textOf(flow)
     if (isOther) {
-      const own = kept(flow.id)
+      const own = kept(sharedId(flow))
       this.#history.clear()
       this.#base = own?.base ?? text
       this.flow = flow
@@ -148,7 +149,7 @@ export class Draft {
   #changed(): void {
     this.#noteHistory()
     if (!this.flow) return
-    keep(this.flow.id, { text: this.text, base: this.#base, revision: this.flow.draftRevision })
+    keep(sharedId(this.flow), { text: this.text, base: this.#base, revision: this.flow.draftRevision })
     this.#validateSoon(VALIDATE_AFTER)
     if (this.saving === 'conflict') return
     if (!this.#isSending && this.saving !== 'lost') this.saving = 'waiting'
@@ -183,10 +184,11 @@ export class Draft {
     this.#isSending = false
     if (answer?.flow) {
       this.#base = text
-      this.flow = answer.flow
+      // The answer describes the flow in `default`, but the buttons of the page must act in its own environment.
+      this.flow = seenIn(answer.flow, flow.environment)
       if (this.text === text) {
         this.saving = 'saved'
-        forget(flow.id)
+        forget(sharedId(flow))
       } else {
         this.saving = 'waiting'
         this.#changed()
@@ -195,7 +197,7 @@ export class Draft {
     }
     const error = this.#apply.error
     if (error?.code === WRONG_REVISION) {
-      await this.#fetchTheirs(flow.id)
+      await this.#fetchTheirs(reference(flow))
       return
     }
     if (error?.kind === 'invalid') {
@@ -228,7 +230,7 @@ export class Draft {
       this.#base = this.text
       this.flow = flow
       this.saving = 'saved'
-      forget(flow.id)
+      forget(sharedId(flow))
       return
     }
     this.theirs = flow

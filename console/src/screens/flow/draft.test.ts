@@ -116,6 +116,21 @@ it('draft is saved later if the server does not answer', async () => {
   expect([draft.saving, stored.source]).toEqual(['saved', draft.text])
 })
 
+it('saved draft stays in its environment', async () => {
+  const deployments = [
+    { environment: 'default', id: 'flw_1', version: 1 },
+    { environment: 'staging', id: 'flw_2', version: 2 },
+  ]
+  stored = create(FlowSchema, { name: 'orders', id: 'flw_1', draftRevision: 4n, source: ORDERS, deployments })
+  const { Draft } = await import('./draft.svelte')
+  const draft = new Draft()
+  draft.receive({ ...stored, id: 'flw_2', name: 'orders@staging', environment: 'staging' })
+  draft.change(ORDERS.replace('log', 'mail'))
+  expect([...kept.keys()]).toEqual([expect.stringMatching(/flw_1$/)])
+  await vi.advanceTimersByTimeAsync(5000)
+  expect(draft.flow).toMatchObject({ id: 'flw_2', name: 'orders@staging', activeVersion: 2, draftRevision: 5n })
+})
+
 it('change of somebody else appears if nothing here is unsaved', async () => {
   const draft = await open()
   changeElsewhere((text) => text.replace('log', 'mail'))

@@ -6,6 +6,7 @@ import { ApiError, apiError } from '../../api/error'
 import { type Message, MessageSchema } from '../../api/generated/tidemill/v1/common_pb'
 import type { Flow } from '../../api/generated/tidemill/v1/flow_pb'
 import { ask } from '../../lib/ask.svelte'
+import { reference } from '../../lib/environment'
 import type { Draft } from './draft.svelte'
 import { keepMessage, lastMessage } from './used-messages'
 
@@ -22,16 +23,16 @@ export interface Play {
 
 /** Starts an execution and returns its id. Without `draft`, nobody has changed anything since the server stored it. */
 export async function play(flow: Flow, draft: Draft | undefined, requestId: string, wish: Play): Promise<string> {
-  const message = wish.message ?? (await usualMessage(flow.id, wish.like))
+  const message = wish.message ?? (await usualMessage(reference(flow), wish.like))
   if (!wish.draft) {
-    const answer = await executions.startExecution({ flow: flow.id, message, requestId, byHand: true })
+    const answer = await executions.startExecution({ flow: reference(flow), message, requestId, byHand: true })
     return answer.executionId
   }
   if (draft && !(await draft.flush())) {
     throw new ApiError('invalid', `The draft cannot be played yet: ${draft.reason || 'it could not be saved.'}`)
   }
   const expectedRevision = (draft?.flow ?? flow).draftRevision
-  const trial = { flow: flow.id, message, requestId, expectedRevision, node: wish.node }
+  const trial = { flow: reference(flow), message, requestId, expectedRevision, node: wish.node }
   try {
     return (await executions.startTrial(trial)).executionId
   } catch (reason) {

@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { href } from '../../lib/route.svelte'
+  import { href, route } from '../../lib/route.svelte'
   import { counted } from '../../lib/run/time-words'
   import type { Hour } from './status'
 
@@ -43,7 +43,11 @@
         />
       {/each}
     </svg>
-    <a href={href('executions', { flow })} class="mono" title={counted(all, 'execution')}>
+    <a
+      href={href('executions', { flow, environment: route.get('environment') })}
+      class="mono"
+      title={counted(all, 'execution')}
+    >
       {all.toLocaleString('en-US')}
     </a>
     {#if failed > 0}<span class="failed mono">{failed} failed</span>{/if}

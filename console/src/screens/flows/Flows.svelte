@@ -1,6 +1,7 @@
 <script lang="ts">
   import { timestampFromMs } from '@bufbuild/protobuf/wkt'
   import { executions, flows, schedules } from '../../api/client'
+  import { environments } from '../../api/environments.svelte'
   import type { Flow } from '../../api/generated/tidemill/v1/flow_pb'
   import { session } from '../../api/session.svelte'
   import { commands } from '../../lib/commands.svelte'
@@ -12,6 +13,7 @@
   import Chip from '../../ui/Chip.svelte'
   import Data from '../../ui/Data.svelte'
   import Empty from '../../ui/Empty.svelte'
+  import EnvironmentChoice from '../../ui/EnvironmentChoice.svelte'
   import PageHead from '../../ui/PageHead.svelte'
   import Search from '../../ui/Search.svelte'
   import Table, { type Column } from '../../ui/Table.svelte'
@@ -28,14 +30,15 @@
 
   const search = $derived(route.get('q'))
   const status = $derived(STATUS.find(({ name }) => name === route.get('status')))
+  const environment = $derived(environments.chosen)
   let isNew = $state(false)
 
   const list = load(
     (signal) => {
       const page = { size: PAGE, token: '' }
-      return flows.listFlows({ nameContains: search, status: status?.status, page }, { signal })
+      return flows.listFlows({ nameContains: search, status: status?.status, page, environment }, { signal })
     },
-    { every: REFRESH },
+    { every: REFRESH, of: () => environment },
   )
 
   // The schedules of the flows on the page. `ids` changes only when another flow appears or disappears.
@@ -51,16 +54,16 @@
 
   const day = load(
     async (signal) => {
-      if (!session.can('executions.read')) return lastDay([], Date.now())
+      if (!session.can('executions.read', environment)) return lastDay([], Date.now())
       const to = Date.now()
       const from = timestampFromMs(to - 24 * 3_600_000)
       const answer = await executions.getActivity(
-        { from, intervalMinutes: 60, byFlow: true, withoutCauses: true },
+        { from, intervalMinutes: 60, byFlow: true, withoutCauses: true, environment },
         { signal },
       )
       return lastDay(answer.flows, to)
     },
-    { every: 30_000 },
+    { every: 30_000, of: () => environment },
   )
 
   const COLUMNS: Column[] = [
@@ -86,6 +89,7 @@
 {:else}
   <PageHead title="Flows">
     {#snippet facts()}
+      <EnvironmentChoice />
       <Search label="Search flows" placeholder="Name of a flow" />
       {#each STATUS.filter(({ isFilter }) => isFilter) as { name, label } (name)}
         <Chip
@@ -112,7 +116,7 @@
         </Empty>
       {:else}
         <div class="table">
-          <Table label="Flows" columns={COLUMNS} rows={flows} key={({ id }) => id} main>
+          <Table label="Flows" columns={COLUMNS} rows={flows} key={({ name }) => name} main>
             {#snippet row(flow: Flow)}
               {@const look = STATUS.find(({ status }) => status === flow.status)}
               {@const schedule = due.data?.get(flow.id)}
@@ -137,7 +141,10 @@
                 {:else}<Time at={ms(schedule?.nextAt)} />{/if}
               </td>
               <td>
-                {#if day.data}<Day hours={day.data.get(flow.id)} flow={flow.name} />{/if}
+                {#if day.data && session.can('executions.read', environment)}<Day
+                    hours={day.data.get(flow.id)}
+                    flow={flow.name}
+                  />{/if}
               </td>
             {/snippet}
           </Table>

@@ -20,11 +20,12 @@
     /** Id of the flow. */
     flow: string
     name: string
+    environment: string
     isPaused: boolean
     onchange: () => void
     onclose: () => void
   }
-  let { flow, name, isPaused, onchange, onclose }: Props = $props()
+  let { flow, name, environment, isPaused, onchange, onclose }: Props = $props()
 
   const DAY = 86_400_000
   /** The server lists at most this many occurrences at once. */
@@ -121,7 +122,7 @@
     {/snippet}
   </Data>
   {#snippet footer()}
-    {#if session.can('flows.control')}
+    {#if session.can('flows.control', environment)}
       {#if isPaused}
         <button type="button" class="button" onclick={() => change(resume)} disabled={resume.running}>Resume</button>
       {:else}

@@ -1,5 +1,6 @@
 <script lang="ts">
   import { schedules } from '../../api/client'
+  import { environments } from '../../api/environments.svelte'
   import type { ListedSchedule } from '../../api/generated/tidemill/v1/schedule_pb'
   import { load } from '../../lib/data.svelte'
   import { href, route } from '../../lib/route.svelte'
@@ -8,6 +9,7 @@
   import Chip from '../../ui/Chip.svelte'
   import Data from '../../ui/Data.svelte'
   import Empty from '../../ui/Empty.svelte'
+  import EnvironmentChoice from '../../ui/EnvironmentChoice.svelte'
   import PageHead from '../../ui/PageHead.svelte'
   import Search from '../../ui/Search.svelte'
   import Table, { type Column } from '../../ui/Table.svelte'
@@ -21,11 +23,13 @@
 
   const search = $derived(route.get('q'))
   const isPausedOnly = $derived(route.get('show') === 'paused')
+  const environment = $derived(environments.chosen)
   const chosen = $derived(route.get('flow'))
 
   const list = load(
-    (signal) => schedules.listSchedules({ nameContains: search, page: { size: PAGE, token: '' } }, { signal }),
-    { every: 5000 },
+    (signal) =>
+      schedules.listSchedules({ nameContains: search, page: { size: PAGE, token: '' }, environment }, { signal }),
+    { every: 5000, of: () => environment },
   )
 
   const COLUMNS: Column[] = [
@@ -41,6 +45,7 @@
   <div class="list">
     <PageHead title="Schedules">
       {#snippet facts()}
+        <EnvironmentChoice />
         <Search label="Search schedules" placeholder="Name of a flow" />
         <Chip chosen={isPausedOnly} onclick={() => route.set({ show: isPausedOnly ? undefined : 'paused' })}>
           Paused
@@ -57,7 +62,7 @@
                 Show all
               </button>
             {:else}
-              <a class="button" href={href('flows')}>Flows</a>
+              <a class="button" href={href('flows', { environment: route.get('environment') })}>Flows</a>
             {/if}
           </Empty>
         {:else}
@@ -73,7 +78,14 @@
             >
               {#snippet row(one: ListedSchedule)}
                 <td>
-                  <a href={href('schedules', { q: search, show: route.get('show'), flow: one.flowId })}>
+                  <a
+                    href={href('schedules', {
+                      q: search,
+                      show: route.get('show'),
+                      flow: one.flowId,
+                      environment: route.get('environment'),
+                    })}
+                  >
                     {one.flowName}
                   </a>
                 </td>
@@ -100,6 +112,7 @@
       <ScheduleDetail
         flow={chosen}
         name={one?.flowName ?? 'Schedule'}
+        {environment}
         isPaused={one?.pausedAt !== undefined}
         onchange={list.refresh}
         onclose={() => route.set({ flow: undefined })}

@@ -1,20 +1,27 @@
 <script lang="ts">
   import { workers } from '../../api/client'
+  import { environments } from '../../api/environments.svelte'
   import type { ConnectedWorker, ServedFunction } from '../../api/generated/tidemill/v1/worker_pb'
   import { load } from '../../lib/data.svelte'
+  import { DEFAULT } from '../../lib/environment'
   import { href, route } from '../../lib/route.svelte'
   import { counted } from '../../lib/run/time-words'
   import Chip from '../../ui/Chip.svelte'
   import Copy from '../../ui/Copy.svelte'
   import Data from '../../ui/Data.svelte'
   import Empty from '../../ui/Empty.svelte'
+  import EnvironmentChoice from '../../ui/EnvironmentChoice.svelte'
   import PageHead from '../../ui/PageHead.svelte'
   import Search from '../../ui/Search.svelte'
   import StateIcon from '../../ui/StateIcon.svelte'
   import Table, { type Column } from '../../ui/Table.svelte'
   import { isMissing, nameOf, servedBy, sorted } from './served'
 
-  const components = load((signal) => workers.listComponents({}, { signal }), { every: 3000 })
+  const environment = $derived(environments.chosen)
+  const components = load((signal) => workers.listComponents({ environment }, { signal }), {
+    every: 3000,
+    of: () => environment,
+  })
 
   const search = $derived(route.get('q').toLowerCase())
   const showWorkers = $derived(route.get('show') === 'workers')
@@ -30,14 +37,15 @@
     { title: 'Serves' },
     { title: 'Tasks', width: '100px', right: true },
   ]
-  const EXAMPLE = 'tidemill worker example'
+  const example = $derived(`tidemill worker example${environment === DEFAULT ? '' : ` --environment ${environment}`}`)
 </script>
 
 <PageHead title="Workers">
   {#snippet facts()}
+    <EnvironmentChoice />
     <Search label="Search functions and workers" placeholder="Function or worker" />
-    <Chip href={href('workers')} chosen={!showWorkers}>Functions</Chip>
-    <Chip href={href('workers', { show: 'workers' })} chosen={showWorkers}>
+    <Chip href={href('workers', { environment: route.get('environment') })} chosen={!showWorkers}>Functions</Chip>
+    <Chip href={href('workers', { show: 'workers', environment: route.get('environment') })} chosen={showWorkers}>
       Workers {components.data?.workers.length ?? ''}
     </Chip>
   {/snippet}
@@ -59,7 +67,7 @@
     {/if}
     {#if workers.length === 0}
       <Empty text="No worker is connected. This one serves the sample components:">
-        <span><code>{EXAMPLE}</code> <Copy text={EXAMPLE} what="the command" /></span>
+        <span><code>{example}</code> <Copy text={example} what="the command" /></span>
       </Empty>
     {/if}
     <div class="table">
