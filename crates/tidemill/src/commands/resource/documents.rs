@@ -310,8 +310,8 @@ environment: {}
         assert_eq!(
             names,
             [
-                ("role", "deployer"),
                 ("environment", "staging"),
+                ("role", "deployer"),
                 ("user", "ada"),
                 ("flow", "orders"),
                 ("code", "orders")
