@@ -208,6 +208,12 @@ impl<T> TenantTurns<T> {
         self.order.len()
     }
 
+    /// Returns the queue of one tenant. It may be empty.
+    #[must_use]
+    pub fn of(&self, tenant: TenantId) -> Option<&Turns<FlowId, T>> {
+        self.queues.get(&tenant)
+    }
+
     /// Returns the queues of the tenants. Some may be empty.
     pub fn queues(&self) -> impl Iterator<Item = (TenantId, &Turns<FlowId, T>)> {
         self.queues.iter().map(|(tenant, queue)| (*tenant, queue))

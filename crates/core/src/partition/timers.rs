@@ -3,13 +3,14 @@
 //! When a timer is due, it joins a queue in which tenants take turns, and within each tenant its flows. So a tenant with
 //! hundreds of fast schedules, or with a million steps that wait for the same moment, does not delay the timers of others.
 
+mod ahead;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use tidemill_rows::{
     Key,
     journal::{NewRecord, kind},
-    key::{self, Table, after_prefix},
     table::{
         ExecutionState, StepState, Timer, TimerKind, owner_of_timer_value, request_timer_value,
         timer_key, timer_key_in, timer_of_key, timer_value,
@@ -17,10 +18,11 @@ use tidemill_rows::{
 };
 use tidemill_types::{ExecutionId, FlowId, Timestamp, limits::TIMERS_LOADED_MAX};
 
+use self::ahead::Ahead;
 use super::{Partition, SYSTEM, disk_use::owner_of};
 use crate::{
     Culprit, Owner, TenantTurns,
-    write_buffer::{Damage, Rows},
+    write_buffer::{Damage, Rows, WriteBuffer},
 };
 
 /// How far ahead timers are read into memory. A longer time needs more memory, a shorter time more reads.
@@ -32,6 +34,9 @@ pub(super) const SLICE_PAUSE_MS: u64 = 1;
 
 /// Time until a schedule that may not start anything tries again.
 const BUSY_PAUSE_MS: u64 = 500;
+/// While the leader searches behind a mass of timers, these get one of this many parts of a batch. Short turns let the
+/// search end sooner.
+const PARTS_WHILE_READING: usize = 8;
 
 /// The timers that are in memory.
 #[derive(Debug)]
@@ -51,6 +56,39 @@ pub(super) struct Timers {
     busy: BTreeMap<Timer, Owner>,
     /// When the timers in `busy` join `turns` again.
     busy_until: Timestamp,
+    ahead: Ahead,
+}
+
+/// Stored timers with their owners, in the order of their rows.
+struct Page {
+    timers: Vec<(Timer, Owner)>,
+    /// The first timer that did not fit.
+    next: Option<Timer>,
+}
+
+impl Page {
+    /// Reads at most `limit` timers from `from` (inclusive) to `to` (exclusive).
+    fn read(
+        writes: &WriteBuffer,
+        rows: &dyn Rows,
+        from: Timer,
+        to: Timer,
+        limit: usize,
+    ) -> Result<Self, Damage> {
+        let [from, to] = [from, to].map(|timer| timer_key_in(writes.partition(), &timer));
+        // Read one more than needed, to know whether there are more.
+        let found = writes.scan(rows, &from, &to, limit + 1)?;
+        let mut timers = Vec::with_capacity(found.len());
+        for (key, value) in &found {
+            let timer =
+                timer_of_key(key).ok_or_else(|| Damage::Missing("a timer's parts".into()))?;
+            let owner = owner_of_timer_value(value).map(|(tenant, flow)| Owner { tenant, flow });
+            timers.push((timer, owner.unwrap_or_default()));
+        }
+        let next = timers.get(limit).map(|(timer, _)| *timer);
+        timers.truncate(limit);
+        Ok(Self { timers, next })
+    }
 }
 
 impl Default for Timers {
@@ -63,6 +101,7 @@ impl Default for Timers {
             due: BTreeSet::new(),
             busy: BTreeMap::new(),
             busy_until: Timestamp::default(),
+            ahead: Ahead::default(),
         }
     }
 }
@@ -79,6 +118,18 @@ pub(super) fn culprit_of(timer: Timer) -> Culprit {
         Culprit::Flow(FlowId(id.0))
     } else {
         Culprit::Execution(id)
+    }
+}
+
+/// Returns the queue in which a due timer of an execution waits for its turn.
+fn queue_of(timer: Timer, owner: Owner) -> Owner {
+    match timer.kind {
+        // To delete old executions must not delay the work of their flow.
+        TimerKind::Retire | TimerKind::ForgetRequest => Owner {
+            flow: FlowId::default(),
+            ..owner
+        },
+        _ => owner,
     }
 }
 
@@ -99,6 +150,7 @@ impl Timers {
             self.has_more = true;
             // A million steps may wait for the same moment. A schedule must not wait until all of them are read.
             if !timer.kind.is_of_flow() {
+                self.ahead.pass(timer, queue_of(timer, owner));
                 return;
             }
         }
@@ -110,7 +162,23 @@ impl Timers {
             self.near.split_off(&middle);
             self.boundary = middle.min(self.boundary);
             self.has_more = true;
+            self.ahead = Ahead::default();
         }
+    }
+
+    /// Takes the timers that were read from `boundary` on, as far as they are due soon.
+    fn load(&mut self, page: Page, now: Timestamp) {
+        let until = first_of(now.plus_millis(HORIZON_MS));
+        let mut next = page.next;
+        for (timer, owner) in page.timers {
+            if timer >= until {
+                next = Some(timer);
+                break;
+            }
+            self.near.insert(timer, owner);
+        }
+        self.has_more = next.is_some();
+        self.boundary = next.map_or(until, |next| next.min(until));
     }
 
     fn remove(&mut self, timer: Timer) {
@@ -148,11 +216,11 @@ impl Timers {
 
     /// Returns true if timers must be read from rows before a later one can fire.
     fn must_load(&self, now: Timestamp) -> bool {
-        let is_next = |(timer, _): (&Timer, &Owner)| *timer >= self.boundary;
+        let is_later = |timer: &Timer| *timer >= self.boundary;
         self.has_more
             && now >= self.boundary.due
-            && self.due.is_empty()
-            && self.near.first_key_value().is_none_or(is_next)
+            && self.due.first().is_none_or(is_later)
+            && self.near.keys().next().is_none_or(is_later)
     }
 }
 
@@ -197,8 +265,17 @@ impl Partition {
     /// Fires due timers until the batch is full. If built-in steps are waiting, leaves half of the room to them.
     pub(super) fn fire_timers(&mut self, rows: &dyn Rows) -> Result<(), Damage> {
         self.timers.retry_busy(self.writes.now());
+        if !self.has_room() {
+            return Ok(());
+        }
         let before = self.batch_used();
-        while self.has_room() && (!self.builtins.has_next() || self.has_used_at_most(2, before)) {
+        self.collect_due(rows)?;
+        let read = |from, to, limit| Page::read(&self.writes, rows, from, to, limit);
+        let is_reading = self.timers.read_ahead(self.writes.now(), &read)?;
+        while self.has_room()
+            && (!self.builtins.has_next() || self.has_used_at_most(2, before))
+            && (!is_reading || self.has_used_at_most(PARTS_WHILE_READING, before))
+        {
             self.collect_due(rows)?;
             let Some(timer) = self.timers.pop() else {
                 return Ok(());
@@ -210,11 +287,13 @@ impl Partition {
         Ok(())
     }
 
-    /// Lets all timers in memory join the turns that are due. Reads more only when none is left.
+    /// Lets all timers in memory join the turns that are due. Reads more only when none before the boundary is left.
     fn collect_due(&mut self, rows: &dyn Rows) -> Result<(), Damage> {
         let now = self.writes.now();
         if self.timers.must_load(now) {
-            self.load_timers(rows)?;
+            let (from, end) = (self.timers.boundary, first_of(Timestamp(i64::MAX)));
+            let page = Page::read(&self.writes, rows, from, end, TIMERS_LOADED_MAX)?;
+            self.timers.load(page, now);
         }
         while let Some(next) = self.timers.near.first_entry()
             && next.key().due <= now
@@ -229,12 +308,7 @@ impl Partition {
                 })?;
                 continue;
             }
-            let flow = match timer.kind {
-                // To delete old executions must not delay the work of their flow.
-                TimerKind::Retire | TimerKind::ForgetRequest => FlowId::default(),
-                _ => owner.flow,
-            };
-            self.timers.join(timer, Owner { flow, ..owner });
+            self.timers.join(timer, queue_of(timer, owner));
         }
         Ok(())
     }
@@ -286,36 +360,6 @@ impl Partition {
         }
         self.timers.busy.insert(timer, owner);
         Ok(true)
-    }
-
-    fn load_timers(&mut self, rows: &dyn Rows) -> Result<(), Damage> {
-        let partition = self.writes.partition();
-        let until = self.writes.now().plus_millis(HORIZON_MS);
-        let prefix = key::prefix(partition, Table::Timer);
-        let end = after_prefix(&prefix);
-        let boundary = self.timers.boundary;
-        let from = if boundary.due == Timestamp(i64::MIN) {
-            key::start(partition, Table::Timer).freeze()
-        } else {
-            timer_key_in(partition, &boundary)
-        };
-        // Read one more than needed, to know whether there are more.
-        let found = self.writes.scan(rows, &from, &end, TIMERS_LOADED_MAX + 1)?;
-        self.timers.boundary = first_of(until);
-        self.timers.has_more = false;
-        for (at, (key, value)) in found.iter().enumerate() {
-            let timer =
-                timer_of_key(key).ok_or_else(|| Damage::Missing("a timer's parts".into()))?;
-            if at >= TIMERS_LOADED_MAX || timer.due >= until {
-                self.timers.boundary = timer.min(self.timers.boundary);
-                self.timers.has_more = true;
-                break;
-            }
-            let owner = owner_of_timer_value(value).map(|(tenant, flow)| Owner { tenant, flow });
-            let owner = owner.unwrap_or_default();
-            self.timers.near.insert(timer, owner);
-        }
-        Ok(())
     }
 
     /// Removes a timer and does what it is for.

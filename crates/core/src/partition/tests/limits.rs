@@ -175,6 +175,34 @@ const ENDED_PER_TURN_MAX: usize = BATCH_ROWS_MAX / 4;
 const ENDED_PER_TURN_MIN: usize = BATCH_ROWS_MAX / 10;
 
 #[test]
+fn waits_that_do_not_fit_into_memory_delay_no_other_tenant() {
+    let mut bench = Bench::new();
+    let mass = bench.arm(WAITS);
+    for _ in 0..TIMERS_LOADED_MAX + 100 {
+        bench.start(mass, json!(1));
+    }
+    bench.advance(1_000);
+    bench.scope.tenant = TenantId(2);
+    let other = bench.arm(WAITS);
+    let earlier = bench.start(other, json!(1));
+    let schedule = bench.arm(&format!("{WAITS}trigger: {{schedule: {{every: 1m}}}}"));
+    bench.fail_over();
+    bench.advance(120_000);
+    assert_eq!(bench.state(earlier), ExecutionState::Succeeded);
+    let is_fired = |record: &JournalRecord| {
+        record.kind == kind::FLOW_EXECUTED && record.flow == Some(schedule)
+    };
+    assert!(bench.journal().iter().any(is_fired));
+    // This wait begins while the mass is worked off.
+    let later = bench.start(other, json!(2));
+    // Built-in steps of the start may have to wait for a turn.
+    bench.advance(0);
+    bench.advance(50_000);
+    assert_eq!(bench.state(later), ExecutionState::Succeeded);
+    assert!(succeeded(&bench) < TIMERS_LOADED_MAX / 2);
+}
+
+#[test]
 fn executions_and_timers_still_run_when_memory_is_full() {
     let mut bench = Bench::new();
     let flow = bench.arm(WAITS);
