@@ -35,15 +35,23 @@ struct Secured {
 
 impl Secured {
     async fn start(nodes: usize) -> Result<Self> {
+        let mut secured = Self::prepare(nodes).await?;
+        secured.launch().await?;
+        Ok(secured)
+    }
+
+    /// Creates the certificates, with a new CA. All clusters have the same key for secrets.
+    async fn prepare(nodes: usize) -> Result<Self> {
         // These tests are about connections. Without this variable, each request would need a token.
         let cluster = Cluster::builder(nodes).variable("TIDEMILL_INSECURE_NO_AUTH", "true");
-        let mut cluster = cluster.prepare()?;
+        let cluster = cluster.variable("TIDEMILL_SECRETS_KEY", &"5e".repeat(32));
+        let cluster = cluster.prepare()?;
         let folder = tempfile::tempdir()?;
         let certs = folder.path().display().to_string();
         let config = cluster.nodes[0].config.display().to_string();
         let create = ["cert", "create", "--config", &config, "--out", &certs];
         cluster.cli().run(&create).await?.success()?;
-        for node in &mut cluster.nodes {
+        for node in &cluster.nodes {
             let own = folder.path().join(format!("node-{}", node.id));
             let mut text = std::fs::read_to_string(&node.config)?;
             text.push_str("\n[tls]\n");
@@ -55,22 +63,38 @@ impl Secured {
                 writeln!(text, "{key} = {:?}", own.join(file).display().to_string())?;
             }
             std::fs::write(&node.config, text)?;
-            node.launch()?;
         }
         let ca = std::fs::read(folder.path().join("ca.pem"))?;
-        let secured = Self {
+        Ok(Self {
             cluster,
             folder,
             ca,
-        };
+        })
+    }
+
+    async fn launch(&mut self) -> Result<()> {
+        for node in &mut self.cluster.nodes {
+            node.launch()?;
+        }
         until("every partition has a leader", async || {
-            let client = secured.client(1).await.ok()?;
+            let client = self.client(1).await.ok()?;
             let partitions = client.send(GetStatusRequest {}).await.ok()?.partitions;
             let are_led = partitions.iter().all(|partition| partition.leader != 0);
             (partitions.len() > 1 && are_led).then_some(())
         })
-        .await?;
-        Ok(secured)
+        .await
+    }
+
+    /// Waits until node 1 reports another cluster with this text.
+    async fn reports(&self, text: &str) -> Result<()> {
+        until(text, async || {
+            let client = self.client(1).await.ok()?;
+            let mut problems = client.send(GetStatusRequest {}).await.ok()?.problems;
+            problems.retain(|problem| problem.name == "other_cluster");
+            let is_found = problems.iter().any(|problem| problem.text.contains(text));
+            is_found.then_some(())
+        })
+        .await
     }
 
     fn endpoints(&self) -> Vec<String> {
@@ -274,4 +298,38 @@ async fn unread_answers_are_freed_and_others_are_served() -> Result<()> {
     ensure!(status == 200, "{status}");
     drop(unread);
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_node_and_restored_node_with_another_ca_report_each_other() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().display().to_string();
+    let mut old = Secured::start(1).await?;
+    until("the cluster has an origin", async || {
+        let client = old.client(1).await.ok()?;
+        (client.send(GetStatusRequest {}).await.ok()?.origin != 0).then_some(())
+    })
+    .await?;
+    let (cli, ca) = (
+        Cli::new(tidemill_binary()?, old.endpoints()),
+        old.file("ca.pem"),
+    );
+    let backup = ["backup", "create", &place, "--ca", &ca.to_string_lossy()];
+    cli.run(&backup).await?.success()?;
+    old.cluster.node_mut(1).kill()?;
+
+    let mut restored = Secured::prepare(1).await?;
+    let config = restored.cluster.node(1).config.display().to_string();
+    let ended = "--old-cluster-ended";
+    let restore = ["backup", "restore", &place, "--config", &config, ended];
+    cli.run(&restore).await?.success()?;
+    restored.launch().await?;
+    until("the restored node begins its work", async || {
+        let log = restored.cluster.node(1).log_text();
+        log.contains("node begins its work").then_some(())
+    })
+    .await?;
+    old.launch().await?;
+    restored.reports("a program still answers").await?;
+    old.reports("belongs to another cluster").await
 }

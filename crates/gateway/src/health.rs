@@ -252,7 +252,7 @@ impl Health {
     /// Adds what this node knows about the others.
     fn add_others(&self, found: &mut Found) {
         let others = self.replica.others();
-        for stranger in others.strangers {
+        for stranger in others.strangers.into_iter().chain(others.callers) {
             found.everywhere(Kind::OtherCluster, stranger);
         }
         for difference in others.differences {

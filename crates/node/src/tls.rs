@@ -131,6 +131,7 @@ impl Certificates {
             port: self.peer.subscribe(),
             calls: self.calls.subscribe(),
             is_new: false,
+            notice_keys: Vec::new(),
         }
     }
 

@@ -18,7 +18,9 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use crate::{
-    Member, ReplicaConfig, StartError, clock,
+    Member, ReplicaConfig, StartError,
+    callers::Callers,
+    clock,
     codec::{log_id_to_wire, node_to_wire},
     group::{Group, StoppedGroup},
     limits::MEMBER_CALL_TIMEOUT,
@@ -55,6 +57,7 @@ pub(crate) struct Directory {
     /// Why this node has not found its cluster yet.
     waits_for: RwLock<Option<String>>,
     others: RwLock<Others>,
+    callers: Arc<Callers>,
     former: RwLock<Former>,
     /// Since when no node of the old cluster has answered this node, which was restored from a backup.
     silent_since: RwLock<Option<Instant>>,
@@ -94,6 +97,7 @@ impl Directory {
             excluded: watch::Sender::default(),
             waits_for: RwLock::default(),
             others: RwLock::default(),
+            callers: Arc::default(),
         }
     }
 
@@ -184,6 +188,10 @@ impl Directory {
         silent_since.elapsed() >= self.former().silence()
     }
 
+    pub fn callers(&self) -> &Arc<Callers> {
+        &self.callers
+    }
+
     pub fn others(&self) -> Others {
         read(&self.others).clone()
     }
@@ -195,7 +203,8 @@ impl Directory {
             let news = found.iter().filter(|text| !known.contains(text));
             news.cloned().collect()
         };
-        for stranger in news(&found.strangers, &known.strangers) {
+        let strangers = news(&found.strangers, &known.strangers).into_iter();
+        for stranger in strangers.chain(news(&found.callers, &known.callers)) {
             tracing::error!("{stranger}; {}", standing::KEEP_ONE_CLUSTER);
         }
         for difference in news(&found.differences, &known.differences) {

@@ -14,6 +14,7 @@
 mod acknowledged;
 mod adding;
 mod bootstrap;
+mod callers;
 mod catching_up;
 mod change;
 mod clock;
@@ -63,8 +64,8 @@ pub use member::Member;
 #[doc(hidden)]
 pub use network::fuzz;
 pub use network::{
-    Connection, PeerChannel, PeerIdentity, PeerTls, PortTls, SendsProxyHeader, accept_connections,
-    any_node_name, node_name,
+    Connection, NoticeKey, PeerChannel, PeerIdentity, PeerTls, PortTls, SendsProxyHeader,
+    accept_connections, any_node_name, node_name,
 };
 pub use others::Others;
 pub use replica::Replica;

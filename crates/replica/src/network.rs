@@ -11,6 +11,7 @@ mod client;
 pub mod fuzz;
 mod heartbeat;
 mod link;
+mod notice;
 mod proxy;
 mod serve;
 mod session;
@@ -27,12 +28,14 @@ use self::client::{Client, Use};
 pub(crate) use self::{
     accept::accept_nodes,
     link::{Peers, member_client, node_of_another_cluster},
+    notice::Notice,
     serve::{PeerServer, members_only},
     tls::CallerCertificate,
 };
 pub use self::{
     accept::{Connection, PortTls, SendsProxyHeader, accept_connections},
     link::{PeerChannel, PeerIdentity},
+    notice::NoticeKey,
     tls::{PeerTls, any_node_name, node_name},
 };
 use crate::{

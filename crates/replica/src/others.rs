@@ -4,29 +4,38 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
     sync::Arc,
     time::Duration,
 };
 
 use futures::future::join_all;
 use tidemill_proto::peer::v1::StatusResponse;
-use tidemill_types::{NodeId, PartitionId};
+use tidemill_types::{DirectoryId, NodeId, PartitionId};
 use tokio::{net::TcpStream, time::timeout};
 use tonic::{Code, Status};
 
 use crate::{
-    adding::is_of_another_cluster, directory::Directory, handover::ask, limits::CONNECT_TIMEOUT,
-    members::ask_address, network::node_of_another_cluster, settings, standing,
+    NoticeKey,
+    adding::is_of_another_cluster,
+    directory::Directory,
+    handover::ask,
+    limits::CONNECT_TIMEOUT,
+    members::ask_address,
+    network::{Notice, node_of_another_cluster},
+    settings, standing,
 };
 
 /// Interval between two searches.
-const INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const INTERVAL: Duration = Duration::from_secs(5);
 
 /// What this node has found out about the others.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Others {
     /// A sentence for each node of another cluster with the same name.
     pub strangers: Vec<String>,
+    /// The same for further ones that have called this node lately.
+    pub callers: Vec<String>,
     /// A sentence for each setting that differs between the nodes although it must not.
     pub differences: Vec<String>,
     /// Why members reject this node, by their ids. For example, they have lost their data.
@@ -69,9 +78,11 @@ pub(crate) async fn ask_all(directory: &Directory) {
         if found.is_some() || !is_unclear || !is_open(address).await {
             return found;
         }
-        Some(format!(
+        notify(directory, address).await;
+        let text = format!(
             "a program still answers at {address}, the address of a node of the old cluster"
-        ))
+        );
+        Some((text, None))
     });
     let (of_members, of_further) = tokio::join!(join_all(of_members), join_all(of_further));
     let mut strangers: Vec<_> = of_further.into_iter().flatten().collect();
@@ -95,11 +106,38 @@ pub(crate) async fn ask_all(directory: &Directory) {
         return;
     }
     strangers.sort();
+    let known: Vec<_> = strangers.iter().filter_map(|(_, node)| *node).collect();
+    let cluster = &directory.config().cluster;
     directory.set_others(Others {
-        strangers,
+        strangers: strangers.into_iter().map(|(text, _)| text).collect(),
+        callers: directory.callers().sentences(cluster, &known),
         differences: settings::differences(&settings),
         rejections,
     });
+}
+
+/// Tells the program at the address of an old node that this cluster runs. The old node may have any of the keys.
+async fn notify(directory: &Directory, address: &str) {
+    let (cluster, origin) = (&directory.config().cluster, directory.origin());
+    for key in notice_keys(directory) {
+        let notice = Notice::new(key, cluster, directory.node(), origin);
+        // The next search sends it again.
+        let _ = timeout(CONNECT_TIMEOUT, notice.send(address)).await;
+    }
+}
+
+/// Records the sender of a notice, if it belongs to another cluster with the same name and the same key for secrets.
+pub(crate) fn hear(directory: &Directory, notice: &Notice, from: IpAddr) {
+    // A node without data may wait to be added to the restored cluster.
+    let is_other = ![DirectoryId(0), notice.origin].contains(&directory.origin());
+    if is_other && notice.is_proven(notice_keys(directory), &directory.config().cluster) {
+        directory.callers().note(notice.node, from);
+    }
+}
+
+fn notice_keys(directory: &Directory) -> &[NoticeKey] {
+    let tls = directory.config().tls.as_ref();
+    tls.map_or(&[], |tls| &tls.notice_keys)
 }
 
 /// Returns whether a program accepts connections at an address.
@@ -108,18 +146,18 @@ async fn is_open(address: &str) -> bool {
     matches!(connection, Ok(Ok(_)))
 }
 
-/// Returns a sentence if the answer comes from a node of another cluster.
+/// Returns a sentence and the id of the node if the answer comes from a node of another cluster.
 fn stranger(
     directory: &Directory,
     address: &str,
     answer: &Result<StatusResponse, Status>,
-) -> Option<String> {
+) -> Option<(String, Option<NodeId>)> {
     let node = match answer {
         // Below the level `Feature::Origin`, only the members tell the clusters apart.
         Ok(status) => is_of_another_cluster(directory, status).then_some(status.node),
         Err(status) => node_of_another_cluster(status),
     }?;
-    let node = format!("{node} at {address}");
     let cluster = &directory.config().cluster;
-    Some(standing::of_another_cluster(&node, cluster))
+    let text = standing::of_another_cluster(&format!("{node} at {address}"), cluster);
+    Some((text, Some(NodeId(node))))
 }

@@ -1,7 +1,7 @@
 //! The replica of a node, with all its partitions.
 
 use std::{
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     sync::{Arc, Mutex, PoisonError},
 };
 
@@ -33,7 +33,8 @@ use crate::{
     },
     members::{Changer, check_rest},
     network::{
-        CallerCertificate, PeerChannel, PeerIdentity, PeerServer, Peers, accept_nodes, members_only,
+        CallerCertificate, Notice, PeerChannel, PeerIdentity, PeerServer, Peers, accept_nodes,
+        members_only,
     },
     old_copies,
     others::{self, Others},
@@ -141,15 +142,19 @@ impl Replica {
         let own = InterceptedService::new(own, members_only(Arc::clone(&self.directory)));
         let config = self.directory.config();
         let (cluster, tls) = (config.cluster.clone(), config.tls.as_ref());
+        let directory = Arc::clone(&self.directory);
+        let on_notice = move |notice: Notice, from: IpAddr| others::hear(&directory, &notice, from);
         let incoming = accept_nodes(
             listener,
             PEER_CONNECTIONS_MAX,
             tls.map(|tls| tls.port.clone()),
             self.directory.peers().plain(),
-            move |_, certificate| CallerCertificate::new(&cluster, certificate),
+            Arc::new(on_notice),
+            move |from, certificate| (from.ip(), CallerCertificate::new(&cluster, certificate)),
         );
         let directory = Arc::clone(&self.directory);
-        let guard = identity.guard(move || directory.note_lost());
+        let callers = Arc::clone(directory.callers());
+        let guard = identity.guard(callers, move || directory.note_lost());
         let serve = Server::builder()
             .layer(InterceptorLayer::new(guard))
             .max_concurrent_streams(PEER_STREAMS_MAX)

@@ -171,7 +171,10 @@ pub async fn start_unless(
         None => None,
     };
     let replica_config = ReplicaConfig {
-        tls: peers,
+        tls: peers.map(|peers| PeerTls {
+            notice_keys: root_keys.notice_keys(),
+            ..peers
+        }),
         levels: levels(),
         process: rand::random(),
         ..config.replica()

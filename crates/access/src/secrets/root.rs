@@ -103,6 +103,15 @@ impl RootKeys {
         self.0.iter().map(|key| key.peers.clone()).collect()
     }
 
+    /// Returns the keys with which a restored cluster proves to the old one that it has the same secrets.
+    pub fn notice_keys(&self) -> Vec<[u8; 32]> {
+        let derive = |key: &RootKey| {
+            let derived = hmac::sign(&key.peers, b"tidemill notices of restored clusters");
+            Sha256::digest(derived.as_ref()).into()
+        };
+        self.0.iter().map(derive).collect()
+    }
+
     /// Returns the ids of all keys.
     pub fn ids(&self) -> Vec<String> {
         self.0.iter().map(|key| key.id.clone()).collect()

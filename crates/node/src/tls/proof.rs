@@ -64,6 +64,7 @@ pub fn peers(keys: Vec<hmac::Key>, cluster: &str, node: NodeId) -> anyhow::Resul
         port: watch::Sender::new(Arc::new(port)).subscribe(),
         calls: watch::Sender::new(Arc::new(calls)).subscribe(),
         is_new: true,
+        notice_keys: Vec::new(),
     })
 }
 

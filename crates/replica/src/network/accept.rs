@@ -27,7 +27,11 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 use tonic::transport::server::Connected;
 
-use super::{proxy, tls::Plain};
+use super::{
+    notice::{Notice, OnNotice},
+    proxy,
+    tls::Plain,
+};
 use crate::limits::HANDSHAKE_TIMEOUT;
 
 /// Pause after a connection could not be accepted. The cause is either this connection or a temporary problem of the
@@ -88,12 +92,14 @@ where
     connections(Port { proxies, ..port }, describe)
 }
 
-/// Accepts the connections of nodes: also accepts connections without TLS while `plain` allows it.
+/// Accepts the connections of nodes: also accepts connections without TLS while `plain` allows it. With TLS, a
+/// connection may have a notice instead of calls.
 pub(crate) fn accept_nodes<I, D>(
     listener: TcpListener,
     connections_max: usize,
     tls: Option<PortTls>,
     plain: Option<Plain>,
+    on_notice: OnNotice,
     describe: D,
 ) -> impl Stream<Item = io::Result<Connection<I>>> + Send
 where
@@ -101,7 +107,12 @@ where
     D: Fn(SocketAddr, Option<CertificateDer<'static>>) -> I + Send + 'static,
 {
     let port = Port::new(listener, connections_max, tls);
-    connections(Port { plain, ..port }, describe)
+    let port = Port {
+        plain,
+        on_notice: Some(on_notice),
+        ..port
+    };
+    connections(port, describe)
 }
 
 fn connections<I, D>(
@@ -133,6 +144,7 @@ struct Port {
     shares: Shares<IpAddr>,
     tls: Option<PortTls>,
     plain: Option<Plain>,
+    on_notice: Option<OnNotice>,
     proxies: Option<SendsProxyHeader>,
     /// The handshakes in progress. They end when the port closes. `None` means that a handshake has failed.
     handshakes: JoinSet<Option<Accepted>>,
@@ -169,6 +181,7 @@ impl Port {
             shares: Shares::new(connections_max),
             tls,
             plain: None,
+            on_notice: None,
             proxies: None,
             handshakes: JoinSet::new(),
         }
@@ -199,6 +212,7 @@ impl Port {
                 return Accepted::plain(stream, address, place);
             }
             let (plain, shares) = (self.plain.clone(), self.shares.clone());
+            let on_notice = self.on_notice.clone();
             self.handshakes.spawn(async move {
                 let greet = async move {
                     let (mut stream, mut address, mut place) = (stream, address, place);
@@ -206,6 +220,12 @@ impl Port {
                         address = client;
                         let share = shares.try_take(network(client.ip()));
                         place._share = share.ok_or(io::ErrorKind::QuotaExceeded)?;
+                    }
+                    if let Some(on_notice) = on_notice
+                        && let Some(notice) = Notice::receive(&mut stream).await?
+                    {
+                        on_notice(notice, address.ip());
+                        return Err(io::ErrorKind::ConnectionAborted.into());
                     }
                     match acceptor {
                         Some(acceptor) => greet(acceptor, plain, stream, address, place).await,

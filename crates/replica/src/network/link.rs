@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     fmt,
+    net::IpAddr,
     sync::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicU64, Ordering::Relaxed},
@@ -29,6 +30,7 @@ use super::{
 };
 use crate::{
     PeerStats,
+    callers::Callers,
     limits::{CONNECT_TIMEOUT, HEARTBEATS_WAITING_MAX, KEEP_ALIVE, PEER_MESSAGE_BYTES_MAX},
     raft::Peer,
     reach::Reach,
@@ -124,22 +126,27 @@ impl PeerIdentity {
     /// Returns the check for the peer port. It rejects calls from other clusters, calls from a node that the
     /// connection's certificate does not name, and calls for another node or data directory. If the caller expects
     /// another directory, the answer comes from `on_lost`: this node may have lost that directory, and must not answer as if
-    /// it still had it.
+    /// it still had it. `callers` learns of calls from other clusters with the same name.
     pub(crate) fn guard(
         self,
+        callers: Arc<Callers>,
         on_lost: impl Fn() -> Status + Clone + Send + Sync + 'static,
     ) -> impl Fn(Request<()>) -> Result<Request<()>, Status> + Clone + Send + Sync + 'static {
         move |request| {
             let metadata = request.metadata();
             let node = self.check(metadata)?;
-            let certificate = request.extensions().get::<CallerCertificate>();
-            if certificate.is_some_and(|certificate| !certificate.allows(node)) {
+            let connection = request.extensions().get::<(IpAddr, CallerCertificate)>();
+            if connection.is_some_and(|(_, certificate)| !certificate.allows(node)) {
                 return Err(Status::permission_denied(format!(
                     "the certificate of the caller is not for node {node}"
                 )));
             }
             // Checked before the directories: after a restore, those differ too, but nobody has lost anything.
-            self.check_origin(metadata)?;
+            self.check_origin(metadata).inspect_err(|_| {
+                if let Some((address, _)) = connection {
+                    callers.note(NodeId(node), *address);
+                }
+            })?;
             if metadata
                 .get(TO_DIRECTORY)
                 .is_none_or(|to| to == self.directory)

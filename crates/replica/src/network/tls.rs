@@ -23,7 +23,10 @@ use tokio::{net::TcpStream, sync::watch};
 use tokio_rustls::TlsConnector;
 use tonic::{codegen::Service, transport::Uri};
 
-use super::accept::{Duplex, PortTls};
+use super::{
+    accept::{Duplex, PortTls},
+    notice::NoticeKey,
+};
 
 /// Returns the name that only the certificate of this node may hold.
 #[must_use]
@@ -48,6 +51,8 @@ pub struct PeerTls {
     /// Nodes with the same configuration but an older release do not use TLS. They are tolerated until the cluster has
     /// the level of `Feature::ProvenPeers`.
     pub is_new: bool,
+    /// With these keys, a restored cluster and the old one recognise each other although their certificates differ.
+    pub notice_keys: Vec<NoticeKey>,
 }
 
 /// Whether this node still speaks to others without TLS, because they may have an older release. `None` until the node

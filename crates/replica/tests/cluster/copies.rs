@@ -185,6 +185,7 @@ async fn restored_node_waits_for_the_end_of_its_former_cluster() {
     let found = strangers(old[1].replica(), |found| !found.is_empty()).await;
     let expected = format!("node 1 at {address} belongs to another cluster");
     assert!(found[0].starts_with(&expected), "{found:?}");
+    assert_eq!(old[1].replica().others().callers, [""; 0], "named once");
     assert_eq!(restored.exclusion(), None);
     assert_eq!(old[1].replica().exclusion(), None);
     let rejected = restored.add_member(&old[2].member()).await;
@@ -206,4 +207,43 @@ async fn restored_node_waits_for_the_end_of_its_former_cluster() {
     strangers(&restored, <[String]>::is_empty).await;
     assert!(!restored.is_held());
     restored.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_members_learn_of_a_restored_node_at_another_address() {
+    let mut old = cluster(1, SnapshotPolicy::default()).await;
+    let folder = tempfile::tempdir().expect("temporary folder");
+    let (data, address) = (folder.path().join("data"), free_address().await);
+    let first = Member {
+        peer: address.to_string(),
+        ..old[0].member()
+    };
+    let identity = StoreIdentity::new(node::CLUSTER, first.id);
+    let store = NodeStore::open(&data, &identity, StoreOptions::default()).expect("new store");
+    for id in [PartitionId::CATALOG, GROUP] {
+        let group = old[leader(&old, id).await].group(id);
+        group.start_epoch().await.expect("epoch");
+        let mut copy = StateCopy::of(&group, folder.path()).await.expect("a copy");
+        copy.complete().await.expect("undamaged");
+        let former = restore_partition(&store, id, copy.path(), &first, 1).expect("restored");
+        remember_former_members(&data, &former, true).expect("written");
+    }
+    drop(store);
+    let config = ReplicaConfig::new(first.id, node::CLUSTER, address);
+    let restored = node::start(config, &data).await.expect("start");
+    for node in &old {
+        let search = async {
+            while node.replica().others().callers.is_empty() {
+                restored.ask_others().await;
+                node.replica().ask_others().await;
+            }
+        };
+        let found = tokio::time::timeout(PATIENCE, search).await;
+        found.expect("found in time");
+        let found = node.replica().others().callers;
+        let expected = "node 1 at 127.0.0.1 belongs to another cluster";
+        assert!(found[0].starts_with(expected), "{found:?}");
+    }
+    restored.stop().await;
+    stop(&mut old).await;
 }
