@@ -29,12 +29,9 @@ impl Connections {
     }
 }
 
-/// Raises the process's limit of open files as far as necessary and allowed. Shells usually start processes with a
-/// limit of 1,024. Returns the number of connections that the new limit allows.
-pub fn allow_connections() -> Connections {
-    // `within` gives gRPC only a quarter of the files, so a quarter must be enough for all gRPC connections.
-    let wanted = (HTTP_CONNECTIONS_MAX.max(CONNECTIONS_MAX * 3) + CONNECTIONS_MAX) as u64;
-    let wanted = wanted + FILES_SPARE;
+/// Raises the process's limit of open files to `wanted`, as far as that is allowed. Shells usually start processes with a
+/// limit of 1,024. Returns the new limit.
+pub fn allow_files(wanted: u64) -> u64 {
     let now = getrlimit(Resource::Nofile);
     let most = now.maximum.map_or(wanted, |most| most.min(wanted));
     if now.current.is_some_and(|current| current < most) {
@@ -46,7 +43,15 @@ pub fn allow_connections() -> Connections {
             tracing::warn!(%error, "cannot raise the limit of open files");
         }
     }
-    let allowed = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
+}
+
+/// Raises the limit of open files for the public ports. Returns the number of connections that the new limit allows.
+pub fn allow_connections() -> Connections {
+    // `within` gives gRPC only a quarter of the files, so a quarter must be enough for all gRPC connections.
+    let wanted = (HTTP_CONNECTIONS_MAX.max(CONNECTIONS_MAX * 3) + CONNECTIONS_MAX) as u64;
+    let wanted = wanted + FILES_SPARE;
+    let allowed = allow_files(wanted);
     let connections = Connections::within(allowed);
     if allowed < wanted {
         let Connections { grpc, http } = connections;

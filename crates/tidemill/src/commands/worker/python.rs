@@ -3,10 +3,9 @@
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use clap::Args;
-use rustix::process::{
-    Resource, Rlimit, Signal, getpgrp, getpid, getrlimit, kill_current_process_group, setrlimit,
-};
+use rustix::process::{Signal, getpgrp, getpid, kill_current_process_group};
 use tidemill_flow::python::{COMPONENT, FUNCTION};
+use tidemill_node::files::allow_files;
 use tidemill_python::{Code, EnvironmentOptions, Environments, Host, HostOptions, Loaded, Sandbox};
 use tidemill_sdk::{Client, TaskContext, Worker};
 use tidemill_types::limits::{PYTHON_MEMORY_MIB_DEFAULT, WORKER_NAME_CHARS_MAX};
@@ -98,7 +97,7 @@ impl Python {
             end_with_server();
         }
         log_to_stderr(!belongs_to_server)?;
-        allow_files(self.concurrency);
+        allow_files(FILES + FILES_PER_RUN * u64::from(self.concurrency));
         let folder = match self.folder {
             Some(folder) => std::path::absolute(folder)?,
             None => default_folder()?,
@@ -197,22 +196,6 @@ fn end_with_server() {
         }
         std::process::exit(1);
     });
-}
-
-/// Raises the limit of open files as far as necessary and allowed.
-fn allow_files(concurrency: u32) {
-    let now = getrlimit(Resource::Nofile);
-    let wanted = FILES + FILES_PER_RUN * u64::from(concurrency);
-    let most = now.maximum.map_or(wanted, |most| most.min(wanted));
-    if now.current.is_some_and(|current| current < most) {
-        let raised = Rlimit {
-            current: Some(most),
-            maximum: now.maximum,
-        };
-        if let Err(error) = setrlimit(Resource::Nofile, raised) {
-            tracing::warn!(%error, "cannot raise the limit of open files");
-        }
-    }
 }
 
 /// Loads a file, so that the operator learns of a missing Python before the first flow needs it.
