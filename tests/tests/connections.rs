@@ -297,6 +297,13 @@ async fn secret_reaches_its_api_until_it_is_revoked_and_survives_a_new_key() -> 
     ensure!(cli.json(&["secrets", "rotate"]).await?["changed"] == 0);
     ensure!(apply(&cli, &document).await? == "shop: unchanged\n");
     std::fs::write(&file, KEYS[1])?;
+    let config = cluster.node(3).config.display().to_string();
+    let check = ["server", "--config", &config, "--check-config"];
+    until("the check accepts the new key alone", async || {
+        let output = cli.run(&check).await.ok()?;
+        (output.code == 0 && !output.stderr.contains("Not checked")).then_some(())
+    })
+    .await?;
     for id in 1..=3 {
         restart(&mut cluster, id).await?;
     }
@@ -321,8 +328,13 @@ async fn secret_reaches_its_api_until_it_is_revoked_and_survives_a_new_key() -> 
         "{output}"
     );
 
-    // A node with a wrong key reports it when it starts.
+    // A node with a wrong key reports it when it starts, and the check does so before.
     std::fs::write(&file, KEYS[2])?;
+    let output = cli.run(&check).await?;
+    ensure!(
+        output.code != 0 && output.stderr.contains("need the key with the id"),
+        "{output}"
+    );
     restart(&mut cluster, 3).await?;
     let node = cluster.node(3);
     until("the error about the wrong key", async || {

@@ -221,6 +221,12 @@ fn no_key() -> AskError {
     AskError::Rejected(Rejection::NoSecretsKey(reason.to_owned()))
 }
 
+/// Returns the id of the root key that [`check_keys`] requires, according to the rows that this node has applied.
+pub fn needed_key(node: &Node) -> Option<String> {
+    let seals = rows::seals(&rows::applied(&node.catalog), TenantId::DEFAULT);
+    seals.ok()?.seals.pop().map(|seal| seal.root)
+}
+
 /// Compares the keys of this node with those of the cluster. If they do not fit, writes the reason into the log and into
 /// `fault`, and sets a metric. Otherwise, nobody would notice before a flow needs a secret.
 pub fn check_keys(

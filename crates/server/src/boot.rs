@@ -9,6 +9,7 @@
 
 pub(crate) mod copied;
 mod levels;
+mod needed_key;
 mod space;
 mod syncs;
 
@@ -75,7 +76,10 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic_health::{pb::health_server::HealthServer, server::HealthReporter};
 
-use self::{copied::Copied, levels::levels, space::watch_space, syncs::watch_syncs};
+use self::{
+    copied::Copied, levels::levels, needed_key::record_needed_key, space::watch_space,
+    syncs::watch_syncs,
+};
 use crate::journal;
 
 /// Delay between two attempts to join the cluster.
@@ -358,6 +362,7 @@ pub async fn start_unless(
     actors.push(access::follow(&node, stop.clone()));
     actors.push(admin::serve(&node, stop.clone()));
     actors.push(secrets::check_keys(&node, &faults, stop.clone()));
+    actors.push(record_needed_key(&node, stop.clone()));
     actors.push(journal::keep(&node, &faults, stop.clone()));
     let gateway = GatewayState::new(Arc::clone(&node));
     peer_routes.set(gateway::peer_routes(&gateway, access));

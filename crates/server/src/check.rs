@@ -1,6 +1,9 @@
 //! Checks what a configuration refers to, without starting the node.
 
-use std::net::{SocketAddr, TcpListener};
+use std::{
+    net::{SocketAddr, TcpListener},
+    path::Path,
+};
 
 use anyhow::{Context as _, ensure};
 use tidemill_access::secrets::RootKeys;
@@ -10,11 +13,12 @@ use tidemill_store::StoreIdentity;
 
 /// Reads and checks the files that the configuration names: certificates, keys, and those of single sign-on. Runs
 /// `secrets.key_command`, if there is one. Also checks the addresses of the ports, and whether the data directory belongs
-/// to this node and has the configured number of partitions. Changes nothing, and also works while the node runs.
+/// to this node and has the configured number of partitions and the configured key for secrets. Changes nothing, and also
+/// works while the node runs. Returns a sentence if something could not be checked.
 ///
 /// # Errors
 /// The first problem.
-pub async fn check_files(config: &Config) -> anyhow::Result<()> {
+pub async fn check_files(config: &Config) -> anyhow::Result<Option<String>> {
     check_addresses([
         ("listen.grpc", config.grpc),
         ("listen.http", config.http),
@@ -24,8 +28,30 @@ pub async fn check_files(config: &Config) -> anyhow::Result<()> {
     config.check_partitions(StoreIdentity::partitions(&config.data_dir))?;
     Certificates::load(config).await?;
     gateway::oidc::prepare(config).await?;
-    RootKeys::load(config.secrets.as_ref(), &config.data_dir).await?;
-    Ok(())
+    let keys = RootKeys::load(config.secrets.as_ref(), &config.data_dir).await?;
+    check_keys(&keys.ids(), &config.data_dir)
+}
+
+/// Checks that one of the keys with these ids opens the secrets of the cluster. Returns a sentence if that is unknown.
+fn check_keys(ids: &[String], dir: &Path) -> anyhow::Result<Option<String>> {
+    let Some(needed) = StoreIdentity::key(dir)? else {
+        let dir = dir.display();
+        let unknown = format!(
+            "Not checked: whether [secrets] has the key of the cluster, because the node has not recorded one in {dir} \
+             yet. After its start, `tidemill cluster status` reports a wrong key."
+        );
+        return Ok((!ids.is_empty()).then_some(unknown));
+    };
+    let found = match ids {
+        [] => "no key".to_owned(),
+        ids => format!("only {}", ids.join(", ")),
+    };
+    ensure!(
+        ids.contains(&needed),
+        "[secrets]: the secrets of this cluster need the key with the id {needed}, but the configuration has {found}; \
+         copy the key from another node, or keep the old key until `tidemill secrets rotate` has ended"
+    );
+    Ok(None)
 }
 
 /// Checks that this machine has the addresses, and that no two ports are the same.
@@ -88,6 +114,24 @@ mod tests {
         check_files(&config).await.expect("the right number");
         (config.partitions, config.partitions_chosen) = (1, false);
         check_files(&config).await.expect("no number is configured");
+    }
+
+    #[test]
+    fn key_is_compared_or_reported_as_not_checked() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let check = |ids: &[&str]| {
+            let ids: Vec<String> = ids.iter().map(ToString::to_string).collect();
+            check_keys(&ids, dir.path()).map_err(|error| error.to_string())
+        };
+        assert_eq!(check(&[]), Ok(None));
+        let note = check(&["a1"]).expect("a new node").expect("a note");
+        assert!(note.starts_with("Not checked"), "{note}");
+        StoreIdentity::note_key(dir.path(), "a1").expect("a file");
+        assert_eq!(check(&["b2", "a1"]), Ok(None));
+        for (ids, found) in [(&["b2"][..], "has only b2"), (&[], "has no key")] {
+            let error = check(ids).expect_err(found);
+            assert!(error.contains("id a1") && error.contains(found), "{error}");
+        }
     }
 
     #[test]

@@ -15,6 +15,8 @@ pub const FORMAT: u32 = 3;
 pub(crate) const FILE: &str = "IDENTITY";
 /// Name of the file with the number of partitions.
 const PARTITIONS: &str = "PARTITIONS";
+/// Name of the file with the id of the key for secrets. The id reveals nothing about the key.
+const KEY_ID: &str = "SECRETS_KEY_ID";
 /// Name of the folder with the state of each partition. Their folders have their numbers as names.
 pub(crate) const STATES: &str = "state";
 
@@ -142,6 +144,27 @@ impl StoreIdentity {
             return Ok(());
         }
         file::replace(&dir.join(PARTITIONS), format!("{partitions}\n").as_bytes())
+    }
+
+    /// Returns the id of the key that the secrets of the cluster need, if the node has recorded it. Works while a node uses
+    /// the directory.
+    ///
+    /// # Errors
+    /// [`StoreError`] if the file cannot be read.
+    pub fn key(dir: &Path) -> Result<Option<String>, StoreError> {
+        let bytes = file::read(&dir.join(KEY_ID))?;
+        Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).trim().to_owned()))
+    }
+
+    /// Records the id of the key that the secrets of the cluster need.
+    ///
+    /// # Errors
+    /// [`StoreError`] if the file cannot be written.
+    pub fn note_key(dir: &Path, id: &str) -> Result<(), StoreError> {
+        if Self::key(dir).is_ok_and(|known| known.as_deref() == Some(id)) {
+            return Ok(());
+        }
+        file::replace(&dir.join(KEY_ID), format!("{id}\n").as_bytes())
     }
 
     /// Writes the identity file. Call this before any other file is created in the directory.

@@ -81,7 +81,11 @@ impl Server {
         if self.check_config {
             config.refuse_open_ports().map_err(open_port)?;
             let checked = tidemill_server::check_files(&config).await;
-            checked.map_err(|error| Failure::failed("CONFIG", format!("{error:#}")))?;
+            let unchecked =
+                checked.map_err(|error| Failure::failed("CONFIG", format!("{error:#}")))?;
+            if let Some(note) = unchecked {
+                context.output.note(note);
+            }
             for name in &config.unknown_variables {
                 let note = format!("The environment variable {name} sets no option.");
                 context.output.note(note);
