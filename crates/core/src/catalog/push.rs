@@ -5,10 +5,11 @@ use prost::Message as _;
 use serde_json::{Value, json};
 use tidemill_api::v1::PushCodeRequest;
 use tidemill_flow::python::{self, PushedCode};
-use tidemill_rows::table::FlowRow;
+use tidemill_rows::table::{FlowRow, FlowVersionRow, flow_version_key};
 use tidemill_types::{
     FlowId, Scope,
     environment::qualified,
+    flow::FlowDocument,
     limits::{PYTHON_MEMORY_MIB_DEFAULT, PYTHON_TIME_MS_DEFAULT},
 };
 
@@ -70,11 +71,8 @@ impl Catalog {
     ) -> Result<CatalogReply, DecideError> {
         let request_id = &request.request_id;
         let (drafted, environment) = match self.find(scope, &request.flow, rows) {
-            Ok(FlowIn {
-                flow: id,
-                row,
-                environment,
-            }) => {
+            Ok(found) => {
+                let id = found.flow;
                 let mut document = parse_draft(id, &self.draft(id, rows)?)?;
                 let replaced = code.replace_in(&mut document, &request.node);
                 replaced.map_err(|reason| Rejection::invalid("node", reason))?;
@@ -85,9 +83,10 @@ impl Catalog {
                     return Err(Rejection::invalid("schedule", reason).into());
                 }
                 let draft = Draft::check(&document)?;
+                self.require_only_code(&found, &document, request, code, rows)?;
                 (
-                    self.replace_draft(scope, id, row, draft, request_id, rows)?,
-                    environment,
+                    self.replace_draft(scope, id, found.row, draft, request_id, rows)?,
+                    found.environment,
                 )
             }
             Err(DecideError::Rejected(Rejection::FlowNotFound(name)))
@@ -137,6 +136,38 @@ impl Catalog {
             version,
             ..drafted
         })
+    }
+
+    /// Rejects a push that would start other changes of the draft together with the code, if the tenant has environments.
+    /// They all share the draft, so somebody who may work only in another one could have made these changes.
+    fn require_only_code(
+        &self,
+        found: &FlowIn,
+        draft: &FlowDocument,
+        request: &PushCodeRequest,
+        code: &PushedCode,
+        rows: &dyn Rows,
+    ) -> Result<(), DecideError> {
+        let resources = Resources::new(found.row.tenant, &self.writes, rows);
+        if request.no_start || resources.environments()?.is_empty() {
+            return Ok(());
+        }
+        let (_, deployment) = self.deployment_or_new(found, rows)?;
+        let key = flow_version_key(found.flow, deployment.last_active());
+        let mut known = match self.writes.read::<FlowVersionRow>(rows, &key)? {
+            Some(version) => parse_draft(found.flow, &version.document)?,
+            None => code.new_flow(&found.row.name),
+        };
+        known.name.clone_from(&draft.name);
+        if code.replace_in(&mut known, &request.node).is_ok() && known == *draft {
+            return Ok(());
+        }
+        let name = found.name();
+        let reason = format!(
+            "the draft has other changes than this code, which {name} has not run yet, and all environments share it: push \
+             with --no-start, check the version with `tidemill flow get`, and start it with `tidemill deploy`"
+        );
+        Err(Rejection::invalid("flow", reason).into())
     }
 
     /// Creates a flow that runs only this code.

@@ -121,6 +121,44 @@ fn same_file_again_changes_nothing_and_another_replaces_the_version() {
 }
 
 #[test]
+fn push_starts_no_other_changes_of_a_draft_that_environments_share() {
+    let mut bench = Bench::new();
+    let staging = tidemill_api::v1::Environment::default();
+    bench.store("staging", staging).expect("created");
+    let edited = |id: &str| PushCodeRequest {
+        source: format!("{SOURCE} # {id}"),
+        ..signup(id)
+    };
+    for (activation, id) in [(1, "a"), (2, "b")] {
+        let flow = bench.push(edited(id)).expect("only code").flow;
+        bench
+            .ask(CatalogCommand::Armed { flow, activation })
+            .expect("accepted");
+    }
+    let flow = FlowId::new(1, PartitionId(1), 7);
+    let draft = bench.catalog.draft(flow, &bench.rows).expect("a draft");
+    let mut draft: serde_json::Value = serde_json::from_slice(&draft).expect("JSON");
+    let nodes = draft["graph"]["nodes"].as_array_mut().expect("nodes");
+    let first = nodes[0]["id"].clone();
+    nodes.push(serde_json::json!({"id": "leak", "componentId": "c", "function": "f"}));
+    let edges = draft["graph"]["edges"].as_array_mut().expect("edges");
+    edges.push(serde_json::json!({"source": first, "target": "leak"}));
+    bench.apply(&draft.to_string());
+    for name in ["signup", "signup@staging"] {
+        let request = PushCodeRequest {
+            flow: name.into(),
+            ..edited("c")
+        };
+        bench.rejects(&Scope::open(), request, "flow");
+    }
+    let published = bench.push(PushCodeRequest {
+        no_start: true,
+        ..edited("d")
+    });
+    assert_eq!(published.expect("published").version, 3);
+}
+
+#[test]
 fn rejected_push_leaves_nothing_behind_and_names_the_field() {
     let mut bench = Bench::new();
     let open = Scope::open();
