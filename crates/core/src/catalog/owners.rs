@@ -23,7 +23,7 @@ use super::{Catalog, FlowIn, fingerprint};
 use crate::{
     DecideError, Rejection,
     command::{CatalogEffect, CatalogReply},
-    owners::may_take_over,
+    owners::{CONTROL, may_take_over, require_in},
     resource::{Resources, micros},
     write_buffer::{Damage, Rows},
 };
@@ -58,7 +58,7 @@ impl Catalog {
         let before = self.existing_owners(&row, rows)?;
         let change = (("add", &**add), &**remove);
         let owners = self.owners_after(scope.tenant, &row.creator, &before, change, rows)?;
-        check_removal(scope, &row.creator, &before, &owners)?;
+        self.check_removal(scope, (id, &row), &before, &owners, rows)?;
         let changed = owners != row.owners;
         if changed {
             self.set_owners(scope, id, row, owners, request_id, rows)?;
@@ -75,7 +75,7 @@ impl Catalog {
     pub(super) fn replaced_owners(
         &self,
         scope: &Scope,
-        row: &FlowRow,
+        (id, row): (FlowId, &FlowRow),
         given: &[FlowOwner],
         rows: &dyn Rows,
     ) -> Result<FlowOwners, DecideError> {
@@ -89,8 +89,45 @@ impl Catalog {
         let removed: Vec<FlowOwner> = removed.filter(|owner| !given.contains(owner)).collect();
         let after = (("owners", given), removed.as_slice());
         let owners = self.owners_after(scope.tenant, &row.creator, &before, after, rows)?;
-        check_removal(scope, &row.creator, &before, &owners)?;
+        self.check_removal(scope, (id, row), &before, &owners, rows)?;
         Ok(owners)
+    }
+
+    /// Checks that the caller takes the flow away from nobody: without the permission `access.write`, only the creator of a
+    /// flow may remove the tenant and other accounts from its owners. Otherwise, everybody could add themselves, and then remove
+    /// all others.
+    fn check_removal(
+        &self,
+        scope: &Scope,
+        (id, row): (FlowId, &FlowRow),
+        before: &FlowOwners,
+        after: &FlowOwners,
+        rows: &dyn Rows,
+    ) -> Result<(), DecideError> {
+        let actor: &str = &scope.actor;
+        let mut others = before.accounts.iter().filter(|owner| *owner != actor);
+        let removes_others = after.is_private && !before.is_private
+            || others.any(|owner| !after.accounts.contains(owner));
+        if !removes_others || may_take_over(scope) {
+            return Ok(());
+        }
+        // A new account can have the name of a deleted creator.
+        if actor != row.creator || !before.accounts.iter().any(|owner| owner == actor) {
+            return Err(Rejection::PermissionMissing {
+                actor: actor.to_owned(),
+                what: "remove others from the owners of a flow that somebody else has created",
+                permission: "access.write",
+            }
+            .into());
+        }
+        // Those who run the flow in another environment could neither see nor stop it any more.
+        for id in row.deployment_ids(id) {
+            let deployment = self.deployment(id, rows)?;
+            if deployment.activation > 0 {
+                require_in(scope, CONTROL, &deployment.environment)?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the owners of a new flow. By default, these are the caller and the tenant.
@@ -369,31 +406,6 @@ impl Catalog {
         let stored = resources.stored(&id)?;
         Ok(stored.map(|account| account.created_at.as_ref().map(micros).unwrap_or_default()))
     }
-}
-
-/// Checks that the caller takes the flow away from nobody: without the permission `access.write`, only the creator of a flow
-/// may remove the tenant and other accounts from its owners. Otherwise, everybody could add themselves, and then remove all
-/// others.
-fn check_removal(
-    scope: &Scope,
-    creator: &str,
-    before: &FlowOwners,
-    after: &FlowOwners,
-) -> Result<(), Rejection> {
-    let actor: &str = &scope.actor;
-    // A new account can have the name of a deleted creator.
-    let is_creator = actor == creator && before.accounts.iter().any(|owner| owner == actor);
-    let mut others = before.accounts.iter().filter(|owner| *owner != actor);
-    let removes_others = after.is_private && !before.is_private
-        || others.any(|owner| !after.accounts.contains(owner));
-    if removes_others && !is_creator && !may_take_over(scope) {
-        return Err(Rejection::PermissionMissing {
-            actor: actor.to_owned(),
-            what: "remove others from the owners of a flow that somebody else has created",
-            permission: "access.write",
-        });
-    }
-    Ok(())
 }
 
 /// Returns the value of an owner's row in the index of private flows. It tells whether this account has created the flow. Rows

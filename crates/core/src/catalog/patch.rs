@@ -46,7 +46,7 @@ impl Catalog {
         // Checked first, so that a rejected request changes nothing.
         let owners = match owners.as_slice() {
             [] => None,
-            given => Some(self.replaced_owners(&scope, &row, given, rows)?),
+            given => Some(self.replaced_owners(&scope, (id, &row), given, rows)?),
         };
         let mut reply = self.replace_draft(&scope, id, row, draft, &request_id, rows)?;
         if let (Some(owners), Some(row)) = (owners, self.flow(id, rows)?)

@@ -319,6 +319,45 @@ fn grant_for_staging_changes_nothing_that_runs_in_default() {
 }
 
 #[test]
+fn creator_with_a_grant_for_staging_cannot_hide_what_runs_in_default() {
+    let mut bench = Bench::with_versions(0);
+    bench.store("ada", user(&[])).expect("created");
+    let ada = Scope {
+        actor: "user:ada".into(),
+        ..of_staging()
+    };
+    let document = tidemill_flow::parse(DOCUMENT).expect("valid").remove(0);
+    let apply = crate::command::ApplyFlow {
+        scope: ada.clone(),
+        document: Box::new(document),
+        source: String::new(),
+        flow: None,
+        expected_revision: 0,
+        create_only: false,
+        request_id: "apply".into(),
+        entropy: 1,
+        partitions: 1,
+        owners: Vec::new(),
+    };
+    bench.ask(CatalogCommand::Apply(apply)).expect("created");
+    bench.publish().expect("published");
+    bench.deploy(to("orders")).expect("started");
+    let request = ChangeFlowOwnersRequest {
+        flow: "orders".into(),
+        add: Vec::new(),
+        remove: vec![FlowOwner {
+            r#type: "tenant".into(),
+            name: String::new(),
+        }],
+        request_id: "private".into(),
+    };
+    assert!(is_elsewhere(bench.ask(CatalogCommand::ChangeOwners {
+        scope: ada,
+        request
+    })));
+}
+
+#[test]
 fn grant_for_staging_cannot_be_widened_by_its_owner() {
     let mut bench = Bench::with_versions(0);
     let limited = |role: &str, environment: &str| User {
