@@ -365,13 +365,16 @@ async fn workers_of_default_never_get_steps_of_staging() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn python_code_has_its_own_settings_in_each_environment() -> Result<()> {
+async fn python_code_has_its_own_settings_and_memory_in_each_environment() -> Result<()> {
     let cluster = Cluster::builder(1)
         .settings("[python]\nenabled = true")
         .start()
         .await?;
     let folder = tempfile::tempdir()?;
-    let code = "def workflow(_request, settings):\n    return {'status_code': 200, 'body': settings.get('region', 'none')}\n";
+    // All runs that are forked from one process share this memory.
+    let code = "import mmap\nshared = mmap.mmap(-1, 4)\ndef workflow(_request, settings):\n    \
+                if shared[0] == 0: shared[:] = settings.get('region', 'none').encode()\n    \
+                return {'status_code': 200, 'body': shared[:].decode()}\n";
     for (name, text) in [
         ("staging.yaml", ENVIRONMENT),
         ("where.py", code),

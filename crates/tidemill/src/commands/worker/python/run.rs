@@ -64,8 +64,9 @@ impl Runner {
         };
         let memory_mib = fields.memory_mib.unwrap_or(PYTHON_MEMORY_MIB_DEFAULT);
         let code = Code {
-            // Versions with the same source may have different names, which tracebacks show.
-            id: format!("{} {}", fields.code, fields.file),
+            // Runs share what the top of the file has opened, so each flow and environment loads it anew. Versions with the
+            // same source may have different names, which tracebacks show.
+            id: format!("{} {} {}", task.task().flow_id, fields.code, fields.file),
             file: fields.file,
             source: source.source,
         };
