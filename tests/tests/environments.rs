@@ -128,6 +128,8 @@ async fn run_in(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn change_goes_from_staging_to_production_and_back() -> Result<()> {
     let mut team = Team::start(3).await?;
+    let typo = team.run("apply -f . --environment stagign").await?;
+    ensure!(typo.code != 0 && typo.stdout.is_empty(), "{typo}");
     let pipeline = "apply -f . --start --environment staging";
     team.expect(pipeline, "orders@staging: started version 1")
         .await?;

@@ -118,9 +118,19 @@ impl Context {
         self.client_with(self.token()?).await
     }
 
+    /// Connects to the cluster. Names without an environment belong to this one.
+    pub async fn client_in(&self, environment: &str) -> Result<Client, Failure> {
+        let client = self.configure(Client::builder(&self.endpoints), self.token()?)?;
+        self.connect(client.environment(environment)).await
+    }
+
     /// Connects to the cluster with this token, or without one. Waits for a server that has just been started.
     pub async fn client_with(&self, token: Option<Token>) -> Result<Client, Failure> {
         let client = self.configure(Client::builder(&self.endpoints), token)?;
+        self.connect(client).await
+    }
+
+    async fn connect(&self, client: ClientBuilder) -> Result<Client, Failure> {
         let connect = async || client.clone().connect().await.map_err(Failure::from);
         self.until_reached(connect).await
     }

@@ -38,17 +38,14 @@ pub fn qualified(name: &str, environment: &str) -> String {
     }
 }
 
-/// Returns a name in this environment, unless it ends with one already.
+/// Returns a name in this environment, unless it ends with it or with `default`. Any other end may be part of a plain name:
+/// only the server knows that, and a command for `staging` must never act on production.
 #[must_use]
 pub fn by_default(name: &str, environment: &str) -> String {
-    qualified(
-        name,
-        if split(name).is_some() {
-            ""
-        } else {
-            environment
-        },
-    )
+    match split(name) {
+        Some((_, end)) if end.is_empty() || end == environment => name.to_owned(),
+        _ => qualified(name, environment),
+    }
 }
 
 /// Returns an environment as it is stored: empty for `default`.
@@ -107,6 +104,9 @@ mod tests {
             by_default("ada@example.com", "staging"),
             "ada@example.com@staging"
         );
-        assert_eq!(by_default("crm@test", "staging"), "crm@test");
+        assert_eq!(by_default("sync@eu", "staging"), "sync@eu@staging");
+        for kept in ["crm@staging", "crm@default"] {
+            assert_eq!(by_default(kept, "staging"), kept);
+        }
     }
 }

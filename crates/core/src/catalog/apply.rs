@@ -274,6 +274,10 @@ impl Catalog {
         }
         let found = self.find(scope, flow, rows)?;
         let (id, is_whole) = (found.flow, found.environment.is_empty());
+        if is_whole && flow.ends_with("@default") && !found.row.deployments.is_empty() {
+            let reason = "cannot leave only the environment default: stop it there, or delete it in all without `@default`";
+            return Err(Rejection::invalid("flow", reason).into());
+        }
         let ids: Vec<FlowId> = match is_whole {
             true => found.row.deployment_ids(id).collect(),
             false => found.deployment_id().into_iter().collect(),

@@ -62,7 +62,8 @@ pub struct Deploy {
 
 impl Deploy {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
-        let client = context.client().await?;
+        let to = environment::shown(self.to.as_deref().unwrap_or(&context.environment));
+        let client = context.client_in(to).await?;
         let from = self.from.clone().unwrap_or_default();
         let mut names = Vec::new();
         for flow in &self.flows {
@@ -71,7 +72,6 @@ impl Deploy {
         if self.flows.is_empty() {
             let flows = all_flows(&client, &from).await?;
             let running = flows.iter().filter(|flow| flow.active_version != 0);
-            let to = environment::shown(self.to.as_deref().unwrap_or(&context.environment));
             names.extend(running.map(|flow| format!("{}@{to}", plain_name(flow))));
         }
         if names.is_empty() {

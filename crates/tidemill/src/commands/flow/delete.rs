@@ -3,6 +3,7 @@
 use clap::Args;
 use serde_json::json;
 use tidemill_sdk::api::DeleteFlowRequest;
+use tidemill_types::environment;
 
 use super::RequestId;
 use crate::{context::Context, failure::Failure};
@@ -20,7 +21,8 @@ impl Delete {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
         context
             .send(DeleteFlowRequest {
-                flow: self.flow.clone(),
+                // Also for an id, which alone may mean the flow in all environments.
+                flow: environment::by_default(&self.flow, &context.environment),
                 request_id: self.request.request_id,
             })
             .await?;

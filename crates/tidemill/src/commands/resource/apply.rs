@@ -5,7 +5,7 @@ use serde_json::json;
 use tidemill_flow::canonical_json;
 use tidemill_sdk::{
     Client,
-    api::{ApplyFlowRequest, ApplyResourceRequest},
+    api::{ApplyFlowRequest, ApplyResourceRequest, GetResourceRequest},
 };
 
 use super::{
@@ -43,6 +43,7 @@ impl Apply {
         let documents = read_for(context, &self.files)?;
         self.starting.check(&documents)?;
         let client = context.client().await?;
+        require_environment(&client, context, &documents).await?;
         let mut failed = Vec::new();
         for document in &documents {
             let mut notes = Vec::new();
@@ -84,6 +85,21 @@ impl Apply {
             None => Ok(()),
         }
     }
+}
+
+/// Fails if neither the server nor the documents have the chosen environment. Its name would become part of plain names.
+async fn require_environment(
+    client: &Client,
+    context: &Context,
+    documents: &[Document],
+) -> Result<(), Failure> {
+    let (kind, name) = ("environment", &context.environment);
+    let is_applied = |one: &Document| one.kind() == kind && one.name() == name;
+    if !name.is_empty() && !documents.iter().any(is_applied) {
+        let (kind, name) = (kind.to_owned(), name.clone());
+        client.send(GetResourceRequest { kind, name }).await?;
+    }
+    Ok(())
 }
 
 /// Returns whether the document was created, and whether it was changed. Adds what else the server says to `notes`.

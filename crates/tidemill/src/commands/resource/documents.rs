@@ -167,7 +167,7 @@ fn read(
         if let Some((kind, name)) = name_in_environment(&value).filter(|_| !environment.is_empty())
         {
             let own = environment::by_default(&name, environment);
-            let is_other = environment::split(&own)
+            let is_other = environment::split(&name)
                 .is_some_and(|(_, end)| end != environment::stored(environment));
             if is_other || (own != name && named.contains(&(kind, own.clone()))) {
                 skipped.push(name);

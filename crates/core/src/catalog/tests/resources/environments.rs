@@ -209,6 +209,11 @@ fn flow_leaves_one_environment_or_all() {
     bench
         .stop_as(Scope::open(), "orders@staging")
         .expect("stopped");
+    let only_default = bench.delete_as(Scope::open(), "orders@default");
+    assert!(
+        matches!(only_default, Err(Rejection::Invalid { .. })),
+        "{only_default:?}"
+    );
     bench.delete_as(Scope::open(), "orders").expect("deleted");
     assert_eq!(
         (bench.keys(Table::Deployment), bench.keys(Table::Reference)),
