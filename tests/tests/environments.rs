@@ -229,8 +229,8 @@ async fn prune_stops_only_the_flows_of_its_group_and_environment() -> Result<()>
     team.write("old", &logging("old"))?;
     let pipeline = "apply -f . --start --prune shop --environment staging";
     team.expect(pipeline, "old@staging: started").await?;
-    team.expect("apply -f . --start --prune shop", "old: started")
-        .await?;
+    team.expect("apply -f crm.yaml", "crm: created").await?;
+    team.expect("deploy --from staging", "old: started").await?;
     let by_hand = [
         "flow",
         "apply",
@@ -300,6 +300,20 @@ async fn prune_stops_only_the_flows_of_its_group_and_environment() -> Result<()>
         listed["flows"][2]["deployments"][1]["environment"] == "staging",
         "{listed}"
     );
+
+    // The removal reaches production, because the promotion has brought the group there.
+    let kept = team.run("deploy --from staging").await?.success()?;
+    ensure!(kept.stderr.contains("old: keeps running"), "{kept}");
+    team.expect(
+        "deploy --from staging --prune shop --dry-run",
+        "old: would be stopped",
+    )
+    .await?;
+    team.expect(
+        "deploy --from staging --prune shop",
+        "old: stopped, because it does not run in staging",
+    )
+    .await?;
     Ok(())
 }
 

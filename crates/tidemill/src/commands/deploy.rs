@@ -1,10 +1,14 @@
 //! `tidemill deploy`, and the part that `tidemill apply --start` shares with it.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use clap::{ArgGroup, Args};
 use serde_json::json;
 use tidemill_sdk::{
     Client, Pages,
-    api::{DeployFlowRequest, DeployFlowResponse, Flow, ListFlowsRequest},
+    api::{
+        DeployFlowRequest, DeployFlowResponse, Flow, FlowStatus, ListFlowsRequest, StopFlowRequest,
+    },
 };
 use tidemill_types::{FlowId, environment};
 
@@ -55,6 +59,14 @@ pub struct Deploy {
     /// Start even if no worker serves a flow's components.
     #[arg(long)]
     without_workers: bool,
+    /// With --from: stop the flows of this GROUP that no longer run there. See `tidemill apply --prune`.
+    #[arg(
+        long,
+        requires = "from",
+        conflicts_with = "flows",
+        value_name = "GROUP"
+    )]
+    prune: Option<String>,
     /// Only check, and show what would change.
     #[arg(long)]
     dry_run: bool,
@@ -69,9 +81,12 @@ impl Deploy {
         for flow in &self.flows {
             names.push(self.target(flow, context)?);
         }
+        let source = match &self.from {
+            Some(from) => all_flows(&client, from).await?,
+            None => Vec::new(),
+        };
         if self.flows.is_empty() {
-            let flows = all_flows(&client, &from).await?;
-            let running = flows.iter().filter(|flow| flow.active_version != 0);
+            let running = source.iter().filter(|flow| flow.active_version != 0);
             names.extend(running.map(|flow| format!("{}@{to}", plain_name(flow))));
         }
         if names.is_empty() {
@@ -82,7 +97,16 @@ impl Deploy {
                 Failure::failed("NOTHING_RUNS", format!("no flow runs in {from}")).hint(hint),
             );
         }
-        let request = |flow| DeployFlowRequest {
+        let groups: BTreeMap<_, _> = source
+            .iter()
+            .map(|flow| (environment::qualified(plain_name(flow), to), group_of(flow)))
+            .collect();
+        let request = |flow: String| DeployFlowRequest {
+            group: groups
+                .get(shown(&flow))
+                .copied()
+                .unwrap_or_default()
+                .to_owned(),
             flow,
             version: self.flow_version.unwrap_or_default(),
             from: from.clone(),
@@ -102,7 +126,42 @@ impl Deploy {
             names.into_iter().map(request).collect(),
             manner,
         )
-        .await
+        .await?;
+        if self.flows.is_empty() {
+            self.stop_gone(&client, context, &source).await?;
+        }
+        Ok(())
+    }
+
+    /// Stops the flows of the group that were stopped in the other environment, and names those of other groups.
+    async fn stop_gone(
+        &self,
+        client: &Client,
+        context: &Context,
+        source: &[Flow],
+    ) -> Result<(), Failure> {
+        let from = self.from.as_deref().unwrap_or_default();
+        let running = source
+            .iter()
+            .filter(|flow| flow.status() != FlowStatus::Inactive);
+        let running: BTreeSet<_> = running.map(plain_name).collect();
+        for flow in all_flows(client, "").await? {
+            let group = group_of(&flow);
+            if flow.active_version == 0 || group.is_empty() || running.contains(plain_name(&flow)) {
+                continue;
+            }
+            let why = format!("it does not run in {from}");
+            if self.prune.as_deref() != Some(group) {
+                let note = format!(
+                    "{}: keeps running, but {why}; --prune {group} stops it",
+                    flow.name
+                );
+                context.output.note(printable(&note));
+            } else {
+                prune(client, context, flow, self.dry_run, &why).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the name of a flow in the environment of `--to`.
@@ -118,6 +177,42 @@ impl Deploy {
             _ => Ok(environment::by_default(flow, &context.environment)),
         }
     }
+}
+
+/// Stops a flow that has left its group, and says why.
+pub async fn prune(
+    client: &Client,
+    context: &Context,
+    flow: Flow,
+    is_dry_run: bool,
+    why: &str,
+) -> Result<(), Failure> {
+    let result = if is_dry_run {
+        "would be stopped"
+    } else {
+        "stopped"
+    };
+    if !is_dry_run {
+        let request = StopFlowRequest {
+            flow: flow.id,
+            ..StopFlowRequest::default()
+        };
+        client.send(request).await?;
+    }
+    if context.output.is_json() {
+        let line = json!({ "kind": "deployment", "name": flow.name, "result": result });
+        return context.output.stream(&line);
+    }
+    context.output.line(printable(&format!(
+        "{}: {result}, because {why}",
+        flow.name
+    )))
+}
+
+/// Returns the group that a flow has in the environment for which it was listed. Empty if it has none.
+pub fn group_of(flow: &Flow) -> &str {
+    let own = flow.deployments.iter().find(|one| one.id == flow.id);
+    own.map_or("", |one| &one.group)
 }
 
 /// How [`deploy_all`] works.
@@ -201,7 +296,7 @@ fn note_failure(
 }
 
 /// Returns one failure for all. A missing permission keeps its exit code.
-fn together(message: String, mut failed: Vec<(String, Failure)>) -> Failure {
+pub fn together(message: String, mut failed: Vec<(String, Failure)>) -> Failure {
     if failed
         .iter()
         .all(|(_, failure)| failure.exit() == Exit::NotAllowed)

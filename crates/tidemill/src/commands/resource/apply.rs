@@ -13,6 +13,7 @@ use super::{
     starting::Starting,
 };
 use crate::{
+    commands::deploy::together,
     context::Context,
     failure::{Exit, Failure},
     table::printable,
@@ -77,7 +78,7 @@ impl Apply {
         }
         if failed.len() > 1 {
             let message = format!("{} of {} documents failed", failed.len(), documents.len());
-            return Err(Failure::several(message, failed));
+            return Err(together(message, failed));
         }
         match failed.pop() {
             Some((_, only)) => Err(only),

@@ -16,9 +16,10 @@ use tidemill_types::flow::FlowDocument;
 
 use super::{
     documents::{Document, read_for},
-    starting::{Starting, show_gone},
+    starting::{GONE, Starting},
 };
 use crate::{
+    commands::deploy::prune,
     context::Context,
     failure::Failure,
     table::{Style, printable},
@@ -80,7 +81,7 @@ impl Diff {
             print(context, kind, &name, &result, &differences)?;
         }
         for flow in gone {
-            show_gone(context, &flow.name, "would be stopped")?;
+            prune(&client, context, flow, true, GONE).await?;
         }
         if self.exit_code && count > 0 {
             return Err(Failure::failed(

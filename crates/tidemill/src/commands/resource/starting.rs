@@ -3,20 +3,21 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
-use serde_json::json;
 use tidemill_sdk::{
     Client,
-    api::{DeployFlowRequest, Flow, PublishFlowRequest, StopFlowRequest},
+    api::{DeployFlowRequest, Flow, PublishFlowRequest},
 };
 use tidemill_types::environment;
 
 use super::documents::Document;
 use crate::{
-    commands::deploy::{Manner, all_flows, deploy_all, plain_name},
+    commands::deploy::{Manner, all_flows, deploy_all, group_of, plain_name, prune},
     context::Context,
     failure::Failure,
-    table::printable,
 };
+
+/// Why `--prune` stops a flow.
+pub const GONE: &str = "its file is gone";
 
 #[derive(Args, Debug)]
 pub struct Starting {
@@ -91,13 +92,7 @@ impl Starting {
         };
         deploy_all(client, context, requests, manner).await?;
         for flow in self.gone(client, documents).await? {
-            client
-                .send(StopFlowRequest {
-                    flow: flow.id,
-                    ..StopFlowRequest::default()
-                })
-                .await?;
-            show_gone(context, &flow.name, "stopped")?;
+            prune(client, context, flow, false, GONE).await?;
         }
         Ok(())
     }
@@ -114,11 +109,9 @@ impl Starting {
         let present = flows_in(documents);
         let mut flows = all_flows(client, "").await?;
         flows.retain(|flow| {
-            let is_of_group = flow
-                .deployments
-                .iter()
-                .any(|one| one.id == flow.id && one.group == *group);
-            is_of_group && flow.active_version != 0 && !present.contains(plain_name(flow))
+            group_of(flow) == group
+                && flow.active_version != 0
+                && !present.contains(plain_name(flow))
         });
         Ok(flows)
     }
@@ -129,17 +122,4 @@ fn flows_in(documents: &[Document]) -> BTreeSet<&str> {
         .iter()
         .filter(|document| matches!(document, Document::Flow(_)));
     flows.map(Document::name).collect()
-}
-
-/// Prints what happens to a flow whose file is gone.
-pub fn show_gone(context: &Context, name: &str, result: &str) -> Result<(), Failure> {
-    if context.output.is_json() {
-        return context
-            .output
-            .stream(&json!({ "kind": "deployment", "name": name, "result": result }));
-    }
-    context.output.line(format!(
-        "{}: {result}, because its file is gone",
-        printable(name)
-    ))
 }
