@@ -132,7 +132,7 @@ pub enum Rejection {
     /// Somebody has taken the version back in this environment.
     #[error(
         "version {version} of {flow} was taken back by {by}{}; publish a newer one, or insist with `tidemill deploy \
-         --flow-version {version} --force`",
+         {flow} --flow-version {version} --force`",
         because(.reason)
     )]
     TakenBack {
