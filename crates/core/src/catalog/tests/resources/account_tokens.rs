@@ -188,9 +188,7 @@ fn changes_of_accounts_and_roles_are_counted_for_access_control() {
         let row = bench.rows.get(&access_revision_key()).expect("rows");
         row.map(|bytes| bytes.to_vec())
     };
-    bench
-        .store("crm", connections::connection())
-        .expect("created");
+    bench.apply(DOCUMENT);
     assert_eq!(revision(&bench), None);
     bench.store("ada", user(&[])).expect("created");
     bench.store("ada", user(&[])).expect("accepted");
