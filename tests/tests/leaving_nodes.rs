@@ -132,8 +132,12 @@ impl Payments {
 
 async fn transfer(cluster: &Cluster, to: u64) -> Result<()> {
     let transfer = ["cluster", "transfer", "--to", &to.to_string()];
-    cluster.cli().run(&transfer).await?.success()?;
-    Ok(())
+    // On a busy machine, another node may win the election.
+    within(PATIENCE, "the transfer", async || {
+        let output = cluster.cli().run(&transfer).await.ok()?;
+        output.success().is_ok().then_some(())
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -253,6 +253,22 @@ impl ReplayedExecution {
         if step.node != record.node {
             return Err(format!("step {number} belongs to node {}", step.node));
         }
+        if kind == "step.lease_restored" {
+            let expired = step
+                .ends
+                .last()
+                .filter(|end| end.kind == "step.lease_expired" && end.attempt == record.attempt);
+            if step.state != "pending" || step.attempt != record.attempt || expired.is_none() {
+                return Err(format!(
+                    "step {number} did not wait after the expired lease of attempt {}",
+                    record.attempt
+                ));
+            }
+            // The attempt continues, so it will end again.
+            step.ends.pop();
+            step.state = "running";
+            return Ok(());
+        }
         // A built-in step may start and end at once, without a record of its start.
         let (from, to): (&[&str], &'static str) = match kind {
             "step.started" => (&["pending"], "running"),

@@ -77,6 +77,7 @@ impl Driver {
             gone: false,
             instance: 0,
             number: 0,
+            first_number: 0,
             holds: Vec::new(),
             token: 0,
             environment: Default::default(),

@@ -431,8 +431,7 @@ impl Partition {
                 Ok(PartitionReply::Completed(status))
             }
             PartitionCommand::Renew(command) => {
-                let now = self.writes.now();
-                let held = self.work.renew(&command, now);
+                let held = self.renew(&command, rows)?;
                 Ok(PartitionReply::Renewed { held })
             }
             PartitionCommand::Session(update) => {

@@ -38,8 +38,10 @@ use self::answers::{Answer, Sends};
 use crate::calls::Port;
 
 /// A client of the gRPC port that does not answer a ping within this time is disconnected.
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
+const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
+/// With the timeout, this is less than two thirds of the default lease. So the stream of a worker that is cut off ends
+/// before its leases do, and their steps are not sent into it again.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Number of bytes that one stream may send before the receiver has read them. It has room for a few typical messages.
 const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;

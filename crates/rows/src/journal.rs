@@ -172,6 +172,8 @@ pub mod kind {
     pub const STEP_REBOUND: &str = "step.rebound";
     /// The worker's lease expired, and the step is pending again.
     pub const STEP_LEASE_EXPIRED: &str = "step.lease_expired";
+    /// The worker of an expired lease has returned before another one got the step. The same attempt continues.
+    pub const STEP_LEASE_RESTORED: &str = "step.lease_restored";
     /// The worker does not have the task, or has not begun it. The step is pending again at once.
     pub const STEP_LEASE_FREED: &str = "step.lease_freed";
     /// A step failed for good and followed its error edges.

@@ -20,6 +20,7 @@ use crate::{
     token::Token,
 };
 
+mod lease;
 mod outage;
 mod outbox;
 mod outcome;
@@ -121,6 +122,8 @@ pub struct WorkerBuilder {
     instance: String,
     sessions: u64,
     environment: String,
+    confirm_deliveries: bool,
+    keep_running: bool,
 }
 
 /// A worker with valid settings.
@@ -131,6 +134,7 @@ pub struct Worker {
     functions: Functions,
     concurrency: u32,
     drain_timeout: Duration,
+    keep_running: bool,
 }
 
 impl Worker {
@@ -146,6 +150,8 @@ impl Worker {
             instance: format!("{:032x}", rand::random::<u128>()),
             sessions: 0,
             environment: String::new(),
+            confirm_deliveries: false,
+            keep_running: false,
         }
     }
 
@@ -214,6 +220,24 @@ impl WorkerBuilder {
         self
     }
 
+    /// Sets whether the server asks if the worker is there before it sends tasks. This costs a round trip. In return, tasks
+    /// for a worker whose line has broken go to another one after seconds instead of a lease, and do not count as
+    /// [possibly run](TaskContext::may_have_run). Default: false.
+    #[must_use]
+    pub fn confirm_deliveries(mut self, confirm: bool) -> Self {
+        self.confirm_deliveries = confirm;
+        self
+    }
+
+    /// Sets whether handlers continue when the worker has no connection for longer than the lease. If true,
+    /// [`TaskContext::lease_lost`] completes only when the server reports the loss. The results then count unless another
+    /// worker has got the step, but both may run it at the same time. Default: false.
+    #[must_use]
+    pub fn keep_running(mut self, keep: bool) -> Self {
+        self.keep_running = keep;
+        self
+    }
+
     /// Sets how long a graceful stop waits for handlers.
     #[must_use]
     pub fn drain_timeout(mut self, timeout: Duration) -> Self {
@@ -223,7 +247,8 @@ impl WorkerBuilder {
 
     /// Replaces a worker whose process has ended. The server then frees its leases at once, instead of waiting until they
     /// expire. Both workers must have the same `id`, of at most 64 characters, and the former one must have had at most
-    /// this number of sessions. By default, a worker replaces no other one.
+    /// this number of sessions. With a number that is too low, the server may take steps that the former one has begun as not
+    /// begun. By default, a worker replaces no other one.
     #[must_use]
     pub fn instance(mut self, id: impl Into<String>, sessions: u64) -> Self {
         self.instance = id.into();
@@ -289,11 +314,15 @@ impl WorkerBuilder {
                 instance: self.instance,
                 session: self.sessions,
                 environment: self.environment,
+                first_session: self.sessions + 1,
+                answers_pings: true,
+                confirms_deliveries: self.confirm_deliveries,
                 ..Hello::default()
             },
             functions: self.functions,
             concurrency: self.concurrency,
             drain_timeout: self.drain_timeout,
+            keep_running: self.keep_running,
         })
     }
 

@@ -22,6 +22,7 @@ pub mod fuzz;
 mod hub;
 mod inside;
 mod link;
+mod ping;
 mod poll;
 mod progress;
 mod revoked;

@@ -118,6 +118,7 @@ impl Simulation {
         let checks = &mut world.env.checks;
         let mut counts = std::mem::take(&mut checks.occurrences.counts);
         counts.insert("answers of `respond`", checks.answers.given());
+        counts.insert("leases restored", checks.completions.restored);
         counts.insert("things of another tenant named", checks.tenants.hidden);
         for (what, count) in counts {
             *world.env.counts.entry(what).or_default() += count;

@@ -11,7 +11,7 @@ use tidemill_testkit::{Options, Outcome, Simulation};
 const SEEDS: u64 = 1_000;
 
 /// Events that must happen at least once in all seeds together. Otherwise the run proves little.
-const MUST_HAPPEN: [&str; 82] = [
+const MUST_HAPPEN: [&str; 83] = [
     "all clocks jumped by hours",
     "answers lost",
     "answers with tokens lost",
@@ -56,6 +56,7 @@ const MUST_HAPPEN: [&str; 82] = [
     "leaders lost while a flow starts or stops",
     "leases expired",
     "leases freed",
+    "leases restored",
     "nodes crashed",
     "occurrences backfilled",
     "occurrences started manually",

@@ -38,6 +38,8 @@ pub enum Feature {
     /// Flows run in several environments, and versions can be taken back. An older leader would send the steps of `staging`
     /// to the workers of production, and an older node would let a grant for one environment count in all.
     Environments = 12,
+    /// Leases that have expired can be restored. An older leader would not know that their workers have begun the task.
+    LateResults = 13,
 }
 
 impl Feature {
@@ -61,7 +63,7 @@ impl Levels {
     /// The levels that this release knows. Level 0 is a cluster without any [`Feature`].
     pub const KNOWN: Self = Self {
         min: 0,
-        max: Feature::Environments.level(),
+        max: Feature::LateResults.level(),
     };
 
     /// Returns why a node with these levels cannot work in a cluster of this level, and what to do. Returns `None` if

@@ -113,7 +113,7 @@ fn hello() -> api::Hello {
         instance: "i1".to_owned(),
         session: 2,
         holds: vec![task()],
-        environment: String::new(),
+        ..api::Hello::default()
     }
 }
 
@@ -168,6 +168,7 @@ fn requests(seeds: &mut Vec<Seed>) {
         credits: Some(16),
         completions: completions(),
         renewals: renewals.clone(),
+        ..api::WorkRequest::default()
     };
     add("WorkRequest", work.encode_to_vec());
     let poll = api::PollTasksRequest {

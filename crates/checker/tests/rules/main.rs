@@ -528,3 +528,27 @@ fn request_that_arrives_again_needs_the_same_key() {
         expect(&check(&wrong), Rule::Requests, "arrived again");
     }
 }
+
+#[test]
+fn attempt_can_end_again_only_after_its_expired_lease_was_restored() {
+    let with = |kinds: &[&str]| {
+        let mut sample = Sample::valid();
+        let started = sample.at("step.started", 0);
+        for kind in kinds.iter().rev() {
+            let mut record = sample.records[started].clone();
+            (record.kind, record.actor) = (format!("step.{kind}"), "system".into());
+            sample.records.insert(started + 1, record);
+        }
+        sample.check()
+    };
+    let verdict = with(&["lease_expired", "lease_restored"]);
+    assert!(verdict.is_clean(), "{verdict}");
+    for kinds in [&["lease_freed", "lease_restored"][..], &["lease_restored"]] {
+        let verdict = with(kinds).to_string();
+        assert!(
+            verdict.contains("did not wait after the expired lease"),
+            "{verdict}"
+        );
+    }
+    assert!(!with(&["lease_expired"]).is_clean());
+}

@@ -118,7 +118,7 @@ pub enum CompletionStatus {
     Accepted,
     /// An earlier completion of the same attempt took effect.
     Already,
-    /// The worker no longer holds the lease.
+    /// The worker no longer holds the lease, and it cannot be restored.
     LeaseLost,
     /// The content was not allowed, so the step failed. Contains the reason.
     Invalid(String),

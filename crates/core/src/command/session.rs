@@ -45,6 +45,9 @@ pub struct SessionUpdate {
     pub instance: u64,
     /// Increases with each session of a worker instance. Sessions with lower numbers are no longer valid.
     pub number: u64,
+    /// Number of the first session of the worker's process. The process has begun no task since then that is missing in
+    /// `holds` and still leased. 0 if the worker does not promise this. Its leases then cannot be restored either.
+    pub first_number: u64,
     /// All tasks that the worker instance still holds. Only filled when the session is new to this leader. The leader
     /// then frees the instance's other leases.
     pub holds: Vec<TaskId>,

@@ -16,7 +16,7 @@ use tidemill_types::{
     },
 };
 
-use super::{Partition, SYSTEM, failure::note_attempt, invalid, steps::error};
+use super::{Partition, SYSTEM, failure::note_attempt, invalid, steps::error, work::Claim};
 use crate::{
     command::{CompleteTask, CompletionStatus, NotifyEnd, Outcome, OutputMessage, Targets},
     write_buffer::{Damage, Rows},
@@ -32,6 +32,7 @@ impl Partition {
         if !self.hydrate_for(command.tenant, id.execution, rows)? {
             return Ok(CompletionStatus::LeaseLost);
         }
+        self.restore_lease(&Claim::of_completion(&command), rows)?;
         let execution = &self.executions[id.execution];
         // The worker may name a step that has never existed.
         let Some(step) = execution.steps.get(&id.step) else {

@@ -166,6 +166,7 @@ impl Partition {
                 step.state = StepState::Pending;
                 step.failures = 0;
                 step.lost = 0;
+                step.expired_lease = None;
                 let error = step.error.as_ref().filter(|error| error.fatal);
                 let has_succeeded = step.protection == REQUEST_SUCCEEDED
                     || error.is_some_and(|error| SUCCEEDED.contains(&error.code.as_str()));

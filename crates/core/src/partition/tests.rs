@@ -13,6 +13,7 @@ mod failing;
 mod flowing;
 mod jumping;
 mod large;
+mod late;
 mod limits;
 mod logs;
 mod missing;
@@ -451,6 +452,7 @@ fn new_session(gateway: u64, session: u64, limit: u32) -> SessionUpdate {
         gone: false,
         instance: 0,
         number: 0,
+        first_number: 0,
         holds: Vec::new(),
         token: 0,
         environment: Default::default(),

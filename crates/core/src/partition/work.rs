@@ -20,7 +20,9 @@ use tidemill_types::{
     limits::{LEASE_MS_DEFAULT, LEASE_MS_MAX, LEASE_MS_MIN},
 };
 
+pub(super) use self::late::Claim;
 use self::{
+    gate::Gate,
     instance::Instances,
     open::OpenQueues,
     pace::Paces,
@@ -37,8 +39,10 @@ use crate::{
 };
 
 mod components;
+mod gate;
 mod grant;
 mod instance;
+mod late;
 mod open;
 mod pace;
 mod shares;
@@ -70,6 +74,8 @@ struct Session {
     held_bytes: u64,
     instance: u64,
     number: u64,
+    /// See [`LeaseRow::is_restorable`].
+    may_be_late: bool,
     token: u64,
 }
 
@@ -91,13 +97,6 @@ struct Queued {
     owner: Owner,
     /// When the step became pending.
     since: Timestamp,
-}
-
-/// Limits how many steps of one flow node run at the same time in one execution.
-#[derive(Debug, Default)]
-struct Gate {
-    running: u32,
-    held_back: VecDeque<(StepId, QueueRow)>,
 }
 
 /// The sessions, queues and leases of a partition.
@@ -261,26 +260,6 @@ impl Work {
             self.tenants.remove(tenant, is_last);
         }
         true
-    }
-
-    /// Notes that a step no longer counts for the concurrency limit of its flow node.
-    /// If the gate holds back another step, that step can now run.
-    fn leave_gate(&mut self, execution: ExecutionId, node: u32) {
-        let key = (execution, node);
-        let Some(gate) = self.gates.get_mut(&key) else {
-            return;
-        };
-        while let Some((next, row)) = gate.held_back.pop_front() {
-            if let Some((_, is_held_back @ true)) = self.gated.get_mut(&next) {
-                *is_held_back = false;
-                self.push(next, row);
-                return;
-            }
-        }
-        gate.running -= 1;
-        if gate.running == 0 {
-            self.gates.remove(&key);
-        }
     }
 
     /// Removes a step from its queue, or ends its lease.
@@ -534,6 +513,7 @@ impl Work {
             held_bytes: 0,
             instance: update.instance,
             number: update.number,
+            may_be_late: update.first_number != 0,
             token: update.token,
         };
         self.sessions.insert(update.key, session);

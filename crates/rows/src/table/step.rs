@@ -1,5 +1,7 @@
 //! Table 0x21: steps. Key: execution id, step number (4 bytes, big-endian).
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use tidemill_types::{ExecutionId, StepId, Timestamp};
 
@@ -10,7 +12,8 @@ use crate::{
 
 stored_enum! {
     /// `pending → running → succeeded | failed | dead | skipped | cancelled`,
-    /// `running → retry_wait → pending`, lease lost → `pending`, `dead → pending` by redrive.
+    /// `running → retry_wait → pending`, lease lost → `pending`, lease restored → `running`,
+    /// `dead → pending` by redrive.
     pub enum StepState {
         Pending = 1 "pending",
         Running = 2 "running",
@@ -78,6 +81,26 @@ stored! {
 }
 
 stored! {
+    /// What is needed to restore a lease that has expired.
+    pub struct ExpiredLeaseRow {
+        /// See [`LeaseRow::account`](super::LeaseRow::account).
+        account: Arc<str> = 1,
+        /// See [`LeaseRow::instance`](super::LeaseRow::instance).
+        instance: u64 = 2,
+        /// See [`LeaseRow::session`](super::LeaseRow::session).
+        session: u64 = 3,
+        /// See [`LeaseRow::lease_ms`](super::LeaseRow::lease_ms).
+        lease_ms: u32 = 4,
+        /// See [`LeaseRow::timeout_at`](super::LeaseRow::timeout_at).
+        timeout_at: Option<Timestamp> = 5,
+        /// The value of [`StepRow::may_have_run`] before the lease expired.
+        may_have_run: bool = 6,
+        /// The value of [`StepRow::unsettled_since`] before the lease expired.
+        unsettled_since: Option<Timestamp> = 7,
+    }
+}
+
+stored! {
     /// One run of a flow node on one message, or on several messages with `join: all`.
     pub struct StepRow {
         /// Index of the flow node in the plan.
@@ -134,6 +157,8 @@ stored! {
         /// When the first attempt began of which nobody knows the effect. `None` if there is none, or if a person has
         /// decided about it.
         unsettled_since: Option<Timestamp> = 24,
+        /// The lease of the last attempt, if the step is pending because it has expired, and if it can be restored.
+        expired_lease: Option<ExpiredLeaseRow> = 30,
     }
 }
 

@@ -56,6 +56,7 @@ proptest! {
             request: numbers[2],
             protection: u64::from(numbers[3]),
             unsettled_since: times.2.map(Timestamp),
+            expired_lease: times.1.map(|at| ExpiredLeaseRow { timeout_at: Some(Timestamp(at)), lease_ms: numbers[4], ..ExpiredLeaseRow::default() }),
         });
     }
 

@@ -62,6 +62,11 @@ stored! {
         /// The token with which the worker has received the task: the first 8 bytes of its hash. 0 if it had none, and in
         /// rows of older releases.
         token: u64 = 9,
+        /// Whether the lease can be restored after it has expired. Not for workers of older releases: their handlers may
+        /// return anything when they think that the lease is lost.
+        is_restorable: bool = 20,
+        /// Whether the lease has expired and was restored. So the task has arrived, even if its worker has dropped it since.
+        was_restored: bool = 21,
     }
 }
 

@@ -194,7 +194,6 @@ pub(super) fn completion(task_id: String, result: Result<Outcome, TaskError>) ->
 mod tests {
     use serde_json::json;
     use tidemill_proto::v1::Task;
-    use tokio_util::sync::CancellationToken;
 
     use super::*;
     use crate::worker::task::{Log, Progress};
@@ -224,8 +223,12 @@ mod tests {
             node_state: "7".into(),
             ..Task::default()
         };
-        let lease_lost = CancellationToken::new();
-        let task = TaskContext::new(task, Progress::default(), Log::default(), lease_lost);
+        let task = TaskContext::new(
+            task,
+            Progress::default(),
+            Log::default(),
+            Default::default(),
+        );
         let task = task.expect("a task without fields");
         let outcome = Outcome::none().set_state_if_unchanged(&json!(8), &task);
         let Outcome(Inner::Success(success)) = outcome else {

@@ -11,11 +11,11 @@ use tokio::{
     task::{Id, JoinError, JoinSet},
     time::Instant,
 };
-use tokio_util::sync::CancellationToken;
 use tracing::Instrument as _;
 
 use super::{
     Functions, TaskContext, TaskError,
+    lease::Lease,
     outcome::completion,
     task::{Log, Progress},
 };
@@ -30,13 +30,23 @@ struct RunningTask {
     renew_now: bool,
     progress: Progress,
     log: Log,
-    lease_lost: CancellationToken,
+    told: Lease,
     /// Whether the server reported the lease as lost. The worker then sends no completion.
     refused: bool,
     join_id: Id,
 }
 
 impl RunningTask {
+    /// Returns whether the task's result must not be sent.
+    fn is_dropped(&self) -> bool {
+        self.refused || self.told.is_loss_noticed()
+    }
+
+    /// Returns whether the task is dropped although the server may still count it as leased.
+    fn is_given_up(&self) -> bool {
+        self.is_dropped() && !self.refused
+    }
+
     /// Adds the log of the handler to its completion.
     fn with_log(&self, completion: Completion) -> Completion {
         let log = self.log.take();
@@ -51,6 +61,8 @@ pub(super) struct Running {
     by_join_id: HashMap<Id, String>,
     handlers: JoinSet<Completion>,
     uncounted: usize,
+    /// A task that was given up has ended since the last call of [`Self::has_given_up`].
+    gave_up: bool,
 }
 
 /// How a handler ended.
@@ -70,9 +82,15 @@ impl Running {
         self.held.is_empty()
     }
 
-    /// Returns the tasks whose lease is not known to be lost.
+    /// Returns whether the worker has begun tasks that [`Self::holding`] does not list, and whose end the server has not
+    /// reported. Call this after `holding`, because a handler may notice its loss at any time.
+    pub(super) fn has_given_up(&mut self) -> bool {
+        std::mem::take(&mut self.gave_up) || self.held.values().any(RunningTask::is_given_up)
+    }
+
+    /// Returns the tasks whose result may still count.
     pub(super) fn holding(&self) -> impl Iterator<Item = &String> {
-        let held = self.held.iter().filter(|(_, held)| !held.refused);
+        let held = self.held.iter().filter(|(_, held)| !held.is_dropped());
         held.map(|(task_id, _)| task_id)
     }
 
@@ -90,7 +108,7 @@ impl Running {
         let id = task.id.clone();
         let lease = Duration::from_millis(u64::from(task.lease_ms.max(1)));
         let (progress, log) = (Progress::default(), Log::default());
-        let lease_lost = CancellationToken::new();
+        let told = Lease::default();
         // The span connects the handler's logs with the task and the caller's trace.
         let span = tracing::info_span!(
             "task",
@@ -99,7 +117,7 @@ impl Running {
             traceparent = task.trace.as_ref().map(|trace| trace.traceparent.as_str()),
         );
         let handler = functions.find(&task.component, &task.function).cloned();
-        let context = TaskContext::new(task, progress.clone(), log.clone(), lease_lost.clone());
+        let context = TaskContext::new(task, progress.clone(), log.clone(), told.clone());
         let task_id = id.clone();
         let join = self.handlers.spawn(
             async move {
@@ -131,7 +149,7 @@ impl Running {
             renew_now: false,
             progress,
             log,
-            lease_lost,
+            told,
             refused: false,
             join_id: join.id(),
         };
@@ -155,7 +173,7 @@ impl Running {
     fn settle(&mut self, joined: Result<(Id, Completion), JoinError>) -> Ended {
         let (id, panic) = match joined {
             Ok((id, completion)) => {
-                let held = self.forget(id).filter(|(_, held)| !held.refused);
+                let held = self.forget(id);
                 return Ended {
                     completion: held.map(|(_, held)| held.with_log(completion)),
                     panicked: false,
@@ -176,7 +194,6 @@ impl Running {
         let _ = catch_unwind(AssertUnwindSafe(|| drop(panic)));
         let completion = self
             .forget(id)
-            .filter(|(_, held)| !held.refused)
             .map(|(task_id, held)| held.with_log(completion(task_id, Err(error))));
         Ended {
             completion,
@@ -184,6 +201,7 @@ impl Running {
         }
     }
 
+    /// Removes a task whose handler has ended. Returns it if its completion must be sent.
     fn forget(&mut self, id: Id) -> Option<(String, RunningTask)> {
         let task_id = self.by_join_id.remove(&id)?;
         // Remove only this handler's own entry: the server may have pushed the same task again after its completion.
@@ -194,16 +212,20 @@ impl Running {
         if !own {
             return None;
         }
-        let entry = self.held.remove_entry(&task_id);
-        self.uncounted -= usize::from(!entry.as_ref()?.1.counted);
-        entry
+        let (task_id, held) = self.held.remove_entry(&task_id)?;
+        self.uncounted -= usize::from(!held.counted);
+        if held.is_dropped() {
+            self.gave_up |= !held.refused;
+            return None;
+        }
+        Some((task_id, held))
     }
 
     /// Returns the renewals that are due: a third of the lease has passed, or there is a new progress text.
     pub(super) fn renewals(&mut self, now: Instant) -> Vec<Renewal> {
         let mut due = Vec::new();
         for (task_id, held) in &mut self.held {
-            if held.refused {
+            if held.is_dropped() {
                 continue;
             }
             let progress = held.progress.take();
@@ -226,16 +248,20 @@ impl Running {
         for held in self.held.values_mut() {
             held.counted = false;
             held.renew_now = true;
+            if !held.refused {
+                // The server restores the lease, or answers the renewal with its loss.
+                held.told.regain();
+            }
         }
         self.uncounted = self.held.len();
     }
 
-    /// Notifies handlers whose lease must have expired because no renewal could be sent in time. Their completions are
-    /// sent anyway: the server decides.
+    /// Notifies handlers whose lease must have expired because no renewal could be sent in time. The completions of
+    /// those that do not listen are sent anyway: the server decides.
     pub(super) fn expire(&self, now: Instant) {
         for held in self.held.values() {
             if now.duration_since(held.renewed) >= held.lease {
-                held.lease_lost.cancel();
+                held.told.lose();
             }
         }
     }
@@ -249,7 +275,7 @@ impl Running {
             self.uncounted += 1;
         }
         held.refused = true;
-        held.lease_lost.cancel();
+        held.told.lose();
         true
     }
 
@@ -257,8 +283,9 @@ impl Running {
     pub(super) fn abandon(&mut self) -> usize {
         let left = self.held.len();
         for held in self.held.values() {
-            held.lease_lost.cancel();
+            held.told.lose();
         }
+        self.gave_up = true;
         self.handlers.abort_all();
         self.held.clear();
         self.uncounted = 0;

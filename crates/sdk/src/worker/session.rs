@@ -120,6 +120,9 @@ struct Session {
     renewals: VecDeque<Renewal>,
     /// The credits that the server of the current stream knows.
     credits_sent: u32,
+    /// The server of the current stream waits for the answer to a ping.
+    owes_pong: bool,
+    keep_running: bool,
     stopping: Option<Stopping>,
     outage: Outage,
     backoff: Backoff,
@@ -138,6 +141,8 @@ pub(super) async fn run(worker: Worker, shutdown: impl Future<Output = ()>) -> W
         outbox: Outbox::default(),
         renewals: VecDeque::new(),
         credits_sent: 0,
+        owes_pong: false,
+        keep_running: worker.keep_running,
         stopping: None,
         outage: Outage::default(),
         backoff: Backoff::default(),
@@ -196,7 +201,10 @@ impl Session {
     }
 
     fn wants_to_write(&self) -> bool {
-        self.outbox.is_ready() || !self.renewals.is_empty() || self.credits() != self.credits_sent
+        self.owes_pong
+            || self.outbox.is_ready()
+            || !self.renewals.is_empty()
+            || self.credits() != self.credits_sent
     }
 
     /// Returns whether a graceful stop is complete.
@@ -264,11 +272,16 @@ impl Session {
         if self.running.len() + self.outbox.len() > HOLDS_MAX {
             // An incomplete list would give up the missing tasks. Send none, so that the leases stay valid until they
             // expire.
-            (hello.instance, hello.session) = (String::new(), 0);
+            (hello.instance, hello.session, hello.first_session) = (String::new(), 0, 0);
             return hello;
         }
         let holds = self.running.holding().chain(self.outbox.task_ids());
         hello.holds = holds.cloned().collect();
+        if self.running.has_given_up() {
+            // Otherwise the server would take these tasks as not begun.
+            self.hello.first_session = hello.session;
+            hello.first_session = hello.session;
+        }
         hello
     }
 
@@ -288,6 +301,7 @@ impl Session {
         self.outage = Outage::default();
         self.report.connections += 1;
         self.credits_sent = 0;
+        self.owes_pong = false;
         self.renewals.clear();
         self.running.new_stream();
         self.outbox.resend_all();
@@ -361,6 +375,7 @@ impl Session {
     /// Handles a message from the server. Returns whether the node is draining.
     fn receive(&mut self, message: WorkResponse) -> bool {
         self.backoff.reset();
+        self.owes_pong |= message.ping;
         for result in message.results {
             self.settle(&result.task_id, result.status(), &result.message);
         }
@@ -425,7 +440,9 @@ impl Session {
             self.outbox.queue_due(now);
             self.renewals.extend(self.running.renewals(now));
         }
-        self.running.expire(now);
+        if !self.keep_running {
+            self.running.expire(now);
+        }
     }
 
     /// Sends one message with everything that is due, within its limits.
@@ -444,6 +461,7 @@ impl Session {
         let renewals = self.renewals.len().min(RENEWALS_PER_MESSAGE_MAX);
         permit.send(WorkRequest {
             hello: None,
+            pong: std::mem::take(&mut self.owes_pong),
             credits: (credits != self.credits_sent).then_some(credits),
             completions: self.outbox.batch(Instant::now()),
             renewals: self.renewals.drain(..renewals).collect(),

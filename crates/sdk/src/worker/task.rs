@@ -6,9 +6,8 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tidemill_proto::v1::{Message, Task, TaskCredentials, TraceContext};
 use tidemill_types::text::truncate;
-use tokio_util::sync::CancellationToken;
 
-use super::TaskError;
+use super::{TaskError, lease::Lease};
 use crate::{
     limits::{LOG_BYTES_MAX, PROGRESS_BYTES_MAX},
     message::{MessageJson as _, parse},
@@ -54,7 +53,7 @@ pub struct TaskContext {
     fields: Arc<Value>,
     progress: Progress,
     log: Log,
-    lease_lost: CancellationToken,
+    lease: Lease,
 }
 
 impl TaskContext {
@@ -63,7 +62,7 @@ impl TaskContext {
         task: Task,
         progress: Progress,
         log: Log,
-        lease_lost: CancellationToken,
+        lease: Lease,
     ) -> Result<Self, TaskError> {
         let fields = parse::<Value>(&task.fields).map_err(|error| {
             TaskError::fatal(
@@ -80,7 +79,7 @@ impl TaskContext {
             task: Arc::new(task),
             progress,
             log,
-            lease_lost,
+            lease,
         })
     }
 
@@ -244,15 +243,16 @@ impl TaskContext {
     }
 
     /// Completes when the lease is lost. Another worker may then run the step and this handler's result has no effect,
-    /// so the handler should stop.
+    /// so the handler should stop. A worker without a connection assumes this when the time of the lease is over, unless it
+    /// was told to [keep running](super::WorkerBuilder::keep_running).
     pub async fn lease_lost(&self) {
-        self.lease_lost.cancelled().await;
+        self.lease.lost().await;
     }
 
-    /// Returns whether the lease is lost.
+    /// Returns whether the lease is lost. Once this has returned true, the handler's result has no effect.
     #[must_use]
     pub fn is_lease_lost(&self) -> bool {
-        self.lease_lost.is_cancelled()
+        self.lease.notice_loss()
     }
 }
 

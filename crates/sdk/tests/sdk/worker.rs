@@ -482,3 +482,82 @@ async fn worker_stops_without_any_reachable_node() {
     let report = ended(running).await;
     assert_eq!(report, WorkerReport::default());
 }
+
+#[tokio::test]
+async fn ping_is_answered() {
+    let mut node = Node::start();
+    let (stop, running) = start(builder(&[&node]).function("test", "echo", echo));
+    let mut stream = node.stream().await;
+    assert!(stream.hello().await.answers_pings);
+    let ping = WorkResponse {
+        ping: true,
+        ..WorkResponse::default()
+    };
+    stream.say(ping).await;
+    stream.until(|message| message.pong).await;
+    drop(stop);
+    ended(running).await;
+}
+
+#[tokio::test]
+async fn result_is_sent_after_a_cut_unless_its_handler_has_heard_of_the_loss() {
+    for keep_running in [false, true] {
+        let mut node = Node::start();
+        let gate = Arc::new(Semaphore::new(0));
+        let of_handler = Arc::clone(&gate);
+        let handler = move |task: TaskContext| {
+            let gate = Arc::clone(&of_handler);
+            async move {
+                task.progress("begun");
+                tokio::select! {
+                    () = task.lease_lost(), if task.id() == "listens" => {}
+                    _ = gate.acquire() => {}
+                }
+                Ok(Outcome::none())
+            }
+        };
+        let worker = builder(&[&node]).function("test", "wait", handler);
+        let (stop, running) = start(worker.keep_running(keep_running));
+        let mut stream = node.stream().await;
+        assert_eq!(stream.hello().await.first_session, 1);
+        let short = |id| Task {
+            lease_ms: 1,
+            ..task(id, "wait")
+        };
+        stream
+            .say(push(vec![short("listens"), short("works")]))
+            .await;
+        stream.until(|message| !message.renewals.is_empty()).await;
+        // Each stream ends at once. The pauses between them grow, and soon one is long enough for a look at the leases.
+        let mut hello = Hello::default();
+        while hello.session < 8 {
+            drop(stream);
+            stream = node.stream().await;
+            hello = stream.hello().await;
+            hello.holds.sort();
+            if !keep_running && hello.holds.len() == 2 {
+                hello.session = 0;
+            }
+        }
+        let expected: &[&str] = match keep_running {
+            true => &["listens", "works"],
+            false => &["works"],
+        };
+        assert_eq!(hello.holds, expected);
+        assert_eq!(
+            hello.first_session == 1,
+            keep_running,
+            "a begun task is missing"
+        );
+        gate.add_permits(1);
+        let completions = stream.completions(expected.len()).await;
+        let mut ids: Vec<&str> = completions.iter().map(|one| &*one.task_id).collect();
+        ids.sort_unstable();
+        assert_eq!(ids, expected);
+        stream
+            .say(results(&completions, CompletionStatus::Accepted))
+            .await;
+        drop(stop);
+        assert_eq!(ended(running).await.unanswered, 0);
+    }
+}

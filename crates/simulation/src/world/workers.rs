@@ -100,6 +100,7 @@ impl World {
                 // expire.
                 instance: 0,
                 number: 0,
+                first_number: 0,
                 holds: Vec::new(),
                 token: 0,
                 environment: Default::default(),

@@ -117,6 +117,11 @@ impl Credits {
         self.changes()
     }
 
+    /// Returns true after [`end`](Self::end) or [`fix`](Self::fix).
+    pub fn is_fixed(&self) -> bool {
+        self.is_fixed
+    }
+
     /// Counts a task that the partition's leader has leased.
     pub fn take(&mut self, partition: usize, bytes: u64) -> Changes {
         self.parts[partition].held += 1;

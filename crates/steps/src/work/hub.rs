@@ -14,8 +14,11 @@ use tidemill_leader::{
 };
 use tidemill_node::metrics::Metrics;
 use tidemill_proto::{
-    peer::v1::SessionCompletion,
-    v1::{Completion, CompletionResult, CompletionStatus, Hello, Renewal},
+    peer::v1::{ServedOutcome, SessionCompletion},
+    v1::{
+        Completion, CompletionResult, CompletionStatus, Hello, Rebound, Renewal,
+        completion::Outcome,
+    },
 };
 use tidemill_shares::{Share, Shares};
 use tidemill_types::{
@@ -129,7 +132,40 @@ impl Hub {
     /// Returns all tasks of a worker that has received none of them. Call this before [`close`](Self::close).
     pub fn give_back(&self, session: &Session) {
         for link in &self.links {
-            link.give_back(session);
+            link.give_back(session, Vec::new());
+        }
+    }
+
+    /// Returns the tasks that were not sent to a worker whose stream has ended, also those on their way to this node. Call
+    /// this before [`close`](Self::close).
+    pub fn give_back_unsent(&self, session: &Session) {
+        for (partition, link) in self.links.iter().enumerate() {
+            link.give_back(session, session.sent_tasks(partition));
+        }
+    }
+
+    /// Returns tasks that the worker has never received, while its session stays open. If the leader changes meanwhile, the
+    /// next one frees their leases, because the session no longer holds them. Waits only for room.
+    pub async fn return_tasks(&self, session: &Session, tasks: Vec<String>) {
+        for task_id in tasks {
+            self.send_limits(session, session.free(&task_id));
+            let Some(link) = task_id.parse().ok().and_then(|task| self.link_of(task)) else {
+                continue;
+            };
+            let completion = Completion {
+                task_id,
+                outcome: Some(Outcome::Rebound(Rebound::default())),
+                ..Completion::default()
+            };
+            link.complete_served(SessionCompletion {
+                session: session.id,
+                completion: Some(completion),
+                tenant: session.tenant.0,
+                account: session.account.to_string(),
+                served: ServedOutcome::NotBegun.into(),
+                ..SessionCompletion::default()
+            })
+            .await;
         }
     }
 

@@ -88,8 +88,8 @@ impl Inside {
                 function: String::new(),
             }],
             lease_ms: LEASE_MS_DEFAULT,
-            holds: Vec::new(),
-            environment: String::new(),
+            first_session: number.unwrap_or_default(),
+            ..Hello::default()
         };
         let scope = Scope {
             tenant: TenantId::ALL,

@@ -85,7 +85,7 @@ struct State {
     /// Sessions that the present leader knows from this stream.
     known: HashSet<u64>,
     gone: Vec<u64>,
-    /// Descriptions of ended sessions without any task. They let the leader free all leases of these sessions.
+    /// The last descriptions of ended sessions. They let the leader free the leases of tasks that were never sent.
     given_back: VecDeque<PeerSession>,
     completions: VecDeque<Queued>,
     /// The latest renewal of each task by each session.
@@ -156,16 +156,18 @@ impl Link {
         self.news.notify_one();
     }
 
-    /// Returns all tasks of a session whose worker has received none of them.
-    pub fn give_back(&self, session: &Session) {
+    /// Ends a session, and lets the leader free all of its leases as not begun, except those of the tasks in `holds`.
+    pub fn give_back(&self, session: &Session, holds: Vec<String>) {
         let mut state = self.lock();
-        if state.known.contains(&session.id) {
-            let mut without_tasks = session.to_peer(self.index(), true);
-            without_tasks.limit = 0;
-            without_tasks.holds.clear();
+        state.sessions.remove(&session.id);
+        if state.known.remove(&session.id) {
+            state.gone.push(session.id);
+            let mut last = session.to_peer(self.index(), true);
+            // The worker has gone, so this description must restore no leases.
+            (last.limit, last.first_number, last.holds) = (0, 0, holds);
             // A description names at least one function, but the leader needs no others here.
-            without_tasks.serves.truncate(1);
-            state.given_back.push_back(without_tasks);
+            last.serves.truncate(1);
+            state.given_back.push_back(last);
         }
     }
 
@@ -505,7 +507,7 @@ impl Link {
             } in response.tasks
             {
                 let on_way = window.arrive(bytes);
-                // If the session has ended, the lease of the task will expire.
+                // If the session has ended, its last description frees the lease, or the lease will expire.
                 if let (Some(session), Some(task)) = (self.session(session), task) {
                     let received = ReceivedTask {
                         task,

@@ -77,6 +77,7 @@ async fn poll(
     // Calls of one client may overlap. Without an instance id, none of them ends the session of another.
     hello.instance.clear();
     hello.holds.clear();
+    hello.confirms_deliveries = false;
     let reports = Reports::check(request.completions, request.renewals)?;
     for (field, value, max) in [
         ("max_tasks", request.max_tasks, POLL_TASKS_MAX),

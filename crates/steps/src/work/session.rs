@@ -57,6 +57,8 @@ struct Held {
     partition: usize,
     bytes: u64,
     is_delivered: bool,
+    /// The task has left the session, so the worker may have begun it.
+    is_sent: bool,
     is_orphan: bool,
     /// Lasts from the delivery of the task to the answer to its completion.
     span: Span,
@@ -77,6 +79,10 @@ struct State {
     lost: VecDeque<String>,
     /// The node has already logged that this worker gets fewer tasks than it asks for.
     is_held_back: bool,
+    /// The credits that the worker has asked for.
+    wanted: u32,
+    /// The worker has not answered a ping in time, so it has no credits.
+    is_silent: bool,
 }
 
 /// The session of one worker.
@@ -92,11 +98,16 @@ pub(super) struct Session {
     pub hello: Hello,
     instance: u64,
     number: u64,
+    first_number: u64,
     /// Cancelled when a leader reports that the worker has opened a newer session.
     pub superseded: CancellationToken,
     state: Mutex<State>,
     /// Notified when there is something to send to the worker.
     pub news: Notify,
+    /// Notified when tasks wait for the worker's answer to a ping.
+    pub unconfirmed: Notify,
+    /// Notified when the worker answers a ping.
+    pub pong: Notify,
     /// Notified when there is room for results again.
     room: Notify,
     /// Number of tasks that all workers of this node hold.
@@ -118,13 +129,13 @@ impl Session {
         let account = scope.account();
         let brought = std::mem::take(&mut hello.holds).into_iter();
         let kept = brought.map(|task| (task, Span::none())).collect();
-        let (instance, number) = if hello.instance.is_empty() {
+        let (instance, number, first_number) = if hello.instance.is_empty() {
             // A random id for this session alone. With it, a new leader can free leases of tasks that were lost
             // together with the former leader.
-            (rand::random::<u64>().max(1), 1)
+            (rand::random::<u64>().max(1), 1, 1)
         } else {
             let instance = instance_number(tenant, &account, &hello.instance);
-            (instance, hello.session)
+            (instance, hello.session, hello.first_session)
         };
         Self {
             id,
@@ -134,6 +145,7 @@ impl Session {
             hello,
             instance,
             number,
+            first_number,
             superseded: CancellationToken::new(),
             state: Mutex::new(State {
                 credits: Credits::new(partitions, bytes_max),
@@ -145,8 +157,12 @@ impl Session {
                 results: VecDeque::new(),
                 lost: VecDeque::new(),
                 is_held_back: false,
+                wanted: 0,
+                is_silent: false,
             }),
             news: Notify::new(),
+            unconfirmed: Notify::new(),
+            pong: Notify::new(),
             room: Notify::new(),
             in_hand,
         }
@@ -180,6 +196,7 @@ impl Session {
             lease_ms: self.hello.lease_ms,
             instance: self.instance,
             number: self.number,
+            first_number: self.first_number,
             holds: all
                 .filter(|task| partition_index(task) == Some(partition))
                 .cloned()
@@ -191,11 +208,53 @@ impl Session {
         }
     }
 
+    /// Returns the tasks of a partition that the worker may have begun.
+    pub fn sent_tasks(&self, partition: usize) -> Vec<String> {
+        let state = self.lock();
+        let sent = state.held.iter().filter(|(_, held)| held.is_sent);
+        let all = sent.map(|(task, _)| task).chain(state.kept.keys());
+        all.filter(|task| partition_index(task) == Some(partition))
+            .cloned()
+            .collect()
+    }
+
     pub fn set_credits(&self, total: u32) -> Changes {
         let mut state = self.lock();
+        state.wanted = total;
+        if state.is_silent {
+            return Changes::new();
+        }
         let changes = state.credits.set_total(total);
         self.deliver(&mut state);
         changes
+    }
+
+    /// Asks for no more tasks until the worker has [`answered`](Self::answered).
+    pub fn fall_silent(&self) -> Changes {
+        let mut state = self.lock();
+        state.is_silent = true;
+        state.credits.set_total(0)
+    }
+
+    /// Handles the answer to a ping. The line works, so the waiting tasks may be sent.
+    pub fn answered(&self) -> Changes {
+        let mut state = self.lock();
+        let mut changes = Changes::new();
+        if std::mem::take(&mut state.is_silent) && !state.credits.is_fixed() {
+            let wanted = state.wanted;
+            changes = state.credits.set_total(wanted);
+        }
+        self.deliver_now(&mut state);
+        changes
+    }
+
+    /// Removes the tasks that have not been sent to the worker, and returns their ids. They use credits until they are
+    /// freed.
+    pub fn take_unsent(&self) -> Vec<String> {
+        let mut state = self.lock();
+        let State { tasks, waiting, .. } = &mut *state;
+        let unsent = tasks.drain(..).chain(waiting.drain(..));
+        unsent.map(|received| received.task.id).collect()
     }
 
     /// See [`Credits::fix`].
@@ -220,6 +279,7 @@ impl Session {
             partition,
             bytes,
             is_delivered: false,
+            is_sent: false,
             is_orphan: false,
             span,
         };
@@ -243,6 +303,16 @@ impl Session {
     }
 
     fn deliver(&self, state: &mut State) {
+        if !(self.hello.confirms_deliveries || state.is_silent) {
+            return self.deliver_now(state);
+        }
+        let has_credit = state.delivered < state.credits.total();
+        if !state.waiting.is_empty() && (has_credit || state.is_silent) {
+            self.unconfirmed.notify_one();
+        }
+    }
+
+    fn deliver_now(&self, state: &mut State) {
         // The worker inside this node gets every step at once. Nobody would renew or return a step that waits here, and
         // after its lease nobody would know that its request was never sent.
         let is_inside = self.tenant == TenantId::ALL;
@@ -290,11 +360,9 @@ impl Session {
         let mut state = self.lock();
         let held = state.held.get_mut(task);
         let span = held.map(|held| std::mem::replace(&mut held.span, Span::none()));
-        // This protects the memory from a worker that completes tasks which it never had. At worst, a task that is not
-        // added here runs again. That must not happen to a request of the worker inside this node, which completes only
-        // its own tasks.
-        let is_inside = self.tenant == TenantId::ALL;
-        let has_room = is_inside || state.kept.len() < WORKER_HOLDS_MAX;
+        // This protects the memory from a worker that completes tasks which it never had. Its own tasks are always added:
+        // the leader would take a missing one as not begun.
+        let has_room = span.is_some() || state.kept.len() < WORKER_HOLDS_MAX;
         match state.kept.get_mut(task) {
             Some(kept) => {
                 // A completion that is sent again keeps its span.
@@ -375,6 +443,11 @@ impl Session {
             lost_leases: batch.take(&mut state.lost),
             tasks: batch.take(&mut state.tasks),
         };
+        for received in &news.tasks {
+            if let Some(held) = state.held.get_mut(&received.task.id) {
+                held.is_sent = true;
+            }
+        }
         drop(state);
         self.room.notify_one();
         let is_empty =

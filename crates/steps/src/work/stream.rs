@@ -29,7 +29,7 @@ use tokio_stream::Stream;
 use tonic::{Status, Streaming};
 
 use super::{
-    credentials, environment::check_environment, hub::Hub, linger, revoked, session::Session,
+    credentials, environment::check_environment, hub::Hub, linger, ping, revoked, session::Session,
     window::OnWay,
 };
 use crate::Node;
@@ -131,7 +131,17 @@ impl WorkerGateway {
         let (node, scope) = (Arc::clone(node), scope.clone());
         tokio::spawn(async move {
             let serves = &connected.session.hello.serves;
+            let send_ping = || async {
+                let ping = WorkResponse {
+                    ping: true,
+                    ..WorkResponse::default()
+                };
+                // If the stream has ended, another branch notices it.
+                let _ = sender.send(Ok((ping, Vec::new()))).await;
+            };
+            let (hub, session) = (&connected.hub, &connected.session);
             let ended = tokio::select! {
+                never = ping::keep_asking(hub, session, send_ping) => match never {},
                 ended = connected.read(&node, first, inbound) => ended,
                 ended = connected.write(&node, &sender) => ended,
                 () = sender.closed() => Ok(()),
@@ -141,6 +151,7 @@ impl WorkerGateway {
                 revoked = node.access.components_revoked(&scope, serves) => Err(revoked),
                 () = linger(&node) => Err(Status::unavailable("the node is shutting down")),
             };
+            hub.give_back_unsent(session);
             drop(connected);
             if let Err(status) = ended {
                 let _ = sender.send(Err(status)).await;
@@ -210,6 +221,9 @@ impl Connected {
     }
 
     async fn take(&self, node: &Node, request: Checked) {
+        if request.pong {
+            self.session.pong.notify_one();
+        }
         // Completions go before credits. Otherwise the credits of completed tasks would count twice.
         request.reports.forward(&self.hub, &self.session).await;
         if let Some(credits) = request.credits
@@ -332,6 +346,10 @@ pub(super) fn check_hello(hello: &Hello) -> CheckResult<()> {
         let reason = "must be set together with hello.instance, from 1";
         return Err(invalid("hello.session", reason));
     }
+    if hello.first_session > hello.session {
+        let reason = "must be at most hello.session";
+        return Err(invalid("hello.first_session", reason));
+    }
     if hello.holds.len() > WORKER_HOLDS_MAX {
         let reason = format!(
             "has {} tasks, at most {WORKER_HOLDS_MAX} are allowed: leave out hello.instance",
@@ -349,6 +367,7 @@ pub(super) fn check_hello(hello: &Hello) -> CheckResult<()> {
 /// A valid message from a worker.
 pub(super) struct Checked {
     credits: Option<u32>,
+    pong: bool,
     reports: Reports,
 }
 
@@ -360,7 +379,11 @@ impl Checked {
             return Err(invalid("credits", reason));
         }
         let reports = Reports::check(request.completions, request.renewals)?;
-        Ok(Self { credits, reports })
+        Ok(Self {
+            credits,
+            pong: request.pong,
+            reports,
+        })
     }
 }
 
@@ -442,7 +465,7 @@ mod tests {
     fn invalid_hello_is_rejected_with_its_field() {
         assert!(check_hello(&hello()).is_ok());
         type MakeWrong = fn(&mut Hello);
-        let wrong: [(MakeWrong, &str); 10] = [
+        let wrong: [(MakeWrong, &str); 11] = [
             (|h| h.worker = "w".repeat(129), "hello.worker"),
             (|h| h.serves.clear(), "hello.serves"),
             (
@@ -461,6 +484,7 @@ mod tests {
             (|h| h.instance = "i".repeat(65), "hello.instance"),
             (|h| h.instance = "i".into(), "hello.session"),
             (|h| h.session = 1, "hello.session"),
+            (|h| h.first_session = 1, "hello.first_session"),
             (|h| h.holds = vec!["no".into()], "hello.holds[0]"),
         ];
         for (make_wrong, field) in wrong {

@@ -130,6 +130,7 @@ pub(super) fn session(gateway: u64, session: Session) -> SessionUpdate {
         gone: session.gone,
         instance: session.instance,
         number: session.number,
+        first_number: session.first_number,
         // An id that cannot be parsed does not belong to any of our tasks.
         holds: session
             .holds

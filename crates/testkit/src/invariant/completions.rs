@@ -1,6 +1,7 @@
 //! I4: a step has at most one effective completion.
 //!
-//! In the journal, each attempt begins once and ends once, and a step succeeds once. A worker receives `Accepted` once
+//! In the journal, each attempt begins once and ends once, and a step succeeds once. Only an expired lease can be
+//! restored; its attempt then ends again. A worker receives `Accepted` once
 //! for an attempt, and only if the journal has the effect. It receives `Already` only if a worker's completion of this
 //! attempt took effect.
 
@@ -23,6 +24,8 @@ pub struct Completions {
     succeeded: BTreeSet<StepId>,
     sent: BTreeSet<TaskId>,
     accepted: BTreeSet<TaskId>,
+    /// Number of leases that were restored.
+    pub restored: u64,
 }
 
 impl Completions {
@@ -50,6 +53,13 @@ impl Completions {
         };
         match record.kind.as_str() {
             kind::STEP_STARTED if !self.begun.insert(task) => return twice("began twice"),
+            kind::STEP_LEASE_RESTORED => {
+                self.restored += 1;
+                let ended = self.ended.remove(&task);
+                if ended.is_none_or(|(how, _)| how != kind::STEP_LEASE_EXPIRED) {
+                    return twice("was restored, but its lease had not expired");
+                }
+            }
             kind::STEP_SUCCEEDED
             | kind::STEP_RETRY_SCHEDULED
             | kind::STEP_REBOUND

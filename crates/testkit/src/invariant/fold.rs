@@ -280,7 +280,7 @@ impl Folded {
         use StepState::{Cancelled, Dead, Failed, Pending, RetryWait, Running, Succeeded};
         // A built-in step may begin and end in the same batch, without a record of its beginning.
         let (from, to): (&[StepState], StepState) = match record.kind.as_str() {
-            kind::STEP_STARTED => (&[Pending], Running),
+            kind::STEP_STARTED | kind::STEP_LEASE_RESTORED => (&[Pending], Running),
             kind::STEP_SUCCEEDED => (&[Running, Pending], Succeeded),
             kind::STEP_RETRY_SCHEDULED => (&[Running, Pending], RetryWait),
             kind::STEP_REBOUND => (&[Running], RetryWait),

@@ -59,6 +59,8 @@ pub struct Worker {
     instance: u64,
     /// Number of the worker's current stream.
     number: u64,
+    /// Number of the first stream of its process.
+    first_number: u64,
     /// The worker's session with the leader of each partition.
     streams: BTreeMap<PartitionId, SessionKey>,
     /// Tasks that the worker received and whose completion has no answer yet.
@@ -98,6 +100,7 @@ impl Workers {
                 serves: "w",
                 instance: n + 1,
                 number: 0,
+                first_number: 1,
                 streams: BTreeMap::new(),
                 holds: BTreeSet::new(),
             })
@@ -171,6 +174,12 @@ impl Workers {
             gone: false,
             instance: worker.instance,
             number: worker.number,
+            // The second worker has an older release.
+            first_number: if &*worker.name == "w1" {
+                0
+            } else {
+                worker.first_number
+            },
             holds,
             token: 0,
             environment: Default::default(),
@@ -209,6 +218,7 @@ impl Workers {
         if worker.tenant != TenantId::ALL {
             (worker.instance, worker.number) = (self.instances, 0);
         }
+        worker.first_number = worker.number + 1;
     }
 
     /// Returns the command with which an outdated gateway opens a session. This gateway does not know yet that its

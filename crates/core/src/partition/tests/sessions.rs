@@ -96,6 +96,28 @@ fn new_leader_frees_leases_of_tasks_that_were_never_delivered() {
 }
 
 #[test]
+fn tasks_that_never_arrived_are_freed_before_the_marker_of_a_leaving_worker_is_answered() {
+    let mut bench = Bench::new();
+    bench.receive(report(1, 1, &[]), 2);
+    bench.starts(2);
+    let (begun, lost) = (bench.take().task, bench.take().task);
+    bench.fail_over();
+    // The worker leaves. It accepts nothing, and its marker follows its report.
+    bench.receive(report(1, 2, &[begun]), 0);
+    let marker = Outcome::Failure(ErrorRow::default());
+    let answer = bench.complete(TaskId::default(), marker);
+    assert_eq!(answer, CompletionStatus::LeaseLost);
+    // Whatever happens after the answer, the rows know which task may have run.
+    bench.fail_over();
+    bench.worker(2, 2);
+    let again = bench.take();
+    assert_eq!((again.task.step, again.may_have_run), (lost.step, false));
+    bench.advance(30_000);
+    let again = bench.grants.iter().find(|one| one.task.step == begun.step);
+    assert!(again.expect("its lease has expired").may_have_run);
+}
+
+#[test]
 fn time_without_a_leader_ends_no_lease() {
     let mut bench = Bench::new();
     bench.receive(report(1, 1, &[]), 1);

@@ -177,7 +177,9 @@ impl Work {
             let Some((step, row)) = next else {
                 continue;
             };
-            if !self.unqueue(step) {
+            // A step whose lease was restored has left its entry behind. It may be pending again, but held back.
+            let is_held_back = matches!(self.gated.get(&step), Some((_, true)));
+            if is_held_back || !self.unqueue(step) {
                 self.stale = self.stale.saturating_sub(1);
                 continue;
             }
@@ -236,6 +238,8 @@ fn idempotency_key(
 impl Partition {
     /// Leases pending steps to workers until the batch is full.
     pub(in crate::partition) fn dispatch(&mut self, rows: &dyn Rows) -> Result<(), Damage> {
+        // This comes first, so that a worker that has returned does not get its own steps again.
+        self.restore_leases(rows)?;
         let now = self.writes.now();
         for queue in self.work.paces.resume(now) {
             self.work.open_again(queue);
@@ -294,12 +298,13 @@ impl Partition {
         let (worker, account) = (session.worker.clone(), session.account.clone());
         let lease_ms = session.lease_ms;
         let (instance, number) = (session.instance, session.number);
-        let token = session.token;
+        let (token, is_restorable) = (session.token, session.may_be_late);
         self.change_step(id, |step| {
             step.state = StepState::Running;
             step.attempt += 1;
             step.started_at = Some(now);
             step.worker = worker.to_string();
+            step.expired_lease = None;
         });
         let (execution, step) = self.executions.step(id);
         let node = execution.node(step.node);
@@ -322,6 +327,8 @@ impl Partition {
             session: number,
             account: account.clone(),
             token,
+            is_restorable,
+            was_restored: false,
         };
         let deadline = lease_deadline(&row, now);
         let mut targets: Vec<Arc<str>> = Vec::new();
@@ -479,7 +486,11 @@ impl Partition {
             let reason = "the attempt exceeded the flow node's timeout";
             self.fail(id, error("TIMEOUT", reason, false), SYSTEM);
         } else {
+            let expired = self.expired_lease(id, row);
             self.requeue(id, kind::STEP_LEASE_EXPIRED, &row.worker, true);
+            if expired.is_some() && self.work.queued.contains_key(&id) {
+                self.change_step(id, |step| step.expired_lease = expired);
+            }
         }
         Ok(())
     }

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use tidemill_rows::journal::{NewRecord, kind};
 use tidemill_types::{StepId, TaskId, Timestamp, limits::LEASES_LOST_MAX};
 
-use super::Work;
+use super::{Claim, Work};
 use crate::{
     Culprit,
     command::{PartitionEffect, SessionKey, SessionUpdate},
@@ -47,6 +47,8 @@ pub(super) struct Instances {
     /// Attempts whose lease will be freed, because the worker does not hold the task. The value is true if the worker
     /// may have had it.
     to_free: VecDeque<(TaskId, bool)>,
+    /// Tasks that workers hold although their steps are pending. Their leases may have expired.
+    pub to_restore: VecDeque<Claim>,
     /// Sessions that were replaced by a newer session of the same worker. Their gateways will be notified.
     superseded: Vec<SessionKey>,
 }
@@ -100,7 +102,7 @@ impl Instances {
     }
 
     pub fn has_work(&self) -> bool {
-        !self.to_free.is_empty()
+        !(self.to_free.is_empty() && self.to_restore.is_empty())
     }
 
     pub fn take_superseded(&mut self) -> Vec<SessionKey> {
@@ -132,6 +134,17 @@ impl Work {
             self.instances.superseded.push(older.key);
         }
         let holds: BTreeSet<TaskId> = update.holds.iter().copied().collect();
+        if update.first_number != 0 {
+            let pending = holds
+                .iter()
+                .filter(|task| self.queued.contains_key(&task.step));
+            let claims = pending.map(|task| Claim::of_session(update, *task));
+            self.instances.to_restore.extend(claims);
+        }
+        let first_number = match update.first_number {
+            0 => update.number,
+            first => first,
+        };
         let leased = self.instances.leases.get(&update.instance);
         for step in leased.into_iter().flatten() {
             let Some(lease) = self.leases.get_mut(step) else {
@@ -150,9 +163,9 @@ impl Work {
                 lease.session = None;
                 self.tokens.replace(lease, update.token);
             } else {
-                // If this is still the session that the task was leased to, the task has never arrived. In an earlier
-                // session, the worker may have run it, and its process may then have died.
-                let may_have_run = lease.row.session != update.number;
+                // If this is still the process that the task was leased to, the task has never arrived. An earlier process
+                // may have run it, and then have died.
+                let may_have_run = lease.row.session < first_number || lease.row.was_restored;
                 self.instances.to_free.push_back((task, may_have_run));
             }
         }

@@ -176,7 +176,7 @@ async fn leader_frees_the_leases_of_a_worker_that_has_received_nothing() {
     let opened = link.next_request().expect("a request").sessions;
     link.open(&unknown);
     for session in [&known, &unknown] {
-        link.give_back(session);
+        link.give_back(session, Vec::new());
         link.close(session.id);
     }
     let sessions = link.next_request().expect("a request").sessions;

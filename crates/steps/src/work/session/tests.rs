@@ -212,3 +212,40 @@ fn worker_inside_the_node_receives_its_steps_without_credits() {
     }
     assert!(!session.has_tasks());
 }
+
+#[test]
+fn tasks_wait_for_a_pong_if_the_worker_confirms_deliveries() {
+    let hello = Hello {
+        confirms_deliveries: true,
+        ..Hello::default()
+    };
+    let session = Session::new(1, &Scope::open(), hello, 1, 1_000, Arc::default());
+    session.set_credits(2);
+    let (first, second) = (id(1, 1), id(1, 2));
+    session.task(0, task(&first));
+    assert!(session.take().is_none());
+    session.answered();
+    session.task(0, task(&second));
+    assert!(session.sent_tasks(0).is_empty());
+    assert_eq!(taken(&session), [&*first]);
+    assert_eq!(session.sent_tasks(0), [first]);
+    assert_eq!(session.take_unsent(), [second]);
+}
+
+#[test]
+fn silent_worker_has_no_credits_until_it_answers() {
+    let session = session(1);
+    let limit = || session.to_peer(0, false).limit;
+    session.set_credits(2);
+    assert_eq!(session.fall_silent(), [0]);
+    session.set_credits(3);
+    session.task(0, task("a"));
+    assert!(limit() == 0 && session.take().is_none());
+    assert_eq!(session.answered(), [0]);
+    assert_eq!((limit(), taken(&session)), (3, vec!["a".to_owned()]));
+    // The node stops meanwhile.
+    session.fall_silent();
+    session.end_credits();
+    session.answered();
+    assert_eq!(limit(), 0);
+}
