@@ -14,7 +14,15 @@ use prost_reflect::{
 };
 
 /// The messages with debug output in `src/secret.rs`.
-const WITH_OWN_DEBUG: [&str; 9] = [
+const WITH_OWN_DEBUG: [&str; 17] = [
+    "tidemill.v1.AgentAnswer",
+    "tidemill.v1.AgentCredentials",
+    "tidemill.v1.AgentHeader",
+    "tidemill.v1.AgentRequest",
+    "tidemill.v1.InviteMachineResponse",
+    "tidemill.v1.JoinAgentRequest",
+    "tidemill.v1.MachineInvitation",
+    "tidemill.v1.MachineToken",
     "tidemill.v1.User",
     "tidemill.v1.Token",
     "tidemill.v1.SetPasswordRequest",

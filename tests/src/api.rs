@@ -50,6 +50,8 @@ pub enum Reaction {
     },
     /// Answers with status 200 after this time.
     Late(Duration, Value),
+    /// Answers with status 200 as soon as the channel has `true`.
+    When(tokio::sync::watch::Receiver<bool>, Value),
     /// Closes the connection without an answer.
     Drop,
     /// Never answers.
@@ -152,11 +154,17 @@ async fn serve(stream: TcpStream, react: &Arc<React>, seen: &Mutex<Vec<Received>
                 tokio::time::sleep(after).await;
                 Reaction::ok(body)
             }
+            Reaction::When(mut is_open, body) => {
+                is_open.wait_for(|is_open| *is_open).await?;
+                Reaction::ok(body)
+            }
             reaction => reaction,
         };
         match reaction {
             Reaction::Drop => return Ok(()),
-            Reaction::Hang | Reaction::Late(..) => std::future::pending().await,
+            Reaction::Hang | Reaction::Late(..) | Reaction::When(..) => {
+                std::future::pending().await
+            }
             Reaction::Answer {
                 status,
                 headers,

@@ -1,5 +1,7 @@
 //! Access control, tested from outside: every method and every route, at every node.
 
+#[path = "access/agents.rs"]
+mod agents;
 #[path = "access/claims.rs"]
 mod claims;
 #[path = "access/data.rs"]
@@ -74,7 +76,10 @@ struct Call {
 
 fn calls() -> Vec<Call> {
     // Strangers may call the others, which begin a login.
-    let guarded = METHODS.iter().filter(|method| method.permission != "none");
+    // No account may call those of machines: see `agents.rs`.
+    let guarded = METHODS
+        .iter()
+        .filter(|method| !["none", "machine"].contains(&method.permission));
     let of_method = guarded.map(|method| Call {
         path: method.path,
         message: Vec::new(),

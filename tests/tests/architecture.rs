@@ -27,6 +27,15 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("flow", &["types", "expression", "rows"]),
     ("core", &["types", "expression", "api", "rows", "flow"]),
     ("proto", &["types", "api", "rows"]),
+    (
+        "http-step",
+        &["types", "shares", "http", "rows", "flow", "proto"],
+    ),
+    // Runs on machines without the server, so it must not depend on `store` or on anything above it.
+    (
+        "agent",
+        &["types", "api", "http", "rows", "proto", "http-step"],
+    ),
     ("store", &["types", "rows"]),
     ("replica", &["types", "shares", "rows", "proto", "store"]),
     (
@@ -49,8 +58,19 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "steps",
         &[
-            "types", "api", "shares", "http", "rows", "flow", "core", "proto", "replica", "node",
-            "leader", "access",
+            "types",
+            "api",
+            "shares",
+            "http",
+            "http-step",
+            "rows",
+            "flow",
+            "core",
+            "proto",
+            "replica",
+            "node",
+            "leader",
+            "access",
         ],
     ),
     (
@@ -91,6 +111,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "access",
             "server",
             "sdk",
+            "agent",
         ],
     ),
     // Judges the engine, so it must not use the engine's code. It uses only basic types and the public messages.

@@ -9,7 +9,15 @@ use tidemill_tests::workspace::{files, root};
 const NOT_REACHED: &str = "not reached by a test";
 
 /// The crates of a node in which callers can use up something.
-const CRATES: [&str; 6] = ["access", "gateway", "http", "leader", "replica", "steps"];
+const CRATES: [&str; 7] = [
+    "access",
+    "gateway",
+    "http",
+    "http-step",
+    "leader",
+    "replica",
+    "steps",
+];
 
 /// The files that may use a plain semaphore, and why. It serves in the order of arrival, so one caller can use it up: whatever
 /// callers share needs `tidemill_shares`.
@@ -69,10 +77,7 @@ const SHARED: &[(&str, &str)] = &[
     ("leader/src/actor.rs", "its large commands"),
     ("leader/src/turns.rs", "lists that a node reads"),
     ("replica/src/network/accept.rs", "connections to a port"),
-    (
-        "steps/src/http_steps/plans.rs",
-        "threads for slow expressions",
-    ),
+    ("http-step/src/plans.rs", "threads for slow expressions"),
     ("steps/src/oauth/renew.rs", "renewals of the tokens"),
     ("steps/src/work/hub.rs", "sessions of workers"),
     ("steps/src/work/link.rs", "completions and renewals"),

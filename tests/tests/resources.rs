@@ -14,6 +14,7 @@ use tidemill_tests::{Cli, Cluster, http::send};
 
 /// Each kind with a spec, and with another one.
 const KINDS: &[(&str, &str, &str)] = &[
+    ("agent", r#"{"description": "a"}"#, r#"{"failAfter": "1h"}"#),
     (
         "environment",
         r#"{"description": "a"}"#,

@@ -5,6 +5,7 @@
 
 pub mod admin;
 mod admit;
+pub mod agents;
 mod components;
 pub mod creation;
 mod device;
@@ -30,7 +31,10 @@ use std::sync::Arc;
 
 use axum::http::HeaderMap;
 use tidemill_leader::status::{DOMAIN, grpc_code};
-use tidemill_types::{ErrorClass, Permissions, Scope, TenantId};
+use tidemill_types::{
+    ErrorClass, Permissions, Scope, TenantId,
+    agent::{MACHINE_PERMISSION, agent_of_account},
+};
 use tonic::{Request, Status, metadata::MetadataValue};
 use tonic_types::{ErrorDetails, StatusExt as _};
 
@@ -144,7 +148,12 @@ pub fn check(scope: &Scope, path: &str, permission: &str) -> Result<(), Status> 
     // A permission that does not exist is never granted.
     let needed = Permissions::named(permission);
     let is_for_all = ["none", "signed_in"].contains(&permission);
-    if is_for_all || needed.is_some_and(|needed| scope.permissions.contains(needed)) {
+    let is_for_machine =
+        permission == MACHINE_PERMISSION && agent_of_account(&scope.actor).is_some();
+    if is_for_all
+        || is_for_machine
+        || needed.is_some_and(|needed| scope.permissions.contains(needed))
+    {
         return Ok(());
     }
     let roles = table::built_in_roles(scope.tenant)
@@ -329,7 +338,11 @@ mod tests {
     #[test]
     fn every_method_needs_an_existing_permission() {
         for method in METHODS {
-            let allowed = check(&Scope::open(), method.path, method.permission);
+            let scope = match method.permission {
+                MACHINE_PERMISSION => agents::machine_scope(TenantId::DEFAULT, "a", "m"),
+                _ => Scope::open(),
+            };
+            let allowed = check(&scope, method.path, method.permission);
             assert!(allowed.is_ok(), "{method:?}");
         }
     }

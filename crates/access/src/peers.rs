@@ -6,10 +6,11 @@ use futures::future::join_all;
 use tidemill_leader::{checks::invalid, route::CallKind};
 use tidemill_proto::peer::v1::{
     AdmitPersonRequest, AdmitPersonResponse, AnswerLoginRequest, AnswerLoginResponse,
-    EnforceAccessRequest, EnforceAccessResponse, GetAccessRevisionRequest,
-    GetAccessRevisionResponse, GetFlowTenantRequest, GetFlowTenantResponse, LogInRequest,
-    LogInResponse, RecoverAdminRequest, RecoverAdminResponse, ReportTokensRequest,
-    ReportTokensResponse, catalog_access_service_client::CatalogAccessServiceClient,
+    ChangeAgentRequest, ChangeAgentResponse, EnforceAccessRequest, EnforceAccessResponse,
+    GetAccessRevisionRequest, GetAccessRevisionResponse, GetFlowTenantRequest,
+    GetFlowTenantResponse, LogInRequest, LogInResponse, RecoverAdminRequest, RecoverAdminResponse,
+    ReportTokensRequest, ReportTokensResponse,
+    catalog_access_service_client::CatalogAccessServiceClient,
     catalog_access_service_server::CatalogAccessService,
 };
 use tidemill_replica::PeerChannel;
@@ -131,6 +132,15 @@ impl CatalogAccessService for PeerService {
     ) -> Result<Response<AnswerLoginResponse>, Status> {
         let answered = device::answer(&self.node, request.into_inner()).await?;
         Ok(Response::new(answered))
+    }
+
+    async fn change_agent(
+        &self,
+        request: Request<ChangeAgentRequest>,
+    ) -> Result<Response<ChangeAgentResponse>, Status> {
+        let scope = crate::forwarded_scope(request.metadata().as_ref())?;
+        let changed = crate::agents::decide(&self.node, scope, request.into_inner()).await?;
+        Ok(Response::new(changed))
     }
 
     async fn report_tokens(

@@ -124,7 +124,7 @@ pub(super) fn revision(rows: &dyn Rows) -> Result<u64, AskError> {
 
 /// Reads the table of all tenants.
 pub(super) fn table(rows: &dyn Rows) -> Result<Table, AskError> {
-    let mut resources = Vec::new();
+    let (mut resources, mut agents) = (Vec::new(), Vec::new());
     let kinds = [
         v1::Role::INFO,
         v1::User::INFO,
@@ -144,9 +144,50 @@ pub(super) fn table(rows: &dyn Rows) -> Result<Table, AskError> {
                 resources.push((tenant, resource::from_row(value).map_err(damaged)?));
             }
         }
+        let (first_agent, end) = prefix_range(&resources_prefix(tenant, v1::Agent::INFO.number));
+        for (_, value) in scan(rows, &first_agent, &end, usize::MAX, false)? {
+            agents.push((tenant, resource::from_row(value).map_err(damaged)?));
+        }
         (_, from) = prefix_range(&first[..TENANT_PREFIX_LEN]);
     }
-    Ok(Table::new(revision(rows)?, resources))
+    let mut table = Table::new(revision(rows)?, resources);
+    for (tenant, v1::Resource { name, spec, .. }) in agents {
+        if let Some(Spec::Agent(agent)) = spec {
+            table
+                .agents
+                .add(tenant, &name, &agent, connections_of(rows, tenant, &name)?);
+        }
+    }
+    Ok(table)
+}
+
+fn agent_id(name: &str) -> ResourceId {
+    ResourceId {
+        kind: v1::Agent::INFO.number,
+        name: name.to_owned(),
+    }
+}
+
+/// Returns an agent with its hashes. An agent that does not exist has no machines.
+pub(super) fn agent(rows: &dyn Rows, tenant: TenantId, name: &str) -> Result<v1::Agent, AskError> {
+    Ok(match spec(rows, tenant, &agent_id(name))? {
+        Some(Spec::Agent(agent)) => agent,
+        _ => v1::Agent::default(),
+    })
+}
+
+/// Returns the names of the connections that use an agent. Nothing else refers to one.
+fn connections_of(
+    rows: &dyn Rows,
+    tenant: TenantId,
+    agent: &str,
+) -> Result<Vec<std::sync::Arc<str>>, AskError> {
+    let (from, to) = prefix_range(&references_prefix(tenant, &agent_id(agent)));
+    let users = scan(rows, &from, &to, usize::MAX, false)?.into_iter();
+    let names = users.map(|(key, _)| Some(reference_of_key(&key)?.user.name.into()));
+    names
+        .collect::<Option<_>>()
+        .ok_or_else(|| damaged("a reference has no valid key"))
 }
 
 #[cfg(test)]

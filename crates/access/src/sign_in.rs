@@ -22,7 +22,7 @@ use arc_swap::ArcSwap;
 use axum::http::HeaderMap;
 use tidemill_leader::actor::AskError;
 use tidemill_node::clock;
-use tidemill_types::{Permissions, Scope, Timestamp};
+use tidemill_types::{Permissions, Scope, Timestamp, agent::MACHINE_PERMISSION};
 use tokio::{
     sync::{Notify, watch},
     time::{Instant, interval_at, sleep, timeout},
@@ -53,7 +53,7 @@ pub struct Credential {
     /// The revision of the table with which the token was checked last.
     pub(super) revision: u64,
     /// The [`reach`] of the caller at that time.
-    reach: u64,
+    pub(super) reach: u64,
 }
 
 impl Credential {
@@ -288,7 +288,7 @@ impl Access {
     }
 
     /// Looks for a token. If this node does not know it, catches up with the catalog and tries again.
-    async fn find_new(
+    pub(super) async fn find_new(
         &self,
         look_up: impl Fn() -> Result<SignedIn, Refusal>,
     ) -> Result<SignedIn, Refusal> {
@@ -328,6 +328,14 @@ impl Access {
         table.token(token, clock::now()).map(Into::into)
     }
 
+    /// Finds the caller of a method with this permission: a machine or an account.
+    fn look_up_for(&self, token: &TokenHash, permission: &str) -> Result<SignedIn, Refusal> {
+        match permission {
+            MACHINE_PERMISSION => self.look_up_machine(token),
+            _ => self.look_up(token),
+        }
+    }
+
     /// Checks a token again, after something that may have taken long. This costs nothing if no account, role or token has
     /// changed since the last check.
     pub fn check_again(
@@ -337,9 +345,11 @@ impl Access {
         permission: &str,
     ) -> Result<(), Status> {
         match credential {
-            Some(earlier) if earlier.revision != self.table.load().revision => {
-                earlier.check(&self.look_up(&earlier.token)?.scope, path, permission)
-            }
+            Some(earlier) if earlier.revision != self.table.load().revision => earlier.check(
+                &self.look_up_for(&earlier.token, permission)?.scope,
+                path,
+                permission,
+            ),
             _ => Ok(()),
         }
     }
@@ -361,7 +371,7 @@ impl Access {
             let mut revision = access.revision.subscribe();
             let mut uses = interval_at(Instant::now() + STREAM_USED_EVERY, STREAM_USED_EVERY);
             loop {
-                let caller = match access.look_up(&token) {
+                let caller = match access.look_up_for(&token, permission) {
                     Ok(caller) => caller,
                     Err(refusal) => return refusal.into(),
                 };

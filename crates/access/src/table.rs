@@ -1,5 +1,6 @@
 //! The accounts, roles and tokens of all tenants, prepared for the look-up of a request's token.
 
+mod agents;
 mod explain;
 mod token;
 
@@ -22,7 +23,10 @@ use tidemill_types::{
     scope::EnvironmentPermissions,
 };
 
-pub use self::token::{KnownToken, TokenHash};
+pub use self::{
+    agents::{KnownMachine, machine_scope},
+    token::{KnownToken, TokenHash},
+};
 use super::Refusal;
 
 /// The beginning of a user's name in the journal.
@@ -37,6 +41,8 @@ pub struct Table {
     tenants: HashMap<TenantId, Tenant>,
     /// The names of all tenants except `default`.
     names: HashMap<TenantId, String>,
+    /// The agents and their machines.
+    pub agents: agents::Agents,
 }
 
 /// The roles and accounts of one tenant.
@@ -168,7 +174,8 @@ impl Table {
         Ok(token)
     }
 
-    /// Returns the [marks](TokenHash::mark) of all tokens with which workers can receive tasks.
+    /// Returns the [marks](TokenHash::mark) of all tokens with which workers can receive tasks, and the ids of all
+    /// machines of agents.
     pub fn working(&self, now: Timestamp) -> HashSet<u64> {
         let work = Permissions::named("tasks.work").expect("the permission exists");
         let hashes = self.tokens.keys();
@@ -176,7 +183,8 @@ impl Table {
             let token = self.token(hash, now);
             token.is_ok_and(|token| token.scope.somewhere().contains(work))
         });
-        valid.map(|hash| hash.mark()).collect()
+        let machines = self.agents.machines.values().map(|machine| machine.id);
+        valid.map(|hash| hash.mark()).chain(machines).collect()
     }
 
     /// Takes over from an older table when the tokens were last used on this node.

@@ -7,6 +7,28 @@ use crate::v1::{
     StartLoginResponse, TaskCredentials, TaskSettings, Token, User, token::Owner,
 };
 
+/// Prints only the names of these messages.
+macro_rules! only_name {
+    ($($name:ident),*) => {
+        $(impl fmt::Debug for crate::v1::$name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.debug_struct(stringify!($name)).finish_non_exhaustive()
+            }
+        })*
+    };
+}
+
+only_name!(
+    AgentAnswer,
+    AgentCredentials,
+    AgentHeader,
+    AgentRequest,
+    InviteMachineResponse,
+    JoinAgentRequest,
+    MachineInvitation,
+    MachineToken
+);
+
 impl fmt::Debug for User {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {

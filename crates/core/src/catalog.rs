@@ -173,6 +173,7 @@ impl Decider for Catalog {
             | CatalogCommand::BeginLogin { .. }
             | CatalogCommand::AnswerLogin(_)
             | CatalogCommand::TokensUsed(_)
+            | CatalogCommand::ChangeAgent(_)
             | CatalogCommand::RecoverAdmin(_)
             | CatalogCommand::AdmitPerson(_)
             | CatalogCommand::AddSeal { .. }
@@ -324,6 +325,7 @@ impl Catalog {
             }
             CatalogCommand::AnswerLogin(command) => self.answer_login(command, rows),
             CatalogCommand::TokensUsed(uses) => self.tokens_used(uses, rows),
+            CatalogCommand::ChangeAgent(command) => self.change_agent(command, rows),
             CatalogCommand::RecoverAdmin(command) => self.recover_admin(command, rows),
             CatalogCommand::AdmitPerson(command) => self.admit_person(command, rows),
             CatalogCommand::AddSeal { tenant, seal } => self.add_seal(tenant, seal, rows),

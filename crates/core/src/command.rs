@@ -5,6 +5,7 @@
 //! Commands that a client can cause have a [`Scope`]. A flow or execution that the caller does not see is answered like
 //! one that never existed. Commands that the engine sends itself have none.
 
+mod agents;
 mod catalog;
 mod complete;
 mod components;
@@ -27,6 +28,7 @@ use tidemill_rows::{
 use tidemill_types::{ExecutionId, FlowId, Scope, StepId, TaskId, TenantId, Timestamp};
 
 pub use self::{
+    agents::{AgentChange, AgentPresence, AgentRoutes, ChangeAgent, RoutedAgent},
     catalog::{
         AdmitPerson, AnswerLogin, ApplyFlow, CatalogCommand, CatalogEffect, CatalogReply,
         PatchFlow, PrepareTrial, RecoverAdmin, TokenUse,
@@ -85,6 +87,20 @@ pub enum PartitionCommand {
         environment: Arc<str>,
         /// The caller.
         scope: Scope,
+    },
+    /// Replaces the agents that the leader knows, unless it knows newer ones. Each new leader needs it before any session.
+    RouteAgents {
+        /// Grows with each change in the catalog.
+        revision: u64,
+        /// The agents of all tenants.
+        routes: Arc<AgentRoutes>,
+    },
+    /// Returns the state of agents. Changes nothing.
+    ListAgents {
+        /// Their tenant.
+        tenant: TenantId,
+        /// Their names.
+        names: Vec<String>,
     },
     /// Arms a flow, because the catalog is starting it.
     Arm(ArmFlow),
@@ -369,6 +385,8 @@ pub enum PartitionReply {
     },
     /// Reply to `EndTokens`: the tokens of all other leases.
     LeaseTokens(Vec<u64>),
+    /// Reply to `ListAgents`, in the order of the names.
+    Agents(Vec<AgentPresence>),
     /// Reply to `ListComponents`.
     Components(Components),
     /// Reply to `Arm`, `Disarm`, `Forget`, `ChangeOwners` and `ChangeSchedule`.

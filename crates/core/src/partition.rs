@@ -6,6 +6,8 @@
 //!
 //! Each command has its own file. Code that several commands share is in `steps`, `routing`, `failure` and `work`.
 
+// Long because: it has the state of a partition, and one line or arm for each of its commands.
+
 mod activity;
 mod armed;
 mod aside;
@@ -327,6 +329,7 @@ impl Decider for Partition {
         }
         self.correct_timers(rows)?;
         self.fire_timers(rows)?;
+        self.fail_overdue(rows)?;
         self.expire_leases(rows)?;
         self.free_leases(rows)?;
         self.run_builtins(rows)?;
@@ -443,6 +446,7 @@ impl Partition {
                 Ok(PartitionReply::Nothing)
             }
             PartitionCommand::GatewayGone { gateway } => {
+                self.work.set_time(self.writes.now());
                 self.work.forget_gateway(gateway);
                 Ok(PartitionReply::Nothing)
             }
@@ -452,6 +456,14 @@ impl Partition {
             PartitionCommand::ListComponents { scope, environment } => Ok(
                 PartitionReply::Components(self.list_components(&scope, &environment, rows)?),
             ),
+            PartitionCommand::RouteAgents { revision, routes } => {
+                self.work.route_agents(revision, routes, self.writes.now());
+                Ok(PartitionReply::Nothing)
+            }
+            PartitionCommand::ListAgents { tenant, names } => {
+                let agents = names.iter().map(|name| self.work.presence(tenant, name));
+                Ok(PartitionReply::Agents(agents.collect()))
+            }
             PartitionCommand::Arm(command) => self.arm(command, rows),
             PartitionCommand::Disarm(command) => self.disarm(command, rows),
             PartitionCommand::ChangeSchedule(command) => self.change_schedule(command, rows),

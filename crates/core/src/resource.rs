@@ -5,6 +5,7 @@
 //! `docs/architecture.md` lists the files of a new kind.
 
 mod account_name;
+mod agent;
 mod change;
 mod connection;
 mod environment;
@@ -33,6 +34,7 @@ use tidemill_types::limits::{
 
 pub use self::{
     account_name::visible,
+    agent::fail_after_ms,
     change::{Change, Resources},
     connection::uses_tokens,
     grant::names_environments,
@@ -46,6 +48,7 @@ pub use self::{
 pub(crate) use self::{
     connection::keeps_tokens,
     secret::{check_seals, keep_secrets},
+    service_account::require_all_components,
     settings::SET_AGAIN,
     token::{belongs_to, limit_of_login, micros},
 };

@@ -22,6 +22,7 @@ use tidemill_api::{METHODS, Method as _};
 use tidemill_leader::route::Origin;
 use tidemill_node::request::Observer;
 use tidemill_proto::{unary, v1::GetStatusRequest};
+use tidemill_types::agent::MACHINE_PERMISSION;
 use tonic::{Status, body::Body, codegen::Service};
 
 use self::incoming::Incoming;
@@ -139,6 +140,15 @@ impl Calls {
         let (gateway, serve) = (gateway.clone(), Arc::new(serve));
         let handler = move |mut request: Request<Body>| -> Answer {
             let gateway = gateway.clone();
+            if permission == MACHINE_PERMISSION {
+                let (access, serve) = (Arc::clone(&access), Arc::clone(&serve));
+                return Box::pin(async move {
+                    match access.sign_in_machine(request.headers_mut()).await {
+                        Ok(machine) => serve(Caller::new(gateway, origin, machine), request).await,
+                        Err(refusal) => Ok(Status::from(refusal).into_http()),
+                    }
+                });
+            }
             let signed_in = match origin {
                 Origin::Client if permission == FOR_EVERYBODY => {
                     let address = request.extensions().get::<SocketAddr>();

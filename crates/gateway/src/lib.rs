@@ -5,6 +5,7 @@
 //! core does that), answer a write before it is committed, or forward a request that another node has forwarded.
 
 mod access;
+mod agent;
 mod backup;
 mod call;
 pub mod calls;
@@ -48,6 +49,7 @@ use tidemill_leader::{
 };
 use tidemill_proto::{
     peer::v1::{
+        agent_peer_service_server::AgentPeerServiceServer,
         catalog_access_service_server::CatalogAccessServiceServer,
         copy_service_server::CopyServiceServer,
         partition_control_service_server::PartitionControlServiceServer,
@@ -55,7 +57,7 @@ use tidemill_proto::{
         secrets_service_server::SecretsServiceServer, tokens_service_server::TokensServiceServer,
     },
     v1::{
-        backup_service_server::BackupServiceServer,
+        agent_service_server::AgentServiceServer, backup_service_server::BackupServiceServer,
         execution_service_server::ExecutionServiceServer,
         journal_service_server::JournalServiceServer, worker_service_server::WorkerServiceServer,
         *,
@@ -164,7 +166,17 @@ pub fn public_calls(
         .unary::<PreviewScheduleRequest>(gateway)
         .unary::<GetCodeSettingsRequest>(gateway)
         .unary::<GetHeadsRequest>(gateway)
+        .unary::<ListAgentsRequest>(gateway)
+        .unary::<InviteMachineRequest>(gateway)
+        .unary::<RemoveMachineRequest>(gateway)
+        .unary::<GetAuthorityRequest>(gateway)
+        .unary::<JoinAgentRequest>(gateway)
+        .unary::<GetMachineRequest>(gateway)
+        .unary::<RenewMachineTokenRequest>(gateway)
         .unary::<PollTasksRequest>(workers)
+        .stream("/tidemill.v1.AgentService/RunAgent", workers, |caller| {
+            AgentServiceServer::new(caller).max_decoding_message_size(WORK_MESSAGE_BYTES_MAX)
+        })
         .stream(
             "/tidemill.v1.ExecutionService/StartExecutions",
             gateway,
@@ -263,6 +275,7 @@ pub fn peer_routes(gateway: &Arc<GatewayState>, access: &Arc<Access>) -> Routes 
     Routes::from(forwarded)
         .add_service(CatalogAccessServiceServer::new(below.clone()))
         .add_service(SecretsServiceServer::new(below))
+        .add_service(AgentPeerServiceServer::new(peers.clone()))
         .add_service(TokensServiceServer::new(peers))
         .add_service(CopyServiceServer::new(copies))
         .add_service(work.max_decoding_message_size(WORK_MESSAGE_BYTES_MAX))

@@ -76,6 +76,13 @@ impl Call for ApplyResourceRequest {
         {
             require_environments(node)?;
         }
+        match &resource.spec {
+            Some(Spec::Agent(_)) => crate::agent::require_agents(node)?,
+            Some(Spec::Connection(own)) if !own.agent.is_empty() => {
+                crate::agent::require_agents(node)?
+            }
+            _ => {}
+        }
         // The secrets never leave the node that the client has called.
         if caller.origin == Origin::Client {
             node.seal_secrets(caller.scope.tenant, resource).await?;

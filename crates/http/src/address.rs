@@ -196,6 +196,11 @@ pub(crate) enum AddressError {
     /// The address is a port of Tidemill itself.
     #[error("{0} is a port of Tidemill itself, which no connection may reach")]
     Own(SocketAddr),
+    /// The owner of an agent's machine has not allowed the address.
+    #[error(
+        "the agent may not reach {0}: add its network to `allow` in agent.toml on the agent's machine"
+    )]
+    NotAllowed(String),
     /// A name has only private addresses.
     #[error(
         "{0:?} is a name in a private network. Only connections that allow this network can reach it: add the address \
@@ -217,6 +222,7 @@ impl AddressError {
             Self::Node(_) => Self::PrivateName(host()),
             Self::Own(address) if !address.ip().is_loopback() => Self::ForbiddenName(host()),
             Self::Never(_) => Self::ForbiddenName(host()),
+            Self::NotAllowed(_) => Self::NotAllowed(format!("the address of {:?}", host())),
             other => other,
         }
     }
@@ -232,6 +238,8 @@ fn alone(address: &IpAddr) -> String {
 #[derive(Clone)]
 pub(crate) struct Guard {
     allowed: Arc<[Network]>,
+    /// Whether public addresses must be allowed too.
+    pub is_exclusive: bool,
     forbidden: Arc<RwLock<Forbidden>>,
 }
 
@@ -239,6 +247,7 @@ impl Guard {
     pub fn new(allowed: Vec<Network>, forbidden: Arc<RwLock<Forbidden>>) -> Self {
         Self {
             allowed: allowed.into(),
+            is_exclusive: false,
             forbidden,
         }
     }
@@ -250,6 +259,9 @@ impl Guard {
             return Err(AddressError::Never(address));
         }
         let is_allowed = is_in(&self.allowed);
+        if self.is_exclusive && !is_allowed {
+            return Err(AddressError::NotAllowed(address.to_string()));
+        }
         if is_in(&PRIVATE) && !is_allowed {
             return Err(AddressError::Private(address));
         }

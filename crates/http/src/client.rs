@@ -35,6 +35,8 @@ use crate::{
 pub struct Target {
     /// Private networks that the requests may reach.
     pub networks: Vec<Network>,
+    /// The requests may reach only `networks`, and no other public addresses.
+    pub only_networks: bool,
     /// Certificates.
     pub tls: Tls,
     /// The HTTP proxy for all requests. It looks up names itself, so it must also decide which of them are allowed. Its
@@ -173,6 +175,7 @@ impl Client {
     fn new(shared: &Shared, id: String, target: Target) -> Result<Self, String> {
         let Target {
             networks,
+            only_networks,
             tls,
             proxy,
         } = target;
@@ -182,7 +185,8 @@ impl Client {
             return Err("`proxy` must begin with `http://` or `https://`".into());
         }
         let tls = shared.trust.config(&tls)?;
-        let guard = Guard::new(networks, Arc::clone(&shared.forbidden));
+        let mut guard = Guard::new(networks, Arc::clone(&shared.forbidden));
+        guard.is_exclusive = only_networks;
         let builder = || -> reqwest::Result<ClientBuilder> {
             let builder = reqwest::Client::builder()
                 .user_agent(shared.user_agent.as_str())

@@ -45,6 +45,19 @@ pub struct Answer {
 }
 
 impl Answer {
+    /// Creates the answer that another machine has received.
+    #[must_use]
+    pub fn relayed(status: u16, headers: HeaderMap, body: Bytes, url: Url, is_cut: bool) -> Self {
+        Self {
+            status,
+            headers,
+            body,
+            url,
+            is_cut,
+            _place: None,
+        }
+    }
+
     /// Returns true if the status is 2xx.
     #[must_use]
     pub fn is_success(&self) -> bool {

@@ -352,6 +352,7 @@ pub async fn start_unless(
         below: node,
         http: Clients::new(concat!("tidemill/", env!("CARGO_PKG_VERSION"))),
         tokens: oauth::Tokens::default(),
+        machines: tidemill_steps::agents::Machines::default(),
         effects,
         finishing,
         pause: Pause::default(),

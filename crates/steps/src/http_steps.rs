@@ -2,18 +2,13 @@
 //!
 //! It gets its steps from the leaders of all partitions, for all tenants, with leases and completions like the workers of
 //! users. So if a node dies, its steps run elsewhere as soon as their leases end. An earlier attempt may then have sent
-//! its request; `step.rs` decides whether there may be another one.
+//! its request; `tidemill_http_step` decides whether there may be another one.
 
 mod addresses;
-mod answer;
 mod authentication;
 mod client;
-mod errors;
-mod plans;
 mod probe;
-mod rates;
-mod sent;
-mod step;
+mod site;
 
 use std::{
     collections::HashMap,
@@ -25,12 +20,10 @@ use std::{
 use futures::{FutureExt as _, future::BoxFuture};
 use tidemill_access::secrets::KEYLESS_FOR;
 use tidemill_flow::Builtin;
+use tidemill_http::OUTCOME_UNKNOWN;
+use tidemill_http_step::{Attempts, Ended, ServedStep, completion};
 use tidemill_node::clock;
-use tidemill_proto::{
-    convert,
-    peer::v1::{ServedOutcome, SessionCompletion},
-    v1::{Completion, CompletionStatus, OutputMessage, Rebound, Success, completion},
-};
+use tidemill_proto::v1::CompletionStatus;
 use tidemill_types::{TaskId, TenantId, limits::LEASE_MS_DEFAULT};
 use tokio::{
     sync::{Notify, Semaphore, mpsc},
@@ -39,14 +32,14 @@ use tokio::{
 };
 
 pub use self::{
-    authentication::{authentication_now, for_worker},
-    client::client as http_client,
+    authentication::{authentication, authentication_now, for_worker},
+    client::Sender,
     probe::test_connection,
+    site::unusable,
 };
-use self::{errors::OUTCOME_UNKNOWN, plans::Plans, rates::Rates, sent::Sent, step::Ended};
 use crate::{
     Node,
-    work::{Inside, Received, ServedStep, WorkerGateway, linger},
+    work::{Inside, Received, WorkerGateway, linger},
 };
 
 /// How often leases are renewed. Most requests end earlier.
@@ -59,8 +52,7 @@ const ANSWERS: usize = 1;
 /// The state that all `http` steps of this node share.
 pub struct HttpSteps {
     node: Arc<Node>,
-    plans: Plans,
-    rates: Rates,
+    attempts: Attempts,
     /// Notified when this node lacks the key for the secrets of a step.
     keyless: Notify,
     /// Number of nodes of the cluster. Each one has an equal share of the rate limits.
@@ -85,8 +77,7 @@ pub fn start(gateway: &Arc<WorkerGateway>) -> JoinHandle<()> {
     tokio::spawn(async move {
         let steps = Arc::new(HttpSteps {
             node: Arc::clone(gateway.node()),
-            plans: Plans::new(),
-            rates: Rates::default(),
+            attempts: Attempts::default(),
             keyless: Notify::new(),
             nodes: AtomicU32::new(1),
             places: Semaphore::new(gateway.node().config.http_calls as usize),
@@ -308,7 +299,9 @@ async fn run(
     };
     let (ended, sent) = match place {
         Some(_place) => {
-            let ended = AssertUnwindSafe(steps.run(&mut step)).catch_unwind().await;
+            let ended = AssertUnwindSafe(steps.attempts.run(&*steps, &mut step))
+                .catch_unwind()
+                .await;
             ended.unwrap_or_else(|_| (Ended::panicked(), None))
         }
         None => (Ended::NotBegun(Duration::ZERO), None),
@@ -345,59 +338,5 @@ impl HttpSteps {
             Ended::NotBegun(_) => "not_begun",
         };
         self.node.metrics.http_steps.with(&[outcome]).add(1);
-    }
-}
-
-/// Converts the outcome of an attempt for the partition's leader.
-fn completion(step: ServedStep, ended: Ended, sent: Option<Sent>) -> SessionCompletion {
-    let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    let rebound = |after| {
-        let after_ms = ms(after);
-        completion::Outcome::Rebound(Rebound { after_ms })
-    };
-    let mut more = SessionCompletion::default();
-    let (outcome, served) = match ended {
-        Ended::Succeeded { messages, place } => {
-            let messages = messages.into_iter().map(|message| OutputMessage {
-                message: Some(message),
-                ..OutputMessage::default()
-            });
-            let success = Success {
-                messages: messages.collect(),
-                ..Success::default()
-            };
-            let served = match place {
-                Some(_) => ServedOutcome::Page,
-                None => ServedOutcome::Unspecified,
-            };
-            more.place = place.unwrap_or_default();
-            (completion::Outcome::Success(success), served)
-        }
-        Ended::Failed(error) => {
-            let outcome = completion::Outcome::Error(convert::step_error(error));
-            (outcome, ServedOutcome::Unspecified)
-        }
-        Ended::Throttled {
-            after,
-            pause,
-            reason,
-        } => {
-            more.pause_ms = ms(pause);
-            more.reason = reason;
-            (rebound(after), ServedOutcome::Throttled)
-        }
-        Ended::NotBegun(pause) => (rebound(pause), ServedOutcome::NotBegun),
-    };
-    SessionCompletion {
-        tenant: step.served.tenant,
-        completion: Some(Completion {
-            task_id: step.task.id,
-            outcome: Some(outcome),
-            ..Completion::default()
-        }),
-        served: served.into(),
-        request: sent.map(Sent::into_peer),
-        // The session adds its number and its account.
-        ..more
     }
 }

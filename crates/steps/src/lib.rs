@@ -3,6 +3,7 @@
 //! Whether and when a step runs is a decision of `core`. This crate carries it out.
 
 pub mod activator;
+pub mod agents;
 pub mod http_steps;
 pub mod node;
 pub mod oauth;

@@ -16,6 +16,8 @@ pub struct Node {
     pub http: Clients,
     /// Renews the tokens of connections.
     pub tokens: Tokens,
+    /// The machines of agents that have a stream to this node.
+    pub machines: crate::agents::Machines,
     /// The sinks for the effects of this node's leaders.
     pub effects: Arc<PartitionEffects>,
     /// Cancelled when the node's own workers, such as the one for `http` steps, must take no more steps and finish those

@@ -20,7 +20,7 @@ use std::{
 
 use tidemill_access::secrets::{Credentials, CredentialsError};
 use tidemill_core::renewal::{Usable, usable};
-use tidemill_http::Credentials as Authentication;
+pub use tidemill_http_step::Token;
 use tidemill_rows::table::ConnectionTokenRow;
 use tidemill_types::TenantId;
 use tokio::{
@@ -69,13 +69,6 @@ pub struct Tokens {
     /// Those for which it has to ask.
     to_ask: Mutex<Vec<ConnectionId>>,
     has_to_ask: Notify,
-}
-
-/// The token of a connection, for one request.
-pub struct Token {
-    pub authentication: Authentication,
-    /// Its number. If the API refuses it, the next call of [`token`] needs this number.
-    pub number: u64,
 }
 
 /// Returns the token of a connection with OAuth or with a login. Waits for a new one if there is no valid one.

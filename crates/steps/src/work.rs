@@ -9,6 +9,7 @@
 //!
 //! An actor must never wait for a slow worker. This code must not invent the outcome of a completion.
 
+mod agent;
 mod attach;
 mod batch;
 mod changes;
@@ -35,10 +36,11 @@ mod window;
 
 pub use self::sink::PartitionSink;
 pub use self::{
+    agent::AgentStream,
     changes::Changes,
     control::{control_client, start_trial},
     ends::ExpectedEnd,
-    inside::{Inside, Received, ServedStep},
+    inside::{Inside, Received},
     stream::{WorkerGateway, Working},
     watchers::{Watch, Watchers},
 };

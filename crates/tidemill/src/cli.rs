@@ -91,6 +91,9 @@ pub enum Command {
     /// List and test the connections to other APIs, and take their secrets away.
     #[command(subcommand)]
     Connection(commands::connection::Connection),
+    /// Reach systems behind a firewall: invite machines there, run them, and see their state.
+    #[command(subcommand)]
+    Agent(commands::agent::Agent),
     /// Create and replace the key that protects the secrets of connections.
     #[command(subcommand)]
     Secrets(commands::secrets::Secrets),

@@ -6,6 +6,7 @@ use crate::{cli::Command, context::Context, failure::Failure};
 
 pub mod access;
 pub mod admin;
+pub mod agent;
 pub mod backup;
 pub mod cert;
 pub mod cluster;
@@ -51,6 +52,7 @@ pub async fn run(command: Command, context: &Context) -> Result<(), Failure> {
         Command::Deploy(deploy) => deploy.run(context).await,
         Command::Delete(delete) => delete.run(context).await,
         Command::Connection(connection) => connection.run(context).await,
+        Command::Agent(agent) => agent.run(context).await,
         Command::Secrets(secrets) => secrets.run(context).await,
         Command::Journal(journal) => journal.run(context).await,
         Command::Cluster(cluster) => cluster.run(context).await,

@@ -258,6 +258,10 @@ pub fn step(step: &Step, with_messages: bool) -> Value {
         "progress": step.progress,
         "attempts": step.attempts.iter().map(attempt).collect::<Vec<_>>(),
     });
+    if let Some(agent) = &step.absent_agent {
+        value["absent_agent"] =
+            json!({ "name": agent.name, "since": optional(time(agent.since.as_ref())) });
+    }
     if with_messages {
         value["input"] = messages(&step.input);
         value["output"] = messages(&step.output);
@@ -268,8 +272,23 @@ pub fn step(step: &Step, with_messages: bool) -> Value {
     value
 }
 
-/// Returns the step's error, or its progress if it has no error.
+/// Describes an agent or a machine that is not connected. `since` is when it last was.
+pub fn absent_since(since: Option<&Timestamp>) -> String {
+    match since {
+        Some(_) => format!("absent since {}", short_time(since)),
+        None => "never connected".to_owned(),
+    }
+}
+
+/// Returns for which absent agent the step waits, or else its error, or else its progress.
 pub fn step_remark(step: &Step) -> String {
+    if let Some(agent) = &step.absent_agent {
+        return format!(
+            "waits for the agent {}, {}",
+            agent.name,
+            absent_since(agent.since.as_ref())
+        );
+    }
     match &step.error {
         Some(error) => format!("{}: {}", error.code, error.message),
         None => step.progress.clone(),

@@ -40,6 +40,8 @@ pub enum Feature {
     Environments = 12,
     /// Leases that have expired can be restored. An older leader would not know that their workers have begun the task.
     LateResults = 13,
+    /// Connections can name an agent. Older releases would send their requests and secrets from the nodes.
+    Agents = 14,
 }
 
 impl Feature {
@@ -63,7 +65,7 @@ impl Levels {
     /// The levels that this release knows. Level 0 is a cluster without any [`Feature`].
     pub const KNOWN: Self = Self {
         min: 0,
-        max: Feature::LateResults.level(),
+        max: Feature::Agents.level(),
     };
 
     /// Returns why a node with these levels cannot work in a cluster of this level, and what to do. Returns `None` if

@@ -3,6 +3,7 @@
 //! Every other crate depends on this one. It therefore has no runtime, no clock, no randomness and no wire format.
 
 pub mod address;
+pub mod agent;
 pub mod credential;
 pub mod duration;
 pub mod environment;

@@ -605,6 +605,29 @@ pub const HTTP_PLANS_KEPT_MAX: usize = 1_000;
 /// Maximum size of the fields of an `http` node that are kept in compiled form. Larger ones are compiled for each step.
 pub const HTTP_PLAN_BYTES_MAX: usize = 64 * 1024;
 
+// Agents.
+
+/// Number of agents of a tenant.
+pub const AGENTS_MAX: usize = 1_000;
+/// Number of machines of an agent.
+pub const AGENT_MACHINES_MAX: usize = 10;
+/// Number of invitations that an agent remembers. A new one replaces the oldest.
+pub const AGENT_INVITATIONS_MAX: usize = 10;
+/// Time for which a machine can join an agent with an invitation: 1 hour.
+pub const AGENT_INVITATION_MS: u64 = 60 * 60 * 1_000;
+/// Length of the name of a machine of an agent.
+pub const MACHINE_NAME_CHARS_MAX: usize = 63;
+/// Length of the host name, the release and the last error of a machine. The rest is cut off.
+pub const MACHINE_TEXT_CHARS_MAX: usize = 200;
+/// Number of steps that a machine runs at once.
+pub const MACHINE_STEPS_MAX: u32 = 100;
+/// Number of tests, logins and requests for tokens that a machine sends at once.
+pub const MACHINE_REQUESTS_MAX: usize = 16;
+/// Duration of the leases of a machine: 15 minutes. They last longer while no machine of the agent is connected.
+pub const MACHINE_LEASE_MS: u32 = 15 * 60 * 1_000;
+/// Minimum time between two renewals of the token of a machine.
+pub const MACHINE_TOKEN_AGE_MS_MIN: u64 = 5_000;
+
 // Python code.
 
 /// Maximum size of a file with Python code.

@@ -118,7 +118,8 @@ impl Scope {
     /// a node without access control.
     #[must_use]
     pub fn account(&self) -> Arc<str> {
-        if self.is_account() {
+        // The machine of an agent owns nothing, but nobody else may complete its tasks.
+        if self.is_account() || crate::agent::agent_of_account(&self.actor).is_some() {
             Arc::clone(&self.actor)
         } else {
             Arc::default()

@@ -29,6 +29,10 @@ pub enum TokenKind {
     CommandLine,
     /// A token with which a user can only choose a password: `tdmi_`.
     Invitation,
+    /// The token of a machine of an agent: `tdma_`.
+    Machine,
+    /// An invitation with which a machine joins an agent: `tdmj_`.
+    Join,
 }
 
 impl TokenKind {
@@ -41,6 +45,8 @@ impl TokenKind {
             TokenKind::Login => "tdml_",
             TokenKind::CommandLine => "tdmc_",
             TokenKind::Invitation => "tdmi_",
+            TokenKind::Machine => "tdma_",
+            TokenKind::Join => "tdmj_",
         }
     }
 }

@@ -4,6 +4,7 @@
 //! of a change in the batch. What a kind adds is in `core/src/resource`.
 
 mod admit_person;
+mod agent;
 mod login;
 mod password;
 mod recover_admin;

@@ -143,6 +143,8 @@ pub enum CatalogCommand {
     AnswerLogin(AnswerLogin),
     /// Reports when tokens were last used.
     TokensUsed(Vec<TokenUse>),
+    /// Changes the machines or the invitations of an agent.
+    ChangeAgent(super::ChangeAgent),
     /// Creates or resets an administrator.
     RecoverAdmin(RecoverAdmin),
     /// Finds or creates the user of a person who logs in by single sign-on.

@@ -1,6 +1,7 @@
 //! Tests of a partition's decider. They send commands, and check the replies, the steps and the journal.
 
 mod activity;
+mod agents;
 mod aside;
 mod backlog;
 mod controlling;

@@ -38,6 +38,7 @@ use crate::{
     write_buffer::WriteBuffer,
 };
 
+mod agents;
 mod components;
 mod gate;
 mod grant;
@@ -141,6 +142,7 @@ pub(super) struct Work {
     paces: Paces,
     instances: Instances,
     tokens: LeaseTokens,
+    agents: agents::Agents,
     /// Some steps may not begin, because the disk is nearly full.
     is_holding: bool,
     now: Timestamp,
@@ -300,7 +302,7 @@ impl Work {
         if let Some(row) = lease.row.queue {
             if is_built_in(&row.component) {
                 let queue = queue_of(&row);
-                self.paces.ended(&queue);
+                self.paces.ended_for(&queue, &lease.row.account);
                 self.open.open_crowded();
                 self.open_again(queue);
             }
@@ -371,7 +373,7 @@ impl Work {
         self.instances.add_lease(row.instance, step);
         self.tokens.add(row.token);
         if let Some(queue) = row.queue.as_ref().filter(|row| is_built_in(&row.component)) {
-            self.paces.started(queue_of(queue));
+            self.paces.started_for(queue_of(queue), &row.account);
         }
         if let Some(key) = session {
             self.take_share(key, &row);
@@ -428,7 +430,7 @@ impl Work {
         let lease = self.deadlines.first();
         let lease = lease.map(|(deadline, _)| deadline.plus_millis(self.paused_ms));
         let times = lease.into_iter().chain(self.paces.next_resume());
-        times.min()
+        times.chain(self.agents.look_at).min()
     }
 
     /// Starts no steps of a connection until this time, and fewer at once after it. `row` is a step of the connection.
@@ -483,6 +485,7 @@ impl Work {
             return;
         }
         let of_nodes = update.tenant == TenantId::ALL;
+        let of_machine = agents::served_by_machine(&update);
         let serves = update.serves.into_iter();
         let serves: Vec<Function> = serves
             .filter(|(component, _)| is_built_in(component) == of_nodes)
@@ -495,7 +498,9 @@ impl Work {
                 )
             })
             .collect();
+        let serves = of_machine.map_or(serves, |served| vec![served]);
         for function in &serves {
+            self.agents.note_change(function, now);
             self.served_by
                 .entry(function.clone())
                 .or_default()
@@ -538,6 +543,7 @@ impl Work {
             functions.extend(session.serves);
         }
         for function in functions {
+            self.agents.note_change(&function, self.now);
             if let Some(sessions) = self.served_by.get_mut(&function) {
                 sessions.retain(|session| !keys.contains(session));
                 if sessions.is_empty() {

@@ -13,7 +13,7 @@ use http::{HeaderName, HeaderValue, Uri};
 use prost::Message as _;
 use tidemill_api::{
     Kind as _,
-    v1::{Connection, ConnectionTls},
+    v1::{Agent, Connection, ConnectionTls},
 };
 use tidemill_flow::code;
 use tidemill_types::{
@@ -23,7 +23,7 @@ use tidemill_types::{
 
 pub(crate) use self::tokens::keeps_tokens;
 pub use self::tokens::uses_tokens;
-use super::{Change, Problems, Resource, seal_of};
+use super::{Change, Problems, Reference, Resource, seal_of};
 use crate::{DecideError, Rejection};
 
 /// The permission to allow private networks. Only operators of the cluster have it.
@@ -147,6 +147,10 @@ impl Resource for Connection {
                 problems.error(pointer, code::INVALID_VALUE, message);
             }
         }
+        if !self.agent.is_empty() && !self.networks.is_empty() {
+            let message = "must be empty with `agent`: `allow` in agent.toml on its machines decides which addresses they reach";
+            problems.error("/connection/networks", code::CONFLICT, message);
+        }
         if let Some(limit) = &self.rate_limit {
             let per = limit.per.parse::<FlowDuration>();
             let is_valid =
@@ -174,6 +178,13 @@ impl Resource for Connection {
         }
     }
 
+    fn references(&self) -> Vec<Reference> {
+        match self.agent.as_str() {
+            "" => Vec::new(),
+            agent => vec![Reference::to::<Agent>(agent, "/connection/agent")],
+        }
+    }
+
     fn changing(change: &Change<'_, Self>) -> Result<(), DecideError> {
         let Some(connection) = change.after else {
             return Ok(());
@@ -183,8 +194,8 @@ impl Resource for Connection {
             .is_some_and(|before| sending(before) != sending(connection));
         let mut problems = Problems::default();
         for field in change.kept_secrets.iter().filter(|_| is_sent_differently) {
-            let message = "give this secret again, because something else in `auth` or `tls`, the base URL or the \
-                           proxy changes, and with it how or where the secret is sent";
+            let message = "give this secret again, because something else in `auth` or `tls`, the base URL, the \
+                           proxy or the agent changes, and with it how or where the secret is sent";
             problems.error(pointer(field), code::MISSING, message);
         }
         if !connection.disabled {

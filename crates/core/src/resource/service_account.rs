@@ -48,7 +48,7 @@ impl Resource for ServiceAccount {
 
 /// Checks that the components of the caller's workers are not limited. Otherwise it could lift this limit, or create an account
 /// without one.
-pub(super) fn require_all_components(
+pub(crate) fn require_all_components(
     caller: &Scope,
     resources: Resources<'_>,
 ) -> Result<(), DecideError> {

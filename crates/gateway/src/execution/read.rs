@@ -109,6 +109,7 @@ pub(super) fn hide_data(scope: &Scope, environment: &str, steps: &mut [v1::Step]
             due_at: _,
             error,
             from_steps: _,
+            absent_agent: _,
             input,
             output,
             outputs: _,

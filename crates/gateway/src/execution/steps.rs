@@ -75,6 +75,7 @@ impl Call for ListStepsRequest {
                 step.progress = text;
             }
         }
+        crate::agent::note_absent_agents(&leader, &rows, execution, &mut answer.steps).await?;
         if !leader.scope.has(read::DATA) {
             let (row, _) = rows.execution(execution)?;
             read::hide_data(leader.scope, &row.environment, &mut answer.steps);

@@ -55,8 +55,10 @@ impl Browsers {
 /// Returns a route for each method of the public API that needs a token. `port` has the same methods as the gRPC port.
 pub(super) fn routes(port: Port, access: Arc<Access>) -> Router {
     let browsers = Browsers::new(port, access);
-    // Only command lines call the others, to log in. With them, strangers could use up all permits of the console.
-    let methods = METHODS.iter().filter(|method| method.permission != "none");
+    // Only command lines and agents call the others. With them, strangers could use up all permits of the console.
+    let methods = METHODS.iter().filter(|method| {
+        !["none", tidemill_types::agent::MACHINE_PERMISSION].contains(&method.permission)
+    });
     methods
         .map(|method| method.path)
         .fold(Router::new(), |router, path| router.route(path, post(call)))

@@ -20,6 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// Returns a client that may reach the servers of these tests.
 async fn client_with(tls: Tls) -> Arc<Client> {
     let target = Target {
+        only_networks: false,
         networks: vec!["127.0.0.0/8".parse().expect("a network")],
         tls,
         proxy: None,

@@ -184,6 +184,7 @@ pub fn step(number: u32, node: &str, row: StepRow) -> v1::Step {
     from_steps.dedup();
     let attempts = attempts(&row);
     v1::Step {
+        absent_agent: None,
         number,
         node: node.to_owned(),
         state: step_state(row.state).into(),

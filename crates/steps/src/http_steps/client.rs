@@ -3,50 +3,77 @@
 use std::sync::Arc;
 
 use tidemill_access::secrets::Credentials;
-use tidemill_http::{Client, Target, Tls, Url};
+use tidemill_http::{Answer, Client, Credentials as Authentication, Failure, Request};
+use tidemill_http_step::{error_row, fatal, target};
 use tidemill_rows::table::ErrorRow;
 use tidemill_types::TenantId;
 
-use super::errors::{error_row, fatal};
-use crate::Node;
+use crate::{
+    Node,
+    agents::{AT_AGENT, Relay, relays},
+};
 
-/// Returns the HTTP client of a connection.
-pub async fn client(
+/// Sends the requests of a connection that belong to no step, such as logins.
+pub enum Sender {
+    Node(Arc<Client>),
+    Agent(Box<Relay>),
+}
+
+impl Sender {
+    /// Returns this node, or a machine of the connection's agent.
+    pub async fn new(
+        node: &Node,
+        tenant: TenantId,
+        name: &str,
+        found: &Credentials,
+    ) -> Result<Self, ErrorRow> {
+        if found.connection.agent.is_empty() {
+            return client(node, tenant, name, found).await.map(Self::Node);
+        }
+        let mut connected = relays(node, tenant, name, found).await;
+        connected.retain(Relay::is_connected);
+        if connected.is_empty() {
+            return Ok(Self::Agent(Box::new(Relay::absent(
+                &found.connection.agent,
+            ))));
+        }
+        // If one machine cannot reach the API, a later attempt may use another one.
+        let chosen = connected.swap_remove(rand::random_range(0..connected.len()));
+        Ok(Self::Agent(Box::new(chosen)))
+    }
+
+    /// See [`Client::exchange`].
+    pub async fn exchange(
+        &self,
+        request: &Request,
+        authentication: &Authentication,
+    ) -> Result<Answer, Failure> {
+        match self {
+            Self::Node(client) => client.exchange(request, authentication).await,
+            Self::Agent(relay) => relay.exchange(request, authentication).await,
+        }
+    }
+}
+
+/// Returns this node's HTTP client of a connection. Connections with an agent have none: at the node, their addresses
+/// may belong to somebody else.
+pub(super) async fn client(
     node: &Node,
     tenant: TenantId,
     name: &str,
     found: &Credentials,
 ) -> Result<Arc<Client>, ErrorRow> {
-    let proxy = match found.connection.proxy.as_str() {
-        "" => None,
-        proxy => Some(url(proxy, "the connection's `proxy`")?),
-    };
+    if !found.connection.agent.is_empty() {
+        let message = format!("the connection {name:?} has just moved to an agent");
+        return Err(ErrorRow {
+            fatal: false,
+            ..fatal(AT_AGENT, message)
+        });
+    }
+    let target = target(&found.connection, found.secret("tls.key").cloned())?;
     let id = format!("{tenant}/connection/{name}");
     // The time and not the revision: a connection that was deleted and created again begins with the same revisions.
     let changed_at = u64::try_from(found.changed_at.0).unwrap_or_default();
-    let client = node.http.client(&id, changed_at, || target(found, proxy));
+    let client = node.http.client(&id, changed_at, || target);
     client.await.map_err(|problem| error_row(problem, true))
-}
-
-/// Returns how the requests of a connection reach the API. All of this was checked when the connection was applied.
-fn target(found: &Credentials, proxy: Option<Url>) -> Target {
-    let tls = found.connection.tls.clone().unwrap_or_default();
-    let networks = found.connection.networks.iter();
-    Target {
-        networks: networks.filter_map(|text| text.parse().ok()).collect(),
-        tls: Tls {
-            ca: tls.ca,
-            certificate: tls.certificate,
-            key: found.secret("tls.key").cloned(),
-        },
-        proxy,
-    }
-}
-
-/// Parses a URL of a connection. `what` names it.
-pub(super) fn url(text: &str, what: &str) -> Result<Url, ErrorRow> {
-    Url::parse(text).map_err(|error| {
-        let message = format!("{what} is not a URL: {error}");
-        fatal("HTTP_CONNECTION_INVALID", message)
-    })
 }

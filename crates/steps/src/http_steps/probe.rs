@@ -2,14 +2,19 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tidemill_access::secrets::CredentialsError;
-use tidemill_http::{Failure, Request, Rules, Stage, Url, location};
+use futures::future::join_all;
+use tidemill_access::secrets::{Credentials, CredentialsError};
+use tidemill_http::{Credentials as Authentication, Failure, Request, Rules, Stage, Url, location};
+use tidemill_http_step::expired_on;
 use tidemill_proto::v1::{ConnectionCheck, TestConnectionResponse};
 use tidemill_types::{TenantId, limits::HTTP_ERROR_BODY_BYTES_MAX};
 use tokio::time::Instant;
 
-use super::{authentication::authentication, client::client, step::expired_on};
-use crate::Node;
+use super::{Sender, authentication::authentication};
+use crate::{
+    Node,
+    agents::{Relay, relays},
+};
 
 /// Maximum duration of the test request.
 const TIMEOUT: Duration = Duration::from_secs(15);
@@ -26,17 +31,79 @@ pub async fn test_connection(
     name: &str,
 ) -> Result<TestConnectionResponse, CredentialsError> {
     let found = node.credentials(tenant, name)?;
+    let agent = &found.connection.agent;
+    let machines = relays(node, tenant, name, &found).await;
+    if !agent.is_empty() && !machines.iter().any(Relay::is_connected) {
+        let detail =
+            format!("no machine of the agent {agent:?} is connected: see `tidemill agent list`");
+        return Ok(TestConnectionResponse {
+            checks: vec![agent_check(false, detail)],
+        });
+    }
     let token = match authentication(node, tenant, name, &found, 0).await {
         Ok(token) => token,
         Err(error) => return Ok(without_token(error)),
     };
-    let invalid = |message: String| CredentialsError {
+    if agent.is_empty() {
+        let sender = Sender::new(node, tenant, name, &found).await;
+        let sender = sender.map_err(|error| invalid(error.message))?;
+        return test_from(&sender, &found, &token.authentication).await;
+    }
+    let tests = machines
+        .into_iter()
+        .map(|machine| test_machine(machine, &found, &token.authentication));
+    let mut checks = Vec::new();
+    for of_machine in join_all(tests).await {
+        checks.extend(of_machine?);
+    }
+    Ok(TestConnectionResponse { checks })
+}
+
+fn invalid(message: String) -> CredentialsError {
+    CredentialsError {
         code: "HTTP_CONNECTION_INVALID",
         message,
         is_retryable: false,
-    };
-    let client = client(node, tenant, name, &found).await;
-    let client = client.map_err(|error| invalid(error.message))?;
+    }
+}
+
+fn agent_check(ok: bool, detail: String) -> ConnectionCheck {
+    ConnectionCheck {
+        name: "agent".to_owned(),
+        ok,
+        detail,
+        machine: String::new(),
+    }
+}
+
+/// Returns the checks of one machine of the connection's agent.
+async fn test_machine(
+    relay: Relay,
+    found: &Credentials,
+    authentication: &Authentication,
+) -> Result<Vec<ConnectionCheck>, CredentialsError> {
+    let machine = relay.machine.clone();
+    let mut checks = vec![agent_check(
+        false,
+        "the machine is not connected".to_owned(),
+    )];
+    if relay.is_connected() {
+        checks = test_from(&Sender::Agent(Box::new(relay)), found, authentication)
+            .await?
+            .checks;
+        checks.insert(0, agent_check(true, String::new()));
+    }
+    for check in &mut checks {
+        check.machine.clone_from(&machine);
+    }
+    Ok(checks)
+}
+
+async fn test_from(
+    sender: &Sender,
+    found: &Credentials,
+    authentication: &Authentication,
+) -> Result<TestConnectionResponse, CredentialsError> {
     let test = found.connection.test.clone().unwrap_or_default();
     let base = Url::parse(&found.connection.base_url);
     let base = base.map_err(|error| invalid(format!("`baseUrl` is not a URL: {error}")))?;
@@ -63,7 +130,7 @@ pub async fn test_connection(
         answer_bytes_max: HTTP_ERROR_BODY_BYTES_MAX,
     };
     let begun = Instant::now();
-    let result = client.exchange(&request, &token.authentication).await;
+    let result = sender.exchange(&request, authentication).await;
     let expired_on = expired_on(&found.connection);
     let is_encrypted = request.url.scheme() == "https";
     let sent = format!("{} {}", request.method, request.url);
@@ -81,6 +148,7 @@ fn without_token(error: CredentialsError) -> TestConnectionResponse {
         name: "authentication".to_owned(),
         ok: false,
         detail: error.message,
+        machine: String::new(),
     };
     TestConnectionResponse {
         checks: vec![check],
@@ -131,6 +199,7 @@ fn report(
             name: (*name).to_owned(),
             ok: Some(at) != failed,
             detail,
+            machine: String::new(),
         }
     });
     TestConnectionResponse {

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 use secrecy::{ExposeSecret as _, SecretString};
 use tidemill_access::secrets::Credentials;
 use tidemill_http::{
-    Body, Client, Credentials as Authentication, Failure, Method, Request, Rules, Stage, Url,
+    Body, Credentials as Authentication, Failure, Method, Request, Rules, Stage, Url,
     location::{encoded, encoded_query},
 };
 use tidemill_leader::{actor::AskError, checks::CheckResult};
@@ -16,7 +16,7 @@ use tidemill_proto::v1::ConnectionAuth;
 use tidemill_types::limits::{CONNECTION_TOKEN_REQUEST_MS_MAX, HTTP_ERROR_BODY_BYTES_MAX};
 
 use super::{ConnectionId, held::Held};
-use crate::{Node, http_steps::http_client};
+use crate::{Node, http_steps::Sender};
 
 /// Fields of a request for tokens whose values are secrets.
 const SECRET_FIELDS: [&str; 5] = [
@@ -46,7 +46,7 @@ pub(super) enum Asked {
 /// The provider of a connection's tokens.
 pub(super) struct Provider {
     found: Arc<Credentials>,
-    client: Arc<Client>,
+    client: Sender,
 }
 
 impl Provider {
@@ -54,7 +54,7 @@ impl Provider {
     pub async fn new(node: &Node, id: &ConnectionId) -> CheckResult<Self> {
         let found = node.credentials(id.tenant, &id.name);
         let found = found.map_err(|error| AskError::Unavailable(error.message))?;
-        let client = http_client(node, id.tenant, &id.name, &found).await;
+        let client = Sender::new(node, id.tenant, &id.name, &found).await;
         let client = client.map_err(|error| AskError::Unavailable(error.message))?;
         Ok(Self { found, client })
     }

@@ -103,6 +103,8 @@ async fn run(
         renewing: Arc::new(Semaphore::new(RENEWING_MAX)),
     };
     let read = async {
+        // A new leader must know the agents before it gives steps to any session.
+        attached.partition.tell(crate::agents::routes(node)).await?;
         attached.handle(first).await?;
         while let Some(request) = inbound.next().await.transpose()? {
             attached.handle(request).await?;

@@ -91,6 +91,15 @@ fn credentials(
         Err(error) if error.code == NOT_FOUND => return Ok(None),
         Err(error) => return Err(error),
     };
+    if !found.connection.agent.is_empty() {
+        return Err(CredentialsError {
+            code: crate::agents::AT_AGENT,
+            message: format!(
+                "the connection {name:?} has an agent, so only `http` steps can use it"
+            ),
+            is_retryable: false,
+        });
+    }
     require_protection(
         &node.config,
         "CONNECTION_NOT_PROTECTED",
@@ -118,7 +127,7 @@ fn settings(node: &Node, tenant: TenantId, flow: &str) -> Result<TaskSettings, C
 }
 
 /// Returns the error with this code if others could read the secrets on their way to the worker.
-fn require_protection(
+pub(super) fn require_protection(
     config: &Config,
     code: &'static str,
     what: &str,

@@ -8,10 +8,11 @@ use std::{
 };
 
 use futures::future::join_all;
+use tidemill_http_step::ServedStep;
 use tidemill_leader::checks::CheckResult;
 use tidemill_proto::{
-    peer::v1::{ServedTask, SessionCompletion},
-    v1::{CompletionResult, CompletionStatus, ComponentFunction, Hello, Renewal, Task},
+    peer::v1::SessionCompletion,
+    v1::{CompletionResult, CompletionStatus, ComponentFunction, Hello, Renewal},
 };
 use tidemill_types::{
     PartitionId, Scope, TaskId, TenantId,
@@ -34,22 +35,6 @@ use crate::Node;
 const ARRIVAL_WAIT: Duration = Duration::from_secs(10);
 /// The same for a partition without a leader. It is enough for a few elections.
 const LEADERLESS_WAIT: Duration = Duration::from_secs(3);
-
-/// A step for the worker inside this node.
-pub struct ServedStep {
-    pub id: TaskId,
-    pub task: Task,
-    /// Name of the flow node's connection. Empty if it has none.
-    pub connection: String,
-    pub served: ServedTask,
-}
-
-impl ServedStep {
-    /// Returns the tenant of the flow.
-    pub fn tenant(&self) -> TenantId {
-        TenantId(self.served.tenant)
-    }
-}
 
 /// The next event for the worker.
 pub struct Received {

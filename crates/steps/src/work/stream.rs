@@ -59,7 +59,10 @@ impl WorkerGateway {
         hub.spawn_links(&node);
         let leader = Arc::clone(&node);
         tokio::spawn(async move {
-            let frees = revoked::free_leases(&leader);
+            let frees = futures::future::join(
+                revoked::free_leases(&leader),
+                crate::agents::send_routes(&leader),
+            );
             leader.shutdown.run_until_cancelled(frees).await;
         });
         Self { node, hub }

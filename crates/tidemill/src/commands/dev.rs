@@ -1,14 +1,23 @@
 //! `tidemill dev`
 
 use clap::Args;
+use tidemill_agent::{Folder, Invitation};
 use tidemill_node::config::KeySource;
+use tidemill_sdk::Client;
 use tidemill_server::{Config, Running};
 
-use super::server::{Overrides, serve};
+use super::{
+    agent,
+    server::{Overrides, serve},
+};
 use crate::{cli::ENDPOINT_DEFAULT, context::Context, failure::Failure};
 
 /// The log of a development server has what needs attention, and the texts of `log` steps.
 const QUIET: &str = "warn,tidemill::flow=info";
+/// Name of the agent of `--agent`.
+const AGENT: &str = "local";
+/// Pause before that agent looks again whether the server runs.
+const AGENT_WAITS: std::time::Duration = std::time::Duration::from_millis(100);
 
 /// Run a development server: one node with one partition, no configuration needed.
 #[derive(Args, Debug)]
@@ -16,11 +25,15 @@ const QUIET: &str = "warn,tidemill::flow=info";
 Examples:
   tidemill dev                          data in ./tidemill-data, kept between runs
   tidemill dev --data-dir /tmp/try      data in another folder; delete it to start afresh
+  tidemill dev --agent                  with an agent, to try docs/agents.md on one machine
   tidemill dev --login                  then run `tidemill admin create ada` to get a token")]
 pub struct Dev {
     /// Need a token for every request, like a cluster with certificates.
     #[arg(long)]
     login: bool,
+    /// Also run the agent `local` in this process, for connections with `agent: local`.
+    #[arg(long, conflicts_with = "login")]
+    agent: bool,
     /// Log everything that a server of a cluster logs, such as its configuration.
     #[arg(long)]
     verbose: bool,
@@ -56,8 +69,59 @@ impl Dev {
         config.creates_cluster = true;
         // A single node can have a key of its own, which it creates in its data folder.
         config.secrets.get_or_insert(KeySource::Own);
-        serve(config, greeting).await
+        if !self.agent {
+            return serve(config, greeting).await;
+        }
+        let (folder, grpc) = (config.data_dir.join("agent"), config.grpc);
+        if grpc.port() == 0 || config.needs_token() {
+            return Err(Failure::usage(
+                "--agent needs a fixed gRPC port, and a server that needs no tokens",
+            ));
+        }
+        let agent = async {
+            if let Err(failure) = run_agent(Folder::new(folder), format!("http://{grpc}")).await {
+                eprintln!("The agent `{AGENT}` does not run: {}", failure.message());
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            ended = serve(config, greeting) => ended,
+            ended = agent => ended,
+        }
     }
+}
+
+/// Runs an agent like one on another machine. It joins when the server first starts.
+async fn run_agent(folder: Folder, endpoint: String) -> Result<(), Failure> {
+    let stop = tidemill_agent::stop_signal().map_err(agent::failure)?;
+    let endpoints = vec![endpoint];
+    let client = loop {
+        match Client::connect(&endpoints).await {
+            Ok(client) => break client,
+            Err(_) => tokio::time::sleep(AGENT_WAITS).await,
+        }
+    };
+    if folder.has_joined() {
+        // The server may have another port than the last time.
+        folder.set_endpoints(&endpoints).map_err(agent::failure)?;
+    } else {
+        let (invited, _) = agent::invite::invitation(&client, AGENT).await?;
+        let invitation = Invitation {
+            endpoints,
+            text: invited.invitation,
+            ca_hash: None,
+            machine: Some("dev".to_owned()),
+        };
+        tidemill_agent::join(&folder, invitation)
+            .await
+            .map_err(agent::failure)?;
+    }
+    println!(
+        "The agent `{AGENT}` runs too. A connection with `agent: {AGENT}` reaches this machine and its private networks."
+    );
+    tidemill_agent::run(&folder, stop)
+        .await
+        .map_err(agent::failure)
 }
 
 /// Returns whether the shell finds Python.

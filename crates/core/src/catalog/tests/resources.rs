@@ -1,6 +1,7 @@
 //! Tests of the rules for resources: those of all kinds, then those of each kind.
 
 mod account_tokens;
+mod agents;
 mod connections;
 mod deploying;
 mod environments;
@@ -154,7 +155,8 @@ fn resource_of_every_kind_is_created_changed_and_deleted_with_one_record_each() 
     let mut bench = Bench::new();
     bench.store("owner", user(&[])).expect("created");
     bench.apply(&DOCUMENT.replace("orders", "x"));
-    let specs: [Spec; 8] = [
+    let specs: [Spec; 9] = [
+        v1::Agent::default().into(),
         Environment::default().into(),
         role(&["flows.read"]).into(),
         user(&["viewer"]).into(),

@@ -11,7 +11,7 @@ use tidemill_types::{
     limits::{FUNCTIONS_LISTED_MAX, WORKERS_LISTED_MAX},
 };
 
-use super::{Function, SERVED_FOR_MS, Work, grant::served_as, is_built_in};
+use super::{Function, SERVED_FOR_MS, Work, agents::agent_in, grant::served_as, is_built_in};
 use crate::{
     command::{Components, ConnectedWorker, ServedFunction},
     owners::Owned as _,
@@ -138,5 +138,5 @@ impl Work {
 
 /// Returns true if a function of a worker includes this environment.
 fn serves(function: &Function, environment: &str) -> bool {
-    [environment, ALL].contains(&&*function.3)
+    [environment, ALL].contains(&&*function.3) && agent_in(function).is_none()
 }

@@ -77,7 +77,7 @@ pub(super) fn served_as(function: &Function) -> impl Iterator<Item = Cow<'_, Fun
 impl Work {
     /// Returns a session that serves the function and can accept a task. Moves the session to the end of the turns.
     fn next_session(&mut self, function: &Function) -> Option<SessionKey> {
-        for served in served_as(function) {
+        for served in self.servers_of(function) {
             let Some(turns) = self.served_by.get_mut(&served) else {
                 continue;
             };
@@ -111,7 +111,7 @@ impl Work {
 
     /// Returns true if a session that serves the function can accept a task.
     fn has_free_session(&self, function: &Function) -> bool {
-        served_as(function)
+        self.servers_of(function)
             .filter_map(|served| self.served_by.get(&served))
             .flatten()
             .any(|session| self.free.contains(session))
@@ -125,6 +125,10 @@ impl Work {
 
     /// Returns how many more steps the sessions of a component accept.
     fn free_places(&self, function: &Function) -> usize {
+        if self.is_for_agent(function) {
+            // All connections of an agent belong to one tenant, and take turns.
+            return usize::MAX;
+        }
         let sessions = self.served_by.get(&whole_component(function));
         let sessions = sessions.into_iter().flatten();
         let sessions = sessions.filter_map(|key| self.sessions.get(key));
@@ -310,7 +314,8 @@ impl Partition {
         let node = execution.node(step.node);
         let attempt = step.attempt;
         let grace_ms = if node.builtin.is_some() {
-            SERVED_GRACE_MS
+            // The result of an agent may be on its way for as long as its lease lasts.
+            SERVED_GRACE_MS.max(lease_ms.into())
         } else {
             0
         };
@@ -403,7 +408,7 @@ impl Partition {
         Ok(())
     }
 
-    fn leave_gate(&mut self, step: StepId, queue: &QueueRow) {
+    pub(super) fn leave_gate(&mut self, step: StepId, queue: &QueueRow) {
         if queue.concurrency > 0 {
             self.work.leave_gate(step.execution, queue.node);
         }
@@ -446,6 +451,9 @@ impl Partition {
         {
             // The lease ends now, unless its execution is set aside.
             self.work.keep_lease(id, now);
+            if self.work.awaits_machine(&row, now) {
+                continue;
+            }
             let culprit = Culprit::Execution(id.execution);
             self.work_on(culprit, |partition| {
                 partition.expire_lease(id, &row, session, rows)

@@ -9,8 +9,12 @@ use std::{collections::BTreeSet, ops::Bound, sync::Arc};
 
 use tidemill_types::{TenantId, Timestamp, environment};
 
-use super::{Function, Work, is_built_in};
-use crate::command::SessionKey;
+use super::{
+    Function, Work,
+    agents::{agent_for, agent_in},
+    is_built_in,
+};
+use crate::command::{AgentRoutes, SessionKey};
 
 /// The queues that may have a step for a free worker.
 #[derive(Debug, Default)]
@@ -22,20 +26,41 @@ pub(super) struct OpenQueues {
     /// Closed queues of built-in components whose connection runs more steps than the workers still accept. They open
     /// when a worker accepts more. The other closed ones open when a step or a pause of their connection ends.
     crowded: BTreeSet<Function>,
+    /// The queues of agents wait for workers of their own, like those of other components.
+    routes: Arc<AgentRoutes>,
 }
 
 impl OpenQueues {
     pub fn open(&mut self, queue: Function) {
-        if is_built_in(&queue.1) {
+        if self.is_for_nodes(&queue) {
             self.built_in.insert(queue);
         } else {
             self.queues.insert(queue);
         }
     }
 
+    fn is_for_nodes(&self, queue: &Function) -> bool {
+        is_built_in(&queue.1) && agent_for(&self.routes, queue).is_none()
+    }
+
+    /// Uses new routes, and opens these queues again if other workers may serve them now.
+    pub fn route<'a>(
+        &mut self,
+        routes: Arc<AgentRoutes>,
+        queues: impl Iterator<Item = &'a Function>,
+    ) {
+        self.routes = routes;
+        self.built_in.clear();
+        self.crowded.clear();
+        self.queues.retain(|queue| !is_built_in(&queue.1));
+        for queue in queues.filter(|queue| is_built_in(&queue.1)) {
+            self.open(queue.clone());
+        }
+    }
+
     /// Closes a queue. It opens again when something changes for its steps.
     pub fn close(&mut self, queue: &Function) {
-        if is_built_in(&queue.1) {
+        if self.is_for_nodes(queue) {
             self.built_in.remove(queue);
         } else {
             self.queues.remove(queue);
@@ -65,7 +90,10 @@ impl Work {
         for served in &session.serves {
             let (tenant, component, function, environment) = served;
             let is_everywhere = **environment == *environment::ALL;
-            if is_built_in(component) {
+            if let Some(agent) = agent_in(served) {
+                let queues = self.queues_of_agent(*tenant, agent);
+                self.open.queues.extend(queues);
+            } else if is_built_in(component) {
                 self.open.open_crowded();
             } else if function.is_empty() || is_everywhere {
                 let first = (*tenant, component.clone(), function.clone(), Arc::default());

@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 
-use tidemill_types::{TenantId, Timestamp};
+use tidemill_types::{TenantId, Timestamp, agent::agent_of_account};
 
 use super::{
     Function,
@@ -71,6 +71,24 @@ impl Paces {
             pace.ended = 0;
             *limit = limit.saturating_add(1);
         }
+    }
+
+    /// Counts a step that a worker with this account has leased. The steps at agents use no places of the nodes, so they do
+    /// not count for their tenant.
+    pub fn started_for(&mut self, queue: Function, account: &str) {
+        let tenant = queue.0;
+        self.started(queue);
+        if agent_of_account(account).is_some() {
+            give_back(self.by_tenant.entry(tenant));
+        }
+    }
+
+    /// Reverses [`started_for`](Self::started_for).
+    pub fn ended_for(&mut self, queue: &Function, account: &str) {
+        if agent_of_account(account).is_some() {
+            *self.by_tenant.entry(queue.0).or_default() += 1;
+        }
+        self.ended(queue);
     }
 
     /// Starts no steps of the connection until this time, and fewer at once after it.

@@ -14,6 +14,10 @@ use super::{Lease, Work};
 pub(super) struct LeaseTokens(BTreeMap<u64, usize>);
 
 impl LeaseTokens {
+    pub fn leases_of(&self, token: u64) -> usize {
+        self.0.get(&token).copied().unwrap_or_default()
+    }
+
     pub fn add(&mut self, token: u64) {
         if token != 0 {
             *self.0.entry(token).or_default() += 1;

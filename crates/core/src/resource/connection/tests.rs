@@ -76,6 +76,7 @@ fn connection_with_every_field_is_valid() {
             ..ConnectionTest::default()
         }),
         proxy: "http://proxy.example:3128".into(),
+        agent: String::new(),
         disabled: false,
         status: None,
     };

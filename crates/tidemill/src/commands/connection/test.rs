@@ -12,7 +12,8 @@ use crate::{context::Context, failure::Failure, table::printable};
 Example:
   tidemill connection test shop
 
-The document of the connection names the request: `test: {path: /me}`. The server sends it, not this machine.")]
+The document of the connection names the request: `test: {path: /me}`. The server sends it, not this machine. If the
+connection has an agent, each of its machines sends it.")]
 pub struct Test {
     /// Name of the connection.
     name: String,
@@ -28,7 +29,7 @@ impl Test {
         let text = checks.iter().map(line).collect::<Vec<_>>().join("\n");
         let list: Vec<_> = checks
             .iter()
-            .map(|check| json!({ "name": check.name, "ok": check.ok, "detail": check.detail }))
+            .map(|check| json!({ "name": check.name, "ok": check.ok, "detail": check.detail, "machine": check.machine }))
             .collect();
         context
             .output
@@ -43,10 +44,22 @@ impl Test {
     }
 }
 
-fn line(ConnectionCheck { name, ok, detail }: &ConnectionCheck) -> String {
+fn line(
+    ConnectionCheck {
+        name,
+        ok,
+        detail,
+        machine,
+    }: &ConnectionCheck,
+) -> String {
     let sign = if *ok { "ok    " } else { "FAILED" };
     let colon = if detail.is_empty() { "" } else { ": " };
-    printable(&format!("{sign}  {name}{colon}{detail}"))
+    let from = if machine.is_empty() {
+        String::new()
+    } else {
+        format!("{machine}: ")
+    };
+    printable(&format!("{sign}  {from}{name}{colon}{detail}"))
 }
 
 #[cfg(test)]
@@ -56,6 +69,7 @@ mod tests {
     #[test]
     fn check_without_a_detail_is_only_its_name() {
         let mut check = ConnectionCheck {
+            machine: String::new(),
             name: "tls".to_owned(),
             ok: true,
             detail: String::new(),

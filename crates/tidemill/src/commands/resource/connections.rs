@@ -76,11 +76,16 @@ fn replace_below(value: &mut Value, pointer: &str, folder: &Path, problems: &mut
 fn source(value: &Value) -> Option<(&str, &str)> {
     let object = value.as_object().filter(|object| object.len() == 1)?;
     let (kind, name) = object.iter().next()?;
-    let is_source = ["env", "file"].contains(&kind.as_str());
+    let is_source = ["env", "file", "agent"].contains(&kind.as_str());
     is_source.then_some((kind.as_str(), name.as_str()?))
 }
 
 fn text(kind: &str, name: &str, folder: &Path) -> Result<String, String> {
+    if kind == "agent" {
+        return Err(
+            "this release reads no secrets at agents: write {env: NAME} or {file: PATH}".to_owned(),
+        );
+    }
     let text = if kind == "env" {
         // The error itself could contain the value.
         let missing = |_| format!("the environment variable {name} is not set, or is not text");

@@ -1,14 +1,14 @@
 //! The errors of `http` steps.
 
 use bytes::Bytes;
-use tidemill_access::secrets::CredentialsError;
+
 use tidemill_http::Problem;
 use tidemill_rows::table::ErrorRow;
 
 pub(super) use tidemill_http::OUTCOME_UNKNOWN;
 
 /// Returns an error that another attempt does not change.
-pub(super) fn fatal(code: &str, message: impl Into<String>) -> ErrorRow {
+pub fn fatal(code: &str, message: impl Into<String>) -> ErrorRow {
     ErrorRow {
         code: code.to_owned(),
         message: message.into(),
@@ -18,20 +18,12 @@ pub(super) fn fatal(code: &str, message: impl Into<String>) -> ErrorRow {
 }
 
 /// Returns the error of a step whose request has a problem.
-pub(super) fn error_row(problem: Problem, fatal: bool) -> ErrorRow {
+pub fn error_row(problem: Problem, fatal: bool) -> ErrorRow {
     ErrorRow {
         code: problem.code.to_owned(),
         message: problem.message,
         details: Bytes::from(problem.details.to_string()),
         fatal,
-    }
-}
-
-/// Returns the error of a step whose connection cannot be used.
-pub(super) fn unusable(error: CredentialsError) -> ErrorRow {
-    ErrorRow {
-        fatal: !error.is_retryable,
-        ..fatal(error.code, error.message)
     }
 }
 

@@ -10,21 +10,17 @@
 #[cfg(test)]
 mod tests;
 
-use std::{
-    sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use serde_json::{Value, json};
-use tidemill_access::secrets::{Credentials, UNREADABLE};
 use tidemill_flow::{
     HTTP_ANSWER_INVALID as ANSWER_INVALID, HttpAddress, HttpCall, HttpInput, HttpPlan,
     joined_message,
 };
 use tidemill_http::{
     Answer, Body, Client, Credentials as Authentication, Event, Method, Outcome, Problem, Request,
-    Rules, Target, Url, Verdict, location,
+    Rules, Url, Verdict, location,
 };
 use tidemill_proto::v1::Connection;
 use tidemill_rows::table::{ErrorRow, Message, REQUEST_SUCCEEDED};
@@ -38,16 +34,15 @@ use tidemill_types::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::{
-    HttpSteps,
+use crate::{
+    ServedStep, Site,
     answer::{details, response},
-    authentication::authentication,
-    client::{client, url},
-    errors::{OUTCOME_UNKNOWN, error_row, fatal, unknown_because, unusable},
-    plans::{Compiled, Purpose},
+    errors::{OUTCOME_UNKNOWN, error_row, fatal, unknown_because},
+    plans::{Compiled, Plans, Purpose},
+    rates::Rates,
     sent::{Sent, protection},
+    site::url,
 };
-use crate::{oauth::MISSING, work::ServedStep};
 
 /// Shortest and longest pause of a step whose API is busy. The pause doubles each time, even if the API asks for a
 /// shorter one: many steps may wait for it.
@@ -58,7 +53,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 const REFUSALS_MAX: u32 = 7;
 
 /// How an attempt has ended.
-pub(super) enum Ended {
+pub enum Ended {
     Succeeded {
         messages: Vec<Message>,
         /// Where the next page continues, if there is one.
@@ -126,27 +121,29 @@ impl Input {
 }
 
 /// A request that is ready to be sent.
-struct Prepared {
+struct Prepared<S: Site> {
     compiled: Arc<Compiled>,
     input: Arc<Input>,
     request: Request,
     client: Arc<Client>,
-    connection: Option<Arc<Credentials>>,
+    connection: Option<Arc<S::Found>>,
     authentication: Authentication,
     /// Number of the token. 0 if the authentication cannot be renewed.
     token: u64,
 }
 
-impl Prepared {
+impl<S: Site> Prepared<S> {
     fn connection(&self) -> Option<&Connection> {
-        self.connection.as_deref().map(|found| &found.connection)
+        self.connection
+            .as_deref()
+            .map(|found| S::connection(found).0)
     }
 
     /// Returns true if nobody has changed the connection since the step was created.
     fn is_unchanged(&self, step: &ServedStep) -> bool {
         let created_at = Timestamp(step.served.created_at_us);
         let found = self.connection.as_ref();
-        found.is_none_or(|found| found.changed_at <= created_at)
+        found.is_none_or(|found| S::connection(found).1 <= created_at)
     }
 
     fn shown(&self, attempt: u32) -> Sent {
@@ -159,28 +156,54 @@ impl Prepared {
     }
 }
 
-impl HttpSteps {
+/// The state that all attempts of a node or of an agent share.
+pub struct Attempts {
+    plans: Plans,
+    rates: Rates,
+}
+
+impl Default for Attempts {
+    fn default() -> Self {
+        Self {
+            plans: Plans::new(),
+            rates: Rates::default(),
+        }
+    }
+}
+
+/// One attempt at its site.
+struct Attempt<'a, S> {
+    site: &'a S,
+    plans: &'a Plans,
+    rates: &'a Rates,
+}
+
+impl Attempts {
     /// Runs one attempt. Also returns the request that this attempt has sent, or an earlier one may have sent.
-    pub(super) async fn run(&self, step: &mut ServedStep) -> (Ended, Option<Sent>) {
+    pub async fn run(&self, site: &impl Site, step: &mut ServedStep) -> (Ended, Option<Sent>) {
+        let Self { plans, rates } = self;
+        let attempt = Attempt { site, plans, rates };
         let mut sent = None;
-        let ended = self.attempt(step, &mut sent).await;
+        let ended = attempt.attempt(step, &mut sent).await;
         (ended.unwrap_or_else(Ended::Failed), sent)
     }
+}
 
+impl<S: Site> Attempt<'_, S> {
     async fn attempt(
         &self,
         step: &mut ServedStep,
         sent: &mut Option<Sent>,
     ) -> Result<Ended, ErrorRow> {
-        if self.node.finishing.is_cancelled() {
+        if self.site.finishing().is_cancelled() {
             return Ok(Ended::NotBegun(Duration::ZERO));
         }
         let prepared = tokio::select! {
             prepared = self.prepare(step) => prepared,
             // The connection waits for a token, so nothing was sent.
-            () = self.node.finishing.cancelled() => return Ok(Ended::NotBegun(Duration::ZERO)),
+            () = self.site.finishing().cancelled() => return Ok(Ended::NotBegun(Duration::ZERO)),
         };
-        if prepared.is_err() && self.lacks_key_for(step) {
+        if prepared.is_err() && self.site.gives_back(step).await {
             return Ok(Ended::NotBegun(Duration::ZERO));
         }
         let mut prepared = prepared?;
@@ -190,7 +213,7 @@ impl HttpSteps {
             &prepared.request,
             prepared.connection(),
             prepared.is_unchanged(step),
-            (self.node.clock)(),
+            self.site.settings().now,
         );
         if let Some(error) = refused {
             // The execution already shows the request of an earlier attempt, unless the attempt was lost with its node.
@@ -200,17 +223,15 @@ impl HttpSteps {
             }
             return Err(error);
         }
-        if let Some(pause) = self.turn(step, prepared.connection.as_deref()).await {
+        if let Some(pause) = self.turn(step, prepared.connection()).await {
             return Ok(Ended::NotBegun(pause));
         }
         // While the step waited for its turn, somebody may have changed or revoked the connection. Nothing was sent, so
         // prepare the request again.
-        if let Some(found) = &prepared.connection {
-            let now = self.node.credentials(step.tenant(), &step.connection);
-            let version = |of: &Credentials| (of.revision, of.changed_at);
-            if !now.is_ok_and(|now| version(&now) == version(found)) {
-                return Ok(Ended::NotBegun(Duration::ZERO));
-            }
+        if let Some(found) = &prepared.connection
+            && !self.site.is_current(step, found)
+        {
+            return Ok(Ended::NotBegun(Duration::ZERO));
         }
         let sent = sent.insert(prepared.shown(attempt));
         let mut outcome = self.send(&prepared, sent).await?;
@@ -218,7 +239,7 @@ impl HttpSteps {
         if matches!(outcome, Some(Outcome::Expired(_))) {
             let is_renewed = tokio::select! {
                 is_renewed = self.renew(step, &mut prepared) => is_renewed?,
-                () = self.node.finishing.cancelled() => return Ok(Ended::NotBegun(Duration::ZERO)),
+                () = self.site.finishing().cancelled() => return Ok(Ended::NotBegun(Duration::ZERO)),
             };
             if is_renewed {
                 outcome = self.send(&prepared, sent).await?;
@@ -253,7 +274,7 @@ impl HttpSteps {
     /// repeated.
     async fn send(
         &self,
-        prepared: &Prepared,
+        prepared: &Prepared<S>,
         sent: &mut Sent,
     ) -> Result<Option<Outcome>, ErrorRow> {
         let begun = Instant::now();
@@ -262,7 +283,7 @@ impl HttpSteps {
         let outcome = tokio::select! {
             outcome = sending => outcome,
             // A node that is stopped has waited before, as long as its configuration allows.
-            () = self.node.shutdown.cancelled() => {
+            () = self.site.shutdown().cancelled() => {
                 if request.judge(Event::Abandoned) == Verdict::Unknown {
                     return Err(error_row(request.abandoned(), true));
                 }
@@ -271,46 +292,25 @@ impl HttpSteps {
             }
         };
         let took = begun.elapsed();
-        self.node.metrics.http_seconds.observe(took.as_secs_f64());
+        self.site.observe(took);
         sent.ended(&outcome, took);
         Ok(Some(outcome))
     }
 
     /// Gets a new token after the API has refused the present one. Returns false if there is none.
-    async fn renew(&self, step: &ServedStep, prepared: &mut Prepared) -> Result<bool, ErrorRow> {
+    async fn renew(&self, step: &ServedStep, prepared: &mut Prepared<S>) -> Result<bool, ErrorRow> {
         let (Some(found), refused @ 1..) = (&prepared.connection, prepared.token) else {
             return Ok(false);
         };
-        let (tenant, name) = (step.tenant(), step.connection.as_str());
-        match authentication(&self.node, tenant, name, found, refused).await {
-            Ok(token) => {
-                prepared.authentication = token.authentication;
-                prepared.token = token.number;
-                Ok(true)
-            }
-            // There is no other token, and the answer of the API says more than this error.
-            Err(error) if error.code == MISSING && !error.is_retryable => Ok(false),
-            Err(error) => Err(unusable(error)),
-        }
+        let Some(token) = self.site.renew(step, found, refused).await? else {
+            return Ok(false);
+        };
+        prepared.authentication = token.authentication;
+        prepared.token = token.number;
+        Ok(true)
     }
 
-    /// Returns true if the step must wait for another node or for the key, because this node lacks the key for its secrets. It
-    /// then accepts no steps for a while.
-    ///
-    /// On a node without others, a new step fails with the reason. But one whose request may have taken effect waits: otherwise,
-    /// its outcome would stay unknown, also when the key is there.
-    fn lacks_key_for(&self, step: &ServedStep) -> bool {
-        let found = self.node.credentials(step.tenant(), &step.connection);
-        let lacks_key = found.is_err_and(|error| error.code == UNREADABLE)
-            && self.node.secrets.lacks_key()
-            && (!self.node.is_alone() || step.task.may_have_run);
-        if lacks_key {
-            self.keyless.notify_one();
-        }
-        lacks_key
-    }
-
-    async fn prepare(&self, step: &mut ServedStep) -> Result<Prepared, ErrorRow> {
+    async fn prepare(&self, step: &mut ServedStep) -> Result<Prepared<S>, ErrorRow> {
         let compiled = self.plans.compiled(&step.task.fields)?;
         let input = Arc::new(Input::of(step));
         let bytes = input.message.payload_len();
@@ -343,31 +343,15 @@ impl HttpSteps {
         compiled: Arc<Compiled>,
         call: HttpCall,
         input: Arc<Input>,
-    ) -> Result<Prepared, ErrorRow> {
-        let (tenant, name) = (step.tenant(), step.connection.as_str());
-        if name.is_empty() {
-            let id = tenant.to_string();
-            let client = self.node.http.client(&id, 0, Target::default).await;
-            return Ok(Prepared {
-                request: self.request(step, &compiled.plan, call, &input, None)?,
-                client: client.map_err(|problem| error_row(problem, true))?,
-                connection: None,
-                authentication: Authentication::None,
-                token: 0,
-                compiled,
-                input,
-            });
-        }
-        let found = self.node.credentials(tenant, name).map_err(unusable)?;
-        let connection = Some(&found.connection);
-        let token = authentication(&self.node, tenant, name, &found, 0).await;
-        let token = token.map_err(unusable)?;
+    ) -> Result<Prepared<S>, ErrorRow> {
+        let reach = self.site.reach(step).await?;
+        let connection = reach.found.as_deref().map(|found| S::connection(found).0);
         Ok(Prepared {
             request: self.request(step, &compiled.plan, call, &input, connection)?,
-            client: client(&self.node, tenant, name, &found).await?,
-            authentication: token.authentication,
-            token: token.number,
-            connection: Some(found),
+            client: reach.client,
+            authentication: reach.token.authentication,
+            token: reach.token.number,
+            connection: reach.found,
             compiled,
             input,
         })
@@ -430,7 +414,7 @@ impl HttpSteps {
             },
             timeout: Duration::from_millis(timeout_ms),
             answer_bytes_max: if plan.needs_answer() {
-                self.node.config.message_bytes_max
+                self.site.settings().message_bytes_max
             } else {
                 0
             },
@@ -438,10 +422,10 @@ impl HttpSteps {
     }
 
     /// Waits until the connection may send a request. Returns the time to wait if it is too long for that.
-    async fn turn(&self, step: &ServedStep, found: Option<&Credentials>) -> Option<Duration> {
-        let found = found?;
+    async fn turn(&self, step: &ServedStep, connection: Option<&Connection>) -> Option<Duration> {
+        let connection = connection?;
         let (tenant, name) = (step.tenant(), step.connection.as_str());
-        let interval = interval(&found.connection, self.nodes.load(Relaxed));
+        let interval = interval(connection, self.site.settings().senders);
         let turn = self.rates.reserve(tenant, name, interval, Instant::now());
         match turn {
             Ok(Duration::ZERO) => None,
@@ -449,7 +433,7 @@ impl HttpSteps {
             Ok(wait) => {
                 tokio::select! {
                     () = sleep(wait) => {}
-                    () = self.node.finishing.cancelled() => return Some(Duration::ZERO),
+                    () = self.site.finishing().cancelled() => return Some(Duration::ZERO),
                 }
                 // The API may have asked for a pause in the meantime.
                 let left = self.rates.pause_left(tenant, name, Instant::now());
@@ -470,7 +454,7 @@ impl HttpSteps {
             return Err(error_row(problem, false));
         }
         let [after, pause] = pauses(asked, step.task.rebounds);
-        let pause_max = self.node.config.http_pause;
+        let pause_max = self.site.settings().pause_max;
         if pause > pause_max || step.task.rebounds >= REBOUNDS_MAX {
             let reason = if pause > pause_max {
                 let [pause, most] = [pause, pause_max].map(shown);
@@ -505,7 +489,7 @@ impl HttpSteps {
     async fn answered(
         &self,
         tenant: TenantId,
-        prepared: Prepared,
+        prepared: Prepared<S>,
         answer: Answer,
         sent: &mut Sent,
     ) -> Result<Ended, ErrorRow> {
@@ -520,7 +504,7 @@ impl HttpSteps {
             sent.add_answer(&answer.body, &authentication);
         }
         let status = answer.status;
-        let response = response(&answer, self.node.config.message_bytes_max);
+        let response = response(&answer, self.site.settings().message_bytes_max);
         let from = answer.url.clone();
         let bytes = input.message.payload_len() + response.payload_len();
         let response = Arc::new(response);
@@ -542,7 +526,7 @@ impl HttpSteps {
                 ..fatal("HTTP_FAIL_WHEN", message)
             });
         }
-        let limit = self.node.config.message_bytes_max;
+        let limit = self.site.settings().message_bytes_max;
         if let Some(excess) = result.messages.iter().find_map(|one| one.excess(limit)) {
             let reason = format!("the message for the next step has {excess}");
             return Err(error_row(request.unreadable(&answer, &reason), true));
@@ -637,7 +621,8 @@ fn interval(connection: &Connection, nodes: u32) -> Duration {
     per * nodes.max(1) / limit.requests.max(1)
 }
 
-pub(super) fn expired_on(connection: &Connection) -> Vec<u16> {
+/// Returns the statuses besides 401 which mean that the token of a connection has expired.
+pub fn expired_on(connection: &Connection) -> Vec<u16> {
     let statuses = connection.expired_status.iter();
     statuses
         .filter_map(|status| u16::try_from(*status).ok())

@@ -35,7 +35,7 @@ const SECRET_PARAMETERS: [&str; 10] = [
 ];
 
 /// The request of an attempt, and what is known about its answer.
-pub(super) struct Sent {
+pub struct Sent {
     headers: BTreeMap<String, String>,
     body: Bytes,
     facts: Map<String, Value>,
@@ -47,7 +47,7 @@ pub(super) struct Sent {
 
 impl Sent {
     /// Describes a request before it is sent.
-    pub fn new(
+    pub(crate) fn new(
         request: &Request,
         connection: Option<&Connection>,
         authentication: &Authentication,
@@ -76,7 +76,7 @@ impl Sent {
     }
 
     /// Adds what has become of the request.
-    pub fn ended(&mut self, outcome: &Outcome, took: Duration) {
+    pub(crate) fn ended(&mut self, outcome: &Outcome, took: Duration) {
         let status = match outcome {
             Outcome::Answered(answer) => Value::from(answer.status),
             Outcome::Expired(problem)
@@ -99,19 +99,19 @@ impl Sent {
     }
 
     /// Notes that nobody has waited for the answer, and that the request will be repeated with the same key.
-    pub fn abandoned(&mut self) {
+    pub(crate) fn abandoned(&mut self) {
         self.needs_key = true;
     }
 
     /// Adds the beginning of the answer's body, because the messages of the step do not contain it.
-    pub fn add_answer(&mut self, body: &Bytes, authentication: &Authentication) {
+    pub(crate) fn add_answer(&mut self, body: &Bytes, authentication: &Authentication) {
         let (json, _) = beginning(body, authentication);
         let answer = serde_json::from_slice(&json).unwrap_or_default();
         self.facts.insert("answer".into(), answer);
     }
 
     /// Converts the request for the partition's leader.
-    pub fn into_peer(self) -> SentRequest {
+    pub(crate) fn into_peer(self) -> SentRequest {
         SentRequest {
             shown: Some(Message {
                 data: self.body,

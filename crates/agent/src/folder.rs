@@ -1,0 +1,241 @@
+//! The files of a machine: its settings, its token, and the certificate of the cluster's authority.
+
+use std::{
+    fs::{self, OpenOptions},
+    io::{self, ErrorKind, Write as _},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use serde::Deserialize;
+use tidemill_http::Network;
+use tidemill_types::{duration::FlowDuration, limits::MACHINE_TOKEN_AGE_MS_MIN, token::TokenText};
+use url::Url;
+
+use crate::{AgentError, line::endpoint};
+
+pub(crate) const SETTINGS: &str = "agent.toml";
+pub(crate) const TOKEN: &str = "token";
+pub(crate) const CA: &str = "ca.pem";
+
+/// The private networks, and the machine itself.
+const ALLOW_DEFAULT: [&str; 7] = [
+    "10.0.0.0/8",
+    "172.16.0.0/12",
+    "192.168.0.0/16",
+    "100.64.0.0/10",
+    "fc00::/7",
+    "127.0.0.0/8",
+    "::1/128",
+];
+const RENEW_AFTER_DEFAULT: &str = "30d";
+
+/// The folder with the files of a machine.
+#[derive(Clone, Debug)]
+pub struct Folder(PathBuf);
+
+/// `agent.toml` as it is written.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Written {
+    #[serde(default)]
+    endpoints: Vec<String>,
+    allow: Option<Vec<String>>,
+    proxy: Option<String>,
+    renew_token_after: Option<String>,
+    #[serde(default)]
+    code: bool,
+}
+
+/// The checked content of `agent.toml`.
+pub(crate) struct Settings {
+    pub endpoints: Vec<Url>,
+    /// The only addresses that requests may reach.
+    pub allow: Vec<Network>,
+    /// The proxy on the way to the cluster. `None` lets `HTTPS_PROXY` decide.
+    pub proxy: Option<String>,
+    pub renew_token_after: Duration,
+}
+
+impl Settings {
+    fn parse(text: &str) -> Result<Self, String> {
+        // Only the message, because the quoted line may contain the password of the proxy.
+        let written: Written = toml::from_str(text).map_err(|error| error.message().to_owned())?;
+        if written.code {
+            return Err("code: this release runs no code at agents; run `tidemill worker python` on this machine".to_owned());
+        }
+        let allow = written
+            .allow
+            .unwrap_or_else(|| ALLOW_DEFAULT.map(str::to_owned).into());
+        let allow = allow
+            .iter()
+            .map(|network| network.parse().map_err(|error| format!("allow: {error}")));
+        let renew = written
+            .renew_token_after
+            .as_deref()
+            .unwrap_or(RENEW_AFTER_DEFAULT)
+            .parse::<FlowDuration>();
+        let renew = renew
+            .ok()
+            .filter(|time| time.ms >= MACHINE_TOKEN_AGE_MS_MIN);
+        let least = FlowDuration::from_ms(MACHINE_TOKEN_AGE_MS_MIN);
+        let renew = renew.ok_or_else(|| {
+            format!("renew_token_after: must be a duration such as 30d, at least {least}")
+        })?;
+        let endpoints = written
+            .endpoints
+            .iter()
+            .map(|text| endpoint(text).map_err(|error| format!("endpoints: {error}")));
+        Ok(Self {
+            endpoints: endpoints.collect::<Result<_, _>>()?,
+            allow: allow.collect::<Result<_, _>>()?,
+            proxy: written.proxy,
+            renew_token_after: Duration::from_millis(renew.ms),
+        })
+    }
+}
+
+impl Folder {
+    /// Names a folder. It need not exist yet.
+    #[must_use]
+    pub const fn new(path: PathBuf) -> Self {
+        Self(path)
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.0
+    }
+
+    fn error(&self, name: &str, reason: impl std::fmt::Display) -> AgentError {
+        AgentError(format!("{}: {reason}", self.0.join(name).display()))
+    }
+
+    /// Returns the text of a file, or `None` if it does not exist.
+    pub(crate) fn read(&self, name: &str) -> Result<Option<String>, AgentError> {
+        match fs::read_to_string(self.0.join(name)) {
+            Ok(text) => Ok(Some(text)),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(self.error(name, error)),
+        }
+    }
+
+    /// Replaces a file. After a loss of power, it has the old or the new text. On Unix, only its owner can read it.
+    pub(crate) fn write(&self, name: &str, text: &str) -> Result<(), AgentError> {
+        let write = || -> io::Result<()> {
+            fs::create_dir_all(&self.0)?;
+            let partial = self.0.join(format!("{name}.partial"));
+            let mut options = OpenOptions::new();
+            options.write(true).create(true).truncate(true);
+            #[cfg(unix)]
+            std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+            let mut file = options.open(&partial)?;
+            file.write_all(text.as_bytes())?;
+            file.sync_all()?;
+            drop(file);
+            fs::rename(partial, self.0.join(name))?;
+            #[cfg(unix)]
+            fs::File::open(&self.0)?.sync_all()?;
+            Ok(())
+        };
+        write().map_err(|error| self.error(name, error))
+    }
+
+    pub(crate) fn delete(&self, name: &str) -> Result<(), AgentError> {
+        match fs::remove_file(self.0.join(name)) {
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(self.error(name, error)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the settings. Without a file, they have their defaults and no endpoints.
+    pub(crate) fn settings(&self) -> Result<Settings, AgentError> {
+        let text = self.read(SETTINGS)?.unwrap_or_default();
+        Settings::parse(&text).map_err(|reason| self.error(SETTINGS, reason))
+    }
+
+    /// Returns the settings and the token of a machine that has joined.
+    pub(crate) fn joined(&self) -> Result<(Settings, TokenText), AgentError> {
+        let settings = self.settings()?;
+        let text = self.read(TOKEN)?.unwrap_or_default();
+        let token = TokenText::read(text.trim()).ok_or_else(|| {
+            self.error(TOKEN, "has no token: run the command that `tidemill agent invite` prints, or name another folder with --folder")
+        })?;
+        if settings.endpoints.is_empty() {
+            return Err(self.error(SETTINGS, "endpoints: must have the address of a node"));
+        }
+        Ok((settings, token))
+    }
+
+    /// Stores the addresses of the cluster. All other settings stay as the owner of the machine has written them.
+    ///
+    /// # Errors
+    /// The file is invalid, or cannot be written.
+    pub fn set_endpoints(&self, endpoints: &[String]) -> Result<(), AgentError> {
+        let Some(text) = self.read(SETTINGS)? else {
+            let text = format!(
+                "# The nodes of the cluster, or their load balancer.\nendpoints = {endpoints:?}\n\n\
+                 # The only addresses that flows can reach from this machine. Restart the agent after a change.\nallow = {ALLOW_DEFAULT:?}\n"
+            );
+            return self.write(SETTINGS, &text);
+        };
+        let found: std::collections::BTreeMap<String, toml::Spanned<toml::Value>> =
+            toml::from_str(&text).map_err(|error| self.error(SETTINGS, error.message()))?;
+        let text = match found.get("endpoints").map(toml::Spanned::span) {
+            Some(old) => format!("{}{endpoints:?}{}", &text[..old.start], &text[old.end..]),
+            None => format!("endpoints = {endpoints:?}\n{text}"),
+        };
+        self.write(SETTINGS, &text)
+    }
+
+    /// Returns true if the folder has the token of a machine.
+    #[must_use]
+    pub fn has_joined(&self) -> bool {
+        self.joined().is_ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mistakes_in_the_settings_name_their_key_and_no_password() {
+        for (text, part) in [
+            ("code = true", "runs no code at agents"),
+            (
+                "allow = ['erp.local']",
+                "allow: \"erp.local\" is not a network",
+            ),
+            ("renew_token_after = '4s'", "at least 5s"),
+            ("endpoints = ['http://tidemill.example:7450']", "https://"),
+            ("proxi = 'http://ada:s3cret@proxy'", "unknown field `proxi`"),
+        ] {
+            let error = Settings::parse(text).err().expect(text);
+            assert!(error.contains(part) && !error.contains("s3cret"), "{error}");
+        }
+    }
+
+    #[test]
+    fn joining_again_keeps_what_the_owner_has_written() {
+        let place = tempfile::tempdir().expect("a folder");
+        let folder = Folder::new(place.path().join("new"));
+        let endpoints = |host: &str| [format!("https://{host}:7450")];
+        folder.set_endpoints(&endpoints("a")).expect("written");
+        assert_eq!(
+            folder.settings().expect("valid").allow.len(),
+            ALLOW_DEFAULT.len()
+        );
+        folder
+            .write(SETTINGS, "# Only the ERP system.\nallow = ['10.1.2.3']\n")
+            .expect("written");
+        for host in ["b", "c"] {
+            folder.set_endpoints(&endpoints(host)).expect("written");
+        }
+        let expected =
+            "endpoints = [\"https://c:7450\"]\n# Only the ERP system.\nallow = ['10.1.2.3']\n";
+        assert_eq!(
+            folder.read(SETTINGS).expect("read").as_deref(),
+            Some(expected)
+        );
+    }
+}

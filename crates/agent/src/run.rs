@@ -1,0 +1,333 @@
+//! `run`: keeps a stream to a node, and runs the steps that arrive on it.
+//!
+//! Steps and their results outlive the streams. Each new stream begins with the list of all tasks that this process has.
+//! The cluster sends all others again without doubt, so that list must be complete.
+
+mod tasks;
+
+use std::{pin::pin, sync::Arc, time::Duration};
+
+use sha2::{Digest as _, Sha256};
+use tidemill_proto::{
+    convert::timestamp,
+    v1::{
+        MachineHello, MachineWelcome, RenewMachineTokenRequest, RunAgentRequest, RunAgentResponse,
+        agent_service_client::AgentServiceClient,
+    },
+};
+use tidemill_types::{
+    limits::{MACHINE_TOKEN_AGE_MS_MIN, WORK_MESSAGE_BYTES_MAX},
+    token::{TokenKind, TokenText},
+};
+use tokio::{
+    sync::mpsc,
+    task::JoinSet,
+    time::{Instant, MissedTickBehavior, interval, sleep, timeout},
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
+use tonic::{Code, Status, Streaming, transport::Channel};
+use url::Url;
+
+use self::tasks::Tasks;
+use crate::{
+    AgentError, Folder, RELEASE,
+    folder::{Settings, TOKEN},
+    host,
+    line::{Line, Trust, WAIT_MAX, call, signed},
+    now,
+    site::Machine,
+};
+
+/// Shortest and longest pause between two attempts to connect.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// Time between two looks at what is due.
+const TICK: Duration = Duration::from_millis(200);
+/// How long a new process is rejected before it believes that it runs on a copy. The node needs less time to notice that
+/// the former process has died with its machine.
+const COPY_AFTER: Duration = Duration::from_secs(60);
+/// How long an agent that stops waits for its requests, and then for the answers to its results.
+const FINISH_MAX: Duration = Duration::from_secs(60);
+const FLUSH_MAX: Duration = Duration::from_secs(10);
+/// Pause after a renewal of the token has failed.
+const RENEW_AGAIN: Duration = Duration::from_secs(60);
+
+/// Returns a future that waits for SIGTERM or Ctrl+C.
+///
+/// # Errors
+/// The system does not report signals.
+pub fn stop_signal() -> Result<impl Future<Output = ()> + Send, AgentError> {
+    #[cfg(unix)]
+    let mut terminate = {
+        use tokio::signal::unix::{SignalKind, signal};
+        signal(SignalKind::terminate())
+            .map_err(|error| AgentError(format!("cannot receive SIGTERM: {error}")))?
+    };
+    Ok(async move {
+        #[cfg(unix)]
+        let terminated = terminate.recv();
+        #[cfg(not(unix))]
+        let terminated = std::future::pending::<()>();
+        tokio::select! {
+            _ = terminated => {}
+            Ok(()) = tokio::signal::ctrl_c() => {}
+        }
+    })
+}
+
+/// Runs the agent until `stop` ends, and then until its steps have ended and their results have arrived.
+///
+/// # Errors
+/// The machine has not joined, was removed, or is a copy of another one. Or it has stopped with results that have not arrived.
+pub async fn run(folder: &Folder, stop: impl Future<Output = ()>) -> Result<(), AgentError> {
+    let (settings, token) = folder.joined()?;
+    let machine = Arc::new(Machine::new(settings.allow.clone()));
+    let mut agent = Agent {
+        folder,
+        line: Line::new(&settings, Trust::of(folder)?),
+        settings,
+        token,
+        tasks: Tasks::new(Arc::clone(&machine)),
+        finishing: machine.finishing.clone(),
+        process: rand::random::<u64>().max(1),
+        stream: 0,
+        last_error: String::new(),
+        has_connected: false,
+    };
+    let give_up = async {
+        stop.await;
+        tracing::info!("the agent stops when its steps have ended");
+        machine.finishing.cancel();
+        sleep(FINISH_MAX).await;
+        machine.shutdown.cancel();
+        sleep(FLUSH_MAX).await;
+    };
+    tokio::select! {
+        ended = agent.connect_again_and_again() => return ended,
+        () = give_up => {}
+    }
+    let lost = agent.tasks.holds().len();
+    Err(AgentError(format!(
+        "the agent has stopped, but the results of {lost} steps have not reached the cluster"
+    )))
+}
+
+struct Agent<'a> {
+    folder: &'a Folder,
+    settings: Settings,
+    line: Line,
+    token: TokenText,
+    tasks: Tasks,
+    finishing: CancellationToken,
+    /// See [`MachineHello`] for these three.
+    process: u64,
+    stream: u32,
+    last_error: String,
+    has_connected: bool,
+}
+
+/// An open stream.
+struct Stream {
+    channel: Channel,
+    outgoing: mpsc::Sender<RunAgentRequest>,
+    incoming: Streaming<RunAgentResponse>,
+    welcome: MachineWelcome,
+}
+
+/// Why the agent has left a stream.
+enum Left {
+    /// It needs a new one.
+    ForAnother,
+    /// It stops, and has nothing more to report.
+    ForGood,
+}
+
+impl Agent<'_> {
+    async fn connect_again_and_again(&mut self) -> Result<(), AgentError> {
+        let (begun, finishing) = (Instant::now(), self.finishing.clone());
+        let (mut turn, mut pause) = (0, PAUSE_MIN);
+        let mut logged = String::new();
+        loop {
+            let endpoint = self.settings.endpoints[turn % self.settings.endpoints.len()].clone();
+            let is_last = finishing.is_cancelled();
+            let opened = tokio::select! {
+                opened = self.open(&endpoint) => opened,
+                () = finishing.cancelled(), if !is_last => continue,
+            };
+            let error = match opened {
+                Ok(stream) => {
+                    let MachineWelcome { agent, machine, .. } = &stream.welcome;
+                    tracing::info!(agent, machine, %endpoint, "the agent is connected");
+                    (self.has_connected, self.last_error, logged) = (true, String::new(), String::new());
+                    let opened_at = Instant::now();
+                    let status = match self.serve(stream, is_last).await {
+                        Ok(Left::ForGood) => return Ok(()),
+                        Ok(Left::ForAnother) => continue,
+                        Err(status) if status.code() == Code::Unauthenticated => return self.removed(),
+                        Err(status) => status,
+                    };
+                    if opened_at.elapsed() > PAUSE_MAX {
+                        pause = PAUSE_MIN;
+                    }
+                    self.last_error = format!("the line to the cluster broke: {}", status.message());
+                    self.last_error.clone()
+                }
+                Err(_) if is_last && self.tasks.is_empty() => return Ok(()),
+                Err(status) if status.code() == Code::AlreadyExists && !self.has_connected && begun.elapsed() > COPY_AFTER => return Err(status.into()),
+                // The cluster may have been restored from an old backup, or the address may lead to another one. So the token stays.
+                Err(status) if status.code() == Code::Unauthenticated => "the cluster does not know this machine: if it was removed, join it with a new invitation".to_owned(),
+                Err(status) => AgentError::from(status).to_string(),
+            };
+            if error != logged {
+                tracing::warn!(%endpoint, error, steps = self.tasks.holds().len(), "the agent has no connection and tries again");
+                logged = error;
+            }
+            turn += 1;
+            tokio::select! {
+                // Many machines lose their node at the same moment.
+                () = sleep(pause.mul_f64(rand::random_range(0.5..1.0))) => pause = (2 * pause).min(PAUSE_MAX),
+                () = finishing.cancelled(), if !is_last => {}
+            }
+        }
+    }
+
+    /// Handles the end of the token, which the node of an open stream has reported.
+    fn removed(&self) -> Result<(), AgentError> {
+        self.folder.delete(TOKEN)?;
+        Err(AgentError("this machine was removed from its agent, and has deleted its token. To use it again, join it with a new invitation".to_owned()))
+    }
+
+    async fn open(&mut self, endpoint: &Url) -> Result<Stream, Status> {
+        let channel = self
+            .line
+            .open(endpoint)
+            .await
+            .map_err(|error| Status::unavailable(error.to_string()))?;
+        self.stream += 1;
+        let hello = MachineHello {
+            process: self.process,
+            stream: self.stream,
+            holds: self.tasks.holds(),
+            host: host(),
+            release: RELEASE.to_owned(),
+            last_error: self.last_error.clone(),
+            now: Some(timestamp(now())),
+        };
+        // At most one message waits. Everything that ends meanwhile goes into the next one.
+        let (outgoing, requests) = mpsc::channel(1);
+        let first = outgoing.try_send(RunAgentRequest {
+            hello: Some(hello),
+            ..RunAgentRequest::default()
+        });
+        first.expect("a new channel has room for one message");
+        let mut service = AgentServiceClient::new(channel.clone())
+            .max_decoding_message_size(WORK_MESSAGE_BYTES_MAX);
+        let opening = async {
+            let mut incoming = service
+                .run_agent(signed(&self.token, ReceiverStream::new(requests)))
+                .await?
+                .into_inner();
+            let welcome = incoming.message().await?.and_then(|first| first.welcome);
+            let welcome =
+                welcome.ok_or_else(|| Status::unavailable("the node has ended the stream"))?;
+            Ok(Stream {
+                channel,
+                outgoing,
+                incoming,
+                welcome,
+            })
+        };
+        let opened = timeout(2 * WAIT_MAX, opening).await;
+        opened.unwrap_or_else(|_| Err(Status::unavailable("the node has not answered")))
+    }
+
+    /// Uses a stream until it ends. `is_last` is true if the agent stops, and so asks for no tasks on it.
+    async fn serve(&mut self, stream: Stream, is_last: bool) -> Result<Left, Status> {
+        let Stream {
+            channel,
+            outgoing,
+            mut incoming,
+            welcome,
+        } = stream;
+        self.tasks.begin_stream(!is_last);
+        let mut answering = JoinSet::new();
+        let mut answers = Vec::new();
+        let mut ticks = interval(TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut renewal = pin!(renew_token(
+            self.folder,
+            &channel,
+            self.token.clone(),
+            &welcome,
+            self.settings.renew_token_after
+        ));
+        loop {
+            if is_last && self.tasks.is_empty() {
+                return Ok(Left::ForGood);
+            }
+            let has_news = self.tasks.has_news() || !answers.is_empty();
+            tokio::select! {
+                message = incoming.message() => {
+                    let mut message = message?.ok_or_else(|| Status::unavailable("the node has ended the stream"))?;
+                    for request in std::mem::take(&mut message.requests) {
+                        let machine = self.tasks.machine();
+                        answering.spawn(async move { machine.answer(request).await });
+                    }
+                    self.tasks.receive(message);
+                }
+                () = self.tasks.collect() => {}
+                Some(answer) = answering.join_next() => answers.extend(answer),
+                // If the stream has ended, `incoming` returns the reason.
+                Ok(permit) = outgoing.reserve(), if has_news => {
+                    permit.send(RunAgentRequest { answers: std::mem::take(&mut answers), ..self.tasks.next_request() });
+                }
+                _ = ticks.tick() => self.tasks.tick(),
+                // Tasks may be on their way. The next stream tells the cluster that they have not arrived.
+                () = self.finishing.cancelled(), if !is_last && answering.is_empty() && answers.is_empty() => return Ok(Left::ForAnother),
+                token = &mut renewal => {
+                    self.token = token;
+                    return Ok(Left::ForAnother);
+                }
+            }
+        }
+    }
+}
+
+/// Waits until the token is old, gets another one, stores it, and returns it.
+async fn renew_token(
+    folder: &Folder,
+    channel: &Channel,
+    present: TokenText,
+    welcome: &MachineWelcome,
+    after: Duration,
+) -> TokenText {
+    let after = if welcome.token_is_replaced {
+        Duration::from_millis(MACHINE_TOKEN_AGE_MS_MIN)
+    } else {
+        after
+    };
+    sleep(after.saturating_sub(Duration::from_millis(welcome.token_age_ms))).await;
+    // The same one for each attempt, so that the request can be repeated.
+    let next = TokenText::new(TokenKind::Machine, rand::random());
+    let request = RenewMachineTokenRequest {
+        token_hash: Sha256::digest(next.expose()).to_vec().into(),
+        token_number: welcome.token_number,
+    };
+    loop {
+        let renewed = call(channel, signed(&present, request.clone())).await;
+        match renewed
+            .map_err(AgentError::from)
+            .and_then(|_| folder.write(TOKEN, next.expose()))
+        {
+            Ok(()) => {
+                tracing::info!("the machine has a new token");
+                return next;
+            }
+            Err(error) => {
+                tracing::warn!(%error, "the token cannot be renewed now; the present one stays valid")
+            }
+        }
+        sleep(RENEW_AGAIN).await;
+    }
+}

@@ -1,0 +1,202 @@
+//! This machine as the place where an attempt runs. A task brings everything that it needs, so it runs without the line.
+
+use std::{
+    panic::AssertUnwindSafe,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use futures::FutureExt as _;
+use tidemill_http::{Clients, Failure, Network, Stage, Target};
+use tidemill_http_step::{
+    Attempts, Ended, Reach, ServedStep, Settings, Site, Token, completion, error_row, fatal,
+    target, wire,
+};
+use tidemill_proto::{
+    convert,
+    peer::v1::ServedTask,
+    v1::{AgentAnswer, AgentCompletion, AgentConnection, AgentRequest, AgentTask, Connection},
+};
+use tidemill_rows::table::ErrorRow;
+use tidemill_types::{TaskId, Timestamp};
+use tokio_util::sync::CancellationToken;
+
+use crate::RELEASE;
+
+/// What all steps on this machine share.
+pub(crate) struct Machine {
+    attempts: Attempts,
+    clients: Clients,
+    allow: Vec<Network>,
+    /// See [`Site::finishing`] and [`Site::shutdown`].
+    pub finishing: CancellationToken,
+    pub shutdown: CancellationToken,
+}
+
+/// A connection, and when it was changed.
+type Found = (Connection, Timestamp);
+
+/// The site of one attempt.
+struct Here<'a> {
+    machine: &'a Machine,
+    connection: Result<AgentConnection, ErrorRow>,
+    settings: Settings,
+    /// Number of the token that the API has refused, or 0.
+    refused: AtomicU64,
+}
+
+impl Machine {
+    pub fn new(allow: Vec<Network>) -> Self {
+        Self {
+            attempts: Attempts::default(),
+            clients: Clients::new(&format!("tidemill-agent/{RELEASE}")),
+            allow,
+            finishing: CancellationToken::new(),
+            shutdown: CancellationToken::new(),
+        }
+    }
+
+    /// Runs an attempt, and returns its completion.
+    pub async fn run(&self, id: TaskId, sent: AgentTask) -> AgentCompletion {
+        let connection = sent.connection.unwrap_or_default();
+        let name = connection.name.clone();
+        let mut step = ServedStep {
+            id,
+            task: sent.task.unwrap_or_default(),
+            connection: name.clone(),
+            served: ServedTask {
+                created_at_us: sent.created_at_us,
+                timeout_ms: sent.timeout_ms,
+                place: sent.place,
+                is_joined: sent.is_joined,
+                protection: sent.protection,
+                unsettled_since_us: sent.unsettled_since_us,
+                // A machine serves one tenant, and need not know its number.
+                ..ServedTask::default()
+            },
+        };
+        let here = Here {
+            machine: self,
+            connection: sent
+                .unusable
+                .map(convert::step_error_row)
+                .map_or(Ok(connection), Err),
+            settings: Settings {
+                message_bytes_max: usize::try_from(sent.message_bytes_max).unwrap_or(usize::MAX),
+                pause_max: Duration::from_millis(sent.pause_ms_max),
+                senders: sent.machines,
+                now: Timestamp(sent.now_us),
+            },
+            refused: AtomicU64::new(0),
+        };
+        let ended = AssertUnwindSafe(self.attempts.run(&here, &mut step))
+            .catch_unwind()
+            .await;
+        let (ended, request) = ended.unwrap_or_else(|_| (Ended::panicked(), None));
+        if let Ended::Failed(error) = &ended {
+            // Only the code, because the message may contain data.
+            tracing::warn!(
+                task_id = step.task.id,
+                connection = name,
+                code = error.code,
+                "a step has failed"
+            );
+        }
+        AgentCompletion {
+            connection: name,
+            refused_token: here.refused.load(Relaxed),
+            ..wire::agent_completion(completion(step, ended, request))
+        }
+    }
+
+    /// Sends a request that belongs to no step, once.
+    pub async fn answer(&self, mut sent: AgentRequest) -> AgentAnswer {
+        let (id, connection) = (sent.id, sent.connection.take().unwrap_or_default());
+        let unsent = |reason: String| Failure {
+            stage: Stage::Request,
+            reason,
+        };
+        let exchange = async {
+            let reach = self
+                .reach(connection)
+                .await
+                .map_err(|error| unsent(error.message))?;
+            let request = wire::request(sent)
+                .ok_or_else(|| unsent("the method or the URL is invalid".to_owned()))?;
+            reach
+                .client
+                .exchange(&request, &reach.token.authentication)
+                .await
+        };
+        AgentAnswer {
+            id,
+            ..wire::agent_answer(exchange.await)
+        }
+    }
+
+    async fn reach(&self, sent: AgentConnection) -> Result<Reach<Found>, ErrorRow> {
+        let mut connection = sent.settings.unwrap_or_default();
+        let key = connection.tls.as_mut().and_then(|tls| tls.key.take());
+        // The owner of this machine decides what it reaches, whatever the cluster sends.
+        let target = Target {
+            networks: self.allow.clone(),
+            only_networks: true,
+            ..target(&connection, key.map(Into::into))?
+        };
+        let (id, revision) = (
+            format!("0/connection/{}", sent.name),
+            u64::try_from(sent.changed_at_us).unwrap_or_default(),
+        );
+        let client = self.clients.client(&id, revision, || target).await;
+        let authentication = wire::authentication(sent.credentials.unwrap_or_default()).ok_or_else(|| {
+            fatal("CONNECTION_AUTH_NOT_SUPPORTED", format!("the agent has the release {RELEASE}, which cannot use this `auth.type`: upgrade it"))
+        })?;
+        Ok(Reach {
+            client: client.map_err(|problem| error_row(problem, true))?,
+            found: Some(Arc::new((connection, Timestamp(sent.changed_at_us)))),
+            token: Token {
+                authentication,
+                number: sent.token,
+            },
+        })
+    }
+}
+
+impl Site for Here<'_> {
+    type Found = Found;
+
+    fn connection((connection, changed_at): &Found) -> (&Connection, Timestamp) {
+        (connection, *changed_at)
+    }
+
+    fn settings(&self) -> Settings {
+        self.settings
+    }
+
+    fn finishing(&self) -> &CancellationToken {
+        &self.machine.finishing
+    }
+
+    fn shutdown(&self) -> &CancellationToken {
+        &self.machine.shutdown
+    }
+
+    async fn reach(&self, _: &ServedStep) -> Result<Reach<Found>, ErrorRow> {
+        self.machine.reach(self.connection.clone()?).await
+    }
+
+    /// Only the cluster has the secrets for another token. It gets one when the completion reports the refusal, and the step
+    /// runs again.
+    async fn renew(
+        &self,
+        _: &ServedStep,
+        _: &Found,
+        refused: u64,
+    ) -> Result<Option<Token>, ErrorRow> {
+        self.refused.store(refused, Relaxed);
+        Ok(None)
+    }
+}

@@ -1,0 +1,350 @@
+//! Gives the `http` steps of a connection to the machines of its agent, and to nobody else.
+//!
+//! The steps stay in the queue of their connection. Only the sessions that serve this queue differ, so a connection can
+//! move to another agent while its steps wait. The leader keeps the routes only in memory: its node sends them from the
+//! catalog.
+//!
+//! While no machine of an agent is connected, its leases do not expire. Nobody else could run these steps, and the
+//! machine may have their results.
+
+use std::{
+    borrow::Cow,
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use serde_json::json;
+use tidemill_flow::Builtin;
+use tidemill_rows::table::{ErrorRow, LeaseRow, QueueRow, StepState, queue_key};
+use tidemill_types::{
+    StepId, TenantId, Timestamp, agent::agent_of_account, duration::FlowDuration,
+};
+
+use super::{Function, Work, grant::served_as, is_built_in};
+use crate::{
+    Culprit,
+    command::{AgentPresence, AgentRoutes, SessionUpdate},
+    partition::{Partition, SYSTEM, steps::error},
+    write_buffer::{Damage, Rows},
+};
+
+/// Time between two searches for steps that have waited too long.
+const LOOK_EVERY_MS: u64 = 1_000;
+/// After a machine has connected, the leases of its agent stay for this time. The machine needs it to send its results,
+/// and other machines behind the same line need it to connect.
+const RETURN_MS: u64 = 60_000;
+/// Begins the name of an agent among the names of connections, which contain no control characters.
+const MARK: char = '\r';
+
+/// What the leader knows of agents.
+#[derive(Debug, Default)]
+pub(super) struct Agents {
+    revision: u64,
+    routes: Arc<AgentRoutes>,
+    /// When a machine of each agent last came or left. For a new leader, this is when it learned of the agent.
+    changed_at: BTreeMap<Function, Timestamp>,
+    /// When to search for steps that have waited too long. `None` if no absent agent has such a limit.
+    pub look_at: Option<Timestamp>,
+}
+
+impl Agents {
+    /// Notes that a session of these functions has begun or ended.
+    pub fn note_change(&mut self, served: &Function, now: Timestamp) {
+        if let Some(at) = self.changed_at.get_mut(served) {
+            *at = now;
+            self.look_at = Some(self.look_at.unwrap_or(now));
+        }
+    }
+}
+
+/// A step that has waited too long for its agent.
+struct Overdue {
+    step: StepId,
+    row: QueueRow,
+    agent: String,
+    waited_ms: u64,
+}
+
+/// Returns the queue of a connection's steps.
+fn queue_named(tenant: TenantId, connection: Arc<str>) -> Function {
+    (
+        tenant,
+        Builtin::Http.component().into(),
+        connection,
+        Arc::default(),
+    )
+}
+
+/// Returns what the sessions of an agent serve.
+fn served_by(tenant: TenantId, agent: &str) -> Function {
+    queue_named(tenant, format!("{MARK}{agent}").into())
+}
+
+/// Returns what a session serves if it belongs to a machine. Its account decides this, and not what it asks for.
+pub(super) fn served_by_machine(update: &SessionUpdate) -> Option<Function> {
+    Some(served_by(update.tenant, agent_of_account(&update.account)?))
+}
+
+/// Returns the name of the agent if these are the sessions of one.
+pub(super) fn agent_in(served: &Function) -> Option<&str> {
+    served
+        .2
+        .strip_prefix(MARK)
+        .filter(|_| is_built_in(&served.1))
+}
+
+/// Returns the agent that runs the steps of a queue.
+pub(super) fn agent_for<'a>(routes: &'a AgentRoutes, queue: &Function) -> Option<&'a str> {
+    routes
+        .agent_of(queue.0, &queue.2)
+        .filter(|_| is_built_in(&queue.1))
+}
+
+impl Work {
+    /// Returns the keys of all sessions that serve a queue. For a connection with an agent, these are only its machines.
+    pub(super) fn servers_of<'a>(
+        &self,
+        queue: &'a Function,
+    ) -> impl Iterator<Item = Cow<'a, Function>> + use<'a> {
+        let agent = agent_for(&self.agents.routes, queue)
+            .map(|agent| Cow::Owned(served_by(queue.0, agent)));
+        let others = agent.is_none().then(|| served_as(queue));
+        agent.into_iter().chain(others.into_iter().flatten())
+    }
+
+    /// Returns true if an agent runs the steps of this queue.
+    pub(super) fn is_for_agent(&self, queue: &Function) -> bool {
+        agent_for(&self.agents.routes, queue).is_some()
+    }
+
+    /// Returns the queues of an agent that have steps.
+    pub(super) fn queues_of_agent(&self, tenant: TenantId, agent: &str) -> Vec<Function> {
+        let connections = self
+            .agents
+            .routes
+            .get(tenant, agent)
+            .into_iter()
+            .flat_map(|agent| &agent.connections);
+        let queues = connections.map(|connection| queue_named(tenant, connection.clone()));
+        queues
+            .filter(|queue| self.queues.contains_key(queue))
+            .collect()
+    }
+
+    /// Sets the time at which the next sessions end.
+    pub fn set_time(&mut self, now: Timestamp) {
+        self.now = now;
+    }
+
+    /// Uses new routes. Frees the leases of machines that were removed.
+    pub fn route_agents(&mut self, revision: u64, routes: Arc<AgentRoutes>, now: Timestamp) {
+        if revision <= self.agents.revision {
+            return;
+        }
+        self.agents.revision = revision;
+        if routes == self.agents.routes {
+            return;
+        }
+        self.now = now;
+        let machines = |routes: &AgentRoutes| -> BTreeSet<u64> {
+            routes
+                .all()
+                .flat_map(|(_, _, agent)| &agent.machines)
+                .copied()
+                .collect()
+        };
+        let removed: Vec<u64> = machines(&self.agents.routes)
+            .difference(&machines(&routes))
+            .copied()
+            .collect();
+        if !removed.is_empty() {
+            // Their gateways end these sessions a moment later. Until then, they would get the freed steps again.
+            let ended = self
+                .sessions
+                .iter()
+                .filter(|(_, session)| removed.contains(&session.token));
+            let ended = ended.map(|(key, _)| *key).collect();
+            self.forget_sessions(&ended);
+            self.end_tokens(&removed);
+        }
+        let known = std::mem::take(&mut self.agents.changed_at);
+        for (tenant, name, _) in routes.all() {
+            let served = served_by(tenant, name);
+            let at = known.get(&served).copied().unwrap_or(now);
+            self.agents.changed_at.insert(served, at);
+        }
+        self.agents.look_at = Some(now);
+        self.agents.routes = Arc::clone(&routes);
+        self.open.route(routes, self.queues.keys());
+    }
+
+    /// Returns true if a lease must stay although its time is over, because its machine may return with the result.
+    pub(super) fn awaits_machine(&self, lease: &LeaseRow, now: Timestamp) -> bool {
+        let (Some(name), Some(row)) = (agent_of_account(&lease.account), &lease.queue) else {
+            return false;
+        };
+        if self.agents.revision == 0 {
+            // A new leader may find a timeout over before its node has told it of the agents.
+            return true;
+        }
+        let (routes, served) = (&self.agents.routes, served_by(row.tenant, name));
+        let (Some(agent), Some(changed_at)) = (
+            routes.get(row.tenant, name),
+            self.agents.changed_at.get(&served),
+        ) else {
+            return false;
+        };
+        if !agent.machines.contains(&lease.token)
+            || routes.agent_of(row.tenant, &row.connection) != Some(name)
+        {
+            return false;
+        }
+        let patience_ms = if self.served_by.contains_key(&served) {
+            Some(RETURN_MS)
+        } else {
+            agent.fail_after_ms
+        };
+        patience_ms.is_none_or(|ms| now.millis_since(*changed_at) < ms)
+    }
+
+    /// Returns the state of an agent.
+    pub fn presence(&self, tenant: TenantId, name: &str) -> AgentPresence {
+        let sessions = self
+            .served_by
+            .get(&served_by(tenant, name))
+            .into_iter()
+            .flatten();
+        let machines = self
+            .agents
+            .routes
+            .get(tenant, name)
+            .into_iter()
+            .flat_map(|agent| &agent.machines);
+        let queues = self.queues_of_agent(tenant, name);
+        AgentPresence {
+            connected: sessions
+                .filter_map(|key| Some(self.sessions.get(key)?.token))
+                .collect(),
+            running: machines
+                .map(|id| (*id, self.tokens.leases_of(*id)))
+                .collect(),
+            waiting: queues
+                .iter()
+                .filter_map(|queue| Some(self.queues.get(queue)?.len()))
+                .sum(),
+        }
+    }
+
+    /// Removes a step from a queue of this absent agent, if one has waited for `limit_ms`.
+    fn pop_overdue(
+        &mut self,
+        (tenant, agent): (TenantId, &str),
+        limit_ms: u64,
+        now: Timestamp,
+    ) -> Option<Overdue> {
+        let absent_since = *self.agents.changed_at.get(&served_by(tenant, agent))?;
+        if now.millis_since(absent_since) < limit_ms {
+            return None;
+        }
+        for key in self.queues_of_agent(tenant, agent) {
+            while let Some(queue) = self.queues.get_mut(&key) {
+                // The entry of a step that was removed must not hide those behind it.
+                let is_due = |(step, _): &(StepId, QueueRow)| {
+                    self.queued
+                        .get(step)
+                        .is_none_or(|queued| now.millis_since(queued.since) >= limit_ms)
+                };
+                let Some((_, (step, row))) = queue.pop_if(is_due) else {
+                    break;
+                };
+                if queue.is_empty() {
+                    self.queues.remove(&key);
+                }
+                // A step whose lease was restored has left its entry behind. It may be pending again, but held back.
+                let is_held_back = matches!(self.gated.get(&step), Some((_, true)));
+                if !is_held_back && self.unqueue(step) {
+                    self.gated.remove(&step);
+                    return Some(Overdue {
+                        step,
+                        row,
+                        agent: agent.to_owned(),
+                        waited_ms: limit_ms,
+                    });
+                }
+                self.stale = self.stale.saturating_sub(1);
+            }
+        }
+        None
+    }
+}
+
+impl Partition {
+    /// Fails the steps that have waited too long for an absent agent, until the batch is full.
+    pub(in crate::partition) fn fail_overdue(&mut self, rows: &dyn Rows) -> Result<(), Damage> {
+        let now = self.writes.now();
+        if self.work.agents.look_at.is_none_or(|at| at > now) {
+            return Ok(());
+        }
+        let routes = Arc::clone(&self.work.agents.routes);
+        let mut look_at = None;
+        for (tenant, name, agent) in routes.all() {
+            let is_absent = |_: &u64| !self.work.served_by.contains_key(&served_by(tenant, name));
+            let Some(limit_ms) = agent.fail_after_ms.filter(is_absent) else {
+                continue;
+            };
+            look_at = Some(now.plus_millis(LOOK_EVERY_MS));
+            loop {
+                if !self.has_room() {
+                    // The next batch continues.
+                    return Ok(());
+                }
+                let Some(overdue) = self.work.pop_overdue((tenant, name), limit_ms, now) else {
+                    break;
+                };
+                let culprit = Culprit::Execution(overdue.step.execution);
+                self.work_on(culprit, |partition| partition.fail_absent(&overdue, rows))?;
+            }
+        }
+        self.work.agents.look_at = look_at;
+        Ok(())
+    }
+
+    fn fail_absent(&mut self, overdue: &Overdue, rows: &dyn Rows) -> Result<(), Damage> {
+        let Overdue {
+            step: id,
+            row,
+            agent,
+            waited_ms,
+        } = overdue;
+        if !self.is_readable(id.execution, rows)? {
+            return Ok(());
+        }
+        self.leave_gate(*id, row);
+        self.writes.delete(queue_key(*id));
+        if self.read_step(*id, rows)? != Some(StepState::Pending) {
+            self.report_stray(*id);
+            return Ok(());
+        }
+        let waited = FlowDuration::from_ms(*waited_ms);
+        let absent = format!(
+            "no machine of the agent {agent:?} was connected for {waited}, its `failAfter`"
+        );
+        let (_, step) = self.executions.step(*id);
+        // A flow may answer `AGENT_ABSENT` by doing the work in another way, so it must mean that nothing has happened.
+        let reason = if step.may_have_run || step.protection != 0 {
+            let message = format!(
+                "the request of an earlier attempt may have taken effect. It was not repeated, because {absent}"
+            );
+            error("HTTP_OUTCOME_UNKNOWN", message, true)
+        } else {
+            error(
+                "AGENT_ABSENT",
+                format!("{absent}: see `tidemill agent list`"),
+                true,
+            )
+        };
+        let details = json!({ "agent": agent }).to_string().into();
+        self.fail(*id, ErrorRow { details, ..reason }, SYSTEM);
+        Ok(())
+    }
+}

@@ -1,0 +1,63 @@
+//! Agents: places behind a firewall from which connections send their requests. `catalog/resource/agent.rs` changes their
+//! machines.
+
+use tidemill_api::{Kind as _, v1::Agent};
+use tidemill_flow::code;
+use tidemill_rows::table::resources_prefix;
+use tidemill_types::{duration::FlowDuration, limits::AGENTS_MAX};
+
+use super::{Change, Problems, Resource};
+use crate::{DecideError, Rejection};
+
+impl Resource for Agent {
+    const READ: &'static str = "flows.read";
+    const IS_ACCESS: bool = true;
+
+    fn copy_server_fields(&mut self, from: &Self) {
+        self.machines.clone_from(&from.machines);
+        self.invitations.clone_from(&from.invitations);
+    }
+
+    fn hide_secrets(&mut self) {
+        self.invitations.clear();
+        for token in self
+            .machines
+            .iter_mut()
+            .filter_map(|machine| machine.token.as_mut())
+        {
+            token.hash.clear();
+            token.previous_hash.clear();
+        }
+    }
+
+    fn validate(&self, problems: &mut Problems) {
+        problems.text("/agent/description", &self.description);
+        if !self.fail_after.is_empty() && fail_after_ms(self).is_none() {
+            let message =
+                "must be a duration such as 30m or 1h: for how long steps wait for an absent agent";
+            problems.error("/agent/failAfter", code::INVALID_VALUE, message);
+        }
+    }
+
+    fn changing(change: &Change<'_, Self>) -> Result<(), DecideError> {
+        if change.before.is_some() {
+            return Ok(());
+        }
+        let prefix = resources_prefix(change.scope.tenant, Self::INFO.number);
+        if change.resources.scan(&prefix, AGENTS_MAX)?.len() >= AGENTS_MAX {
+            return Err(Rejection::LimitReached {
+                what: "the number of agents",
+                limit: AGENTS_MAX as u64,
+            }
+            .into());
+        }
+        Ok(())
+    }
+}
+
+/// Returns for how many milliseconds steps wait for an absent agent. `None` means until it returns.
+#[must_use]
+pub fn fail_after_ms(agent: &Agent) -> Option<u64> {
+    let time = agent.fail_after.parse::<FlowDuration>().ok()?;
+    Some(time.ms).filter(|ms| *ms > 0)
+}

@@ -1,0 +1,244 @@
+//! `AgentService`: the calls of people about agents, and the calls of their machines.
+
+mod list;
+
+use std::sync::Arc;
+
+use data_encoding::HEXLOWER;
+use sha2::{Digest as _, Sha256};
+use tidemill_access::{
+    Refusal, TokenHash,
+    agents::{change, machine_scope},
+};
+use tidemill_leader::{
+    actor::AskError,
+    checks::{CheckResult, Checks, invalid},
+};
+use tidemill_proto::{
+    convert::timestamp,
+    peer::v1::{MachineJoins, MachineRenews, change_agent_request::Change},
+    v1::{
+        GetAuthorityRequest, GetAuthorityResponse, GetMachineRequest, GetMachineResponse,
+        InviteMachineRequest, InviteMachineResponse, JoinAgentRequest, JoinAgentResponse,
+        RemoveMachineRequest, RemoveMachineResponse, RenewMachineTokenRequest,
+        RenewMachineTokenResponse, RunAgentRequest, agent_service_server::AgentService,
+    },
+};
+use tidemill_steps::{
+    Node,
+    work::{AgentStream, WorkerGateway},
+};
+use tidemill_types::{
+    level::Feature,
+    limits::{MACHINE_NAME_CHARS_MAX, RESOURCE_NAME_CHARS_MAX},
+    token::{TokenKind, TokenText, is_well_formed},
+};
+use tonic::{Request, Response, Status, Streaming};
+
+pub use self::list::note_absent_agents;
+use crate::{Caller, GatewayState, Handle};
+
+/// Maximum size of a request. Each has a few names and hashes.
+const REQUEST_BYTES_MAX: usize = 16 * 1024;
+const CERTIFICATE_BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+const CERTIFICATE_END: &str = "-----END CERTIFICATE-----";
+
+/// Rejects requests that concern agents until all nodes know them.
+pub fn require_agents(node: &Node) -> CheckResult<()> {
+    if node.replica.has(Feature::Agents) {
+        return Ok(());
+    }
+    Err(AskError::Unavailable(
+        "a node of the cluster has an older release, which knows no agents".to_owned(),
+    ))
+}
+
+/// Returns the certificates of the authorities that this node trusts. Empty if it has no certificate.
+async fn authority(node: &Node) -> CheckResult<String> {
+    let Some(files) = &node.config.tls else {
+        return Ok(String::new());
+    };
+    let text = tokio::fs::read_to_string(&files.ca).await;
+    let text = text.map_err(|_| {
+        AskError::Unavailable("the node cannot read the file of its authority".to_owned())
+    })?;
+    Ok(certificates(&text))
+}
+
+/// Returns only the certificates of a PEM file. Strangers get them, and somebody may have put a key into the same file.
+fn certificates(pem: &str) -> String {
+    let blocks = pem.split(CERTIFICATE_BEGIN).skip(1);
+    let blocks = blocks.filter_map(|block| Some(block.split_once(CERTIFICATE_END)?.0));
+    blocks
+        .map(|block| [CERTIFICATE_BEGIN, block, CERTIFICATE_END, "\n"].concat())
+        .collect()
+}
+
+impl Handle for GetAuthorityRequest {
+    type Gateway = Arc<GatewayState>;
+
+    async fn handle(self, caller: &Caller) -> Result<GetAuthorityResponse, Status> {
+        Ok(GetAuthorityResponse {
+            pem: authority(&caller.gateway.node).await?,
+        })
+    }
+}
+
+impl Handle for InviteMachineRequest {
+    type Gateway = Arc<GatewayState>;
+    const BYTES_MAX: usize = REQUEST_BYTES_MAX;
+
+    async fn handle(self, caller: &Caller) -> Result<InviteMachineResponse, Status> {
+        let node = &caller.gateway.node;
+        Checks::text("agent", &self.agent, RESOURCE_NAME_CHARS_MAX)?;
+        require_agents(node)?;
+        let pem = authority(node).await?;
+        // The text never leaves this node. The leader of the catalog gets only its hash.
+        let text = TokenText::new(TokenKind::Join, rand::random());
+        let hash = TokenHash::of(text.expose()).to_bytes();
+        let changed = change(
+            node,
+            &caller.scope,
+            &self.agent,
+            &self.request_id,
+            Change::Invite(hash.clone()),
+        )
+        .await?;
+        let mut invitations = changed.agent.unwrap_or_default().invitations.into_iter();
+        Ok(InviteMachineResponse {
+            invitation: text.expose().to_owned(),
+            expires_at: invitations
+                .find(|known| known.hash == hash)
+                .and_then(|known| known.expires_at),
+            authority_hash: if pem.is_empty() {
+                String::new()
+            } else {
+                HEXLOWER.encode(&Sha256::digest(pem))
+            },
+        })
+    }
+}
+
+impl Handle for RemoveMachineRequest {
+    type Gateway = Arc<GatewayState>;
+    const BYTES_MAX: usize = REQUEST_BYTES_MAX;
+
+    async fn handle(self, caller: &Caller) -> Result<RemoveMachineResponse, Status> {
+        let node = &caller.gateway.node;
+        Checks::text("agent", &self.agent, RESOURCE_NAME_CHARS_MAX)?;
+        require_agents(node)?;
+        let removed = change(
+            node,
+            &caller.scope,
+            &self.agent,
+            &self.request_id,
+            Change::Remove(self.machine),
+        )
+        .await?;
+        Ok(RemoveMachineResponse {
+            changed: removed.changed,
+        })
+    }
+}
+
+impl Handle for JoinAgentRequest {
+    type Gateway = Arc<GatewayState>;
+
+    async fn handle(self, caller: &Caller) -> Result<JoinAgentResponse, Status> {
+        let node = &caller.gateway.node;
+        Checks::text("machine", &self.machine, MACHINE_NAME_CHARS_MAX)?;
+        if !is_well_formed(&self.invitation) {
+            return Err(invalid("invitation", "is incomplete or mistyped").into());
+        }
+        let invitation = TokenHash::of(&self.invitation);
+        let (tenant, agent) = match node.access.invited_to(&invitation).await {
+            Err(Refusal::Unknown) => {
+                let reason =
+                    "does not exist in this cluster: get another one with `tidemill agent invite`";
+                return Err(invalid("invitation", reason).into());
+            }
+            found => found?,
+        };
+        let scope = machine_scope(tenant, &agent, &self.machine);
+        let join = MachineJoins {
+            invitation: invitation.to_bytes(),
+            name: self.machine,
+            id: rand::random::<u64>().max(1),
+            token: self.token_hash,
+        };
+        change(node, &scope, &agent, "", Change::Join(join)).await?;
+        Ok(JoinAgentResponse { agent })
+    }
+}
+
+impl Handle for GetMachineRequest {
+    type Gateway = Arc<GatewayState>;
+    const BYTES_MAX: usize = REQUEST_BYTES_MAX;
+
+    async fn handle(self, caller: &Caller) -> Result<GetMachineResponse, Status> {
+        let node = &caller.gateway.node;
+        let (machine, _) = node.access.machine(caller.credential)?;
+        Ok(GetMachineResponse {
+            agent: machine.agent,
+            machine: machine.name,
+            now: Some(timestamp((node.clock)())),
+            release: env!("CARGO_PKG_VERSION").to_owned(),
+        })
+    }
+}
+
+impl Handle for RenewMachineTokenRequest {
+    type Gateway = Arc<GatewayState>;
+    const BYTES_MAX: usize = REQUEST_BYTES_MAX;
+
+    async fn handle(self, caller: &Caller) -> Result<RenewMachineTokenResponse, Status> {
+        let node = &caller.gateway.node;
+        let (machine, token) = node.access.machine(caller.credential)?;
+        let renew = MachineRenews {
+            token,
+            number: self.token_number,
+            next: self.token_hash,
+        };
+        change(
+            node,
+            &machine.scope,
+            &machine.agent,
+            "",
+            Change::Renew(renew),
+        )
+        .await?;
+        Ok(RenewMachineTokenResponse {})
+    }
+}
+
+#[tonic::async_trait]
+impl AgentService for Caller<Arc<WorkerGateway>> {
+    type RunAgentStream = AgentStream;
+
+    async fn run_agent(
+        &self,
+        request: Request<Streaming<RunAgentRequest>>,
+    ) -> Result<Response<AgentStream>, Status> {
+        let (machine, token) = self.gateway.node().access.machine(self.credential)?;
+        let opened = self
+            .gateway
+            .run_agent(machine, token, request.into_inner())
+            .await;
+        opened.map(Response::new)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn strangers_get_no_key_from_the_file_of_the_authority() {
+        let key = "-----BEGIN PRIVATE KEY-----\nsecret\n-----END PRIVATE KEY-----\n";
+        let certificate = format!("{CERTIFICATE_BEGIN}\nabc\n{CERTIFICATE_END}\n");
+        assert_eq!(
+            certificates(&format!("{key}{certificate}{key}{certificate}")),
+            certificate.repeat(2)
+        );
+    }
+}

@@ -1,0 +1,176 @@
+//! What a node does for agents besides their streams, which are in `work/agent.rs`: it tells the leaders of partitions
+//! which connections use them, asks who is connected, and lets machines send requests that belong to no step.
+
+mod relay;
+
+use std::{sync::Arc, time::Duration};
+
+use secrecy::ExposeSecret as _;
+use tidemill_access::secrets::Credentials;
+use tidemill_core::{
+    Partition,
+    command::{PartitionCommand, PartitionReply},
+};
+use tidemill_leader::{
+    actor::PartitionHandle,
+    checks::{CheckResult, invalid},
+    route::{CallKind, Origin},
+};
+use tidemill_proto::{
+    peer::v1::{
+        AgentPresence, FindMachinesRequest, FindMachinesResponse, GetPresenceRequest,
+        GetPresenceResponse, SendRequestRequest, agent_peer_service_client::AgentPeerServiceClient,
+        agent_peer_service_server::AgentPeerService,
+    },
+    v1::{AgentAnswer, AgentConnection, Connection},
+};
+use tidemill_types::{PartitionId, TenantId};
+use tonic::{Request, Response, Status};
+
+pub(crate) use self::relay::{Asked, relays};
+pub use self::relay::{Machines, Relay};
+use crate::{Node, PeerService};
+
+/// Code of steps that cannot use their connection, because it has an agent.
+pub(crate) const AT_AGENT: &str = "CONNECTION_AT_AGENT";
+/// How long a step stays at a place that its connection has just left. In this time, its leader learns the new place.
+pub(crate) const MOVED_PAUSE: Duration = Duration::from_millis(200);
+
+/// Returns the command that tells a leader which agents this node knows.
+pub(crate) fn routes(node: &Node) -> PartitionCommand {
+    let table = node.access.table();
+    PartitionCommand::RouteAgents {
+        revision: table.revision,
+        routes: Arc::clone(&table.agents.routes),
+    }
+}
+
+/// Sends each change of agents to the partitions that this node leads. Runs until it is dropped.
+pub(crate) async fn send_routes(node: &Node) {
+    let mut changes = node.access.changes();
+    loop {
+        // A new leader gets them when the first gateway attaches.
+        let told = node
+            .partitions
+            .iter()
+            .map(|partition| partition.tell(routes(node)));
+        futures::future::join_all(told).await;
+        // Cannot fail, because the node has the sender.
+        let _ = changes.changed().await;
+    }
+}
+
+/// Returns what a machine needs of a connection, without the credentials.
+pub(crate) fn for_machine(name: &str, found: &Credentials) -> AgentConnection {
+    let own = &found.connection;
+    let mut tls = own.tls.clone();
+    if let Some(tls) = &mut tls {
+        tls.key = found
+            .secret("tls.key")
+            .map(|key| key.expose_secret().to_owned());
+    }
+    let settings = Connection {
+        base_url: own.base_url.clone(),
+        headers: own.headers.clone(),
+        tls,
+        rate_limit: own.rate_limit.clone(),
+        idempotency_header: own.idempotency_header.clone(),
+        idempotency_time: own.idempotency_time.clone(),
+        expired_status: own.expired_status.clone(),
+        proxy: own.proxy.clone(),
+        ..Connection::default()
+    };
+    AgentConnection {
+        name: name.to_owned(),
+        changed_at_us: found.changed_at.0,
+        settings: Some(settings),
+        ..AgentConnection::default()
+    }
+}
+
+/// Asks the leader of a partition what it knows of these agents. Returns one answer for each.
+pub async fn presence(
+    node: &Node,
+    partition: &PartitionHandle<Partition>,
+    tenant: TenantId,
+    agents: &[String],
+) -> Result<Vec<AgentPresence>, Status> {
+    let request = &GetPresenceRequest {
+        partition: partition.partition().0.into(),
+        tenant: tenant.0,
+        agents: agents.to_vec(),
+    };
+    let local = |partition| own_presence(partition, request.clone());
+    let remote = |channel| async move {
+        let mut leader = AgentPeerServiceClient::new(channel);
+        let answer = leader.get_presence(request.clone()).await;
+        answer.map(|answer| answer.into_inner().agents)
+    };
+    node.on_leader(Origin::Client, CallKind::Read, partition, local, remote)
+        .await
+}
+
+async fn own_presence(
+    partition: PartitionHandle<Partition>,
+    request: GetPresenceRequest,
+) -> CheckResult<Vec<AgentPresence>> {
+    let command = PartitionCommand::ListAgents {
+        tenant: TenantId(request.tenant),
+        names: request.agents,
+    };
+    let PartitionReply::Agents(agents) = partition.ask(command).await? else {
+        unreachable!("unexpected reply to a list of agents");
+    };
+    let agents = agents.into_iter().map(|agent| AgentPresence {
+        connected: agent.connected,
+        running: agent
+            .running
+            .into_iter()
+            .map(|(id, steps)| (id, steps as u64))
+            .collect(),
+        waiting: agent.waiting as u64,
+    });
+    Ok(agents.collect())
+}
+
+#[tonic::async_trait]
+impl AgentPeerService for PeerService {
+    async fn get_presence(
+        &self,
+        request: Request<GetPresenceRequest>,
+    ) -> Result<Response<GetPresenceResponse>, Status> {
+        let request = request.into_inner();
+        let id = u16::try_from(request.partition).ok().map(PartitionId);
+        let partition = id.and_then(|id| self.node.partition(id));
+        let partition = partition.ok_or_else(|| invalid("partition", "does not exist"))?;
+        let agents = own_presence(partition.clone(), request).await?;
+        Ok(Response::new(GetPresenceResponse { agents }))
+    }
+
+    async fn find_machines(
+        &self,
+        request: Request<FindMachinesRequest>,
+    ) -> Result<Response<FindMachinesResponse>, Status> {
+        let FindMachinesRequest {
+            tenant,
+            mut machines,
+        } = request.into_inner();
+        machines.retain(|id| self.node.machines.get(TenantId(tenant), *id).is_some());
+        Ok(Response::new(FindMachinesResponse { machines }))
+    }
+
+    async fn send_request(
+        &self,
+        request: Request<SendRequestRequest>,
+    ) -> Result<Response<AgentAnswer>, Status> {
+        let SendRequestRequest {
+            tenant,
+            machine,
+            request,
+        } = request.into_inner();
+        let stream = self.node.machines.get(TenantId(tenant), machine);
+        Ok(Response::new(
+            relay::ask(stream.as_ref(), request.unwrap_or_default()).await,
+        ))
+    }
+}

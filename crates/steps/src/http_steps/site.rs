@@ -1,0 +1,120 @@
+//! This node as the place where an attempt runs.
+
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
+
+use tidemill_access::secrets::{Credentials, CredentialsError, UNREADABLE};
+use tidemill_http::Target;
+use tidemill_http_step::{Reach, ServedStep, Settings, Site, Token, error_row, fatal};
+use tidemill_proto::v1::Connection;
+use tidemill_rows::table::ErrorRow;
+use tidemill_types::Timestamp;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::{HttpSteps, authentication::authentication, client::client};
+use crate::{agents::MOVED_PAUSE, oauth::MISSING};
+
+impl Site for HttpSteps {
+    type Found = Credentials;
+
+    fn connection(found: &Credentials) -> (&Connection, Timestamp) {
+        (&found.connection, found.changed_at)
+    }
+
+    fn settings(&self) -> Settings {
+        Settings {
+            message_bytes_max: self.node.config.message_bytes_max,
+            pause_max: self.node.config.http_pause,
+            senders: self.nodes.load(Relaxed),
+            now: (self.node.clock)(),
+        }
+    }
+
+    fn finishing(&self) -> &CancellationToken {
+        &self.node.finishing
+    }
+
+    fn shutdown(&self) -> &CancellationToken {
+        &self.node.shutdown
+    }
+
+    async fn reach(&self, step: &ServedStep) -> Result<Reach<Credentials>, ErrorRow> {
+        let (tenant, name) = (step.tenant(), step.connection.as_str());
+        if name.is_empty() {
+            let id = tenant.to_string();
+            let client = self.node.http.client(&id, 0, Target::default).await;
+            return Ok(Reach {
+                client: client.map_err(|problem| error_row(problem, true))?,
+                found: None,
+                token: Token::default(),
+            });
+        }
+        let found = self.node.credentials(tenant, name).map_err(unusable)?;
+        // First, because it rejects the connections of agents.
+        let client = client(&self.node, tenant, name, &found).await?;
+        let token = authentication(&self.node, tenant, name, &found, 0).await;
+        Ok(Reach {
+            client,
+            token: token.map_err(unusable)?,
+            found: Some(found),
+        })
+    }
+
+    async fn renew(
+        &self,
+        step: &ServedStep,
+        found: &Credentials,
+        refused: u64,
+    ) -> Result<Option<Token>, ErrorRow> {
+        match authentication(&self.node, step.tenant(), &step.connection, found, refused).await {
+            Ok(token) => Ok(Some(token)),
+            // There is no other token, and the answer of the API says more than this error.
+            Err(error) if error.code == MISSING && !error.is_retryable => Ok(None),
+            Err(error) => Err(unusable(error)),
+        }
+    }
+
+    fn is_current(&self, step: &ServedStep, found: &Credentials) -> bool {
+        let now = self.node.credentials(step.tenant(), &step.connection);
+        now.is_ok_and(|now| (now.revision, now.changed_at) == (found.revision, found.changed_at))
+    }
+
+    async fn gives_back(&self, step: &ServedStep) -> bool {
+        let found = self.node.credentials(step.tenant(), &step.connection);
+        if found.is_ok_and(|found| !found.connection.agent.is_empty()) {
+            sleep(MOVED_PAUSE).await;
+            return true;
+        }
+        self.lacks_key_for(step)
+    }
+
+    fn observe(&self, took: Duration) {
+        self.node.metrics.http_seconds.observe(took.as_secs_f64());
+    }
+}
+
+impl HttpSteps {
+    /// Returns true if the step must wait for another node or for the key, because this node lacks the key for its secrets. It
+    /// then accepts no steps for a while.
+    ///
+    /// On a node without others, a new step fails with the reason. But one whose request may have taken effect waits: otherwise,
+    /// its outcome would stay unknown, also when the key is there.
+    fn lacks_key_for(&self, step: &ServedStep) -> bool {
+        let found = self.node.credentials(step.tenant(), &step.connection);
+        let lacks_key = found.is_err_and(|error| error.code == UNREADABLE)
+            && self.node.secrets.lacks_key()
+            && (!self.node.is_alone() || step.task.may_have_run);
+        if lacks_key {
+            self.keyless.notify_one();
+        }
+        lacks_key
+    }
+}
+
+/// Returns the error of a step whose connection cannot be used.
+pub fn unusable(error: CredentialsError) -> ErrorRow {
+    ErrorRow {
+        fatal: !error.is_retryable,
+        ..fatal(error.code, error.message)
+    }
+}

@@ -1,0 +1,497 @@
+//! `RunAgent`: the stream of a machine of an agent. It has a session like any worker, but gets only the `http` steps of
+//! its agent's connections.
+//!
+//! A machine is a stranger. This code must not send it anything of other connections, and must bound all that it sends.
+
+mod completion;
+mod task;
+
+use std::{
+    collections::{HashMap, HashSet},
+    pin::Pin,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures::{
+    StreamExt as _,
+    stream::{FuturesUnordered, unfold},
+};
+use prost::Message as _;
+use tidemill_access::agents::{KnownMachine, change};
+use tidemill_flow::Builtin;
+use tidemill_leader::{actor::AskError, checks::invalid, status::status};
+use tidemill_proto::{
+    convert::timestamp_from,
+    peer::v1::{MachineConnects, MachineIsSeen, change_agent_request::Change},
+    v1::{
+        AgentAnswer, ComponentFunction, Hello, Machine, MachineHello, MachineWelcome, Renewal,
+        RunAgentRequest, RunAgentResponse,
+    },
+};
+use tidemill_types::{
+    TaskId,
+    limits::{
+        HTTP_ERROR_BODY_BYTES_MAX, MACHINE_LEASE_MS, MACHINE_REQUESTS_MAX, MACHINE_STEPS_MAX,
+        MACHINE_TEXT_CHARS_MAX, WORK_ITEMS_PER_MESSAGE_MAX, WORKER_HOLDS_MAX,
+        WORKER_TASKS_BYTES_MAX,
+    },
+    text::truncate,
+};
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    time::{Instant, sleep, timeout, timeout_at},
+};
+use tokio_stream::Stream;
+use tonic::{Status, Streaming};
+
+use self::task::Prepared;
+use super::{
+    credentials::require_protection,
+    hub::Hub,
+    linger,
+    session::News,
+    stream::{Connected, WorkerGateway},
+    window::OnWay,
+};
+use crate::{
+    Node,
+    agents::{Asked, presence},
+};
+
+/// Number of messages that wait to be written.
+const QUEUE: usize = 2;
+/// Maximum time until the first message of a new stream.
+const HELLO_WAIT: Duration = Duration::from_secs(10);
+/// How long a new stream waits for partitions without a leader.
+const LEADERS_WAIT: Duration = Duration::from_secs(2);
+/// How long a machine may leave a message unread while tasks of other workers wait for room.
+const UNREAD_WAIT: Duration = Duration::from_secs(30);
+/// Time between two notes in the catalog that the machine is connected. They tell since when it is absent if this node dies.
+const SEEN_EVERY: Duration = Duration::from_secs(5 * 60);
+/// Minimum time between two notes of errors.
+const ERRORS_EVERY: Duration = Duration::from_secs(10);
+/// Maximum size of the answer to a request: its body, and as much again for its headers and their framing.
+const ANSWER_BYTES_MAX: usize = 4 * HTTP_ERROR_BODY_BYTES_MAX;
+
+/// The messages to a machine.
+pub type AgentStream = Pin<Box<dyn Stream<Item = Result<RunAgentResponse, Status>> + Send>>;
+
+/// A message for a machine. Its task counts as on its way until it is written.
+type Message = Result<(RunAgentResponse, Option<OnWay>), Status>;
+
+/// The open stream of a machine.
+struct Line {
+    node: Arc<Node>,
+    hub: Arc<Hub>,
+    machine: KnownMachine,
+    connected: Connected,
+    sender: mpsc::Sender<Message>,
+    /// The requests that the machine has not answered, by their ids.
+    asked: Mutex<HashMap<u64, oneshot::Sender<AgentAnswer>>>,
+    /// The connections whose tokens are being renewed, because the machine has reported a refusal.
+    renewing: Arc<Mutex<HashSet<String>>>,
+    /// The last error of a step.
+    error: watch::Sender<String>,
+}
+
+impl WorkerGateway {
+    /// Opens the stream of a machine that has signed in with the token of this hash.
+    pub async fn run_agent(
+        &self,
+        machine: KnownMachine,
+        token: Bytes,
+        mut inbound: Streaming<RunAgentRequest>,
+    ) -> Result<AgentStream, Status> {
+        let Self { node, hub } = self;
+        if node.shutdown.is_cancelled() {
+            return Err(status(AskError::Unavailable("the node is draining".into())));
+        }
+        let protected = require_protection(&node.config, "", "steps of agents");
+        protected.map_err(|error| Status::failed_precondition(error.message))?;
+        let missing = || {
+            status(invalid(
+                "hello",
+                "must come in the first message, without delay",
+            ))
+        };
+        let first = timeout(HELLO_WAIT, inbound.message())
+            .await
+            .map_err(|_| missing())??;
+        let mut hello = first.and_then(|first| first.hello).ok_or_else(missing)?;
+        check_hello(&mut hello).map_err(status)?;
+        let (holds, stream) = (std::mem::take(&mut hello.holds), hello.stream);
+        let stored = admit(node, &machine, &token, hello).await?;
+        let process = u64::from(stored.process_number) << 32;
+        let hello = Hello {
+            worker: format!("{}/{}", machine.agent, machine.name),
+            serves: vec![ComponentFunction {
+                component: Builtin::Http.component().to_owned(),
+                function: String::new(),
+            }],
+            lease_ms: MACHINE_LEASE_MS,
+            instance: format!("{:x}", machine.id),
+            session: process | u64::from(stream),
+            // The process knows which of the tasks since then have reached it.
+            first_session: process | 1,
+            holds,
+            ..Hello::default()
+        };
+        let connected = Connected::open(
+            hub,
+            (&machine.scope, machine.id),
+            hello,
+            WORKER_TASKS_BYTES_MAX,
+        )
+        .map_err(status)?;
+        let newest = stored.token.unwrap_or_default();
+        let issued_at = newest
+            .issued_at
+            .as_ref()
+            .map(timestamp_from)
+            .unwrap_or_default();
+        let welcome = MachineWelcome {
+            agent: machine.agent.clone(),
+            machine: machine.name.clone(),
+            token_number: newest.number,
+            token_age_ms: (node.clock)().millis_since(issued_at),
+            token_is_replaced: newest.hash != token,
+        };
+        let (sender, receiver) = mpsc::channel(QUEUE);
+        let line = Line {
+            node: Arc::clone(node),
+            hub: Arc::clone(hub),
+            machine,
+            connected,
+            sender,
+            asked: Mutex::default(),
+            renewing: Arc::default(),
+            error: watch::Sender::default(),
+        };
+        tokio::spawn(line.run(welcome, inbound));
+        // When a message has been written, the next one is polled.
+        let messages = unfold(
+            (receiver, None),
+            |(mut receiver, written): (_, Option<OnWay>)| async move {
+                drop(written);
+                Some(match receiver.recv().await? {
+                    Ok((message, on_way)) => (Ok(message), (receiver, on_way)),
+                    Err(status) => (Err(status), (receiver, None)),
+                })
+            },
+        );
+        Ok(Box::pin(messages))
+    }
+}
+
+fn check_hello(hello: &mut MachineHello) -> Result<(), AskError> {
+    if hello.process == 0 || hello.stream == 0 {
+        return Err(invalid("hello", "needs `process` and `stream`"));
+    }
+    if hello.holds.len() > WORKER_HOLDS_MAX {
+        return Err(invalid(
+            "hello.holds",
+            format!("may have at most {WORKER_HOLDS_MAX} tasks"),
+        ));
+    }
+    for task in &hello.holds {
+        task_id("hello.holds", task)?;
+    }
+    for text in [&mut hello.host, &mut hello.release, &mut hello.last_error] {
+        truncate(text, MACHINE_TEXT_CHARS_MAX);
+    }
+    Ok(())
+}
+
+fn task_id(field: &str, text: &str) -> Result<TaskId, AskError> {
+    text.parse::<TaskId>()
+        .map_err(|error| invalid(field, error.to_string()))
+}
+
+/// Lets the catalog number the process of a machine. Rejects it while another process has a stream.
+async fn admit(
+    node: &Node,
+    machine: &KnownMachine,
+    token: &Bytes,
+    mut hello: MachineHello,
+) -> Result<Machine, Status> {
+    let KnownMachine {
+        scope,
+        agent,
+        name,
+        id,
+    } = machine;
+    // All leaders know the same sessions. If none answers, a copy replaces the original, which repeats no request.
+    let agents = std::slice::from_ref(agent);
+    let mut asked: FuturesUnordered<_> = node
+        .partitions
+        .iter()
+        .take(3)
+        .map(|partition| presence(node, partition, scope.tenant, agents))
+        .collect();
+    let (mut is_connected, deadline) = (false, Instant::now() + LEADERS_WAIT);
+    while let Ok(Some(answer)) = timeout_at(deadline, asked.next()).await {
+        if let Ok(known) = answer {
+            is_connected = known.iter().any(|agent| agent.connected.contains(id));
+            break;
+        }
+    }
+    drop(asked);
+    // A cluster that is restored from a backup has leases of tasks that this process has finished since then. It must not
+    // conclude that they never arrived. It has another origin, so every process is new to it.
+    hello.process ^= node.replica.origin().0;
+    let (process, host) = (hello.process, hello.host.clone());
+    let connect = MachineConnects {
+        token: token.clone(),
+        hello: Some(hello),
+        is_connected,
+    };
+    let changed = change(node, scope, agent, "", Change::Connect(connect)).await?;
+    let mut machines = changed.agent.unwrap_or_default().machines.into_iter();
+    match machines.find(|stored| stored.id == *id) {
+        Some(stored) if stored.process == process => Ok(stored),
+        Some(stored) if is_connected => Err(Status::already_exists(format!(
+            "the machine {name:?} is connected already, from the host {:?}. If this host, {host:?}, is a copy of it, \
+             join it with an invitation of its own",
+            stored.host
+        ))),
+        _ => Err(status(AskError::Unavailable(
+            "the machine has connected a moment ago".into(),
+        ))),
+    }
+}
+
+impl Line {
+    async fn run(self, welcome: MachineWelcome, inbound: Streaming<RunAgentRequest>) {
+        let (tenant, account) = (self.machine.scope.tenant, &*self.machine.scope.actor);
+        tracing::info!(
+            tenant = tenant.0,
+            machine = account,
+            "a machine of an agent has connected"
+        );
+        let (requests, asked) = mpsc::channel(MACHINE_REQUESTS_MAX);
+        self.node.machines.add(tenant, self.machine.id, requests);
+        let serve = async {
+            self.await_leaders().await;
+            self.send(
+                RunAgentResponse {
+                    welcome: Some(welcome),
+                    ..RunAgentResponse::default()
+                },
+                None,
+            )
+            .await?;
+            tokio::select! {
+                ended = self.read(inbound) => ended,
+                ended = self.write() => ended,
+                ended = self.pass_on(asked) => ended,
+                () = self.report() => Ok(()),
+            }
+        };
+        // The stream may end at any moment: with its next one, the machine says which tasks have arrived.
+        let ended = tokio::select! {
+            ended = serve => ended,
+            () = self.sender.closed() => Ok(()),
+            () = self.connected.session.superseded.cancelled() => Err(Status::aborted("the machine has opened a newer stream")),
+            () = linger(&self.node) => Err(Status::unavailable("the node is shutting down")),
+        };
+        tracing::info!(
+            tenant = tenant.0,
+            machine = account,
+            "a stream of a machine of an agent has ended"
+        );
+        let Self {
+            node,
+            machine,
+            connected,
+            sender,
+            asked,
+            ..
+        } = self;
+        drop((connected, asked));
+        let tell = async move {
+            if let Err(status) = ended {
+                let _ = timeout(UNREAD_WAIT, sender.send(Err(status))).await;
+            }
+        };
+        let note = node
+            .shutdown
+            .run_until_cancelled(note_seen(&node, &machine, String::new()));
+        tokio::join!(tell, note);
+    }
+
+    /// Waits until the leaders have handled the session. They have then freed the tasks that never arrived, so the machine
+    /// may stop without leaving any in doubt.
+    async fn await_leaders(&self) {
+        let session = &self.connected.session;
+        let answered = async {
+            let mut markers = HashSet::new();
+            for partition in 0..self.hub.partitions() {
+                markers.insert(self.hub.send_marker(session, partition).await);
+            }
+            // The session has no credits yet, so no task can arrive.
+            while !markers.is_empty() {
+                for result in self.news().await.results {
+                    markers.remove(&result.task_id);
+                }
+            }
+        };
+        let _ = timeout(LEADERS_WAIT, answered).await;
+    }
+
+    async fn news(&self) -> News {
+        let session = &self.connected.session;
+        loop {
+            match session.take() {
+                Some(news) => return news,
+                None => session.news.notified().await,
+            }
+        }
+    }
+
+    fn asked(&self) -> MutexGuard<'_, HashMap<u64, oneshot::Sender<AgentAnswer>>> {
+        self.asked.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Queues a message. A machine that has read nothing for a long time is disconnected if its tasks take room from others.
+    async fn send(&self, message: RunAgentResponse, on_way: Option<OnWay>) -> Result<(), Status> {
+        loop {
+            match timeout(UNREAD_WAIT, self.sender.reserve()).await {
+                Ok(Ok(permit)) => {
+                    permit.send(Ok((message, on_way)));
+                    return Ok(());
+                }
+                Ok(Err(_)) => return Err(Status::cancelled("the machine has gone")),
+                Err(_) if self.hub.is_pressed() => {
+                    return Err(Status::resource_exhausted("the machine reads too slowly"));
+                }
+                Err(_) => {}
+            }
+        }
+    }
+
+    async fn read(&self, mut inbound: Streaming<RunAgentRequest>) -> Result<(), Status> {
+        let session = &self.connected.session;
+        loop {
+            session.has_room().await;
+            let Some(request) = inbound.message().await? else {
+                return Ok(());
+            };
+            let RunAgentRequest {
+                hello,
+                credits,
+                completions,
+                renewals,
+                answers,
+            } = request;
+            if hello.is_some() || completions.len().max(renewals.len()) > WORK_ITEMS_PER_MESSAGE_MAX
+            {
+                let reason = format!(
+                    "may have at most {WORK_ITEMS_PER_MESSAGE_MAX} completions and renewals, and only the first has `hello`"
+                );
+                return Err(status(invalid("request", reason)));
+            }
+            for answer in answers
+                .into_iter()
+                .filter(|answer| answer.encoded_len() <= ANSWER_BYTES_MAX)
+            {
+                if let Some(waiting) = self.asked().remove(&answer.id) {
+                    let _ = waiting.send(answer);
+                }
+            }
+            // Completions go before credits. Otherwise the credits of completed tasks would count twice.
+            for completion in completions {
+                self.complete(completion).await.map_err(status)?;
+            }
+            for task in renewals {
+                let id = task_id("renewals", &task).map_err(status)?;
+                let renewal = Renewal {
+                    task_id: task,
+                    progress: String::new(),
+                };
+                self.hub.renew(session, session.tenant, id, renewal).await;
+            }
+            if let Some(credits) = credits.filter(|_| !self.node.shutdown.is_cancelled()) {
+                self.hub
+                    .send_limits(session, session.set_credits(credits.min(MACHINE_STEPS_MAX)));
+            }
+        }
+    }
+
+    async fn write(&self) -> Result<(), Status> {
+        // A task may wait for the token of its connection, and the machine itself may have to fetch that.
+        let mut preparing = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                News { tasks, results, lost_leases } = self.news() => {
+                    preparing.extend(tasks.into_iter().map(|task| self.prepare(task)));
+                    if !results.is_empty() || !lost_leases.is_empty() {
+                        self.send(RunAgentResponse { results, lost_leases, ..RunAgentResponse::default() }, None).await?;
+                    }
+                }
+                Some(prepared) = preparing.next() => match prepared {
+                    Prepared::Task(task, on_way) => {
+                        self.send(RunAgentResponse { tasks: vec![*task], ..RunAgentResponse::default() }, Some(on_way)).await?;
+                    }
+                    Prepared::ForOthers(task) => self.give_back(task).await,
+                },
+            }
+        }
+    }
+
+    /// Sends the requests that belong to no step.
+    async fn pass_on(&self, mut requests: mpsc::Receiver<Asked>) -> Result<(), Status> {
+        let mut id = 0;
+        while let Some((mut request, answer)) = requests.recv().await {
+            id += 1;
+            request.id = id;
+            {
+                let mut asked = self.asked();
+                asked.retain(|_, waiting| !waiting.is_closed());
+                if asked.len() >= MACHINE_REQUESTS_MAX {
+                    let reason = "the agent's machine has too many such requests".to_owned();
+                    let _ = answer.send(AgentAnswer {
+                        failed_at: "busy".to_owned(),
+                        reason,
+                        ..AgentAnswer::default()
+                    });
+                    continue;
+                }
+                asked.insert(id, answer);
+            }
+            self.send(
+                RunAgentResponse {
+                    requests: vec![request],
+                    ..RunAgentResponse::default()
+                },
+                None,
+            )
+            .await?;
+        }
+        Err(Status::aborted("the machine has opened a newer stream"))
+    }
+
+    /// Keeps the state of the machine in the catalog up to date. Runs until it is dropped.
+    async fn report(&self) {
+        let mut errors = self.error.subscribe();
+        loop {
+            let error = match timeout(SEEN_EVERY, errors.changed()).await {
+                Ok(_) => errors.borrow_and_update().clone(),
+                Err(_) => String::new(),
+            };
+            note_seen(&self.node, &self.machine, error).await;
+            sleep(ERRORS_EVERY).await;
+        }
+    }
+}
+
+async fn note_seen(node: &Node, machine: &KnownMachine, error: String) {
+    let seen = Change::Seen(MachineIsSeen {
+        id: machine.id,
+        error,
+    });
+    if let Err(error) = change(node, &machine.scope, &machine.agent, "", seen).await {
+        tracing::debug!(%error, "the catalog has not noted the state of a machine");
+    }
+}

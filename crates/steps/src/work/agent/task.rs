@@ -1,0 +1,135 @@
+//! Adds its connection to a task, just before a machine receives it. So the secrets are in no row, and each attempt gets
+//! the current ones.
+
+use tidemill_access::secrets::{CredentialsError, UNREADABLE};
+use tidemill_http_step::wire;
+use tidemill_proto::{
+    convert,
+    peer::v1::{ServedOutcome, SessionCompletion},
+    v1::{AgentConnection, AgentTask, Completion, Rebound, completion::Outcome},
+};
+use tokio::time::sleep;
+
+use super::Line;
+use crate::{
+    agents::{MOVED_PAUSE, for_machine},
+    http_steps::{authentication, unusable},
+    work::{session::ReceivedTask, window::OnWay},
+};
+
+pub(super) enum Prepared {
+    Task(Box<AgentTask>, OnWay),
+    /// The task with this id must go back to its leader.
+    ForOthers(String),
+}
+
+impl Line {
+    /// Returns true if this node knows the connection as one of the machine's agent.
+    pub(super) fn is_own(&self, connection: &str) -> bool {
+        let table = self.node.access.table();
+        table
+            .agents
+            .routes
+            .agent_of(self.machine.scope.tenant, connection)
+            == Some(&self.machine.agent)
+    }
+
+    pub(super) async fn prepare(&self, received: ReceivedTask) -> Prepared {
+        let ReceivedTask {
+            mut task,
+            connection: name,
+            served,
+            on_way,
+            ..
+        } = received;
+        let (connection, error) = match self.connection(&name).await {
+            Ok(Some(connection)) => (connection, None),
+            Err(error) if self.is_own(&name) && !self.is_for_others(&error, task.may_have_run) => (
+                AgentConnection {
+                    name,
+                    ..AgentConnection::default()
+                },
+                Some(convert::step_error(unusable(error))),
+            ),
+            Ok(None) | Err(_) => {
+                sleep(MOVED_PAUSE).await;
+                return Prepared::ForOthers(task.id);
+            }
+        };
+        // An `http` step reads neither.
+        task.node_state.clear();
+        task.node_settings.clear();
+        let (served, config) = (served.unwrap_or_default(), &self.node.config);
+        let table = self.node.access.table();
+        let agent = table
+            .agents
+            .routes
+            .get(self.machine.scope.tenant, &self.machine.agent);
+        let task = AgentTask {
+            task: Some(task),
+            connection: Some(connection),
+            unusable: error,
+            created_at_us: served.created_at_us,
+            timeout_ms: served.timeout_ms,
+            place: served.place,
+            is_joined: served.is_joined,
+            protection: served.protection,
+            unsettled_since_us: served.unsettled_since_us,
+            now_us: (self.node.clock)().0,
+            message_bytes_max: config.message_bytes_max as u64,
+            pause_ms_max: self.pause_ms_max(),
+            machines: agent.map_or(1, |agent| {
+                u32::try_from(agent.machines.len()).unwrap_or(u32::MAX)
+            }),
+        };
+        Prepared::Task(Box::new(task), on_way)
+    }
+
+    pub(super) fn pause_ms_max(&self) -> u64 {
+        u64::try_from(self.node.config.http_pause.as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Returns a connection with its secrets, or `None` if it does not use the machine's agent. The leader has checked that
+    /// too, but the connection may have moved since then.
+    async fn connection(&self, name: &str) -> Result<Option<AgentConnection>, CredentialsError> {
+        let tenant = self.machine.scope.tenant;
+        let found = self.node.credentials(tenant, name)?;
+        if found.connection.agent != self.machine.agent {
+            return Ok(None);
+        }
+        let token = authentication(&self.node, tenant, name, &found, 0).await?;
+        // The wait for a token may have been long, and the token belongs to the connection as it is now.
+        let now = self.node.credentials(tenant, name)?;
+        let is_current = (now.revision, now.changed_at) == (found.revision, found.changed_at);
+        Ok(is_current.then(|| AgentConnection {
+            credentials: Some(wire::credentials(&token.authentication)),
+            token: token.number,
+            ..for_machine(name, &found)
+        }))
+    }
+
+    /// Returns true if a step must wait for another node or for the key, because this node lacks the key for its secrets.
+    fn is_for_others(&self, error: &CredentialsError, may_have_run: bool) -> bool {
+        error.code == UNREADABLE
+            && self.node.secrets.lacks_key()
+            && (!self.node.is_alone() || may_have_run)
+    }
+
+    /// Returns a task that the machine has not seen. It uses up no attempt.
+    pub(super) async fn give_back(&self, task_id: String) {
+        let Ok(id) = task_id.parse() else { return };
+        let completion = SessionCompletion {
+            tenant: self.machine.scope.tenant.0,
+            completion: Some(Completion {
+                task_id,
+                outcome: Some(Outcome::Rebound(Rebound::default())),
+                ..Completion::default()
+            }),
+            served: ServedOutcome::NotBegun.into(),
+            ..SessionCompletion::default()
+        };
+        self.hub
+            .complete_served(&self.connected.session, id, completion)
+            .await;
+    }
+}
