@@ -65,6 +65,10 @@ export const SCREENS: Screen[] = [
   },
   { paths: ['workers'], load: () => import('./screens/workers/Workers.svelte') },
   { paths: ['environments'], load: () => import('./screens/environments/Environments.svelte') },
+  {
+    paths: ['environments/agents', 'environments/agents/:agent'],
+    load: () => import('./screens/environments/Agents.svelte'),
+  },
   { paths: ['journal'], load: () => import('./screens/journal/Journal.svelte') },
   { paths: ['cluster'], load: () => import('./screens/cluster/Cluster.svelte') },
   { paths: ['about'], load: () => import('./screens/about/About.svelte') },

@@ -31,6 +31,7 @@ const PAGES = {
   workers: 'erp.listPaid',
   'workers?show=workers': 'crm-2',
   environments: 'An environment, such as staging',
+  'environments/agents': 'An agent sends the requests',
   journal: 'flow.published',
   cluster: 'node 3 does not answer',
   'errors/TM0107': 'Otherwise steps would wait unnoticed',

@@ -5,6 +5,7 @@ import { createGrpcWebTransport } from '@connectrpc/connect-web'
 import { connection } from './connection.svelte'
 import { isCancelled } from './error'
 import { AccessService } from './generated/tidemill/v1/access_pb'
+import { AgentService } from './generated/tidemill/v1/agent_pb'
 import { ClusterService } from './generated/tidemill/v1/cluster_pb'
 import { CodeService } from './generated/tidemill/v1/code_pb'
 import { ConnectionService } from './generated/tidemill/v1/connection_pb'
@@ -43,6 +44,7 @@ const current: Transport = {
 }
 
 export const access: Client<typeof AccessService> = createClient(AccessService, current)
+export const agents: Client<typeof AgentService> = createClient(AgentService, current)
 export const cluster: Client<typeof ClusterService> = createClient(ClusterService, current)
 export const code: Client<typeof CodeService> = createClient(CodeService, current)
 export const connections: Client<typeof ConnectionService> = createClient(ConnectionService, current)

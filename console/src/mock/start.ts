@@ -3,6 +3,7 @@
 import { createRouterTransport } from '@connectrpc/connect'
 import { useTransport } from '../api/client'
 import { AccessService } from '../api/generated/tidemill/v1/access_pb'
+import { AgentService } from '../api/generated/tidemill/v1/agent_pb'
 import { ClusterService } from '../api/generated/tidemill/v1/cluster_pb'
 import { CodeService } from '../api/generated/tidemill/v1/code_pb'
 import { ConnectionService } from '../api/generated/tidemill/v1/connection_pb'
@@ -21,6 +22,7 @@ import { accessService, connectionService, resourceService } from './resources'
 export function start(): void {
   const transport = createRouterTransport((router) => {
     router.service(AccessService, accessService)
+    router.service(AgentService, { listAgents: () => ({}) })
     router.service(ClusterService, clusterService)
     router.service(CodeService, codeService)
     router.service(ConnectionService, connectionService)

@@ -99,6 +99,15 @@ export class Server {
     return () => worker.kill()
   }
 
+  /** Lets a new machine join an agent, and runs it. Returns a function that ends it. */
+  async machine(agent: string, name: string): Promise<() => void> {
+    const [, ...join] = (await this.command(['agent', 'invite', agent])).split(' ')
+    const folder = ['--folder', `${this.folder}/machine-${name}`]
+    await this.command([...join, '--name', name, '--no-run', ...folder])
+    const machine = spawn(BINARY, ['agent', 'run', ...folder], { stdio: 'ignore' })
+    return () => machine.kill('SIGKILL')
+  }
+
   async stop(): Promise<void> {
     await this.kill()
     await rm(this.folder, { recursive: true, force: true })

@@ -3,9 +3,10 @@
   import { resources } from '../../api/client'
   import { environments } from '../../api/environments.svelte'
   import type { Resource } from '../../api/generated/tidemill/v1/resource_pb'
+  import { listResources } from '../../api/resources'
   import { session } from '../../api/session.svelte'
   import { ask } from '../../lib/ask.svelte'
-  import { action } from '../../lib/data.svelte'
+  import { action, load } from '../../lib/data.svelte'
   import { DEFAULT } from '../../lib/environment'
   import { ResourceForm } from '../../lib/resource-form.svelte'
   import { href, route } from '../../lib/route.svelte'
@@ -52,6 +53,11 @@
     const other = environments.names.find((each) => each !== DEFAULT && session.can('connections.write', each))
     return `Flows use this name, and it stays.${other ? ` Flows in ${other} get crm@${other} as crm.` : ''}`
   })
+
+  const agents = load(async (signal) => (session.can('flows.read') ? listResources('agent', signal) : []))
+  const agentNames = $derived(
+    [...new Set([...(agents.data ?? []).map(({ name }) => name), stored.agent])].filter(Boolean),
+  )
 
   function secret(path: string, value: string | undefined) {
     const { [path]: _, ...others } = form.secrets
@@ -169,6 +175,16 @@
         />
       {/snippet}
     </Field>
+    {#if agentNames.length > 0}
+      <Field label="Requests are sent from" error={save.error} pointer="/connection/agent">
+        {#snippet children(field)}
+          <select {...field} value={form.agent} onchange={(event) => change({ agent: event.currentTarget.value })}>
+            <option value="">The cluster</option>
+            {#each agentNames as agent (agent)}<option value={agent}>The agent {agent}</option>{/each}
+          </select>
+        {/snippet}
+      </Field>
+    {/if}
 
     <div class="types">
       <span class="name">Authentication</span>

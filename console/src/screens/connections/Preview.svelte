@@ -1,8 +1,9 @@
 <script lang="ts">
   import { connections } from '../../api/client'
+  import type { ConnectionCheck } from '../../api/generated/tidemill/v1/connection_pb'
   import { action } from '../../lib/data.svelte'
   import ErrorNote from '../../ui/ErrorNote.svelte'
-  import StateIcon from '../../ui/StateIcon.svelte'
+  import TestResult from './TestResult.svelte'
   import { type ConnectionForm, requestLines } from './form'
 
   interface Props {
@@ -18,32 +19,22 @@
   let { form, name, beforeTest, isSaved, canWrite, onpath }: Props = $props()
 
   const test = action(() => connections.testConnection({ name }))
-  let checks = $state.raw<{ name: string; ok: boolean; detail: string }[]>([])
+  let checks = $state.raw<ConnectionCheck[]>([])
 
   async function run() {
     checks = []
     if (!(await beforeTest())) return
     checks = (await test.run())?.checks ?? []
   }
-  const last = $derived(checks.at(-1))
 
   let result = $state<HTMLElement>()
   // It appears below the button, where the visible part of the panel may end.
   $effect(() => {
-    if (last) result?.scrollIntoView({ block: 'nearest' })
+    if (checks.length > 0) result?.scrollIntoView({ block: 'nearest' })
   })
-
-  /** Messages for failed checks. */
-  const FAILED: Record<string, string> = {
-    name: 'The host was not found',
-    address: 'The host does not answer',
-    tls: 'The certificate is not trusted',
-    authentication: 'The API does not accept the secret',
-    status: 'The API answered with an error',
-  }
 </script>
 
-<!-- @component Previews a flow's request, and sends a real one from the server. -->
+<!-- @component Previews a flow's request, and sends a real one from the server or the agent. -->
 <section>
   <h3>What a request looks like</h3>
   <pre>{requestLines(form).join('\n')}</pre>
@@ -66,12 +57,7 @@
       {test.running ? 'Testing…' : isSaved ? 'Test' : 'Save and test'}
     </button>
   </div>
-  {#if last}
-    <p role="status" class:wrong={!last.ok} bind:this={result}>
-      <StateIcon state={last.ok ? 'succeeded' : 'dead'} label="" />
-      <span>{last.ok ? '' : `${FAILED[last.name] ?? last.name}: `}{last.detail}</span>
-    </p>
-  {/if}
+  <div bind:this={result}><TestResult {checks} /></div>
   <ErrorNote action={test} />
 </section>
 
@@ -94,18 +80,5 @@
   input {
     flex: 1;
     min-width: 0;
-  }
-  p {
-    display: flex;
-    align-items: flex-start;
-    gap: 7px;
-    margin-top: 8px;
-    color: var(--done-ink);
-  }
-  p :global(svg) {
-    margin-top: 2px;
-  }
-  .wrong {
-    color: var(--failed-ink);
   }
 </style>

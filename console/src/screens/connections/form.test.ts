@@ -67,3 +67,10 @@ test('preview shows no secret', () => {
     requestLines({ ...EMPTY, baseUrl: 'https://a.example/', type: 'apiKey', texts: { in: 'query', name: 'k' } }),
   ).toEqual(['GET https://a.example/…?k=••••••'])
 })
+
+test('connection keeps its agent, and needs its secrets again at another one', () => {
+  const value = { ...stored, networks: [], agent: 'warehouse' }
+  const atAgent = formOf(create(ResourceSchema, { name: 'shop', spec: { case: 'connection', value } }))
+  expect(connectionFrom(atAgent).agent).toBe('warehouse')
+  expect(isMoved({ ...atAgent, agent: '' }, atAgent)).toBe(true)
+})

@@ -9,6 +9,8 @@ export interface ConnectionForm {
   name: string
   description: string
   baseUrl: string
+  /** Name of the agent that sends the requests. Empty if the nodes do. */
+  agent: string
   type: string
   grant: string
   /** Fields of `auth` that are no secrets, by name. */
@@ -41,6 +43,7 @@ export const EMPTY: ConnectionForm = {
   name: '',
   description: '',
   baseUrl: 'https://',
+  agent: '',
   type: 'token',
   grant: 'authorizationCode',
   texts: { prefix: 'Bearer' },
@@ -83,6 +86,7 @@ export function formOf(resource: Resource): ConnectionForm {
     name: resource.name,
     description: connection.description,
     baseUrl: connection.baseUrl,
+    agent: connection.agent,
     type: auth?.type || 'none',
     grant: auth?.grant || EMPTY.grant,
     texts,
@@ -128,6 +132,7 @@ export function connectionFrom(form: ConnectionForm): MessageInitShape<typeof Co
   return {
     description: form.description,
     baseUrl: form.baseUrl.trim(),
+    agent: form.agent,
     auth,
     headers: form.headers,
     tls: tls.ca || tls.certificate || tls.key ? tls : undefined,
@@ -148,8 +153,8 @@ export function connectionFrom(form: ConnectionForm): MessageInitShape<typeof Co
  */
 export function isMoved(form: ConnectionForm, stored: ConnectionForm): boolean {
   const sending = (one: ConnectionForm) => {
-    const { auth, tls, baseUrl, proxy } = connectionFrom({ ...one, secrets: {} })
-    return JSON.stringify([auth, tls, baseUrl, proxy])
+    const { auth, tls, baseUrl, proxy, agent } = connectionFrom({ ...one, secrets: {} })
+    return JSON.stringify([auth, tls, baseUrl, proxy, agent])
   }
   return sending(form) !== sending(stored)
 }

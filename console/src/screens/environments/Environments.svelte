@@ -17,6 +17,7 @@
   import Table from '../../ui/Table.svelte'
   import FlowPanel from './FlowPanel.svelte'
   import NewEnvironment from './NewEnvironment.svelte'
+  import Views from './Views.svelte'
   import { inOrder, lookOf } from './deployments'
 
   /** Nobody reads more rows than this. The search finds all others. */
@@ -60,6 +61,7 @@
   <div class="list">
     <PageHead title="Environments">
       {#snippet facts()}
+        <Views />
         {#if hasTable}<Search label="Search flows" placeholder="Name of a flow" width={200} />{/if}
       {/snippet}
       {#snippet actions()}

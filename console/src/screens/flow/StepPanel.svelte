@@ -6,12 +6,14 @@
   import { href } from '../../lib/route.svelte'
   import { stepWords } from '../../lib/run/attempts'
   import { rejection } from '../../lib/run/request'
-  import { type RunStep, firstStart, isLive, stepAt } from '../../lib/run/step'
+  import { NOW, type RunStep, firstStart, isLive, stepAt } from '../../lib/run/step'
   import { duration } from '../../lib/run/time-words'
+  import { ms } from '../../lib/time'
   import Copy from '../../ui/Copy.svelte'
   import ErrorNote from '../../ui/ErrorNote.svelte'
   import Panel from '../../ui/Panel.svelte'
   import StateIcon from '../../ui/StateIcon.svelte'
+  import Time from '../../ui/Time.svelte'
   import type { Snippet } from 'svelte'
   import { logsOf } from './code'
   import LogText from './LogText.svelte'
@@ -87,6 +89,14 @@
     { of: () => `${executionId} ${number}` },
   )
 
+  // The stream of the execution does not say that an agent is absent.
+  const isOpen = $derived(moment === NOW && step !== undefined && isLive(step.state))
+  const absent = load(
+    async (signal) =>
+      isOpen ? (await executions.listSteps({ executionId, number }, { signal })).steps[0]?.absentAgent : undefined,
+    { every: 5000, of: () => `${executionId} ${number} ${isOpen}` },
+  )
+
   const logs = $derived(messages.data ? logsOf([messages.data]) : [])
 
   const source = $derived.by(() => {
@@ -126,7 +136,16 @@
         </p>
         {#if step.progress && !isOver}<p class="quiet">{step.progress}</p>{/if}
 
-        {#if missing}
+        {#if absent.data}
+          {@const { name, since } = absent.data}
+          <div class="missing">
+            <p>
+              The step waits for the agent <b>{name}</b>, which
+              {#if since}is absent since <Time at={ms(since)} />.{:else}has never connected.{/if}
+            </p>
+            <a href={href(`environments/agents/${encodeURIComponent(name)}`)}>Show the agent</a>
+          </div>
+        {:else if missing}
           <div class="missing">
             <p>No worker serves <code>{missing}</code>. The step waits until one does.</p>
             <a href={href('workers', { environment: execution.environment })}>Show the workers</a>

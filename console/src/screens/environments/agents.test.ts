@@ -1,0 +1,31 @@
+import { create } from '@bufbuild/protobuf'
+import { timestampFromMs } from '@bufbuild/protobuf/wkt'
+import { expect, test } from 'vitest'
+import { AgentStateSchema } from '../../api/generated/tidemill/v1/agent_pb'
+import { agentLook, clockWords, inviteCommand, machineLook } from './agents'
+
+const AT = +new Date(2027, 2, 24, 10, 42)
+const seenAt = timestampFromMs(AT)
+
+test('agent says how many of its machines are connected', () => {
+  const machines = [{ connected: true, machine: { seenAt } }, { machine: { seenAt } }, { machine: {} }]
+  const agent = create(AgentStateSchema, { connected: true, machines })
+  expect(agentLook(agent)).toEqual({ state: 'succeeded', words: 'Connected, 1 of 3 machines' })
+  const words = agent.machines.map((machine) => machineLook(machine, AT).words)
+  expect(words).toEqual(['Connected', 'Absent since 10:42', 'Never connected'])
+})
+
+test('agent without a connected machine says since when', () => {
+  const agent = create(AgentStateSchema, { absentSince: seenAt, machines: [{ machine: { seenAt } }] })
+  expect(agentLook(agent, AT)).toEqual({ state: 'dead', words: 'Absent since 10:42' })
+  expect(agentLook(create(AgentStateSchema)).words).toBe('No machine has joined')
+})
+
+test('only a wrong clock is mentioned', () => {
+  expect([900n, -120_000n, 120_000n].map(clockWords)).toEqual(['', '2 min behind', '2 min ahead'])
+})
+
+test('name of an agent cannot run as a command', () => {
+  expect(inviteCommand('hall-3')).toBe('tidemill agent invite hall-3')
+  expect(inviteCommand("a'; rm $x")).toBe("tidemill agent invite 'a'\\''; rm $x'")
+})
