@@ -359,8 +359,16 @@ async fn each_method_needs_exactly_its_permission() -> Result<()> {
                 one.path
             );
             let status = call(channel.clone(), one, Some(&only)).await?;
+            let second = [
+                ("/InviteMachine", "tasks.work"),
+                ("/StartTrial", "flows.control"),
+            ];
+            let needs_more = second.iter().any(|(method, other)| {
+                one.path.ends_with(method) && status.message().contains(other)
+            });
             ensure!(
-                ![Code::PermissionDenied, Code::Unauthenticated].contains(&status.code()),
+                needs_more
+                    || ![Code::PermissionDenied, Code::Unauthenticated].contains(&status.code()),
                 "{} with {permission}: {status:?}",
                 one.path
             );

@@ -4,18 +4,19 @@ use prost::Name;
 use serde_json::{Value, json};
 use tidemill_api::Method;
 use tidemill_sdk::api::{
-    ApplyFlowRequest, BackfillScheduleRequest, CancelExecutionRequest, ChangeFlowOwnersRequest,
-    DeleteFlowRequest, PatchFlowRequest, PauseScheduleRequest, RecordEventRequest,
-    RedriveExecutionRequest, SetPasswordRequest, StartTrialRequest, StopFlowRequest,
-    WaitExecutionRequest,
+    Agent, ApplyFlowRequest, BackfillScheduleRequest, CancelExecutionRequest,
+    ChangeFlowOwnersRequest, DeleteFlowRequest, DeployFlowRequest, PatchFlowRequest,
+    PauseScheduleRequest, RecordEventRequest, RedriveExecutionRequest, RemoveMachineRequest,
+    SetPasswordRequest, StartTrialRequest, StopFlowRequest, WaitExecutionRequest,
 };
 
 use super::{tenants::calling, *};
 
 /// Methods with a field `request_id` that this test does not call.
-const OTHERS: [&str; 6] = [
+const OTHERS: [&str; 7] = [
     // Each request has its own answer.
     "AuthorizeConnection",
+    "InviteMachine",
     // They need Python code. Tests of `core` send them: see `catalog/tests/pushing.rs`.
     "ChangeCodeSettings",
     "PushCode",
@@ -111,6 +112,7 @@ async fn request_id_is_rejected_for_another_request_of_every_method() -> Result<
     .await?;
     check(two::<PublishFlowRequest>(f(), json!({ "flow": "g" }))).await?;
     check(two::<StartFlowRequest>(f(), with("version", json!(1)))).await?;
+    check(two::<DeployFlowRequest>(f(), with("group", json!("shop")))).await?;
     let range = |to: &str| json!({ "flow": "f", "from": "2026-01-01T00:00:00Z", "to": to });
     check(two::<BackfillScheduleRequest>(
         range("2026-01-01T00:01:00Z"),
@@ -201,6 +203,9 @@ async fn request_id_is_rejected_for_another_request_of_every_method() -> Result<
     check(two::<CreateTokenRequest>(of("one"), of("two"))).await?;
     let named = |name: &str| json!({ "kind": "user", "name": name });
     check(two::<DeleteResourceRequest>(named("eve"), named("bob"))).await?;
+    guarded.apply("site", Spec::Agent(Agent::default())).await?;
+    let machine = |name: &str| json!({ "agent": "site", "machine": name });
+    check(two::<RemoveMachineRequest>(machine("one"), machine("two"))).await?;
     let event = |payload: &str| json!({ "name": "a.b", "service": "crm", "payload": payload });
     check(two::<RecordEventRequest>(event("{}"), event(r#"{"a":1}"#))).await?;
 
