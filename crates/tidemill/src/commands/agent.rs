@@ -20,6 +20,7 @@ pub enum Agent {
     /// Not in this release.
     #[command(hide = true)]
     Upgrade {
+        /// Name of the agent.
         agent: Option<String>,
     },
 }
