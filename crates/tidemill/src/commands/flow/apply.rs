@@ -231,7 +231,9 @@ impl Apply {
             if done.status != FlowStatus::Active {
                 return Err(super::start::not_started(&flow));
             }
-            (done.name, done.id) = (flow.name, flow.id);
+            if !flow.environment.is_empty() {
+                (done.name, done.id) = (flow.name, flow.id);
+            }
         }
         Ok(())
     }
