@@ -150,7 +150,7 @@ mod tests {
         assert_eq!(unknown.pointer, "/user/grants/0");
         assert!(unknown.reason.contains("'roll'"), "{unknown:?}");
         assert!(
-            unknown.reason.ends_with("; known here: role"),
+            unknown.reason.ends_with("; known here: role, environments"),
             "{unknown:?}"
         );
         let wrong = error(json!({ "user": { "disabled": "no" } }));
