@@ -119,8 +119,9 @@ impl PartitionSink {
     /// Waits for this node's epoch to begin, then registers a stream of a gateway. The stream ends with the epoch.
     pub(super) async fn attach(&self) -> Result<(u64, mpsc::Receiver<GatewayEvent>), AskError> {
         let mut leading = self.leading.subscribe();
-        let waited = timeout(EPOCH_WAIT, leading.wait_for(|leading| *leading)).await;
-        if waited.is_err() {
+        // The result locks `leading`, so it must be dropped before `state` is locked: the actor locks them in the other order.
+        let begins = timeout(EPOCH_WAIT, leading.wait_for(|leading| *leading));
+        if begins.await.is_err() {
             return Err(AskError::NotLeader { leader: None });
         }
         let (sender, receiver) = mpsc::channel(GATEWAY_QUEUE_MAX);
@@ -363,5 +364,24 @@ mod tests {
         let sink = PartitionSink::new(PartitionId(1));
         let (attached, ()) = tokio::join!(sink.attach(), async { sink.epoch_began() });
         attached.expect("leads");
+    }
+
+    #[test]
+    fn gateway_that_attaches_does_not_block_the_end_of_an_epoch() {
+        let sink = PartitionSink::new(PartitionId(1));
+        sink.epoch_began();
+        std::thread::scope(|scope| {
+            let gateway = scope.spawn(|| {
+                let mut runtime = tokio::runtime::Builder::new_current_thread();
+                let runtime = runtime.enable_time().build().expect("a runtime");
+                for _ in 0..20_000 {
+                    drop(runtime.block_on(sink.attach()));
+                }
+            });
+            while !gateway.is_finished() {
+                sink.epoch_ended();
+                sink.epoch_began();
+            }
+        });
     }
 }
