@@ -86,6 +86,8 @@ pub const REQUESTS: &[(&str, Read)] = &{
         GetTaskFieldsRequest GetNodeStateRequest PushCodeRequest
         GetCodeSettingsRequest ChangeCodeSettingsRequest DeleteExecutionsRequest
         DeployFlowRequest
+        ListAgentsRequest InviteMachineRequest RemoveMachineRequest GetAuthorityRequest JoinAgentRequest
+        GetMachineRequest RenewMachineTokenRequest RunAgentRequest AgentRequest
     );
     let mut all = [checked[0]; 3 + REST.len()];
     let mut at = 0;
