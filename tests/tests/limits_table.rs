@@ -35,6 +35,10 @@ const SEMAPHORES: &[(&str, &str)] = &[
         "counts the requests of this node to one other node",
     ),
     (
+        "steps/src/http_steps.rs",
+        "the leaders have shared the steps out before; only the few beyond the node's credits wait here",
+    ),
+    (
         "steps/src/oauth/renew.rs",
         "tenants have a limit of their own, much lower than that of all",
     ),
