@@ -15,7 +15,7 @@ pub struct ChangeAgent {
     pub agent: String,
     /// For the journal. Only `Remove` needs it to be safe to repeat.
     pub request_id: String,
-    /// What changes.
+    /// The change.
     pub change: AgentChange,
 }
 
@@ -41,7 +41,7 @@ pub enum AgentChange {
     Connect {
         /// The token with which the machine has signed in.
         token: Bytes,
-        /// What the process says about itself.
+        /// The first message of the process.
         hello: MachineHello,
         /// Whether the machine has a stream already.
         is_connected: bool,
@@ -119,7 +119,7 @@ impl AgentRoutes {
     }
 }
 
-/// What the leader of one partition knows of an agent.
+/// The machines and steps of an agent in one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AgentPresence {
     /// Ids of the connected machines. All partitions know the same ones.

@@ -16,7 +16,7 @@ use tidemill_rows::{
 };
 use tidemill_types::{FlowId, Scope, TenantId, environment::qualified, limits::PLANS_CACHED_MAX};
 
-use super::{Partition, SYSTEM, budget::fuel_of_bytes, timers::SLICE_PAUSE_MS};
+use super::{Partition, SYSTEM, budget::fuel_of_bytes, timers::SLICE_PAUSE_MS, work::Function};
 use crate::{
     Culprit, DecideError, Rejection,
     command::{ArmFlow, DisarmFlow, PartitionReply},
@@ -273,10 +273,8 @@ impl Partition {
                     let name = format!("{}/{}", node.component, node.function);
                     let name = qualified(&name, environment);
                     let (component, function) = (node.component.clone(), node.function.clone());
-                    let is_served =
-                        self.work
-                            .is_served(&(tenant, component, function, environment.clone()));
-                    if !is_served && !missing.contains(&name) {
+                    let function = Function::new(tenant, component, function, environment.clone());
+                    if !self.work.is_served(&function) && !missing.contains(&name) {
                         missing.push(name);
                     }
                 }

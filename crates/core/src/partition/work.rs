@@ -13,15 +13,15 @@ use std::{
     sync::Arc,
 };
 
-use tidemill_flow::Builtin;
 use tidemill_rows::table::{LeaseRow, QueueRow, lease_key};
 use tidemill_types::{
     ExecutionId, FlowId, StepId, TenantId, Timestamp,
     limits::{LEASE_MS_DEFAULT, LEASE_MS_MAX, LEASE_MS_MIN},
 };
 
-pub(super) use self::late::Claim;
+pub(super) use self::{function::Function, late::Claim};
 use self::{
+    function::{Name, is_built_in},
     gate::Gate,
     instance::Instances,
     open::OpenQueues,
@@ -40,6 +40,7 @@ use crate::{
 
 mod agents;
 mod components;
+mod function;
 mod gate;
 mod grant;
 mod instance;
@@ -54,10 +55,6 @@ mod window;
 /// How long a function counts as served after its last worker has left.
 /// Without this time, a rolling restart of the workers could make the start of a flow fail.
 const SERVED_FOR_MS: u64 = 60_000;
-
-/// A tenant, the names of a component and its function, and an environment. A queue of a built-in component has the name of
-/// a connection or a flow instead of the function, and no environment.
-type Function = (TenantId, Arc<str>, Arc<str>, Arc<str>);
 
 /// The pending steps of one function. Flows take turns.
 type Queue = Turns<FlowId, (StepId, QueueRow)>;
@@ -156,31 +153,6 @@ pub(super) const fn owner(row: &QueueRow) -> Owner {
     }
 }
 
-/// Returns true if the workers inside the nodes serve the component, and not those of its tenants.
-fn is_built_in(component: &str) -> bool {
-    Builtin::from_component(component).is_some()
-}
-
-/// Returns the queue that a pending step belongs to.
-fn queue_of(row: &QueueRow) -> Function {
-    let (tenant, component) = (row.tenant, row.component.clone());
-    if !is_built_in(&component) {
-        return (
-            tenant,
-            component,
-            row.function.clone(),
-            row.environment.clone(),
-        );
-    }
-    let name = if row.connection.is_empty() {
-        // No connection has a name with a line break.
-        format!("\n{}", row.flow).into()
-    } else {
-        row.connection.clone()
-    };
-    (tenant, component, name, Arc::default())
-}
-
 impl Work {
     /// Returns the number of pending steps of one flow, and of all flows.
     pub fn waiting(&self, flow: &FlowId) -> (usize, usize) {
@@ -230,7 +202,7 @@ impl Work {
     }
 
     fn push(&mut self, step: StepId, row: QueueRow) {
-        let queue = match self.queues.entry(queue_of(&row)) {
+        let queue = match self.queues.entry(Function::of(&row)) {
             Entry::Occupied(known) => {
                 if self.is_holding || is_shared(known.key()) {
                     // It may be closed, because the steps of the other flows in it may not begin.
@@ -261,6 +233,18 @@ impl Work {
             }
             self.tenants.remove(tenant, is_last);
         }
+        true
+    }
+
+    /// Ends the wait of a step whose entry was taken from its queue. Returns false if the entry was stale.
+    fn take_entry(&mut self, step: StepId) -> bool {
+        // A step whose lease was restored has left its entry behind. It may be pending again, but held back.
+        let is_held_back = matches!(self.gated.get(&step), Some((_, true)));
+        if is_held_back || !self.unqueue(step) {
+            self.stale = self.stale.saturating_sub(1);
+            return false;
+        }
+        self.gated.remove(&step);
         true
     }
 
@@ -301,7 +285,7 @@ impl Work {
         self.count_returned_task(&lease);
         if let Some(row) = lease.row.queue {
             if is_built_in(&row.component) {
-                let queue = queue_of(&row);
+                let queue = Function::of(&row);
                 self.paces.ended_for(&queue, &lease.row.account);
                 self.open.open_crowded();
                 self.open_again(queue);
@@ -373,7 +357,7 @@ impl Work {
         self.instances.add_lease(row.instance, step);
         self.tokens.add(row.token);
         if let Some(queue) = row.queue.as_ref().filter(|row| is_built_in(&row.component)) {
-            self.paces.started_for(queue_of(queue), &row.account);
+            self.paces.started_for(Function::of(queue), &row.account);
         }
         if let Some(key) = session {
             self.take_share(key, &row);
@@ -435,7 +419,7 @@ impl Work {
 
     /// Starts no steps of a connection until this time, and fewer at once after it. `row` is a step of the connection.
     pub fn pause_connection(&mut self, row: &QueueRow, until: Timestamp) {
-        self.paces.pause(queue_of(row), until);
+        self.paces.pause(Function::of(row), until);
     }
 
     /// Returns a step whose lease has expired by `now`.
@@ -490,7 +474,7 @@ impl Work {
         let serves: Vec<Function> = serves
             .filter(|(component, _)| is_built_in(component) == of_nodes)
             .map(|(component, function)| {
-                (
+                Function::new(
                     update.tenant,
                     component,
                     function,

@@ -20,7 +20,7 @@ use tidemill_types::{
     StepId, TenantId, Timestamp, agent::agent_of_account, duration::FlowDuration,
 };
 
-use super::{Function, Work, grant::served_as, is_built_in};
+use super::{Function, Name, Work};
 use crate::{
     Culprit,
     command::{AgentPresence, AgentRoutes, SessionUpdate},
@@ -33,10 +33,8 @@ const LOOK_EVERY_MS: u64 = 1_000;
 /// After a machine has connected, the leases of its agent stay for this time. The machine needs it to send its results,
 /// and other machines behind the same line need it to connect.
 const RETURN_MS: u64 = 60_000;
-/// Begins the name of an agent among the names of connections, which contain no control characters.
-const MARK: char = '\r';
 
-/// What the leader knows of agents.
+/// The agents of all tenants, and since when they are present or absent.
 #[derive(Debug, Default)]
 pub(super) struct Agents {
     revision: u64,
@@ -65,19 +63,13 @@ struct Overdue {
     waited_ms: u64,
 }
 
-/// Returns the queue of a connection's steps.
-fn queue_named(tenant: TenantId, connection: Arc<str>) -> Function {
-    (
-        tenant,
-        Builtin::Http.component().into(),
-        connection,
-        Arc::default(),
-    )
-}
-
 /// Returns what the sessions of an agent serve.
 fn served_by(tenant: TenantId, agent: &str) -> Function {
-    queue_named(tenant, format!("{MARK}{agent}").into())
+    Function {
+        component: Builtin::Http.component().into(),
+        name: Name::Agent(agent.into()),
+        ..Function::first_of(tenant)
+    }
 }
 
 /// Returns what a session serves if it belongs to a machine. Its account decides this, and not what it asks for.
@@ -85,19 +77,12 @@ pub(super) fn served_by_machine(update: &SessionUpdate) -> Option<Function> {
     Some(served_by(update.tenant, agent_of_account(&update.account)?))
 }
 
-/// Returns the name of the agent if these are the sessions of one.
-pub(super) fn agent_in(served: &Function) -> Option<&str> {
-    served
-        .2
-        .strip_prefix(MARK)
-        .filter(|_| is_built_in(&served.1))
-}
-
 /// Returns the agent that runs the steps of a queue.
 pub(super) fn agent_for<'a>(routes: &'a AgentRoutes, queue: &Function) -> Option<&'a str> {
-    routes
-        .agent_of(queue.0, &queue.2)
-        .filter(|_| is_built_in(&queue.1))
+    match &queue.name {
+        Name::Connection(connection) => routes.agent_of(queue.tenant, connection),
+        _ => None,
+    }
 }
 
 impl Work {
@@ -107,8 +92,8 @@ impl Work {
         queue: &'a Function,
     ) -> impl Iterator<Item = Cow<'a, Function>> + use<'a> {
         let agent = agent_for(&self.agents.routes, queue)
-            .map(|agent| Cow::Owned(served_by(queue.0, agent)));
-        let others = agent.is_none().then(|| served_as(queue));
+            .map(|agent| Cow::Owned(served_by(queue.tenant, agent)));
+        let others = agent.is_none().then(|| queue.served_as());
         agent.into_iter().chain(others.into_iter().flatten())
     }
 
@@ -117,15 +102,18 @@ impl Work {
         agent_for(&self.agents.routes, queue).is_some()
     }
 
-    /// Returns the queues of an agent that have steps.
-    pub(super) fn queues_of_agent(&self, tenant: TenantId, agent: &str) -> Vec<Function> {
-        let connections = self
-            .agents
-            .routes
-            .get(tenant, agent)
-            .into_iter()
-            .flat_map(|agent| &agent.connections);
-        let queues = connections.map(|connection| queue_named(tenant, connection.clone()));
+    /// Returns the queues with steps that these sessions of an agent serve.
+    pub(super) fn queues_of_agent(&self, served: &Function) -> Vec<Function> {
+        let Name::Agent(agent) = &served.name else {
+            return Vec::new();
+        };
+        let agent = self.agents.routes.get(served.tenant, agent).into_iter();
+        let queues = agent
+            .flat_map(|agent| &agent.connections)
+            .map(|connection| Function {
+                name: Name::Connection(connection.clone()),
+                ..served.clone()
+            });
         queues
             .filter(|queue| self.queues.contains_key(queue))
             .collect()
@@ -220,7 +208,7 @@ impl Work {
             .get(tenant, name)
             .into_iter()
             .flat_map(|agent| &agent.machines);
-        let queues = self.queues_of_agent(tenant, name);
+        let queues = self.queues_of_agent(&served_by(tenant, name));
         AgentPresence {
             connected: sessions
                 .filter_map(|key| Some(self.sessions.get(key)?.token))
@@ -246,7 +234,7 @@ impl Work {
         if now.millis_since(absent_since) < limit_ms {
             return None;
         }
-        for key in self.queues_of_agent(tenant, agent) {
+        for key in self.queues_of_agent(&served_by(tenant, agent)) {
             while let Some(queue) = self.queues.get_mut(&key) {
                 // The entry of a step that was removed must not hide those behind it.
                 let is_due = |(step, _): &(StepId, QueueRow)| {
@@ -260,10 +248,7 @@ impl Work {
                 if queue.is_empty() {
                     self.queues.remove(&key);
                 }
-                // A step whose lease was restored has left its entry behind. It may be pending again, but held back.
-                let is_held_back = matches!(self.gated.get(&step), Some((_, true)));
-                if !is_held_back && self.unqueue(step) {
-                    self.gated.remove(&step);
+                if self.take_entry(step) {
                     return Some(Overdue {
                         step,
                         row,
@@ -271,7 +256,6 @@ impl Work {
                         waited_ms: limit_ms,
                     });
                 }
-                self.stale = self.stale.saturating_sub(1);
             }
         }
         None

@@ -4,14 +4,13 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use tidemill_flow::Builtin;
 use tidemill_types::{
     FlowId, Scope, TenantId,
     environment::ALL,
     limits::{FUNCTIONS_LISTED_MAX, WORKERS_LISTED_MAX},
 };
 
-use super::{Function, SERVED_FOR_MS, Work, agents::agent_in, grant::served_as, is_built_in};
+use super::{Function, Name, SERVED_FOR_MS, Work};
 use crate::{
     command::{Components, ConnectedWorker, ServedFunction},
     owners::Owned as _,
@@ -35,7 +34,7 @@ impl Partition {
         let mut left = FLOWS_EXAMINED_IN_ALL_MAX;
         for (function, served) in self.work.functions(scope.tenant, environment) {
             // Without a worker, only the waiting steps tell that the function exists. They may belong to private flows.
-            let mut is_seen = served.workers > 0 || is_built_in(&function.1);
+            let mut is_seen = served.workers > 0 || function.is_built_in();
             let mut flows = self.work.flows_waiting_for(&function).into_iter();
             while !is_seen
                 && left > 0
@@ -46,8 +45,8 @@ impl Partition {
                 is_seen = flow.is_some_and(|flow| flow.row.is_seen_by(scope));
             }
             if is_seen {
-                let (_, component, name, _) = function;
-                functions.push(((component, name), served));
+                let name = function.function();
+                functions.push(((function.component, name), served));
             }
         }
         Ok(Components {
@@ -60,7 +59,7 @@ impl Partition {
 impl Work {
     /// Returns true if a worker of the tenant serves the function or did so recently, see [`SERVED_FOR_MS`].
     pub fn is_served(&self, function: &Function) -> bool {
-        served_as(function).any(|key| {
+        function.served_as().any(|key| {
             let (sessions, left_at) = (self.served_by.get(&key), self.last_served.get(&key));
             sessions.is_some_and(|sessions| !sessions.is_empty())
                 || left_at.is_some_and(|at| self.now.millis_since(*at) <= SERVED_FOR_MS)
@@ -74,15 +73,22 @@ impl Work {
         tenant: TenantId,
         environment: &Arc<str>,
     ) -> BTreeMap<Function, ServedFunction> {
-        let first: Function = (tenant, Arc::default(), Arc::default(), Arc::default());
-        let is_own = |function: &Function| function.0 == tenant;
+        let first = Function::first_of(tenant);
+        let listed = |key: &Function| {
+            Function::new(
+                tenant,
+                key.component.clone(),
+                key.function(),
+                environment.clone(),
+            )
+        };
+        let is_own = |function: &Function| function.tenant == tenant;
         let mut functions: BTreeMap<Function, ServedFunction> = BTreeMap::new();
         let served = self.served_by.range::<Function, _>(&first..);
         let served = served.take_while(|&(function, _)| is_own(function));
         let served = served.filter(|(function, _)| serves(function, environment));
-        for ((_, component, name, _), sessions) in served.take(FUNCTIONS_LISTED_MAX) {
-            let function = (tenant, component.clone(), name.clone(), environment.clone());
-            functions.entry(function).or_default().workers += sessions.len();
+        for (key, sessions) in served.take(FUNCTIONS_LISTED_MAX) {
+            functions.entry(listed(key)).or_default().workers += sessions.len();
         }
         let queues = self.queues.range::<Function, _>(&first..);
         let queues = queues.take_while(|&(function, _)| is_own(function));
@@ -91,14 +97,8 @@ impl Work {
             let first = queue.fronts().next();
             first.is_some_and(|(_, row)| row.environment == *environment)
         });
-        for ((_, component, last, _), queue) in queues.take(FUNCTIONS_LISTED_MAX) {
-            // Built-in components have a queue for each connection.
-            let function = match Builtin::from_component(component) {
-                Some(builtin) => Arc::from(builtin.function()),
-                None => last.clone(),
-            };
-            let function = (tenant, component.clone(), function, environment.clone());
-            functions.entry(function).or_default().pending += queue.len();
+        for (key, queue) in queues.take(FUNCTIONS_LISTED_MAX) {
+            functions.entry(listed(key)).or_default().pending += queue.len();
         }
         functions
     }
@@ -116,7 +116,7 @@ impl Work {
         let mut functions = 0;
         let sessions = self.sessions.values().filter(|session| {
             let first = session.serves.first();
-            first.is_some_and(|function| function.0 == tenant && serves(function, environment))
+            first.is_some_and(|function| function.tenant == tenant && serves(function, environment))
         });
         let listed = sessions.take(WORKERS_LISTED_MAX).take_while(|session| {
             functions += session.serves.len();
@@ -128,7 +128,7 @@ impl Work {
             serves: session
                 .serves
                 .iter()
-                .map(|(_, component, function, _)| (component.clone(), function.clone()))
+                .map(|served| (served.component.clone(), served.function()))
                 .collect(),
             tasks: self.instances.leases_of(session.instance),
         };
@@ -138,5 +138,5 @@ impl Work {
 
 /// Returns true if a function of a worker includes this environment.
 fn serves(function: &Function, environment: &str) -> bool {
-    [environment, ALL].contains(&&*function.3) && agent_in(function).is_none()
+    [environment, ALL].contains(&&*function.environment) && !matches!(function.name, Name::Agent(_))
 }

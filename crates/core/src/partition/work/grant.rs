@@ -1,9 +1,6 @@
 //! Sends tasks to workers, and takes them back when their lease expires.
 
-use std::{
-    borrow::Cow,
-    sync::{Arc, LazyLock},
-};
+use std::sync::Arc;
 
 use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
@@ -17,11 +14,11 @@ use tidemill_rows::{
     },
 };
 use tidemill_types::{
-    StepId, TaskId, TenantId, Timestamp, environment,
+    StepId, TaskId, Timestamp,
     limits::{JOIN_BYTES_MAX, LEASE_MS_MIN},
 };
 
-use super::{Function, Work, is_built_in, lease_deadline, minus_millis, owner, shares::is_shared};
+use super::{Function, Work, lease_deadline, minus_millis, owner, shares::is_shared};
 use crate::{
     Culprit, HeldSteps, Turns,
     command::{PartitionEffect, ServedTask, SessionKey, TaskGrant},
@@ -43,36 +40,6 @@ const TASK_BYTES: usize = 256;
 /// forget an answer that the node has, and the step would end with an unknown outcome. The lease of a node that has died
 /// ends much earlier.
 const SERVED_GRACE_MS: u64 = 10 * 60_000;
-
-/// Returns the key of workers that serve all functions of the same component.
-pub(super) fn whole_component((tenant, component, _, environment): &Function) -> Function {
-    let tenant = if is_built_in(component) {
-        TenantId::ALL
-    } else {
-        *tenant
-    };
-    (
-        tenant,
-        component.clone(),
-        Arc::default(),
-        environment.clone(),
-    )
-}
-
-/// Returns the keys of all workers that serve a function: by its name or with its whole component, and in its environment
-/// or in all. Later keys are only made if they are needed.
-pub(super) fn served_as(function: &Function) -> impl Iterator<Item = Cow<'_, Function>> {
-    static ALL: LazyLock<Arc<str>> = LazyLock::new(|| environment::ALL.into());
-    let everywhere = |(tenant, component, function, _): Function| {
-        Cow::Owned((tenant, component, function, ALL.clone()))
-    };
-    (0..4).map(move |way| match way {
-        0 => Cow::Borrowed(function),
-        1 => Cow::Owned(whole_component(function)),
-        2 => everywhere(function.clone()),
-        _ => everywhere(whole_component(function)),
-    })
-}
 
 impl Work {
     /// Returns a session that serves the function and can accept a task. Moves the session to the end of the turns.
@@ -120,7 +87,7 @@ impl Work {
     /// Returns true if a step of this queue can be leased now.
     pub(super) fn can_lease(&self, queue: &Function, now: Timestamp) -> bool {
         self.has_free_session(queue)
-            && (!is_built_in(&queue.1) || self.paces.admits(queue, self.free_places(queue), now))
+            && (!queue.is_built_in() || self.paces.admits(queue, self.free_places(queue), now))
     }
 
     /// Returns how many more steps the sessions of a component accept.
@@ -129,7 +96,7 @@ impl Work {
             // All connections of an agent belong to one tenant, and take turns.
             return usize::MAX;
         }
-        let sessions = self.served_by.get(&whole_component(function));
+        let sessions = self.served_by.get(&function.whole_component());
         let sessions = sessions.into_iter().flatten();
         let sessions = sessions.filter_map(|key| self.sessions.get(key));
         sessions
@@ -181,13 +148,9 @@ impl Work {
             let Some((step, row)) = next else {
                 continue;
             };
-            // A step whose lease was restored has left its entry behind. It may be pending again, but held back.
-            let is_held_back = matches!(self.gated.get(&step), Some((_, true)));
-            if is_held_back || !self.unqueue(step) {
-                self.stale = self.stale.saturating_sub(1);
+            if !self.take_entry(step) {
                 continue;
             }
-            self.gated.remove(&step);
             let session = match session {
                 Some(session) => session,
                 None => self.next_session(&function)?,

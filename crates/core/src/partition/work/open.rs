@@ -9,11 +9,7 @@ use std::{collections::BTreeSet, ops::Bound, sync::Arc};
 
 use tidemill_types::{TenantId, Timestamp, environment};
 
-use super::{
-    Function, Work,
-    agents::{agent_for, agent_in},
-    is_built_in,
-};
+use super::{Function, Name, Work, agents::agent_for};
 use crate::command::{AgentRoutes, SessionKey};
 
 /// The queues that may have a step for a free worker.
@@ -40,7 +36,7 @@ impl OpenQueues {
     }
 
     fn is_for_nodes(&self, queue: &Function) -> bool {
-        is_built_in(&queue.1) && agent_for(&self.routes, queue).is_none()
+        queue.is_built_in() && agent_for(&self.routes, queue).is_none()
     }
 
     /// Uses new routes, and opens these queues again if other workers may serve them now.
@@ -52,8 +48,8 @@ impl OpenQueues {
         self.routes = routes;
         self.built_in.clear();
         self.crowded.clear();
-        self.queues.retain(|queue| !is_built_in(&queue.1));
-        for queue in queues.filter(|queue| is_built_in(&queue.1)) {
+        self.queues.retain(|queue| !queue.is_built_in());
+        for queue in queues.filter(|queue| queue.is_built_in()) {
             self.open(queue.clone());
         }
     }
@@ -88,22 +84,26 @@ impl Work {
             return;
         };
         for served in &session.serves {
-            let (tenant, component, function, environment) = served;
-            let is_everywhere = **environment == *environment::ALL;
-            if let Some(agent) = agent_in(served) {
-                let queues = self.queues_of_agent(*tenant, agent);
+            let is_everywhere = *served.environment == *environment::ALL;
+            let function = served.function();
+            if let Name::Agent(_) = &served.name {
+                let queues = self.queues_of_agent(served);
                 self.open.queues.extend(queues);
-            } else if is_built_in(component) {
+            } else if served.is_built_in() {
                 self.open.open_crowded();
             } else if function.is_empty() || is_everywhere {
-                let first = (*tenant, component.clone(), function.clone(), Arc::default());
+                let first = Function {
+                    environment: Arc::default(),
+                    ..served.clone()
+                };
                 let is_of_function = |queue: &&Function| {
-                    (queue.0, &queue.1) == (*tenant, component)
-                        && (function.is_empty() || queue.2 == *function)
+                    (queue.tenant, &queue.component) == (served.tenant, &served.component)
+                        && (function.is_empty() || queue.name == served.name)
                 };
                 let later = self.queues.range(first..).map(|(queue, _)| queue);
                 let queues = later.take_while(is_of_function);
-                let queues = queues.filter(|queue| is_everywhere || queue.3 == *environment);
+                let queues =
+                    queues.filter(|queue| is_everywhere || queue.environment == served.environment);
                 self.open.queues.extend(queues.cloned());
             } else if self.queues.contains_key(served) {
                 self.open.open(served.clone());
@@ -157,12 +157,7 @@ impl Work {
     /// Returns true if a worker inside a node can accept a step.
     fn is_node_free(&self) -> bool {
         // This is the highest tenant, so all later entries belong to workers inside nodes.
-        let first: Function = (
-            TenantId::ALL,
-            Arc::default(),
-            Arc::default(),
-            Arc::default(),
-        );
+        let first = Function::first_of(TenantId::ALL);
         let inside_nodes = self.served_by.range::<Function, _>(&first..);
         let mut sessions = inside_nodes.flat_map(|(_, sessions)| sessions);
         sessions.any(|session| self.free.contains(session))

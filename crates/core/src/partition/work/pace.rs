@@ -49,7 +49,7 @@ pub(super) struct Paces {
 impl Paces {
     /// Counts a step that a worker has leased.
     pub fn started(&mut self, queue: Function) {
-        *self.by_tenant.entry(queue.0).or_default() += 1;
+        *self.by_tenant.entry(queue.tenant).or_default() += 1;
         self.of.entry(queue).or_default().running += 1;
     }
 
@@ -59,7 +59,7 @@ impl Paces {
             return;
         };
         pace.running = pace.running.saturating_sub(1);
-        give_back(self.by_tenant.entry(queue.0));
+        give_back(self.by_tenant.entry(queue.tenant));
         let Some(limit) = &mut pace.limit else {
             if pace.running == 0 {
                 self.of.remove(queue);
@@ -76,7 +76,7 @@ impl Paces {
     /// Counts a step that a worker with this account has leased. The steps at agents use no places of the nodes, so they do
     /// not count for their tenant.
     pub fn started_for(&mut self, queue: Function, account: &str) {
-        let tenant = queue.0;
+        let tenant = queue.tenant;
         self.started(queue);
         if agent_of_account(account).is_some() {
             give_back(self.by_tenant.entry(tenant));
@@ -86,7 +86,7 @@ impl Paces {
     /// Reverses [`started_for`](Self::started_for).
     pub fn ended_for(&mut self, queue: &Function, account: &str) {
         if agent_of_account(account).is_some() {
-            *self.by_tenant.entry(queue.0).or_default() += 1;
+            *self.by_tenant.entry(queue.tenant).or_default() += 1;
         }
         self.ended(queue);
     }
@@ -106,7 +106,11 @@ impl Paces {
     /// Returns true if another step of the connection may run. `free` is the number of steps that the workers can still
     /// accept, from all connections.
     pub fn admits(&self, queue: &Function, free: usize, now: Timestamp) -> bool {
-        let by_tenant = self.by_tenant.get(&queue.0).copied().unwrap_or_default();
+        let by_tenant = self
+            .by_tenant
+            .get(&queue.tenant)
+            .copied()
+            .unwrap_or_default();
         tenant_may_have(by_tenant, free)
             && self.of.get(queue).is_none_or(|pace| {
                 pace.paused_until <= now
@@ -142,17 +146,15 @@ impl Paces {
 mod tests {
     use tidemill_types::TenantId;
 
-    use super::*;
+    use super::{super::Name, *};
 
     const ROOM: usize = 1_000;
 
     fn queue(connection: &str) -> Function {
-        (
-            TenantId::DEFAULT,
-            "http".into(),
-            connection.into(),
-            "".into(),
-        )
+        Function {
+            name: Name::Connection(connection.into()),
+            ..Function::new(TenantId::DEFAULT, "http".into(), "".into(), "".into())
+        }
     }
 
     fn at(ms: i64) -> Timestamp {
@@ -190,7 +192,10 @@ mod tests {
             free -= fill(&mut paces, &number.to_string(), free, at(0));
         }
         assert_eq!(free, 62);
-        let of_other: Function = (TenantId(7), "http".into(), "shop".into(), "".into());
+        let of_other = Function {
+            tenant: TenantId(7),
+            ..queue("shop")
+        };
         assert!(paces.admits(&of_other, free, at(0)));
         paces.started(of_other.clone());
         paces.ended(&of_other);

@@ -24,7 +24,7 @@ use tidemill_types::{
     sharing::{HELD_PER_FREE, may_have},
 };
 
-use super::{Function, Session, Work, grant::served_as, owner, queue_of};
+use super::{Function, Session, Work, owner};
 use crate::{HeldSteps, command::SessionKey};
 
 /// How many times the number of free places all flows of an account may hold: seven eighths of all places, while nobody
@@ -54,7 +54,7 @@ impl SharedPlaces {
         // Empty names have no entry: if no account has started a flow, only its own share counts.
         let by_account = self.by_account.get(&row.account);
         let by_account = by_account.copied().unwrap_or_default();
-        let by_tenant = self.by_tenant.get(&queue_of(row).0);
+        let by_tenant = self.by_tenant.get(&row.tenant);
         let by_tenant = by_tenant.copied().unwrap_or_default();
         may_have(by_flow, 1, free, HELD_PER_FREE)
             && may_have(by_account, 1, free, HELD_BY_ACCOUNT_PER_FREE)
@@ -63,7 +63,7 @@ impl SharedPlaces {
 
     fn take(&mut self, row: &QueueRow) {
         *self.by_flow.entry(row.flow).or_default() += 1;
-        *self.by_tenant.entry(queue_of(row).0).or_default() += 1;
+        *self.by_tenant.entry(row.tenant).or_default() += 1;
         if !row.account.is_empty() {
             *self.by_account.entry(row.account.clone()).or_default() += 1;
         }
@@ -71,7 +71,7 @@ impl SharedPlaces {
 
     fn give_back(&mut self, row: &QueueRow) {
         give_back(self.by_flow.entry(row.flow));
-        give_back(self.by_tenant.entry(queue_of(row).0));
+        give_back(self.by_tenant.entry(row.tenant));
         give_back(self.by_account.entry(row.account.clone()));
     }
 }
@@ -88,7 +88,7 @@ pub(super) fn give_back<K: Ord>(held: Entry<'_, K, usize>) {
 
 /// Returns true if flows share the places of the function's workers.
 pub(super) fn is_shared(function: &Function) -> bool {
-    *function.1 == *COMPONENT
+    *function.component == *COMPONENT
 }
 
 impl Session {
@@ -96,7 +96,7 @@ impl Session {
     fn serves_all_environments(&self) -> bool {
         self.serves
             .first()
-            .is_some_and(|served| *served.3 == *environment::ALL)
+            .is_some_and(|served| *served.environment == *environment::ALL)
     }
 
     /// Returns true if the step may run at this worker, which can accept one.
@@ -115,7 +115,7 @@ impl Work {
         held: &HeldSteps,
     ) -> Option<((StepId, QueueRow), SessionKey)> {
         let queue = self.queues.get_mut(function)?;
-        for served in served_as(function) {
+        for served in function.served_as() {
             let Some(turns) = self.served_by.get_mut(&served) else {
                 continue;
             };
@@ -139,7 +139,10 @@ impl Work {
 
     /// Counts a task of a shared function for its flow and its account.
     pub(super) fn take_share(&mut self, key: SessionKey, lease: &LeaseRow) {
-        if let Some(row) = lease.queue.as_ref().filter(|row| is_shared(&queue_of(row)))
+        if let Some(row) = lease
+            .queue
+            .as_ref()
+            .filter(|row| is_shared(&Function::of(row)))
             && let Some(session) = self.sessions.get_mut(&key)
         {
             session.shared.take(row);
@@ -149,7 +152,7 @@ impl Work {
     /// Stops counting such a task. The place may be free for a flow that had to wait.
     pub(super) fn return_share(&mut self, key: SessionKey, lease: &LeaseRow) {
         let Some(row) = &lease.queue else { return };
-        let queue = queue_of(row);
+        let queue = Function::of(row);
         if !is_shared(&queue) {
             return;
         }

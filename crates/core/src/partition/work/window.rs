@@ -32,7 +32,7 @@ impl Session {
     /// Returns true for a worker inside a node, which serves all tenants.
     pub(super) fn is_inside_node(&self) -> bool {
         let first = self.serves.first();
-        first.is_some_and(|(tenant, ..)| *tenant == TenantId::ALL)
+        first.is_some_and(|served| served.tenant == TenantId::ALL)
     }
 }
 
