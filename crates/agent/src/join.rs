@@ -27,7 +27,7 @@ const INVITATION: &str = "invitation";
 const REPEATS_MAX: usize = 5;
 const REPEAT_PAUSE: std::time::Duration = std::time::Duration::from_secs(1);
 
-/// What a machine needs to join an agent.
+/// The settings with which a machine joins an agent.
 pub struct Invitation {
     /// The addresses of the nodes.
     pub endpoints: Vec<String>,

@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::RELEASE;
 
-/// What all steps on this machine share.
+/// The state that all steps on this machine share.
 pub(crate) struct Machine {
     attempts: Attempts,
     clients: Clients,

@@ -1,4 +1,4 @@
-//! What an attempt needs from the node or the agent that runs it.
+//! The interface between an attempt and the node or the agent that runs it.
 
 use std::{sync::Arc, time::Duration};
 
@@ -46,7 +46,7 @@ pub struct Reach<F> {
     pub token: Token,
 }
 
-/// What the cluster has decided for all steps.
+/// The settings of the cluster for all steps.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
     /// Maximum size of a message.

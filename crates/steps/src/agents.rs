@@ -1,4 +1,4 @@
-//! What a node does for agents besides their streams, which are in `work/agent.rs`: it tells the leaders of partitions
+//! Serves agents apart from their streams, which are in `work/agent.rs`. A node tells the leaders of partitions
 //! which connections use them, asks who is connected, and lets machines send requests that belong to no step.
 
 mod relay;

@@ -30,9 +30,9 @@ pub struct Scope {
     pub tenant: TenantId,
     /// The caller's name in the journal, such as `user:7`.
     pub actor: Arc<str>,
-    /// What the caller may do in all environments.
+    /// The permissions of the caller in all environments.
     pub permissions: Permissions,
-    /// What else the caller may do in some environments. `None` for most callers.
+    /// Further permissions in some environments. `None` for most callers.
     pub environments: Option<Arc<EnvironmentPermissions>>,
     /// The permissions that the present call needs in the environment of each flow that it touches. Only set for callers
     /// with `environments`: the others have passed the same check when the call began.

@@ -26,7 +26,7 @@ graph:
     - {id: post, componentId: http, function: request, connection: erp, timeout: 5m, fields: {method: POST, path: /orders, body: '{% $ %}'}}
 ";
 
-/// What the line does with the bytes.
+/// The state of the line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wire {
     Whole,

@@ -32,7 +32,7 @@ pub struct Agents {
     pub(crate) machines: HashMap<TokenHash, KnownMachine>,
     /// The tenant and the agent of each invitation, also of those that no longer work.
     pub(crate) invitations: HashMap<TokenHash, (TenantId, String)>,
-    /// What the leaders of partitions need.
+    /// The agents and their connections, for the leaders of partitions.
     pub routes: Arc<AgentRoutes>,
 }
 

@@ -25,7 +25,7 @@ use crate::{
     write_buffer::{Damage, Rows},
 };
 
-/// What a caller wants to start.
+/// The version that a caller wants to start.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Wish {
     pub version: u32,

@@ -81,7 +81,7 @@ stored! {
 }
 
 stored! {
-    /// What is needed to restore a lease that has expired.
+    /// An expired lease that may still be restored.
     pub struct ExpiredLeaseRow {
         /// See [`LeaseRow::account`](super::LeaseRow::account).
         account: Arc<str> = 1,

@@ -24,7 +24,7 @@ const FLOWS_TRIED_MAX: usize = 16;
 /// Returns at most this number of stored timers, from the first timer (inclusive) to the second (exclusive).
 type Read<'a> = &'a dyn Fn(Timer, Timer, usize) -> Result<Page, Damage>;
 
-/// What the leader knows about the rows after the boundary of [`Timers`].
+/// The leader's knowledge of the rows after the boundary of [`Timers`].
 #[derive(Debug, Default)]
 pub(super) struct Ahead {
     /// Each timer before this one is in memory, or its owner is in `passed`. `None` while the leader keeps up.
