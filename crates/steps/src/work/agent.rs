@@ -14,10 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{
-    StreamExt as _,
-    stream::{FuturesUnordered, unfold},
-};
+use futures::{StreamExt as _, stream::FuturesUnordered};
 use prost::Message as _;
 use tidemill_access::agents::{KnownMachine, change};
 use tidemill_flow::Builtin;
@@ -34,8 +31,7 @@ use tidemill_types::{
     TaskId,
     limits::{
         HTTP_ERROR_BODY_BYTES_MAX, MACHINE_LEASE_MS, MACHINE_REQUESTS_MAX, MACHINE_STEPS_MAX,
-        MACHINE_TEXT_CHARS_MAX, WORK_ITEMS_PER_MESSAGE_MAX, WORKER_HOLDS_MAX,
-        WORKER_TASKS_BYTES_MAX,
+        MACHINE_TEXT_CHARS_MAX, WORK_ITEMS_PER_MESSAGE_MAX, WORKER_TASKS_BYTES_MAX,
     },
     text::truncate,
 };
@@ -49,10 +45,11 @@ use tonic::{Status, Streaming};
 use self::task::Prepared;
 use super::{
     credentials::require_protection,
+    delivery::{Delivery, Message, UNREAD_WAIT, first_message, reserve},
     hub::Hub,
     linger,
     session::News,
-    stream::{Connected, WorkerGateway},
+    stream::{Connected, WorkerGateway, check_holds},
     window::OnWay,
 };
 use crate::{
@@ -60,14 +57,8 @@ use crate::{
     agents::{Asked, presence},
 };
 
-/// Number of messages that wait to be written.
-const QUEUE: usize = 2;
-/// Maximum time until the first message of a new stream.
-const HELLO_WAIT: Duration = Duration::from_secs(10);
 /// How long a new stream waits for partitions without a leader.
 const LEADERS_WAIT: Duration = Duration::from_secs(2);
-/// How long a machine may leave a message unread while tasks of other workers wait for room.
-const UNREAD_WAIT: Duration = Duration::from_secs(30);
 /// Time between two notes in the catalog that the machine is connected. They tell since when it is absent if this node dies.
 const SEEN_EVERY: Duration = Duration::from_secs(5 * 60);
 /// Minimum time between two notes of errors.
@@ -78,16 +69,13 @@ const ANSWER_BYTES_MAX: usize = 4 * HTTP_ERROR_BODY_BYTES_MAX;
 /// The messages to a machine.
 pub type AgentStream = Pin<Box<dyn Stream<Item = Result<RunAgentResponse, Status>> + Send>>;
 
-/// A message for a machine. Its task counts as on its way until it is written.
-type Message = Result<(RunAgentResponse, Option<OnWay>), Status>;
-
 /// The open stream of a machine.
 struct Line {
     node: Arc<Node>,
     hub: Arc<Hub>,
     machine: KnownMachine,
     connected: Connected,
-    sender: mpsc::Sender<Message>,
+    sender: mpsc::Sender<Message<RunAgentResponse>>,
     /// The requests that the machine has not answered, by their ids.
     asked: Mutex<HashMap<u64, oneshot::Sender<AgentAnswer>>>,
     /// The connections whose tokens are being renewed, because the machine has reported a refusal.
@@ -105,21 +93,11 @@ impl WorkerGateway {
         mut inbound: Streaming<RunAgentRequest>,
     ) -> Result<AgentStream, Status> {
         let Self { node, hub } = self;
-        if node.shutdown.is_cancelled() {
-            return Err(status(AskError::Unavailable("the node is draining".into())));
-        }
         let protected = require_protection(&node.config, "", "steps of agents");
         protected.map_err(|error| Status::failed_precondition(error.message))?;
-        let missing = || {
-            status(invalid(
-                "hello",
-                "must come in the first message, without delay",
-            ))
-        };
-        let first = timeout(HELLO_WAIT, inbound.message())
-            .await
-            .map_err(|_| missing())??;
-        let mut hello = first.and_then(|first| first.hello).ok_or_else(missing)?;
+        let hello = first_message(node, &mut inbound).await?.hello;
+        let mut hello =
+            hello.ok_or_else(|| status(invalid("hello", "must be in the first message")))?;
         check_hello(&mut hello).map_err(status)?;
         let (holds, stream) = (std::mem::take(&mut hello.holds), hello.stream);
         let stored = admit(node, &machine, &token, hello).await?;
@@ -158,7 +136,7 @@ impl WorkerGateway {
             token_age_ms: (node.clock)().millis_since(issued_at),
             token_is_replaced: newest.hash != token,
         };
-        let (sender, receiver) = mpsc::channel(QUEUE);
+        let (sender, delivery) = Delivery::new();
         let line = Line {
             node: Arc::clone(node),
             hub: Arc::clone(hub),
@@ -170,18 +148,7 @@ impl WorkerGateway {
             error: watch::Sender::default(),
         };
         tokio::spawn(line.run(welcome, inbound));
-        // When a message has been written, the next one is polled.
-        let messages = unfold(
-            (receiver, None),
-            |(mut receiver, written): (_, Option<OnWay>)| async move {
-                drop(written);
-                Some(match receiver.recv().await? {
-                    Ok((message, on_way)) => (Ok(message), (receiver, on_way)),
-                    Err(status) => (Err(status), (receiver, None)),
-                })
-            },
-        );
-        Ok(Box::pin(messages))
+        Ok(Box::pin(delivery))
     }
 }
 
@@ -189,15 +156,7 @@ fn check_hello(hello: &mut MachineHello) -> Result<(), AskError> {
     if hello.process == 0 || hello.stream == 0 {
         return Err(invalid("hello", "needs `process` and `stream`"));
     }
-    if hello.holds.len() > WORKER_HOLDS_MAX {
-        return Err(invalid(
-            "hello.holds",
-            format!("may have at most {WORKER_HOLDS_MAX} tasks"),
-        ));
-    }
-    for task in &hello.holds {
-        task_id("hello.holds", task)?;
-    }
+    check_holds(&hello.holds)?;
     for text in [&mut hello.host, &mut hello.release, &mut hello.last_error] {
         truncate(text, MACHINE_TEXT_CHARS_MAX);
     }
@@ -354,21 +313,10 @@ impl Line {
         self.asked.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Queues a message. A machine that has read nothing for a long time is disconnected if its tasks take room from others.
     async fn send(&self, message: RunAgentResponse, on_way: Option<OnWay>) -> Result<(), Status> {
-        loop {
-            match timeout(UNREAD_WAIT, self.sender.reserve()).await {
-                Ok(Ok(permit)) => {
-                    permit.send(Ok((message, on_way)));
-                    return Ok(());
-                }
-                Ok(Err(_)) => return Err(Status::cancelled("the machine has gone")),
-                Err(_) if self.hub.is_pressed() => {
-                    return Err(Status::resource_exhausted("the machine reads too slowly"));
-                }
-                Err(_) => {}
-            }
-        }
+        let permit = reserve(&self.hub, &self.sender).await?;
+        permit.send(Ok((message, Vec::from_iter(on_way))));
+        Ok(())
     }
 
     async fn read(&self, mut inbound: Streaming<RunAgentRequest>) -> Result<(), Status> {
@@ -434,7 +382,7 @@ impl Line {
                     Prepared::Task(task, on_way) => {
                         self.send(RunAgentResponse { tasks: vec![*task], ..RunAgentResponse::default() }, Some(on_way)).await?;
                     }
-                    Prepared::ForOthers(task) => self.give_back(task).await,
+                    Prepared::ForOthers(task) => self.hub.return_tasks(&self.connected.session, vec![task]).await,
                 },
             }
         }

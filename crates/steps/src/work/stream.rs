@@ -4,7 +4,6 @@ use std::{
     collections::HashSet,
     pin::{Pin, pin},
     sync::{Arc, atomic::AtomicBool},
-    task::{Context, Poll, ready},
     time::Duration,
 };
 
@@ -24,24 +23,19 @@ use tidemill_types::{
         WORKER_NAME_CHARS_MAX, WORKER_TASKS_BYTES_MAX,
     },
 };
-use tokio::{sync::mpsc, time::timeout};
+use tokio::sync::mpsc;
 use tokio_stream::Stream;
 use tonic::{Status, Streaming};
 
 use super::{
-    credentials, environment::check_environment, hub::Hub, linger, ping, revoked, session::Session,
-    window::OnWay,
+    credentials,
+    delivery::{Delivery, Message, first_message, reserve},
+    environment::check_environment,
+    hub::Hub,
+    linger, ping, revoked,
+    session::Session,
 };
 use crate::Node;
-
-/// Number of messages that wait to be written. Everything that arrives in the meantime goes into the next message
-/// together.
-const QUEUE: usize = 2;
-/// Maximum time until the first message of a new stream.
-const HELLO_WAIT: Duration = Duration::from_secs(10);
-
-/// How long a worker may leave a message unread while tasks of other workers wait for room.
-const UNREAD_WAIT: Duration = Duration::from_secs(30);
 
 /// How long the node waits for the leaders' answers to the markers when it stops.
 const LEAVE_WAIT: Duration = Duration::from_secs(1);
@@ -77,30 +71,6 @@ impl WorkerGateway {
 /// The messages to a worker.
 pub type Working = Pin<Box<dyn Stream<Item = Result<WorkResponse, Status>> + Send>>;
 
-/// A message for a worker. Its tasks count as on their way until it is written.
-type Message = Result<(WorkResponse, Vec<OnWay>), Status>;
-
-/// The messages of a stream. When one has been written, the next one is polled.
-struct Delivery {
-    receiver: mpsc::Receiver<Message>,
-    on_way: Vec<OnWay>,
-}
-
-impl Stream for Delivery {
-    type Item = Result<WorkResponse, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.on_way.clear();
-        let next = ready!(self.receiver.poll_recv(cx));
-        Poll::Ready(next.map(|message| {
-            message.map(|(answer, on_way)| {
-                self.on_way = on_way;
-                answer
-            })
-        }))
-    }
-}
-
 impl WorkerGateway {
     /// Opens the stream of a worker. `token` is the mark of its token, or 0.
     pub async fn work(
@@ -110,16 +80,7 @@ impl WorkerGateway {
         mut inbound: Streaming<WorkRequest>,
     ) -> Result<Working, Status> {
         let Self { node, hub } = self;
-        if node.shutdown.is_cancelled() {
-            return Err(status(AskError::Unavailable("the node is draining".into())));
-        }
-        let first = timeout(HELLO_WAIT, inbound.message()).await.map_err(|_| {
-            status(invalid(
-                "hello",
-                "must come in the first message, without delay",
-            ))
-        })??;
-        let mut first = first.unwrap_or_default();
+        let mut first = first_message(node, &mut inbound).await?;
         let hello = first
             .hello
             .take()
@@ -130,7 +91,7 @@ impl WorkerGateway {
         let first = Checked::check(first).map_err(status)?;
         let connected = Connected::open(hub, (scope, token), hello, WORKER_TASKS_BYTES_MAX);
         let connected = connected.map_err(status)?;
-        let (sender, receiver) = mpsc::channel(QUEUE);
+        let (sender, delivery) = Delivery::new();
         let (node, scope) = (Arc::clone(node), scope.clone());
         tokio::spawn(async move {
             let serves = &connected.session.hello.serves;
@@ -160,10 +121,7 @@ impl WorkerGateway {
                 let _ = sender.send(Err(status)).await;
             }
         });
-        Ok(Box::pin(Delivery {
-            receiver,
-            on_way: Vec::new(),
-        }))
+        Ok(Box::pin(delivery))
     }
 }
 
@@ -237,7 +195,11 @@ impl Connected {
         }
     }
 
-    async fn write(&self, node: &Node, sender: &mpsc::Sender<Message>) -> Result<(), Status> {
+    async fn write(
+        &self,
+        node: &Node,
+        sender: &mpsc::Sender<Message<WorkResponse>>,
+    ) -> Result<(), Status> {
         let mut leaving = pin!(self.leave(node));
         let mut leave_timeout = pin!(leave_timeout(node));
         // Markers without an answer. They are sent when the node begins to stop.
@@ -245,7 +207,7 @@ impl Connected {
         let (mut is_leaving, mut is_notified) = (false, false);
         loop {
             // Wait for room first, so that everything that arrives in the meantime shares one message.
-            let permit = self.reserve(sender).await?;
+            let permit = reserve(&self.hub, sender).await?;
             let next = credentials::next_message(node, &self.hub, &self.session).await;
             if let Some((mut answer, on_way)) = next {
                 if let Some(markers) = &mut markers {
@@ -273,26 +235,6 @@ impl Connected {
                 () = self.session.news.notified() => {}
                 sent = &mut leaving, if markers.is_none() => markers = Some(sent),
                 () = &mut leave_timeout, if !is_leaving => is_leaving = true,
-            }
-        }
-    }
-
-    /// Waits for room for the next message. A worker that has read nothing for a long time is disconnected if its tasks
-    /// take room from other workers.
-    async fn reserve<'a>(
-        &self,
-        sender: &'a mpsc::Sender<Message>,
-    ) -> Result<mpsc::Permit<'a, Message>, Status> {
-        loop {
-            match timeout(UNREAD_WAIT, sender.reserve()).await {
-                Ok(permit) => return permit.map_err(|_| Status::cancelled("the worker has gone")),
-                Err(_) if self.hub.is_pressed() => {
-                    let seconds = UNREAD_WAIT.as_secs();
-                    return Err(Status::resource_exhausted(format!(
-                        "the worker has read nothing for {seconds} s, and its tasks take room from other workers"
-                    )));
-                }
-                Err(_) => {}
             }
         }
     }
@@ -353,14 +295,18 @@ pub(super) fn check_hello(hello: &Hello) -> CheckResult<()> {
         let reason = "must be at most hello.session";
         return Err(invalid("hello.first_session", reason));
     }
-    if hello.holds.len() > WORKER_HOLDS_MAX {
+    check_holds(&hello.holds)
+}
+
+pub(super) fn check_holds(holds: &[String]) -> CheckResult<()> {
+    if holds.len() > WORKER_HOLDS_MAX {
         let reason = format!(
             "has {} tasks, at most {WORKER_HOLDS_MAX} are allowed: leave out hello.instance",
-            hello.holds.len()
+            holds.len()
         );
         return Err(invalid("hello.holds", reason));
     }
-    for (at, task) in hello.holds.iter().enumerate() {
+    for (at, task) in holds.iter().enumerate() {
         task.parse::<TaskId>()
             .map_err(|error| no_task_id(format!("hello.holds[{at}]"), &error))?;
     }
@@ -449,9 +395,8 @@ fn no_task_id(field: String, error: &TaskIdError) -> AskError {
 #[cfg(test)]
 mod tests {
     use tidemill_proto::v1::ComponentFunction;
-    use tokio_stream::StreamExt as _;
 
-    use super::{super::window::Window, *};
+    use super::*;
 
     fn hello() -> Hello {
         Hello {
@@ -561,22 +506,5 @@ mod tests {
         );
         assert!(Reports::check(vec![completion; most + 1], Vec::new()).is_err());
         assert!(Reports::check(Vec::new(), vec![renewal; most + 1]).is_err());
-    }
-
-    #[tokio::test]
-    async fn tasks_are_on_their_way_until_their_message_is_written() {
-        let window = Window::new(100, Arc::default());
-        let (sender, receiver) = mpsc::channel(QUEUE);
-        let mut delivery = Delivery {
-            receiver,
-            on_way: Vec::new(),
-        };
-        let message = (WorkResponse::default(), vec![window.arrive(60)]);
-        assert!(sender.try_send(Ok(message)).is_ok());
-        assert!(delivery.next().await.is_some());
-        assert!(window.is_pressed(), "the client may not have read it");
-        drop(sender);
-        assert!(delivery.next().await.is_none());
-        assert!(!window.is_pressed());
     }
 }

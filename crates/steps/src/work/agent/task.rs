@@ -5,8 +5,7 @@ use tidemill_access::secrets::{CredentialsError, UNREADABLE};
 use tidemill_http_step::wire;
 use tidemill_proto::{
     convert,
-    peer::v1::{ServedOutcome, SessionCompletion},
-    v1::{AgentConnection, AgentTask, Completion, Rebound, completion::Outcome},
+    v1::{AgentConnection, AgentTask},
 };
 use tokio::time::sleep;
 
@@ -113,23 +112,5 @@ impl Line {
         error.code == UNREADABLE
             && self.node.secrets.lacks_key()
             && (!self.node.is_alone() || may_have_run)
-    }
-
-    /// Returns a task that the machine has not seen. It uses up no attempt.
-    pub(super) async fn give_back(&self, task_id: String) {
-        let Ok(id) = task_id.parse() else { return };
-        let completion = SessionCompletion {
-            tenant: self.machine.scope.tenant.0,
-            completion: Some(Completion {
-                task_id,
-                outcome: Some(Outcome::Rebound(Rebound::default())),
-                ..Completion::default()
-            }),
-            served: ServedOutcome::NotBegun.into(),
-            ..SessionCompletion::default()
-        };
-        self.hub
-            .complete_served(&self.connected.session, id, completion)
-            .await;
     }
 }
