@@ -88,6 +88,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         ],
     ),
     ("sdk", &["types", "api", "proto"]),
+    ("python-step", &["types", "flow", "python", "sdk"]),
     ("testkit", &["types", "api", "rows", "flow", "core"]),
     // Compiles files of `replica` and `store` a second time, so it is in the same layer as these. No crate may use it.
     (
@@ -107,6 +108,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "core",
             "proto",
             "python",
+            "python-step",
             "node",
             "access",
             "server",

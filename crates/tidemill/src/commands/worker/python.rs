@@ -2,24 +2,20 @@
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use clap::Args;
 use rustix::process::{Signal, getpgrp, getpid, kill_current_process_group};
 use tidemill_flow::python::{COMPONENT, FUNCTION};
 use tidemill_node::files::allow_files;
-use tidemill_python::{Code, EnvironmentOptions, Environments, Host, HostOptions, Loaded, Sandbox};
-use tidemill_sdk::{Client, TaskContext, Worker};
-use tidemill_types::limits::{PYTHON_MEMORY_MIB_DEFAULT, WORKER_NAME_CHARS_MAX};
+use tidemill_python::{EnvironmentOptions, Loaded, Sandbox};
+use tidemill_python_step::{NoCode, Runner};
+use tidemill_sdk::{Client, ErrorKind, TaskContext, Worker, api::GetTaskFieldsRequest};
+use tidemill_types::limits::WORKER_NAME_CHARS_MAX;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use self::{code::Sources, run::Runner};
 use super::{log_to_stderr, show, stop_signal};
 use crate::{context::Context, failure::Failure, local_python::default_folder};
-
-mod code;
-mod mask;
-mod outcome;
-mod run;
 
 /// This program. The link is right even after an upgrade has replaced the file.
 const PROGRAM: &str = "/proc/self/exe";
@@ -33,8 +29,6 @@ const FILES_PER_RUN: u64 = 4;
 const FIRST_TO_END: &str = "500";
 /// Maximum number of sessions of a worker, before the server starts the next one.
 const SESSIONS_MAX: u64 = 1 << 32;
-/// Shows before the first task whether Python and the sandbox work.
-const TRIAL: &str = "def workflow(settings):\n    return None\n";
 
 /// Run the Python code of flows: the component `python`. Servers with `[python] enabled = true` start this worker
 /// themselves. Ctrl-C or SIGTERM stops it after its running tasks.
@@ -108,35 +102,18 @@ impl Python {
             launcher: Some(PROGRAM.into()),
             is_optional: self.insecure_no_sandbox,
         };
-        let environments = Environments::new(EnvironmentOptions {
-            folder: folder.clone(),
+        let options = EnvironmentOptions {
+            folder,
             uv: self.uv,
             downloads: self.downloads,
             source_packages: self.source_packages,
-            sandbox: sandbox.clone(),
-            keep_free: self.keep_free,
-        });
-        let host = Host::new(HostOptions {
-            folder,
             sandbox,
             keep_free: self.keep_free,
-            checks_imports: false,
-        });
-        let loaded = try_out(&environments, &host).await;
-        let loaded = loaded.map_err(|failure| Failure::failed(failure.code, failure.message))?;
-        let Loaded {
-            python, sandbox, ..
-        } = &loaded;
-        tracing::info!(python, sandbox, "Python code can run");
-        if sandbox.starts_with("none") {
-            tracing::warn!(
-                sandbox,
-                "nothing confines Python code here: it can read all files that this worker can read"
-            );
-        }
-
-        let installed = environments.clone();
-        tokio::spawn(async move { installed.make_way().await });
+        };
+        let leaving = CancellationToken::new();
+        let started = Runner::start(options, leaving.clone()).await;
+        let (runner, loaded) =
+            started.map_err(|failure| Failure::failed(failure.code, failure.message))?;
         let (token, ca) = (context.token()?, context.ca()?);
         let client = Client::builder(&context.endpoints)
             .token(token.clone())
@@ -144,13 +121,7 @@ impl Python {
             .discover(!self.only_endpoint)
             .lazy()
             .map_err(|error| Failure::usage(error.to_string()))?;
-        let leaving = CancellationToken::new();
-        let runner = Arc::new(Runner {
-            host,
-            environments,
-            sources: Sources::new(client),
-            leaving: leaving.clone(),
-        });
+        let runner = Arc::new(runner);
         let drain = Duration::from_secs(self.drain);
         let mut worker = Worker::builder(&context.endpoints);
         if let Some(instance) = self.instance {
@@ -165,8 +136,8 @@ impl Python {
             .concurrency(self.concurrency)
             .drain_timeout(drain + GIVE_BACK)
             .function(COMPONENT, FUNCTION, move |task: TaskContext| {
-                let runner = Arc::clone(&runner);
-                async move { runner.run(&task).await }
+                let (runner, client) = (Arc::clone(&runner), client.clone());
+                async move { runner.run(&task, whole_fields(&client, &task)).await }
             })
             .build()
             .map_err(|error| Failure::usage(error.to_string()))?;
@@ -198,19 +169,18 @@ fn end_with_server() {
     });
 }
 
-/// Loads a file, so that the operator learns of a missing Python before the first flow needs it.
-async fn try_out(
-    environments: &Environments,
-    host: &Host,
-) -> Result<Loaded, tidemill_python::Failure> {
-    let environment = environments.get("", "", "").await?;
-    let code = Code {
-        id: "trial".to_owned(),
-        file: "trial.py".to_owned(),
-        source: TRIAL.into(),
-    };
-    host.load(&environment, &code, PYTHON_MEMORY_MIB_DEFAULT)
-        .await
+/// Asks the server for the code of a task.
+async fn whole_fields(client: &Client, task: &TaskContext) -> Result<Bytes, NoCode> {
+    let task_id = task.id().to_owned();
+    match client.send(GetTaskFieldsRequest { task_id }).await {
+        Ok(answer) => Ok(answer.fields),
+        Err(error) => Err(match error.kind {
+            ErrorKind::Invalid { .. } | ErrorKind::NotFound | ErrorKind::Rejected => {
+                NoCode::Rejected(error.to_string())
+            }
+            _ => NoCode::Unavailable,
+        }),
+    }
 }
 
 /// Returns the name of this worker for people, such as `python-web1 (Python 3.11.7; sandbox: files, signals)`.

@@ -6,15 +6,21 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use tidemill_flow::python::only_loads;
-use tidemill_python::{Call, Code, Environment, Environments, Failure, Host, Loaded};
-use tidemill_sdk::{ClientError, ErrorKind, Outcome, TaskContext, TaskError, api::Task};
+use tidemill_python::{
+    Call, Code, Environment, EnvironmentOptions, Environments, Failure, Host, HostOptions, Loaded,
+};
+use tidemill_sdk::{Outcome, TaskContext, TaskError, api::Task};
 use tidemill_types::limits::{PYTHON_MEMORY_MIB_DEFAULT, PYTHON_TIME_MS_DEFAULT};
-use tokio::time::{interval, timeout};
+use tokio::{
+    task::JoinSet,
+    time::{interval, timeout},
+};
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    code::{Fields, Source, Sources},
+    code::{Fields, NoCode, Source, Sources},
     mask::Mask,
     outcome::{Settings, finish, give_up, request},
 };
@@ -27,21 +33,79 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 const LINE_BYTES_MAX: usize = 16 * 1024;
 /// The failure of a run whose process has ended, or could not begin, for a reason outside of its code.
 const LOST: &str = "PYTHON_LOST";
+/// Shows before the first task whether Python and the sandbox work.
+const TRIAL: &str = "def workflow(settings):\n    return None\n";
 
-/// The state that all runs of the worker share.
+/// The state that all runs of a worker share.
 pub struct Runner {
-    pub host: Host,
-    pub environments: Environments,
-    pub sources: Sources,
-    /// Cancelled when the worker cannot wait for its runs any longer.
-    pub leaving: CancellationToken,
+    host: Host,
+    environments: Environments,
+    sources: Sources,
+    leaving: CancellationToken,
+    /// Removes unused packages while the disk is nearly full.
+    _making_way: JoinSet<()>,
 }
 
 impl Runner {
-    /// Runs the code of a task. Kills the run if nobody waits for its result any more.
-    pub async fn run(&self, task: &TaskContext) -> Result<Outcome, TaskError> {
+    /// Loads a small file, so that the operator learns of a missing Python before the first flow needs it. Cancel `leaving`
+    /// when the worker cannot wait for its runs any longer.
+    ///
+    /// # Errors
+    /// Python or the sandbox does not work on this machine.
+    pub async fn start(
+        options: EnvironmentOptions,
+        leaving: CancellationToken,
+    ) -> Result<(Self, Loaded), Failure> {
+        let host = Host::new(HostOptions {
+            folder: options.folder.clone(),
+            sandbox: options.sandbox.clone(),
+            keep_free: options.keep_free,
+            checks_imports: false,
+        });
+        let environments = Environments::new(options);
+        let environment = environments.get("", "", "").await?;
+        let code = Code {
+            id: "trial".to_owned(),
+            file: "trial.py".to_owned(),
+            source: TRIAL.into(),
+        };
+        let loaded = host
+            .load(&environment, &code, PYTHON_MEMORY_MIB_DEFAULT)
+            .await?;
+        let Loaded {
+            python, sandbox, ..
+        } = &loaded;
+        tracing::info!(python, sandbox, "Python code can run");
+        if sandbox.starts_with("none") {
+            tracing::warn!(
+                sandbox,
+                "nothing confines Python code here: it can read all files that this worker can read"
+            );
+        }
+        let (mut making_way, installed) = (JoinSet::new(), environments.clone());
+        making_way.spawn(async move { installed.make_way().await });
+        let runner = Self {
+            host,
+            environments,
+            sources: Sources::default(),
+            leaving,
+            _making_way: making_way,
+        };
+        Ok((runner, loaded))
+    }
+
+    /// Runs the code of a task. Kills the run if nobody waits for its result any more. `whole_fields` asks the server for
+    /// the code, and is awaited only if that is not known yet.
+    ///
+    /// # Errors
+    /// The step has failed. docs/python.md lists the codes.
+    pub async fn run(
+        &self,
+        task: &TaskContext,
+        whole_fields: impl Future<Output = Result<Bytes, NoCode>>,
+    ) -> Result<Outcome, TaskError> {
         tokio::select! {
-            outcome = self.run_to_end(task) => outcome,
+            outcome = self.run_to_end(task, whole_fields) => outcome,
             // If the server still thinks that the task runs here, the step begins again at once.
             () = task.lease_lost() => Ok(Outcome::rebound(Duration::ZERO)),
             () = self.leaving.cancelled() => {
@@ -51,9 +115,13 @@ impl Runner {
         }
     }
 
-    async fn run_to_end(&self, task: &TaskContext) -> Result<Outcome, TaskError> {
+    async fn run_to_end(
+        &self,
+        task: &TaskContext,
+        whole_fields: impl Future<Output = Result<Bytes, NoCode>>,
+    ) -> Result<Outcome, TaskError> {
         let fields: Fields = task.fields_as()?;
-        let source = match self.sources.get(task.id(), &fields.code).await {
+        let source = match self.sources.get(&fields.code, whole_fields).await {
             Ok(source) => source,
             Err(error) => return without_code(task, &error),
         };
@@ -153,14 +221,13 @@ fn postpone(task: &TaskContext, mask: &Mask, lost: &Failure) -> Outcome {
 }
 
 /// Ends a task whose code the server has not sent.
-fn without_code(task: &TaskContext, error: &ClientError) -> Result<Outcome, TaskError> {
-    match error.kind {
-        ErrorKind::Invalid { .. } | ErrorKind::NotFound | ErrorKind::Rejected => {
+fn without_code(task: &TaskContext, error: &NoCode) -> Result<Outcome, TaskError> {
+    match error {
+        NoCode::Rejected(error) => {
             let message = format!("the worker cannot get the code of the flow: {error}");
             Err(TaskError::retryable("CODE_MISSING", message))
         }
-        // Another node may answer soon.
-        _ => Ok(Outcome::rebound(pause(task))),
+        NoCode::Unavailable => Ok(Outcome::rebound(pause(task))),
     }
 }
 

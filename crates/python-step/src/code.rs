@@ -5,10 +5,19 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
+use bytes::Bytes;
 use serde::Deserialize;
-use tidemill_sdk::{Client, ClientError, api::GetTaskFieldsRequest};
 use tidemill_types::limits::PYTHON_WORKFLOWS_MAX;
 use tokio::sync::OnceCell;
+
+/// Why the server has not sent the code of a task.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NoCode {
+    /// It has rejected the request, for this reason.
+    Rejected(String),
+    /// Another node may answer soon.
+    Unavailable,
+}
 
 /// The node's `fields`, as a task has them.
 #[derive(Deserialize)]
@@ -52,37 +61,28 @@ struct Versions {
 
 /// The versions that tasks have needed last. Their number is that of the workflows that can be loaded, which need far
 /// more memory.
+#[derive(Default)]
 pub struct Sources {
-    client: Client,
     versions: Mutex<Versions>,
 }
 
 impl Sources {
-    pub fn new(client: Client) -> Self {
-        Self {
-            client,
-            versions: Mutex::default(),
-        }
-    }
-
-    /// Returns the code of a running task. Tasks with the same code share one request.
-    pub async fn get(&self, task_id: &str, code: &str) -> Result<Source, ClientError> {
-        let known = self.known(code);
-        let source = known.get_or_try_init(|| self.fetch(task_id)).await?;
-        Ok(source.clone())
-    }
-
-    async fn fetch(&self, task_id: &str) -> Result<Source, ClientError> {
-        let request = GetTaskFieldsRequest {
-            task_id: task_id.to_owned(),
+    /// Returns the code with this hash. Awaits `fields`, the answer to `GetTaskFields`, only if the code is unknown. Tasks with
+    /// the same code share one request.
+    pub async fn get(
+        &self,
+        code: &str,
+        fields: impl Future<Output = Result<Bytes, NoCode>>,
+    ) -> Result<Source, NoCode> {
+        let fetch = async {
+            let fields: Missing = serde_json::from_slice(&fields.await?)
+                .map_err(|error| NoCode::Rejected(format!("fields: {error}")))?;
+            Ok(Source {
+                source: fields.source.into(),
+                requirements: fields.requirements.unwrap_or_default().into(),
+            })
         };
-        let answer = self.client.send(request).await?;
-        let fields: Missing = serde_json::from_slice(&answer.fields)
-            .map_err(|error| ClientError::invalid("fields", error.to_string()))?;
-        Ok(Source {
-            source: fields.source.into(),
-            requirements: fields.requirements.unwrap_or_default().into(),
-        })
+        self.known(code).get_or_try_init(|| fetch).await.cloned()
     }
 
     fn known(&self, code: &str) -> Arc<OnceCell<Source>> {
@@ -107,8 +107,7 @@ mod tests {
 
     #[tokio::test]
     async fn code_that_was_not_used_for_the_longest_time_is_forgotten() {
-        let client = Client::builder(["127.0.0.1:1"]).lazy().expect("an address");
-        let sources = Sources::new(client);
+        let sources = Sources::default();
         let source = Source {
             source: "x = 1".into(),
             requirements: "".into(),
@@ -118,7 +117,10 @@ mod tests {
             known.set(source.clone()).expect("not set yet");
         }
         // Needs no request, because the code is known.
-        assert_eq!(sources.get("task", "0").await, Ok(source));
+        assert_eq!(
+            sources.get("0", async { Err(NoCode::Unavailable) }).await,
+            Ok(source)
+        );
         assert!(sources.known("new").get().is_none());
         let versions = sources.versions.lock().expect("no panic");
         assert_eq!(versions.by_hash.len(), PYTHON_WORKFLOWS_MAX);
