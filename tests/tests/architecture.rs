@@ -22,6 +22,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("http", &["types", "shares"]),
     ("python", &["types", "shares"]),
     ("console", &[]),
+    ("tunnel", &[]),
     ("backup", &["types"]),
     ("rows", &["types", "api"]),
     ("flow", &["types", "expression", "rows"]),
@@ -34,7 +35,15 @@ const LAYERS: &[(&str, &[&str])] = &[
     // Runs on machines without the server, so it must not depend on `store` or on anything above it.
     (
         "agent",
-        &["types", "api", "http", "rows", "proto", "http-step"],
+        &[
+            "types",
+            "api",
+            "http",
+            "rows",
+            "proto",
+            "http-step",
+            "tunnel",
+        ],
     ),
     ("store", &["types", "rows"]),
     ("replica", &["types", "shares", "rows", "proto", "store"]),
@@ -77,7 +86,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "gateway",
         &[
             "types", "api", "shares", "console", "rows", "flow", "core", "proto", "store",
-            "replica", "node", "leader", "access", "steps",
+            "replica", "node", "leader", "access", "steps", "tunnel",
         ],
     ),
     (

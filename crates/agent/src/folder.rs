@@ -42,6 +42,7 @@ struct Written {
     endpoints: Vec<String>,
     allow: Option<Vec<String>>,
     proxy: Option<String>,
+    websocket: Option<bool>,
     renew_token_after: Option<String>,
     #[serde(default)]
     code: bool,
@@ -54,6 +55,8 @@ pub(crate) struct Settings {
     pub allow: Vec<Network>,
     /// The proxy on the way to the cluster. `None` lets `HTTPS_PROXY` decide.
     pub proxy: Option<String>,
+    /// Whether the agent connects inside a WebSocket. `None` means if the direct way fails.
+    pub websocket: Option<bool>,
     pub renew_token_after: Duration,
 }
 
@@ -90,6 +93,7 @@ impl Settings {
             endpoints: endpoints.collect::<Result<_, _>>()?,
             allow: allow.collect::<Result<_, _>>()?,
             proxy: written.proxy,
+            websocket: written.websocket,
             renew_token_after: Duration::from_millis(renew.ms),
         })
     }
@@ -171,18 +175,29 @@ impl Folder {
     /// # Errors
     /// The file is invalid, or cannot be written.
     pub fn set_endpoints(&self, endpoints: &[String]) -> Result<(), AgentError> {
-        let Some(text) = self.read(SETTINGS)? else {
-            let text = format!(
-                "# The nodes of the cluster, or their load balancer.\nendpoints = {endpoints:?}\n\n\
-                 # The only addresses that flows can reach from this machine. Restart the agent after a change.\nallow = {ALLOW_DEFAULT:?}\n"
-            );
-            return self.write(SETTINGS, &text);
-        };
+        self.set("endpoints", &format!("{endpoints:?}"))
+    }
+
+    /// Sets a key of `agent.toml` to `true`, such as `code`.
+    ///
+    /// # Errors
+    /// The file is invalid, or cannot be written.
+    pub fn switch_on(&self, key: &str) -> Result<(), AgentError> {
+        self.set(key, "true")
+    }
+
+    fn set(&self, key: &str, value: &str) -> Result<(), AgentError> {
+        let text = self.read(SETTINGS)?.unwrap_or_else(|| {
+            format!(
+                "# The nodes of the cluster, or their load balancer.\nendpoints = []\n\n\
+                 # The only addresses that `http` steps can reach from this machine. Restart the agent after a change.\nallow = {ALLOW_DEFAULT:?}\n"
+            )
+        });
         let found: std::collections::BTreeMap<String, toml::Spanned<toml::Value>> =
             toml::from_str(&text).map_err(|error| self.error(SETTINGS, error.message()))?;
-        let text = match found.get("endpoints").map(toml::Spanned::span) {
-            Some(old) => format!("{}{endpoints:?}{}", &text[..old.start], &text[old.end..]),
-            None => format!("endpoints = {endpoints:?}\n{text}"),
+        let text = match found.get(key).map(toml::Spanned::span) {
+            Some(old) => format!("{}{value}{}", &text[..old.start], &text[old.end..]),
+            None => format!("{key} = {value}\n{text}"),
         };
         self.write(SETTINGS, &text)
     }

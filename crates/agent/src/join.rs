@@ -115,10 +115,7 @@ async fn ask(
     let (trust, authority) = match ca_hash {
         None => (Trust::of(folder)?, None),
         Some(hash) => {
-            let unverified = Line::new(settings, Trust::anybody()).open(endpoint).await?;
-            let pem = call(&unverified, Request::new(GetAuthorityRequest {}))
-                .await?
-                .pem;
+            let pem = authority(settings, endpoint).await?;
             if !HEXLOWER
                 .encode(&Sha256::digest(&pem))
                 .eq_ignore_ascii_case(hash)
@@ -144,4 +141,22 @@ async fn ask(
         joined = call(&channel, Request::new(request.clone())).await;
     }
     Ok(joined.map(|joined| (joined.agent, authority)))
+}
+
+/// Asks a node for its authority, without checking who answers.
+async fn authority(settings: &Settings, endpoint: &Url) -> Result<String, AgentError> {
+    let mut line = Line::new(settings, Trust::anybody());
+    let mut answer = call(
+        &line.open(endpoint).await?,
+        Request::new(GetAuthorityRequest {}),
+    )
+    .await;
+    if answer.is_err() && line.websocket.is_none() {
+        // A proxy that inspects TLS may have answered, and not know gRPC.
+        line.websocket = Some(true);
+        if let Ok(channel) = line.open(endpoint).await {
+            answer = call(&channel, Request::new(GetAuthorityRequest {})).await;
+        }
+    }
+    Ok(answer?.pem)
 }

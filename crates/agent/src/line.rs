@@ -1,5 +1,7 @@
 //! The connection to a node: through a proxy if there is one, then TLS, then HTTP/2. Each part has errors of its own,
 //! because people at the site must find out which device is in the way.
+//!
+//! If that device inspects TLS or knows no HTTP/2, the agent tries again inside a WebSocket.
 
 mod proxy;
 mod trust;
@@ -16,19 +18,16 @@ use hyper_util::rt::TokioIo;
 use rustls::{ClientConfig, pki_types::ServerName};
 use tidemill_api::Method;
 use tidemill_proto::unary;
+use tidemill_tunnel::Duplex;
 use tidemill_types::token::TokenText;
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpStream,
-    time::timeout,
-};
-use tokio_rustls::TlsConnector;
+use tokio::{net::TcpStream, time::timeout};
+use tokio_rustls::{TlsConnector, client::TlsStream};
 use tonic::{
     Request, Status,
     metadata::AsciiMetadataValue,
     transport::{Channel, Endpoint, Uri},
 };
-use url::{Host, Url};
+use url::{Host, Position, Url};
 
 pub(crate) use self::trust::Trust;
 use crate::{AgentError, folder::Settings};
@@ -39,6 +38,8 @@ pub(crate) const WAIT_MAX: Duration = Duration::from_secs(10);
 const PING_EVERY: Duration = Duration::from_secs(5);
 /// Maximum size of the answer to a call. The largest has the certificates of the authorities.
 const ANSWER_BYTES_MAX: usize = 1024 * 1024;
+/// The name of HTTP/2 in a TLS handshake.
+const HTTP_2: &[u8] = b"h2";
 
 /// Parses the address of a node.
 pub(crate) fn endpoint(text: &str) -> Result<Url, AgentError> {
@@ -76,13 +77,16 @@ fn host_and_port(url: &Url) -> (&str, u16) {
 pub(crate) struct Line {
     proxy: Option<String>,
     tls: Arc<ClientConfig>,
+    /// See [`Settings::websocket`].
+    pub websocket: Option<bool>,
 }
 
 impl Line {
     pub fn new(settings: &Settings, trust: Trust) -> Self {
         Self {
             proxy: settings.proxy.clone(),
-            tls: trust.into_config(),
+            tls: trust.into_config(HTTP_2),
+            websocket: settings.websocket,
         }
     }
 
@@ -97,35 +101,30 @@ impl Line {
         endpoint: &Url,
         passed: impl Fn(&str, &str),
     ) -> Result<Channel, AgentError> {
-        let proxy = proxy::of(endpoint, self.proxy.as_deref())?;
-        let (host, port) = host_and_port(proxy.as_ref().unwrap_or(endpoint));
-        let found = part("name", host, tokio::net::lookup_host((host, port))).await?;
-        let addresses: Vec<_> = found.collect();
-        passed("name", host);
-        let mut stream = part(
-            "address",
-            &format!("{host}:{port}"),
-            TcpStream::connect(&addresses[..]),
-        )
-        .await?;
-        // Without it, small messages are only slower.
-        let _ = stream.set_nodelay(true);
-        passed("address", &format!("{host}:{port}"));
-        if let Some(proxy) = &proxy {
-            part("proxy", host, proxy::connect(&mut stream, proxy, endpoint)).await?;
-            passed("proxy", host);
-        }
         let (host, _) = host_and_port(endpoint);
-        let stream: Box<dyn Stream> = if endpoint.scheme() == "https" {
-            let stream = part("TLS", host, self.encrypt(stream, host)).await?;
-            passed("TLS", "");
-            if stream.get_ref().1.alpn_protocol() != Some(b"h2") {
-                let reason = "a device on the way does not pass it, and this release of the agent needs it: let this address pass unchanged";
-                return Err(AgentError(format!("HTTP/2: {host}: {reason}")));
+        let stream = self.connect(endpoint, &passed).await?;
+        let stream: Box<dyn Duplex> = match (endpoint.scheme(), self.websocket) {
+            ("http", _) => Box::new(stream),
+            (_, Some(true)) => {
+                let tunnel = tunnel(stream, endpoint).await?;
+                passed("WebSocket", "");
+                self.encrypt(tunnel, host, &passed).await?
             }
-            Box::new(stream)
-        } else {
-            Box::new(stream)
+            (_, Some(false)) => self.encrypt(stream, host, &passed).await?,
+            (_, None) => match self.encrypt(stream, host, &passed).await {
+                Ok(stream) => stream,
+                Err(direct) => {
+                    let stream = self.connect(endpoint, |_, _| {}).await?;
+                    let tunnel = tunnel(stream, endpoint).await.map_err(|error| {
+                        AgentError(format!("{direct}. A WebSocket does not pass either ({error}): if a proxy inspects TLS, allow WebSockets to this host there, or exclude it"))
+                    })?;
+                    passed(
+                        "WebSocket",
+                        "the direct way has failed, so the agent uses this one",
+                    );
+                    self.encrypt(tunnel, host, &passed).await?
+                }
+            },
         };
         let origin: Uri = endpoint
             .as_str()
@@ -145,17 +144,70 @@ impl Line {
         part("HTTP/2", host, opened).await
     }
 
+    /// Opens a TCP connection to a node, through the proxy if there is one.
+    async fn connect(
+        &self,
+        endpoint: &Url,
+        passed: impl Fn(&str, &str),
+    ) -> Result<TcpStream, AgentError> {
+        let proxy = proxy::of(endpoint, self.proxy.as_deref())?;
+        let (host, port) = host_and_port(proxy.as_ref().unwrap_or(endpoint));
+        let found = part("name", host, tokio::net::lookup_host((host, port))).await?;
+        let addresses: Vec<_> = found.collect();
+        passed("name", host);
+        let mut stream = part(
+            "address",
+            &format!("{host}:{port}"),
+            TcpStream::connect(&addresses[..]),
+        )
+        .await?;
+        // Without it, small messages are only slower.
+        let _ = stream.set_nodelay(true);
+        passed("address", &format!("{host}:{port}"));
+        if let Some(proxy) = &proxy {
+            part("proxy", host, proxy::connect(&mut stream, proxy, endpoint)).await?;
+            passed("proxy", host);
+        }
+        Ok(stream)
+    }
+
+    /// Begins the TLS connection with the node.
     async fn encrypt(
         &self,
-        stream: TcpStream,
+        stream: impl Duplex + 'static,
         host: &str,
-    ) -> io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
-        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        let encrypted = TlsConnector::from(Arc::clone(&self.tls))
-            .connect(name, stream)
-            .await;
-        encrypted.map_err(trust::explain)
+        passed: impl Fn(&str, &str),
+    ) -> Result<Box<dyn Duplex>, AgentError> {
+        let stream = part("TLS", host, handshake(Arc::clone(&self.tls), stream, host)).await?;
+        if stream.get_ref().1.alpn_protocol() != Some(HTTP_2) {
+            return Err(AgentError(format!(
+                "HTTP/2: {host}: a device on the way does not pass it"
+            )));
+        }
+        passed("TLS", "");
+        Ok(Box::new(stream))
     }
+}
+
+async fn handshake<S: Duplex>(
+    tls: Arc<ClientConfig>,
+    stream: S,
+    host: &str,
+) -> io::Result<TlsStream<S>> {
+    let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+    let encrypted = TlsConnector::from(tls).connect(name, stream).await;
+    encrypted.map_err(trust::explain)
+}
+
+/// Opens a WebSocket to a node. Any proxy may answer in its place, because it sees only the TLS connection inside.
+async fn tunnel(stream: TcpStream, endpoint: &Url) -> Result<Box<dyn Duplex>, AgentError> {
+    let (host, _) = host_and_port(endpoint);
+    let open = async {
+        let outer = handshake(Trust::anybody().into_config(b"http/1.1"), stream, host).await?;
+        let authority = &endpoint[Position::BeforeHost..Position::AfterPort];
+        tidemill_tunnel::connect(outer, authority).await
+    };
+    Ok(Box::new(part("WebSocket", host, open).await?))
 }
 
 /// Waits for one part of the way. Its error names the part and the host.
@@ -172,14 +224,11 @@ async fn part<T>(
     }
 }
 
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
-
 /// Gives the library a stream that is open already. It gets no second one, because the agent connects again itself.
-struct Opened(Option<Box<dyn Stream>>);
+struct Opened(Option<Box<dyn Duplex>>);
 
 impl tower_service::Service<Uri> for Opened {
-    type Response = TokioIo<Box<dyn Stream>>;
+    type Response = TokioIo<Box<dyn Duplex>>;
     type Error = io::Error;
     type Future = Ready<io::Result<Self::Response>>;
 

@@ -42,6 +42,8 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// With the timeout, this is less than two thirds of the default lease. So the stream of a worker that is cut off ends
 /// before its leases do, and their steps are not sent into it again.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum time for opening the tunnel of an agent.
+const TUNNEL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of bytes that one stream may send before the receiver has read them. It has room for a few typical messages.
 const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
@@ -159,7 +161,7 @@ fn deadline(headers: &HeaderMap) -> Option<Duration> {
     Some(unit * number)
 }
 
-/// Accepts connections. Without `http1`, all of them use HTTP/2.
+/// Accepts connections. Without `http1`, all of them use HTTP/2, which may be inside a tunnel if the port has TLS.
 async fn serve<A, F, B>(
     port: PublicPort,
     http1: Option<Builder<Answers>>,
@@ -186,6 +188,7 @@ async fn serve<A, F, B>(
     // Ends when the requests that were in progress at `close` are finished.
     let mut finished: BoxFuture<'static, ()> = Box::pin(pending());
     {
+        let tunnels = tls.clone().filter(|_| http1.is_none());
         let connections = accept_connections(listener, connections_max, tls, proxies, |_, _| ());
         let mut connections = pin!(connections);
         loop {
@@ -218,6 +221,19 @@ async fn serve<A, F, B>(
                     Ok::<_, Infallible>(response)
                 }
             });
+            if let Some(tls) = tunnels.as_ref().filter(|_| !connection.is_http2()) {
+                let opened = tidemill_tunnel::accept(connection, Arc::clone(&tls.borrow()));
+                let (http2, watcher, close) = (http2.clone(), graceful.watcher(), close.clone());
+                tokio::spawn(async move {
+                    let opened = close.run_until_cancelled(timeout(TUNNEL_TIMEOUT, opened));
+                    if let Some(Ok(Ok(stream))) = opened.await {
+                        let connection = http2.serve_connection(TokioIo::new(stream), service);
+                        // An error means that the caller has disconnected.
+                        let _ = watcher.watch(connection.into_owned()).await;
+                    }
+                });
+                continue;
+            }
             let connection = http1
                 .unwrap_or(&http2)
                 .serve_connection(TokioIo::new(connection), service)

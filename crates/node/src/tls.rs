@@ -278,7 +278,8 @@ impl Contents {
         };
         let anyone = WebPkiClientVerifier::no_client_auth;
         Ok(Settings {
-            grpc: port(anyone(), &[b"h2"]).map_err(wrong_key)?,
+            // HTTP/1.1 only opens the tunnels of agents.
+            grpc: port(anyone(), &[b"h2", b"http/1.1"]).map_err(wrong_key)?,
             http: port(anyone(), &[b"h2", b"http/1.1"]).map_err(wrong_key)?,
             peer: port(callers, &[b"h2"]).map_err(wrong_key)?,
             calls: calls().map_err(wrong_key)?,

@@ -3,17 +3,11 @@
 use std::io;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
-};
+use tokio::{io::AsyncWriteExt as _, net::TcpStream};
 use url::{Url, form_urlencoded};
 
 use super::host_and_port;
 use crate::AgentError;
-
-/// Maximum size of the proxy's answer.
-const HEAD_BYTES_MAX: usize = 16 * 1024;
 
 /// Returns the proxy for a node: the one of `agent.toml`, or else that of the environment. An empty text means none.
 pub(super) fn of(endpoint: &Url, configured: Option<&str>) -> Result<Option<Url>, AgentError> {
@@ -76,25 +70,14 @@ pub(super) async fn connect(stream: &mut TcpStream, proxy: &Url, endpoint: &Url)
     }
     request.push_str("\r\n");
     stream.write_all(request.as_bytes()).await?;
-    // One byte at a time, because what follows the answer belongs to the tunnel.
-    let mut head = Vec::new();
-    while !head.ends_with(b"\r\n\r\n") && head.len() < HEAD_BYTES_MAX {
-        head.push(stream.read_u8().await?);
-    }
-    let head = String::from_utf8_lossy(&head);
-    match head
-        .split_whitespace()
-        .nth(1)
-        .and_then(|status| status.parse::<u16>().ok())
-    {
-        Some(200..=299) => Ok(()),
-        Some(407) => Err(io::Error::other(
+    match tidemill_tunnel::read_status(stream).await? {
+        200..=299 => Ok(()),
+        407 => Err(io::Error::other(
             "it wants a password (407): write http://USER:PASSWORD@HOST:PORT. The agent knows only the method Basic",
         )),
-        Some(status) => Err(io::Error::other(format!(
+        status => Err(io::Error::other(format!(
             "it answers {status} to CONNECT {target}: allow this host and port there"
         ))),
-        None => Err(io::Error::other("its answer is not HTTP")),
     }
 }
 

@@ -52,7 +52,8 @@ impl Trust {
         Self(Arc::new(Fixed { accepts: true }))
     }
 
-    pub(super) fn into_config(self) -> Arc<ClientConfig> {
+    /// Returns the settings of connections that use this protocol.
+    pub(super) fn into_config(self, protocol: &[u8]) -> Arc<ClientConfig> {
         let builder =
             ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
         let builder = builder.expect("the provider has the default versions");
@@ -60,7 +61,7 @@ impl Trust {
             .dangerous()
             .with_custom_certificate_verifier(self.0)
             .with_no_client_auth();
-        config.alpn_protocols = vec![b"h2".to_vec()];
+        config.alpn_protocols = vec![protocol.to_vec()];
         Arc::new(config)
     }
 }
@@ -76,10 +77,21 @@ pub(super) fn explain(error: io::Error) -> io::Error {
         return error;
     };
     io::Error::other(match reason {
-        CertificateError::UnknownIssuer | CertificateError::BadSignature => "the certificate is not from the cluster's authority. If a proxy inspects TLS, exclude this host there. \
-             If the cluster has a new authority, replace ca.pem in the agent's folder".to_owned(),
-        CertificateError::ExpiredContext { time, not_after } => format!("the certificate was valid until {}, and the clock of this machine shows {}", shown(not_after), shown(time)),
-        CertificateError::NotValidYetContext { time, not_before } => format!("the certificate is valid from {}, and the clock of this machine shows {}", shown(not_before), shown(time)),
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+            "the certificate is not from the cluster's authority. \
+             If the cluster has a new authority, replace ca.pem in the agent's folder"
+                .to_owned()
+        }
+        CertificateError::ExpiredContext { time, not_after } => format!(
+            "the certificate was valid until {}, and the clock of this machine shows {}",
+            shown(not_after),
+            shown(time)
+        ),
+        CertificateError::NotValidYetContext { time, not_before } => format!(
+            "the certificate is valid from {}, and the clock of this machine shows {}",
+            shown(not_before),
+            shown(time)
+        ),
         other => other.to_string(),
     })
 }
