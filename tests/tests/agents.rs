@@ -1,6 +1,8 @@
 //! Flows reach an API through an agent, while its line, its process and the nodes fail. The connections allow no private
 //! networks, so a node could not reach these APIs.
 
+#[path = "agents/code.rs"]
+mod code;
 #[path = "agents/failures.rs"]
 mod failures;
 #[path = "agents/site.rs"]
@@ -136,10 +138,20 @@ async fn post_waits_for_its_agent_and_is_sent_from_there() -> Result<()> {
     let working = tokio::spawn(worker.run_until(std::future::pending()));
     let flow =
         "{name: steal, graph: {nodes: [{id: a, componentId: w, function: f, connection: erp}]}}";
+    let refused = site
+        .client
+        .apply_and_start(flow)
+        .await
+        .err()
+        .context("an error")?;
+    ensure!(refused.to_string().contains("has an agent"), "{refused}");
+    let erp = |agent: &str| json!({ "name": "erp", "connection": { "agent": agent, "baseUrl": api.url, "auth": token() } });
+    site.apply(erp("")).await?;
     until("the flow starts", async || {
         site.client.apply_and_start(flow).await.ok()
     })
     .await?;
+    site.apply(erp("warehouse")).await?;
     site.fails(
         &site.client.start("steal", &json!({})).await?.execution_id,
         "CONNECTION_AT_AGENT",

@@ -9,6 +9,7 @@ use crate::{
     AgentError, Folder, RELEASE,
     line::{Line, Trust, call, signed},
     now,
+    site::Machine,
 };
 
 /// From this difference of the clocks on, AWS rejects signatures.
@@ -24,6 +25,16 @@ pub(crate) async fn check(folder: &Folder) -> Result<(), AgentError> {
         if let Err(error) = check_node(&line, endpoint, &token).await {
             println!("FAILED  {error}");
             outcome = Err(error);
+        }
+    }
+    if let Some(code) = settings.code {
+        println!("this machine");
+        match crate::code::Code::start(folder, code, &Machine::new(Vec::new())).await {
+            Ok(code) => passed("code", &code.about),
+            Err(error) => {
+                println!("FAILED  {error}");
+                outcome = Err(error);
+            }
         }
     }
     outcome

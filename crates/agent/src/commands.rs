@@ -33,6 +33,9 @@ pub struct Join {
     /// Name of this machine [default: its host name].
     #[arg(long)]
     name: Option<String>,
+    /// Let flows run Python code on this machine. The code can reach all addresses that the machine reaches.
+    #[arg(long)]
+    allow_code: bool,
     /// Only join, such as before you set up a service.
     #[arg(long)]
     no_run: bool,
@@ -79,6 +82,9 @@ impl Command {
                 };
                 if let Some(joined) = join(&folder, invitation).await? {
                     println!("{joined}");
+                }
+                if asked.allow_code {
+                    folder.switch_on("code")?;
                 }
                 if asked.no_run {
                     return Ok(());

@@ -9,7 +9,11 @@ use std::{
 
 use serde::Deserialize;
 use tidemill_http::Network;
-use tidemill_types::{duration::FlowDuration, limits::MACHINE_TOKEN_AGE_MS_MIN, token::TokenText};
+use tidemill_types::{
+    duration::FlowDuration,
+    limits::{MACHINE_STEPS_MAX, MACHINE_TOKEN_AGE_MS_MIN},
+    token::TokenText,
+};
 use url::Url;
 
 use crate::{AgentError, line::endpoint};
@@ -17,6 +21,8 @@ use crate::{AgentError, line::endpoint};
 pub(crate) const SETTINGS: &str = "agent.toml";
 pub(crate) const TOKEN: &str = "token";
 pub(crate) const CA: &str = "ca.pem";
+/// The folder with packages and the files of runs.
+pub(crate) const PYTHON: &str = "python";
 
 /// The private networks, and the machine itself.
 const ALLOW_DEFAULT: [&str; 7] = [
@@ -29,6 +35,7 @@ const ALLOW_DEFAULT: [&str; 7] = [
     "::1/128",
 ];
 const RENEW_AFTER_DEFAULT: &str = "30d";
+const CODE_CONCURRENCY_DEFAULT: usize = 8;
 
 /// The folder with the files of a machine.
 #[derive(Clone, Debug)]
@@ -46,6 +53,9 @@ struct Written {
     renew_token_after: Option<String>,
     #[serde(default)]
     code: bool,
+    code_concurrency: Option<usize>,
+    #[serde(default)]
+    code_insecure_no_sandbox: bool,
 }
 
 /// The checked content of `agent.toml`.
@@ -58,15 +68,33 @@ pub(crate) struct Settings {
     /// Whether the agent connects inside a WebSocket. `None` means if the direct way fails.
     pub websocket: Option<bool>,
     pub renew_token_after: Duration,
+    /// `None` if the machine runs no code.
+    pub code: Option<CodeSettings>,
+}
+
+#[derive(Clone, Copy)]
+#[cfg_attr(not(target_os = "linux"), expect(dead_code))]
+pub(crate) struct CodeSettings {
+    /// Maximum number of runs at once.
+    pub concurrency: usize,
+    /// Code may run although the kernel cannot confine it.
+    pub insecure_no_sandbox: bool,
 }
 
 impl Settings {
     fn parse(text: &str) -> Result<Self, String> {
         // Only the message, because the quoted line may contain the password of the proxy.
         let written: Written = toml::from_str(text).map_err(|error| error.message().to_owned())?;
-        if written.code {
-            return Err("code: this release runs no code at agents; run `tidemill worker python` on this machine".to_owned());
+        let concurrency = written.code_concurrency.unwrap_or(CODE_CONCURRENCY_DEFAULT);
+        if !(1..=MACHINE_STEPS_MAX as usize).contains(&concurrency) {
+            return Err(format!(
+                "code_concurrency: must be 1 to {MACHINE_STEPS_MAX}"
+            ));
         }
+        let code = written.code.then_some(CodeSettings {
+            concurrency,
+            insecure_no_sandbox: written.code_insecure_no_sandbox,
+        });
         let allow = written
             .allow
             .unwrap_or_else(|| ALLOW_DEFAULT.map(str::to_owned).into());
@@ -93,6 +121,7 @@ impl Settings {
             endpoints: endpoints.collect::<Result<_, _>>()?,
             allow: allow.collect::<Result<_, _>>()?,
             proxy: written.proxy,
+            code,
             websocket: written.websocket,
             renew_token_after: Duration::from_millis(renew.ms),
         })
@@ -110,7 +139,7 @@ impl Folder {
         &self.0
     }
 
-    fn error(&self, name: &str, reason: impl std::fmt::Display) -> AgentError {
+    pub(crate) fn error(&self, name: &str, reason: impl std::fmt::Display) -> AgentError {
         AgentError(format!("{}: {reason}", self.0.join(name).display()))
     }
 
@@ -216,7 +245,7 @@ mod tests {
     #[test]
     fn mistakes_in_the_settings_name_their_key_and_no_password() {
         for (text, part) in [
-            ("code = true", "runs no code at agents"),
+            ("code_concurrency = 0", "code_concurrency: must be 1 to 100"),
             (
                 "allow = ['erp.local']",
                 "allow: \"erp.local\" is not a network",

@@ -1,10 +1,12 @@
-//! The agent: a program behind a firewall that sends the requests of `http` steps. See docs/agents.md.
+//! The agent: a program behind a firewall that runs `http` steps and Python code. See docs/agents.md.
 //!
 //! It opens one connection to the cluster, and listens on no port. Messages, results and the secrets of connections stay
 //! in its memory. Both `tidemill` and the small program `tidemill-agent` contain it, so it must need neither RocksDB nor
 //! Unix.
 
 mod check;
+#[cfg_attr(not(target_os = "linux"), path = "no_code.rs")]
+mod code;
 pub mod commands;
 mod folder;
 mod join;

@@ -36,8 +36,8 @@ use crate::{AgentError, folder::Settings};
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(10);
 /// A cut line ends no connection, so the agent asks whether the node is still there.
 const PING_EVERY: Duration = Duration::from_secs(5);
-/// Maximum size of the answer to a call. The largest has the certificates of the authorities.
-const ANSWER_BYTES_MAX: usize = 1024 * 1024;
+/// Maximum size of the answer to a call. The largest has the code of a task.
+const ANSWER_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// The name of HTTP/2 in a TLS handshake.
 const HTTP_2: &[u8] = b"h2";
 
@@ -261,8 +261,17 @@ pub(crate) async fn call<M: Method>(
     channel: &Channel,
     request: Request<M>,
 ) -> Result<M::Answer, Status> {
+    call_within(WAIT_MAX, channel, request).await
+}
+
+/// Does the same with another timeout.
+pub(crate) async fn call_within<M: Method>(
+    time: Duration,
+    channel: &Channel,
+    request: Request<M>,
+) -> Result<M::Answer, Status> {
     let answer = timeout(
-        WAIT_MAX,
+        time,
         unary::send(channel.clone(), request, ANSWER_BYTES_MAX),
     )
     .await;

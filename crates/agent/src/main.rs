@@ -13,8 +13,18 @@ struct Cli {
     command: Command,
 }
 
+fn main() -> ExitCode {
+    // Before there are threads, because only this one would be confined.
+    #[cfg(target_os = "linux")]
+    if let Some(error) = tidemill_python::sandbox::enter() {
+        eprintln!("{error}");
+        return ExitCode::FAILURE;
+    }
+    run()
+}
+
 #[tokio::main]
-async fn main() -> ExitCode {
+async fn run() -> ExitCode {
     match Cli::parse().command.run().await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -32,7 +32,7 @@ use url::Url;
 use self::tasks::Tasks;
 use crate::{
     AgentError, Folder, RELEASE,
-    folder::{Settings, TOKEN},
+    folder::{PYTHON, Settings, TOKEN},
     host,
     line::{Line, Trust, WAIT_MAX, call, signed},
     now,
@@ -82,7 +82,17 @@ pub fn stop_signal() -> Result<impl Future<Output = ()> + Send, AgentError> {
 /// The machine has not joined, was removed, or is a copy of another one. Or it has stopped with results that have not arrived.
 pub async fn run(folder: &Folder, stop: impl Future<Output = ()>) -> Result<(), AgentError> {
     let (settings, token) = folder.joined()?;
-    let machine = Arc::new(Machine::new(settings.allow.clone()));
+    let (mut machine, mut last_error) = (Machine::new(settings.allow.clone()), String::new());
+    if let Some(code) = settings.code {
+        match crate::code::Code::start(folder, code, &machine).await {
+            Ok(code) => machine.code = Some(code),
+            Err(error) => {
+                tracing::error!(%error, "the agent runs only `http` steps until it is started again");
+                last_error = error.to_string();
+            }
+        }
+    }
+    let machine = Arc::new(machine);
     let mut agent = Agent {
         folder,
         line: Line::new(&settings, Trust::of(folder)?),
@@ -92,7 +102,7 @@ pub async fn run(folder: &Folder, stop: impl Future<Output = ()>) -> Result<(), 
         finishing: machine.finishing.clone(),
         process: rand::random::<u64>().max(1),
         stream: 0,
-        last_error: String::new(),
+        last_error,
         has_connected: false,
     };
     let give_up = async {
@@ -161,7 +171,11 @@ impl Agent<'_> {
                     tracing::info!(agent, machine, %endpoint, "the agent is connected");
                     (self.has_connected, self.last_error, logged) = (true, String::new(), String::new());
                     let opened_at = Instant::now();
-                    let status = match self.serve(stream, is_last).await {
+                    let machine = self.tasks.machine();
+                    machine.line.send_replace(Some((stream.channel.clone(), self.token.clone())));
+                    let left = self.serve(stream, is_last).await;
+                    machine.line.send_replace(None);
+                    let status = match left {
                         Ok(Left::ForGood) => return Ok(()),
                         Ok(Left::ForAnother) => continue,
                         Err(status) if status.code() == Code::Unauthenticated => return self.removed(),
@@ -195,6 +209,8 @@ impl Agent<'_> {
     /// Handles the end of the token, which the node of an open stream has reported.
     fn removed(&self) -> Result<(), AgentError> {
         self.folder.delete(TOKEN)?;
+        // There may be no packages.
+        let _ = std::fs::remove_dir_all(self.folder.path().join(PYTHON));
         Err(AgentError("this machine was removed from its agent, and has deleted its token. To use it again, join it with a new invitation".to_owned()))
     }
 
@@ -213,6 +229,7 @@ impl Agent<'_> {
             release: RELEASE.to_owned(),
             last_error: self.last_error.clone(),
             now: Some(timestamp(now())),
+            runs_code: self.tasks.machine().code.is_some(),
         };
         // At most one message waits. Everything that ends meanwhile goes into the next one.
         let (outgoing, requests) = mpsc::channel(1);

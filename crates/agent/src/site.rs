@@ -10,6 +10,7 @@ use std::{
 };
 
 use futures::FutureExt as _;
+use tidemill_api::Method;
 use tidemill_http::{Clients, Failure, Network, Stage, Target};
 use tidemill_http_step::{
     Attempts, Ended, Reach, ServedStep, Settings, Site, Token, completion, error_row, fatal,
@@ -21,16 +22,29 @@ use tidemill_proto::{
     v1::{AgentAnswer, AgentCompletion, AgentConnection, AgentRequest, AgentTask, Connection},
 };
 use tidemill_rows::table::ErrorRow;
-use tidemill_types::{TaskId, Timestamp};
+use tidemill_types::{TaskId, Timestamp, token::TokenText};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use tonic::{Status, transport::Channel};
 
-use crate::RELEASE;
+use crate::{
+    RELEASE,
+    code::Code,
+    line::{call_within, signed},
+};
+
+/// Maximum time for a call with a large answer, on a slow line.
+const DOWNLOAD_MAX: Duration = Duration::from_secs(120);
 
 /// The state that all steps on this machine share.
 pub(crate) struct Machine {
     attempts: Attempts,
     clients: Clients,
     allow: Vec<Network>,
+    /// `None` if the machine runs no code.
+    pub code: Option<Code>,
+    /// The connection to a node and the token, while a stream is open.
+    pub line: watch::Sender<Option<(Channel, TokenText)>>,
     /// See [`Site::finishing`] and [`Site::shutdown`].
     pub finishing: CancellationToken,
     pub shutdown: CancellationToken,
@@ -54,13 +68,30 @@ impl Machine {
             attempts: Attempts::default(),
             clients: Clients::new(&format!("tidemill-agent/{RELEASE}")),
             allow,
+            code: None,
+            line: watch::Sender::new(None),
             finishing: CancellationToken::new(),
             shutdown: CancellationToken::new(),
         }
     }
 
+    /// Waits until the machine is connected, and calls its node.
+    pub async fn call<M: Method>(&self, message: M) -> Result<M::Answer, Status> {
+        let mut line = self.line.subscribe();
+        let open = line
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|open| open.clone());
+        let (channel, token) = open.expect("the machine has the sender");
+        call_within(DOWNLOAD_MAX, &channel, signed(&token, message)).await
+    }
+
     /// Runs an attempt, and returns its completion.
     pub async fn run(&self, id: TaskId, sent: AgentTask) -> AgentCompletion {
+        if let (None, Some(code)) = (&sent.connection, &self.code) {
+            return code.run(self, sent.task.unwrap_or_default()).await;
+        }
         let connection = sent.connection.unwrap_or_default();
         let name = connection.name.clone();
         let mut step = ServedStep {

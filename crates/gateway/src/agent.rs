@@ -18,10 +18,11 @@ use tidemill_proto::{
     convert::timestamp,
     peer::v1::{MachineJoins, MachineRenews, change_agent_request::Change},
     v1::{
-        GetAuthorityRequest, GetAuthorityResponse, GetMachineRequest, GetMachineResponse,
-        InviteMachineRequest, InviteMachineResponse, JoinAgentRequest, JoinAgentResponse,
-        RemoveMachineRequest, RemoveMachineResponse, RenewMachineTokenRequest,
-        RenewMachineTokenResponse, RunAgentRequest, agent_service_server::AgentService,
+        GetAuthorityRequest, GetAuthorityResponse, GetMachineCodeRequest, GetMachineCodeResponse,
+        GetMachineRequest, GetMachineResponse, InviteMachineRequest, InviteMachineResponse,
+        JoinAgentRequest, JoinAgentResponse, RemoveMachineRequest, RemoveMachineResponse,
+        RenewMachineTokenRequest, RenewMachineTokenResponse, RunAgentRequest,
+        agent_service_server::AgentService,
     },
 };
 use tidemill_steps::{
@@ -36,21 +37,25 @@ use tidemill_types::{
 use tonic::{Request, Response, Status, Streaming};
 
 pub use self::list::note_absent_agents;
-use crate::{Caller, GatewayState, Handle};
+use crate::{Caller, GatewayState, Handle, parts};
 
 /// Maximum size of a request. Each has a few names and hashes.
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
 const CERTIFICATE_BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 const CERTIFICATE_END: &str = "-----END CERTIFICATE-----";
 
-/// Rejects requests that concern agents until all nodes know them.
-pub fn require_agents(node: &Node) -> CheckResult<()> {
-    if node.replica.has(Feature::Agents) {
+/// Rejects a request until all nodes know the feature of agents that it needs.
+pub fn require(node: &Node, feature: Feature) -> CheckResult<()> {
+    if node.replica.has(feature) {
         return Ok(());
     }
-    Err(AskError::Unavailable(
-        "a node of the cluster has an older release, which knows no agents".to_owned(),
-    ))
+    let lacks = match feature {
+        Feature::Agents => "knows no agents",
+        _ => "can neither run code at agents nor upgrade them",
+    };
+    Err(AskError::Unavailable(format!(
+        "a node of the cluster has an older release, which {lacks}"
+    )))
 }
 
 /// Returns the certificates of the authorities that this node trusts. Empty if it has no certificate.
@@ -91,7 +96,7 @@ impl Handle for InviteMachineRequest {
     async fn handle(self, caller: &Caller) -> Result<InviteMachineResponse, Status> {
         let node = &caller.gateway.node;
         Checks::text("agent", &self.agent, RESOURCE_NAME_CHARS_MAX)?;
-        require_agents(node)?;
+        require(node, Feature::Agents)?;
         let pem = authority(node).await?;
         // The text never leaves this node. The leader of the catalog gets only its hash.
         let text = TokenText::new(TokenKind::Join, rand::random());
@@ -126,7 +131,7 @@ impl Handle for RemoveMachineRequest {
     async fn handle(self, caller: &Caller) -> Result<RemoveMachineResponse, Status> {
         let node = &caller.gateway.node;
         Checks::text("agent", &self.agent, RESOURCE_NAME_CHARS_MAX)?;
-        require_agents(node)?;
+        require(node, Feature::Agents)?;
         let removed = change(
             node,
             &caller.scope,
@@ -184,6 +189,16 @@ impl Handle for GetMachineRequest {
             now: Some(timestamp((node.clock)())),
             release: env!("CARGO_PKG_VERSION").to_owned(),
         })
+    }
+}
+
+impl Handle for GetMachineCodeRequest {
+    type Gateway = Arc<GatewayState>;
+    const BYTES_MAX: usize = REQUEST_BYTES_MAX;
+
+    async fn handle(self, caller: &Caller) -> Result<GetMachineCodeResponse, Status> {
+        let fields = parts::task_fields(caller, self.task_id).await?.fields;
+        Ok(GetMachineCodeResponse { fields })
     }
 }
 

@@ -29,7 +29,9 @@ use tidemill_leader::{
     status::start_rejected,
 };
 use tidemill_node::clock;
-use tidemill_types::{FlowId, TenantId, environment, flow::FlowDocument, text::url_encoded};
+use tidemill_types::{
+    FlowId, TenantId, environment, flow::FlowDocument, level::Feature, text::url_encoded,
+};
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
@@ -54,6 +56,9 @@ impl Handle for PushCodeRequest {
             return ask_catalog(caller, &self).await;
         }
         require_settings(&caller.gateway.node)?;
+        if self.connection.is_some() {
+            crate::agent::require(&caller.gateway.node, Feature::CodeAtAgents)?;
+        }
         let check = || pushed_code(&self).map(|_| ()).map_err(AskError::Rejected);
         caller.compute(check).await?;
         seal_settings(caller, &self.flow, &mut self.settings).await?;

@@ -172,6 +172,7 @@ pub fn public_calls(
         .unary::<GetAuthorityRequest>(gateway)
         .unary::<JoinAgentRequest>(gateway)
         .unary::<GetMachineRequest>(gateway)
+        .unary::<GetMachineCodeRequest>(gateway)
         .unary::<RenewMachineTokenRequest>(gateway)
         .unary::<PollTasksRequest>(workers)
         .stream("/tidemill.v1.AgentService/RunAgent", workers, |caller| {

@@ -14,9 +14,9 @@ use tidemill_core::resource::{self, declared};
 use tidemill_leader::{actor::AskError, route::Origin};
 use tidemill_proto::v1::{
     ApplyResourceRequest, CreateTokenRequest, DeleteResourceRequest, Flow, GetFlowRequest,
-    GetResourceRequest, ListComponentsRequest, ListComponentsResponse, ListStepsRequest,
-    ListStepsResponse, RecordEventRequest, Resource, Token, User, WaitExecutionRequest,
-    WaitExecutionResponse, resource::Spec, token::Owner,
+    GetResourceRequest, GetTaskFieldsRequest, GetTaskFieldsResponse, ListComponentsRequest,
+    ListComponentsResponse, ListStepsRequest, ListStepsResponse, RecordEventRequest, Resource,
+    Token, User, WaitExecutionRequest, WaitExecutionResponse, resource::Spec, token::Owner,
 };
 use tidemill_types::{Permissions, Scope, TenantId, account, token::TokenText};
 use tonic::{Code, Status};
@@ -136,6 +136,15 @@ pub(super) async fn trial_steps(caller: &Caller, trial: &str) -> Result<ListStep
     };
     let caller = with(&with(caller, ListStepsRequest::PERMISSION), DATA);
     answer(&caller, request).await
+}
+
+/// Reads the fields of a task for the machine of an agent. It gets them only if it has the lease.
+pub(super) async fn task_fields(
+    machine: &Caller,
+    task_id: String,
+) -> Result<GetTaskFieldsResponse, Status> {
+    let caller = with(machine, GetTaskFieldsRequest::PERMISSION);
+    answer(&caller, GetTaskFieldsRequest { task_id }).await
 }
 
 /// Reads a resource that the caller may change, or that belongs to the caller's own account.

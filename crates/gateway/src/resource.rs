@@ -77,9 +77,9 @@ impl Call for ApplyResourceRequest {
             require_environments(node)?;
         }
         match &resource.spec {
-            Some(Spec::Agent(_)) => crate::agent::require_agents(node)?,
+            Some(Spec::Agent(_)) => crate::agent::require(node, Feature::Agents)?,
             Some(Spec::Connection(own)) if !own.agent.is_empty() => {
-                crate::agent::require_agents(node)?
+                crate::agent::require(node, Feature::Agents)?
             }
             _ => {}
         }

@@ -98,6 +98,23 @@ struct Built {
 /// The environment for some requirements. Locked while somebody creates it, and the others wait.
 type Slot = tokio::sync::Mutex<Option<(Instant, Result<Environment, Failure>)>>;
 
+impl EnvironmentOptions {
+    /// Reads the same variables as a server, such as `TIDEMILL_PYTHON_UV`. Keeps no space on the disk free.
+    #[must_use]
+    pub fn from_variables(folder: PathBuf, sandbox: Sandbox) -> Self {
+        let is_on = |name| std::env::var(name).is_ok_and(|value| value == "true");
+        let uv = std::env::var_os("TIDEMILL_PYTHON_UV").filter(|uv| !uv.is_empty());
+        Self {
+            folder,
+            uv: uv.unwrap_or_else(|| "uv".into()).into(),
+            downloads: is_on("TIDEMILL_PYTHON_DOWNLOADS"),
+            source_packages: is_on("TIDEMILL_PYTHON_SOURCE_PACKAGES"),
+            sandbox,
+            keep_free: 0,
+        }
+    }
+}
+
 impl Environments {
     /// Opens the folder. Deletes environments that nobody has used for 30 days.
     pub fn new(options: EnvironmentOptions) -> Self {

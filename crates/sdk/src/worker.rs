@@ -29,7 +29,7 @@ mod session;
 mod task;
 
 pub use outcome::{Outcome, TaskError};
-pub use task::TaskContext;
+pub use task::{TaskContext, run_handler};
 
 /// A handler's result, boxed.
 type HandlerFuture = Pin<Box<dyn Future<Output = Result<Outcome, TaskError>> + Send>>;

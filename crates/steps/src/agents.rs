@@ -123,6 +123,7 @@ async fn own_presence(
     };
     let agents = agents.into_iter().map(|agent| AgentPresence {
         connected: agent.connected,
+        with_code: agent.with_code,
         running: agent
             .running
             .into_iter()

@@ -31,21 +31,12 @@ impl LocalPython {
     /// Uses the same variables as a server, such as `TIDEMILL_PYTHON_UV`.
     pub fn new() -> Result<Self, Failure> {
         let folder = default_folder()?;
-        let is_on = |name| std::env::var(name).is_ok_and(|value| value == "true");
-        let uv = std::env::var_os("TIDEMILL_PYTHON_UV").filter(|uv| !uv.is_empty());
         let sandbox = Sandbox {
             launcher: Some(std::env::current_exe()?),
             // People run their own code here, as they could without us.
             is_optional: true,
         };
-        let options = EnvironmentOptions {
-            folder: folder.clone(),
-            uv: uv.unwrap_or_else(|| "uv".into()).into(),
-            downloads: is_on("TIDEMILL_PYTHON_DOWNLOADS"),
-            source_packages: is_on("TIDEMILL_PYTHON_SOURCE_PACKAGES"),
-            sandbox: sandbox.clone(),
-            keep_free: 0,
-        };
+        let options = EnvironmentOptions::from_variables(folder.clone(), sandbox.clone());
         Ok(Self {
             environments: Environments::new(options),
             host: Host::new(HostOptions {

@@ -259,8 +259,7 @@ pub fn step(step: &Step, with_messages: bool) -> Value {
         "attempts": step.attempts.iter().map(attempt).collect::<Vec<_>>(),
     });
     if let Some(agent) = &step.absent_agent {
-        value["absent_agent"] =
-            json!({ "name": agent.name, "since": optional(time(agent.since.as_ref())) });
+        value["absent_agent"] = json!({ "name": agent.name, "since": optional(time(agent.since.as_ref())), "lacks_code": agent.lacks_code });
     }
     if with_messages {
         value["input"] = messages(&step.input);
@@ -286,7 +285,10 @@ pub fn step_remark(step: &Step) -> String {
         return format!(
             "waits for the agent {}, {}",
             agent.name,
-            absent_since(agent.since.as_ref())
+            match agent.lacks_code {
+                true => "whose machines run no code: see `code` in agent.toml".to_owned(),
+                false => absent_since(agent.since.as_ref()),
+            }
         );
     }
     match &step.error {

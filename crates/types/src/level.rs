@@ -42,6 +42,9 @@ pub enum Feature {
     LateResults = 13,
     /// Connections can name an agent. Older releases would send their requests and secrets from the nodes.
     Agents = 14,
+    /// Code can be pushed with a connection, and agents can be upgraded. An older leader would drop the connection, and let the
+    /// nodes run the code.
+    CodeAtAgents = 15,
 }
 
 impl Feature {
@@ -65,7 +68,7 @@ impl Levels {
     /// The levels that this release knows. Level 0 is a cluster without any [`Feature`].
     pub const KNOWN: Self = Self {
         min: 0,
-        max: Feature::Agents.level(),
+        max: Feature::CodeAtAgents.level(),
     };
 
     /// Returns why a node with these levels cannot work in a cluster of this level, and what to do. Returns `None` if

@@ -87,7 +87,7 @@ pub const REQUESTS: &[(&str, Read)] = &{
         GetCodeSettingsRequest ChangeCodeSettingsRequest DeleteExecutionsRequest
         DeployFlowRequest
         ListAgentsRequest InviteMachineRequest RemoveMachineRequest GetAuthorityRequest JoinAgentRequest
-        GetMachineRequest RenewMachineTokenRequest RunAgentRequest AgentRequest
+        GetMachineRequest GetMachineCodeRequest RenewMachineTokenRequest RunAgentRequest AgentRequest
     );
     let mut all = [checked[0]; 3 + REST.len()];
     let mut at = 0;

@@ -39,6 +39,8 @@ const NAMELESS: &[&str] = &[
     "GetAuthority",
     "GetHeads",
     "GetMachine",
+    // Only machines call it, and it answers as `GetTaskFields` does.
+    "GetMachineCode",
     "GetStatus",
     // Its invitation decides the tenant.
     "JoinAgent",

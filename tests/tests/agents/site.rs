@@ -208,6 +208,17 @@ impl Site {
 
     /// Lets a machine join an agent with the line that `invite` prints, and waits until it is connected.
     pub async fn join(&self, agent: &str, name: &str, address: &str) -> Result<Machine> {
+        self.join_with(agent, name, address, &[]).await
+    }
+
+    /// Does the same with further options.
+    pub async fn join_with(
+        &self,
+        agent: &str,
+        name: &str,
+        address: &str,
+        options: &[&str],
+    ) -> Result<Machine> {
         let invite = [
             "agent",
             "invite",
@@ -220,6 +231,7 @@ impl Site {
             .split_whitespace()
             .skip(1)
             .chain(["--name", name])
+            .chain(options.iter().copied())
             .collect();
         let mut machine = Machine::new(self.cluster.cli())?;
         machine.spawn(machine.command(&args))?;

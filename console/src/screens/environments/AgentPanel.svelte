@@ -110,6 +110,8 @@
               <dd>{one.machine.release}</dd>{/if}
             {#if clock}<dt>Clock</dt>
               <dd>{clock}</dd>{/if}
+            {#if one.runsCode}<dt>Python code</dt>
+              <dd>Allowed</dd>{/if}
             <dt>Running steps</dt>
             <dd>{one.runningSteps}</dd>
             {#if one.machine?.lastError}

@@ -137,11 +137,13 @@
         {#if step.progress && !isOver}<p class="quiet">{step.progress}</p>{/if}
 
         {#if absent.data}
-          {@const { name, since } = absent.data}
+          {@const { name, since, lacksCode } = absent.data}
           <div class="missing">
             <p>
               The step waits for the agent <b>{name}</b>, which
-              {#if since}is absent since <Time at={ms(since)} />.{:else}has never connected.{/if}
+              {#if lacksCode}has no machine that runs code.
+              {:else if since}is absent since <Time at={ms(since)} />.
+              {:else}has never connected.{/if}
             </p>
             <a href={href(`environments/agents/${encodeURIComponent(name)}`)}>Show the agent</a>
           </div>

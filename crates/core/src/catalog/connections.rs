@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 use bytes::Bytes;
 use serde_json::Value;
 use tidemill_api::v1::{Connection, Environment};
-use tidemill_flow::{Builtin, Problem, code};
+use tidemill_flow::{Builtin, Problem, code, python::runs_code};
 use tidemill_rows::table::{
     FLOW_KIND, FlowVersionRow, ReferenceId, ResourceId, flow_version_key, reference_key,
 };
@@ -57,6 +57,7 @@ impl Catalog {
                 Entry::Vacant(new) => *new.insert(usable(scope, resources, name, &environments)?),
             };
             let full = qualified(name, environment.unwrap_or_default());
+            let is_http = node.component_id == Builtin::Http.component();
             let message = match usable {
                 Usable::Missing if is_foreign(node) => continue,
                 Usable::Missing => format!("there is no connection {full:?}: apply it first"),
@@ -74,10 +75,17 @@ impl Catalog {
                     }
                     .into());
                 }
-                Usable::ByWorkers if node.component_id == Builtin::Http.component() => {
+                Usable::ByWorkers { .. } if is_http => {
                     format!("the connection {full:?} has no `baseUrl`, so only workers can use it")
                 }
-                Usable::ByWorkers | Usable::ByAll => continue,
+                Usable::ByWorkers { has_agent: true } | Usable::ByAll { has_agent: true }
+                    if environment.is_some() && !is_http && !runs_code(node) =>
+                {
+                    format!(
+                        "the connection {full:?} has an agent, so only `http` steps and Python code can use it"
+                    )
+                }
+                Usable::ByWorkers { .. } | Usable::ByAll { .. } => continue,
             };
             let key = match node.connection {
                 Some(_) => "connection",
@@ -176,8 +184,12 @@ enum Usable {
     Missing,
     NotAllowed,
     /// It has no address.
-    ByWorkers,
-    ByAll,
+    ByWorkers {
+        has_agent: bool,
+    },
+    ByAll {
+        has_agent: bool,
+    },
 }
 
 /// Returns how the caller can use the connection with this name, in the best of these environments.
@@ -196,8 +208,14 @@ fn usable(
             match resources.get::<Connection>(&qualified(name, environment))? {
                 None => Usable::Missing,
                 Some(_) if !scope.has_in(USE, environment) => Usable::NotAllowed,
-                Some(found) if found.base_url.is_empty() => Usable::ByWorkers,
-                Some(_) => return Ok(Usable::ByAll),
+                Some(found) if found.base_url.is_empty() => Usable::ByWorkers {
+                    has_agent: !found.agent.is_empty(),
+                },
+                Some(found) => {
+                    return Ok(Usable::ByAll {
+                        has_agent: !found.agent.is_empty(),
+                    });
+                }
             },
         );
     }

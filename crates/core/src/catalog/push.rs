@@ -254,6 +254,7 @@ pub fn pushed_code(request: &PushCodeRequest) -> Result<PushedCode, Rejection> {
     Ok(PushedCode {
         fields: node,
         takes_request: !request.without_request,
+        connection: request.connection.clone(),
         schedule,
     })
 }

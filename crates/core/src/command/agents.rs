@@ -124,6 +124,8 @@ impl AgentRoutes {
 pub struct AgentPresence {
     /// Ids of the connected machines. All partitions know the same ones.
     pub connected: Vec<u64>,
+    /// Ids of those that run Python code.
+    pub with_code: Vec<u64>,
     /// Number of this partition's leases, by the id of the machine.
     pub running: BTreeMap<u64, usize>,
     /// Number of this partition's steps that wait for a machine. For a while, it may include steps that were cancelled.

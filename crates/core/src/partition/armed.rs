@@ -16,7 +16,10 @@ use tidemill_rows::{
 };
 use tidemill_types::{FlowId, Scope, TenantId, environment::qualified, limits::PLANS_CACHED_MAX};
 
-use super::{Partition, SYSTEM, budget::fuel_of_bytes, timers::SLICE_PAUSE_MS, work::Function};
+use super::{
+    Partition, SYSTEM, budget::fuel_of_bytes, steps::is_code, timers::SLICE_PAUSE_MS,
+    work::Function,
+};
 use crate::{
     Culprit, DecideError, Rejection,
     command::{ArmFlow, DisarmFlow, PartitionReply},
@@ -261,6 +264,10 @@ impl Partition {
         plan: &Plan,
         without_workers: bool,
     ) -> Result<(), Rejection> {
+        let has_agent = |connection: &str| {
+            self.work
+                .has_agent(tenant, &qualified(connection, environment))
+        };
         let mut missing = Vec::new();
         for node in &plan.nodes {
             match node.builtin {
@@ -269,6 +276,8 @@ impl Partition {
                 }
                 Some(_) => {}
                 None if without_workers => {}
+                // Steps wait for an absent agent.
+                None if is_code(node) && node.credentials_id.as_deref().is_some_and(has_agent) => {}
                 None => {
                     let name = format!("{}/{}", node.component, node.function);
                     let name = qualified(&name, environment);

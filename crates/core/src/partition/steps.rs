@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use tidemill_flow::{Builtin, NodeIndex, PlanNode, python::COMPONENT};
+use tidemill_flow::{
+    Builtin, NodeIndex, PlanNode,
+    python::{COMPONENT, FUNCTION},
+};
 use tidemill_rows::{
     Stored,
     journal::{NewRecord, kind},
@@ -80,8 +83,9 @@ impl Partition {
     pub(super) fn queue_row(&self, id: StepId) -> QueueRow {
         let (execution, step) = self.executions.step(id);
         let node = execution.node(step.node);
-        // Only built-in components have a queue for each connection.
-        let connection = node.builtin.map(|_| connection_of(node, &execution.row));
+        // Only these steps can run at the agent of their connection.
+        let has_place = node.builtin.is_some() || is_code(node);
+        let connection = has_place.then(|| connection_of(node, &execution.row));
         QueueRow {
             component: node.component.clone(),
             function: node.function.clone(),
@@ -229,6 +233,11 @@ pub(super) fn connection_of(node: &PlanNode, execution: &ExecutionRow) -> Arc<st
         (Some(name), "") => name.clone(),
         (Some(name), environment) => qualified(name, environment).into(),
     }
+}
+
+/// Returns true if a flow node runs Python code.
+pub(super) fn is_code(node: &PlanNode) -> bool {
+    *node.component == *COMPONENT && *node.function == *FUNCTION
 }
 
 /// Returns true if the leader must first do something for a pending step: run it, or send its input on.

@@ -3,7 +3,8 @@
 //! Each function has a queue in which flows take turns. Tenants and their environments have queues and workers of their
 //! own, even if their functions have the same names. The exception are the built-in components that do not run on the leader, such as
 //! `http`. A worker inside each node serves them for all tenants, and they have a queue for each connection. Steps
-//! without a connection call different APIs, so they have a queue for each flow.
+//! without a connection call different APIs, so they have a queue for each flow. Python code with a connection has a queue
+//! of its own too, because an agent may run it.
 //!
 //! All of this is only in memory. A new leader rebuilds the queues and leases from their rows, and gateways report their
 //! sessions again.
@@ -211,6 +212,7 @@ impl Work {
                 known.into_mut()
             }
             Entry::Vacant(new) => {
+                self.agents.note_queue(new.key(), self.now);
                 self.open.open(new.key().clone());
                 new.insert(Queue::default())
             }
@@ -482,7 +484,7 @@ impl Work {
                 )
             })
             .collect();
-        let serves = of_machine.map_or(serves, |served| vec![served]);
+        let serves = of_machine.unwrap_or(serves);
         for function in &serves {
             self.agents.note_change(function, now);
             self.served_by

@@ -28,6 +28,8 @@ pub struct PushedCode {
     pub takes_request: bool,
     /// When the code runs. Only for code that handles no requests.
     pub schedule: Option<ScheduleSpec>,
+    /// The connection whose agent runs the code. An empty name means none, and `None` keeps that of the draft.
+    pub connection: Option<String>,
 }
 
 impl PushedCode {
@@ -38,6 +40,7 @@ impl PushedCode {
             component_id: COMPONENT.to_owned(),
             function: FUNCTION.to_owned(),
             fields: self.fields.clone(),
+            connection: self.connection.clone().filter(|name| !name.is_empty()),
             // Only its author knows whether the code can be repeated after an error.
             retry: Some(Retry {
                 max_attempts: Some(1),
@@ -88,6 +91,7 @@ impl PushedCode {
             takes_request,
             fields: draft.graph.nodes[position].fields.clone(),
             schedule: draft.trigger.schedule.clone(),
+            connection: draft.graph.nodes[position].connection.clone(),
         };
         let name = draft.name.clone().unwrap_or_default();
         let is_as_pushed = |takes_request| old(takes_request).new_flow(&name) == *draft;
@@ -96,13 +100,19 @@ impl PushedCode {
             let schedule = self.schedule.clone();
             let pushed = Self {
                 schedule: schedule.or_else(|| draft.trigger.schedule.clone()),
+                connection: self.connection.clone().or(old(true).connection),
                 ..self.clone()
             };
             *draft = pushed.new_flow(&name);
             return Ok(());
         }
         let old_timeout = reply_timeout(&draft.graph.nodes[position].fields);
-        draft.graph.nodes[position].fields = self.fields.clone();
+        let node = &mut draft.graph.nodes[position];
+        node.fields = self.fields.clone();
+        if let Some(name) = &self.connection {
+            node.connection = Some(name.clone()).filter(|name| !name.is_empty());
+            node.credentials_id = None;
+        }
         if let Some(webhook) = &mut draft.trigger.webhook
             && webhook.timeout == Some(old_timeout)
         {
@@ -211,6 +221,7 @@ mod tests {
             fields: fields.as_object().expect("an object").clone(),
             takes_request,
             schedule: None,
+            connection: None,
         }
     }
 

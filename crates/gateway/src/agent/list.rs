@@ -12,6 +12,7 @@ use tidemill_core::{
     Partition,
     command::{PartitionCommand, PartitionReply},
 };
+use tidemill_flow::python;
 use tidemill_leader::{checks::CheckResult, rows::stored as stored_row, scoped::Scoped};
 use tidemill_proto::{
     peer::v1::AgentPresence,
@@ -112,6 +113,9 @@ fn state(resource: Resource, parts: &[&AgentPresence]) -> AgentState {
         connected: parts
             .iter()
             .any(|part| part.connected.contains(&machine.id)),
+        runs_code: parts
+            .iter()
+            .any(|part| part.with_code.contains(&machine.id)),
         running_steps: parts
             .iter()
             .filter_map(|part| part.running.get(&machine.id))
@@ -150,8 +154,8 @@ pub async fn note_absent_agents(
     if !routes.has_agents(tenant) {
         return Ok(());
     }
-    // The positions of the steps, by the name of their agent.
-    let mut waiting: BTreeMap<String, Vec<usize>> = BTreeMap::new();
+    // The positions of the steps and whether they have code, by the name of their agent.
+    let mut waiting: BTreeMap<String, Vec<(usize, bool)>> = BTreeMap::new();
     {
         let (_, own) = rows.execution(execution)?;
         for (at, step) in steps.iter().enumerate() {
@@ -166,9 +170,14 @@ pub async fn note_absent_agents(
                 }
                 _ => None,
             };
-            if let Some(agent) = queue.and_then(|queue| routes.agent_of(tenant, &queue.connection))
+            if let Some(queue) = queue
+                && let Some(agent) = routes.agent_of(tenant, &queue.connection)
             {
-                waiting.entry(agent.to_owned()).or_default().push(at);
+                let is_code = *queue.component == *python::COMPONENT;
+                waiting
+                    .entry(agent.to_owned())
+                    .or_default()
+                    .push((at, is_code));
             }
         }
     }
@@ -183,13 +192,18 @@ pub async fn note_absent_agents(
     else {
         return Ok(());
     };
-    let agents = waiting.into_iter().zip(known);
-    for ((name, positions), _) in agents.filter(|(_, known)| known.connected.is_empty()) {
-        let since = seen_at(&stored(node, tenant, &name)?);
-        for at in positions {
-            steps[at].absent_agent = Some(AbsentAgent {
+    for ((name, positions), known) in waiting.into_iter().zip(known) {
+        let is_absent = known.connected.is_empty();
+        let since = match is_absent {
+            true => seen_at(&stored(node, tenant, &name)?),
+            false => None,
+        };
+        for (at, is_code) in positions {
+            let lacks_code = !is_absent && is_code && known.with_code.is_empty();
+            steps[at].absent_agent = (is_absent || lacks_code).then(|| AbsentAgent {
                 name: name.clone(),
                 since,
+                lacks_code,
             });
         }
     }

@@ -20,7 +20,7 @@ use tidemill_proto::{
     peer::v1::StartTrialRequest,
     v1::{ExecutionState, Message, PushCodeRequest, PushCodeResponse, ServedFunction},
 };
-use tidemill_steps::work::too_many_watchers;
+use tidemill_steps::{agents::presence, work::too_many_watchers};
 use tidemill_types::{FlowId, environment::qualified, limits::PYTHON_BUILD_MS_MAX};
 use tokio::time::Instant;
 use tonic::Status;
@@ -50,7 +50,19 @@ pub(super) async fn install(
         "" => stale(&node.catalog, &caller.scope).environment_of(&request.flow)?,
         _ => &flow.environment,
     };
-    let workers = workers(caller, environment).await?;
+    let connection = connection(request, &flow.document)?;
+    let workers = match agent(caller, request, &qualified(&connection, environment))? {
+        None => workers(caller, environment).await?,
+        Some(agent) => match machines(caller, &agent).await? {
+            0 => {
+                let note = format!(
+                    "No machine of the agent {agent} is connected, so nobody has tried the code there. Its steps wait."
+                );
+                return Ok(Some(note));
+            }
+            machines => machines,
+        },
+    };
     let place = caller.gateway.waiting.try_take(party(&caller.scope));
     let _place = place.ok_or_else(too_many_watchers)?;
     let (id, name) = match (flow.id.as_str(), environment) {
@@ -62,7 +74,9 @@ pub(super) async fn install(
         ),
         _ => (flow.id.clone(), &flow.name),
     };
-    let document = caller.compute(|| only_code(request, name)).await?;
+    let document = caller
+        .compute(|| only_code(request, name, connection))
+        .await?;
     let mut trials = Vec::new();
     for _ in 0..workers.min(WORKERS_MAX) {
         let headers = BTreeMap::from([(python::LOAD_HEADER.to_owned(), "true".to_owned())]);
@@ -100,6 +114,57 @@ pub(super) async fn install(
     Ok(None)
 }
 
+/// Returns the connection that the code has after the push; empty if it has none. `draft` is empty for a new flow.
+fn connection(request: &PushCodeRequest, draft: &str) -> CheckResult<String> {
+    if request.connection.is_some() || draft.is_empty() {
+        return Ok(request.connection.clone().unwrap_or_default());
+    }
+    let draft = super::document(draft)?;
+    let position = python::code_node(&draft, &request.node).ok();
+    let name = position.and_then(|position| draft.graph.nodes[position].connection_name());
+    Ok(name.unwrap_or_default().to_owned())
+}
+
+/// Returns the agent of the code's connection. Rejects a request that names a connection without one.
+fn agent(
+    caller: &Caller,
+    request: &PushCodeRequest,
+    connection: &str,
+) -> CheckResult<Option<String>> {
+    let table = caller.gateway.node.access.table();
+    let agent = table
+        .agents
+        .routes
+        .agent_of(caller.scope.tenant, connection);
+    if agent.is_none()
+        && request
+            .connection
+            .as_ref()
+            .is_some_and(|name| !name.is_empty())
+    {
+        return Err(invalid(
+            "connection",
+            format!("{connection:?} has no `agent`, so it names no place for the code"),
+        ));
+    }
+    Ok(agent.map(str::to_owned))
+}
+
+/// Returns the number of an agent's connected machines that run code. Fails if machines are connected, but none of them does.
+async fn machines(caller: &Caller, agent: &str) -> Result<u32, Status> {
+    let node = &caller.gateway.node;
+    let names = [agent.to_owned()];
+    let known = presence(node, &node.partitions[0], caller.scope.tenant, &names).await?;
+    let known = known.into_iter().next().unwrap_or_default();
+    if known.with_code.is_empty() && !known.connected.is_empty() {
+        let reason = format!(
+            "no machine of the agent {agent:?} runs code: its owner must set `code = true` in agent.toml. If it is set, run `tidemill agent check` there"
+        );
+        return Err(invalid("connection", reason).into());
+    }
+    Ok(u32::try_from(known.with_code.len()).unwrap_or(u32::MAX))
+}
+
 /// Returns the number of workers for Python code.
 async fn workers(caller: &Caller, environment: &str) -> Result<u32, Status> {
     let count = |functions: &[ServedFunction]| {
@@ -124,8 +189,9 @@ async fn workers(caller: &Caller, environment: &str) -> Result<u32, Status> {
 }
 
 /// Returns a document that runs only the code, and does not wait for a request.
-fn only_code(request: &PushCodeRequest, flow: &str) -> CheckResult<Bytes> {
-    let code = pushed_code(request).map_err(AskError::Rejected)?;
+fn only_code(request: &PushCodeRequest, flow: &str, connection: String) -> CheckResult<Bytes> {
+    let mut code = pushed_code(request).map_err(AskError::Rejected)?;
+    code.connection = Some(connection);
     let only = only_node(code.new_flow(flow), python::COMPONENT);
     let only = only.ok_or_else(|| invalid("node", "does not exist"))?;
     Ok(canonical_json(&only).into())

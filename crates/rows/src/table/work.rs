@@ -28,7 +28,7 @@ stored! {
         concurrency: u32 = 5,
         /// The tenant of the flow. Only its workers can run the step.
         tenant: TenantId = 6,
-        /// Name of the connection. Only set for `http` steps, because an API may slow down all steps of a connection.
+        /// Name of the connection. Only set for `http` steps and Python code, which the agent of a connection runs.
         connection: Arc<str> = 7,
         /// Whether the leader first sends the step's input on, for `http` steps with `wait: false`.
         sends_input: bool = 8,

@@ -4,10 +4,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tidemill_proto::v1::{Message, Task, TaskCredentials, TraceContext};
+use tidemill_proto::v1::{Completion, Message, Task, TaskCredentials, TraceContext};
 use tidemill_types::text::truncate;
 
-use super::{TaskError, lease::Lease};
+use super::{Outcome, TaskError, lease::Lease, outcome::completion};
 use crate::{
     limits::{LOG_BYTES_MAX, PROGRESS_BYTES_MAX},
     message::{MessageJson as _, parse},
@@ -54,6 +54,23 @@ pub struct TaskContext {
     progress: Progress,
     log: Log,
     lease: Lease,
+}
+
+/// Runs a handler without a worker, and returns the completion with its log. Use it in tests, or for tasks that arrive in
+/// another way. The handler never loses its lease, and nobody sees its progress.
+pub async fn run_handler<F>(task: Task, handler: impl FnOnce(TaskContext) -> F) -> Completion
+where
+    F: Future<Output = Result<Outcome, TaskError>>,
+{
+    let (id, log) = (task.id.clone(), Log::default());
+    let result = match TaskContext::new(task, Progress::default(), log.clone(), Lease::default()) {
+        Ok(context) => handler(context).await,
+        Err(error) => Err(error),
+    };
+    Completion {
+        log: log.take(),
+        ..completion(id, result)
+    }
 }
 
 impl TaskContext {

@@ -1,4 +1,4 @@
-//! `RunAgent`: the stream of a machine of an agent. It has a session like any worker, but gets only the `http` steps of
+//! `RunAgent`: the stream of a machine of an agent. It has a session like any worker, but gets only the steps of
 //! its agent's connections.
 //!
 //! A machine is a stranger. This code must not send it anything of other connections, and must bound all that it sends.
@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use prost::Message as _;
 use tidemill_access::agents::{KnownMachine, change};
-use tidemill_flow::Builtin;
+use tidemill_flow::{Builtin, python};
 use tidemill_leader::{actor::AskError, checks::invalid, status::status};
 use tidemill_proto::{
     convert::timestamp_from,
@@ -100,14 +100,18 @@ impl WorkerGateway {
             hello.ok_or_else(|| status(invalid("hello", "must be in the first message")))?;
         check_hello(&mut hello).map_err(status)?;
         let (holds, stream) = (std::mem::take(&mut hello.holds), hello.stream);
+        let code = hello.runs_code.then_some(python::COMPONENT);
+        let serves = [Builtin::Http.component()].into_iter().chain(code);
+        let serves = serves.map(|component| ComponentFunction {
+            component: component.to_owned(),
+            function: String::new(),
+        });
+        let serves = serves.collect();
         let stored = admit(node, &machine, &token, hello).await?;
         let process = u64::from(stored.process_number) << 32;
         let hello = Hello {
             worker: format!("{}/{}", machine.agent, machine.name),
-            serves: vec![ComponentFunction {
-                component: Builtin::Http.component().to_owned(),
-                function: String::new(),
-            }],
+            serves,
             lease_ms: MACHINE_LEASE_MS,
             instance: format!("{:x}", machine.id),
             session: process | u64::from(stream),
@@ -382,6 +386,7 @@ impl Line {
                     Prepared::Task(task, on_way) => {
                         self.send(RunAgentResponse { tasks: vec![*task], ..RunAgentResponse::default() }, Some(on_way)).await?;
                     }
+                    Prepared::Failed => {}
                     Prepared::ForOthers(task) => self.hub.return_tasks(&self.connected.session, vec![task]).await,
                 },
             }

@@ -5,8 +5,7 @@ use tidemill_access::secrets::{CredentialsError, FLOW_UNKNOWN, UNREADABLE};
 use tidemill_flow::python;
 use tidemill_node::config::Config;
 use tidemill_proto::v1::{
-    Completion, Rebound, StepError, Task, TaskCredentials, TaskSettings, WorkResponse,
-    completion::Outcome,
+    Completion, Rebound, StepError, Task, TaskCredentials, WorkResponse, completion::Outcome,
 };
 use tidemill_types::{TenantId, limits::REBOUNDS_MAX};
 
@@ -62,16 +61,9 @@ pub(super) async fn next_message(
                 }
             }
         }
-        let messages = task.input.iter().map(|message| &message.headers);
-        // A task that only loads the code needs no settings. The catalog may not have its flow yet.
-        if task.component == python::COMPONENT && !python::only_loads(task.flow_version, messages) {
-            match settings(node, session.tenant, &task.flow_id) {
-                Ok(settings) => task.settings = Some(settings),
-                Err(error) => {
-                    fail(node, hub, session, task, error).await;
-                    continue;
-                }
-            }
+        if let Err(error) = add_settings(node, session.tenant, &mut task) {
+            fail(node, hub, session, task, error).await;
+            continue;
         }
         message.tasks.push(task);
         all_on_way.push(on_way);
@@ -95,7 +87,7 @@ fn credentials(
         return Err(CredentialsError {
             code: crate::agents::AT_AGENT,
             message: format!(
-                "the connection {name:?} has an agent, so only `http` steps can use it"
+                "the connection {name:?} has an agent, so only `http` steps and Python code can use it"
             ),
             is_retryable: false,
         });
@@ -115,15 +107,25 @@ fn credentials(
     Ok(Some(credentials))
 }
 
-/// Returns the settings of a flow's Python code.
-fn settings(node: &Node, tenant: TenantId, flow: &str) -> Result<TaskSettings, CredentialsError> {
-    let flow = flow.parse().unwrap_or_default();
+/// Adds the settings of its flow to a task with Python code.
+pub(super) fn add_settings(
+    node: &Node,
+    tenant: TenantId,
+    task: &mut Task,
+) -> Result<(), CredentialsError> {
+    let messages = task.input.iter().map(|message| &message.headers);
+    // A task that only loads the code needs no settings. The catalog may not have its flow yet.
+    if task.component != python::COMPONENT || python::only_loads(task.flow_version, messages) {
+        return Ok(());
+    }
+    let flow = task.flow_id.parse().unwrap_or_default();
     let settings = node.task_settings(tenant, flow)?;
     if !settings.secrets.is_empty() {
         let what = "the secrets in the flow's settings";
         require_protection(&node.config, "CODE_NOT_PROTECTED", what)?;
     }
-    Ok(settings)
+    task.settings = Some(settings);
+    Ok(())
 }
 
 /// Returns the error with this code if others could read the secrets on their way to the worker.
@@ -152,19 +154,27 @@ fn is_protected(config: &Config) -> bool {
 }
 
 /// Fails or postpones a task that the worker cannot get.
-async fn fail(node: &Node, hub: &Hub, session: &Session, task: Task, error: CredentialsError) {
+pub(super) async fn fail(
+    node: &Node,
+    hub: &Hub,
+    session: &Session,
+    task: Task,
+    error: CredentialsError,
+) {
     let Ok(id) = task.id.parse() else {
         return;
     };
     // The node gets a token, or the newest rows of the catalog, in the background.
     let is_late = [oauth::MISSING, FLOW_UNKNOWN].contains(&error.code);
+    // The connection has just got its agent, and the leader will send the code there.
+    let has_moved = error.code == crate::agents::AT_AGENT && task.component == python::COMPONENT;
     // Workers of other nodes soon get the step.
     let is_for_others = error.code == UNREADABLE && node.secrets.lacks_key() && !node.is_alone();
     let pauses_max = match is_for_others {
         true => REBOUNDS_MAX - 1,
         false => TOKEN_PAUSES_MAX,
     };
-    let outcome = if (is_late || is_for_others) && task.rebounds < pauses_max {
+    let outcome = if (is_late || has_moved || is_for_others) && task.rebounds < pauses_max {
         // The step uses up no attempt meanwhile.
         Outcome::Rebound(Rebound {
             after_ms: TOKEN_PAUSE_MS,

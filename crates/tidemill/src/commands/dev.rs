@@ -116,6 +116,12 @@ async fn run_agent(folder: Folder, endpoint: String) -> Result<(), Failure> {
             .await
             .map_err(agent::failure)?;
     }
+    if has_python() {
+        // It runs the code of the person who has started it.
+        for key in ["code", "code_insecure_no_sandbox"] {
+            folder.switch_on(key).map_err(agent::failure)?;
+        }
+    }
     println!(
         "The agent `{AGENT}` runs too. A connection with `agent: {AGENT}` reaches this machine and its private networks."
     );

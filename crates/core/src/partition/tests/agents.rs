@@ -270,8 +270,42 @@ fn steps_that_wait_for_a_busy_agent_do_not_fail_when_it_reconnects() {
     });
     let expected = AgentPresence {
         connected: Vec::new(),
+        with_code: Vec::new(),
         running: [(1, 10), (2, 0)].into(),
         waiting: 1,
     };
     assert_eq!(listed, Ok(PartitionReply::Agents(vec![expected])));
+}
+
+const CODE: &str = "{name: c, graph: {nodes: [{id: a, componentId: python, function: workflow, connection: erp, fields: {file: a.py, source: pass}}]}}";
+
+#[test]
+fn code_goes_to_machines_that_run_code_and_to_other_workers_only_without_an_agent() {
+    let (mut bench, _) = connected(Some(60 * MINUTE_MS));
+    let python = || vec![("python".into(), "workflow".into())];
+    bench.send(PartitionCommand::Session(SessionUpdate {
+        serves: python(),
+        ..new_session(9, 1, 10)
+    }));
+    let flow = bench.arm(CODE);
+    let overdue = bench.start(flow, json!({}));
+    bench.wait_minutes(61);
+    assert!(bench.grants.is_empty());
+    assert_eq!(bench.first_code(overdue).as_deref(), Some("AGENT_ABSENT"));
+
+    bench.start(flow, json!({}));
+    bench.send(PartitionCommand::Session(SessionUpdate {
+        serves: python(),
+        ..session_of("warehouse", 2, stream(1, 1))
+    }));
+    let grant = bench.take();
+    assert_eq!(grant.session.gateway, 2);
+    // The other machine cannot take the step over, so the lease stays.
+    bench.cut_machine(2);
+    bench.start(flow, json!({}));
+    bench.wait_minutes(30);
+    assert_eq!(bench.report(2, grant.task), ACCEPTED);
+    assert!(bench.grants.is_empty());
+    bench.route("", &[], None);
+    assert_eq!(bench.take().session.gateway, 9);
 }

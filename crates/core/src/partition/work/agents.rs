@@ -1,4 +1,4 @@
-//! Gives the `http` steps of a connection to the machines of its agent, and to nobody else.
+//! Gives the `http` steps and the Python code of a connection to the machines of its agent, and to nobody else.
 //!
 //! The steps stay in the queue of their connection. Only the sessions that serve this queue differ, so a connection can
 //! move to another agent while its steps wait. The leader keeps the routes only in memory: its node sends them from the
@@ -14,13 +14,13 @@ use std::{
 };
 
 use serde_json::json;
-use tidemill_flow::Builtin;
+use tidemill_flow::{Builtin, python};
 use tidemill_rows::table::{ErrorRow, LeaseRow, QueueRow, StepState, queue_key};
 use tidemill_types::{
     StepId, TenantId, Timestamp, agent::agent_of_account, duration::FlowDuration,
 };
 
-use super::{Function, Name, Work};
+use super::{Function, Name, Work, shares::is_shared};
 use crate::{
     Culprit,
     command::{AgentPresence, AgentRoutes, SessionUpdate},
@@ -53,28 +53,49 @@ impl Agents {
             self.look_at = Some(self.look_at.unwrap_or(now));
         }
     }
+
+    /// Notes that a queue has got its first step.
+    pub fn note_queue(&mut self, queue: &Function, now: Timestamp) {
+        if is_shared(queue) && agent_for(&self.routes, queue).is_some() {
+            self.look_at.get_or_insert(now);
+        }
+    }
 }
 
 /// A step that has waited too long for its agent.
 struct Overdue {
     step: StepId,
     row: QueueRow,
-    agent: String,
-    waited_ms: u64,
 }
 
-/// Returns what the sessions of an agent serve.
-fn served_by(tenant: TenantId, agent: &str) -> Function {
+/// Returns the key of those machines of an agent that serve a component.
+fn served_by(tenant: TenantId, agent: &str, component: &str) -> Function {
     Function {
-        component: Builtin::Http.component().into(),
+        component: component.into(),
         name: Name::Agent(agent.into()),
         ..Function::first_of(tenant)
     }
 }
 
-/// Returns what a session serves if it belongs to a machine. Its account decides this, and not what it asks for.
-pub(super) fn served_by_machine(update: &SessionUpdate) -> Option<Function> {
-    Some(served_by(update.tenant, agent_of_account(&update.account)?))
+/// Returns the keys of an agent's machines: of all, and of those that run code.
+fn machines_of(tenant: TenantId, agent: &str) -> [Function; 2] {
+    [Builtin::Http.component(), python::COMPONENT]
+        .map(|component| served_by(tenant, agent, component))
+}
+
+/// Returns what a session serves if it belongs to a machine. Its account decides this. It chooses only whether it runs code.
+pub(super) fn served_by_machine(update: &SessionUpdate) -> Option<Vec<Function>> {
+    let [http, code] = machines_of(update.tenant, agent_of_account(&update.account)?);
+    let runs_code = update
+        .serves
+        .iter()
+        .any(|(component, _)| *component == code.component);
+    Some(
+        [http]
+            .into_iter()
+            .chain(runs_code.then_some(code))
+            .collect(),
+    )
 }
 
 /// Returns the agent that runs the steps of a queue.
@@ -92,7 +113,7 @@ impl Work {
         queue: &'a Function,
     ) -> impl Iterator<Item = Cow<'a, Function>> + use<'a> {
         let agent = agent_for(&self.agents.routes, queue)
-            .map(|agent| Cow::Owned(served_by(queue.tenant, agent)));
+            .map(|agent| Cow::Owned(served_by(queue.tenant, agent, &queue.component)));
         let others = agent.is_none().then(|| queue.served_as());
         agent.into_iter().chain(others.into_iter().flatten())
     }
@@ -108,15 +129,26 @@ impl Work {
             return Vec::new();
         };
         let agent = self.agents.routes.get(served.tenant, agent).into_iter();
-        let queues = agent
-            .flat_map(|agent| &agent.connections)
-            .map(|connection| Function {
+        let mut queues = Vec::new();
+        for connection in agent.flat_map(|agent| &agent.connections) {
+            // The queue of Python code also has the environment of its connection.
+            let first = Function {
                 name: Name::Connection(connection.clone()),
                 ..served.clone()
-            });
+            };
+            let next = self.queues.range(&first..).next().map(|(queue, _)| queue);
+            let is_own = |queue: &&Function| {
+                (queue.tenant, &queue.component, &queue.name)
+                    == (first.tenant, &first.component, &first.name)
+            };
+            queues.extend(next.filter(is_own).cloned());
+        }
         queues
-            .filter(|queue| self.queues.contains_key(queue))
-            .collect()
+    }
+
+    /// Returns true if a connection has an agent.
+    pub fn has_agent(&self, tenant: TenantId, connection: &str) -> bool {
+        self.agents.routes.agent_of(tenant, connection).is_some()
     }
 
     /// Sets the time at which the next sessions end.
@@ -156,8 +188,10 @@ impl Work {
             self.end_tokens(&removed);
         }
         let known = std::mem::take(&mut self.agents.changed_at);
-        for (tenant, name, _) in routes.all() {
-            let served = served_by(tenant, name);
+        for served in routes
+            .all()
+            .flat_map(|(tenant, name, _)| machines_of(tenant, name))
+        {
             let at = known.get(&served).copied().unwrap_or(now);
             self.agents.changed_at.insert(served, at);
         }
@@ -175,7 +209,10 @@ impl Work {
             // A new leader may find a timeout over before its node has told it of the agents.
             return true;
         }
-        let (routes, served) = (&self.agents.routes, served_by(row.tenant, name));
+        let (routes, served) = (
+            &self.agents.routes,
+            served_by(row.tenant, name, &row.component),
+        );
         let (Some(agent), Some(changed_at)) = (
             routes.get(row.tenant, name),
             self.agents.changed_at.get(&served),
@@ -197,44 +234,39 @@ impl Work {
 
     /// Returns the state of an agent.
     pub fn presence(&self, tenant: TenantId, name: &str) -> AgentPresence {
-        let sessions = self
-            .served_by
-            .get(&served_by(tenant, name))
-            .into_iter()
-            .flatten();
+        let keys = machines_of(tenant, name);
+        let [connected, with_code] = keys.each_ref().map(|served| {
+            let sessions = self.served_by.get(served).into_iter().flatten();
+            sessions
+                .filter_map(|key| Some(self.sessions.get(key)?.token))
+                .collect()
+        });
         let machines = self
             .agents
             .routes
             .get(tenant, name)
             .into_iter()
             .flat_map(|agent| &agent.machines);
-        let queues = self.queues_of_agent(&served_by(tenant, name));
+        let queues = keys.iter().flat_map(|served| self.queues_of_agent(served));
         AgentPresence {
-            connected: sessions
-                .filter_map(|key| Some(self.sessions.get(key)?.token))
-                .collect(),
+            connected,
+            with_code,
             running: machines
                 .map(|id| (*id, self.tokens.leases_of(*id)))
                 .collect(),
             waiting: queues
-                .iter()
-                .filter_map(|queue| Some(self.queues.get(queue)?.len()))
+                .filter_map(|queue| Some(self.queues.get(&queue)?.len()))
                 .sum(),
         }
     }
 
     /// Removes a step from a queue of this absent agent, if one has waited for `limit_ms`.
-    fn pop_overdue(
-        &mut self,
-        (tenant, agent): (TenantId, &str),
-        limit_ms: u64,
-        now: Timestamp,
-    ) -> Option<Overdue> {
-        let absent_since = *self.agents.changed_at.get(&served_by(tenant, agent))?;
+    fn pop_overdue(&mut self, served: &Function, limit_ms: u64, now: Timestamp) -> Option<Overdue> {
+        let absent_since = *self.agents.changed_at.get(served)?;
         if now.millis_since(absent_since) < limit_ms {
             return None;
         }
-        for key in self.queues_of_agent(&served_by(tenant, agent)) {
+        for key in self.queues_of_agent(served) {
             while let Some(queue) = self.queues.get_mut(&key) {
                 // The entry of a step that was removed must not hide those behind it.
                 let is_due = |(step, _): &(StepId, QueueRow)| {
@@ -249,12 +281,7 @@ impl Work {
                     self.queues.remove(&key);
                 }
                 if self.take_entry(step) {
-                    return Some(Overdue {
-                        step,
-                        row,
-                        agent: agent.to_owned(),
-                        waited_ms: limit_ms,
-                    });
+                    return Some(Overdue { step, row });
                 }
             }
         }
@@ -272,34 +299,43 @@ impl Partition {
         let routes = Arc::clone(&self.work.agents.routes);
         let mut look_at = None;
         for (tenant, name, agent) in routes.all() {
-            let is_absent = |_: &u64| !self.work.served_by.contains_key(&served_by(tenant, name));
-            let Some(limit_ms) = agent.fail_after_ms.filter(is_absent) else {
+            let Some(limit_ms) = agent.fail_after_ms else {
                 continue;
             };
-            look_at = Some(now.plus_millis(LOOK_EVERY_MS));
-            loop {
-                if !self.has_room() {
-                    // The next batch continues.
-                    return Ok(());
+            for served in machines_of(tenant, name) {
+                // Most agents never run code, and need no search for it.
+                let is_idle = is_shared(&served) && self.work.queues_of_agent(&served).is_empty();
+                if is_idle || self.work.served_by.contains_key(&served) {
+                    continue;
                 }
-                let Some(overdue) = self.work.pop_overdue((tenant, name), limit_ms, now) else {
-                    break;
-                };
-                let culprit = Culprit::Execution(overdue.step.execution);
-                self.work_on(culprit, |partition| partition.fail_absent(&overdue, rows))?;
+                look_at = Some(now.plus_millis(LOOK_EVERY_MS));
+                loop {
+                    if !self.has_room() {
+                        // The next batch continues.
+                        return Ok(());
+                    }
+                    let Some(overdue) = self.work.pop_overdue(&served, limit_ms, now) else {
+                        break;
+                    };
+                    let culprit = Culprit::Execution(overdue.step.execution);
+                    self.work_on(culprit, |partition| {
+                        partition.fail_absent(&overdue, name, limit_ms, rows)
+                    })?;
+                }
             }
         }
         self.work.agents.look_at = look_at;
         Ok(())
     }
 
-    fn fail_absent(&mut self, overdue: &Overdue, rows: &dyn Rows) -> Result<(), Damage> {
-        let Overdue {
-            step: id,
-            row,
-            agent,
-            waited_ms,
-        } = overdue;
+    fn fail_absent(
+        &mut self,
+        overdue: &Overdue,
+        agent: &str,
+        waited_ms: u64,
+        rows: &dyn Rows,
+    ) -> Result<(), Damage> {
+        let Overdue { step: id, row } = overdue;
         if !self.is_readable(id.execution, rows)? {
             return Ok(());
         }
@@ -309,17 +345,23 @@ impl Partition {
             self.report_stray(*id);
             return Ok(());
         }
-        let waited = FlowDuration::from_ms(*waited_ms);
+        let waited = FlowDuration::from_ms(waited_ms);
+        let is_code = *row.component == *python::COMPONENT;
+        let which = if is_code { " that runs code" } else { "" };
         let absent = format!(
-            "no machine of the agent {agent:?} was connected for {waited}, its `failAfter`"
+            "no machine of the agent {agent:?}{which} was connected for {waited}, its `failAfter`"
         );
         let (_, step) = self.executions.step(*id);
         // A flow may answer `AGENT_ABSENT` by doing the work in another way, so it must mean that nothing has happened.
         let reason = if step.may_have_run || step.protection != 0 {
+            let (code, what) = match is_code {
+                true => ("CODE_OUTCOME_UNKNOWN", "the code"),
+                false => ("HTTP_OUTCOME_UNKNOWN", "the request"),
+            };
             let message = format!(
-                "the request of an earlier attempt may have taken effect. It was not repeated, because {absent}"
+                "{what} of an earlier attempt may have taken effect. It was not repeated, because {absent}"
             );
-            error("HTTP_OUTCOME_UNKNOWN", message, true)
+            error(code, message, true)
         } else {
             error(
                 "AGENT_ABSENT",

@@ -5,7 +5,7 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-use tidemill_flow::Builtin;
+use tidemill_flow::{Builtin, python};
 use tidemill_rows::table::QueueRow;
 use tidemill_types::{FlowId, TenantId, environment};
 
@@ -26,7 +26,7 @@ pub(in crate::partition) enum Name {
     Function(Arc<str>),
     /// The built-in steps of a flow that have no connection. They call different APIs.
     Flow(FlowId),
-    /// The steps of a connection.
+    /// The built-in steps of a connection, or its Python code.
     Connection(Arc<str>),
     /// Only for sessions: the steps of all connections of this agent.
     Agent(Arc<str>),
@@ -63,7 +63,11 @@ impl Function {
         let (name, environment) = match (is_built_in(&row.component), row.connection.is_empty()) {
             (true, true) => (Name::Flow(row.flow), Arc::default()),
             (true, false) => (Name::Connection(row.connection.clone()), Arc::default()),
-            (false, _) => (
+            (false, false) => (
+                Name::Connection(row.connection.clone()),
+                row.environment.clone(),
+            ),
+            (false, true) => (
                 Name::Function(row.function.clone()),
                 row.environment.clone(),
             ),
@@ -85,7 +89,7 @@ impl Function {
         match (&self.name, Builtin::from_component(&self.component)) {
             (Name::Function(function), _) => function.clone(),
             (_, Some(builtin)) => builtin.function().into(),
-            (_, None) => Arc::default(),
+            (_, None) => python::FUNCTION.into(),
         }
     }
 
@@ -100,6 +104,17 @@ impl Function {
         Self::new(tenant, component, Arc::default(), environment)
     }
 
+    /// Returns the key of workers that serve only the function of this queue.
+    fn by_name(&self) -> Cow<'_, Self> {
+        match self.name {
+            Name::Connection(_) if !self.is_built_in() => Cow::Owned(Self {
+                name: Name::Function(self.function()),
+                ..self.clone()
+            }),
+            _ => Cow::Borrowed(self),
+        }
+    }
+
     /// Returns the keys of all workers that serve a function: by its name or with its whole component, and in its
     /// environment or in all. Later keys are only made if they are needed.
     pub(super) fn served_as(&self) -> impl Iterator<Item = Cow<'_, Self>> {
@@ -111,9 +126,9 @@ impl Function {
             })
         };
         (0..4).map(move |way| match way {
-            0 => Cow::Borrowed(self),
+            0 => self.by_name(),
             1 => Cow::Owned(self.whole_component()),
-            2 => everywhere(self.clone()),
+            2 => everywhere(self.by_name().into_owned()),
             _ => everywhere(self.whole_component()),
         })
     }

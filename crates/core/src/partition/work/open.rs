@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, ops::Bound, sync::Arc};
 
 use tidemill_types::{TenantId, Timestamp, environment};
 
-use super::{Function, Name, Work, agents::agent_for};
+use super::{Function, Name, Work, agents::agent_for, shares::is_shared};
 use crate::command::{AgentRoutes, SessionKey};
 
 /// The queues that may have a step for a free worker.
@@ -49,7 +49,7 @@ impl OpenQueues {
         self.built_in.clear();
         self.crowded.clear();
         self.queues.retain(|queue| !queue.is_built_in());
-        for queue in queues.filter(|queue| queue.is_built_in()) {
+        for queue in queues.filter(|queue| !matches!(queue.name, Name::Function(_))) {
             self.open(queue.clone());
         }
     }
@@ -91,14 +91,15 @@ impl Work {
                 self.open.queues.extend(queues);
             } else if served.is_built_in() {
                 self.open.open_crowded();
-            } else if function.is_empty() || is_everywhere {
+            } else if function.is_empty() || is_everywhere || is_shared(served) {
+                // Python code with connections has further queues, after those of all functions.
                 let first = Function {
                     environment: Arc::default(),
                     ..served.clone()
                 };
                 let is_of_function = |queue: &&Function| {
                     (queue.tenant, &queue.component) == (served.tenant, &served.component)
-                        && (function.is_empty() || queue.name == served.name)
+                        && (function.is_empty() || is_shared(served) || queue.name == served.name)
                 };
                 let later = self.queues.range(first..).map(|(queue, _)| queue);
                 let queues = later.take_while(is_of_function);

@@ -20,7 +20,7 @@ use std::{
 use tidemill_flow::python::COMPONENT;
 use tidemill_rows::table::{LeaseRow, QueueRow};
 use tidemill_types::{
-    FlowId, StepId, TenantId, environment,
+    FlowId, StepId, TenantId,
     sharing::{HELD_PER_FREE, may_have},
 };
 
@@ -92,13 +92,6 @@ pub(super) fn is_shared(function: &Function) -> bool {
 }
 
 impl Session {
-    /// Returns true if steps in several queues may wait for a share of this worker.
-    fn serves_all_environments(&self) -> bool {
-        self.serves
-            .first()
-            .is_some_and(|served| *served.environment == *environment::ALL)
-    }
-
     /// Returns true if the step may run at this worker, which can accept one.
     fn has_place_for(&self, row: &QueueRow) -> bool {
         let free = self.limit.saturating_sub(self.held);
@@ -114,8 +107,9 @@ impl Work {
         function: &Function,
         held: &HeldSteps,
     ) -> Option<((StepId, QueueRow), SessionKey)> {
+        let servers = self.servers_of(function);
         let queue = self.queues.get_mut(function)?;
-        for served in function.served_as() {
+        for served in servers {
             let Some(turns) = self.served_by.get_mut(&served) else {
                 continue;
             };
@@ -159,13 +153,8 @@ impl Work {
         if let Some(session) = self.sessions.get_mut(&key) {
             session.shared.give_back(row);
         }
-        if self
-            .sessions
-            .get(&key)
-            .is_some_and(Session::serves_all_environments)
-        {
-            self.open_queues_of(key);
-        }
+        // Steps in several queues may wait for a share of this worker.
+        self.open_queues_of(key);
         self.open_again(queue);
     }
 }

@@ -1,4 +1,4 @@
-//! Passes the completion of a machine to its leader. A machine may report only what an `http` step can return.
+//! Passes the completion of a machine to its leader. A machine may report only what an `http` step or Python code can return.
 
 use std::sync::{Arc, PoisonError};
 
@@ -84,12 +84,13 @@ fn bounded(sent: AgentCompletion, pause_ms_max: u64) -> SessionCompletion {
         mut place,
         request,
         protection,
+        is_code,
         ..
     } = sent;
     let Completion {
         task_id,
         mut outcome,
-        ..
+        log,
     } = completion.unwrap_or_default();
     let served = match &mut outcome {
         Some(Outcome::Success(success)) => {
@@ -98,10 +99,10 @@ fn bounded(sent: AgentCompletion, pause_ms_max: u64) -> SessionCompletion {
                 message: output.message,
                 ..OutputMessage::default()
             });
-            *success = Success {
-                messages: messages.collect(),
-                ..Success::default()
-            };
+            if !is_code {
+                *success = Success::default();
+            }
+            success.messages = messages.collect();
             if place.is_empty() {
                 ServedOutcome::Unspecified
             } else {
@@ -112,8 +113,8 @@ fn bounded(sent: AgentCompletion, pause_ms_max: u64) -> SessionCompletion {
             rebound.after_ms = rebound.after_ms.min(pause_ms_max);
             ServedOutcome::NotBegun
         }
-        Some(Outcome::Rebound(_)) => ServedOutcome::Throttled,
-        Some(Outcome::Error(_)) | None => ServedOutcome::Unspecified,
+        Some(Outcome::Rebound(_)) if !is_code => ServedOutcome::Throttled,
+        _ => ServedOutcome::Unspecified,
     };
     truncate(&mut reason, ERROR_MESSAGE_BYTES_MAX);
     // The leader rejects a place that is one byte too long.
@@ -126,7 +127,7 @@ fn bounded(sent: AgentCompletion, pause_ms_max: u64) -> SessionCompletion {
         completion: Some(Completion {
             task_id,
             outcome,
-            ..Completion::default()
+            log: if is_code { log } else { String::new() },
         }),
         served: served.into(),
         place,

@@ -2,10 +2,11 @@
 //! the current ones.
 
 use tidemill_access::secrets::{CredentialsError, UNREADABLE};
+use tidemill_flow::python;
 use tidemill_http_step::wire;
 use tidemill_proto::{
     convert,
-    v1::{AgentConnection, AgentTask},
+    v1::{AgentConnection, AgentTask, Task},
 };
 use tokio::time::sleep;
 
@@ -13,13 +14,19 @@ use super::Line;
 use crate::{
     agents::{MOVED_PAUSE, for_machine},
     http_steps::{authentication, unusable},
-    work::{session::ReceivedTask, window::OnWay},
+    work::{
+        credentials::{add_settings, fail},
+        session::ReceivedTask,
+        window::OnWay,
+    },
 };
 
 pub(super) enum Prepared {
     Task(Box<AgentTask>, OnWay),
     /// The task with this id must go back to its leader.
     ForOthers(String),
+    /// The task has failed, and its leader knows it.
+    Failed,
 }
 
 impl Line {
@@ -41,6 +48,9 @@ impl Line {
             on_way,
             ..
         } = received;
+        if task.component == python::COMPONENT {
+            return self.prepare_code(task, &name, on_way).await;
+        }
         let (connection, error) = match self.connection(&name).await {
             Ok(Some(connection)) => (connection, None),
             Err(error) if self.is_own(&name) && !self.is_for_others(&error, task.may_have_run) => (
@@ -80,6 +90,31 @@ impl Line {
             machines: agent.map_or(1, |agent| {
                 u32::try_from(agent.machines.len()).unwrap_or(u32::MAX)
             }),
+        };
+        Prepared::Task(Box::new(task), on_way)
+    }
+
+    /// Adds its settings to a task with Python code. It gets nothing of its connection, which only names the place: using a
+    /// connection does not include reading its secrets.
+    async fn prepare_code(&self, mut task: Task, connection: &str, on_way: OnWay) -> Prepared {
+        let (node, tenant) = (&self.node, self.machine.scope.tenant);
+        let added = match node.credentials(tenant, connection) {
+            Ok(found) if found.connection.agent == self.machine.agent => {
+                add_settings(node, tenant, &mut task)
+            }
+            Err(error) if self.is_own(connection) => Err(error),
+            _ => {
+                sleep(MOVED_PAUSE).await;
+                return Prepared::ForOthers(task.id);
+            }
+        };
+        if let Err(error) = added {
+            fail(node, &self.hub, &self.connected.session, task, error).await;
+            return Prepared::Failed;
+        }
+        let task = AgentTask {
+            task: Some(task),
+            ..AgentTask::default()
         };
         Prepared::Task(Box::new(task), on_way)
     }

@@ -75,6 +75,7 @@ fn table(agents: &[AgentState]) -> Table {
         for (at, state) in machines.iter().enumerate() {
             let machine = state.machine.clone().unwrap_or_default();
             let connected = match (state.connected, &state.machine) {
+                (true, _) if state.runs_code => Cell::styled("connected, runs code", Style::Green),
                 (true, _) => Cell::styled("connected", Style::Green),
                 (false, Some(_)) => {
                     Cell::styled(absent_since(machine.seen_at.as_ref()), Style::Red)
@@ -127,6 +128,7 @@ fn machine(state: &MachineState) -> Value {
     json!({
         "name": machine.name,
         "connected": state.connected,
+        "runs_code": state.runs_code,
         "running_steps": state.running_steps,
         "joined_at": optional(machine.joined_at.as_ref()),
         "seen_at": optional(machine.seen_at.as_ref()),

@@ -35,6 +35,7 @@ Examples:
   tidemill code push signup.py                             prints the address that calls the code
   tidemill code push signup.py --settings production.toml
   tidemill code push report.py --schedule '0 6 * * 1-5'    cron, in UTC
+  tidemill code push stock.py --connection erp             runs at the agent of this connection
 
 The file has a function `workflow(_request, settings)`, which handles requests, or `workflow(settings)`. The command
 loads the file on this machine before it sends anything. The same file again changes nothing.")]
@@ -56,6 +57,9 @@ pub struct Push {
     /// Id of the flow node that gets the code, if several run Python code.
     #[arg(long, value_name = "ID")]
     node: Option<String>,
+    /// Run the code at the agent of this connection. Later pushes keep the place; '' lets the nodes run the code again.
+    #[arg(long, value_name = "NAME")]
+    connection: Option<String>,
     /// Publish the code, but do not start it.
     #[arg(long)]
     no_start: bool,
@@ -97,6 +101,7 @@ impl Push {
             settings: settings.iter().map(setting).collect(),
             owners: self.owners,
             no_start: self.no_start,
+            connection: self.connection,
             ..PushCodeRequest::default()
         };
 

@@ -1,0 +1,105 @@
+//! Runs Python code on this machine, if its owner allows it. The code is confined like that on a node.
+
+use std::time::Duration;
+
+use tidemill_proto::v1::{
+    AgentCompletion, Completion, GetMachineCodeRequest, Rebound, Task, completion::Outcome,
+};
+use tidemill_python::{EnvironmentOptions, Sandbox};
+use tidemill_python_step::{NoCode, Runner};
+use tidemill_sdk::worker::run_handler;
+use tokio::{sync::Semaphore, time::sleep};
+
+use crate::{
+    AgentError, Folder,
+    folder::{CodeSettings, PYTHON},
+    site::Machine,
+};
+
+/// This program. The link is right even after somebody has replaced the file.
+const PROGRAM: &str = "/proc/self/exe";
+/// Free space on the disk that the owner of the machine needs.
+const KEEP_FREE_BYTES: u64 = 256 * 1024 * 1024;
+/// Pause after the cluster has not sent the code of a task.
+const ASK_AGAIN: Duration = Duration::from_secs(1);
+
+pub(crate) struct Code {
+    runner: Runner,
+    /// The leaders have shared the steps between flows. They wait here in the order of their arrival.
+    places: Semaphore,
+    /// The version of Python and what the sandbox enforces, for people.
+    pub about: String,
+}
+
+impl Code {
+    /// Checks that Python and the sandbox work. The runs are killed when `machine` shuts down.
+    pub async fn start(
+        folder: &Folder,
+        settings: CodeSettings,
+        machine: &Machine,
+    ) -> Result<Self, AgentError> {
+        let packages = folder.path().join(PYTHON);
+        let packages =
+            std::fs::create_dir_all(&packages).and_then(|()| std::path::absolute(packages));
+        let sandbox = Sandbox {
+            launcher: Some(PROGRAM.into()),
+            is_optional: settings.insecure_no_sandbox,
+        };
+        let packages = packages.map_err(|error| folder.error(PYTHON, error))?;
+        let options = EnvironmentOptions {
+            keep_free: KEEP_FREE_BYTES,
+            ..EnvironmentOptions::from_variables(packages, sandbox)
+        };
+        let started = Runner::start(options, machine.shutdown.clone()).await;
+        let (runner, loaded) =
+            started.map_err(|failure| AgentError(format!("code: {}", failure.message)))?;
+        Ok(Self {
+            runner,
+            places: Semaphore::new(settings.concurrency),
+            about: format!("Python {}; sandbox: {}", loaded.python, loaded.sandbox),
+        })
+    }
+
+    /// Runs an attempt, and returns its completion.
+    pub async fn run(&self, machine: &Machine, task: Task) -> AgentCompletion {
+        let place = machine.finishing.run_until_cancelled(self.places.acquire());
+        let Some(_place) = place.await else {
+            let completion = Completion {
+                task_id: task.id,
+                outcome: Some(Outcome::Rebound(Rebound::default())),
+                ..Completion::default()
+            };
+            return AgentCompletion {
+                completion: Some(completion),
+                not_begun: true,
+                ..AgentCompletion::default()
+            };
+        };
+        let request = GetMachineCodeRequest {
+            task_id: task.id.clone(),
+        };
+        // The lease outlasts a cut of the line, so the step waits here instead of beginning again.
+        let fields = async {
+            loop {
+                match machine.call(request.clone()).await {
+                    Ok(answer) => return Ok(answer.fields),
+                    Err(status)
+                        if matches!(
+                            status.code(),
+                            tonic::Code::InvalidArgument | tonic::Code::NotFound
+                        ) =>
+                    {
+                        return Err(NoCode::Rejected(status.message().to_owned()));
+                    }
+                    Err(_) => sleep(ASK_AGAIN).await,
+                }
+            }
+        };
+        let handler = |task| async move { self.runner.run(&task, fields).await };
+        AgentCompletion {
+            completion: Some(run_handler(task, handler).await),
+            is_code: true,
+            ..AgentCompletion::default()
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! Python code at agents. The nodes of these tests run no code themselves.
+
+use tidemill_tests::CliOutput;
+
+use super::*;
+
+/// Posts its order to the API, and counts its runs in a setting.
+const CODE: &str = r#"
+import json, urllib.request
+
+def workflow(_request, settings):
+    print("the key is", settings.get("key"))
+    body = json.dumps({"n": _request["n"]}).encode()
+    urllib.request.build_opener(urllib.request.ProxyHandler({})).open(settings["api"], body)
+    try:
+        open(settings.get("file", "/none")).read()
+        can_read = True
+    except OSError:
+        can_read = False
+    if _request["n"] == 0:
+        settings["first"] = "done"
+    return {"can_read": can_read, "first": settings.get("first")}
+"#;
+
+impl Site {
+    /// Pushes [`CODE`] as the flow `stock`.
+    async fn push(&self, api: &Api, comment: &str, options: &[&str]) -> Result<CliOutput> {
+        let folder = tempfile::tempdir()?;
+        let (file, settings) = (
+            folder.path().join("stock.py"),
+            folder.path().join("settings.json"),
+        );
+        std::fs::write(&file, format!("{CODE}# {comment}\n"))?;
+        std::fs::write(&settings, json!({ "api": api.url }).to_string())?;
+        let (file, settings) = (file.display().to_string(), settings.display().to_string());
+        let args = [&["code", "push", &file, "--settings", &settings], options].concat();
+        self.cluster.cli().run(&args).await
+    }
+
+    async fn count_stock(&self, number: u64) -> Result<String> {
+        Ok(self
+            .client
+            .start("stock", &json!({ "n": number }))
+            .await?
+            .execution_id)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn code_runs_only_on_machines_whose_owner_allows_it() -> Result<()> {
+    let (api, _gate) = erp(true).await?;
+    let site = Site::start(1, &api, token()).await?;
+    let (cli, grpc) = (site.cluster.cli(), &site.cluster.node(1).grpc);
+    let pushed = site
+        .push(&api, "1", &["--connection", "erp"])
+        .await?
+        .success()?;
+    ensure!(
+        pushed.stderr.contains("nobody has tried the code"),
+        "{pushed}"
+    );
+    let _strict = site.join("warehouse", "strict", grpc).await?;
+    let refused = site.push(&api, "2", &[]).await?;
+    ensure!(
+        refused.code != 0 && refused.stderr.contains("`code = true`"),
+        "{refused}"
+    );
+    let first = site.count_stock(0).await?;
+    let steps = cli.run(&["execution", "steps", &first]).await?.success()?;
+    ensure!(
+        steps.stdout.contains("whose machines run no code"),
+        "{steps}"
+    );
+
+    let _office = site
+        .join_with("office", "pc", grpc, &["--allow-code"])
+        .await?;
+    let machine = site
+        .join_with("warehouse", "open", grpc, &["--allow-code"])
+        .await?;
+    let step = site.ended(&first).await?;
+    ensure!(
+        (step.state(), &*step.worker, step.attempt) == (StepState::Succeeded, "warehouse/open", 1),
+        "{step:?}\n{}",
+        machine.log()
+    );
+
+    // Later pushes keep the place. The code gets its settings, but not the token of the machine.
+    site.push(&api, "3", &[]).await?.success()?;
+    let file = format!("file={}", machine.file("token").display());
+    cli.run(&["code", "settings", "stock", &file])
+        .await?
+        .success()?;
+    let secret = "canary-of-the-code";
+    cli.run_with_input(&["code", "settings", "stock", "--secret", "key"], secret)
+        .await?
+        .success()?;
+    let step = site.ended(&site.count_stock(1).await?).await?;
+    let output: Value = serde_json::from_slice(
+        &step
+            .output
+            .first()
+            .with_context(|| format!("{step:?}"))?
+            .data,
+    )?;
+    ensure!(
+        output == json!({ "can_read": false, "first": "done" }),
+        "{output}"
+    );
+    let logs = cli.run(&["code", "logs", "stock"]).await?.success()?;
+    ensure!(logs.stdout.contains("the key is ***"), "{logs}");
+    ensure!(!machine.log().contains(secret) && orders(&api) == [0, 1]);
+    ensure!(
+        api.received()
+            .iter()
+            .all(|request| !request.headers.contains_key("authorization"))
+    );
+
+    // Without the connection, it needs a worker of the nodes.
+    let refused = site.push(&api, "4", &["--connection", ""]).await?;
+    ensure!(refused.stderr.contains("TM0107"), "{refused}");
+    site.cluster.verified_journal().await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn code_runs_once_when_the_line_is_cut_and_again_when_the_agent_is_killed() -> Result<()> {
+    let (api, gate) = erp(false).await?;
+    let site = Site::start(1, &api, token()).await?;
+    let line = Line::to(&site.cluster.node(1).grpc, false).await?;
+    let mut machine = site
+        .join_with("warehouse", "server-1", &line.address, &["--allow-code"])
+        .await?;
+    site.push(&api, "1", &["--connection", "erp"])
+        .await?
+        .success()?;
+    let cut = site.count_stock(1).await?;
+    await_orders(&api, 1).await?;
+    line.wire.send(Wire::Broken)?;
+    machine.await_log("has no connection").await?;
+    gate.send(true)?;
+    let waiting = site.count_stock(2).await?;
+    site.await_agent("the agent is absent", |agent| !agent.connected)
+        .await?;
+    line.wire.send(Wire::Whole)?;
+    site.all_succeed(&[cut, waiting]).await?;
+    ensure!(orders(&api) == [1, 2], "{:?}", orders(&api));
+
+    gate.send(false)?;
+    let killed = site.count_stock(3).await?;
+    await_orders(&api, 3).await?;
+    machine.signal(Signal::KILL)?;
+    machine.await_end().await?;
+    gate.send(true)?;
+    machine.run()?;
+    site.all_succeed(&[killed]).await?;
+    ensure!(orders(&api) == [1, 2, 3, 3], "{:?}", orders(&api));
+    Ok(())
+}
