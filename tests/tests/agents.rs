@@ -7,6 +7,8 @@ mod code;
 mod failures;
 #[path = "agents/site.rs"]
 mod site;
+#[path = "agents/upgrade.rs"]
+mod upgrade;
 
 use std::{fmt::Write as _, time::Duration};
 

@@ -3,8 +3,9 @@
 use std::{io::IsTerminal as _, path::PathBuf};
 
 use clap::{Args, Subcommand};
+use tokio_util::sync::CancellationToken;
 
-use crate::{AgentError, Folder, Invitation, check::check, join, run, stop_signal};
+use crate::{AgentError, Folder, Invitation, check::check, join, stop_signal, upgrade::launch};
 
 /// A command for the agent's machine.
 #[derive(Debug, Subcommand)]
@@ -36,6 +37,9 @@ pub struct Join {
     /// Let flows run Python code on this machine. The code can reach all addresses that the machine reaches.
     #[arg(long)]
     allow_code: bool,
+    /// Let `tidemill agent upgrade` replace the program on this machine by that of the cluster.
+    #[arg(long)]
+    allow_upgrades: bool,
     /// Only join, such as before you set up a service.
     #[arg(long)]
     no_run: bool,
@@ -83,8 +87,13 @@ impl Command {
                 if let Some(joined) = join(&folder, invitation).await? {
                     println!("{joined}");
                 }
-                if asked.allow_code {
-                    folder.switch_on("code")?;
+                for (key, is_on) in [
+                    ("code", asked.allow_code),
+                    ("upgrades", asked.allow_upgrades),
+                ] {
+                    if is_on {
+                        folder.switch_on(key)?;
+                    }
                 }
                 if asked.no_run {
                     return Ok(());
@@ -102,6 +111,15 @@ impl Command {
             .with_ansi(std::io::stderr().is_terminal())
             .with_target(false)
             .try_init();
-        run(&folder, stop).await
+        let stopping = CancellationToken::new();
+        let signal = async {
+            stop.await;
+            stopping.cancel();
+            std::future::pending().await
+        };
+        tokio::select! {
+            ended = launch(&folder, &stopping) => ended,
+            ended = signal => ended,
+        }
     }
 }

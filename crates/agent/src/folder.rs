@@ -56,6 +56,8 @@ struct Written {
     code_concurrency: Option<usize>,
     #[serde(default)]
     code_insecure_no_sandbox: bool,
+    #[serde(default)]
+    upgrades: bool,
 }
 
 /// The checked content of `agent.toml`.
@@ -70,6 +72,8 @@ pub(crate) struct Settings {
     pub renew_token_after: Duration,
     /// `None` if the machine runs no code.
     pub code: Option<CodeSettings>,
+    /// The cluster may replace the program.
+    pub upgrades: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -121,6 +125,7 @@ impl Settings {
             endpoints: endpoints.collect::<Result<_, _>>()?,
             allow: allow.collect::<Result<_, _>>()?,
             proxy: written.proxy,
+            upgrades: written.upgrades,
             code,
             websocket: written.websocket,
             renew_token_after: Duration::from_millis(renew.ms),

@@ -13,6 +13,7 @@ mod join;
 mod line;
 mod run;
 mod site;
+mod upgrade;
 
 use thiserror::Error;
 

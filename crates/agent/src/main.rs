@@ -25,7 +25,15 @@ fn main() -> ExitCode {
 
 #[tokio::main]
 async fn run() -> ExitCode {
-    match Cli::parse().command.run().await {
+    // The lines that `tidemill agent invite` prints, and the start after an upgrade, have this word first.
+    let args = std::env::args_os()
+        .enumerate()
+        .filter(|(at, word)| *at != 1 || word != "agent");
+    match Cli::parse_from(args.map(|(_, word)| word))
+        .command
+        .run()
+        .await
+    {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: {error}");

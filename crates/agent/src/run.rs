@@ -11,8 +11,8 @@ use sha2::{Digest as _, Sha256};
 use tidemill_proto::{
     convert::timestamp,
     v1::{
-        MachineHello, MachineWelcome, RenewMachineTokenRequest, RunAgentRequest, RunAgentResponse,
-        agent_service_client::AgentServiceClient,
+        AgentAnswer, MachineHello, MachineWelcome, RenewMachineTokenRequest, RunAgentRequest,
+        RunAgentResponse, agent_service_client::AgentServiceClient,
     },
 };
 use tidemill_types::{
@@ -37,6 +37,7 @@ use crate::{
     line::{Line, Trust, WAIT_MAX, call, signed},
     now,
     site::Machine,
+    upgrade::Upgrades,
 };
 
 /// Shortest and longest pause between two attempts to connect.
@@ -76,12 +77,31 @@ pub fn stop_signal() -> Result<impl Future<Output = ()> + Send, AgentError> {
     })
 }
 
-/// Runs the agent until `stop` ends, and then until its steps have ended and their results have arrived.
+/// Runs the agent inside another program, which cannot be upgraded. Runs until `stop` ends, and then until the steps have ended and
+/// their results have arrived.
 ///
 /// # Errors
 /// The machine has not joined, was removed, or is a copy of another one. Or it has stopped with results that have not arrived.
 pub async fn run(folder: &Folder, stop: impl Future<Output = ()>) -> Result<(), AgentError> {
+    run_once(folder, stop, false).await.map(|_| ())
+}
+
+/// Why the agent has ended. It has no steps any more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ended {
+    Stopped,
+    /// Another program must continue.
+    ForUpgrade,
+}
+
+/// Does the same as [`run`]. If `can_upgrade` is true, it also ends when a new program is ready.
+pub(crate) async fn run_once(
+    folder: &Folder,
+    stop: impl Future<Output = ()>,
+    can_upgrade: bool,
+) -> Result<Ended, AgentError> {
     let (settings, token) = folder.joined()?;
+    let upgrades = Upgrades::new(folder, can_upgrade && settings.upgrades);
     let (mut machine, mut last_error) = (Machine::new(settings.allow.clone()), String::new());
     if let Some(code) = settings.code {
         match crate::code::Code::start(folder, code, &machine).await {
@@ -95,6 +115,7 @@ pub async fn run(folder: &Folder, stop: impl Future<Output = ()>) -> Result<(), 
     let machine = Arc::new(machine);
     let mut agent = Agent {
         folder,
+        upgrades: &upgrades,
         line: Line::new(&settings, Trust::of(folder)?),
         settings,
         token,
@@ -115,6 +136,7 @@ pub async fn run(folder: &Folder, stop: impl Future<Output = ()>) -> Result<(), 
     };
     tokio::select! {
         ended = agent.connect_again_and_again() => return ended,
+        never = upgrades.run(&machine) => match never {},
         () = give_up => {}
     }
     let lost = agent.tasks.holds().len();
@@ -125,6 +147,7 @@ pub async fn run(folder: &Folder, stop: impl Future<Output = ()>) -> Result<(), 
 
 struct Agent<'a> {
     folder: &'a Folder,
+    upgrades: &'a Upgrades,
     settings: Settings,
     line: Line,
     token: TokenText,
@@ -149,12 +172,12 @@ struct Stream {
 enum Left {
     /// It needs a new one.
     ForAnother,
-    /// It stops, and has nothing more to report.
+    /// It stops or is upgraded, and has nothing more to report.
     ForGood,
 }
 
 impl Agent<'_> {
-    async fn connect_again_and_again(&mut self) -> Result<(), AgentError> {
+    async fn connect_again_and_again(&mut self) -> Result<Ended, AgentError> {
         let (begun, finishing) = (Instant::now(), self.finishing.clone());
         let (mut turn, mut pause) = (0, PAUSE_MIN);
         let mut logged = String::new();
@@ -170,13 +193,15 @@ impl Agent<'_> {
                     let MachineWelcome { agent, machine, .. } = &stream.welcome;
                     tracing::info!(agent, machine, %endpoint, "the agent is connected");
                     (self.has_connected, self.last_error, logged) = (true, String::new(), String::new());
+                    self.upgrades.confirm()?;
                     let opened_at = Instant::now();
                     let machine = self.tasks.machine();
                     machine.line.send_replace(Some((stream.channel.clone(), self.token.clone())));
                     let left = self.serve(stream, is_last).await;
                     machine.line.send_replace(None);
                     let status = match left {
-                        Ok(Left::ForGood) => return Ok(()),
+                        Ok(Left::ForGood) if is_last => return Ok(Ended::Stopped),
+                        Ok(Left::ForGood) => return self.upgrades.hand_over().map(|()| Ended::ForUpgrade),
                         Ok(Left::ForAnother) => continue,
                         Err(status) if status.code() == Code::Unauthenticated => return self.removed(),
                         Err(status) => status,
@@ -187,7 +212,7 @@ impl Agent<'_> {
                     self.last_error = format!("the line to the cluster broke: {}", status.message());
                     self.last_error.clone()
                 }
-                Err(_) if is_last && self.tasks.is_empty() => return Ok(()),
+                Err(_) if is_last && self.tasks.is_empty() => return Ok(Ended::Stopped),
                 Err(status) if status.code() == Code::AlreadyExists && !self.has_connected && begun.elapsed() > COPY_AFTER => return Err(status.into()),
                 // The cluster may have been restored from an old backup, or the address may lead to another one. So the token stays.
                 Err(status) if status.code() == Code::Unauthenticated => "the cluster does not know this machine: if it was removed, join it with a new invitation".to_owned(),
@@ -207,7 +232,7 @@ impl Agent<'_> {
     }
 
     /// Handles the end of the token, which the node of an open stream has reported.
-    fn removed(&self) -> Result<(), AgentError> {
+    fn removed(&self) -> Result<Ended, AgentError> {
         self.folder.delete(TOKEN)?;
         // There may be no packages.
         let _ = std::fs::remove_dir_all(self.folder.path().join(PYTHON));
@@ -267,7 +292,10 @@ impl Agent<'_> {
             mut incoming,
             welcome,
         } = stream;
-        self.tasks.begin_stream(!is_last);
+        let mut draining = self.upgrades.draining.subscribe();
+        let is_draining = *draining.borrow_and_update();
+        let is_leaving = is_last || is_draining;
+        self.tasks.begin_stream(!is_leaving);
         let mut answering = JoinSet::new();
         let mut answers = Vec::new();
         let mut ticks = interval(TICK);
@@ -280,7 +308,8 @@ impl Agent<'_> {
             self.settings.renew_token_after
         ));
         loop {
-            if is_last && self.tasks.is_empty() {
+            let has_answered = answering.is_empty() && answers.is_empty();
+            if is_leaving && self.tasks.is_empty() && has_answered {
                 return Ok(Left::ForGood);
             }
             let has_news = self.tasks.has_news() || !answers.is_empty();
@@ -288,6 +317,11 @@ impl Agent<'_> {
                 message = incoming.message() => {
                     let mut message = message?.ok_or_else(|| Status::unavailable("the node has ended the stream"))?;
                     for request in std::mem::take(&mut message.requests) {
+                        if !request.upgrade.is_empty() {
+                            let upgrade = Some(self.upgrades.answer(request.upgrade));
+                            answers.push(AgentAnswer { id: request.id, upgrade, ..AgentAnswer::default() });
+                            continue;
+                        }
                         let machine = self.tasks.machine();
                         answering.spawn(async move { machine.answer(request).await });
                     }
@@ -301,7 +335,8 @@ impl Agent<'_> {
                 }
                 _ = ticks.tick() => self.tasks.tick(),
                 // Tasks may be on their way. The next stream tells the cluster that they have not arrived.
-                () = self.finishing.cancelled(), if !is_last && answering.is_empty() && answers.is_empty() => return Ok(Left::ForAnother),
+                () = self.finishing.cancelled(), if !is_last && has_answered => return Ok(Left::ForAnother),
+                _ = draining.wait_for(|now| *now != is_draining), if has_answered => return Ok(Left::ForAnother),
                 token = &mut renewal => {
                     self.token = token;
                     return Ok(Left::ForAnother);

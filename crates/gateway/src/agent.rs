@@ -1,6 +1,7 @@
 //! `AgentService`: the calls of people about agents, and the calls of their machines.
 
 mod list;
+mod upgrade;
 
 use std::sync::Arc;
 
@@ -37,6 +38,7 @@ use tidemill_types::{
 use tonic::{Request, Response, Status, Streaming};
 
 pub use self::list::note_absent_agents;
+pub(crate) use self::upgrade::Programs;
 use crate::{Caller, GatewayState, Handle, parts};
 
 /// Maximum size of a request. Each has a few names and hashes.

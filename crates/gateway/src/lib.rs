@@ -83,6 +83,7 @@ pub struct GatewayState {
     pub nodes: execution::NodeNames,
     pub rejections: execution::RejectionCache,
     flows: flow::FlowNames,
+    programs: agent::Programs,
     /// Turns to read many rows.
     pub lists: Turns,
     /// Turns to evaluate expressions, and to parse and validate documents.
@@ -100,6 +101,7 @@ impl GatewayState {
             nodes: execution::NodeNames::default(),
             rejections: execution::RejectionCache::default(),
             flows: flow::FlowNames::default(),
+            programs: agent::Programs::default(),
             lists: Turns::new(LISTS_READ_AT_ONCE_MAX),
             computing: Turns::new(COMPUTED_AT_ONCE_MAX),
             waiting: places(WAITING_CALLS_MAX),
@@ -169,7 +171,9 @@ pub fn public_calls(
         .unary::<ListAgentsRequest>(gateway)
         .unary::<InviteMachineRequest>(gateway)
         .unary::<RemoveMachineRequest>(gateway)
+        .unary::<UpgradeMachineRequest>(gateway)
         .unary::<GetAuthorityRequest>(gateway)
+        .unary::<GetProgramRequest>(gateway)
         .unary::<JoinAgentRequest>(gateway)
         .unary::<GetMachineRequest>(gateway)
         .unary::<GetMachineCodeRequest>(gateway)

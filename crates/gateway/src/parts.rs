@@ -215,3 +215,20 @@ pub(super) async fn record_backup(caller: &Caller) -> Result<(), Status> {
     answer(&with(caller, RecordEventRequest::PERMISSION), event).await?;
     Ok(())
 }
+
+/// Records in the journal that the caller upgrades a machine. A repeated request adds no record.
+pub(super) async fn record_upgrade(
+    caller: &Caller,
+    agent: &str,
+    machine: &str,
+    request_id: &str,
+) -> Result<(), Status> {
+    let event = RecordEventRequest {
+        name: "agent.upgrade_requested".into(),
+        service: "tidemill".into(),
+        payload: json!({ "agent": agent, "machine": machine }).to_string(),
+        request_id: request_id.to_owned(),
+    };
+    answer(&with(caller, RecordEventRequest::PERMISSION), event).await?;
+    Ok(())
+}

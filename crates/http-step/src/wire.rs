@@ -94,6 +94,7 @@ pub fn agent_request(request: &Request) -> AgentRequest {
     AgentRequest {
         id: 0,
         connection: None,
+        upgrade: String::new(),
         method: request.method.to_string(),
         url: request.url.to_string(),
         shown_path: request.shown_path.clone(),

@@ -28,7 +28,7 @@ use tidemill_types::{PartitionId, TenantId};
 use tonic::{Request, Response, Status};
 
 pub(crate) use self::relay::{Asked, relays};
-pub use self::relay::{Machines, Relay};
+pub use self::relay::{Machines, Relay, ask_machine};
 use crate::{Node, PeerService};
 
 /// Code of steps that cannot use their connection, because it has an agent.

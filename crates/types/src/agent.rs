@@ -29,6 +29,12 @@ pub fn is_machine_name(name: &str) -> bool {
     (1..=MACHINE_NAME_CHARS_MAX).contains(&name.len()) && name.bytes().all(is_allowed)
 }
 
+/// Returns the processor and the operating system that this program is built for, such as `x86_64-linux`.
+#[must_use]
+pub fn platform() -> String {
+    format!("{}-{}", std::env::consts::ARCH, std::env::consts::OS)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

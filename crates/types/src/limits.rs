@@ -625,6 +625,12 @@ pub const MACHINE_STEPS_MAX: u32 = 100;
 pub const MACHINE_REQUESTS_MAX: usize = 16;
 /// Duration of the leases of a machine: 15 minutes. They last longer while no machine of the agent is connected.
 pub const MACHINE_LEASE_MS: u32 = 15 * 60 * 1_000;
+/// Size of the program that a machine downloads for an upgrade.
+pub const MACHINE_PROGRAM_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+/// Time in which the new program of a machine must connect. After it, the former one returns: 2 minutes.
+pub const MACHINE_UPGRADE_TRIAL_MS: u64 = 2 * 60 * 1_000;
+/// Time for which an upgrade waits for the running steps of a machine: 10 minutes.
+pub const MACHINE_UPGRADE_DRAIN_MS: u64 = 10 * 60 * 1_000;
 /// Minimum time between two renewals of the token of a machine.
 pub const MACHINE_TOKEN_AGE_MS_MIN: u64 = 5_000;
 

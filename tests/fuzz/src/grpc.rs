@@ -88,6 +88,7 @@ pub const REQUESTS: &[(&str, Read)] = &{
         DeployFlowRequest
         ListAgentsRequest InviteMachineRequest RemoveMachineRequest GetAuthorityRequest JoinAgentRequest
         GetMachineRequest GetMachineCodeRequest RenewMachineTokenRequest RunAgentRequest AgentRequest
+        UpgradeMachineRequest GetProgramRequest
     );
     let mut all = [checked[0]; 3 + REST.len()];
     let mut at = 0;

@@ -45,7 +45,7 @@ async fn token_of_a_machine_works_only_for_the_methods_of_machines() -> Result<(
         })
         .collect();
     ensure!(
-        of_machines.len() == 4,
+        of_machines.len() == 5,
         "think about what a new method of machines may show"
     );
     for channel in &channels {

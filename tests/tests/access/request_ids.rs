@@ -13,7 +13,9 @@ use tidemill_sdk::api::{
 use super::{tenants::calling, *};
 
 /// Methods with a field `request_id` that this test does not call.
-const OTHERS: [&str; 7] = [
+const OTHERS: [&str; 8] = [
+    // It needs machines, and stores its id with `RecordEvent`.
+    "UpgradeMachine",
     // Each request has its own answer.
     "AuthorizeConnection",
     "InviteMachine",

@@ -18,7 +18,7 @@ use tidemill_sdk::api::{
     PollTasksRequest, PreviewScheduleRequest, PushCodeRequest, RedriveExecutionRequest,
     RemoveMachineRequest, Renewal, ResumeScheduleRequest, Role, SetPasswordRequest,
     StartExecutionsRequest, StartTrialRequest, StopFlowRequest, Success, Tenant,
-    TestConnectionRequest, WaitExecutionRequest, completion,
+    TestConnectionRequest, UpgradeMachineRequest, WaitExecutionRequest, completion,
 };
 use tidemill_types::{ExecutionId, FlowId, SHORT_ID_BYTES, StepId, TaskId, limits::LEASE_MS_MAX};
 
@@ -41,6 +41,7 @@ const NAMELESS: &[&str] = &[
     "GetMachine",
     // Only machines call it, and it answers as `GetTaskFields` does.
     "GetMachineCode",
+    "GetProgram",
     "GetStatus",
     // Its invitation decides the tenant.
     "JoinAgent",
@@ -165,6 +166,7 @@ pub(super) fn naming(x: &str) -> Vec<Call> {
         calling::<ListAgentsRequest>(json!({ "name": x })),
         calling::<InviteMachineRequest>(json!({ "agent": x })),
         calling::<RemoveMachineRequest>(json!({ "agent": x, "machine": x })),
+        calling::<UpgradeMachineRequest>(json!({ "agent": x, "machine": x })),
         calling::<AuthorizeConnectionRequest>(json!({ "name": x })),
         calling::<ApplyResourceRequest>(
             json!({ "resource": { "name": "eve", "user": { "grants": grants } } }),

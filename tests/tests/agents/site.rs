@@ -7,7 +7,7 @@ use tidemill_sdk::{
     MessageJson as _,
     api::{AgentState, ListAgentsRequest, ListStepsRequest, Message, StartExecutionRequest},
 };
-use tidemill_tests::{Cli, within};
+use tidemill_tests::{Cli, ClusterBuilder, within};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional},
     net::{TcpListener, TcpStream},
@@ -20,6 +20,8 @@ use super::*;
 pub const KEY: &str = "0101010101010101010101010101010101010101010101010101010101010101";
 /// Much longer than any test needs.
 pub const PATIENCE: Duration = Duration::from_secs(120);
+/// If this variable names a program, the machines run it. So these tests can try two releases, or Windows in Wine.
+const AGENT_BIN: &str = "TIDEMILL_TEST_AGENT_BIN";
 const FLOW: &str = "name: order
 graph:
   nodes:
@@ -120,7 +122,9 @@ impl Machine {
     }
 
     pub fn command(&self, args: &[&str]) -> tokio::process::Command {
-        let mut command = self.cli.command(args);
+        let other = std::env::var_os(AGENT_BIN).filter(|_| args[0] == "agent");
+        let other = other.map(|program| Cli::new(program.into(), Vec::new()));
+        let mut command = other.as_ref().unwrap_or(&self.cli).command(args);
         command
             .env("TIDEMILL_AGENT_FOLDER", self.place.path())
             .env("NO_PROXY", "")
@@ -180,10 +184,12 @@ pub struct Site {
 impl Site {
     /// Starts nodes with the agent, its connection `erp` to an API, and the flow `order`, which posts its message there.
     pub async fn start(nodes: usize, api: &Api, auth: Value) -> Result<Self> {
-        let cluster = Cluster::builder(nodes)
-            .variable("TIDEMILL_SECRETS_KEY", KEY)
-            .start()
-            .await?;
+        Self::start_with(Cluster::builder(nodes), api, auth).await
+    }
+
+    /// Does the same with these nodes.
+    pub async fn start_with(nodes: ClusterBuilder, api: &Api, auth: Value) -> Result<Self> {
+        let cluster = nodes.variable("TIDEMILL_SECRETS_KEY", KEY).start().await?;
         let site = Self {
             client: cluster.client().await?,
             cluster,

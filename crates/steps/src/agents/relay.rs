@@ -70,6 +70,39 @@ enum Way {
     Absent,
 }
 
+impl Way {
+    /// Sends a request to the machine, and waits for the answer.
+    async fn ask(&self, agent: &str, sent: AgentRequest) -> AgentAnswer {
+        match self {
+            Self::Here(stream) => ask(Some(stream), sent).await,
+            Self::Peer {
+                channel,
+                tenant,
+                machine,
+            } => {
+                let wait = Duration::from_millis(sent.timeout_ms) + 2 * WAY_MAX;
+                let mut peer = AgentPeerServiceClient::new(channel.clone());
+                let sent = SendRequestRequest {
+                    tenant: tenant.0,
+                    machine: *machine,
+                    request: Some(sent),
+                };
+                match timeout(wait, peer.send_request(sent)).await {
+                    Ok(Ok(answer)) => answer.into_inner(),
+                    _ => failed(
+                        Stage::Sent,
+                        "the node of the agent's machine has not answered",
+                    ),
+                }
+            }
+            Self::Absent => failed(
+                Stage::Connect,
+                &format!("no machine of the agent {agent:?} is connected"),
+            ),
+        }
+    }
+}
+
 /// Sends the requests of one connection from one machine.
 pub struct Relay {
     /// Name of the machine.
@@ -108,32 +141,7 @@ impl Relay {
             connection: Some(connection),
             ..wire::agent_request(request)
         };
-        let answer = match &self.way {
-            Way::Here(stream) => ask(Some(stream), sent).await,
-            Way::Peer {
-                channel,
-                tenant,
-                machine,
-            } => {
-                let mut peer = AgentPeerServiceClient::new(channel.clone());
-                let sent = SendRequestRequest {
-                    tenant: tenant.0,
-                    machine: *machine,
-                    request: Some(sent),
-                };
-                match timeout(request.timeout + 2 * WAY_MAX, peer.send_request(sent)).await {
-                    Ok(Ok(answer)) => answer.into_inner(),
-                    _ => failed(
-                        Stage::Sent,
-                        "the node of the agent's machine has not answered",
-                    ),
-                }
-            }
-            Way::Absent => failed(
-                Stage::Connect,
-                &format!("no machine of the agent {:?} is connected", self.agent),
-            ),
-        };
+        let answer = self.way.ask(&self.agent, sent).await;
         wire::answer(answer, request.url.clone())
     }
 }
@@ -177,7 +185,32 @@ pub(crate) async fn relays(
     }
     // A node that cannot read the agent reaches none of its machines.
     let machines = stored(node, tenant, agent).unwrap_or_default().machines;
-    let ids = machines.iter().map(|machine| machine.id);
+    let ids: Vec<u64> = machines.iter().map(|machine| machine.id).collect();
+    let ways = ways(node, tenant, &ids).await;
+    let relays = machines.into_iter().zip(ways).map(|(machine, way)| Relay {
+        way,
+        machine: machine.name,
+        agent: agent.clone(),
+        connection: for_machine(name, found),
+    });
+    relays.collect()
+}
+
+/// Passes a request to one machine of an agent, and returns its answer.
+pub async fn ask_machine(
+    node: &Node,
+    tenant: TenantId,
+    agent: &str,
+    machine: u64,
+    request: AgentRequest,
+) -> AgentAnswer {
+    let way = ways(node, tenant, &[machine]).await.pop();
+    way.unwrap_or(Way::Absent).ask(agent, request).await
+}
+
+/// Finds the streams of these machines.
+async fn ways(node: &Node, tenant: TenantId, machines: &[u64]) -> Vec<Way> {
+    let ids = machines.iter().copied();
     let elsewhere = ids.filter(|id| node.machines.get(tenant, *id).is_none());
     let request = &FindMachinesRequest {
         tenant: tenant.0,
@@ -205,11 +238,5 @@ pub(crate) async fn relays(
             (None, None) => Way::Absent,
         }
     };
-    let relays = machines.into_iter().map(|machine| Relay {
-        way: way(machine.id),
-        machine: machine.name,
-        agent: agent.clone(),
-        connection: for_machine(name, found),
-    });
-    relays.collect()
+    machines.iter().copied().map(way).collect()
 }

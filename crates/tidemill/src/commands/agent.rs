@@ -9,6 +9,7 @@ use crate::{context::Context, failure::Failure};
 
 pub mod invite;
 mod list;
+mod upgrade;
 
 #[derive(Debug, Subcommand)]
 pub enum Agent {
@@ -17,12 +18,7 @@ pub enum Agent {
     OnMachine(tidemill_agent::commands::Command),
     List(list::List),
     Remove(Remove),
-    /// Not in this release.
-    #[command(hide = true)]
-    Upgrade {
-        /// Name of the agent.
-        agent: Option<String>,
-    },
+    Upgrade(upgrade::Upgrade),
 }
 
 /// End the token of a machine, or delete an agent that no connection uses.
@@ -45,13 +41,7 @@ impl Agent {
             Self::OnMachine(command) => command.run().await.map_err(failure),
             Self::List(command) => command.run(context).await,
             Self::Remove(command) => command.run(context).await,
-            Self::Upgrade { .. } => {
-                let failure = Failure::failed(
-                    "AGENT",
-                    "this release cannot upgrade agents over their connection",
-                );
-                Err(failure.hint("replace the program on each machine, and start it again"))
-            }
+            Self::Upgrade(command) => command.run(context).await,
         }
     }
 }
