@@ -24,7 +24,7 @@ use tidemill_types::{
 pub(crate) use self::tokens::keeps_tokens;
 pub use self::tokens::uses_tokens;
 use super::{Change, Problems, Reference, Resource, seal_of};
-use crate::{DecideError, Rejection};
+use crate::{DecideError, Rejection, owners::require_in};
 
 /// The permission to allow private networks. Only operators of the cluster have it.
 const ALLOW_NETWORKS: &str = "cluster.write";
@@ -208,8 +208,14 @@ impl Resource for Connection {
             return Err(Rejection::InvalidDocument(problems.0).into());
         }
         let were_allowed = change.before.is_some_and(|before| {
-            targets(before) == targets(connection) && before.networks == connection.networks
+            targets(before) == targets(connection)
+                && (&before.networks, &before.agent) == (&connection.networks, &connection.agent)
         });
+        if !were_allowed && !connection.agent.is_empty() {
+            // Otherwise, a developer in `staging` could reach all systems behind the agent of production.
+            let environment = change.resources.environment_of(&connection.agent)?;
+            require_in(change.scope, Self::WRITE, environment)?;
+        }
         let can_allow = change.scope.has(ALLOW_NETWORKS);
         if connection.networks.is_empty() || were_allowed || can_allow {
             Ok(())

@@ -2,7 +2,7 @@
 
 use tidemill_api::{
     Kind as _,
-    v1::{Connection, Environment},
+    v1::{Agent, Connection, Environment},
 };
 use tidemill_rows::{
     key::{after, after_prefix},
@@ -45,12 +45,16 @@ impl Resource for Environment {
             return Err(Rejection::LimitReached { what, limit }.into());
         }
         let (tenant, end) = (resources.tenant(), format!("@{name}"));
-        let connections = resources_prefix(tenant, Connection::INFO.number);
-        if let Some(taken) = name_with_end(resources, &connections, &end)? {
-            let reason = format!(
-                "would change the meaning of the connection {taken:?}: delete it first, and apply it again afterwards"
-            );
-            return Err(Rejection::invalid("/name", reason).into());
+        for kind in [Connection::INFO, Agent::INFO] {
+            if let Some(taken) =
+                name_with_end(resources, &resources_prefix(tenant, kind.number), &end)?
+            {
+                let reason = format!(
+                    "would change the meaning of the {} {taken:?}: delete it first, and apply it again afterwards",
+                    kind.name
+                );
+                return Err(Rejection::invalid("/name", reason).into());
+            }
         }
         // The flow may be private, so the error does not name it.
         if name_with_end(resources, &flows_by_name_prefix(tenant), &end)?.is_some() {

@@ -324,6 +324,45 @@ fn grant_for_staging_changes_nothing_that_runs_in_default() {
 }
 
 #[test]
+fn grant_for_staging_cannot_aim_a_connection_at_the_agent_of_production() {
+    let mut bench = Bench::with_versions(1);
+    for name in ["warehouse", "lab@staging"] {
+        bench
+            .store(name, tidemill_api::v1::Agent::default())
+            .expect("created");
+    }
+    let at = |agent: &str, url: &str| tidemill_api::v1::Connection {
+        agent: agent.into(),
+        base_url: url.into(),
+        ..Default::default()
+    };
+    let (test, real) = ("https://test.erp.local", "https://erp.local");
+    let by_developer =
+        |bench: &mut Bench, asked| bench.send(of_staging(), request("erp@staging", asked));
+    assert!(by_developer(&mut bench, at("lab@staging", test)).is_ok());
+    assert!(is_elsewhere(by_developer(
+        &mut bench,
+        at("warehouse", test)
+    )));
+    bench
+        .store("erp@staging", at("warehouse", test))
+        .expect("changed");
+    let described = tidemill_api::v1::Connection {
+        description: "ERP".into(),
+        ..at("warehouse", test)
+    };
+    assert!(by_developer(&mut bench, described).is_ok());
+    assert!(is_elsewhere(by_developer(
+        &mut bench,
+        at("warehouse", real)
+    )));
+    bench
+        .store("office@test", tidemill_api::v1::Agent::default())
+        .expect("created");
+    assert!(bench.store("test", Environment::default()).is_err());
+}
+
+#[test]
 fn creator_with_a_grant_for_staging_cannot_hide_what_runs_in_default() {
     let mut bench = Bench::with_versions(0);
     bench.store("ada", user(&[])).expect("created");
