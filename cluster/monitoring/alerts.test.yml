@@ -113,6 +113,18 @@ tests:
         exp_samples:
           - {labels: '{alertname="TidemillOverload"}', value: 1}
 
+  - name: agent whose line is cut for 10 minutes, and later for good
+    interval: 1m
+    input_series:
+      - {series: 'tidemill_agents_absent{instance="a"}', values: 1x10 0x9 1x30}
+    promql_expr_test:
+      - eval_time: 30m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+      - eval_time: 40m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="TidemillAgentAbsent"}', value: 1}
+
   - name: flood, and no workers
     interval: 1m
     input_series:

@@ -118,6 +118,15 @@ groups:
           summary: "A step of partition {{ $labels.partition }} has waited for a worker for {{ $value | humanizeDuration }}."
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillstepswait
 
+      - alert: TidemillAgentAbsent
+        expr: max(tidemill_agents_absent) > 0
+        # A shorter cut of its line loses nothing.
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Agents without a connected machine: {{ $value }}."
+          runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillagentabsent
+
       # TM0205: too many steps wait for workers.
       - alert: TidemillOverload
         expr: |

@@ -100,6 +100,7 @@ pub struct Metrics {
     pub problems: Arc<Family<Gauge>>,
     pub backups_sent: Arc<Counter>,
     pub tokens_expiring: Arc<Gauge>,
+    pub agents_absent: Arc<Gauge>,
     pub sources: Sources,
 }
 
@@ -392,6 +393,10 @@ impl Metrics {
             tokens_expiring: r.gauge(
                 "tidemill_access_tokens_expiring",
                 "Tokens of accounts that expire within 14 days, without those of logins. Counted each hour.",
+            ),
+            agents_absent: r.gauge(
+                "tidemill_agents_absent",
+                "Agents with machines of which none is connected. Only the leader of partition 1 counts them, every 10 seconds.",
             ),
             sources: Sources::declare(&mut r),
             registry: r,

@@ -3,7 +3,7 @@
 
 mod relay;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use secrecy::ExposeSecret as _;
 use tidemill_access::secrets::Credentials;
@@ -25,6 +25,7 @@ use tidemill_proto::{
     v1::{AgentAnswer, AgentConnection, Connection},
 };
 use tidemill_types::{PartitionId, TenantId};
+use tokio::time::sleep;
 use tonic::{Request, Response, Status};
 
 pub(crate) use self::relay::{Asked, relays};
@@ -35,6 +36,8 @@ use crate::{Node, PeerService};
 pub(crate) const AT_AGENT: &str = "CONNECTION_AT_AGENT";
 /// How long a step stays at a place that its connection has just left. In this time, its leader learns the new place.
 pub(crate) const MOVED_PAUSE: Duration = Duration::from_millis(200);
+/// Time between two counts of the absent agents.
+const COUNT_EVERY: Duration = Duration::from_secs(10);
 
 /// Returns the command that tells a leader which agents this node knows.
 pub(crate) fn routes(node: &Node) -> PartitionCommand {
@@ -57,6 +60,36 @@ pub(crate) async fn send_routes(node: &Node) {
         futures::future::join_all(told).await;
         // Cannot fail, because the node has the sender.
         let _ = changes.changed().await;
+    }
+}
+
+/// Counts the absent agents of all tenants while this node leads the first partition. Runs until it is dropped.
+pub(crate) async fn count_absent(node: &Node) {
+    let partition = &node.partitions[0];
+    loop {
+        sleep(COUNT_EVERY).await;
+        let mut joined: BTreeMap<TenantId, Vec<String>> = BTreeMap::new();
+        if partition.leadership().borrow().is_self {
+            let routes = Arc::clone(&node.access.table().agents.routes);
+            for (tenant, name, _) in routes
+                .all()
+                .filter(|(.., agent)| !agent.machines.is_empty())
+            {
+                joined.entry(tenant).or_default().push(name.to_owned());
+            }
+        }
+        let mut absent = 0;
+        for (tenant, names) in joined {
+            // If the node has stopped leading, the next leader counts.
+            let known = presence(node, partition, tenant, &names)
+                .await
+                .unwrap_or_default();
+            absent += known
+                .iter()
+                .filter(|agent| agent.connected.is_empty())
+                .count();
+        }
+        node.metrics.agents_absent.set(absent as f64);
     }
 }
 

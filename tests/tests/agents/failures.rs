@@ -62,6 +62,14 @@ async fn cut_the_line(silence: Duration) -> Result<()> {
         "{agent:?}"
     );
 
+    let counting = site.cluster.leader_of(1).await?;
+    let counting = site.cluster.node(counting);
+    counting
+        .await_metric("tidemill_agents_absent", site::PATIENCE, |absent| {
+            absent == 1.0
+        })
+        .await?;
+
     line.wire.send(Wire::Whole)?;
     site.all_succeed(&ids)
         .await

@@ -53,9 +53,10 @@ impl WorkerGateway {
         hub.spawn_links(&node);
         let leader = Arc::clone(&node);
         tokio::spawn(async move {
-            let frees = futures::future::join(
+            let frees = futures::future::join3(
                 revoked::free_leases(&leader),
                 crate::agents::send_routes(&leader),
+                crate::agents::count_absent(&leader),
             );
             leader.shutdown.run_until_cancelled(frees).await;
         });
