@@ -5,12 +5,14 @@
 mod code;
 #[path = "agents/failures.rs"]
 mod failures;
+#[path = "agents/proxies.rs"]
+mod proxies;
 #[path = "agents/site.rs"]
 mod site;
 #[path = "agents/upgrade.rs"]
 mod upgrade;
 
-use std::{fmt::Write as _, time::Duration};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::Signal;
@@ -256,99 +258,6 @@ async fn tokens_and_logins_are_fetched_by_the_agent_at_any_node() -> Result<()> 
         (logins() == 2).then_some(())
     })
     .await?;
-    Ok(())
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn machine_joins_through_a_proxy_and_trusts_only_the_authority_of_its_invitation()
--> Result<()> {
-    let mut cluster = Cluster::builder(1)
-        .variable("TIDEMILL_SECRETS_KEY", site::KEY)
-        .prepare()?;
-    let certs = tempfile::tempdir()?;
-    let (folder, config) = (
-        certs.path().display().to_string(),
-        cluster.nodes[0].config.display().to_string(),
-    );
-    cluster
-        .cli()
-        .run(&["cert", "create", "--config", &config, "--out", &folder])
-        .await?
-        .success()?;
-    let mut text = std::fs::read_to_string(&config)? + "\n[tls]\n";
-    for key in ["ca", "certificate", "key"] {
-        writeln!(text, "{key} = '{folder}/node-1/{key}.pem'")?;
-    }
-    std::fs::write(&config, text)?;
-    cluster.nodes[0].launch()?;
-    let cli = Cli::new(tidemill_binary()?, vec![cluster.node(1).grpc.clone()]);
-    let admin = until("there is an administrator", async || {
-        cli.run(&["admin", "create", "ada", "--config", &config])
-            .await
-            .ok()?
-            .success()
-            .ok()
-    })
-    .await?;
-    let (ca, token_file) = (format!("{folder}/ca.pem"), format!("{folder}/token"));
-    std::fs::write(&token_file, admin.stdout)?;
-    let as_admin = async |args: &[&str], input: &str| {
-        cli.run_with_input(
-            &[args, &["--ca", &ca, "--token-file", &token_file]].concat(),
-            input,
-        )
-        .await?
-        .success()
-    };
-    let line = as_admin(&["agent", "invite", "warehouse"], "")
-        .await?
-        .stdout;
-    let mut args: Vec<&str> = line.split_whitespace().skip(1).collect();
-    ensure!(
-        args.len() == 6 && args[2].starts_with("https://") && args[4] == "--ca-hash",
-        "{line}"
-    );
-    args.extend(["--name", "server-1"]);
-
-    let mut machine = Machine::new(cli.clone())?;
-    for (wrong, part) in [
-        (
-            &[&args[..4], &["--name", "a"]].concat(),
-            "not from the cluster's authority",
-        ),
-        (
-            &[&args[..5], &["00", "--name", "a"]].concat(),
-            "another authority",
-        ),
-    ] {
-        let refused = String::from_utf8(machine.command(wrong).output().await?.stderr)?;
-        ensure!(refused.contains(part), "{refused}");
-    }
-    let proxy = Line::to(&cluster.node(1).grpc, true).await?;
-    let mut join = machine.command(&args);
-    join.env(
-        "HTTPS_PROXY",
-        format!("http://ada:p%40ss@{}", proxy.address),
-    );
-    machine.spawn(join)?;
-    machine.await_log("the agent is connected").await?;
-    let heads = proxy.tunnels.borrow().clone();
-    let is_right = |head: &String| {
-        head.starts_with(&format!("CONNECT {} ", cluster.node(1).grpc))
-            && head.contains("Basic YWRhOnBAc3M=")
-    };
-    ensure!(heads.len() >= 3 && heads.iter().all(is_right), "{heads:?}");
-
-    let (api, _gate) = erp(true).await?;
-    let connection = json!({ "name": "erp", "connection": { "agent": "warehouse", "baseUrl": api.url, "auth": token() } });
-    as_admin(&["apply", "-f", "-"], &connection.to_string()).await?;
-    as_admin(&["connection", "test", "erp"], "").await?;
-    let second = Machine::new(cli.clone())?.command(&args).output().await?;
-    let refused = String::from_utf8(second.stderr)?;
-    ensure!(
-        refused.contains("was used already, by the machine \"server-1\""),
-        "{refused}"
-    );
     Ok(())
 }
 

@@ -22,7 +22,7 @@ pub const KEY: &str = "010101010101010101010101010101010101010101010101010101010
 pub const PATIENCE: Duration = Duration::from_secs(120);
 /// If this variable names a program, the machines run it. So these tests can try two releases, or Windows in Wine.
 const AGENT_BIN: &str = "TIDEMILL_TEST_AGENT_BIN";
-const FLOW: &str = "name: order
+pub const FLOW: &str = "name: order
 graph:
   nodes:
     - {id: post, componentId: http, function: request, connection: erp, timeout: 5m, fields: {method: POST, path: /orders, body: '{% $ %}'}}
