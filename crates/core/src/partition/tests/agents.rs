@@ -6,6 +6,8 @@ use tidemill_types::limits::MACHINE_LEASE_MS;
 
 use super::*;
 
+mod model;
+
 const MINUTE_MS: u64 = 60_000;
 const FLOW: &str = "{name: h, graph: {nodes: [{id: a, componentId: http, function: request, connection: erp, timeout: 30s, concurrency: 5,
     fields: {method: POST, path: /a}}]}}";
