@@ -6,6 +6,7 @@
 //! determines which faults happen and when. It does not determine how the operating system schedules the processes, so
 //! two runs of the same seed can differ.
 
+mod agent;
 mod bursts;
 mod disk;
 mod faults;
@@ -41,6 +42,7 @@ use tokio::{
 };
 
 use self::{
+    agent::Agent,
     bursts::{BURST, HEAVY},
     disk::Disk,
     faults::Faults,
@@ -261,7 +263,14 @@ impl Campaign {
         credentials.create_accounts(&client).await?;
         let orders = Orders::begin(&fleet.clients_address(), Arc::clone(&recorder)).await?;
         orders.connect(&client).await?;
+        let agent = Agent::begin(&fleet, &client, orders.url(), folder).await?;
+        if agent.is_none() {
+            notes.push(
+                "no agent ran: it needs certificates, and a release that knows agents".to_owned(),
+            );
+        }
         let flows = Flows {
+            deliveries: agent.as_ref().map(|agent| agent.flow.clone()),
             chain: apply(&client, CHAIN).await?,
             hook: apply(&client, HOOK).await?,
             burst: apply(&client, BURST).await?,
@@ -319,7 +328,13 @@ impl Campaign {
                 "{count} times a node continued during {fault}, which should have stopped it"
             ));
         }
-        let all: Vec<String> = flows.all().iter().chain(&schedules).cloned().collect();
+        let all: Vec<String> = flows
+            .all()
+            .iter()
+            .chain(&flows.deliveries)
+            .chain(&schedules)
+            .cloned()
+            .collect();
         shared.calm.store(true, Relaxed);
         let settled = settle(
             &mut faults,
@@ -345,6 +360,11 @@ impl Campaign {
                 None
             }
         };
+        if let Some(agent) = agent
+            && let Err(error) = agent.finish(&client).await
+        {
+            faults.problems.push(format!("{error:#}"));
+        }
         if faults.stuck > 0 {
             let stuck = faults.stuck;
             notes.push(format!(

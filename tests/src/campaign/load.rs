@@ -51,10 +51,12 @@ pub struct Flows {
     pub heavy: String,
     /// The flow [`ORDERS`](super::requests::ORDERS).
     pub orders: String,
+    /// The same flow in another environment, with an agent. `None` if there is no agent.
+    pub deliveries: Option<String>,
 }
 
 impl Flows {
-    /// Returns the ids of all flows.
+    /// Returns the ids of all flows in `default`.
     #[must_use]
     pub fn all(&self) -> [String; 5] {
         let Self {
@@ -63,6 +65,7 @@ impl Flows {
             burst,
             heavy,
             orders,
+            deliveries: _,
         } = self;
         [chain, hook, burst, heavy, orders].map(String::clone)
     }
@@ -181,7 +184,19 @@ pub fn begin(shared: &Arc<Shared>, tasks: &mut JoinSet<()>) -> Result<()> {
     }
     tasks.spawn(run_bursts(Arc::clone(shared), shared.clients()?));
     tasks.spawn(run_heavy_executions(Arc::clone(shared), shared.clients()?));
-    tasks.spawn(run_customer(Arc::clone(shared), shared.clients()?));
+    let Flows {
+        orders, deliveries, ..
+    } = shared.flows.clone();
+    for (what, flow) in [("order", Some(orders)), ("delivery", deliveries)] {
+        if let Some(flow) = flow {
+            tasks.spawn(run_customer(
+                Arc::clone(shared),
+                shared.clients()?,
+                what,
+                flow,
+            ));
+        }
+    }
     for number in 0..3 {
         tasks.spawn(run_reader(Arc::clone(shared), shared.clients()?, number));
     }

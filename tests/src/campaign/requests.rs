@@ -86,6 +86,12 @@ impl Orders {
         Ok(())
     }
 
+    /// Returns the address of the API.
+    #[must_use]
+    pub fn url(&self) -> &str {
+        &self.api.url
+    }
+
     /// Returns how many reports have arrived again.
     #[must_use]
     pub fn repeated(&self) -> u64 {
@@ -93,20 +99,20 @@ impl Orders {
     }
 }
 
-/// Starts one execution of [`ORDERS`] after the other.
-pub async fn run_customer(shared: Arc<Shared>, clients: Vec<Client>) {
+/// Starts one execution after the other, of [`ORDERS`] or a flow like it. `what` makes its orders unique.
+pub async fn run_customer(shared: Arc<Shared>, clients: Vec<Client>, what: &str, flow: String) {
     let mut random = Random::new(shared.seed, 900);
     for number in 0_u64.. {
         if shared.stop.load(Relaxed) {
             break;
         }
-        let request_id = format!("order {number}");
+        let request_id = format!("{what} {number}");
         let request = Request {
-            flow: shared.flows.orders.clone(),
+            flow: flow.clone(),
             data: json!({ "order": request_id }).to_string().into(),
             request_id,
         };
-        start(&shared, &clients, "customer", &request, &mut random).await;
+        start(&shared, &clients, what, &request, &mut random).await;
         sleep(Duration::from_millis(
             random.between(PAUSE_MS.0, PAUSE_MS.1),
         ))

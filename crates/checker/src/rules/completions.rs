@@ -117,6 +117,8 @@ const NODES: &str = "worker:node-";
 fn is_by_worker(end: &AttemptEnd) -> bool {
     end.actor.starts_with("worker:")
         && !end.actor.starts_with(NODES)
+        // So do the machines of agents, whose names are `AGENT/MACHINE`.
+        && !end.actor.contains('/')
         && !matches!(end.kind.as_str(), "step.lease_expired" | "step.lease_freed")
 }
 
