@@ -25,6 +25,8 @@ pub const OUTAGE_LOGGED_EVERY: Duration = Duration::from_secs(60);
 pub const LONG_POLL_SLACK: Duration = Duration::from_secs(10);
 /// Timeout of `PushCode`: workers may install packages for 10 minutes, and the start comes after that.
 pub const CODE_PUSH_TIMEOUT: Duration = Duration::from_secs(12 * 60);
+/// Timeout of the test of a connection. The server may wait for a token, and then for the API.
+pub const CONNECTION_TEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of `RemoveMember`: the node first finishes its running steps. The server waits 10 s for them, and the client
 /// repeats the request.
 pub const MEMBER_REMOVAL_TIMEOUT: Duration = Duration::from_secs(10 * 60);

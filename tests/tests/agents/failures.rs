@@ -186,6 +186,37 @@ async fn two_machines_take_turns_and_one_continues_when_the_other_is_removed() -
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn frozen_machines_keep_no_login_from_the_other_and_a_test_names_them() -> Result<()> {
+    let api = Api::start(|_, _| Reaction::ok(json!({ "token": "t" }))).await?;
+    let login = json!({ "path": "/login", "token": "{% $response.body.token %}" });
+    let auth =
+        json!({ "type": "session", "username": "tidemill", "password": SECRET, "login": login });
+    let site = Site::start(1, &api, token()).await?;
+    let mut machines = Vec::new();
+    for name in ["awake", "frozen-1", "frozen-2", "frozen-3"] {
+        machines.push(
+            site.join("warehouse", name, &site.cluster.node(1).grpc)
+                .await?,
+        );
+    }
+    machines[1..]
+        .iter()
+        .try_for_each(|machine| machine.signal(Signal::STOP))?;
+    site.apply(json!({ "name": "erp", "connection": { "agent": "warehouse", "baseUrl": api.url, "auth": auth } })).await?;
+    let tested = site
+        .cluster
+        .cli()
+        .run(&["connection", "test", "erp"])
+        .await?;
+    ensure!(
+        tested.stdout.contains("ok      awake: status")
+            && tested.stdout.contains("FAILED  frozen-1"),
+        "{tested}"
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copy_of_a_machine_is_rejected_while_the_original_is_connected() -> Result<()> {
     let (api, gate) = erp(false).await?;
     let site = Site::start(1, &api, token()).await?;

@@ -17,7 +17,7 @@ use tidemill_proto::{
     v1::{
         AddMemberRequest, DeployFlowRequest, PollTasksRequest, PushCodeRequest,
         RemoveMemberRequest, StartExecutionRequest, StartFlowRequest, StopFlowRequest,
-        WaitExecutionRequest,
+        TestConnectionRequest, WaitExecutionRequest,
     },
 };
 use tidemill_types::{FlowId, environment};
@@ -29,8 +29,8 @@ use crate::{
     backoff::Backoff,
     error::{ClientError, ErrorKind, Reached, read_status},
     limits::{
-        ANSWER_BYTES_MAX, CODE_PUSH_TIMEOUT, FLOW_SWITCH_TIMEOUT, LEADERS_KEPT_MAX,
-        LONG_POLL_SLACK, MEMBER_REMOVAL_TIMEOUT,
+        ANSWER_BYTES_MAX, CODE_PUSH_TIMEOUT, CONNECTION_TEST_TIMEOUT, FLOW_SWITCH_TIMEOUT,
+        LEADERS_KEPT_MAX, LONG_POLL_SLACK, MEMBER_REMOVAL_TIMEOUT,
     },
     nodes::{Channel, Node},
     request_id,
@@ -227,6 +227,8 @@ fn timeouts(options: &ClientBuilder, request: &dyn Any) -> (Duration, Duration) 
         (FLOW_SWITCH_TIMEOUT, call.max(FLOW_SWITCH_TIMEOUT))
     } else if request.is::<PushCodeRequest>() {
         (CODE_PUSH_TIMEOUT, call.max(CODE_PUSH_TIMEOUT))
+    } else if request.is::<TestConnectionRequest>() {
+        (CONNECTION_TEST_TIMEOUT, call.max(CONNECTION_TEST_TIMEOUT))
     } else if request.is::<AddMemberRequest>() {
         (call, call)
     } else if request.is::<RemoveMemberRequest>() {

@@ -29,7 +29,7 @@ use tokio::{
 use super::for_machine;
 use crate::Node;
 
-/// Maximum time for which another node is asked for its machines.
+/// Maximum time for which another node is asked for its machines, or a machine whether it is there.
 const FIND_MAX: Duration = Duration::from_secs(1);
 /// Time for the way to the machine and back, in addition to the timeout of the request.
 const WAY_MAX: Duration = Duration::from_secs(3);
@@ -125,6 +125,13 @@ impl Relay {
 
     pub(crate) fn is_connected(&self) -> bool {
         !matches!(self.way, Way::Absent)
+    }
+
+    /// Returns true if the machine answers soon. The stream of a machine that is cut off or frozen stays open for a while.
+    pub(crate) async fn answers(&self) -> bool {
+        // Machines of all releases reject an empty request at once.
+        let answer = timeout(FIND_MAX, self.way.ask(&self.agent, AgentRequest::default())).await;
+        answer.is_ok_and(|answer| answer.failed_at == "request")
     }
 
     /// See [`Client::exchange`](tidemill_http::Client::exchange).

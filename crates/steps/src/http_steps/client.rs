@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use futures::future::join_all;
+use rand::seq::SliceRandom as _;
 use tidemill_access::secrets::Credentials;
 use tidemill_http::{Answer, Client, Credentials as Authentication, Failure, Request};
 use tidemill_http_step::{error_row, fatal, target};
@@ -38,8 +40,16 @@ impl Sender {
             ))));
         }
         // If one machine cannot reach the API, a later attempt may use another one.
-        let chosen = connected.swap_remove(rand::random_range(0..connected.len()));
-        Ok(Self::Agent(Box::new(chosen)))
+        connected.shuffle(&mut rand::rng());
+        let mut chosen = 0;
+        if connected.len() > 1 {
+            let answers = join_all(connected.iter().map(Relay::answers)).await;
+            chosen = answers
+                .iter()
+                .position(|answers| *answers)
+                .unwrap_or(chosen);
+        }
+        Ok(Self::Agent(Box::new(connected.swap_remove(chosen))))
     }
 
     /// See [`Client::exchange`].
