@@ -56,14 +56,19 @@ impl Bench {
     }
 
     fn report(&mut self, machine: u64, task: TaskId) -> PartitionReply {
+        let success = Outcome::Success {
+            messages: Vec::new(),
+            node_state: None,
+        };
+        self.report_as(machine, task, success)
+    }
+
+    fn report_as(&mut self, machine: u64, task: TaskId, outcome: Outcome) -> PartitionReply {
         let command = CompleteTask {
             tenant: TenantId::DEFAULT,
             account: format!("agent:warehouse/m{machine}").into(),
             task,
-            outcome: Outcome::Success {
-                messages: Vec::new(),
-                node_state: None,
-            },
+            outcome,
             request: None,
             session: SessionKey {
                 gateway: machine,
@@ -277,6 +282,21 @@ fn steps_that_wait_for_a_busy_agent_do_not_fail_when_it_reconnects() {
         waiting: 1,
     };
     assert_eq!(listed, Ok(PartitionReply::Agents(vec![expected])));
+}
+
+#[test]
+fn pause_that_a_machine_has_reported_ends_when_it_is_removed() {
+    let (mut bench, flow) = connected(None);
+    bench.start(flow, json!({}));
+    let task = bench.take().task;
+    let pause = crate::command::ServedOutcome::NotBegun {
+        pause_ms: 60 * MINUTE_MS,
+    };
+    bench.report_as(1, task, Outcome::Served(pause));
+    bench.machine(2, stream(1, 1), &[]);
+    assert!(bench.grants.is_empty());
+    bench.route("warehouse", &[2], None);
+    assert_eq!(bench.take().session.gateway, 2);
 }
 
 const CODE: &str = "{name: c, graph: {nodes: [{id: a, componentId: python, function: workflow, connection: erp, fields: {file: a.py, source: pass}}]}}";

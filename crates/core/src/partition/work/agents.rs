@@ -187,6 +187,18 @@ impl Work {
             self.forget_sessions(&ended);
             self.end_tokens(&removed);
         }
+        // A machine may have invented a pause. It must not last when the machine or its agent no longer sends the requests.
+        for (tenant, name, agent) in self.agents.routes.all() {
+            let has_lost = agent.machines.iter().any(|id| removed.contains(id));
+            for connection in &agent.connections {
+                if has_lost || routes.agent_of(tenant, connection) != Some(name) {
+                    self.paces.lift(&Function {
+                        name: Name::Connection(connection.clone()),
+                        ..served_by(tenant, name, Builtin::Http.component())
+                    });
+                }
+            }
+        }
         let known = std::mem::take(&mut self.agents.changed_at);
         for served in routes
             .all()

@@ -103,6 +103,24 @@ impl Paces {
         self.resume_at = Some(self.resume_at.map_or(until, |at| at.min(until)));
     }
 
+    /// Ends the pause of a connection, and forgets its limit.
+    pub fn lift(&mut self, queue: &Function) {
+        if let Some(running) = self
+            .of
+            .remove(queue)
+            .map(|pace| pace.running)
+            .filter(|running| *running > 0)
+        {
+            self.of.insert(
+                queue.clone(),
+                Pace {
+                    running,
+                    ..Pace::default()
+                },
+            );
+        }
+    }
+
     /// Returns true if another step of the connection may run. `free` is the number of steps that the workers can still
     /// accept, from all connections.
     pub fn admits(&self, queue: &Function, free: usize, now: Timestamp) -> bool {
