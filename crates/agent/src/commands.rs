@@ -5,7 +5,12 @@ use std::{io::IsTerminal as _, path::PathBuf};
 use clap::{Args, Subcommand};
 use tokio_util::sync::CancellationToken;
 
-use crate::{AgentError, Folder, Invitation, check::check, join, stop_signal, upgrade::launch};
+use crate::{
+    AgentError, Folder, Invitation,
+    check::check,
+    join, stop_signal,
+    upgrade::{is_child, launch},
+};
 
 /// A command for the agent's machine.
 #[derive(Debug, Subcommand)]
@@ -73,11 +78,18 @@ impl Command {
     /// # Errors
     /// The command has failed, or the machine was removed.
     pub async fn run(self) -> Result<(), AgentError> {
-        let folder = match self {
+        let (folder, _lock) = match self {
             Self::Check(place) => return check(&Folder::new(place.folder)).await,
-            Self::Run(place) => Folder::new(place.folder),
+            Self::Run(place) => {
+                let folder = Folder::new(place.folder);
+                // Before the lock, which would create a mistyped folder.
+                folder.joined()?;
+                let lock = (!is_child()).then(|| folder.lock()).transpose()?;
+                (folder, lock)
+            }
             Self::Join(asked) => {
                 let folder = Folder::new(asked.place.folder);
+                let lock = folder.lock()?;
                 let invitation = Invitation {
                     endpoints: asked.addresses.split(',').map(str::to_owned).collect(),
                     text: asked.invitation,
@@ -98,10 +110,13 @@ impl Command {
                 if asked.no_run {
                     return Ok(());
                 }
-                folder
+                (folder, Some(lock))
             }
         };
         let stop = stop_signal()?;
+        // People start the agent in a terminal, and close that later. If this fails, that ends the agent as usual.
+        #[cfg(unix)]
+        let _ = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup());
         let filter = tracing_subscriber::EnvFilter::new("warn,tidemill_agent=info");
         let log = tracing_subscriber::fmt()
             .with_env_filter(filter)
@@ -110,6 +125,8 @@ impl Command {
         let _ = log
             .with_ansi(std::io::stderr().is_terminal())
             .with_target(false)
+ // Without its terminal, this would panic.
+ .log_internal_errors(false)
             .try_init();
         let stopping = CancellationToken::new();
         let signal = async {

@@ -21,6 +21,8 @@ use crate::{AgentError, line::endpoint};
 pub(crate) const SETTINGS: &str = "agent.toml";
 pub(crate) const TOKEN: &str = "token";
 pub(crate) const CA: &str = "ca.pem";
+/// The process that uses the folder has locked this file.
+const LOCK: &str = "lock";
 /// The folder with packages and the files of runs.
 pub(crate) const PYTHON: &str = "python";
 
@@ -182,6 +184,20 @@ impl Folder {
         match fs::remove_file(self.0.join(name)) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(self.error(name, error)),
             _ => Ok(()),
+        }
+    }
+
+    /// Keeps other processes from joining or running with this folder, until the result is dropped.
+    pub(crate) fn lock(&self) -> Result<fs::File, AgentError> {
+        let file = fs::create_dir_all(&self.0).and_then(|()| fs::File::create(self.0.join(LOCK)));
+        let file = file.map_err(|error| self.error(LOCK, error))?;
+        match file.try_lock() {
+            Err(fs::TryLockError::WouldBlock) => Err(AgentError(format!(
+                "an agent runs with the folder {} already: stop it first, or name another folder with --folder",
+                self.0.display()
+            ))),
+            // Some file systems have no locks. The cluster still admits only one process.
+            Ok(()) | Err(fs::TryLockError::Error(_)) => Ok(file),
         }
     }
 

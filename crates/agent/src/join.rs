@@ -4,7 +4,7 @@
 
 use data_encoding::HEXLOWER;
 use sha2::{Digest as _, Sha256};
-use tidemill_proto::v1::{GetAuthorityRequest, JoinAgentRequest};
+use tidemill_proto::v1::{GetAuthorityRequest, GetMachineRequest, JoinAgentRequest};
 use tidemill_types::{
     agent::is_machine_name,
     token::{TokenKind, TokenText},
@@ -16,7 +16,7 @@ use crate::{
     AgentError, Folder,
     folder::{CA, Settings, TOKEN},
     host,
-    line::{Line, Trust, call, endpoint},
+    line::{Line, Trust, call, endpoint, signed},
 };
 
 /// The token of a machine that has not joined yet.
@@ -45,8 +45,24 @@ pub struct Invitation {
 /// No node can be reached, the invitation does not work, or the folder cannot be written.
 pub async fn join(folder: &Folder, invitation: Invitation) -> Result<Option<String>, AgentError> {
     let mark = HEXLOWER.encode(&Sha256::digest(&invitation.text));
-    if folder.has_joined() && folder.read(INVITATION)?.as_ref() == Some(&mark) {
-        return Ok(None);
+    if let Ok((settings, token)) = folder.joined() {
+        let is_repeated = folder.read(INVITATION)?.as_ref() == Some(&mark);
+        let (place, other) = (folder.path().display(), "name another folder with --folder");
+        match known_as(folder, &settings, &token).await {
+            // The machine was removed, so its folder is free.
+            Ok(None) => {}
+            _ if is_repeated => return Ok(None),
+            Ok(Some(name)) => {
+                return Err(AgentError(format!(
+                    "{place} belongs to the machine {name}: {other}, or first run `tidemill agent remove`"
+                )));
+            }
+            Err(error) => {
+                return Err(AgentError(format!(
+                    "{place} belongs to a machine whose cluster does not answer ({error}): {other}, or delete the file `token` there"
+                )));
+            }
+        }
     }
     let endpoints = invitation.endpoints.iter().map(|text| endpoint(text));
     let endpoints = endpoints.collect::<Result<Vec<_>, _>>()?;
@@ -102,6 +118,27 @@ pub async fn join(folder: &Folder, invitation: Invitation) -> Result<Option<Stri
         )));
     }
     Err(last_error)
+}
+
+/// Returns the agent and the name of the machine with this token, or `None` if its cluster does not know it.
+async fn known_as(
+    folder: &Folder,
+    settings: &Settings,
+    token: &TokenText,
+) -> Result<Option<String>, AgentError> {
+    let line = Line::new(settings, Trust::of(folder)?);
+    let mut last = Ok(None);
+    for endpoint in &settings.endpoints {
+        last = match line.open(endpoint).await {
+            Ok(channel) => match call(&channel, signed(token, GetMachineRequest {})).await {
+                Ok(known) => return Ok(Some(format!("{}/{}", known.agent, known.machine))),
+                Err(status) if status.code() == Code::Unauthenticated => return Ok(None),
+                Err(status) => Err(status.into()),
+            },
+            Err(error) => Err(error),
+        };
+    }
+    last
 }
 
 /// Sends the request to one node. Returns the name of the agent, and the authority if it was fetched.

@@ -33,7 +33,7 @@ use tokio::{
 };
 use tonic::Code;
 
-pub(crate) use self::launch::launch;
+pub(crate) use self::launch::{is_child, launch};
 use crate::{AgentError, Folder, site::Machine};
 
 const RECORD: &str = "upgrade.toml";

@@ -274,3 +274,55 @@ async fn waiting_steps_fail_after_the_time_of_their_agent_or_follow_their_connec
     ensure!(site.ended(&ids[0]).await?.worker == "node-1" && orders(&api) == [1]);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn folder_belongs_to_one_process_and_one_machine_until_that_is_removed() -> Result<()> {
+    let (api, _gate) = erp(true).await?;
+    let site = Site::start(1, &api, token()).await?;
+    let cli = site.cluster.cli();
+    let mut machine = site
+        .join("warehouse", "server-1", &site.cluster.node(1).grpc)
+        .await?;
+    let line = cli
+        .run(&["agent", "invite", "office"])
+        .await?
+        .success()?
+        .stdout;
+    let join: Vec<&str> = line
+        .split_whitespace()
+        .skip(1)
+        .chain(["--no-run", "--name", "pc"])
+        .collect();
+    let refusal = async |machine: &Machine, args: &[&str]| {
+        anyhow::Ok(String::from_utf8(
+            machine.command(args).output().await?.stderr,
+        )?)
+    };
+    for args in [&join[..], &["agent", "run"]] {
+        let refused = refusal(&machine, args).await?;
+        ensure!(
+            refused.contains("an agent runs with the folder"),
+            "{refused}"
+        );
+    }
+    // It outlives its terminal.
+    machine.signal(Signal::HUP)?;
+    site.all_succeed(&site.order(0..1).await?).await?;
+    machine.signal(Signal::TERM)?;
+    ensure!(machine.await_end().await?.success());
+    let refused = refusal(&machine, &join).await?;
+    ensure!(
+        refused.contains("belongs to the machine warehouse/server-1"),
+        "{refused}"
+    );
+    cli.run(&["agent", "remove", "warehouse", "server-1"])
+        .await?
+        .success()?;
+    ensure!(refusal(&machine, &join).await?.is_empty());
+    cli.run(&["agent", "remove", "office", "pc"])
+        .await?
+        .success()?;
+    let refused = refusal(&machine, &join).await?;
+    ensure!(refused.contains("was used already"), "{refused}");
+    Ok(())
+}

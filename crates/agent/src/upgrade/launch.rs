@@ -18,9 +18,14 @@ use crate::{
 /// The exit code of a child that has left for a newer program.
 const UPGRADE_EXIT: i32 = 75;
 
+/// Returns true if this is a downloaded program, which the installed one has started.
+pub(crate) fn is_child() -> bool {
+    std::env::var_os(NAME).is_some()
+}
+
 /// Runs the agent with the newest program that works, until `stop` is cancelled.
 pub(crate) async fn launch(folder: &Folder, stop: &CancellationToken) -> Result<(), AgentError> {
-    if std::env::var_os(NAME).is_some() {
+    if is_child() {
         return run_as_child(folder, stop).await;
     }
     let installed = installed();
