@@ -50,6 +50,21 @@ impl Access {
         Ok((machine.ok_or(Refusal::Unknown)?, token.to_bytes()))
     }
 
+    /// Rejects the hash of a new token if a machine outside of this agent has it. Machines choose their tokens, so one could
+    /// otherwise make a machine of another tenant work for it. The catalog compares the machines of one agent.
+    pub fn check_new_token(&self, tenant: TenantId, agent: &str, hash: &[u8]) -> CheckResult<()> {
+        let table = self.table();
+        let owner = hash
+            .try_into()
+            .ok()
+            .and_then(|hash| table.agents.machines.get(&TokenHash(hash)));
+        if owner.is_some_and(|owner| (owner.scope.tenant, owner.agent.as_str()) != (tenant, agent))
+        {
+            return Err(invalid("token_hash", "must be the SHA-256 of a new token"));
+        }
+        Ok(())
+    }
+
     /// Returns the tenant and the agent of an invitation. The catalog decides whether it still works.
     pub async fn invited_to(&self, invitation: &TokenHash) -> Result<(TenantId, String), Refusal> {
         let look_up = || {

@@ -166,6 +166,8 @@ impl Handle for JoinAgentRequest {
             }
             found => found?,
         };
+        node.access
+            .check_new_token(tenant, &agent, &self.token_hash)?;
         let scope = machine_scope(tenant, &agent, &self.machine);
         let join = MachineJoins {
             invitation: invitation.to_bytes(),
@@ -211,6 +213,8 @@ impl Handle for RenewMachineTokenRequest {
     async fn handle(self, caller: &Caller) -> Result<RenewMachineTokenResponse, Status> {
         let node = &caller.gateway.node;
         let (machine, token) = node.access.machine(caller.credential)?;
+        node.access
+            .check_new_token(machine.scope.tenant, &machine.agent, &self.token_hash)?;
         let renew = MachineRenews {
             token,
             number: self.token_number,

@@ -141,7 +141,7 @@ impl Request {
         Problem {
             code: OUTCOME_UNKNOWN,
             message: format!(
-                "{}: the node that sent the request has lost it. The request may have taken effect",
+                "{}: the node or agent that sent the request has lost it. The request may have taken effect",
                 self.name()
             ),
             details: json!({}),

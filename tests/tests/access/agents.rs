@@ -26,7 +26,23 @@ async fn token_of_a_machine_works_only_for_the_methods_of_machines() -> Result<(
         machine: "server-1".into(),
         token_hash: Sha256::digest(token.expose()).to_vec().into(),
     };
-    guarded.admin.send(join).await?;
+    guarded.admin.send(join.clone()).await?;
+    guarded.apply("office", Agent::default().into()).await?;
+    let other = InviteMachineRequest {
+        agent: "office".into(),
+        ..invite()
+    };
+    let capture = JoinAgentRequest {
+        invitation: guarded.admin.send(other).await?.invitation,
+        ..join
+    };
+    let refused = guarded
+        .admin
+        .send(capture)
+        .await
+        .err()
+        .context("an error")?;
+    ensure!(refused.to_string().contains("token_hash"), "{refused}");
     let admin = Guarded::create_admin(&guarded.cluster, 1, "bob").await?;
     let channels = guarded.channels()?;
     let get = Call {

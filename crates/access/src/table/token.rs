@@ -20,7 +20,7 @@ const USE_PRECISION_MS: u64 = 60_000;
 
 /// SHA-256 of a token's text. It has no debug output, so that it cannot get into a log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub struct TokenHash(pub(super) [u8; 32]);
+pub struct TokenHash(pub(crate) [u8; 32]);
 
 impl TokenHash {
     /// Returns the hash of a token's text.

@@ -11,7 +11,7 @@ use tidemill_api::{
 };
 use tidemill_rows::table::resource_key;
 use tidemill_types::{
-    Scope, Timestamp,
+    Timestamp,
     agent::is_machine_name,
     limits::{
         AGENT_INVITATION_MS, AGENT_INVITATIONS_MAX, AGENT_MACHINES_MAX, MACHINE_NAME_CHARS_MAX,
@@ -24,7 +24,7 @@ use crate::{
     DecideError, Rejection,
     catalog::{Catalog, fingerprint},
     command::{AgentChange, CatalogReply, ChangeAgent},
-    resource::{Resources, id, micros, require_all_components},
+    resource::{Resources, id, micros, require_all_components, visible},
     write_buffer::Rows,
 };
 
@@ -71,6 +71,15 @@ impl Catalog {
             request_id,
             change,
         } = command;
+        // Before the agent is looked up. Otherwise `agent invite` would create it, and then be refused.
+        if matches!(change, AgentChange::Invite(_)) && !scope.has(WORK) {
+            return Err(Rejection::PermissionMissing {
+                actor: scope.actor.to_string(),
+                what: "invite machines, which get messages and secrets",
+                permission: WORK,
+            }
+            .into());
+        }
         let resources = Resources::new(scope.tenant, &self.writes, rows);
         let (id, now) = (id::<Agent>(name), resources.now());
         let before = resources.stored(&id)?.unwrap_or_default();
@@ -85,7 +94,7 @@ impl Catalog {
         match change {
             AgentChange::Invite(hash) => {
                 require_all_components(scope, resources)?;
-                invite(&mut agent, scope, hash, now)?;
+                invite(&mut agent, hash, now)?;
             }
             AgentChange::Join {
                 invitation,
@@ -141,14 +150,7 @@ impl Catalog {
     }
 }
 
-fn invite(agent: &mut Agent, scope: &Scope, hash: &Bytes, now: Timestamp) -> Result<(), Rejection> {
-    if !scope.has(WORK) {
-        return Err(Rejection::PermissionMissing {
-            actor: scope.actor.to_string(),
-            what: "invite machines, which get messages and secrets",
-            permission: WORK,
-        });
-    }
+fn invite(agent: &mut Agent, hash: &Bytes, now: Timestamp) -> Result<(), Rejection> {
     if agent.invitations.iter().any(|known| known.hash == *hash) {
         return Ok(());
     }
@@ -322,7 +324,8 @@ fn is_old(noted_at: Option<&prost_types::Timestamp>, now: Timestamp) -> bool {
 }
 
 fn printable(text: &str) -> String {
-    text.chars()
+    visible(text)
+        .chars()
         .filter(|letter| !letter.is_control())
         .take(MACHINE_TEXT_CHARS_MAX)
         .collect()
