@@ -10,11 +10,36 @@ use crate::{
     directory::Directory,
     level::levels_of,
     members::{Changer, EMPTY_IT, ask_at, not_added},
+    space::INTERVAL,
     standing,
 };
 
-/// Adds a node to every partition, or turns a learner into a voter.
+/// Adds a node to every partition, or turns a learner into a voter. Gives up if somebody removes the node meanwhile.
 pub(crate) async fn add(
+    directory: &Directory,
+    member: &Member,
+    partitions: u16,
+) -> Result<(), ChangeError> {
+    let removed = async {
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            let members = directory
+                .membership()
+                .filter(|members| members.get_node(&member.id.0).is_none());
+            if let Some(why) = members.and_then(|members| {
+                standing::refusal(&members, member.id.0, DirectoryId::default())
+            }) {
+                return ChangeError::Conflict(why);
+            }
+        }
+    };
+    tokio::select! {
+        added = add_to_all(directory, member, partitions) => added,
+        error = removed => Err(error),
+    }
+}
+
+async fn add_to_all(
     directory: &Directory,
     member: &Member,
     partitions: u16,

@@ -120,7 +120,16 @@ where
             raft.change_membership(ChangeMembers::Batch(changes), false)
                 .await
         }
-        Change::Remove(id) | Change::Withdraw(id) => {
+        Change::Remove(id) => {
+            // Otherwise, a request to add the node that is still running would bring it back.
+            let changes = vec![
+                ChangeMembers::SetNodes(view.remembering_removal()),
+                ChangeMembers::RemoveNodes(BTreeSet::from([id])),
+            ];
+            raft.change_membership(ChangeMembers::Batch(changes), false)
+                .await
+        }
+        Change::Withdraw(id) => {
             raft.change_membership(ChangeMembers::RemoveNodes(BTreeSet::from([id])), false)
                 .await
         }

@@ -354,7 +354,7 @@ impl Directory {
     }
 
     /// Returns the members as the catalog on this node shows them. `None` if there are none yet.
-    fn membership(&self) -> Option<Membership> {
+    pub fn membership(&self) -> Option<Membership> {
         let catalog = self.get(PartitionId::CATALOG)?;
         let metrics = catalog.raft().metrics();
         let membership = metrics

@@ -52,6 +52,7 @@ mod standing;
 mod stats;
 #[cfg(test)]
 mod storage_suite;
+mod strays;
 mod tasks;
 mod words;
 

@@ -101,6 +101,7 @@ impl Replica {
         tasks.spawn(handover::while_unfit(Arc::clone(&directory)));
         tasks.spawn(elsewhere::follow(Arc::clone(&directory)));
         tasks.spawn(exclusion::watch(Arc::clone(&directory)));
+        tasks.spawn(crate::strays::remove(Arc::clone(&directory)));
         tasks.spawn(leaders::log_changes(Arc::clone(&directory)));
         tasks.spawn(others::watch(Arc::clone(&directory)));
         let replica = Self {
@@ -342,6 +343,17 @@ impl Replica {
                 .await?;
         }
         Ok(())
+    }
+
+    /// Removes a node from one partition only. This is for tests: it creates the state after two requests have crossed.
+    #[doc(hidden)]
+    pub async fn remove_from(
+        &self,
+        partition: PartitionId,
+        node: NodeId,
+    ) -> Result<(), ChangeError> {
+        let changer = Changer::new(&self.directory);
+        changer.change(partition, &Change::Remove(node.0)).await
     }
 
     /// Transfers the leadership of a partition to another voter. The current leader can be on any node. Returns when

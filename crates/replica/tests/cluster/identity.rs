@@ -312,3 +312,72 @@ async fn removed_node_is_notified_and_can_never_return() {
     drop(replica);
     stop(&mut nodes).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_that_is_removed_while_it_is_added_stays_in_no_partition() {
+    const PARTITIONS: u16 = 6;
+    let mut nodes = cluster(PARTITIONS, SnapshotPolicy::default()).await;
+    let new = Node::new(4, SnapshotPolicy::default()).await;
+    let (member, replica) = (new.member(), nodes[0].replica().clone());
+    let is_in = async |partition: u16| {
+        let partition = PartitionId(partition);
+        let stats = nodes[leader(&nodes, partition).await]
+            .group(partition)
+            .stats();
+        stats.lags.iter().any(|(id, _)| *id == member.id)
+    };
+    let pause = || tokio::time::sleep(Duration::from_millis(5));
+    // The removal begins with the last partition, so the two requests cross.
+    let remove = async {
+        while !is_in(1).await {
+            pause().await;
+        }
+        replica.remove_member(member.id).await.expect("removed");
+    };
+    let crossed = async {
+        // Either outcome is right.
+        let _ = tokio::join!(replica.add_member(&member), remove);
+        for partition in 0..=PARTITIONS {
+            while is_in(partition).await {
+                pause().await;
+            }
+        }
+    };
+    timeout(PATIENCE, crossed)
+        .await
+        .expect("all partitions have the members of the catalog");
+    let rejected = replica.add_member(&member).await.expect_err("rejected");
+    assert!(rejected.to_string().contains("was removed"), "{rejected}");
+    drop(replica);
+    nodes.push(new);
+    stop(&mut nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_of_a_partition_that_the_catalog_does_not_have_is_removed() {
+    let mut nodes = cluster(1, SnapshotPolicy::default()).await;
+    let stray = Node::new(4, SnapshotPolicy::default()).await;
+    let (id, replica) = (stray.member().id, nodes[0].replica().clone());
+    replica.add_member(&stray.member()).await.expect("added");
+    let removed = async {
+        // A busy machine may need another attempt.
+        while replica.transfer_leadership(GROUP, id).await.is_err() {}
+        replica
+            .remove_from(PartitionId::CATALOG, id)
+            .await
+            .expect("removed");
+        loop {
+            let lags = nodes[leader(&nodes, GROUP).await].group(GROUP).stats().lags;
+            if lags.len() == 2 && lags.iter().all(|(other, _)| *other != id) {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(PATIENCE, removed)
+        .await
+        .expect("the partition has the members of the catalog");
+    drop(replica);
+    nodes.push(stray);
+    stop(&mut nodes).await;
+}
