@@ -43,6 +43,9 @@ use crate::{
 /// Shortest and longest pause between two attempts to connect.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// An error of the same kind is logged again after this time. Its first characters tell its kind.
+const LOG_EVERY: Duration = Duration::from_secs(10 * 60);
+const KIND_CHARS: usize = 60;
 /// Time between two looks at what is due.
 const TICK: Duration = Duration::from_millis(200);
 /// How long a new process is rejected before it believes that it runs on a copy. The node needs less time to notice that
@@ -180,7 +183,8 @@ impl Agent<'_> {
     async fn connect_again_and_again(&mut self) -> Result<Ended, AgentError> {
         let (begun, finishing) = (Instant::now(), self.finishing.clone());
         let (mut turn, mut pause) = (0, PAUSE_MIN);
-        let mut logged = String::new();
+        // The last logged error of each endpoint.
+        let mut logged = vec![(String::new(), begun); self.settings.endpoints.len()];
         loop {
             let endpoint = self.settings.endpoints[turn % self.settings.endpoints.len()].clone();
             let is_last = finishing.is_cancelled();
@@ -192,7 +196,8 @@ impl Agent<'_> {
                 Ok(stream) => {
                     let MachineWelcome { agent, machine, .. } = &stream.welcome;
                     tracing::info!(agent, machine, %endpoint, "the agent is connected");
-                    (self.has_connected, self.last_error, logged) = (true, String::new(), String::new());
+                    (self.has_connected, self.last_error) = (true, String::new());
+ logged.fill((String::new(), begun));
                     self.upgrades.confirm()?;
                     let opened_at = Instant::now();
                     let machine = self.tasks.machine();
@@ -218,9 +223,12 @@ impl Agent<'_> {
                 Err(status) if status.code() == Code::Unauthenticated => "the cluster does not know this machine: if it was removed, join it with a new invitation".to_owned(),
                 Err(status) => AgentError::from(status).to_string(),
             };
-            if error != logged {
+            let (logged, at) = &mut logged[turn % self.settings.endpoints.len()];
+            // The end of an error may contain the time.
+            let kind: String = error.chars().take(KIND_CHARS).collect();
+            if kind != *logged || at.elapsed() >= LOG_EVERY {
                 tracing::warn!(%endpoint, error, steps = self.tasks.holds().len(), "the agent has no connection and tries again");
-                logged = error;
+                (*logged, *at) = (kind, Instant::now());
             }
             turn += 1;
             tokio::select! {
