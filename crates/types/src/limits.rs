@@ -625,6 +625,8 @@ pub const MACHINE_STEPS_MAX: u32 = 100;
 pub const MACHINE_REQUESTS_MAX: usize = 16;
 /// Duration of the leases of a machine: 15 minutes. They last longer while no machine of the agent is connected.
 pub const MACHINE_LEASE_MS: u32 = 15 * 60 * 1_000;
+/// A step fails when its task has not reached a machine this number of times, because the line has broken.
+pub const MACHINE_TASK_LOST_MAX: u32 = 100;
 /// Size of the program that a machine downloads for an upgrade.
 pub const MACHINE_PROGRAM_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// Time in which the new program of a machine must connect. After it, the former one returns: 2 minutes.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidemill_types::limits::MACHINE_LEASE_MS;
+use tidemill_types::limits::{MACHINE_LEASE_MS, MACHINE_TASK_LOST_MAX};
 
 use super::*;
 
@@ -297,6 +297,17 @@ fn pause_that_a_machine_has_reported_ends_when_it_is_removed() {
     assert!(bench.grants.is_empty());
     bench.route("warehouse", &[2], None);
     assert_eq!(bench.take().session.gateway, 2);
+}
+
+#[test]
+fn task_that_a_flapping_line_loses_is_sent_again_many_times() {
+    let (mut bench, flow) = connected(None);
+    let id = bench.start(flow, json!({}));
+    for number in 2..=u64::from(MACHINE_TASK_LOST_MAX) + 1 {
+        assert!(!bench.take().may_have_run);
+        bench.machine(1, stream(1, number), &[]);
+    }
+    assert_eq!(bench.first_code(id).as_deref(), Some("LEASES_LOST"));
 }
 
 const CODE: &str = "{name: c, graph: {nodes: [{id: a, componentId: python, function: workflow, connection: erp, fields: {file: a.py, source: pass}}]}}";

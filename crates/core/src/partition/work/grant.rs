@@ -458,7 +458,7 @@ impl Partition {
             self.fail(id, error("TIMEOUT", reason, false), SYSTEM);
         } else {
             let expired = self.expired_lease(id, row);
-            self.requeue(id, kind::STEP_LEASE_EXPIRED, &row.worker, true);
+            self.requeue(id, kind::STEP_LEASE_EXPIRED, row, true);
             if expired.is_some() && self.work.queued.contains_key(&id) {
                 self.change_step(id, |step| step.expired_lease = expired);
             }

@@ -10,8 +10,15 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use tidemill_rows::journal::{NewRecord, kind};
-use tidemill_types::{StepId, TaskId, Timestamp, limits::LEASES_LOST_MAX};
+use tidemill_rows::{
+    journal::{NewRecord, kind},
+    table::LeaseRow,
+};
+use tidemill_types::{
+    StepId, TaskId, Timestamp,
+    agent::agent_of_account,
+    limits::{LEASES_LOST_MAX, MACHINE_TASK_LOST_MAX},
+};
 
 use super::{Claim, Work};
 use crate::{
@@ -196,9 +203,9 @@ impl Partition {
             let Some(lease) = lease.filter(|lease| lease.row.attempt == task.attempt) else {
                 continue;
             };
-            let worker = lease.row.worker.clone();
+            let lease = lease.row.clone();
             self.work_on(Culprit::Execution(task.step.execution), |partition| {
-                partition.free_lease(task, &worker, may_have_run, rows)
+                partition.free_lease(task, &lease, may_have_run, rows)
             })?;
         }
         Ok(())
@@ -207,7 +214,7 @@ impl Partition {
     fn free_lease(
         &mut self,
         task: TaskId,
-        worker: &str,
+        lease: &LeaseRow,
         may_have_run: bool,
         rows: &dyn Rows,
     ) -> Result<(), Damage> {
@@ -217,7 +224,7 @@ impl Partition {
         self.work.remove(task.step, &mut self.writes);
         self.effects.push(PartitionEffect::LeaseFreed { task });
         if self.is_running(task.step, rows)? {
-            self.requeue(task.step, kind::STEP_LEASE_FREED, worker, may_have_run);
+            self.requeue(task.step, kind::STEP_LEASE_FREED, lease, may_have_run);
         }
         Ok(())
     }
@@ -225,15 +232,22 @@ impl Partition {
     /// Makes a step pending again after its lease has ended without a result. `may_have_run` is false if its worker has
     /// certainly not begun it.
     /// A step that has lost [`LEASES_LOST_MAX`] leases fails instead, because it probably crashes its workers.
-    pub(super) fn requeue(&mut self, id: StepId, kind: &str, worker: &str, may_have_run: bool) {
+    pub(super) fn requeue(&mut self, id: StepId, kind: &str, lease: &LeaseRow, may_have_run: bool) {
+        let is_machine = agent_of_account(&lease.account).is_some();
         if self.cancel_if_ending(id) {
             return;
         }
         let (_, step) = self.executions.step(id);
-        if step.lost + 1 >= LEASES_LOST_MAX {
-            let message = format!(
-                "the step lost its lease {LEASES_LOST_MAX} times; it may crash its workers"
-            );
+        // The line of an agent may break many times without any fault of the task.
+        let (lost_max, guess) = match may_have_run || !is_machine {
+            true => (LEASES_LOST_MAX, "it may crash its workers"),
+            false => (
+                MACHINE_TASK_LOST_MAX,
+                "it may be too large for the line of its agent",
+            ),
+        };
+        if step.lost + 1 >= lost_max {
+            let message = format!("the step lost its lease {lost_max} times; {guess}");
             return self.fail(id, error("LEASES_LOST", message, true), SYSTEM);
         }
         let now = self.writes.now();
@@ -245,7 +259,12 @@ impl Partition {
             if may_have_run {
                 step.note_unsettled();
             }
-            note_attempt(step, now, code, "");
+            let message = if may_have_run {
+                ""
+            } else {
+                "the task has not reached the worker"
+            };
+            note_attempt(step, now, code, message);
             step.state = tidemill_rows::table::StepState::Pending;
             step.lost += 1;
             step.may_have_run |= may_have_run;
@@ -253,7 +272,7 @@ impl Partition {
         self.record_step(
             id,
             NewRecord {
-                detail: worker,
+                detail: &lease.worker,
                 ..NewRecord::of(kind, SYSTEM)
             },
         );

@@ -125,9 +125,7 @@ impl World {
         }
     }
 
-    /// Ends all faults, and checks that every execution succeeds.
-    fn settle(&mut self) {
-        (0..2).for_each(|at| self.apply(Event::Connect(at)));
+    fn drain(&mut self) {
         while self
             .machines
             .iter()
@@ -138,10 +136,26 @@ impl World {
                 self.apply(Event::Report(at, true));
             }
         }
+    }
+
+    /// Ends all faults, and checks that every execution ends well.
+    fn settle(&mut self) {
+        (0..2).for_each(|at| self.apply(Event::Connect(at)));
+        self.drain();
+        // An attempt whose time is over has a pause before the next one.
+        self.apply(Event::Minutes(1));
+        self.drain();
         for id in self.sent.keys() {
-            assert_eq!(
-                self.bench.state(*id),
-                ExecutionState::Succeeded,
+            // A step fails if its machines have kept it for too long several times, or have often lost it.
+            let has_failed = self.bench.steps(*id)[&0]
+                .error
+                .as_ref()
+                .is_some_and(|error| {
+                    error.code == "TIMEOUT" || error.message.contains("may crash")
+                });
+            self.doubts += u32::from(has_failed);
+            assert!(
+                has_failed || self.bench.state(*id) == ExecutionState::Succeeded,
                 "{:?}",
                 self.bench.steps(*id)
             );
