@@ -245,7 +245,20 @@ async fn prune_stops_only_the_flows_of_its_group_and_environment() -> Result<()>
         .run_with_input(&by_hand, &logging("other"))
         .await?
         .success()?;
-    fs::remove_file(team.folder.path().join("old.yaml"))?;
+    let below = team.folder.path().join("below");
+    fs::create_dir(&below)?;
+    fs::rename(team.folder.path().join("old.yaml"), below.join("old.yaml"))?;
+    let moved = team.run(pipeline).await?;
+    ensure!(
+        moved.code == 1 && moved.stderr.contains("below/old.yaml has a flow"),
+        "{moved}"
+    );
+    team.run(&pipeline.replace("-f .", "-f . below"))
+        .await?
+        .success()?;
+    let mistyped = team.run("diff -f . --start --environment stagin").await?;
+    ensure!(mistyped.stderr.contains("no environment"), "{mistyped}");
+    fs::remove_dir_all(below)?;
     team.expect(
         &pipeline.replace("apply", "diff"),
         "old@staging: would be stopped",

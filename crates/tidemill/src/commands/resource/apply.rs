@@ -41,7 +41,7 @@ pub struct Apply {
 
 impl Apply {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
-        let documents = read_for(context, &self.files)?;
+        let documents = read_for(context, &self.files, self.starting.prune.is_some())?;
         self.starting.check(&documents)?;
         let client = context.client().await?;
         require_environment(&client, context, &documents).await?;
@@ -89,7 +89,7 @@ impl Apply {
 }
 
 /// Fails if neither the server nor the documents have the chosen environment. Its name would become part of plain names.
-async fn require_environment(
+pub(super) async fn require_environment(
     client: &Client,
     context: &Context,
     documents: &[Document],

@@ -15,6 +15,7 @@ use tidemill_sdk::{
 use tidemill_types::flow::FlowDocument;
 
 use super::{
+    apply::require_environment,
     documents::{Document, read_for},
     starting::{GONE, Starting},
 };
@@ -59,9 +60,10 @@ struct Difference {
 
 impl Diff {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
-        let documents = read_for(context, &self.files)?;
+        let documents = read_for(context, &self.files, self.starting.prune.is_some())?;
         self.starting.check(&documents)?;
         let client = context.client().await?;
+        require_environment(&client, context, &documents).await?;
         let gone = self.starting.gone(&client, &documents).await?;
         let mut count = gone.len();
         for document in documents {

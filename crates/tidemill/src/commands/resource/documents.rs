@@ -1,6 +1,9 @@
 //! Reads files with resources and flows, for `apply` and `diff`.
 
-use std::{collections::BTreeSet, path::Path};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    path::{Path, PathBuf},
+};
 
 use serde_json::Value;
 use tidemill_api::KINDS;
@@ -20,6 +23,8 @@ use crate::{
 
 /// Endings of the files that are read from a folder.
 const ENDINGS: [&str; 3] = ["yaml", "yml", "json"];
+/// Maximum number of files and folders that are searched for flows that somebody may have forgotten.
+const ENTRIES_SEARCHED_MAX: usize = 5_000;
 
 /// A valid document of a file.
 #[derive(Debug)]
@@ -118,7 +123,28 @@ pub fn is_resource(document: &Value) -> bool {
 
 /// Reads all documents in these files and folders; `-` is stdin. Each one comes after those that it needs. Flows come
 /// last, but before the settings of their code. Fails if one of them is invalid, or is there twice.
-pub fn read_for(context: &Context, paths: &[String]) -> Result<Vec<Document>, Failure> {
+///
+/// Says if a folder below has flows. If `prunes` is true, fails instead: they would count as gone.
+pub fn read_for(
+    context: &Context,
+    paths: &[String],
+    prunes: bool,
+) -> Result<Vec<Document>, Failure> {
+    if let Some(file) = flow_below(paths) {
+        let message = format!(
+            "{} has a flow, but folders inside a folder are not read",
+            printable(&file.display().to_string())
+        );
+        let hint = "name its folder with -f too";
+        if prunes {
+            return Err(Failure::failed(
+                "FLOW_BELOW",
+                format!("{message}, so --prune might stop it"),
+            )
+            .hint(hint));
+        }
+        context.output.note(format!("{message}: {hint}"));
+    }
     let mut skipped = Vec::new();
     let documents = read(paths, &context.environment, &mut skipped)?;
     for name in skipped {
@@ -224,8 +250,7 @@ fn files(paths: &[String]) -> Result<Vec<String>, Failure> {
         let mut found = Vec::new();
         for entry in std::fs::read_dir(path)? {
             let entry = entry?.path();
-            let ending = entry.extension().and_then(|ending| ending.to_str());
-            if ending.is_some_and(|ending| ENDINGS.contains(&ending)) {
+            if has_ending(&entry) {
                 found.push(entry.display().to_string());
             }
         }
@@ -233,6 +258,46 @@ fn files(paths: &[String]) -> Result<Vec<String>, Failure> {
         files.extend(found);
     }
     Ok(files)
+}
+
+fn has_ending(file: &Path) -> bool {
+    let ending = file.extension().and_then(|ending| ending.to_str());
+    ending.is_some_and(|ending| ENDINGS.contains(&ending))
+}
+
+/// Returns a file with a flow that is below one of these folders, and is not read. Looks at the nearest folders first.
+fn flow_below(paths: &[String]) -> Option<PathBuf> {
+    let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+    let named: BTreeSet<PathBuf> = paths.iter().map(|path| real(Path::new(path))).collect();
+    let mut folders: VecDeque<PathBuf> = paths.iter().map(PathBuf::from).collect();
+    let mut left = ENTRIES_SEARCHED_MAX;
+    while let Some(folder) = folders.pop_front() {
+        let is_read = named.contains(&real(&folder));
+        for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+            left = left.checked_sub(1)?;
+            let (path, kind) = (entry.path(), entry.file_type().ok()?);
+            if kind.is_dir() && !entry.file_name().as_encoded_bytes().starts_with(b".") {
+                folders.push_back(path);
+            } else if kind.is_file()
+                && !is_read
+                && has_ending(&path)
+                && !named.contains(&real(&path))
+                && has_flow(&path)
+            {
+                return Some(path);
+            }
+        }
+    }
+    None
+}
+
+fn has_flow(file: &Path) -> bool {
+    let bytes =
+        input::read(&file.display().to_string(), FLOW_DOCUMENT_BYTES_MAX).unwrap_or_default();
+    let text = String::from_utf8_lossy(&bytes);
+    let is_flow = |(_, value): &(String, Value)| value.get("graph").is_some();
+    text.contains("graph")
+        && flow::read_values(&text).is_ok_and(|values| values.iter().any(is_flow))
 }
 
 fn sorted(documents: Vec<Document>) -> Result<Vec<Document>, Failure> {

@@ -32,7 +32,7 @@ pub struct Starting {
     without_workers: bool,
     /// Stop the flows that were started with the same GROUP before, and whose files are gone. Deletes nothing.
     #[arg(long, requires = "start", value_name = "GROUP", value_parser = group)]
-    prune: Option<String>,
+    pub prune: Option<String>,
 }
 
 fn group(text: &str) -> Result<String, &'static str> {
