@@ -67,7 +67,7 @@ impl Upgrade {
             machines.len()
         );
         Err(Failure::failed("AGENT", message)
-            .hint("run the command again to continue, or name a single machine"))
+            .hint("when the cause is gone, run the command again; name a machine to upgrade only that one"))
     }
 }
 
@@ -108,7 +108,9 @@ async fn upgrade(
         let mut answer = client.send(request.clone()).await?;
         match (answer.state(), seen_at) {
             (UpgradeState::Running, _) => seen_at = Some(Instant::now()),
-            (UpgradeState::Absent, Some(at)) if at.elapsed() < ABSENT_MAX => {}
+            (UpgradeState::Absent, Some(at)) if at.elapsed() < ABSENT_MAX => {
+                "starts the new program".clone_into(&mut answer.detail)
+            }
             (UpgradeState::Absent, Some(_)) => {
                 answer.set_state(UpgradeState::Failed);
                 "it has not returned: see `tidemill agent list`, and its log"
