@@ -2,13 +2,11 @@
 
 use std::time::Duration;
 
-use tidemill_proto::v1::{
-    AgentCompletion, Completion, GetMachineCodeRequest, Rebound, Task, completion::Outcome,
-};
+use tidemill_proto::v1::{AgentCompletion, GetMachineCodeRequest, Task};
 use tidemill_python::{EnvironmentOptions, Sandbox};
 use tidemill_python_step::{NoCode, Runner};
 use tidemill_sdk::worker::run_handler;
-use tokio::{sync::Semaphore, time::sleep};
+use tokio::time::sleep;
 
 use crate::{
     AgentError, Folder,
@@ -25,8 +23,8 @@ const ASK_AGAIN: Duration = Duration::from_secs(1);
 
 pub(crate) struct Code {
     runner: Runner,
-    /// The leaders have shared the steps between flows. They wait here in the order of their arrival.
-    places: Semaphore,
+    /// Maximum number of runs at once.
+    pub concurrency: u32,
     /// The version of Python and what the sandbox enforces, for people.
     pub about: String,
 }
@@ -55,26 +53,13 @@ impl Code {
             started.map_err(|failure| AgentError(format!("code: {}", failure.message)))?;
         Ok(Self {
             runner,
-            places: Semaphore::new(settings.concurrency),
+            concurrency: settings.concurrency,
             about: format!("Python {}; sandbox: {}", loaded.python, loaded.sandbox),
         })
     }
 
     /// Runs an attempt, and returns its completion.
     pub async fn run(&self, machine: &Machine, task: Task) -> AgentCompletion {
-        let place = machine.finishing.run_until_cancelled(self.places.acquire());
-        let Some(_place) = place.await else {
-            let completion = Completion {
-                task_id: task.id,
-                outcome: Some(Outcome::Rebound(Rebound::default())),
-                ..Completion::default()
-            };
-            return AgentCompletion {
-                completion: Some(completion),
-                not_begun: true,
-                ..AgentCompletion::default()
-            };
-        };
         let request = GetMachineCodeRequest {
             task_id: task.id.clone(),
         };

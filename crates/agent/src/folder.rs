@@ -37,7 +37,7 @@ const ALLOW_DEFAULT: [&str; 7] = [
     "::1/128",
 ];
 const RENEW_AFTER_DEFAULT: &str = "30d";
-const CODE_CONCURRENCY_DEFAULT: usize = 8;
+const CODE_CONCURRENCY_DEFAULT: u32 = 8;
 
 /// The folder with the files of a machine.
 #[derive(Clone, Debug)]
@@ -55,7 +55,7 @@ struct Written {
     renew_token_after: Option<String>,
     #[serde(default)]
     code: bool,
-    code_concurrency: Option<usize>,
+    code_concurrency: Option<u32>,
     #[serde(default)]
     code_insecure_no_sandbox: bool,
     #[serde(default)]
@@ -82,7 +82,7 @@ pub(crate) struct Settings {
 #[cfg_attr(not(target_os = "linux"), expect(dead_code))]
 pub(crate) struct CodeSettings {
     /// Maximum number of runs at once.
-    pub concurrency: usize,
+    pub concurrency: u32,
     /// Code may run although the kernel cannot confine it.
     pub insecure_no_sandbox: bool,
 }
@@ -92,7 +92,7 @@ impl Settings {
         // Only the message, because the quoted line may contain the password of the proxy.
         let written: Written = toml::from_str(text).map_err(|error| error.message().to_owned())?;
         let concurrency = written.code_concurrency.unwrap_or(CODE_CONCURRENCY_DEFAULT);
-        if !(1..=MACHINE_STEPS_MAX as usize).contains(&concurrency) {
+        if !(1..=MACHINE_STEPS_MAX).contains(&concurrency) {
             return Err(format!(
                 "code_concurrency: must be 1 to {MACHINE_STEPS_MAX}"
             ));

@@ -6,6 +6,7 @@ use crate::{AgentError, Folder, folder::CodeSettings, site::Machine};
 
 pub(crate) struct Code {
     pub about: String,
+    pub concurrency: u32,
     never: std::convert::Infallible,
 }
 

@@ -292,6 +292,12 @@ impl Agent<'_> {
         opened.unwrap_or_else(|_| Err(Status::unavailable("the node has not answered")))
     }
 
+    /// Returns true if the agent must take no steps, because it changes to a new program. Code may run for an hour, so `http`
+    /// steps continue until it has ended.
+    fn is_draining(&self) -> bool {
+        self.upgrades.is_ready() && !self.tasks.runs_code()
+    }
+
     /// Uses a stream until it ends. `is_last` is true if the agent stops, and so asks for no tasks on it.
     async fn serve(&mut self, stream: Stream, is_last: bool) -> Result<Left, Status> {
         let Stream {
@@ -300,8 +306,7 @@ impl Agent<'_> {
             mut incoming,
             welcome,
         } = stream;
-        let mut draining = self.upgrades.draining.subscribe();
-        let is_draining = *draining.borrow_and_update();
+        let is_draining = self.is_draining();
         let is_leaving = is_last || is_draining;
         self.tasks.begin_stream(!is_leaving);
         let mut answering = JoinSet::new();
@@ -320,6 +325,10 @@ impl Agent<'_> {
             if is_leaving && self.tasks.is_empty() && has_answered {
                 return Ok(Left::ForGood);
             }
+            if self.is_draining() != is_draining && has_answered {
+                return Ok(Left::ForAnother);
+            }
+            self.tasks.wants_code = !self.upgrades.is_ready();
             let has_news = self.tasks.has_news() || !answers.is_empty();
             tokio::select! {
                 message = incoming.message() => {
@@ -344,7 +353,6 @@ impl Agent<'_> {
                 _ = ticks.tick() => self.tasks.tick(),
                 // Tasks may be on their way. The next stream tells the cluster that they have not arrived.
                 () = self.finishing.cancelled(), if !is_last && has_answered => return Ok(Left::ForAnother),
-                _ = draining.wait_for(|now| *now != is_draining), if has_answered => return Ok(Left::ForAnother),
                 token = &mut renewal => {
                     self.token = token;
                     return Ok(Left::ForAnother);

@@ -28,7 +28,7 @@ use tokio::{
     fs,
     io::AsyncWriteExt as _,
     process::Command,
-    sync::{Notify, watch},
+    sync::Notify,
     time::{sleep, timeout},
 };
 use tonic::Code;
@@ -89,8 +89,6 @@ pub(crate) struct Upgrades {
     /// The upgrade that runs, and what it does at present.
     running: Mutex<Option<Running>>,
     asked: Notify,
-    /// True while the agent must take no steps, and must leave when it has none.
-    pub draining: watch::Sender<bool>,
 }
 
 #[derive(Default)]
@@ -108,7 +106,6 @@ impl Upgrades {
             is_allowed,
             running: Mutex::default(),
             asked: Notify::new(),
-            draining: watch::Sender::new(false),
         }
     }
 
@@ -152,6 +149,13 @@ impl Upgrades {
         // Somebody has repeated the command, and waits for the same upgrade.
         running.request = request;
         Ok((UpgradeState::Running, running.detail.clone()))
+    }
+
+    /// Returns true while a new program waits for the end of the agent's steps.
+    pub fn is_ready(&self) -> bool {
+        self.running()
+            .as_ref()
+            .is_some_and(|running| !running.program.is_empty())
     }
 
     fn report(&self, detail: String) {
@@ -203,7 +207,6 @@ impl Upgrades {
                 .err()
                 .map(|error| error.to_string())
                 .unwrap_or_default();
-            self.draining.send_replace(false);
             if !failure.is_empty() {
                 tracing::warn!(failure, "the upgrade has failed");
             }
@@ -238,7 +241,6 @@ impl Upgrades {
             (running.program, running.detail) = (program, "waits for its running steps".to_owned());
         }
         tracing::info!("the agent changes to a new program when its steps have ended");
-        self.draining.send_replace(true);
         let time = Duration::from_millis(MACHINE_UPGRADE_DRAIN_MS);
         sleep(time).await;
         Err(AgentError(format!(

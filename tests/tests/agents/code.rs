@@ -157,3 +157,47 @@ async fn code_runs_once_when_the_line_is_cut_and_again_when_the_agent_is_killed(
     ensure!(orders(&api) == [1, 2, 3, 3], "{:?}", orders(&api));
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn machine_takes_only_the_code_that_it_can_run_and_kills_what_is_cancelled() -> Result<()> {
+    let (api, gate) = erp(false).await?;
+    let site = Site::start(1, &api, token()).await?;
+    let cli = site.cluster.cli();
+    let mut machine = site
+        .join_with(
+            "warehouse",
+            "server-1",
+            &site.cluster.node(1).grpc,
+            &["--allow-code"],
+        )
+        .await?;
+    machine.signal(Signal::TERM)?;
+    machine.await_end().await?;
+    let settings = std::fs::read_to_string(machine.file("agent.toml"))?;
+    std::fs::write(
+        machine.file("agent.toml"),
+        settings + "code_concurrency = 1\n",
+    )?;
+    machine.run()?;
+    site.push(&api, "1", &["--connection", "erp"])
+        .await?
+        .success()?;
+    let mut ids = Vec::new();
+    for number in 1..=3 {
+        ids.push(site.count_stock(number).await?);
+    }
+    await_orders(&api, 1).await?;
+    site.await_agent("two steps wait", |agent| agent.waiting_steps == 2)
+        .await?;
+    for id in [&ids[1], &ids[0]] {
+        cli.run(&["execution", "cancel", id]).await?.success()?;
+    }
+    machine.await_log("a step was cancelled").await?;
+    // `http` steps have places of their own.
+    let order = site.order(9..10).await?;
+    await_orders(&api, 3).await?;
+    gate.send(true)?;
+    site.all_succeed(&[&ids[2..], &order].concat()).await?;
+    ensure!(orders(&api) == [1, 3, 9], "{:?}", orders(&api));
+    Ok(())
+}

@@ -17,6 +17,8 @@ use crate::site::Machine;
 
 /// Time between two renewals of the leases. A cut of the line may last for the rest of a lease.
 const RENEW_EVERY: Duration = Duration::from_secs(60);
+/// The same while code runs. The answer to a renewal also tells that a step was cancelled.
+const RENEW_CODE_EVERY: Duration = Duration::from_secs(2);
 /// Pause before a completion is sent again, because the partition's leader has changed.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The same if it has got no answer at all.
@@ -28,6 +30,7 @@ struct Running {
     task: AbortHandle,
     /// The task has arrived on an earlier stream, so the node does not count it.
     is_earlier: bool,
+    is_code: bool,
 }
 
 struct Ended {
@@ -43,8 +46,10 @@ pub(super) struct Tasks {
     running: BTreeMap<String, Running>,
     ended: BTreeMap<String, Ended>,
     wants_more: bool,
-    /// The credits that the node of the present stream knows.
-    credits_sent: u32,
+    /// False while an upgrade waits for the code that runs.
+    pub wants_code: bool,
+    /// The credits that the node of the present stream knows: for `http` steps, and for code.
+    credits_sent: [u32; 2],
     /// When to renew the leases. `None` means now.
     renew_at: Option<Instant>,
 }
@@ -57,7 +62,8 @@ impl Tasks {
             running: BTreeMap::new(),
             ended: BTreeMap::new(),
             wants_more: false,
-            credits_sent: 0,
+            wants_code: true,
+            credits_sent: [0; 2],
             renew_at: None,
         }
     }
@@ -68,6 +74,10 @@ impl Tasks {
 
     pub fn is_empty(&self) -> bool {
         self.running.is_empty() && self.ended.is_empty()
+    }
+
+    pub fn runs_code(&self) -> bool {
+        self.running.values().any(|running| running.is_code)
     }
 
     /// Returns the ids of all tasks.
@@ -81,7 +91,7 @@ impl Tasks {
 
     /// Prepares for a new stream. What was sent on the last one may not have arrived.
     pub fn begin_stream(&mut self, wants_more: bool) {
-        (self.wants_more, self.credits_sent, self.renew_at) = (wants_more, 0, None);
+        (self.wants_more, self.credits_sent, self.renew_at) = (wants_more, [0; 2], None);
         self.running
             .values_mut()
             .for_each(|running| running.is_earlier = true);
@@ -124,6 +134,10 @@ impl Tasks {
             let (Ok(id), false) = (task_id.parse::<TaskId>(), is_known) else {
                 continue;
             };
+            let is_code = sent.connection.is_none();
+            if is_code {
+                self.renew_at = self.renew_at.min(Some(Instant::now() + RENEW_CODE_EVERY));
+            }
             let (machine, key) = (self.machine(), task_id.clone());
             let task = self
                 .attempts
@@ -133,6 +147,7 @@ impl Tasks {
                 Running {
                     task,
                     is_earlier: false,
+                    is_code,
                 },
             );
         }
@@ -173,20 +188,21 @@ impl Tasks {
     }
 
     /// Returns how many tasks the node may send. While results pile up, it may send none.
-    fn credits(&self) -> u32 {
+    fn credits(&self) -> [u32; 2] {
         let bytes: u64 = self.ended.values().map(|ended| ended.bytes as u64).sum();
         if !self.wants_more
             || self.ended.len() >= MACHINE_STEPS_MAX as usize
             || bytes >= WORKER_TASKS_BYTES_MAX
         {
-            return 0;
+            return [0; 2];
         }
-        let earlier = self
-            .running
-            .values()
-            .filter(|running| running.is_earlier)
-            .count();
-        MACHINE_STEPS_MAX.saturating_sub(u32::try_from(earlier).unwrap_or(u32::MAX))
+        let code = self.machine.code.as_ref().filter(|_| self.wants_code);
+        let mut credits = [MACHINE_STEPS_MAX, code.map_or(0, |code| code.concurrency)];
+        for earlier in self.running.values().filter(|running| running.is_earlier) {
+            let left = &mut credits[usize::from(earlier.is_code)];
+            *left = left.saturating_sub(1);
+        }
+        credits
     }
 
     pub fn has_news(&self) -> bool {
@@ -198,13 +214,20 @@ impl Tasks {
     /// Returns the next message for the node.
     pub fn next_request(&mut self) -> RunAgentRequest {
         let (now, credits) = (Instant::now(), self.credits());
+        let changed = |at: usize| Some(credits[at]).filter(|now| *now != self.credits_sent[at]);
         let mut request = RunAgentRequest {
-            credits: (credits != self.credits_sent).then_some(credits),
+            credits: changed(0),
+            code_credits: changed(1),
             ..RunAgentRequest::default()
         };
         self.credits_sent = credits;
         if self.renew_at.is_none() {
-            self.renew_at = Some(now + RENEW_EVERY);
+            let every = if self.runs_code() {
+                RENEW_CODE_EVERY
+            } else {
+                RENEW_EVERY
+            };
+            self.renew_at = Some(now + every);
             request.renewals = self.running.keys().cloned().collect();
         }
         let mut bytes = 0;

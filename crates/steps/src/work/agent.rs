@@ -1,6 +1,8 @@
 //! `RunAgent`: the stream of a machine of an agent. It has a session like any worker, but gets only the steps of
 //! its agent's connections.
 //!
+//! Python code has a second session with credits of its own, because a machine runs far fewer of these steps at once.
+//!
 //! A machine is a stranger. This code must not send it anything of other connections, and must bound all that it sends.
 
 mod completion;
@@ -14,7 +16,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures::{StreamExt as _, stream::FuturesUnordered};
+use futures::{StreamExt as _, future::select_all, stream::FuturesUnordered};
 use prost::Message as _;
 use tidemill_access::agents::{KnownMachine, change};
 use tidemill_flow::{Builtin, python};
@@ -29,6 +31,7 @@ use tidemill_proto::{
 };
 use tidemill_types::{
     TaskId,
+    level::Feature,
     limits::{
         HTTP_ERROR_BODY_BYTES_MAX, MACHINE_LEASE_MS, MACHINE_REQUESTS_MAX, MACHINE_STEPS_MAX,
         MACHINE_TEXT_CHARS_MAX, WORK_ITEMS_PER_MESSAGE_MAX, WORKER_TASKS_BYTES_MAX,
@@ -48,7 +51,7 @@ use super::{
     delivery::{Delivery, Message, UNREAD_WAIT, first_message, reserve},
     hub::Hub,
     linger,
-    session::News,
+    session::{News, Session},
     stream::{Connected, WorkerGateway, check_holds},
     window::OnWay,
 };
@@ -61,6 +64,8 @@ use crate::{
 const LEADERS_WAIT: Duration = Duration::from_secs(2);
 /// Time between two notes in the catalog that the machine is connected. They tell since when it is absent if this node dies.
 const SEEN_EVERY: Duration = Duration::from_secs(5 * 60);
+/// Time between two looks whether the upgrade of the cluster is complete.
+const LEVEL_EVERY: Duration = Duration::from_secs(5);
 /// Minimum time between two notes of errors.
 const ERRORS_EVERY: Duration = Duration::from_secs(10);
 /// Maximum size of the answer to a request: its body, and as much again for its headers and their framing.
@@ -74,7 +79,8 @@ struct Line {
     node: Arc<Node>,
     hub: Arc<Hub>,
     machine: KnownMachine,
-    connected: Connected,
+    /// The session for `http` steps, and then that for code if all leaders know such sessions.
+    connected: Vec<Connected>,
     sender: mpsc::Sender<Message<RunAgentResponse>>,
     /// The requests that the machine has not answered, by their ids.
     asked: Mutex<HashMap<u64, oneshot::Sender<AgentAnswer>>>,
@@ -100,33 +106,40 @@ impl WorkerGateway {
             hello.ok_or_else(|| status(invalid("hello", "must be in the first message")))?;
         check_hello(&mut hello).map_err(status)?;
         let (holds, stream) = (std::mem::take(&mut hello.holds), hello.stream);
-        let code = hello.runs_code.then_some(python::COMPONENT);
-        let serves = [Builtin::Http.component()].into_iter().chain(code);
-        let serves = serves.map(|component| ComponentFunction {
-            component: component.to_owned(),
-            function: String::new(),
-        });
-        let serves = serves.collect();
+        let runs_code = hello.runs_code;
         let stored = admit(node, &machine, &token, hello).await?;
         let process = u64::from(stored.process_number) << 32;
-        let hello = Hello {
-            worker: format!("{}/{}", machine.agent, machine.name),
-            serves,
-            lease_ms: MACHINE_LEASE_MS,
-            instance: format!("{:x}", machine.id),
-            session: process | u64::from(stream),
-            // The process knows which of the tasks since then have reached it.
-            first_session: process | 1,
-            holds,
-            ..Hello::default()
+        let open = |component: &str, instance: &str| {
+            let hello = Hello {
+                worker: format!("{}/{}", machine.agent, machine.name),
+                serves: vec![ComponentFunction {
+                    component: component.to_owned(),
+                    function: String::new(),
+                }],
+                lease_ms: MACHINE_LEASE_MS,
+                instance: format!("{:x}{instance}", machine.id),
+                session: process | u64::from(stream),
+                // The process knows which of the tasks since then have reached it.
+                first_session: process | 1,
+                holds: holds.clone(),
+                ..Hello::default()
+            };
+            Connected::open(
+                hub,
+                (&machine.scope, machine.id),
+                hello,
+                WORKER_TASKS_BYTES_MAX,
+            )
+            .map_err(status)
         };
-        let connected = Connected::open(
-            hub,
-            (&machine.scope, machine.id),
-            hello,
-            WORKER_TASKS_BYTES_MAX,
-        )
-        .map_err(status)?;
+        let mut connected = vec![open(Builtin::Http.component(), "")?];
+        if node.replica.has(Feature::CodeAtAgents) {
+            // Also without code: the session then frees the leases of a former process that ran code.
+            connected.push(open(
+                if runs_code { python::COMPONENT } else { "" },
+                "-code",
+            )?);
+        }
         let newest = stored.token.unwrap_or_default();
         let issued_at = newest
             .issued_at
@@ -256,7 +269,10 @@ impl Line {
         let ended = tokio::select! {
             ended = serve => ended,
             () = self.sender.closed() => Ok(()),
-            () = self.connected.session.superseded.cancelled() => Err(Status::aborted("the machine has opened a newer stream")),
+            _ = select_all(self.sessions().map(|session| Box::pin(session.superseded.cancelled()))) => {
+                Err(Status::aborted("the machine has opened a newer stream"))
+            }
+            () = self.lacks_session() => Err(Status::unavailable("the cluster has been upgraded")),
             () = linger(&self.node) => Err(Status::unavailable("the node is shutting down")),
         };
         tracing::info!(
@@ -284,16 +300,37 @@ impl Line {
         tokio::join!(tell, note);
     }
 
-    /// Waits until the leaders have handled the session. They have then freed the tasks that never arrived, so the machine
+    fn sessions(&self) -> impl DoubleEndedIterator<Item = &Session> {
+        self.connected.iter().map(|connected| &*connected.session)
+    }
+
+    /// Returns the session that has a task. If none has, any will do.
+    fn session_of(&self, task: &str) -> &Session {
+        let found = self.sessions().rfind(|session| session.has_task(task));
+        found.unwrap_or(&self.connected[0].session)
+    }
+
+    /// Waits until the machine could have a session for code, if it has none.
+    async fn lacks_session(&self) {
+        if self.connected.len() > 1 {
+            return std::future::pending().await;
+        }
+        while !self.node.replica.has(Feature::CodeAtAgents) {
+            sleep(LEVEL_EVERY).await;
+        }
+    }
+
+    /// Waits until the leaders have handled the sessions. They have then freed the tasks that never arrived, so the machine
     /// may stop without leaving any in doubt.
     async fn await_leaders(&self) {
-        let session = &self.connected.session;
         let answered = async {
             let mut markers = HashSet::new();
             for partition in 0..self.hub.partitions() {
-                markers.insert(self.hub.send_marker(session, partition).await);
+                for session in self.sessions() {
+                    markers.insert(self.hub.send_marker(session, partition).await);
+                }
             }
-            // The session has no credits yet, so no task can arrive.
+            // The sessions have no credits yet, so no task can arrive.
             while !markers.is_empty() {
                 for result in self.news().await.results {
                     markers.remove(&result.task_id);
@@ -304,12 +341,16 @@ impl Line {
     }
 
     async fn news(&self) -> News {
-        let session = &self.connected.session;
         loop {
-            match session.take() {
-                Some(news) => return news,
-                None => session.news.notified().await,
+            // Code comes first: it has few tasks, so it cannot keep the others waiting.
+            if let Some(news) = self.sessions().rev().find_map(Session::take) {
+                return news;
             }
+            select_all(
+                self.sessions()
+                    .map(|session| Box::pin(session.news.notified())),
+            )
+            .await;
         }
     }
 
@@ -324,15 +365,17 @@ impl Line {
     }
 
     async fn read(&self, mut inbound: Streaming<RunAgentRequest>) -> Result<(), Status> {
-        let session = &self.connected.session;
         loop {
-            session.has_room().await;
+            for session in self.sessions() {
+                session.has_room().await;
+            }
             let Some(request) = inbound.message().await? else {
                 return Ok(());
             };
             let RunAgentRequest {
                 hello,
                 credits,
+                code_credits,
                 completions,
                 renewals,
                 answers,
@@ -358,15 +401,18 @@ impl Line {
             }
             for task in renewals {
                 let id = task_id("renewals", &task).map_err(status)?;
+                let session = self.session_of(&task);
                 let renewal = Renewal {
                     task_id: task,
                     progress: String::new(),
                 };
                 self.hub.renew(session, session.tenant, id, renewal).await;
             }
-            if let Some(credits) = credits.filter(|_| !self.node.shutdown.is_cancelled()) {
-                self.hub
-                    .send_limits(session, session.set_credits(credits.min(MACHINE_STEPS_MAX)));
+            for (session, credits) in self.sessions().zip([credits, code_credits]) {
+                if let Some(credits) = credits.filter(|_| !self.node.shutdown.is_cancelled()) {
+                    self.hub
+                        .send_limits(session, session.set_credits(credits.min(MACHINE_STEPS_MAX)));
+                }
             }
         }
     }
@@ -387,7 +433,7 @@ impl Line {
                         self.send(RunAgentResponse { tasks: vec![*task], ..RunAgentResponse::default() }, Some(on_way)).await?;
                     }
                     Prepared::Failed => {}
-                    Prepared::ForOthers(task) => self.hub.return_tasks(&self.connected.session, vec![task]).await,
+                    Prepared::ForOthers(task) => self.hub.return_tasks(self.session_of(&task), vec![task]).await,
                 },
             }
         }

@@ -334,6 +334,12 @@ impl Session {
         !self.lock().held.is_empty()
     }
 
+    /// Returns true if the worker has this task, or waits for the answer to its completion.
+    pub fn has_task(&self, task: &str) -> bool {
+        let state = self.lock();
+        state.held.contains_key(task) || state.kept.contains_key(task)
+    }
+
     /// Frees the credit of a task that is completed or has lost its lease.
     pub fn free(&self, task: &str) -> Changes {
         let mut state = self.lock();

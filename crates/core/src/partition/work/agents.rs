@@ -83,19 +83,16 @@ fn machines_of(tenant: TenantId, agent: &str) -> [Function; 2] {
         .map(|component| served_by(tenant, agent, component))
 }
 
-/// Returns what a session serves if it belongs to a machine. Its account decides this. It chooses only whether it runs code.
+/// Returns what a session serves if it belongs to a machine. Its account decides the agent. It chooses only the components.
 pub(super) fn served_by_machine(update: &SessionUpdate) -> Option<Vec<Function>> {
-    let [http, code] = machines_of(update.tenant, agent_of_account(&update.account)?);
-    let runs_code = update
-        .serves
-        .iter()
-        .any(|(component, _)| *component == code.component);
-    Some(
-        [http]
-            .into_iter()
-            .chain(runs_code.then_some(code))
-            .collect(),
-    )
+    let all = machines_of(update.tenant, agent_of_account(&update.account)?);
+    let is_wanted = |served: &Function| {
+        update
+            .serves
+            .iter()
+            .any(|(component, _)| *component == served.component)
+    };
+    Some(all.into_iter().filter(is_wanted).collect())
 }
 
 /// Returns the agent that runs the steps of a queue.

@@ -24,10 +24,8 @@ const SHOWN_BYTES_MAX: usize = 2 * HTTP_ERROR_BODY_BYTES_MAX;
 impl Line {
     pub(super) async fn complete(&self, sent: AgentCompletion) -> CheckResult<()> {
         let completion = sent.completion.as_ref();
-        let id = task_id(
-            "completions",
-            completion.map_or("", |completion| &completion.task_id),
-        )?;
+        let task = completion.map_or("", |completion| &completion.task_id);
+        let (id, session) = (task_id("completions", task)?, self.session_of(task));
         if self.is_own(&sent.connection) {
             if let Some(Outcome::Error(error)) =
                 completion.and_then(|completion| completion.outcome.as_ref())
@@ -43,9 +41,7 @@ impl Line {
             tenant: self.machine.scope.tenant.0,
             ..bounded(sent, self.pause_ms_max())
         };
-        self.hub
-            .complete_served(&self.connected.session, id, completion)
-            .await;
+        self.hub.complete_served(session, id, completion).await;
         Ok(())
     }
 

@@ -109,7 +109,7 @@ impl Line {
             }
         };
         if let Err(error) = added {
-            fail(node, &self.hub, &self.connected.session, task, error).await;
+            fail(node, &self.hub, self.session_of(&task.id), task, error).await;
             return Prepared::Failed;
         }
         let task = AgentTask {
