@@ -116,6 +116,8 @@ async fn code_runs_only_on_machines_whose_owner_allows_it() -> Result<()> {
             .all(|request| !request.headers.contains_key("authorization"))
     );
 
+    cli.run(&["deploy", "stock", "--back"]).await?.success()?;
+
     // Without the connection, it needs a worker of the nodes.
     let refused = site.push(&api, "4", &["--connection", ""]).await?;
     ensure!(refused.stderr.contains("TM0107"), "{refused}");

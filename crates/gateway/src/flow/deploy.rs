@@ -168,6 +168,14 @@ async fn check_workers(
 ) -> Result<(), Status> {
     let nodes = document.graph.nodes.iter();
     let nodes = nodes.filter(|node| Builtin::from_component(&node.component_id).is_none());
+    let routes = caller.gateway.node.access.table().agents.routes.clone();
+    let has_agent = |name: &str| {
+        routes
+            .agent_of(caller.scope.tenant, &qualified(name, environment))
+            .is_some()
+    };
+    // Steps wait for an absent agent.
+    let nodes = nodes.filter(|node| !node.connection_name().is_some_and(has_agent));
     let needed: BTreeSet<(&str, &str)> = nodes
         .map(|node| (&*node.component_id, &*node.function))
         .collect();
