@@ -4,7 +4,7 @@
 use tidemill_api::{Kind as _, v1::Agent};
 use tidemill_flow::code;
 use tidemill_rows::table::resources_prefix;
-use tidemill_types::{duration::FlowDuration, limits::AGENTS_MAX};
+use tidemill_types::{duration::FlowDuration, environment, limits::AGENTS_MAX};
 
 use super::{Change, Problems, Resource};
 use crate::{DecideError, Rejection};
@@ -42,6 +42,10 @@ impl Resource for Agent {
     fn changing(change: &Change<'_, Self>) -> Result<(), DecideError> {
         if change.before.is_some() {
             return Ok(());
+        }
+        if let Some((plain, "")) = environment::split(change.name) {
+            let reason = format!("must not end with @default: write {plain:?}");
+            return Err(Rejection::invalid("/name", reason).into());
         }
         let prefix = resources_prefix(change.scope.tenant, Self::INFO.number);
         if change.resources.scan(&prefix, AGENTS_MAX)?.len() >= AGENTS_MAX {

@@ -34,6 +34,17 @@ impl Resource for Environment {
         let Change {
             name, resources, ..
         } = *change;
+        let (tenant, end) = (resources.tenant(), format!("@{name}"));
+        if change.after.is_none()
+            && let Some(agent) = name_with_end(
+                resources,
+                &resources_prefix(tenant, Agent::INFO.number),
+                &end,
+            )?
+        {
+            let reason = format!("has the agent {agent:?}: remove it first");
+            return Err(Rejection::invalid("name", reason).into());
+        }
         if change.before.is_some() {
             return Ok(());
         }
@@ -44,7 +55,6 @@ impl Resource for Environment {
             let (what, limit) = ("the number of environments", ENVIRONMENTS_MAX as u64);
             return Err(Rejection::LimitReached { what, limit }.into());
         }
-        let (tenant, end) = (resources.tenant(), format!("@{name}"));
         for kind in [Connection::INFO, Agent::INFO] {
             if let Some(taken) =
                 name_with_end(resources, &resources_prefix(tenant, kind.number), &end)?

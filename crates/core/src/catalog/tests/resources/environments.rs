@@ -360,6 +360,26 @@ fn grant_for_staging_cannot_aim_a_connection_at_the_agent_of_production() {
         .store("office@test", tidemill_api::v1::Agent::default())
         .expect("created");
     assert!(bench.store("test", Environment::default()).is_err());
+    assert!(
+        bench
+            .store("hall@default", tidemill_api::v1::Agent::default())
+            .is_err()
+    );
+    bench.store("qa", Environment::default()).expect("created");
+    bench
+        .store("lab@qa", tidemill_api::v1::Agent::default())
+        .expect("created");
+    let request = DeleteResourceRequest {
+        kind: "environment".into(),
+        name: "qa".into(),
+        request_id: bench.request(),
+        expected_revision: 0,
+    };
+    let refused = bench.ask(CatalogCommand::DeleteResource {
+        scope: Scope::open(),
+        request,
+    });
+    assert!(refused.is_err_and(|error| error.to_string().contains("lab@qa")));
 }
 
 #[test]
