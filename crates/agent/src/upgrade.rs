@@ -322,12 +322,13 @@ async fn own_hash() -> Option<String> {
     if let Ok(name) = std::env::var(NAME) {
         return Some(name);
     }
+    hash_of(std::env::current_exe().ok()?).await
+}
+
+async fn hash_of(file: PathBuf) -> Option<String> {
     let hash = || {
         let mut digest = Sha256::new();
-        io::copy(
-            &mut std::fs::File::open(std::env::current_exe()?)?,
-            &mut digest,
-        )?;
+        io::copy(&mut std::fs::File::open(file)?, &mut digest)?;
         io::Result::Ok(HEXLOWER.encode(&digest.finalize()))
     };
     tokio::task::spawn_blocking(hash).await.ok()?.ok()

@@ -106,7 +106,12 @@ async fn upgrade_waits_for_running_steps_and_goes_back_if_the_new_program_fails(
     );
     machine.signal(Signal::TERM)?;
     machine.await_end().await?;
-    Ok(())
+
+    for program in std::fs::read_dir(machine.file("programs"))? {
+        std::fs::write(program?.path(), "damaged")?;
+    }
+    machine.run()?;
+    site.all_succeed(&site.order(7..8).await?).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

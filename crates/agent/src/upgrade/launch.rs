@@ -9,7 +9,7 @@ use tidemill_types::limits::MACHINE_UPGRADE_TRIAL_MS;
 use tokio::{process::Command, time::sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::{NAME, RECORD, Record, file_of};
+use super::{NAME, RECORD, Record, file_of, hash_of};
 use crate::{
     AgentError, Folder,
     run::{Ended, run_once},
@@ -36,7 +36,7 @@ pub(crate) async fn launch(folder: &Folder, stop: &CancellationToken) -> Result<
         }
         let ended = if !record.next.is_empty() {
             try_next(folder, &record.next, stop).await?
-        } else if file_of(folder, &record.program).is_file() {
+        } else if is_intact(folder, &record.program).await {
             run_child(folder, &record.program, stop).await?
         } else {
             let ended = run_once(folder, stop.cancelled(), true).await?;
@@ -52,6 +52,20 @@ pub(crate) async fn launch(folder: &Folder, stop: &CancellationToken) -> Result<
         }
     }
     Ok(())
+}
+
+/// Returns true if a downloaded program has the content that its name promises.
+async fn is_intact(folder: &Folder, program: &str) -> bool {
+    if program.is_empty() {
+        return false;
+    }
+    let is_intact = hash_of(file_of(folder, program))
+        .await
+        .is_some_and(|hash| hash == program);
+    if !is_intact {
+        tracing::warn!("the program of the last upgrade is damaged, so the installed one runs");
+    }
+    is_intact
 }
 
 /// Identifies the file of this program by its size and its time.
