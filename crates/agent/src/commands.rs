@@ -125,8 +125,8 @@ impl Command {
         let _ = log
             .with_ansi(std::io::stderr().is_terminal())
             .with_target(false)
- // Without its terminal, this would panic.
- .log_internal_errors(false)
+            // Without its terminal, this would panic.
+            .log_internal_errors(false)
             .try_init();
         let stopping = CancellationToken::new();
         let signal = async {

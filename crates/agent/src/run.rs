@@ -197,7 +197,7 @@ impl Agent<'_> {
                     let MachineWelcome { agent, machine, .. } = &stream.welcome;
                     tracing::info!(agent, machine, %endpoint, "the agent is connected");
                     (self.has_connected, self.last_error) = (true, String::new());
- logged.fill((String::new(), begun));
+                    logged.fill((String::new(), begun));
                     self.upgrades.confirm()?;
                     let opened_at = Instant::now();
                     let machine = self.tasks.machine();
