@@ -272,7 +272,7 @@ impl Decider for Partition {
             // All waiting steps would fill the batch, and each command would need a batch of its own. `tick` runs the rest.
             self.run_few_builtins(rows)?;
         } else {
-            self.run_builtins(rows)?;
+            self.run_cheap_builtins(rows)?;
         }
         self.start_queued(rows)?;
         self.dispatch(rows)?;

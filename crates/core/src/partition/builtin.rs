@@ -61,10 +61,21 @@ impl Partition {
         Ok(())
     }
 
-    /// Runs a few built-in steps, so that the batch has room for many commands. Steps of a flow that had none come first.
+    /// Runs built-in steps until the batch is full, or the next one is expensive. That is left to `tick`. If it ran with a
+    /// command, it would fill the batch, and the queue of commands would advance by one for each such step.
+    pub(super) fn run_cheap_builtins(&mut self, rows: &dyn Rows) -> Result<(), Damage> {
+        while !self.builtins.is_next_expensive() && self.run_next_builtin(rows)? {}
+        Ok(())
+    }
+
+    /// Runs a few cheap built-in steps, so that the batch has room for many commands. Steps of a flow that had none come
+    /// first.
     pub(super) fn run_few_builtins(&mut self, rows: &dyn Rows) -> Result<(), Damage> {
         let before = self.batch_used();
-        while self.has_used_at_most(FEW_STEPS_PART, before) && self.run_next_builtin(rows)? {}
+        while self.has_used_at_most(FEW_STEPS_PART, before)
+            && !self.builtins.is_next_expensive()
+            && self.run_next_builtin(rows)?
+        {}
         Ok(())
     }
 

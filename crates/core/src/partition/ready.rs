@@ -15,6 +15,8 @@ use crate::{HeldSteps, Owner};
 
 /// Fuel that each step costs in addition to its expressions, for its rows and journal records.
 const STEP_COST: u64 = 50;
+/// A step is expensive if it uses more fuel than this, which is about 1 ms.
+const EXPENSIVE_FUEL: u64 = 10_000;
 /// Maximum number of idle flows whose virtual time is remembered.
 /// With more, all of them start again from the current virtual time, even those that have used more than their share.
 const REMEMBERED_MAX: usize = 10_000;
@@ -24,6 +26,8 @@ const REMEMBERED_MAX: usize = 10_000;
 struct FlowQueue {
     steps: VecDeque<StepId>,
     virtual_time: u64,
+    /// Whether the flow's last step was expensive.
+    is_expensive: bool,
 }
 
 /// The pending built-in steps of all flows.
@@ -58,6 +62,7 @@ impl Ready {
         let queue = FlowQueue {
             steps: VecDeque::from([step]),
             virtual_time,
+            is_expensive: virtual_time - self.now > EXPENSIVE_FUEL,
         };
         self.queues.insert(flow, queue);
     }
@@ -77,7 +82,7 @@ impl Ready {
         let queue = self.queues.get_mut(&flow)?;
         let step = queue.steps.pop_front()?;
         self.len -= 1;
-        queue.virtual_time = next;
+        (queue.virtual_time, queue.is_expensive) = (next, false);
         let is_last = queue.steps.is_empty();
         self.tenants.remove(flow.tenant, is_last);
         if is_last {
@@ -104,6 +109,13 @@ impl Ready {
         !self.order.is_empty()
     }
 
+    /// Returns true if the next step belongs to a flow whose last step was expensive.
+    pub fn is_next_expensive(&self) -> bool {
+        let next = self.order.first();
+        let next = next.and_then(|(_, flow)| self.queues.get(flow));
+        next.is_some_and(|queue| queue.is_expensive)
+    }
+
     /// Returns by how much the virtual time of the tenant's flows advances for each unit of fuel.
     fn weight(&self, tenant: TenantId) -> u64 {
         match self.tenants.len() {
@@ -117,8 +129,10 @@ impl Ready {
         if fuel == 0 {
             return;
         }
+        let is_expensive = fuel > EXPENSIVE_FUEL;
         let fuel = fuel * self.weight(flow.tenant);
         if let Some(queue) = self.queues.get_mut(&flow) {
+            queue.is_expensive = is_expensive;
             self.order.remove(&(queue.virtual_time, flow));
             queue.virtual_time += fuel;
             self.order.insert((queue.virtual_time, flow));

@@ -340,6 +340,36 @@ fn expensive_expressions_do_not_block_other_flows() {
 }
 
 #[test]
+fn commands_share_a_batch_while_expensive_steps_wait() {
+    const HEAVY: &str = "name: h\ngraph:\n  nodes: [{id: a, componentId: transform, function: jsonata, fields: {expression: '$sum([1..60000])'}}]\n  edges: []\n";
+    // With several flows, the next one has often not used more than its share.
+    for flows in [1, 5] {
+        let mut bench = Bench::new();
+        let flows: Vec<FlowId> = (0..flows).map(|_| bench.arm(HEAVY)).collect();
+        // Only the first step of each flow may run at once, because its cost is not known yet.
+        let mut ids: Vec<_> = (flows.iter().cycle().take(40))
+            .map(|flow| bench.start(*flow, json!(1)))
+            .collect();
+        assert_eq!(bench.states(&ids, ExecutionState::Succeeded), flows.len());
+        bench.advance(0);
+        for number in 0..20 {
+            let start = bench.start_command(flows[0], json!(1), &format!("more{number}"));
+            match bench.partition.handle(start, bench.now, &bench.rows) {
+                Ok(PartitionReply::Started { execution, .. }) => ids.push(execution),
+                other => panic!("not started: {other:?}"),
+            }
+            assert!(
+                bench.partition.has_room(),
+                "command {number} fills its batch"
+            );
+        }
+        bench.commit();
+        bench.run();
+        assert_eq!(bench.states(&ids, ExecutionState::Succeeded), ids.len());
+    }
+}
+
+#[test]
 fn conditions_of_one_step_share_a_fuel_limit() {
     let mut bench = Bench::with_worker(1);
     let flow = bench.arm("name: r\ngraph:\n  nodes: [{id: a, componentId: w, function: f}, {id: b, componentId: w, function: f}]\n  edges: [{source: a, target: b, config: {condition: '$count([1..2000][$ > 5]) = 0'}}]\n");
