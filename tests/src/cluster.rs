@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt::Write as _, path::PathBuf, time::Duration};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use tempfile::TempDir;
 use tidemill_sdk::{
     Client,
@@ -376,32 +376,26 @@ impl Cluster {
     /// If a chain is broken, or if the nodes have different journals.
     pub async fn verified_journal(&self) -> Result<Vec<Chain>> {
         let nodes = self.running();
-        until("equal journal heads on all nodes", async || {
+        // A journal may grow meanwhile, for example when it is archived. So all nodes are read up to these heads.
+        let heads = until("equal journal heads on all nodes", async || {
             let mut all = Vec::new();
             for id in &nodes {
                 let client = self.client_of(*id).await.ok()?;
                 all.push(client.send(GetHeadsRequest {}).await.ok()?.heads);
             }
-            all.windows(2).all(|pair| pair[0] == pair[1]).then_some(())
+            all.dedup();
+            (all.len() <= 1).then(|| all.concat())
         })
         .await?;
-        let mut chains: Vec<Chain> = Vec::new();
-        for (position, id) in nodes.iter().enumerate() {
+        let mut chains = Vec::new();
+        for id in &nodes {
             let client = self.client_of(*id).await?;
+            chains.clear();
             for partition in self.groups() {
-                let chain = Chain::read(&client, partition)
-                    .await
-                    .with_context(|| format!("node {id}"))?;
-                if position == 0 {
-                    chains.push(chain);
-                } else {
-                    let first = &chains[partition as usize];
-                    ensure!(
-                        first.head == chain.head && first.records.len() == chain.records.len(),
-                        "nodes {} and {id} have different journals of partition {partition}",
-                        nodes[0]
-                    );
-                }
+                let head = heads.iter().find(|head| head.partition == partition);
+                let head = head.with_context(|| format!("no head of partition {partition}"))?;
+                let chain = Chain::read_to(&client, head.clone()).await;
+                chains.push(chain.with_context(|| format!("node {id}"))?);
             }
         }
         Ok(chains)

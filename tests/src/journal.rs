@@ -33,6 +33,15 @@ impl Chain {
             .into_iter()
             .find(|head| head.partition == partition)
             .with_context(|| format!("no head of partition {partition}"))?;
+        Self::read_to(client, head).await
+    }
+
+    /// Reads a journal up to this head, and verifies that it ends with the head's hash.
+    ///
+    /// # Errors
+    /// If a record is missing, changed or out of order.
+    pub async fn read_to(client: &Client, head: Head) -> Result<Self> {
+        let partition = head.partition;
         let mut records = Vec::new();
         let mut hash = [0; 32];
         if head.seq > 0 {
