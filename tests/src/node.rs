@@ -275,7 +275,9 @@ impl Node {
     #[must_use]
     pub fn log_tail(&self) -> String {
         let text = self.log_text();
-        let lines: Vec<&str> = text.lines().collect();
+        // The lines with the configuration would crowd out the others, and hide the test's error in a shortened report.
+        let is_event = |line: &&str| !line.contains(" configuration option=");
+        let lines: Vec<&str> = text.lines().filter(is_event).collect();
         lines[lines.len().saturating_sub(LOG_LINES_SHOWN)..].join("\n")
     }
 }
