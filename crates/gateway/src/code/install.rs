@@ -50,7 +50,9 @@ pub(super) async fn install(
         "" => stale(&node.catalog, &caller.scope).environment_of(&request.flow)?,
         _ => &flow.environment,
     };
-    let connection = connection(request, &flow.document)?;
+    let connection = caller
+        .compute(|| connection(request, &flow.document))
+        .await?;
     let workers = match agent(caller, request, &qualified(&connection, environment))? {
         None => workers(caller, environment).await?,
         Some(agent) => match machines(caller, &agent).await? {
