@@ -86,7 +86,7 @@ fn file_of(folder: &Folder, program: &str) -> PathBuf {
 pub(crate) struct Upgrades {
     folder: Folder,
     is_allowed: bool,
-    /// The upgrade that runs, and what it does at present.
+    /// The running upgrade with its current stage.
     running: Mutex<Option<Running>>,
     asked: Notify,
 }

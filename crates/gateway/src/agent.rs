@@ -53,7 +53,8 @@ pub fn require(node: &Node, feature: Feature) -> CheckResult<()> {
     }
     let lacks = match feature {
         Feature::Agents => "knows no agents",
-        _ => "can neither run code at agents nor upgrade them",
+        Feature::CodeAtAgents => "can neither run code at agents nor upgrade them",
+        _ => "lacks this feature",
     };
     Err(AskError::Unavailable(format!(
         "a node of the cluster has an older release, which {lacks}"

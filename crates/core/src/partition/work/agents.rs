@@ -189,10 +189,7 @@ impl Work {
             let has_lost = agent.machines.iter().any(|id| removed.contains(id));
             for connection in &agent.connections {
                 if has_lost || routes.agent_of(tenant, connection) != Some(name) {
-                    self.paces.lift(&Function {
-                        name: Name::Connection(connection.clone()),
-                        ..served_by(tenant, name, Builtin::Http.component())
-                    });
+                    self.paces.lift(&Function::of_http(tenant, connection));
                 }
             }
         }
@@ -312,9 +309,11 @@ impl Partition {
                 continue;
             };
             for served in machines_of(tenant, name) {
+                if self.work.served_by.contains_key(&served) {
+                    continue;
+                }
                 // Most agents never run code, and need no search for it.
-                let is_idle = is_shared(&served) && self.work.queues_of_agent(&served).is_empty();
-                if is_idle || self.work.served_by.contains_key(&served) {
+                if is_shared(&served) && self.work.queues_of_agent(&served).is_empty() {
                     continue;
                 }
                 look_at = Some(now.plus_millis(LOOK_EVERY_MS));

@@ -58,6 +58,15 @@ impl Function {
         Self::new(tenant, Arc::default(), Arc::default(), Arc::default())
     }
 
+    /// Returns the queue of a connection's `http` steps.
+    pub(super) fn of_http(tenant: TenantId, connection: &Arc<str>) -> Self {
+        Self {
+            component: Builtin::Http.component().into(),
+            name: Name::Connection(Arc::clone(connection)),
+            ..Self::first_of(tenant)
+        }
+    }
+
     /// Returns the queue that a pending step belongs to.
     pub(super) fn of(row: &QueueRow) -> Self {
         let (name, environment) = match (is_built_in(&row.component), row.connection.is_empty()) {

@@ -164,15 +164,12 @@ impl Paces {
 mod tests {
     use tidemill_types::TenantId;
 
-    use super::{super::Name, *};
+    use super::*;
 
     const ROOM: usize = 1_000;
 
     fn queue(connection: &str) -> Function {
-        Function {
-            name: Name::Connection(connection.into()),
-            ..Function::new(TenantId::DEFAULT, "http".into(), "".into(), "".into())
-        }
+        Function::of_http(TenantId::DEFAULT, &connection.into())
     }
 
     fn at(ms: i64) -> Timestamp {
