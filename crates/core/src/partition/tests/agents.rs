@@ -342,3 +342,25 @@ fn code_goes_to_machines_that_run_code_and_to_other_workers_only_without_an_agen
     bench.route("", &[], None);
     assert_eq!(bench.take().session.gateway, 9);
 }
+
+#[test]
+fn code_that_has_failed_once_has_an_unknown_outcome_when_its_agent_stays_away() {
+    let (mut bench, _) = connected(Some(5 * MINUTE_MS));
+    bench.send(PartitionCommand::Session(SessionUpdate {
+        serves: vec![("python".into(), "workflow".into())],
+        ..session_of("warehouse", 2, stream(1, 1))
+    }));
+    let retried = "retry: {maxAttempts: 2, initialDelay: 10s}, connection:";
+    let flow = bench.arm(&CODE.replace("connection:", retried));
+    let id = bench.start(flow, json!({}));
+    let task = bench.take().task;
+    let error = ErrorRow {
+        code: "PYTHON_EXCEPTION".into(),
+        ..ErrorRow::default()
+    };
+    assert_eq!(bench.report_as(2, task, Outcome::Failure(error)), ACCEPTED);
+    bench.cut_machine(2);
+    bench.wait_minutes(7);
+    let code = bench.first_code(id);
+    assert_eq!(code.as_deref(), Some("CODE_OUTCOME_UNKNOWN"));
+}

@@ -361,7 +361,9 @@ impl Partition {
         );
         let (_, step) = self.executions.step(*id);
         // A flow may answer `AGENT_ABSENT` by doing the work in another way, so it must mean that nothing has happened.
-        let reason = if step.may_have_run || step.protection != 0 {
+        // Code does not report what it has done before it failed.
+        let has_run = is_code && step.failures + step.rebounds > 0;
+        let reason = if has_run || step.may_have_run || step.protection != 0 {
             let (code, what) = match is_code {
                 true => ("CODE_OUTCOME_UNKNOWN", "the code"),
                 false => ("HTTP_OUTCOME_UNKNOWN", "the request"),
