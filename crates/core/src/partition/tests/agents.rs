@@ -310,6 +310,19 @@ fn task_that_a_flapping_line_loses_is_sent_again_many_times() {
     assert_eq!(bench.first_code(id).as_deref(), Some("LEASES_LOST"));
 }
 
+#[test]
+fn task_that_a_flapping_line_has_lost_survives_the_end_of_its_process() {
+    let (mut bench, flow) = connected(None);
+    bench.start(flow, json!({}));
+    for number in 2..u64::from(MACHINE_TASK_LOST_MAX) / 2 {
+        bench.take();
+        bench.machine(1, stream(1, number), &[]);
+    }
+    bench.take();
+    bench.machine(1, stream(2, 1), &[]);
+    assert!(bench.take().may_have_run);
+}
+
 const CODE: &str = "{name: c, graph: {nodes: [{id: a, componentId: python, function: workflow, connection: erp, fields: {file: a.py, source: pass}}]}}";
 
 #[test]

@@ -238,8 +238,9 @@ impl Partition {
             return;
         }
         let (_, step) = self.executions.step(id);
-        // The line of an agent may break many times without any fault of the task.
-        let (lost_max, guess) = match may_have_run || !is_machine {
+        // The line of an agent may break many times without any fault of the task. These losses are counted too, so they
+        // must not end a step that is lost for the first time after it has arrived.
+        let (lost_max, guess) = match !is_machine || (may_have_run && step.may_have_run) {
             true => (LEASES_LOST_MAX, "it may crash its workers"),
             false => (
                 MACHINE_TASK_LOST_MAX,
