@@ -10,6 +10,7 @@ use tidemill_rows::{
 };
 use tidemill_types::{
     StepId, TaskId,
+    agent::agent_of_account,
     limits::{
         COMPLETION_BYTES_MAX, NODE_STATE_BYTES_MAX, REBOUND_DELAY_MS_MAX, REBOUNDS_MAX,
         STEP_FAN_OUT_MAX,
@@ -25,7 +26,7 @@ use crate::{
 impl Partition {
     pub(super) fn complete(
         &mut self,
-        command: CompleteTask,
+        mut command: CompleteTask,
         rows: &dyn Rows,
     ) -> Result<CompletionStatus, Damage> {
         let TaskId { step: id, attempt } = command.task;
@@ -51,6 +52,14 @@ impl Partition {
         if execution.row.ending.is_some() {
             // The execution is ending. Its messages must not create new steps, and this step will be cancelled too.
             return Ok(CompletionStatus::LeaseLost);
+        }
+        let is_builtin = execution.node(step.node).builtin.is_some();
+        if is_builtin && agent_of_account(&command.account).is_some() {
+            // Only code has a log and a state. Its gateway cannot tell whether a machine has really run code.
+            (command.log, command.state_revision) = (String::new(), None);
+            if let Outcome::Success { node_state, .. } = &mut command.outcome {
+                *node_state = None;
+            }
         }
         let actor = format!("worker:{}", step.worker);
         let account = &command.account;

@@ -323,6 +323,19 @@ fn task_that_a_flapping_line_has_lost_survives_the_end_of_its_process() {
     assert!(bench.take().may_have_run);
 }
 
+#[test]
+fn machine_cannot_give_a_state_to_an_http_node() {
+    let (mut bench, flow) = connected(None);
+    bench.start(flow, json!({}));
+    let task = bench.take().task;
+    let success = Outcome::Success {
+        messages: Vec::new(),
+        node_state: Some(Bytes::from_static(b"{}")),
+    };
+    assert_eq!(bench.report_as(1, task, success), ACCEPTED);
+    assert_eq!(bench.count(Table::NodeState), 0);
+}
+
 const CODE: &str = "{name: c, graph: {nodes: [{id: a, componentId: python, function: workflow, connection: erp, fields: {file: a.py, source: pass}}]}}";
 
 #[test]
