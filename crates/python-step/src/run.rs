@@ -10,6 +10,7 @@ use bytes::Bytes;
 use tidemill_flow::python::only_loads;
 use tidemill_python::{
     Call, Code, Environment, EnvironmentOptions, Environments, Failure, Host, HostOptions, Loaded,
+    sandbox::system_folder_of,
 };
 use tidemill_sdk::{Outcome, TaskContext, TaskError, api::Task};
 use tidemill_types::limits::{PYTHON_MEMORY_MIB_DEFAULT, PYTHON_TIME_MS_DEFAULT};
@@ -51,11 +52,22 @@ impl Runner {
     /// when the worker cannot wait for its runs any longer.
     ///
     /// # Errors
-    /// Python or the sandbox does not work on this machine.
+    /// Python or the sandbox does not work on this machine, or the sandbox cannot hide the folder.
     pub async fn start(
         options: EnvironmentOptions,
         leaving: CancellationToken,
     ) -> Result<(Self, Loaded), Failure> {
+        // The token of the worker and the data of its node or agent are in this folder, or beside it.
+        if let Some(open) = system_folder_of(&options.folder)
+            && !options.sandbox.is_optional
+        {
+            let message = format!(
+                "all code could read {}, because it is in {}: choose a folder elsewhere, such as in /var/lib",
+                options.folder.display(),
+                open.display()
+            );
+            return Err(Failure::new("FOLDER", message));
+        }
         let host = Host::new(HostOptions {
             folder: options.folder.clone(),
             sandbox: options.sandbox.clone(),

@@ -20,7 +20,10 @@ use std::{
 };
 
 use self::start::Start;
-pub use self::start::{enter, enter_unconfined};
+pub use self::{
+    files::system_folder_of,
+    start::{enter, enter_unconfined},
+};
 use crate::{
     Environment,
     watch::{self, Allowance, Watched},

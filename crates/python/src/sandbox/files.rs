@@ -9,15 +9,16 @@ use landlock::{
 
 use super::Program;
 
-/// System files and folders that programs read.
-const SYSTEM: [&str; 12] = [
-    "/usr",
-    "/bin",
-    "/sbin",
-    "/lib",
-    "/lib32",
-    "/lib64",
-    "/libx32",
+/// The places where programs are installed. Operators also keep keys and data there, such as in `/usr/local/etc`.
+const PREFIXES: [&str; 3] = ["/", "/usr", "/usr/local"];
+/// The folders that programs read in each of these places.
+const INSTALLED: [&str; 9] = [
+    "bin", "include", "lib", "lib32", "lib64", "libexec", "libx32", "sbin", "share",
+];
+/// Other system files and folders that programs read.
+const SYSTEM: [&str; 6] = [
+    // The defaults for `/etc` in openSUSE.
+    "/usr/etc",
     "/nix/store",
     "/dev/zero",
     "/dev/random",
@@ -57,10 +58,24 @@ const NEWEST: ABI = ABI::V9;
 
 /// Returns the files and folders that a program may read, besides those that it may change.
 pub(super) fn readable(program: &Program) -> Vec<PathBuf> {
-    let system = SYSTEM.iter().map(PathBuf::from);
-    let etc = ETC.iter().map(|name| Path::new("/etc").join(name));
     let own = [&program.path].into_iter().chain(&program.reads).cloned();
-    system.chain(etc).chain(own).collect()
+    of_system().chain(own).collect()
+}
+
+/// Returns the files and folders that every program may read.
+fn of_system() -> impl Iterator<Item = PathBuf> {
+    let installed = |prefix| INSTALLED.map(|name| Path::new(prefix).join(name));
+    let installed = PREFIXES.into_iter().flat_map(installed);
+    let etc = ETC.iter().map(|name| Path::new("/etc").join(name));
+    installed.chain(SYSTEM.map(PathBuf::from)).chain(etc)
+}
+
+/// Returns the folder of the system that contains `path`, if there is one. All code can read the files in it.
+#[must_use]
+pub fn system_folder_of(path: &Path) -> Option<PathBuf> {
+    let path = path.canonicalize().ok()?;
+    let mut folders = of_system().filter_map(|folder| folder.canonicalize().ok());
+    folders.find(|folder| path.starts_with(folder))
 }
 
 /// Takes all other files from this process and from everything that it starts. From Linux 6.12 on, also signals to other
@@ -89,5 +104,21 @@ pub(super) fn confine(program: &Program) -> Result<bool, String> {
     match status.ruleset {
         RulesetStatus::NotEnforced => Err("the kernel does not offer Landlock".to_owned()),
         _ => Ok(has_scopes),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_places_of_programs_belong_to_the_system() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let link = folder.path().join("link");
+        std::os::unix::fs::symlink("/usr/bin", &link).expect("a link");
+        assert_eq!(system_folder_of(&link), Some("/usr/bin".into()));
+        for path in [folder.path(), Path::new("/usr"), Path::new("/etc")] {
+            assert_eq!(system_folder_of(path), None);
+        }
     }
 }
