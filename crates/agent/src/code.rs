@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tidemill_proto::v1::{AgentCompletion, GetMachineCodeRequest, Task};
-use tidemill_python::{EnvironmentOptions, Sandbox};
+use tidemill_python::{EnvironmentOptions, Sandbox, allow_files};
 use tidemill_python_step::{NoCode, Runner};
 use tidemill_sdk::worker::run_handler;
 use tokio::time::sleep;
@@ -36,6 +36,7 @@ impl Code {
         settings: CodeSettings,
         machine: &Machine,
     ) -> Result<Self, AgentError> {
+        allow_files(settings.concurrency);
         let packages = folder.path().join(PYTHON);
         let packages =
             std::fs::create_dir_all(&packages).and_then(|()| std::path::absolute(packages));

@@ -31,7 +31,7 @@ impl Connections {
 
 /// Raises the process's limit of open files to `wanted`, as far as that is allowed. Shells usually start processes with a
 /// limit of 1,024. Returns the new limit.
-pub fn allow_files(wanted: u64) -> u64 {
+fn allow_files(wanted: u64) -> u64 {
     let now = getrlimit(Resource::Nofile);
     let most = now.maximum.map_or(wanted, |most| most.min(wanted));
     if now.current.is_some_and(|current| current < most) {

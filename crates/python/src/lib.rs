@@ -16,5 +16,6 @@ mod watch;
 
 pub use environment::{Environment, EnvironmentOptions, Environments};
 pub use host::{Answer, Call, Code, Failure, Host, HostOptions, Kind, Loaded, Payload, Report};
+pub use process::allow_files;
 pub use sandbox::Sandbox;
 pub use script::{Script, provider};

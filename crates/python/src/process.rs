@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
+use rustix::process::{Resource, getrlimit, setrlimit};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tidemill_types::limits::PYTHON_PRINTED_BYTES_MAX;
 use tokio::io::{AsyncReadExt as _, Interest};
@@ -447,4 +448,18 @@ fn blocking(socket: UnixStream) -> io::Result<Socket> {
     let socket = socket.into_std()?;
     socket.set_nonblocking(false)?;
     Ok(socket)
+}
+
+/// Raises this process's limit of open files for `runs` runs at once, as far as that is allowed. Shells and systemd start
+/// processes with a limit of 1,024.
+pub fn allow_files(runs: u32) {
+    /// For the loaded workflows and everything else.
+    const FILES: u64 = 4_096;
+    const FILES_PER_RUN: u64 = 4;
+    let mut limit = getrlimit(Resource::Nofile);
+    let wanted = FILES + FILES_PER_RUN * u64::from(runs);
+    let most = limit.maximum.map_or(wanted, |most| most.min(wanted));
+    limit.current = limit.current.map(|current| current.max(most));
+    // This cannot fail, because the hard limit stays.
+    let _ = setrlimit(Resource::Nofile, limit);
 }

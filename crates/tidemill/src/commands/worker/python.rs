@@ -6,8 +6,7 @@ use bytes::Bytes;
 use clap::Args;
 use rustix::process::{Signal, getpgrp, getpid, kill_current_process_group};
 use tidemill_flow::python::{COMPONENT, FUNCTION};
-use tidemill_node::files::allow_files;
-use tidemill_python::{EnvironmentOptions, Loaded, Sandbox};
+use tidemill_python::{EnvironmentOptions, Loaded, Sandbox, allow_files};
 use tidemill_python_step::{NoCode, Runner};
 use tidemill_sdk::{Client, ErrorKind, TaskContext, Worker, api::GetTaskFieldsRequest};
 use tidemill_types::limits::WORKER_NAME_CHARS_MAX;
@@ -21,9 +20,6 @@ use crate::{context::Context, failure::Failure, local_python::default_folder};
 const PROGRAM: &str = "/proc/self/exe";
 /// Time to give the steps back.
 const GIVE_BACK: Duration = Duration::from_secs(1);
-/// Number of open files for the loaded workflows and everything else, besides those for each run.
-const FILES: u64 = 4_096;
-const FILES_PER_RUN: u64 = 4;
 /// If memory runs out, the system ends the processes with the highest number first, and the server last. Child processes
 /// inherit the number.
 const FIRST_TO_END: &str = "500";
@@ -91,7 +87,7 @@ impl Python {
             end_with_server();
         }
         log_to_stderr(!belongs_to_server)?;
-        allow_files(FILES + FILES_PER_RUN * u64::from(self.concurrency));
+        allow_files(self.concurrency);
         let folder = match self.folder {
             Some(folder) => std::path::absolute(folder)?,
             None => default_folder()?,
