@@ -1,11 +1,12 @@
 //! Runs Python code on this machine, if its owner allows it. The code is confined like that on a node.
 
-use std::time::Duration;
+use std::{panic::AssertUnwindSafe, time::Duration};
 
+use futures::FutureExt as _;
 use tidemill_proto::v1::{AgentCompletion, GetMachineCodeRequest, Task};
 use tidemill_python::{EnvironmentOptions, Sandbox, allow_files};
 use tidemill_python_step::{NoCode, Runner};
-use tidemill_sdk::worker::run_handler;
+use tidemill_sdk::{TaskError, worker::run_handler};
 use tokio::time::sleep;
 
 use crate::{
@@ -81,7 +82,17 @@ impl Code {
                 }
             }
         };
-        let handler = |task| async move { self.runner.run(&task, fields).await };
+        // Without a completion, the agent would renew the lease until the step times out.
+        let handler = |task| async move {
+            let run = AssertUnwindSafe(self.runner.run(&task, fields)).catch_unwind();
+            let panicked = |_| {
+                Err(TaskError::retryable(
+                    "HANDLER_PANIC",
+                    "the agent has panicked",
+                ))
+            };
+            run.await.unwrap_or_else(panicked)
+        };
         AgentCompletion {
             completion: Some(run_handler(task, handler).await),
             is_code: true,
