@@ -29,6 +29,12 @@ graph:
     )
 }
 
+fn logging(name: &str) -> String {
+    format!(
+        "{{name: {name}, graph: {{nodes: [{{id: a, componentId: log, function: write, fields: {{message: m}}}}]}}}}"
+    )
+}
+
 /// A repository with flows, and its pipelines.
 struct Team {
     cluster: Cluster,
@@ -221,11 +227,6 @@ async fn change_goes_from_staging_to_production_and_back() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn prune_stops_only_the_flows_of_its_group_and_environment() -> Result<()> {
     let team = Team::start(1).await?;
-    let logging = |name: &str| {
-        format!(
-            "{{name: {name}, graph: {{nodes: [{{id: a, componentId: log, function: write, fields: {{message: m}}}}]}}}}"
-        )
-    };
     team.write("old", &logging("old"))?;
     let pipeline = "apply -f . --start --prune shop --environment staging";
     team.expect(pipeline, "old@staging: started").await?;
@@ -327,6 +328,42 @@ async fn prune_stops_only_the_flows_of_its_group_and_environment() -> Result<()>
         "old: stopped, because it does not run in staging",
     )
     .await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pipeline_never_starts_a_draft_that_somebody_else_has_stored() -> Result<()> {
+    let team = Team::start(1).await?;
+    team.write("pay", &logging("pay"))?;
+    let client = team.cluster.client().await?;
+    let intruder = async {
+        let other = logging("pay").replace("message: m", "message: other");
+        loop {
+            if let Err(error) = client.apply(&other).await {
+                return error;
+            }
+        }
+    };
+    let pipelines = async {
+        let lines = [
+            "apply -f pay.yaml --start",
+            "flow apply pay.yaml --publish --start",
+        ];
+        for line in lines.iter().cycle().take(20) {
+            let run = team.run(line).await?;
+            if run.code == 0 {
+                let same = team.run("diff -f pay.yaml --start --exit-code").await?;
+                same.success().context(run.to_string())?;
+            } else {
+                ensure!(run.stderr.contains("TM0112"), "{run}");
+            }
+        }
+        anyhow::Ok(())
+    };
+    tokio::select! {
+        error = intruder => return Err(error.into()),
+        done = pipelines => done?,
+    }
     Ok(())
 }
 

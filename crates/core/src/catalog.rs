@@ -271,8 +271,9 @@ impl Catalog {
             CatalogCommand::Publish {
                 scope,
                 flow,
+                expected_revision,
                 request_id,
-            } => self.publish(&scope, &flow, &request_id, rows),
+            } => self.publish(&scope, &flow, expected_revision, &request_id, rows),
             CatalogCommand::Start {
                 scope,
                 flow,

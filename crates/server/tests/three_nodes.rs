@@ -184,6 +184,7 @@ async fn activate(channels: &[Channel], name: &str, document: &str) -> Flow {
     let publish = PublishFlowRequest {
         flow: name.into(),
         request_id: "publish".into(),
+        ..PublishFlowRequest::default()
     };
     until_done(publish, |request| async {
         flows(1).publish_flow(request).await

@@ -189,6 +189,7 @@ async fn arm(
                     .send(PublishFlowRequest {
                         flow: name.clone(),
                         request_id: format!("publish-{number}"),
+                        ..PublishFlowRequest::default()
                     })
                     .await?;
                 client

@@ -49,7 +49,9 @@
     let version = flow.latestVersion
     if (publishes) {
       if (!(await draft.flush())) throw new ApiError('invalid', `The draft is not saved: ${draft.reason}`)
-      const answer = await flows.publishFlow({ flow: reference(flow), requestId })
+      // Only the draft that the dialog shows: somebody else may have changed it since.
+      const expectedRevision = draft.flow?.draftRevision
+      const answer = await flows.publishFlow({ flow: reference(flow), expectedRevision, requestId })
       version = answer.version?.version ?? version
     }
     if (deploys)

@@ -9,7 +9,7 @@ use tidemill_rows::{
 };
 use tidemill_types::{FlowId, Scope, flow::FlowDocument};
 
-use super::{Catalog, fingerprint};
+use super::{Catalog, fingerprint, resource::check_revision};
 use crate::{
     DecideError, Rejection,
     command::CatalogReply,
@@ -21,6 +21,7 @@ impl Catalog {
         &mut self,
         scope: &Scope,
         flow: &str,
+        expected_revision: u64,
         request_id: &str,
         rows: &dyn Rows,
     ) -> Result<CatalogReply, DecideError> {
@@ -29,6 +30,7 @@ impl Catalog {
             return Ok(reply);
         }
         let found = self.find(scope, flow, rows)?;
+        check_revision(expected_revision, found.row.revision)?;
         let reply = self.publish_draft(scope, found.flow, found.row, request_id, rows)?;
         self.remember(scope, request_id, fingerprint, &reply);
         Ok(reply)

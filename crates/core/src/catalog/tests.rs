@@ -135,6 +135,7 @@ impl Bench {
         self.ask(CatalogCommand::Publish {
             scope: Scope::open(),
             flow: "orders".into(),
+            expected_revision: 0,
             request_id,
         })
     }
@@ -256,6 +257,28 @@ fn publishing_the_same_content_returns_the_same_version() {
         1,
         "the content of version 1"
     );
+}
+
+#[test]
+fn draft_that_somebody_has_changed_is_not_published_with_the_former_revision() {
+    let mut bench = Bench::new();
+    bench.apply(DOCUMENT);
+    bench.apply(&DOCUMENT.replace("function: f", "function: g"));
+    let mut publish = |expected_revision| {
+        let command = CatalogCommand::Publish {
+            scope: Scope::open(),
+            flow: "orders".into(),
+            expected_revision,
+            request_id: bench.request(),
+        };
+        bench
+            .ask(command)
+            .map(|reply| (reply.version, reply.created))
+    };
+    let (expected, current) = (1, 2);
+    let mismatch = Rejection::RevisionMismatch { expected, current };
+    assert_eq!(publish(expected), Err(mismatch));
+    assert_eq!(publish(current), Ok((1, true)));
 }
 
 #[test]

@@ -29,6 +29,8 @@ pub enum CatalogCommand {
         scope: Scope,
         /// Id or name of the flow.
         flow: String,
+        /// The revision that the draft must have; 0 accepts any revision.
+        expected_revision: u64,
         /// Makes the request safe to repeat.
         request_id: String,
     },

@@ -20,6 +20,7 @@ impl Call for PublishFlowRequest {
         let command = CatalogCommand::Publish {
             scope: leader.scope.clone(),
             flow: self.flow.clone(),
+            expected_revision: self.expected_revision,
             request_id: self.request_id.clone(),
         };
         let reply = leader.ask(command).await?;

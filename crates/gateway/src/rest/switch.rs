@@ -146,7 +146,7 @@ async fn switch(
 async fn publish(caller: &Caller, flow: &Flow) -> Result<u32, HttpError> {
     let request = PublishFlowRequest {
         flow: flow.id.clone(),
-        request_id: String::new(),
+        ..PublishFlowRequest::default()
     };
     match answer(caller, request).await {
         Ok(published) => Ok(published.version.unwrap_or_default().version),

@@ -24,11 +24,13 @@ impl Client {
     /// version is active, the new one replaces it without a gap. Returns the flow.
     ///
     /// # Errors
-    /// See [`Client::apply`].
+    /// See [`Client::apply`]. TM0112 if somebody has changed the draft before it was published.
     pub async fn apply_and_start(&self, document: &str) -> Result<Flow, ClientError> {
-        let flow = self.apply(document).await?.flow.unwrap_or_default().id;
+        let applied = self.apply(document).await?.flow.unwrap_or_default();
+        let flow = applied.id;
         let request = PublishFlowRequest {
             flow: flow.clone(),
+            expected_revision: applied.draft_revision,
             ..PublishFlowRequest::default()
         };
         let published = self.send(request).await?.version.unwrap_or_default();

@@ -186,6 +186,7 @@ fn command(request: &Request, partitions: u16) -> Command {
         Op::Publish(number) => CatalogCommand::Publish {
             scope,
             flow: name(number),
+            expected_revision: 0,
             request_id,
         },
         Op::Switch(number, true) => CatalogCommand::Start {

@@ -200,6 +200,7 @@ impl Clients {
                 Command::Catalog(CatalogCommand::Publish {
                     scope,
                     flow,
+                    expected_revision: 0,
                     request_id,
                 }),
             ),

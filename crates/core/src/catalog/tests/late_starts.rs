@@ -17,6 +17,7 @@ impl Bench {
             self.ask(CatalogCommand::Publish {
                 scope: Scope::open(),
                 flow: flow.clone(),
+                expected_revision: 0,
                 request_id,
             })
             .expect("published");

@@ -49,6 +49,7 @@ pub(super) fn commands(scope: &Scope, flow: &str) -> [CatalogCommand; 5] {
         CatalogCommand::Publish {
             scope: scope.clone(),
             flow: flow.clone(),
+            expected_revision: 0,
             request_id: request_id("publish"),
         },
         CatalogCommand::Start {
@@ -193,6 +194,7 @@ fn heard(rounds: &[[u8; 2]], tenants: u32) -> Vec<Result<CatalogReply, Rejection
                 5..=8 => CatalogCommand::Publish {
                     scope,
                     flow,
+                    expected_revision: 0,
                     request_id,
                 },
                 9..=12 => CatalogCommand::Start {

@@ -199,6 +199,7 @@ impl Apply {
         if self.publish {
             let request = PublishFlowRequest {
                 flow: done.id.clone(),
+                expected_revision: flow.draft_revision,
                 ..PublishFlowRequest::default()
             };
             let answer = client.send(request).await?;

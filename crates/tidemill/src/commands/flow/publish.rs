@@ -22,6 +22,7 @@ impl Publish {
             .send(PublishFlowRequest {
                 flow: self.flow.clone(),
                 request_id: self.request.request_id,
+                ..PublishFlowRequest::default()
             })
             .await?;
         let version = answer.version.unwrap_or_default();

@@ -10,7 +10,7 @@ use tidemill_sdk::{
 
 use super::{
     documents::{Document, read_for},
-    starting::Starting,
+    starting::{Revisions, Starting},
 };
 use crate::{
     commands::deploy::together,
@@ -45,10 +45,10 @@ impl Apply {
         self.starting.check(&documents)?;
         let client = context.client().await?;
         require_environment(&client, context, &documents).await?;
-        let mut failed = Vec::new();
+        let (mut failed, mut revisions) = (Vec::new(), Revisions::new());
         for document in &documents {
             let mut notes = Vec::new();
-            let result = match apply(&client, document, &mut notes).await {
+            let result = match apply(&client, document, &mut notes, &mut revisions).await {
                 Ok((true, _)) => "created",
                 Ok((false, true)) => "changed",
                 Ok((false, false)) => "unchanged",
@@ -82,7 +82,11 @@ impl Apply {
         }
         match failed.pop() {
             Some((_, only)) => Err(only),
-            None if self.starting.start => self.starting.run(&client, context, &documents).await,
+            None if self.starting.start => {
+                self.starting
+                    .run(&client, context, &documents, revisions)
+                    .await
+            }
             None => Ok(()),
         }
     }
@@ -103,11 +107,13 @@ pub(super) async fn require_environment(
     Ok(())
 }
 
-/// Returns whether the document was created, and whether it was changed. Adds what else the server says to `notes`.
+/// Returns whether the document was created, and whether it was changed. Adds what else the server says to `notes`, and the
+/// revision of a flow's draft to `revisions`.
 async fn apply(
     client: &Client,
     document: &Document,
     notes: &mut Vec<String>,
+    revisions: &mut Revisions,
 ) -> Result<(bool, bool), Failure> {
     match document {
         Document::Resource(resource) => {
@@ -125,6 +131,8 @@ async fn apply(
                 ..ApplyFlowRequest::default()
             };
             let answer = client.send(request).await?;
+            let revision = answer.flow.unwrap_or_default().draft_revision;
+            revisions.insert(document.name().to_owned(), revision);
             Ok((answer.created, answer.changed))
         }
     }

@@ -1,6 +1,6 @@
 //! The options with which `apply` also starts flows, and `diff` compares the files with what runs.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use tidemill_sdk::{
@@ -18,6 +18,10 @@ use crate::{
 
 /// Why `--prune` stops a flow.
 pub const GONE: &str = "its file is gone";
+
+/// The revisions of the drafts that `apply` has stored, by the names of their flows. Everybody who may write flows can change
+/// a draft, also with access to only one environment. So only these revisions may be published and started.
+pub type Revisions = BTreeMap<String, u64>;
 
 #[derive(Args, Debug)]
 pub struct Starting {
@@ -59,13 +63,15 @@ impl Starting {
         client: &Client,
         context: &Context,
         documents: &[Document],
+        revisions: Revisions,
     ) -> Result<(), Failure> {
         let mut requests = Vec::new();
         let mut failed = Vec::new();
-        for name in flows_in(documents) {
-            let flow = context.flow_name(name);
+        for (name, expected_revision) in revisions {
+            let flow = context.flow_name(&name);
             let publish = PublishFlowRequest {
                 flow: flow.clone(),
+                expected_revision,
                 ..PublishFlowRequest::default()
             };
             match client.send(publish).await {
@@ -77,7 +83,7 @@ impl Starting {
                     group: self.prune.clone().unwrap_or_default(),
                     ..DeployFlowRequest::default()
                 }),
-                Err(error) => failed.push((name.to_owned(), error.into())),
+                Err(error) => failed.push((name, error.into())),
             }
         }
         if !failed.is_empty() {

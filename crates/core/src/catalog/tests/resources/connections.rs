@@ -216,6 +216,7 @@ fn flow_is_published_only_with_existing_connections_by_a_caller_who_may_use_them
         bench.ask(CatalogCommand::Publish {
             scope: caller(permissions),
             flow: "orders".into(),
+            expected_revision: 0,
             request_id,
         })
     };
