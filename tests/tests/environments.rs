@@ -328,6 +328,15 @@ async fn prune_stops_only_the_flows_of_its_group_and_environment() -> Result<()>
         "old: stopped, because it does not run in staging",
     )
     .await?;
+
+    // Another group in staging does not hand a flow of production to another pipeline.
+    let regroup = "apply -f orders.yaml --start --prune theirs --environment staging";
+    team.expect(regroup, "runs already").await?;
+    team.expect("deploy --from staging", "runs already").await?;
+    team.run("flow stop orders@staging").await?.success()?;
+    let theirs = team.run("deploy --from staging --prune theirs").await?;
+    let theirs = theirs.success()?;
+    ensure!(theirs.stderr.contains("orders: keeps running"), "{theirs}");
     Ok(())
 }
 

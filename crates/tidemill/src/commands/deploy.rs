@@ -97,8 +97,17 @@ impl Deploy {
                 Failure::failed("NOTHING_RUNS", format!("no flow runs in {from}")).hint(hint),
             );
         }
-        let groups: BTreeMap<_, _> = source
-            .iter()
+        // Others may choose the group in the source. So only `--prune` moves a flow out of the group that it has here.
+        let target = match &self.from {
+            Some(_) => all_flows(&client, "").await?,
+            None => Vec::new(),
+        };
+        let grouped = target.iter().filter(|flow| !group_of(flow).is_empty());
+        let grouped: BTreeSet<_> = grouped.map(plain_name).collect();
+        let brings_group = |flow: &&Flow| {
+            !grouped.contains(plain_name(flow)) || self.prune.as_deref() == Some(group_of(flow))
+        };
+        let groups: BTreeMap<_, _> = (source.iter().filter(brings_group))
             .map(|flow| (environment::qualified(plain_name(flow), to), group_of(flow)))
             .collect();
         let request = |flow: String| DeployFlowRequest {
