@@ -242,6 +242,11 @@ pub async fn deploy_all(
     }: Manner,
 ) -> Result<(), Failure> {
     let count = requests.len();
+    let hint = match requests.iter().any(|request| request.back) {
+        // Each repetition would take one more version back.
+        true => "see what runs now: `tidemill flow deployments`",
+        false => "run the same command again to continue",
+    };
     let mut checked = Vec::new();
     let mut failed = Vec::new();
     for request in requests {
@@ -288,7 +293,7 @@ pub async fn deploy_all(
         "{} of {count} flows did not start; their old versions stay",
         failed.len()
     );
-    Err(together(message, failed).hint("run the same command again to continue"))
+    Err(together(message, failed).hint(hint))
 }
 
 fn note_failure(
