@@ -1,6 +1,7 @@
 //! Runs the code of a task.
 
 use std::{
+    path::Path,
     pin::pin,
     sync::{Mutex, PoisonError},
     time::Duration,
@@ -58,12 +59,12 @@ impl Runner {
         leaving: CancellationToken,
     ) -> Result<(Self, Loaded), Failure> {
         // The token of the worker and the data of its node or agent are in this folder, or beside it.
-        if let Some(open) = system_folder_of(&options.folder)
-            && !options.sandbox.is_optional
-        {
+        let open = |own: &Path| Some((own.to_owned(), system_folder_of(own)?));
+        let beside = options.folder.parent().and_then(open);
+        if let Some((own, open)) = beside.or_else(|| open(&options.folder)) {
             let message = format!(
                 "all code could read {}, because it is in {}: choose a folder elsewhere, such as in /var/lib",
-                options.folder.display(),
+                own.display(),
                 open.display()
             );
             return Err(Failure::new("FOLDER", message));
