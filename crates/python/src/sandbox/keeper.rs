@@ -50,7 +50,7 @@ pub(super) fn keep(mut start: Start) -> io::Result<Infallible> {
         .args(start.write())
         .spawn()?;
     thread::Builder::new().spawn(|| {
-        wait_for_end_of_host();
+        has_host_ended(PollTimeout::NONE);
         end_all_children();
     })?;
     let status = wait_for(Pid::from_child(&child))?;
@@ -65,15 +65,22 @@ pub(super) fn keep(mut start: Start) -> io::Result<Infallible> {
             let _ = remove(&folder);
         }
     }
-    exit(status.exit_status().unwrap_or(1));
+    // A program that was killed at the wish of the host has not failed.
+    let killed = i32::from(!has_host_ended(PollTimeout::ZERO));
+    exit(status.exit_status().unwrap_or(killed));
 }
 
-/// Returns when the host has closed the other end of the standard input. Bytes there are for the program.
-fn wait_for_end_of_host() {
+/// Returns whether the host closes the other end of the standard input within this time. Bytes there are for the program.
+fn has_host_ended(within: PollTimeout) -> bool {
     let input = stdin();
     // The end is always reported.
     let mut waits = [PollFd::new(input.as_fd(), PollFlags::empty())];
-    while poll(&mut waits, PollTimeout::NONE) == Err(nix::errno::Errno::EINTR) {}
+    loop {
+        match poll(&mut waits, within) {
+            Err(nix::errno::Errno::EINTR) => {}
+            ready => return ready != Ok(0),
+        }
+    }
 }
 
 /// Waits for the end of a child, and for those of all orphans until then.
