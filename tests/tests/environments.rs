@@ -334,9 +334,12 @@ async fn prune_stops_only_the_flows_of_its_group_and_environment() -> Result<()>
     team.expect(regroup, "runs already").await?;
     team.expect("deploy --from staging", "runs already").await?;
     team.run("flow stop orders@staging").await?.success()?;
-    let theirs = team.run("deploy --from staging --prune theirs").await?;
-    let theirs = theirs.success()?;
-    ensure!(theirs.stderr.contains("orders: keeps running"), "{theirs}");
+    let kept = team.run("deploy --from staging").await?.success()?;
+    ensure!(kept.stderr.contains("--prune shop stops it"), "{kept}");
+
+    // `other` runs in staging, but belongs to no group.
+    let none = team.run("deploy --from staging --prune shop").await?;
+    ensure!(none.stderr.contains("no flow of the group shop"), "{none}");
     Ok(())
 }
 

@@ -59,7 +59,7 @@ pub struct Deploy {
     /// Start even if no worker serves a flow's components.
     #[arg(long)]
     without_workers: bool,
-    /// With --from: stop the flows of this GROUP that no longer run there. See `tidemill apply --prune`.
+    /// With --from: promote only the flows of this GROUP, and stop those that no longer run there. See `tidemill apply --prune`.
     #[arg(
         long,
         requires = "from",
@@ -86,16 +86,25 @@ impl Deploy {
             None => Vec::new(),
         };
         if self.flows.is_empty() {
-            let running = source.iter().filter(|flow| flow.active_version != 0);
+            let is_chosen = |flow: &Flow| {
+                self.prune
+                    .as_ref()
+                    .is_none_or(|group| group == group_of(flow))
+            };
+            let running = source
+                .iter()
+                .filter(|flow| flow.active_version != 0 && is_chosen(flow));
             names.extend(running.map(|flow| format!("{}@{to}", plain_name(flow))));
         }
         if names.is_empty() {
             let hint = format!(
                 "start them there first: `tidemill apply -f FILE --start --environment {from}`"
             );
-            return Err(
-                Failure::failed("NOTHING_RUNS", format!("no flow runs in {from}")).hint(hint),
-            );
+            let message = match &self.prune {
+                Some(group) => format!("no flow of the group {group} runs in {from}"),
+                None => format!("no flow runs in {from}"),
+            };
+            return Err(Failure::failed("NOTHING_RUNS", message).hint(hint));
         }
         // Others may choose the group in the source. So only `--prune` moves a flow out of the group that it has here.
         let target = match &self.from {
