@@ -5,7 +5,7 @@ use tidemill_core::{
     Catalog, Rejection,
     command::{ApplyFlow, CatalogCommand},
 };
-use tidemill_flow::{Problem, Severity};
+use tidemill_flow::{Problem, Severity, canonical_json};
 use tidemill_leader::{
     actor::AskError,
     checks::{CheckResult, Checks, FlowRef, invalid},
@@ -18,12 +18,16 @@ use crate::{Call, Caller, Found, Leader};
 
 impl Call for ApplyFlowRequest {
     type Decider = Catalog;
-    type Checked = (ApplyFlow, Vec<v1::Problem>);
+    /// The command, its document as canonical JSON, and the warnings.
+    type Checked = (ApplyFlow, String, Vec<v1::Problem>);
 
     async fn check<'a>(&mut self, caller: &'a Caller) -> Found<'a, Self> {
         let node = &caller.gateway.node;
-        let parse = || document(&self.document);
-        let (document, warnings) = caller.compute(parse).await?;
+        let parse = || {
+            let (document, warnings) = document(&self.document)?;
+            Ok((canonical_json(&document), document, warnings))
+        };
+        let (json, document, warnings) = caller.compute(parse).await?;
         let command = ApplyFlow {
             scope: caller.scope.clone(),
             document: Box::new(document),
@@ -36,17 +40,23 @@ impl Call for ApplyFlowRequest {
             partitions: node.partition_count(),
             owners: self.owners.clone(),
         };
-        Ok((&node.catalog, (command, warnings)))
+        Ok((&node.catalog, (command, json, warnings)))
     }
 
     async fn serve(
         &self,
-        (command, problems): &Self::Checked,
+        (command, json, problems): &Self::Checked,
         leader: Leader<'_, Catalog>,
     ) -> CheckResult<ApplyFlowResponse> {
         let reply = leader.ask(CatalogCommand::Apply(command.clone())).await?;
+        let mut flow = api_flow(&leader.applied(), &FlowRef::Id(reply.flow), true)?;
+        if flow.document != *json {
+            // Somebody has changed the draft again already. The caller takes the revision for that of its own document,
+            // and would publish or overwrite the other one with it. So it gets one that is outdated. 0 would match all.
+            flow.draft_revision = flow.draft_revision.saturating_sub(1).max(1);
+        }
         Ok(ApplyFlowResponse {
-            flow: Some(api_flow(&leader.applied(), &FlowRef::Id(reply.flow), true)?),
+            flow: Some(flow),
             created: reply.created,
             changed: reply.changed,
             problems: problems.clone(),
