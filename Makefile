@@ -97,9 +97,14 @@ fix: deps ## Format the code and apply clippy's fixes (changes files)
 	@if [ -d console/node_modules ]; then .ci/console.sh format; fi
 
 .PHONY: demo
-demo: deps console ## Run 1,000 executions on three local nodes, kill the leader, and verify the journal
+demo: ## Run 1,000 executions on three local nodes, kill the leader, and verify the journal
+	@.ci/deps.sh
+	@# The console waits mostly for downloads, so it is built beside RocksDB.
+	@.ci/console.sh & .ci/rocksdb.sh demo > /dev/null; wait $$!
 	@echo "== build (demo profile) into $(CARGO_TARGET_DIR)"
-	@cargo build --profile demo --no-default-features -p tidemill -p tidemill-tests --bin tidemill --bin demo_apis
+	@# lz4 would optimise itself whatever the profile says.
+	@eval "$$(.ci/rocksdb.sh demo)"; CFLAGS="$${CFLAGS:-} -O0" \
+		cargo build --profile demo --no-default-features -p tidemill -p tidemill-tests --bin tidemill --bin demo_apis
 	@TIDEMILL_BIN=$(demo_binary) cluster/demo.sh
 
 .PHONY: bench

@@ -4,8 +4,9 @@
 #
 #   eval "$(.ci/rocksdb.sh)"           build the library if necessary, and set the variables
 #   eval "$(.ci/rocksdb.sh release)"   the same with all optimisations, for releases and benchmarks
+#   eval "$(.ci/rocksdb.sh demo)"      the same with the shortest build, if there is no library yet
 #
-# Optimising takes a third of the time, and tests and demos do not need it. So without `release`, a first build is
+# Optimising takes a third of the time, and tests do not need it. So without `release`, a first build is
 # optimised less. If the optimised library is there already, everybody uses it.
 #
 # Concurrent callers build only once: the others wait for a lock. The link .rocksdb in the clone points to the library,
@@ -18,10 +19,14 @@ cache=${TIDEMILL_CACHE:-$HOME/.cache/tidemill}
 version=$(sed -n 's/^rocksdb = { version = "=\{0,1\}\([0-9.]*\)".*/\1/p' "$here/Cargo.toml")
 [ -n "$version" ] || { echo "rocksdb.sh: no rocksdb version found in Cargo.toml" >&2; exit 1; }
 # The folder's name contains the features, because other features need another library.
-folder="$cache/rocksdb-$version-lz4-$(uname -m)"
-level=2 minutes=6 # -O2 is the level of RocksDB's own Makefile
+full="$cache/rocksdb-$version-lz4-$(uname -m)"
+folder=$full level=2 minutes=6 # -O2 is the level of RocksDB's own Makefile
 if [ "${1:-}" != release ] && [ ! -f "$folder/librocksdb.a" ]; then
   folder=$folder-quick level=1 minutes=4
+fi
+is_for_demo=false
+if [ "${1:-}" = demo ] && { [ -f "$full-demo/librocksdb.a" ] || [ ! -f "$folder/librocksdb.a" ]; }; then
+  folder=$full-demo level=0 minutes=2 is_for_demo=true
 fi
 
 # A normal build of RocksDB's 342 sources spends two thirds of its time on reading the same headers. This script
@@ -30,6 +35,9 @@ fi
 # The change is made in a copy of the crate, so that cargo's registry stays unchanged. The copy also creates no bindings
 # for Rust, because Tidemill's own build does that.
 groups=12
+# Fewer files repeat less work, but each needs several GB of memory, and they keep only a few cores busy.
+memory_kb=$(awk '/^MemAvailable:/ { print $2 }' /proc/meminfo 2> /dev/null || true)
+if $is_for_demo && [ "${memory_kb:-0}" -gt 14000000 ] && [ "$(nproc)" -le 2 ]; then groups=4; fi
 
 # Other systems' sed has no `-i` as on Linux.
 edit() { sed "$2" "$1" > "$1.new" && mv "$1.new" "$1"; }
@@ -76,8 +84,9 @@ TOML
   edit "$work/Cargo.toml" 's/^rocksdb = .*/librocksdb-sys = { path = "sys", default-features = false, features = ["lz4"] }/'
   # x86-64-v2 is the oldest CPU level with hardware CRC32C, which RocksDB uses for checksums.
   flags=""; [ "$(uname -m)" = x86_64 ] && flags="-march=x86-64-v2"
+  # Of lz4, the only code in C, this build needs only the headers.
   (cd "$work" && env -u ROCKSDB_LIB_DIR -u ROCKSDB_STATIC -u RUSTC_WRAPPER -u CARGO_TARGET_DIR RUSTFLAGS=--cap-lints=allow \
-      CXXFLAGS="$flags" CFLAGS="$flags" cargo build --release --quiet --target-dir "$work/target") >&2
+      CXXFLAGS="$flags" CFLAGS=-O0 cargo build --release --quiet --target-dir "$work/target") >&2
   built=$(find "$work/target/release/build" -path '*librocksdb-sys*/out/librocksdb.a' | head -n 1)
   [ -n "$built" ] || { echo "rocksdb.sh: the build produced no librocksdb.a" >&2; exit 1; }
   # Renaming the file makes the library appear only when it is complete, even without flock.
@@ -96,7 +105,8 @@ if [ ! -f "$folder/librocksdb.a" ]; then
   fi
   [ -f "$folder/librocksdb.a" ] || build 9>&-
 fi
-if [ "$(readlink "$here/.rocksdb" 2> /dev/null || true)" != "$folder" ]; then
+# Cargo would keep the slow library of the demo in other builds, even after the link has changed.
+if ! $is_for_demo && [ "$(readlink "$here/.rocksdb" 2> /dev/null || true)" != "$folder" ]; then
   ln -sfn "$folder" "$here/.rocksdb" 2> /dev/null || true # a read-only clone can still build
 fi
 echo "export ROCKSDB_LIB_DIR='$folder'"
