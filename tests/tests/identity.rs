@@ -198,8 +198,13 @@ async fn directories_of_different_backups_are_rejected() -> Result<()> {
     let mut started = start(&client, 10).await?;
     cluster.node_mut(3).launch()?;
     // Check only this part of the message. In a debug build, openraft may notice the difference first and report it in
-    // its own words. Node 3 must notice it without any new entry.
+    // its own words. If its assertion fails while the node still starts, the whole node ends. Node 3 must notice the
+    // difference without any new entry.
     until("node 3 notices that its data differs", async || {
+        let log = cluster.node(3).log_text();
+        if log.contains("/openraft-") && log.trim_end().ends_with("panicked (SERVER)") {
+            return Some(log);
+        }
         not_ready_because(&cluster, 3, "has stopped on this node").await
     })
     .await?;
