@@ -26,7 +26,7 @@ if [ "${1:-}" != release ] && [ ! -f "$folder/librocksdb.a" ]; then
 fi
 is_for_demo=false
 if [ "${1:-}" = demo ] && { [ -f "$full-demo/librocksdb.a" ] || [ ! -f "$folder/librocksdb.a" ]; }; then
-  folder=$full-demo level=0 minutes=2 is_for_demo=true
+  folder=$full-demo level=0 minutes=3 is_for_demo=true
 fi
 
 # A normal build of RocksDB's 342 sources spends two thirds of its time on reading the same headers. This script
