@@ -75,7 +75,7 @@ fn assert_keys(figures: &Figures) {
             "{key}"
         );
     }
-    assert_eq!(figures["errors"], 0);
+    assert_eq!(figures["errors"], 0, "{figures:?}");
     assert!(number(figures, "executions") > 0.0);
     assert!(number(figures, "p50_ms") <= number(figures, "p99_ms"));
     assert!(number(figures, "p99_ms") <= number(figures, "max_ms"));

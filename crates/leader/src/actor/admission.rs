@@ -20,7 +20,7 @@ use std::{
 use tidemill_core::{CommandQueue, Decider, Owner};
 use tidemill_types::{
     TenantId,
-    limits::{MAILBOX_COMMANDS_MAX, MAILBOX_WAIT_MS_MAX},
+    limits::{MAILBOX_COMMANDS_MAX, MAILBOX_OVERLOAD_COMMANDS_MIN, MAILBOX_WAIT_MS_MAX},
 };
 use tokio::time::Instant;
 
@@ -143,6 +143,7 @@ impl Admission {
         if oldest == 0 {
             self.oldest_us.store(now_us, Relaxed);
         } else if held > 0
+            && self.all.commands() >= MAILBOX_OVERLOAD_COMMANDS_MIN
             && now_us.saturating_sub(oldest) > self.wait_us_max.load(Relaxed)
             && of_tenant.commands() >= self.all.share()
             && held >= of_tenant.share()
@@ -313,7 +314,7 @@ mod tests {
     fn old_queue_rejects_only_the_owners_that_filled_it() {
         let (admission, now) = (Admission::new(), Instant::now());
         let limit = Duration::from_millis(MAILBOX_WAIT_MS_MAX);
-        let flood: Vec<_> = (0..10).map(|_| admission.admit(flow(1), now)).collect();
+        let flood: Vec<_> = (0..40).map(|_| admission.admit(flow(1), now)).collect();
         assert!(flood.iter().all(Result::is_ok));
         note(&admission, now, 1);
         assert!(
@@ -330,12 +331,24 @@ mod tests {
         note(&admission, now, 2);
         let (other, reason) = admit_all(&admission, flow(2), late);
         assert_eq!(reason, RejectReason::Wait);
-        assert!((5..=11).contains(&other.len()), "{}", other.len());
+        assert!((20..=41).contains(&other.len()), "{}", other.len());
         // When the oldest command has been decided, the first flow gets permits again.
         note(&admission, late, 2);
         assert!(admission.admit(flow(1), late).is_ok());
         admission.note(None, 0);
         assert_eq!(admission.waited(late), Duration::ZERO);
+    }
+
+    #[test]
+    fn few_callers_are_not_rejected_when_the_machine_stalls() {
+        let (admission, now) = (Admission::new(), Instant::now());
+        let _first = admission.admit(flow(1), now);
+        note(&admission, now, 1);
+        let (others, reason) = admit_all(&admission, flow(1), now + Duration::from_secs(1));
+        assert_eq!(
+            (1 + others.len(), reason),
+            (MAILBOX_OVERLOAD_COMMANDS_MIN, RejectReason::Wait)
+        );
     }
 
     #[test]
@@ -403,7 +416,7 @@ mod tests {
     fn slow_commits_allow_longer_waits() {
         let (admission, now) = (Admission::new(), Instant::now());
         (0..100).for_each(|_| admission.committed(Duration::from_secs(1)));
-        let _held = admission.admit(flow(1), now);
+        let _held: Vec<_> = (0..40).map(|_| admission.admit(flow(1), now)).collect();
         note(&admission, now, 1);
         assert!(
             admission
