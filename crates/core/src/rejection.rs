@@ -278,6 +278,21 @@ fn by_name(flow: Option<&FlowId>) -> String {
 }
 
 impl Rejection {
+    /// Rejects a part of a flow document until the cluster has the level that it needs.
+    pub(crate) fn check_level(
+        part: Option<&tidemill_flow::NewPart>,
+        level: u32,
+    ) -> Result<(), Self> {
+        match part {
+            Some(part) if level < part.feature.level() => {
+                let reason =
+                    "cannot run yet, because a node has an older release: upgrade all nodes";
+                Err(Self::invalid(&part.pointer, reason))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the stable error code, such as `TM0101`.
     #[must_use]
     pub const fn code(&self) -> &'static str {

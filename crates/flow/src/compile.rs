@@ -54,6 +54,7 @@ pub fn compile(doc: &FlowDocument) -> Result<Plan, Vec<Problem>> {
         retention_ms: doc.retention.map(|retention| retention.ms),
         webhook: doc.webhook(),
         schedule,
+        newest_part: crate::newest_part(doc),
         node_by_id,
     })
 }

@@ -12,6 +12,7 @@ mod canonical;
 mod compile;
 mod graph;
 mod http;
+mod level;
 mod message;
 mod only_node;
 mod plan;
@@ -36,6 +37,7 @@ pub use self::http::{
 pub use builtin::Builtin;
 pub use canonical::{canonical_json, content_hash};
 pub use compile::compile;
+pub use level::{NewPart, newest_part};
 pub use message::{MESSAGE_VARIABLES, joined_message};
 pub use message::{MessageVariables, mapping_limits};
 pub use only_node::only_node;

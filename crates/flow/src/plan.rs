@@ -60,6 +60,8 @@ pub struct Plan {
     pub schedule: Option<Schedule>,
     /// How the flow handles webhook requests. `None` if it has a schedule: then it accepts none.
     pub webhook: Option<WebhookTrigger>,
+    /// The part of the document that needs the highest level of the cluster.
+    pub newest_part: Option<crate::NewPart>,
     pub(super) node_by_id: BTreeMap<Arc<str>, NodeIndex>,
 }
 

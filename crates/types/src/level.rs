@@ -45,6 +45,9 @@ pub enum Feature {
     /// Code can be pushed with a connection, and agents can be upgraded. An older leader would drop the connection, and let the
     /// nodes run the code.
     CodeAtAgents = 15,
+    /// Flows call other flows, wait for answers and take turns by key. An older leader would not know where such steps wait,
+    /// and would never continue them.
+    Calls = 16,
 }
 
 impl Feature {
@@ -68,7 +71,7 @@ impl Levels {
     /// The levels that this release knows. Level 0 is a cluster without any [`Feature`].
     pub const KNOWN: Self = Self {
         min: 0,
-        max: Feature::CodeAtAgents.level(),
+        max: Feature::Calls.level(),
     };
 
     /// Returns why a node with these levels cannot work in a cluster of this level, and what to do. Returns `None` if

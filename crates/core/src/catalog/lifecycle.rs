@@ -149,6 +149,8 @@ impl Catalog {
                 };
                 let environment = Some(found.environment.as_str());
                 self.check_connections(&publisher, &document, environment, |_| true, rows)?;
+                let newest = tidemill_flow::newest_part(&document);
+                Rejection::check_level(newest.as_ref(), self.level)?;
                 let schedule = document.trigger.schedule;
                 if schedule.is_some_and(|schedule| !schedule.environments.is_empty()) {
                     self.require_environments("/trigger/schedule/environments")?;

@@ -264,6 +264,7 @@ impl Partition {
         plan: &Plan,
         without_workers: bool,
     ) -> Result<(), Rejection> {
+        Rejection::check_level(plan.newest_part.as_ref(), self.level)?;
         let has_agent = |connection: &str| {
             self.work
                 .has_agent(tenant, &qualified(connection, environment))

@@ -1,0 +1,28 @@
+//! Finds the parts of a document that older releases would reject or misread.
+
+use tidemill_types::{flow::FlowDocument, level::Feature};
+
+use crate::Builtin;
+
+/// A part of a document that can only run when all nodes of the cluster know it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NewPart {
+    /// JSON pointer to the part.
+    pub pointer: String,
+    /// The feature that the nodes must know.
+    pub feature: Feature,
+}
+
+/// Returns the part of a document that needs the highest level, if any needs one.
+pub fn newest_part(doc: &FlowDocument) -> Option<NewPart> {
+    let calls = |pointer: String| {
+        let feature = Feature::Calls;
+        Some(NewPart { pointer, feature })
+    };
+    for (at, node) in doc.graph.nodes.iter().enumerate() {
+        if node.component_id == Builtin::Subflow.component() {
+            return calls(format!("/graph/nodes/{at}/componentId"));
+        }
+    }
+    None
+}
