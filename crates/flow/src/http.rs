@@ -7,6 +7,7 @@
 mod answer;
 mod body;
 mod field;
+mod mapping;
 mod path;
 mod read;
 mod request;
@@ -24,6 +25,7 @@ use tidemill_rows::table::{ErrorRow, Message};
 use tidemill_types::Timestamp;
 
 use self::field::Field;
+pub use self::mapping::{Mapping, Response};
 use self::scope::Invalid;
 use super::problem::Problem;
 

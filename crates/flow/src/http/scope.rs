@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde_json::Value;
 use tidemill_expression::{EvaluateError, Expression, Limits, lost_integer, text_of_number};
 use tidemill_rows::table::{ErrorRow, Message};
-use tidemill_types::limits::HTTP_FUEL_MAX;
+use tidemill_types::{Timestamp, limits::HTTP_FUEL_MAX};
 
 use super::HttpInput;
 use crate::message::{MessageVariables, mapping_limits};
@@ -66,14 +66,23 @@ pub(super) struct Scope<'m> {
 
 impl<'m> Scope<'m> {
     pub fn new(input: &HttpInput<'m>) -> Self {
+        Self::at(input.message, input.created_at)
+    }
+
+    /// Creates a scope whose expressions see this time.
+    pub fn at(message: &'m Message, time: Timestamp) -> Self {
         Self {
-            message: input.message,
+            message,
             data: None,
             variables: MessageVariables::default(),
             response: None,
-            limits: mapping_limits(input.created_at),
+            limits: mapping_limits(time),
             fuel_spent: 0,
         }
+    }
+
+    pub const fn fuel_spent(&self) -> u64 {
+        self.fuel_spent
     }
 
     /// Sets the variable `$response`. Set `is_rounded` if an integer in it has lost digits.

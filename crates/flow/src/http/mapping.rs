@@ -1,0 +1,56 @@
+//! Values with `{% … %}` expressions, for the parts of a flow that the leader evaluates.
+
+use std::sync::Arc;
+
+use serde_json::Value;
+use tidemill_rows::table::Message;
+use tidemill_types::Timestamp;
+
+use super::{field::Field, scope::Scope};
+use crate::read::fields::Reader;
+
+/// A value whose texts can contain expressions, written as in the fields of `http`. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Mapping(Arc<Field>);
+
+/// The variable `$response` of a [`Mapping`].
+#[derive(Clone, Debug)]
+pub struct Response {
+    /// Its value: an object with the member `body`.
+    pub value: Value,
+    /// Whether an integer in it has lost digits.
+    pub is_rounded: bool,
+}
+
+impl Mapping {
+    /// Reads a value. Its expressions can use the variables of the message, and those in `variables`.
+    pub(crate) fn read(
+        reader: &mut Reader,
+        value: &Value,
+        pointer: &str,
+        variables: &[&str],
+    ) -> Self {
+        Self(Arc::new(Field::read(reader, value, pointer, variables)))
+    }
+
+    /// Returns the value for a message, or `None` if it is a single expression that returns nothing. `at` is the time that
+    /// the expressions see. Adds their work to `fuel`.
+    ///
+    /// # Errors
+    /// The reason, if an expression fails. It begins with `pointer`, the place of the value in its node or flow.
+    pub fn value(
+        &self,
+        pointer: &str,
+        (message, response): (&Message, Option<Response>),
+        at: Timestamp,
+        fuel: &mut u64,
+    ) -> Result<Option<Value>, String> {
+        let mut scope = Scope::at(message, at);
+        if let Some(Response { value, is_rounded }) = response {
+            scope.set_response(value, is_rounded);
+        }
+        let value = self.0.value(&mut scope);
+        *fuel += scope.fuel_spent();
+        value.map_err(|invalid| format!("{pointer}{}: {}", invalid.pointer, invalid.message))
+    }
+}
