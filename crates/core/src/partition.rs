@@ -22,6 +22,7 @@ mod ending;
 mod execution;
 mod failure;
 mod forget;
+mod input;
 mod logs;
 mod node_state;
 mod plans;

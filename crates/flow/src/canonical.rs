@@ -10,11 +10,11 @@ use super::Builtin;
 
 /// Returns the document as JSON with sorted keys and without unnecessary white space. Omits default values and the keys
 /// that a server manages. The format is that of RFC 8785, except that whole numbers above 2^53 stay exact, and that the
-/// bodies in `ORDERED` keep the order of their keys.
+/// bodies in `ORDERED` and forms keep the order of their keys.
 pub fn canonical_json(doc: &FlowDocument) -> String {
     let value = serde_json::to_value(doc).expect("a document has only string keys, so it is JSON");
     let mut out = String::new();
-    write_value(&mut out, &value, Order::Sorted);
+    write_value(&mut out, &value, Order::Document);
     out
 }
 
@@ -45,6 +45,8 @@ const ORDERED: [&str; 3] = ["form", "multipart", "xml"];
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Order {
     Sorted,
+    /// The object is a whole document. It is sorted, and its `input` is as written.
+    Document,
     /// The object contains the fields of an `http` node. It is sorted, and those in [`ORDERED`] are as written.
     HttpFields,
     AsWritten,
@@ -62,12 +64,13 @@ impl Order {
     fn of_member(self, object: &Map<String, Value>, key: &str) -> Self {
         match self {
             Self::AsWritten => Self::AsWritten,
+            Self::Document if key == "input" => Self::AsWritten,
             Self::HttpFields if ORDERED.contains(&key) => Self::AsWritten,
             Self::Sorted if key == "fields" => {
                 let component = object.get("componentId").and_then(Value::as_str);
                 component.map_or(Self::Sorted, Self::of_fields)
             }
-            Self::HttpFields | Self::Sorted => Self::Sorted,
+            Self::Document | Self::HttpFields | Self::Sorted => Self::Sorted,
         }
     }
 }

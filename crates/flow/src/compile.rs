@@ -14,10 +14,12 @@ use tidemill_types::schedule::ScheduleSpec;
 
 use super::builtin::Builtin;
 use super::canonical::{canonical_fields, canonical_value};
+use super::form::Form;
 use super::graph::Digraph;
 use super::plan::{EdgeIndex, NodeIndex, Plan, PlanEdge, PlanNode, RetryPolicy, Wait};
 use super::problem::{Problem, code};
 use super::python;
+use super::read::fields::Reader;
 use super::respond::Respond;
 use super::validate::validate;
 use crate::schedule::{self, Schedule, ScheduleError};
@@ -45,6 +47,7 @@ pub fn compile(doc: &FlowDocument) -> Result<Plan, Vec<Problem>> {
         .collect();
     let mut nodes: Vec<PlanNode> = doc.graph.nodes.iter().map(compile_node).collect();
     connect(&mut nodes, &edges);
+    let input = doc.input.as_ref();
     Ok(Plan {
         name: doc.name.as_deref().unwrap_or_default().into(),
         roots: roots(&nodes, &edges),
@@ -53,6 +56,7 @@ pub fn compile(doc: &FlowDocument) -> Result<Plan, Vec<Problem>> {
         timeout_ms: doc.timeout.map(|timeout| timeout.ms),
         retention_ms: doc.retention.map(|retention| retention.ms),
         webhook: doc.webhook(),
+        input: input.map(|input| Form::of_input(&mut Reader::default(), input)),
         schedule,
         newest_part: crate::newest_part(doc),
         node_by_id,

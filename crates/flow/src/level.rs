@@ -19,6 +19,9 @@ pub fn newest_part(doc: &FlowDocument) -> Option<NewPart> {
         let feature = Feature::Calls;
         Some(NewPart { pointer, feature })
     };
+    if doc.input.is_some() {
+        return calls("/input".to_owned());
+    }
     for (at, node) in doc.graph.nodes.iter().enumerate() {
         if node.component_id == Builtin::Subflow.component() {
             return calls(format!("/graph/nodes/{at}/componentId"));

@@ -14,6 +14,7 @@ pub fn only_node(mut document: FlowDocument, id: &str) -> Option<FlowDocument> {
     node.loop_limit = None;
     document.trigger = Trigger::default();
     document.cron = None;
+    document.input = None;
     Some(document)
 }
 

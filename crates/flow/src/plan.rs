@@ -56,6 +56,8 @@ pub struct Plan {
     pub timeout_ms: Option<u64>,
     /// How long Tidemill keeps a finished execution, in milliseconds. `None` means the server's default.
     pub retention_ms: Option<u64>,
+    /// The form that the data of a start must fit.
+    pub input: Option<crate::Form>,
     /// The schedule that starts executions, if the flow has one.
     pub schedule: Option<Schedule>,
     /// How the flow handles webhook requests. `None` if it has a schedule: then it accepts none.

@@ -29,6 +29,7 @@ const DOCUMENT_KEYS: &[&str] = &[
     "labels",
     "trigger",
     "cron",
+    "input",
     "graph",
     "multiRoot",
     "flowSettings",
@@ -119,6 +120,7 @@ fn read_document(reader: &mut Reader, object: &Object<'_>, is_whole: &mut bool) 
         cron: reader
             .string(object, "cron")
             .filter(|cron| !cron.trim().is_empty()),
+        input: reader.written_object(object, "input"),
         graph: read_graph(reader, object, is_whole),
         multi_root: reader.boolean(object, "multiRoot").unwrap_or_default(),
         flow_settings: reader.free_object(object, "flowSettings"),

@@ -4,6 +4,7 @@
 //! other code checks that.
 
 mod builtins;
+mod input;
 mod topology;
 mod webhook;
 
@@ -67,6 +68,7 @@ impl Checker {
         self.check_optional("/type", doc.flow_type.as_deref(), FLOW_REFERENCE_CHARS_MAX);
         self.check_labels(doc);
         self.check_trigger(doc);
+        self.check_input(doc);
         self.check_duration("/timeout", doc.timeout);
         self.check_duration("/retention", doc.retention);
         let (nodes, edges) = (&doc.graph.nodes, &doc.graph.edges);

@@ -43,6 +43,9 @@ pub struct FlowDocument {
     /// Schedule as in OIH: the same as `trigger.schedule.cron` in UTC. Only one of the two may be set.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cron: Option<String>,
+    /// The form that the data of a start must fit, as written. `None` accepts any data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub input: Option<Map<String, Value>>,
     /// The nodes and edges.
     pub graph: Graph,
     /// Whether an execution may start at more than one node.

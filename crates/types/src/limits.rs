@@ -29,6 +29,10 @@ pub const FLOW_LABELS_MAX: usize = 64;
 pub const FLOW_LABEL_KEY_CHARS_MAX: usize = 64;
 /// Maximum length of a label's value.
 pub const FLOW_LABEL_VALUE_CHARS_MAX: usize = 256;
+/// Maximum number of fields in a form.
+pub const FORM_FIELDS_MAX: usize = 64;
+/// Maximum length of the name of a form's field.
+pub const FORM_NAME_CHARS_MAX: usize = 64;
 /// Maximum number of flow nodes in a flow.
 pub const FLOW_NODES_MAX: usize = 1_000;
 /// Maximum number of edges in a flow.

@@ -156,11 +156,15 @@ impl Partition {
     /// Starts an execution of this version, in the environment of its flow. The caller has checked the command.
     pub(super) fn start_version(
         &mut self,
-        command: StartExecution,
+        mut command: StartExecution,
         (version, environment): (u32, Arc<str>),
-        identity: Identity,
+        mut identity: Identity,
         rows: &dyn Rows,
     ) -> Result<PartitionReply, DecideError> {
+        if self.fill_input((command.flow, version), &mut command.message, rows)?? {
+            // The fingerprint stays that of the message as it was sent, because a repeated request has no defaults either.
+            identity.message = EncodedMessage::new(&command.message);
+        }
         let actor: &str = &command.scope.actor;
         let begin = Begin {
             tenant: command.scope.tenant,

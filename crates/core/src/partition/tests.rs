@@ -12,6 +12,7 @@ mod ending;
 mod environments;
 mod failing;
 mod flowing;
+mod input;
 mod jumping;
 mod large;
 mod late;

@@ -91,6 +91,12 @@ impl Reader {
             .unwrap_or_default()
     }
 
+    /// Reads an object whose content validation checks. An empty one differs from a missing one.
+    pub fn written_object(&mut self, object: &Object<'_>, key: &str) -> Option<Map<String, Value>> {
+        let child = self.child_object(object, key)?;
+        Some(child.map.clone())
+    }
+
     pub fn text(&mut self, value: &Value, pointer: String) -> Option<String> {
         match value {
             Value::String(text) => Some(text.clone()),

@@ -147,11 +147,13 @@ impl Partition {
             "nextScheduledTimestamp": next.map(|next| next.to_string()),
         });
         let metadata = json!({ "source": { "name": "scheduler", "type": "scheduler" } });
-        let message = Message {
+        let mut message = Message {
             data: Bytes::from(data.to_string()),
             metadata: Bytes::from(metadata.to_string()),
             ..Message::default()
         };
+        // Each field of a scheduled flow has a default or is optional. Nobody could correct a rejected occurrence.
+        let _ = self.fill_input((flow, version), &mut message, rows)?;
         let encoded = EncodedMessage::new(&message);
         let mut digest = Sha256::new()
             .chain_update(flow.0)

@@ -1,0 +1,56 @@
+//! Tests of the `input` of a flow.
+
+use super::*;
+
+const FLOW: &str = "name: i
+input: {id: string, full: {type: boolean, default: false}}
+graph: {nodes: [{id: a, componentId: w, function: f}]}";
+
+#[test]
+fn start_that_does_not_fit_the_input_is_rejected_and_keeps_its_request_id_free() {
+    let mut bench = Bench::with_worker(1);
+    let flow = bench.arm(FLOW);
+    let start = bench.start_command(flow, json!({"id": 7}), "r");
+    let expected = Rejection::invalid("message.data.id", "must be a string, but is a number");
+    assert_eq!(bench.ask(start), Err(expected));
+    assert_eq!(bench.count(Table::Execution), 0);
+
+    for is_first in [true, false] {
+        let start = bench.start_command(flow, json!({"id": "7", "more": 1}), "r");
+        let reply = bench.ask(start);
+        assert!(
+            matches!(reply, Ok(PartitionReply::Started { created, .. }) if created == is_first),
+            "{reply:?}"
+        );
+    }
+    let filled = json!({"id": "7", "more": 1, "full": false});
+    let grant = bench.take();
+    assert_eq!(value(&grant.inputs[0].0), filled);
+    let stored = bench.rows.get(&message_key(grant.task.step.execution, 0));
+    let stored = Message::from_bytes(stored.expect("rows").expect("a message"));
+    assert_eq!(value(&stored.expect("a row")), filled);
+}
+
+#[test]
+fn trial_is_checked_against_the_input_of_the_draft() {
+    let mut bench = Bench::with_worker(1);
+    let flow = bench.arm(&chain(1));
+    let expected = Rejection::invalid("message.data", "must be an object, but is a number");
+    assert_eq!(bench.try_flow(flow, FLOW, "", "r1"), Err(expected));
+    assert!(bench.try_flow(flow, &chain(2), "", "r2").is_ok());
+}
+
+#[test]
+fn occurrence_gets_the_defaults_of_the_input() {
+    let mut bench = Bench::with_worker(1);
+    bench.arm(
+        "name: i
+cron: '* * * * *'
+input: {full: {type: boolean, default: true}}
+graph: {nodes: [{id: a, componentId: w, function: f}]}",
+    );
+    bench.advance(60_000);
+    let data = value(&bench.take().inputs[0].0);
+    assert_eq!(data["full"], true);
+    assert!(data["scheduledTimestamp"].is_string());
+}
