@@ -22,6 +22,9 @@ pub fn newest_part(doc: &FlowDocument) -> Option<NewPart> {
     if doc.input.is_some() {
         return calls("/input".to_owned());
     }
+    if doc.trigger.has_no_webhook {
+        return calls("/trigger/webhook".to_owned());
+    }
     for (at, node) in doc.graph.nodes.iter().enumerate() {
         if node.component_id == Builtin::Subflow.component() {
             return calls(format!("/graph/nodes/{at}/componentId"));

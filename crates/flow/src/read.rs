@@ -169,12 +169,17 @@ fn read_trigger(reader: &mut Reader, object: &Object<'_>) -> Trigger {
         return Trigger::default();
     };
     reader.reject_unknown_keys(&trigger, TRIGGER_KEYS, &[]);
+    // `true` means the defaults, like no `webhook` at all.
+    let flag = trigger.get("webhook").and_then(Value::as_bool);
     Trigger {
+        has_no_webhook: flag == Some(false),
         schedule: reader
             .child_object(&trigger, "schedule")
             .map(|schedule| schedule::read_schedule(reader, &schedule)),
-        webhook: reader
-            .child_object(&trigger, "webhook")
+        webhook: flag
+            .is_none()
+            .then(|| reader.child_object(&trigger, "webhook"))
+            .flatten()
             .map(|webhook| webhook::read_webhook(reader, &webhook)),
     }
 }

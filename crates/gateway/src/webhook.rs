@@ -186,7 +186,7 @@ impl Webhooks {
         let id = found.flow;
         let trigger = found.webhook.as_ref();
         let trigger =
-            trigger.ok_or_else(|| self.hidden(&caller, &flow, HttpError::has_schedule()))?;
+            trigger.ok_or_else(|| self.hidden(&caller, &flow, HttpError::no_webhook()))?;
         // A sender that checks the webhook adds no token. It gets only its own text back.
         let query = request.uri().query().unwrap_or_default();
         if method.is_some()

@@ -63,13 +63,14 @@ pub struct FlowDocument {
 }
 
 impl FlowDocument {
-    /// Returns how the flow handles webhook requests. Returns `None` if it has a schedule: then it accepts none.
+    /// Returns how the flow handles webhook requests. Returns `None` if it accepts none: with a schedule, or with
+    /// `webhook: false`.
     ///
     /// OIH protects webhooks with settings that Tidemill does not have. Such a flow needs a token here, so that an
     /// import never opens a webhook to everybody.
     #[must_use]
     pub fn webhook(&self) -> Option<WebhookTrigger> {
-        if self.trigger.schedule.is_some() || self.cron.is_some() {
+        if self.trigger.schedule.is_some() || self.cron.is_some() || self.trigger.has_no_webhook {
             return None;
         }
         let mut webhook = self.trigger.webhook.clone().unwrap_or_default();

@@ -122,7 +122,7 @@ impl PushedCode {
             draft.cron = None;
             draft.trigger = Trigger {
                 schedule: Some(schedule.clone()),
-                webhook: None,
+                ..Trigger::default()
             };
         }
         Ok(())

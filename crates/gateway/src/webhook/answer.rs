@@ -103,10 +103,10 @@ impl HttpError {
         Self::new(StatusCode::NOT_FOUND, error)
     }
 
-    pub fn has_schedule() -> Self {
+    pub fn no_webhook() -> Self {
         Self::new(
             StatusCode::NOT_FOUND,
-            "the flow has a schedule: it takes no webhook requests",
+            "the flow has a schedule or `webhook: false`: it takes no webhook requests",
         )
     }
 

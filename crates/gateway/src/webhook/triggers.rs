@@ -30,7 +30,7 @@ pub(super) struct Trigger {
     pub flow: FlowId,
     /// Empty for `default`.
     pub environment: String,
-    /// `None` if the flow has a schedule. Such a flow accepts no webhook requests.
+    /// `None` if the flow accepts no webhook requests.
     pub webhook: Option<WebhookTrigger>,
     /// Whether the log already says that answers of the flow lack headers.
     has_warned: AtomicBool,

@@ -15,12 +15,23 @@ pub struct Trigger {
     /// defaults.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub webhook: Option<WebhookTrigger>,
+    /// Whether the document has `webhook: false`. Only clients and other flows can then start the flow.
+    #[serde(
+        rename = "webhook",
+        skip_serializing_if = "std::ops::Not::not",
+        serialize_with = "negated"
+    )]
+    pub has_no_webhook: bool,
+}
+
+fn negated<S: serde::Serializer>(flag: &bool, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_bool(!flag)
 }
 
 impl Trigger {
     /// Returns whether no trigger is set.
     pub fn is_empty(&self) -> bool {
-        self.schedule.is_none() && self.webhook.is_none()
+        self.schedule.is_none() && self.webhook.is_none() && !self.has_no_webhook
     }
 }
 

@@ -131,7 +131,7 @@ mod tests {
         let scheduled = |schedule| FlowDocument {
             trigger: Trigger {
                 schedule: Some(schedule),
-                webhook: None,
+                ..Default::default()
             },
             ..FlowDocument::default()
         };
