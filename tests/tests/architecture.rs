@@ -271,6 +271,8 @@ const SYSTEM_READERS: &[&str] = &[
     // A copied cluster cancels the running executions of all tenants.
     "server/src/boot/copied.rs",
     "steps/src/activator.rs",
+    // Makes the rows of one tenant from them, to find the flow that a step calls.
+    "steps/src/calls.rs",
     // The leader of the catalog renews the tokens of all tenants' connections.
     "steps/src/oauth/rows.rs",
     // Makes the rows of one tenant from them, to find the environment of a worker.

@@ -21,8 +21,8 @@ use tidemill_flow::schedule::Occurrence;
 use tidemill_rows::{
     Hash,
     table::{
-        BackfillRow, ExecutionRow, ExecutionState, ExecutionTrigger, FlowOwners, Message,
-        ScheduleChange,
+        BackfillRow, CallMessage, ExecutionRow, ExecutionState, ExecutionTrigger, FlowOwners,
+        Message, ScheduleChange,
     },
 };
 use tidemill_types::{ExecutionId, FlowId, Scope, StepId, TaskId, TenantId, Timestamp};
@@ -59,6 +59,8 @@ pub enum PartitionCommand {
     Delete(DeleteExecutions),
     /// Delivers the outcome of a task.
     Complete(CompleteTask),
+    /// Delivers a message about the call of a sub-flow. Its answer is an effect.
+    Call(Box<CallMessage>),
     /// Renews the lease of a task whose worker is still running it.
     Renew(RenewLease),
     /// Adds, changes or ends a worker session.
@@ -485,6 +487,8 @@ pub struct ServedTask {
 pub enum PartitionEffect {
     /// Sends a task to a worker.
     Grant(Box<TaskGrant>),
+    /// Sends a message about the call of a sub-flow to the leader of its partition. It may get lost.
+    Call(Box<CallMessage>),
     /// Answers a completion that came over a stream.
     Completed {
         /// Session of the worker that gets the answer.

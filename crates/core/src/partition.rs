@@ -14,6 +14,7 @@ mod aside;
 mod backlog;
 mod budget;
 mod builtin;
+mod calls;
 mod cancel;
 mod complete;
 mod delete;
@@ -66,6 +67,7 @@ use self::{
     aside::concerns_one,
     backlog::MessagesKept,
     budget::Unwritten,
+    calls::Outbox,
     disk_use::{FlowSizes, owner_of},
     execution::{Execution, Executions},
     forget::Removal,
@@ -189,6 +191,7 @@ pub struct Partition {
     /// Deleted flows whose executions or other rows are being removed.
     removals: BTreeMap<FlowId, Removal>,
     messages_kept: MessagesKept,
+    outbox: Outbox,
     effects: Vec<PartitionEffect>,
 }
 
@@ -235,10 +238,12 @@ impl Decider for Partition {
             ended_scheduled: Vec::new(),
             removals: BTreeMap::new(),
             messages_kept: MessagesKept::default(),
+            outbox: Outbox::default(),
             effects: Vec::new(),
         };
         recovered.aside = Aside::recover(&recovered.writes, &recovered.config.build, rows)?;
         recovered.recover_work(rows)?;
+        recovered.recover_calls(rows)?;
         recovered.jumps = Jumps::recover(&recovered.writes, rows)?;
         recovered.recover_correction(rows)?;
         Ok(recovered)
@@ -277,6 +282,7 @@ impl Decider for Partition {
         }
         self.start_queued(rows)?;
         self.dispatch(rows)?;
+        self.send_calls(rows)?;
         self.count_activity(rows)?;
         if self.touched.is_empty() {
             self.release_idle();
@@ -326,7 +332,7 @@ impl Decider for Partition {
                 self.run_builtins(rows)?;
                 self.dispatch(rows)?;
             }
-            _ => {}
+            _ => self.resend_calls(rows)?,
         }
         self.correct_timers(rows)?;
         self.fire_timers(rows)?;
@@ -336,6 +342,7 @@ impl Decider for Partition {
         self.run_builtins(rows)?;
         self.start_queued(rows)?;
         self.dispatch(rows)?;
+        self.resend_calls(rows)?;
         self.count_activity(rows)
     }
 
@@ -346,10 +353,16 @@ impl Decider for Partition {
         }
         let later = self.writes.now().plus_millis(HOLD_MS);
         let held = (!matches!(self.held, HeldSteps::None)).then_some(later);
-        [held, self.timers.next_due(), self.work.next_deadline()]
-            .into_iter()
-            .flatten()
-            .min()
+        let calls = self.outbox.next_due(self.writes.now());
+        [
+            held,
+            calls,
+            self.timers.next_due(),
+            self.work.next_deadline(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     fn has_batch(&self) -> bool {
@@ -433,6 +446,10 @@ impl Partition {
                     status: status.clone(),
                 });
                 Ok(PartitionReply::Completed(status))
+            }
+            PartitionCommand::Call(message) => {
+                self.receive_call(&message, rows)?;
+                Ok(PartitionReply::Nothing)
             }
             PartitionCommand::Renew(command) => {
                 let held = self.renew(&command, rows)?;

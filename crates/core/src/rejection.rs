@@ -55,9 +55,6 @@ pub enum Rejection {
     /// The flow uses component functions that no connected worker serves.
     #[error("no worker serves {}; start one, or start the flow with `--without-workers`", .0.join(", "))]
     NotServed(Vec<String>),
-    /// The flow uses a built-in component that this release does not run.
-    #[error("built-in component {0:?} is not available in this version")]
-    BuiltinNotServed(String),
     /// The command belongs to an earlier activation of the flow.
     #[error("activation {got} of flow {flow} is stale, the newest is {current}")]
     StaleActivation {
@@ -306,7 +303,6 @@ impl Rejection {
             Self::NotRedrivable { .. } => "TM0105",
             Self::StepNotDead { .. } => "TM0106",
             Self::NotServed(_) => "TM0107",
-            Self::BuiltinNotServed(_) => "TM0108",
             Self::StaleActivation { .. } => "TM0109",
             Self::Quarantined(_) => "TM0110",
             Self::NameTaken { .. } => "TM0111",
@@ -352,7 +348,6 @@ impl Rejection {
             | Self::NotRedrivable { .. }
             | Self::StepNotDead { .. }
             | Self::NotServed(_)
-            | Self::BuiltinNotServed(_)
             | Self::StaleActivation { .. }
             | Self::Quarantined(_)
             | Self::Damaged(_)

@@ -54,24 +54,16 @@ builtins! {
 }
 
 impl Builtin {
-    /// Returns whether this release runs the component. If not, a flow that uses it can be published, but not started.
-    pub const fn is_served(self) -> bool {
-        match self {
-            Builtin::Http
-            | Builtin::Transform
-            | Builtin::Wait
-            | Builtin::Respond
-            | Builtin::Log => true,
-            Builtin::Subflow => false,
-        }
-    }
-
     /// Returns whether the partition's leader runs the component itself, within a decision. The steps of the others
     /// wait for something outside of Tidemill. They run in a worker inside each node.
     pub const fn runs_on_leader(self) -> bool {
         match self {
-            Builtin::Transform | Builtin::Wait | Builtin::Respond | Builtin::Log => true,
-            Builtin::Http | Builtin::Subflow => false,
+            Builtin::Transform
+            | Builtin::Wait
+            | Builtin::Respond
+            | Builtin::Log
+            | Builtin::Subflow => true,
+            Builtin::Http => false,
         }
     }
 

@@ -164,6 +164,8 @@ fn compile_node(node: &FlowNode) -> PlanNode {
         expression,
         wait,
         respond,
+        subflow: (builtin == Some(Builtin::Subflow))
+            .then(|| Box::new(crate::Subflow::read(node).0)),
         is_detached: builtin == Some(Builtin::Http)
             && node.fields.get("wait") == Some(&Value::Bool(false)),
     }

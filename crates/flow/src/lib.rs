@@ -23,6 +23,7 @@ mod read;
 mod respond;
 pub mod schedule;
 mod source;
+mod subflow;
 mod validate;
 pub mod webhook;
 
@@ -52,6 +53,7 @@ pub use problem::child;
 pub use problem::{Problem, Severity, code};
 pub use read::SERVER_KEYS;
 pub use respond::{Respond, RespondError};
+pub use subflow::{Each, Subflow};
 pub use validate::validate;
 
 /// Reads the documents of a text in YAML or JSON: a single document, an array of documents or a YAML stream.

@@ -60,7 +60,7 @@ pub struct Plan {
     pub input: Option<crate::Form>,
     /// The schedule that starts executions, if the flow has one.
     pub schedule: Option<Schedule>,
-    /// How the flow handles webhook requests. `None` if it has a schedule: then it accepts none.
+    /// How the flow handles webhook requests. `None` if it accepts none.
     pub webhook: Option<WebhookTrigger>,
     /// The part of the document that needs the highest level of the cluster.
     pub newest_part: Option<crate::NewPart>,
@@ -117,6 +117,8 @@ pub struct PlanNode {
     pub wait: Option<Wait>,
     /// The answer of a `respond` node. Its expression may override parts of it.
     pub respond: Option<Respond>,
+    /// The fields of a `subflow` node.
+    pub subflow: Option<Box<crate::Subflow>>,
     /// Whether the message continues before the step has run: an `http` node with `wait: false`.
     pub is_detached: bool,
 }

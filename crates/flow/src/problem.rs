@@ -71,8 +71,6 @@ pub mod code {
     pub const LOOP_WITHOUT_CYCLE: &str = "loop_without_cycle";
     /// A built-in component does not have this function.
     pub const UNKNOWN_FUNCTION: &str = "unknown_function";
-    /// This release does not run this built-in component (a warning).
-    pub const NOT_SERVED: &str = "not_served";
     /// An expression cannot be parsed.
     pub const EXPRESSION: &str = "expression";
     /// An expression reads a variable that does not exist, or calls a function that does not exist.

@@ -194,9 +194,8 @@ fn plan_has_either_a_schedule_or_a_webhook() {
 }
 
 #[test]
-fn flows_with_unsupported_builtins_compile() {
+fn only_the_reserved_names_are_built_in() {
     for &builtin in Builtin::ALL {
-        assert_eq!(builtin.is_served(), builtin != Builtin::Subflow);
         assert_eq!(Builtin::from_component(builtin.component()), Some(builtin));
     }
     let node =
@@ -214,7 +213,7 @@ fn compiling_an_invalid_document_returns_all_problems() {
     let documents = flow::parse(text).expect("a readable document");
     let problems = flow::compile(&documents[0]).expect_err("rejected");
     let codes: Vec<_> = problems.iter().map(|problem| problem.code).collect();
-    assert_eq!(codes, [flow::code::NOT_SERVED, flow::code::DUPLICATE_NODE]);
+    assert_eq!(codes, [flow::code::MISSING, flow::code::DUPLICATE_NODE]);
 }
 
 #[test]

@@ -156,20 +156,18 @@ fn merge(answers: Vec<Result<ListComponentsResponse, Status>>) -> ListComponents
     // Every node serves the built-in functions, so they are there even if no step waits for them.
     let mut listed = Vec::new();
     for builtin in Builtin::ALL {
-        if builtin.is_served() {
-            let name = (
-                builtin.component().to_owned(),
-                builtin.function().to_owned(),
-            );
-            let waiting = functions.remove(&name);
-            listed.push(ServedFunction {
-                component: name.0,
-                function: name.1,
-                built_in: true,
-                workers: 0,
-                pending: waiting.map_or(0, |waiting| waiting.pending),
-            });
-        }
+        let name = (
+            builtin.component().to_owned(),
+            builtin.function().to_owned(),
+        );
+        let waiting = functions.remove(&name);
+        listed.push(ServedFunction {
+            component: name.0,
+            function: name.1,
+            built_in: true,
+            workers: 0,
+            pending: waiting.map_or(0, |waiting| waiting.pending),
+        });
     }
     listed.sort_by(|a, b| a.component.cmp(&b.component));
     listed.extend(functions.into_values().take(FUNCTIONS_LISTED_MAX));

@@ -67,7 +67,6 @@ pub fn status(error: AskError) -> Status {
                 | Rejection::NotRedrivable { .. }
                 | Rejection::StepNotDead { .. }
                 | Rejection::NotServed(_)
-                | Rejection::BuiltinNotServed(_)
                 | Rejection::StaleActivation { .. }
                 | Rejection::Quarantined(_)
                 | Rejection::Damaged(_)

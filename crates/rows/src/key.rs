@@ -256,6 +256,10 @@ pub enum Table {
     JournalCut = 0x37,
     /// The size of the stored executions by tenant and flow.
     DiskUse = 0x38,
+    /// Calls of sub-flows that have not ended.
+    Call = 0x39,
+    /// Results of called executions that their callers have not confirmed.
+    Return = 0x3a,
     /// The journal, by sequence number. This is the highest tag, so journal records are the last rows in a batch.
     Journal = 0x70,
 }

@@ -2,6 +2,7 @@
 
 pub mod activity;
 pub mod armed;
+pub mod call;
 pub mod clock_jump;
 pub mod connection_token;
 pub mod disk_use;
@@ -19,6 +20,7 @@ pub mod work;
 
 pub use activity::*;
 pub use armed::*;
+pub use call::*;
 pub use clock_jump::*;
 pub use connection_token::*;
 pub use disk_use::*;

@@ -233,6 +233,23 @@ impl<T: Element> Field for Option<T> {
     }
 }
 
+/// For large parts that few rows have.
+impl<T: Field> Field for Box<T> {
+    fn put(&self, tag: u32, out: &mut Vec<u8>) {
+        T::put(self, tag, out);
+    }
+
+    fn merge(&mut self, wire: WireType, bytes: &mut Bytes) -> Result<(), prost::DecodeError> {
+        T::merge(self, wire, bytes)
+    }
+}
+
+impl<T: Element> Element for Box<T> {
+    fn put_always(&self, tag: u32, out: &mut Vec<u8>) {
+        T::put_always(self, tag, out);
+    }
+}
+
 impl<T: Element> Field for Vec<T> {
     fn put(&self, tag: u32, out: &mut Vec<u8>) {
         for value in self {

@@ -64,7 +64,7 @@ use tidemill_replica::{
 use tidemill_steps::{
     Node, PartitionEffects,
     activator::{self, CatalogSink},
-    http_steps, oauth,
+    calls, http_steps, oauth,
     pause::Pause,
     python::PythonWorker,
     work::{PartitionSink, WorkerGateway},
@@ -298,13 +298,15 @@ pub async fn start_unless(
     let copied = Copied::read(&config.data_dir, &disk);
     ports.push(watch_syncs(&replica, close.clone()));
     let logs = logs(&replica);
+    let courier = Arc::new(calls::Courier::new(logs.keys().copied()));
     let effects = Arc::new(PartitionEffects {
         catalog: Arc::new(CatalogSink::new()),
         partitions: logs
             .keys()
             .filter(|id| !id.is_catalog())
-            .map(|id| Arc::new(PartitionSink::new(*id)))
+            .map(|id| Arc::new(PartitionSink::new(*id, Arc::clone(&courier))))
             .collect(),
+        courier,
     });
     let resign = CancellationToken::new();
     let mut deciders = Actors {
@@ -368,6 +370,7 @@ pub async fn start_unless(
     let gateway = GatewayState::new(Arc::clone(&node));
     peer_routes.set(gateway::peer_routes(&gateway, access));
     activator::spawn(Arc::clone(&node));
+    calls::spawn(&node);
     let workers = Arc::new(WorkerGateway::new(Arc::clone(&node)));
     ports.push(oauth::start(&node));
     let http_worker = http_steps::start(&workers);

@@ -515,10 +515,10 @@ mod tests {
             of(AskError::Rejected(not_served)),
             HomeAnswer::NotServed(reason) if reason.starts_with("TM0107: no worker serves shop")
         ));
-        let builtin = Rejection::BuiltinNotServed("code".into());
+        let missing = Rejection::FlowNotFound("orders".into());
         assert!(matches!(
-            of(AskError::Rejected(builtin)),
-            HomeAnswer::Rejected(reason) if reason.starts_with("TM0108: ")
+            of(AskError::Rejected(missing)),
+            HomeAnswer::Rejected(reason) if reason.starts_with("TM0101: ")
         ));
         let stale = Rejection::StaleActivation {
             flow: FlowId::default(),

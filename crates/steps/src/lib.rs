@@ -4,6 +4,7 @@
 
 pub mod activator;
 pub mod agents;
+pub mod calls;
 pub mod http_steps;
 pub mod node;
 pub mod oauth;

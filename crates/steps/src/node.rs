@@ -47,6 +47,8 @@ pub struct PartitionEffects {
     pub catalog: Arc<CatalogSink>,
     /// The sinks of partitions 1 and up, in order.
     pub partitions: Vec<Arc<PartitionSink>>,
+    /// Carries the messages about calls that these sinks get.
+    pub courier: Arc<crate::calls::Courier>,
 }
 
 impl PartitionEffects {

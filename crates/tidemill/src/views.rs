@@ -75,6 +75,7 @@ pub fn execution_trigger(trigger: ExecutionTrigger) -> &'static str {
         ExecutionTrigger::Webhook => "webhook",
         ExecutionTrigger::Schedule => "schedule",
         ExecutionTrigger::Backfill => "backfill",
+        ExecutionTrigger::Subflow => "subflow",
         ExecutionTrigger::Trial => "trial",
     }
 }
@@ -207,6 +208,10 @@ pub fn execution(execution: &Execution) -> Value {
         "steps_dead": execution.steps_dead,
         "revision": execution.revision,
     });
+    if !execution.parent_execution_id.is_empty() {
+        value["parent"] =
+            json!({ "execution_id": execution.parent_execution_id, "step": execution.parent_step });
+    }
     if let Some(trace) = execution
         .trace
         .as_ref()
@@ -261,6 +266,13 @@ pub fn step(step: &Step, with_messages: bool) -> Value {
     if let Some(agent) = &step.absent_agent {
         value["absent_agent"] = json!({ "name": agent.name, "since": optional(time(agent.since.as_ref())), "lacks_code": agent.lacks_code });
     }
+    if let Some(calls) = &step.calls {
+        value["calls"] =
+            json!({ "total": calls.total, "succeeded": calls.succeeded, "failed": calls.failed });
+        if !calls.execution_id.is_empty() {
+            value["calls"]["execution_id"] = json!(calls.execution_id);
+        }
+    }
     if with_messages {
         value["input"] = messages(&step.input);
         value["output"] = messages(&step.output);
@@ -279,7 +291,7 @@ pub fn absent_since(since: Option<&Timestamp>) -> String {
     }
 }
 
-/// Returns for which absent agent the step waits, or else its error, or else its progress.
+/// Returns for which absent agent the step waits, or else its calls, its error or its progress.
 pub fn step_remark(step: &Step) -> String {
     if let Some(agent) = &step.absent_agent {
         return format!(
@@ -291,9 +303,18 @@ pub fn step_remark(step: &Step) -> String {
             }
         );
     }
-    match &step.error {
-        Some(error) => format!("{}: {}", error.code, error.message),
-        None => step.progress.clone(),
+    // A step keeps the error of its last attempt during a redrive and after it.
+    let is_well = matches!(step.state(), StepState::Running | StepState::Succeeded);
+    match (&step.calls, &step.error) {
+        (Some(calls), _) if is_well && !calls.execution_id.is_empty() => {
+            format!("calls {}", calls.execution_id)
+        }
+        (Some(calls), _) if is_well => format!(
+            "{} of {} calls have succeeded, {} have failed",
+            calls.succeeded, calls.total, calls.failed
+        ),
+        (_, Some(error)) => format!("{}: {}", error.code, error.message),
+        (_, None) => step.progress.clone(),
     }
 }
 

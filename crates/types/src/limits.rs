@@ -491,6 +491,23 @@ pub const SNAPSHOT_ENTRIES_MAX: u64 = 10_000_000;
 /// Maximum length of a cluster's name.
 pub const CLUSTER_NAME_CHARS_MAX: usize = 255;
 
+// Sub-flows.
+
+/// Maximum number of calls between an execution that nobody has called and one that results from it.
+pub const CALL_DEPTH_MAX: u32 = 16;
+/// Maximum number of items in the list of `each`.
+pub const EACH_ITEMS_MAX: usize = 100_000;
+/// Default for the number of calls of a step with `each` that run at the same time.
+pub const EACH_CONCURRENCY_DEFAULT: u32 = 20;
+/// Maximum `concurrency` of a node with `each`.
+pub const EACH_CONCURRENCY_MAX: u32 = 1_000;
+/// Maximum `batch` of a node with `each`.
+pub const EACH_BATCH_ITEMS_MAX: u32 = 1_000;
+/// Maximum number of messages about calls that a partition has sent to another one without an answer.
+pub const CALLS_UNANSWERED_MAX: usize = 128;
+/// At this total size of these messages, it sends no further one.
+pub const CALLS_UNANSWERED_BYTES_MAX: usize = 4 * 1024 * 1024;
+
 // Webhooks.
 
 /// Maximum nesting of arrays, objects, elements and form keys in the body or query of a webhook request.

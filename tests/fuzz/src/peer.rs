@@ -32,6 +32,7 @@ pub fn peer(bytes: &[u8]) -> bool {
         24 => read::<peer::ChangeOwnersRequest>(message).is_some(),
         25 => read::<peer::StartTrialRequest>(message).is_some(),
         26 => read::<peer::FinishStepsRequest>(message).is_some(),
+        27 => read::<peer::DeliverCallsRequest>(message).is_some(),
         _ => false,
     }
 }

@@ -18,6 +18,7 @@ export const TRIGGERS: Record<ExecutionTrigger, string> = {
   [ExecutionTrigger.WEBHOOK]: 'Webhook',
   [ExecutionTrigger.SCHEDULE]: 'Schedule',
   [ExecutionTrigger.BACKFILL]: 'Backfill',
+  [ExecutionTrigger.SUBFLOW]: 'Sub-flow',
   [ExecutionTrigger.TRIAL]: 'Trial',
 }
 

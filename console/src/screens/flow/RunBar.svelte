@@ -23,6 +23,7 @@
     [ExecutionTrigger.WEBHOOK]: 'started by webhook',
     [ExecutionTrigger.SCHEDULE]: 'started by schedule',
     [ExecutionTrigger.BACKFILL]: 'started by a backfill',
+    [ExecutionTrigger.SUBFLOW]: 'called by another flow',
     [ExecutionTrigger.TRIAL]: 'played',
   }
   const state = $derived(executionState(execution.state))

@@ -255,8 +255,8 @@ impl Partition {
         }))
     }
 
-    /// Rejects a plan with a component that no worker of the tenant serves in the environment, or with a built-in component that is not
-    /// available.
+    /// Rejects a plan with a component that no worker of the tenant serves in the environment, or with a part that an older node does
+    /// not know.
     pub(super) fn check_served(
         &self,
         tenant: TenantId,
@@ -272,9 +272,6 @@ impl Partition {
         let mut missing = Vec::new();
         for node in &plan.nodes {
             match node.builtin {
-                Some(builtin) if !builtin.is_served() => {
-                    return Err(Rejection::BuiltinNotServed(node.component.to_string()));
-                }
                 Some(_) => {}
                 None if without_workers => {}
                 // Steps wait for an absent agent.

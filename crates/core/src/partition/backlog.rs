@@ -43,6 +43,20 @@ impl Partition {
         backlog
     }
 
+    /// Rejects a start while too many calls of the flow wait for the flows that it calls.
+    pub(super) fn check_calls(&self, owner: Owner) -> Result<(), Rejection> {
+        let (waiting, most) = (self.outbox.len_of(owner.flow), self.config.flow_backlog_max);
+        if waiting < most {
+            return Ok(());
+        }
+        Err(Rejection::BacklogFull {
+            scope: "the flow",
+            waiting: waiting as u64,
+            limit: FLOW_LIMIT,
+            most: most as u64,
+        })
+    }
+
     /// Rejects the command if the backlog is too long for a new start or redrive of the flow.
     ///
     /// All flows share the partition's limit. Any flow may use the first half of it. Above that half, a flow may start

@@ -132,6 +132,7 @@ impl Partition {
             Some(Builtin::Transform) => transform(node, &input.row, now, &mut fuel),
             Some(Builtin::Wait) => wait(node, &input.row, now, &mut fuel),
             Some(Builtin::Respond) => self.reply_of(node, &input.row, now, &mut fuel),
+            Some(Builtin::Subflow) => return self.begin_calls(id, &input, rows),
             Some(Builtin::Log) => {
                 let (node, text) = (node.id.clone(), log_text(node));
                 self.effects.push(PartitionEffect::Log {
@@ -141,12 +142,11 @@ impl Partition {
                 });
                 Ok(BuiltinResult::Input)
             }
-            Some(other) => Err(error(
-                "BUILTIN_NOT_SERVED",
-                format!("built-in component {other:?} is not available in this version"),
+            Some(Builtin::Http) | None => Err(error(
+                "NOT_BUILTIN",
+                "the leader does not run this component",
                 true,
             )),
-            None => Err(error("NOT_BUILTIN", "the component is not built in", true)),
         };
         self.spend(fuel);
         match result {
@@ -215,6 +215,9 @@ impl Partition {
 
     /// Ends a `wait` step when its time has come.
     pub(super) fn finish_wait(&mut self, id: StepId, rows: &dyn Rows) -> Result<(), Damage> {
+        if self.executions.step(id).1.calls.is_some() {
+            return self.time_out_calls(id, rows);
+        }
         match self.builtin_input(id, rows)? {
             Ok(input) => self.pass_on(id, input),
             Err(reason) => self.fail_builtin(id, reason),

@@ -77,7 +77,11 @@ pub(super) fn step_bytes(step: &StepRow) -> usize {
     let attempts: usize = attempts
         .map(|attempt| ATTEMPT_BYTES + attempt.message.len())
         .sum();
-    ROW_BYTES + step.inputs.len() * INPUT_BYTES + step.place.len() + error + attempts
+    let pieces = step
+        .calls
+        .as_ref()
+        .map_or(0, |calls| calls.piece_starts.len() * size_of::<u32>());
+    ROW_BYTES + step.inputs.len() * INPUT_BYTES + step.place.len() + error + attempts + pieces
 }
 
 /// Returns the size of the details of a step's error.
@@ -86,9 +90,10 @@ fn details_bytes(step: &StepRow) -> usize {
     error.map_or(0, |error| error.details.len())
 }
 
-/// Returns true if the step is live and only a timer can continue it.
+/// Returns true if the step is live and only a timer or a called flow can continue it.
 fn is_waiting(step: &StepRow) -> bool {
-    step.state.is_live() && step.due_at.is_some()
+    let is_calling = step.state == StepState::Running && step.calls.is_some();
+    is_calling || (step.state.is_live() && step.due_at.is_some())
 }
 
 impl Execution {

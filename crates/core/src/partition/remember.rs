@@ -96,14 +96,25 @@ impl Partition {
     }
 
     /// Removes a request whose time is over. After a clock jump, it stays for longer.
-    pub(super) fn forget_start_request(&mut self, timer: Timer, owner: Owner, request: Key) {
+    pub(super) fn forget_start_request(
+        &mut self,
+        timer: Timer,
+        owner: Owner,
+        request: Key,
+        rows: &dyn Rows,
+    ) -> Result<(), Damage> {
         let id = timer.step.execution;
         let due = self.remembered_until(id);
         if self.skipped_since(id) > 0 && due > self.writes.now() {
             self.add_request_timer(Timer { due, ..timer }, owner, &request);
-            return;
+            return Ok(());
         }
-        self.writes.delete(request);
+        // A call that was redriven has a new execution with the same request id.
+        let row: Option<RequestRow> = self.writes.read(rows, &request)?;
+        if row.is_some_and(|row| row.execution == id) {
+            self.writes.delete(request);
+        }
         self.flow_sizes.change(owner, KEPT_REQUEST_BYTES, 0);
+        Ok(())
     }
 }

@@ -56,6 +56,7 @@ impl Partition {
         row: &ExecutionRow,
         rows: &dyn Rows,
     ) -> Result<(), Damage> {
+        self.keep_result(id, row, rows)?;
         let (flow, steps, messages) = (row.flow, row.steps, row.messages);
         let requests = execution_requests_prefix(row.tenant, id);
         let to = after_prefix(&requests);

@@ -132,7 +132,13 @@ impl Partition {
                 }
                 let (execution, step) = self.executions.step(timer.step);
                 // The other waits are for a time that somebody has chosen.
-                if let Some(Wait::DurationMs(ms)) = execution.node(step.node).wait
+                let node = execution.node(step.node);
+                let timeout = step
+                    .calls
+                    .as_ref()
+                    .and(node.timeout_ms)
+                    .map(Wait::DurationMs);
+                if let Some(Wait::DurationMs(ms)) = node.wait.or(timeout)
                     && timer.due > now.plus_millis(ms)
                 {
                     let due = now.plus_millis(ms);

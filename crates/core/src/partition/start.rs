@@ -7,7 +7,7 @@ use std::{
 
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
-use tidemill_flow::{Plan, python::COMPONENT};
+use tidemill_flow::{Plan, PlanNode, python::COMPONENT};
 use tidemill_rows::{
     Hash, Key, Stored,
     journal::{NewRecord, kind, payload_hash},
@@ -147,10 +147,11 @@ impl Partition {
         if let Some(excess) = command.message.excess(limit) {
             return Err(Rejection::invalid("message", format!("has {excess}")));
         }
-        self.check_backlog(Owner {
-            tenant: command.scope.tenant,
-            flow: command.flow,
-        })
+        let owner = Owner::of(&command.scope, command.flow);
+        if command.trigger != ExecutionTrigger::Subflow {
+            self.check_calls(owner)?;
+        }
+        self.check_backlog(owner)
     }
 
     /// Starts an execution of this version, in the environment of its flow. The caller has checked the command.
@@ -201,13 +202,16 @@ impl Partition {
 
     /// Returns the account whose share of the places for Python code an execution uses: the one that has started the flow,
     /// or the trial. Nobody can choose another one: everybody may change the flows of their tenant, and name its owners.
+    /// The same account must see the flows that the execution calls.
     fn account_of(
         &mut self,
         begin: &Begin<'_>,
         plan: &Plan,
         rows: &dyn Rows,
     ) -> Result<Arc<str>, Damage> {
-        if !plan.nodes.iter().any(|node| *node.component == *COMPONENT) {
+        let needs_account =
+            |node: &PlanNode| *node.component == *COMPONENT || node.subflow.is_some();
+        if !plan.nodes.iter().any(needs_account) {
             return Ok(Arc::default());
         }
         if begin.trigger == ExecutionTrigger::Trial {

@@ -206,6 +206,7 @@ impl Partition {
             self.count_failure(id, FlowFailure::Execution);
         }
         self.notify_end(id);
+        self.tell_caller(id);
         self.executions[id].messages.clear();
         let kind = match state {
             ExecutionState::Succeeded => kind::EXECUTION_SUCCEEDED,

@@ -4,6 +4,7 @@ mod activity;
 mod agents;
 mod aside;
 mod backlog;
+mod calling;
 mod controlling;
 mod defaults;
 mod deleting;
@@ -60,6 +61,7 @@ const HOME: PartitionId = PartitionId(1);
 /// A partition under test, with its applied rows and a clock.
 struct Bench {
     config: PartitionConfig,
+    home: PartitionId,
     partition: Partition,
     rows: MemoryRows,
     now: Timestamp,
@@ -69,6 +71,8 @@ struct Bench {
     entropy: u64,
     activation: u64,
     grants: Vec<TaskGrant>,
+    /// Messages about calls that no test has delivered yet.
+    mail: Vec<tidemill_rows::table::CallMessage>,
     completed: Vec<(TaskId, CompletionStatus)>,
     superseded: Vec<SessionKey>,
     /// Notifications about executions that have ended.
@@ -103,7 +107,9 @@ impl Bench {
             scope: Scope::open(),
             entropy: 0,
             activation: 0,
+            home: HOME,
             grants: Vec::new(),
+            mail: Vec::new(),
             completed: Vec::new(),
             superseded: Vec::new(),
             notified: Vec::new(),
@@ -177,7 +183,9 @@ impl Bench {
                 "the batch has {bytes} bytes, the estimate was {estimated}"
             );
             assert!(
-                batch.iter().all(|m| m.key()[..2] == [0, 1]),
+                batch
+                    .iter()
+                    .all(|m| m.key()[..2] == self.home.0.to_be_bytes()),
                 "a key belongs to another partition"
             );
             self.rows.apply(&batch);
@@ -186,6 +194,7 @@ impl Bench {
         for effect in self.partition.take_effects() {
             match effect {
                 PartitionEffect::Grant(grant) => self.grants.push(*grant),
+                PartitionEffect::Call(message) => self.mail.push(*message),
                 PartitionEffect::Completed { task, status, .. } => {
                     self.completed.push((task, status))
                 }
@@ -217,14 +226,14 @@ impl Bench {
 
     /// Replaces the leader. The new one recovers from the rows.
     fn fail_over(&mut self) {
-        self.partition =
-            Partition::recover(self.config.clone(), HOME, self.now, &self.rows).expect("no damage");
+        self.partition = Partition::recover(self.config.clone(), self.home, self.now, &self.rows)
+            .expect("no damage");
         self.seq = 0;
     }
 
     fn arm(&mut self, document: &str) -> FlowId {
         self.entropy += 1;
-        let flow = FlowId::new(self.now.as_millis(), HOME, self.entropy);
+        let flow = FlowId::new(self.now.as_millis(), self.home, self.entropy);
         self.arm_again(flow, document);
         flow
     }
@@ -392,7 +401,7 @@ impl Bench {
     }
 
     fn journal(&self) -> Vec<JournalRecord> {
-        let prefix = key::prefix(HOME, Table::Journal);
+        let prefix = key::prefix(self.home, Table::Journal);
         let to = after_prefix(&prefix);
         let rows = self
             .rows

@@ -349,7 +349,10 @@ impl Partition {
         rows: &dyn Rows,
     ) -> Result<bool, Damage> {
         let owner = self.owner_of_flow(flow, rows)?;
-        let reason = match self.check_backlog(owner) {
+        let reason = match self
+            .check_calls(owner)
+            .and_then(|()| self.check_backlog(owner))
+        {
             Err(rejection) => rejection.to_string(),
             Ok(()) if self.held.contains(owner) => DISK_FULL.to_owned(),
             Ok(()) => return Ok(false),
@@ -381,7 +384,7 @@ impl Partition {
             TimerKind::Retry | TimerKind::Wait => return self.resume_step(timer, rows),
             TimerKind::ForgetRequest => {
                 if let Some((owner, request)) = request {
-                    self.forget_start_request(timer, owner, request);
+                    self.forget_start_request(timer, owner, request, rows)?;
                 }
             }
             _ if !self.hydrate(id, rows)? => self.report_stray(timer.step),

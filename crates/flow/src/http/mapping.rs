@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::Value;
+use tidemill_expression::Selection;
 use tidemill_rows::table::Message;
 use tidemill_types::Timestamp;
 
@@ -52,5 +53,35 @@ impl Mapping {
         let value = self.0.value(&mut scope);
         *fuel += scope.fuel_spent();
         value.map_err(|invalid| format!("{pointer}{}: {}", invalid.pointer, invalid.message))
+    }
+
+    /// Returns the items of a list. JSONata returns a single match as it is, and nothing if a filter has no match.
+    ///
+    /// # Errors
+    /// Like [`value`](Self::value). Also if the expression returns nothing for another reason, which may be a typo.
+    pub fn items(
+        &self,
+        pointer: &str,
+        message: &Message,
+        at: Timestamp,
+        fuel: &mut u64,
+    ) -> Result<Vec<Value>, String> {
+        let mut scope = Scope::at(message, at);
+        let selection = match &*self.0 {
+            Field::Text(template) => template.only_expression().map(|only| scope.select(only)),
+            Field::Fixed(_) | Field::List(_) | Field::Object(_) => None,
+        };
+        let selection =
+            selection.unwrap_or_else(|| self.0.required(&mut scope).map(Selection::Value));
+        *fuel += scope.fuel_spent();
+        match selection {
+            Ok(Selection::Value(Value::Array(items))) => Ok(items),
+            Ok(Selection::Value(Value::Null) | Selection::NoItem) => Ok(Vec::new()),
+            Ok(Selection::Value(item)) => Ok(vec![item]),
+            Ok(Selection::Nothing) => Err(format!(
+                "{pointer}: the expression returned nothing: add `?? []` if the list may be missing"
+            )),
+            Err(invalid) => Err(format!("{pointer}{}: {}", invalid.pointer, invalid.message)),
+        }
     }
 }

@@ -4,7 +4,9 @@ use std::fmt;
 
 use bytes::Bytes;
 use serde_json::Value;
-use tidemill_expression::{EvaluateError, Expression, Limits, lost_integer, text_of_number};
+use tidemill_expression::{
+    EvaluateError, Expression, Limits, Selection, lost_integer, text_of_number,
+};
 use tidemill_rows::table::{ErrorRow, Message};
 use tidemill_types::{Timestamp, limits::HTTP_FUEL_MAX};
 
@@ -51,6 +53,9 @@ impl fmt::Display for Invalid {
         write!(f, "/fields{}: {}", self.pointer, self.message)
     }
 }
+
+type Evaluate<T> =
+    fn(&Expression, &Value, &[(&str, &Value)], &Limits, &mut u64) -> Result<T, EvaluateError>;
 
 /// The data that the expressions of a step can read, and the work that they have done so far.
 pub(super) struct Scope<'m> {
@@ -100,6 +105,15 @@ impl<'m> Scope<'m> {
 
     /// Returns the value of an expression, or `None` if it returns nothing.
     pub fn evaluate(&mut self, expression: &Expression) -> Result<Option<Value>, Invalid> {
+        self.run(expression, Expression::evaluate_counted)
+    }
+
+    /// Like [`evaluate`](Self::evaluate), but tells a filter without matches from a misspelt name.
+    pub fn select(&mut self, expression: &Expression) -> Result<Selection, Invalid> {
+        self.run(expression, Expression::select)
+    }
+
+    fn run<T>(&mut self, expression: &Expression, evaluate: Evaluate<T>) -> Result<T, Invalid> {
         if self.data.is_none() {
             self.data = Some(parse(&self.message.data, "data")?);
             self.limits.input_is_rounded |= lost_integer(&self.message.data).is_some();
@@ -112,14 +126,19 @@ impl<'m> Scope<'m> {
         let mut bindings = self.variables.bindings();
         bindings.extend(self.response.iter().map(|response| ("response", response)));
         let data = self.data.as_ref().unwrap_or(&Value::Null);
-        expression
-            .evaluate_counted(data, &bindings, &self.limits, &mut self.fuel_spent)
-            .map_err(|error| match error {
-                EvaluateError::StepLimit { .. } => Invalid::new(format!(
-                    "the expressions of the node need more than {HTTP_FUEL_MAX} units of fuel together"
-                )),
-                other => Invalid::new(format!("{}: {other}", quoted(expression.source()))),
-            })
+        evaluate(
+            expression,
+            data,
+            &bindings,
+            &self.limits,
+            &mut self.fuel_spent,
+        )
+        .map_err(|error| match error {
+            EvaluateError::StepLimit { .. } => Invalid::new(format!(
+                "the expressions of the node need more than {HTTP_FUEL_MAX} units of fuel together"
+            )),
+            other => Invalid::new(format!("{}: {other}", quoted(expression.source()))),
+        })
     }
 
     /// Returns the value of an expression as text.

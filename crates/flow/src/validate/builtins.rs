@@ -31,12 +31,6 @@ impl Checker {
             );
             self.error(&child(pointer, "function"), code::UNKNOWN_FUNCTION, message);
         }
-        if !builtin.is_served() {
-            let message = format!(
-                "the built-in component `{component}` is not run by this version: a flow with it cannot be started"
-            );
-            self.warning(&child(pointer, "componentId"), code::NOT_SERVED, message);
-        }
         let fields = child(pointer, "fields");
         match builtin {
             Builtin::Transform => self.check_transform(&child(&fields, "expression"), node),
@@ -44,8 +38,12 @@ impl Checker {
             Builtin::Log => self.check_log(&fields, node),
             Builtin::Respond => self.check_respond(&fields, node),
             Builtin::Http => self.check_http(pointer, node),
-            // Tidemill does not run this component yet, so its fields are not defined.
-            Builtin::Subflow => {}
+            Builtin::Subflow => {
+                for problem in crate::Subflow::read(node).1 {
+                    let pointer = pointer.to_owned() + &problem.pointer;
+                    self.error(&pointer, problem.code, problem.message);
+                }
+            }
         }
     }
 

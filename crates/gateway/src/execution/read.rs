@@ -110,6 +110,7 @@ pub(super) fn hide_data(scope: &Scope, environment: &str, steps: &mut [v1::Step]
             error,
             from_steps: _,
             absent_agent: _,
+            calls: _,
             input,
             output,
             outputs: _,

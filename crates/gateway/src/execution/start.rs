@@ -28,8 +28,8 @@ use super::{
 };
 use crate::{Caller, GatewayState, Handle, Leader, call::forward, flow::resolve};
 
-/// How the request ids begin that the server creates for webhook requests, schedules and backfills.
-const OWN_IDS: [&str; 3] = ["hook/", "schedule/", "backfill/flw_"];
+/// How the request ids begin that the server creates for webhook requests, schedules, backfills and calls.
+const OWN_IDS: [&str; 4] = ["hook/", "schedule/", "backfill/flw_", "call/exe_"];
 
 /// Rejects the request ids that the server creates. Otherwise, a client could use those of later webhook requests and
 /// occurrences.

@@ -141,6 +141,7 @@ impl Supervised for Partition {
             PartitionCommand::Redrive(_) => "redrive",
             PartitionCommand::Delete(_) => "delete_executions",
             PartitionCommand::Complete(_) => "complete",
+            PartitionCommand::Call(_) => "call",
             PartitionCommand::Renew(_) => "renew",
             PartitionCommand::Session(_) => "session",
             PartitionCommand::GatewayRoom { .. } => "gateway_room",
@@ -199,6 +200,7 @@ impl Supervised for Partition {
                 };
                 outcome + complete.log.len()
             }
+            PartitionCommand::Call(message) => message.bytes(),
             PartitionCommand::Arm(arm) => arm.document.len(),
             _ => 0,
         }
@@ -260,6 +262,7 @@ impl Supervised for Partition {
                     metrics.schedules_late.observe(*late_ms as f64 / 1e3);
                 }
                 PartitionEffect::Ended(_)
+                | PartitionEffect::Call(_)
                 | PartitionEffect::EndUntold { .. }
                 | PartitionEffect::RowsContradict { .. }
                 | PartitionEffect::SetAside { .. }

@@ -47,6 +47,7 @@ pub const fn execution_trigger(trigger: ExecutionTrigger) -> v1::ExecutionTrigge
         ExecutionTrigger::Schedule => v1::ExecutionTrigger::Schedule,
         ExecutionTrigger::Backfill => v1::ExecutionTrigger::Backfill,
         ExecutionTrigger::Trial => v1::ExecutionTrigger::Trial,
+        ExecutionTrigger::Subflow => v1::ExecutionTrigger::Subflow,
     }
 }
 
@@ -143,7 +144,10 @@ fn attempts(row: &StepRow) -> Vec<v1::Attempt> {
 #[must_use]
 pub fn execution(id: ExecutionId, row: ExecutionRow, sees_data: bool) -> v1::Execution {
     let has_trace = !row.traceparent.is_empty();
+    let call = row.parent.map(|parent| parent.call);
     v1::Execution {
+        parent_execution_id: call.map_or_else(String::new, |call| call.execution.to_string()),
+        parent_step: call.map_or(0, |call| call.step),
         id: id.to_string(),
         flow_id: row.flow.to_string(),
         flow_version: published_version(row.version),
@@ -185,6 +189,14 @@ pub fn step(number: u32, node: &str, row: StepRow) -> v1::Step {
     let attempts = attempts(&row);
     v1::Step {
         absent_agent: None,
+        calls: row.calls.map(|calls| v1::StepCalls {
+            total: calls.total,
+            succeeded: calls.succeeded,
+            failed: calls.failed + calls.to_retry,
+            execution_id: calls
+                .execution
+                .map_or_else(String::new, |id| id.to_string()),
+        }),
         number,
         node: node.to_owned(),
         state: step_state(row.state).into(),

@@ -43,6 +43,7 @@ stored_enum! {
         Schedule = 3 "schedule",
         Backfill = 4 "backfill",
         Trial = 5 "trial",
+        Subflow = 6 "subflow",
     }
 }
 
@@ -145,8 +146,8 @@ stored! {
         /// Whether the idempotency keys of its steps follow from its request. Executions that began when the cluster had
         /// a lower level have the ids of the steps.
         keys_follow_request: bool = 26,
-        /// The account whose share of the places for Python code the execution uses. Empty if it runs no such code, or if no
-        /// account has started the flow.
+        /// The account whose share of the places for Python code the execution uses, and that must see the flows which it
+        /// calls. Empty if it does neither, or if no account has started the flow.
         account: Arc<str> = 27,
         /// Approximate size of the execution's rows: its messages, the details of its errors, [`EXECUTION_BYTES`], and
         /// [`STEP_BYTES`] for each step. What was stored while the cluster had a lower level does not count.
@@ -156,6 +157,8 @@ stored! {
         starter: Arc<str> = 29,
         /// The environment in which the execution runs; empty for `default`.
         environment: Arc<str> = 30,
+        /// The call that has started the execution, if a `subflow` step has.
+        parent: Option<Box<super::ParentRow>> = 40,
     }
 }
 

@@ -159,6 +159,8 @@ stored! {
         unsettled_since: Option<Timestamp> = 24,
         /// The lease of the last attempt, if the step is pending because it has expired, and if it can be restored.
         expired_lease: Option<ExpiredLeaseRow> = 30,
+        /// The progress of a `subflow` step that has begun.
+        calls: Option<Box<super::CallsRow>> = 40,
     }
 }
 

@@ -16,21 +16,21 @@ use tidemill_leader::{
     status::status,
 };
 use tidemill_proto::peer::v1::{
-    self, ArmRequest, ArmResponse, ChangeOwnersRequest, ChangeOwnersResponse, DisarmRequest,
-    DisarmResponse, FinishStepsRequest, FinishStepsResponse, ForgetRequest, ForgetResponse,
-    StartTrialRequest, StartTrialResponse,
+    self, ArmRequest, ArmResponse, ChangeOwnersRequest, ChangeOwnersResponse, DeliverCallsRequest,
+    DeliverCallsResponse, DisarmRequest, DisarmResponse, FinishStepsRequest, FinishStepsResponse,
+    ForgetRequest, ForgetResponse, StartTrialRequest, StartTrialResponse,
     partition_control_service_client::PartitionControlServiceClient,
     partition_control_service_server::PartitionControlService,
 };
 use tidemill_replica::PeerChannel;
 use tidemill_rows::{
-    Hash,
+    Hash, Stored,
     table::{ExecutionTrigger, FlowOwners},
 };
-use tidemill_types::{FlowId, Scope, TenantId};
+use tidemill_types::{FlowId, PartitionId, Scope, TenantId};
 use tonic::{Request, Response, Status};
 
-use crate::PeerService;
+use crate::{PeerService, calls};
 
 impl PeerService {
     fn home(&self, flow: &str) -> Result<(FlowId, PartitionHandle<Partition>), Status> {
@@ -168,6 +168,22 @@ impl PartitionControlService for PeerService {
         };
         let changed = changed(home.ask(command).await)?;
         Ok(Response::new(ChangeOwnersResponse { changed }))
+    }
+
+    async fn deliver_calls(
+        &self,
+        request: Request<DeliverCallsRequest>,
+    ) -> Result<Response<DeliverCallsResponse>, Status> {
+        let request = request.into_inner();
+        let to = u16::try_from(request.partition).map(PartitionId).ok();
+        let to = to.filter(|to| to.is_catalog() || self.node.partition(*to).is_some());
+        let to = to.ok_or_else(|| Status::invalid_argument("partition: no such partition"))?;
+        let packet = calls::decode(request.messages)?;
+        let answers = calls::receive(&self.node, to, &packet)
+            .await
+            .map_err(status)?;
+        let answers = answers.iter().map(Stored::to_bytes).collect();
+        Ok(Response::new(DeliverCallsResponse { answers }))
     }
 
     async fn finish_steps(

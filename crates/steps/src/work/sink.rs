@@ -19,6 +19,7 @@ use super::{
     ends::{ExpectedEnd, ExpectedEnds},
     progress::Progress,
 };
+use crate::calls::Courier;
 
 /// How long a new stream of a gateway waits for this node's epoch to begin.
 const EPOCH_WAIT: Duration = Duration::from_secs(5);
@@ -58,13 +59,15 @@ pub struct PartitionSink {
     ends: ExecutionWatchers,
     /// Callers that have started an execution and get its result directly.
     expected: Arc<ExpectedEnds>,
+    courier: Arc<Courier>,
 }
 
 impl PartitionSink {
     /// Creates the sink of a partition.
     #[must_use]
-    pub fn new(partition: PartitionId) -> Self {
+    pub fn new(partition: PartitionId, courier: Arc<Courier>) -> Self {
         Self {
+            courier,
             partition,
             state: Mutex::default(),
             leading: watch::Sender::new(false),
@@ -212,6 +215,7 @@ impl EffectSink<PartitionEffect> for PartitionSink {
                     };
                     changed.push((execution, changes));
                 }
+                PartitionEffect::Call(message) => self.courier.send(*message),
                 PartitionEffect::Ended(ended) => ended_executions.push(*ended),
                 PartitionEffect::EndUntold { execution } => {
                     self.expected.forget(execution);
@@ -296,7 +300,7 @@ mod tests {
 
     #[tokio::test]
     async fn effects_reach_the_gateway_of_their_session() {
-        let sink = PartitionSink::new(PartitionId(1));
+        let sink = PartitionSink::new(PartitionId(1), Arc::default());
         sink.epoch_began();
         let (one, mut events) = sink.attach().await.expect("leads");
         let (two, mut others) = sink.attach().await.expect("leads");
@@ -312,7 +316,7 @@ mod tests {
 
     #[tokio::test]
     async fn slow_gateway_is_disconnected_and_blocks_nobody() {
-        let sink = PartitionSink::new(PartitionId(1));
+        let sink = PartitionSink::new(PartitionId(1), Arc::default());
         sink.epoch_began();
         let (stalled, mut events) = sink.attach().await.expect("leads");
         sink.deliver((0..=GATEWAY_QUEUE_MAX).map(|_| result(stalled)).collect());
@@ -325,7 +329,7 @@ mod tests {
 
     #[tokio::test]
     async fn streams_end_with_the_epoch() {
-        let sink = PartitionSink::new(PartitionId(1));
+        let sink = PartitionSink::new(PartitionId(1), Arc::default());
         sink.epoch_began();
         let (_, mut events) = sink.attach().await.expect("leads");
         let watch = sink.watch(ExecutionId::default()).expect("room");
@@ -337,7 +341,7 @@ mod tests {
 
     #[tokio::test]
     async fn call_that_waits_for_the_end_is_not_woken_earlier() {
-        let sink = PartitionSink::new(PartitionId(1));
+        let sink = PartitionSink::new(PartitionId(1), Arc::default());
         sink.epoch_began();
         let execution = ExecutionId::default();
         let any = sink.watch(execution).expect("room");
@@ -361,14 +365,14 @@ mod tests {
 
     #[tokio::test]
     async fn early_gateway_waits_for_the_epoch() {
-        let sink = PartitionSink::new(PartitionId(1));
+        let sink = PartitionSink::new(PartitionId(1), Arc::default());
         let (attached, ()) = tokio::join!(sink.attach(), async { sink.epoch_began() });
         attached.expect("leads");
     }
 
     #[test]
     fn gateway_that_attaches_does_not_block_the_end_of_an_epoch() {
-        let sink = PartitionSink::new(PartitionId(1));
+        let sink = PartitionSink::new(PartitionId(1), Arc::default());
         sink.epoch_began();
         std::thread::scope(|scope| {
             let gateway = scope.spawn(|| {

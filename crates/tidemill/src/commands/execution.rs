@@ -117,12 +117,17 @@ fn describe(run: &Run, color: bool) -> String {
         "" => run.flow_id.clone(),
         name => format!("{name} ({})", run.flow_id),
     };
+    let caller = match run.parent_execution_id.as_str() {
+        "" => String::new(),
+        id => format!("{id}, step {}", run.parent_step),
+    };
     details(
         &[
             ("id", run.id.as_str().into()),
             ("flow", flow.into()),
             ("version", version(run).into()),
             ("trigger", execution_trigger(run.trigger()).into()),
+            ("called by", caller.into()),
             ("state", cell(execution_state(run.state()))),
             ("reason", run.reason.as_str().into()),
             ("failed node", run.failed_node.as_str().into()),

@@ -1,0 +1,156 @@
+//! Calls of sub-flows: sends the messages between the calling and the called partition, and receives them.
+//!
+//! Whatever a partition has to say is in a row, and it says it again until it is answered. So messages may be lost,
+//! delayed and repeated, and both partitions may come from different moments of a backup. See docs/adr/0023-calls.md.
+//!
+//! `caller` has the side of the `subflow` step, `each` its lists, and `called` the side of the called execution.
+
+mod called;
+mod caller;
+mod each;
+mod outbox;
+
+use tidemill_rows::{
+    Stored as _,
+    key::{self, Table, after, after_prefix},
+    table::{CallKind, CallMessage, CallRow, call_of_key, execution_of_key},
+};
+use tidemill_types::PartitionId;
+
+use self::outbox::Item;
+pub(super) use self::outbox::Outbox;
+use super::{
+    Partition,
+    budget::{fuel_of_bytes, fuel_of_rows},
+};
+use crate::{
+    Culprit, Owner,
+    command::PartitionEffect,
+    write_buffer::{Damage, Rows},
+};
+
+/// Number of calls that are read at once. A result may be as large as a message, so fewer of these are.
+const CALLS_READ_AT_ONCE: usize = 256;
+const RESULTS_READ_AT_ONCE: usize = 8;
+
+impl Partition {
+    /// Lets a new leader send everything again that is not answered. It reads these rows bit by bit.
+    pub(super) fn recover_calls(&mut self, rows: &dyn Rows) -> Result<(), Damage> {
+        for table in [Table::Return, Table::Call] {
+            let prefix = key::prefix(self.writes.partition(), table);
+            let to = after_prefix(&prefix);
+            if !self.writes.scan(rows, &prefix, &to, 1)?.is_empty() {
+                self.outbox.unread.push_back((prefix.to_vec(), to));
+            }
+        }
+        Ok(())
+    }
+
+    /// Handles a message about a call.
+    pub(super) fn receive_call(
+        &mut self,
+        message: &CallMessage,
+        rows: &dyn Rows,
+    ) -> Result<(), Damage> {
+        if message.to() != self.writes.partition() {
+            return Ok(());
+        }
+        match (message.kind, message.flow) {
+            (CallKind::Start, Some(flow)) => self.start_called(flow, message, rows),
+            (CallKind::Cancel, Some(flow)) => self.cancel_called(flow, message, rows),
+            (CallKind::Confirmed, _) => self.forget_result(message, rows),
+            _ => {
+                // The called partition goes on sending a result until the execution continues.
+                let culprit = Culprit::Execution(message.parent.call.execution);
+                self.work_on(culprit, |partition| partition.hear_answer(message, rows))
+            }
+        }
+    }
+
+    /// Sends the messages that are due, until the batch is full.
+    pub(super) fn send_calls(&mut self, rows: &dyn Rows) -> Result<(), Damage> {
+        let now = self.writes.now();
+        self.outbox.wake(now);
+        while self.has_room()
+            && let Some(item) = self.outbox.pop(now)
+        {
+            // If the execution is set aside, the item counts as lost, and is tried again later.
+            self.work_on(Culprit::Execution(item.execution()), |partition| {
+                let message = match item {
+                    Item::Call(call) => partition.message_of_call(call, rows)?,
+                    Item::Result(id) => partition.message_of_result(id, rows)?,
+                };
+                match message {
+                    Some(message) => {
+                        partition.outbox.note_size(item, message.bytes());
+                        partition.send(message);
+                    }
+                    None => partition.outbox.remove(item),
+                }
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Sends a message when the current batch is applied.
+    fn send(&mut self, message: CallMessage) {
+        self.spend(fuel_of_rows(1) + fuel_of_bytes(message.bytes()));
+        self.effects.push(PartitionEffect::Call(Box::new(message)));
+    }
+
+    /// Like [`send_calls`](Self::send_calls), and also reads the rows that must be sent again.
+    pub(super) fn resend_calls(&mut self, rows: &dyn Rows) -> Result<(), Damage> {
+        self.send_calls(rows)?;
+        while self.has_room() && !self.outbox.unread.is_empty() {
+            self.read_calls(rows)?;
+            self.send_calls(rows)?;
+        }
+        Ok(())
+    }
+
+    fn read_calls(&mut self, rows: &dyn Rows) -> Result<(), Damage> {
+        let Some((from, to)) = self.outbox.unread.pop_front() else {
+            return Ok(());
+        };
+        let are_calls = from.starts_with(&key::prefix(self.writes.partition(), Table::Call));
+        let most = match are_calls {
+            true => CALLS_READ_AT_ONCE,
+            false => RESULTS_READ_AT_ONCE,
+        };
+        let part = self.writes.scan(rows, &from, &to, most)?;
+        self.spend(fuel_of_rows(1 + part.len()));
+        if let Some((last, _)) = part.last().filter(|_| part.len() == most) {
+            self.outbox.unread.push_back((after(last), to));
+        }
+        for (key, value) in part {
+            let item = match are_calls {
+                true => call_of_key(&key).map(Item::Call),
+                false => execution_of_key(&key).map(Item::Result),
+            };
+            let item = item.ok_or_else(|| Damage::Missing("a call's parts".into()))?;
+            let route = match item {
+                Item::Call(_) => CallRow::from_bytes(value).map(|row| route_of_call(&row)),
+                Item::Result(_) => CallMessage::from_bytes(value).map(|row| route_of_result(&row)),
+            };
+            match route {
+                Ok(route) => self.outbox.add(item, route),
+                Err(damage) => self.leave_damaged(item.step(), damage.into(), rows)?,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns whose turns the messages of a call use, and where they go.
+fn route_of_call(row: &CallRow) -> (Owner, PartitionId) {
+    let (tenant, flow) = (row.tenant, row.caller);
+    let to = row.flow.map(|flow| flow.partition());
+    (Owner { tenant, flow }, to.unwrap_or(PartitionId::CATALOG))
+}
+
+/// The same for the result of a called execution.
+fn route_of_result(result: &CallMessage) -> (Owner, PartitionId) {
+    let (tenant, flow) = (result.tenant, result.flow.unwrap_or_default());
+    (Owner { tenant, flow }, result.to())
+}

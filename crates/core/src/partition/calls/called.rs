@@ -1,0 +1,445 @@
+//! Starts, redrives and cancels executions for the calls of other flows, and returns their results.
+//!
+//! The request id of the start names the call, and the row of this request has the newest round that the partition has
+//! heard of. So a repeated message changes nothing, and one of an earlier round is ignored.
+
+use bytes::Bytes;
+use serde_json::json;
+use sha2::{Digest as _, Sha256};
+use tidemill_rows::{
+    Key, Stored as _,
+    table::{
+        CallKind, CallMessage, ErrorRow, ExecutionRow, ExecutionState, ExecutionTrigger,
+        KEPT_REQUEST_BYTES, Message, ParentRow, RequestRow, StepState, Timer, TimerKind,
+        return_key,
+    },
+};
+use tidemill_types::{ExecutionId, FlowId, Scope, limits::MESSAGE_HEAD_BYTES_MAX};
+
+use super::{caller::TIMED_OUT, each::of_data, fuel_of_rows, outbox::Item, route_of_result};
+use crate::{
+    DecideError, Owner, Rejection,
+    command::{NotifyEnd, PartitionReply, RedriveExecution, StartExecution},
+    partition::{Partition, SYSTEM, steps::error, telling::output_numbers},
+    write_buffer::{Damage, Rows},
+};
+
+pub(super) const OUTPUT_TOO_LARGE: &str = "SUBFLOW_OUTPUT_TOO_LARGE";
+
+impl Partition {
+    /// Handles `Start`.
+    pub(super) fn start_called(
+        &mut self,
+        flow: FlowId,
+        start: &CallMessage,
+        rows: &dyn Rows,
+    ) -> Result<(), Damage> {
+        let ParentRow {
+            call, round, waits, ..
+        } = start.parent;
+        let (key, request) = self.start_request(flow, start.tenant, &call.request_id(), rows)?;
+        let Some(request) = request else {
+            return self.start_anew(flow, start, None, rows);
+        };
+        if request.number > round {
+            return Ok(());
+        }
+        let (id, is_new_round) = (request.execution, request.number < round);
+        let exists = self.hydrate(id, rows)?;
+        let row = exists.then(|| &self.executions[id].row);
+        let state = row.map(|row| row.ending.as_ref().map_or(row.state, |ending| ending.state));
+        let has_ended = row.is_some_and(|row| row.state.is_ended());
+        if !waits && !is_mark(&request) {
+            self.answer_started(start, id);
+            return Ok(());
+        }
+        match state {
+            None | Some(ExecutionState::Cancelled | ExecutionState::TimedOut) if is_new_round => {
+                return self.start_anew(flow, start, Some((key, request)), rows);
+            }
+            None => {
+                // The result may still be on its way.
+                if self.writes.get(rows, &return_key(id))?.is_none() {
+                    self.refuse_call(start, lost());
+                }
+                return Ok(());
+            }
+            Some(ExecutionState::Failed) if is_new_round => {
+                let redrive = RedriveExecution {
+                    scope: scope_of(start),
+                    execution: id,
+                    steps: Vec::new(),
+                    request_id: format!("call/{round}"),
+                };
+                let redriven =
+                    self.if_room(flow, start, |partition| partition.redrive(redrive, rows));
+                if self.accepted(start, redriven)?.is_none() {
+                    return Ok(());
+                }
+                self.adopt(id, start);
+            }
+            Some(_) if has_ended => self.return_result(id, start.parent.clone()),
+            Some(_) => self.adopt(id, start),
+        }
+        self.note_round(key, request, round);
+        Ok(())
+    }
+
+    /// Starts an execution for a call. It replaces the one of an `earlier` round, which cannot continue.
+    fn start_anew(
+        &mut self,
+        flow: FlowId,
+        start: &CallMessage,
+        earlier: Option<(Key, RequestRow)>,
+        rows: &dyn Rows,
+    ) -> Result<(), Damage> {
+        let request_id = start.parent.call.request_id();
+        let command = StartExecution {
+            scope: scope_of(start),
+            flow,
+            message: start.message.clone().unwrap_or_default(),
+            request_id: request_id.clone(),
+            traceparent: start.traceparent.clone(),
+            tracestate: start.tracestate.clone(),
+            entropy: entropy_of(&start.parent),
+            request_id_only: true,
+            trigger: ExecutionTrigger::Subflow,
+            notify_end: NotifyEnd::No,
+        };
+        let started = self.if_room(flow, start, |partition| {
+            let Some((key, request)) = earlier else {
+                return partition.start(command, rows);
+            };
+            partition.writes.delete(key.clone());
+            let started = partition.start(command, rows);
+            if started.is_err() {
+                partition.writes.put(key, request.to_bytes());
+            }
+            started
+        });
+        let Some(PartitionReply::Started { execution, .. }) = self.accepted(start, started)? else {
+            return Ok(());
+        };
+        if start.parent.round > 1
+            && let (key, Some(request)) =
+                self.start_request(flow, start.tenant, &request_id, rows)?
+        {
+            self.note_round(key, request, start.parent.round);
+        }
+        self.hydrate(execution, rows)?;
+        self.adopt(execution, start);
+        Ok(())
+    }
+
+    /// Begins new work for a call. Returns `None` if the flow must not grow at present.
+    fn if_room(
+        &mut self,
+        flow: FlowId,
+        start: &CallMessage,
+        begin: impl FnOnce(&mut Self) -> Result<PartitionReply, DecideError>,
+    ) -> Option<Result<PartitionReply, DecideError>> {
+        let tenant = start.tenant;
+        // Clients are rejected at half of this, so that a flow which calls itself can finish what it has accepted.
+        let has_too_many_calls = self.outbox.len_of(flow) / 2 >= self.config.flow_backlog_max;
+        (!has_too_many_calls && !self.held.contains(Owner { tenant, flow })).then(|| begin(self))
+    }
+
+    /// Returns the reply if the work has begun. Otherwise tells the caller why it has not.
+    fn accepted(
+        &mut self,
+        start: &CallMessage,
+        reply: Option<Result<PartitionReply, DecideError>>,
+    ) -> Result<Option<PartitionReply>, Damage> {
+        let rejection = match reply {
+            Some(Ok(reply)) => return Ok(Some(reply)),
+            Some(Err(error)) => Some(error.rejection()?),
+            None => None,
+        };
+        match rejection {
+            None | Some(Rejection::BacklogFull { .. }) => self.send(start.answer(CallKind::Busy)),
+            Some(Rejection::FlowNotActive(_) | Rejection::FlowNotFound(_)) => {
+                self.send(start.answer(CallKind::NotActive));
+            }
+            Some(other) => {
+                let reason = format!("the called flow has rejected the start: {other}");
+                self.refuse_call(start, error("SUBFLOW_REJECTED", reason, true));
+            }
+        }
+        Ok(None)
+    }
+
+    fn refuse_call(&mut self, start: &CallMessage, reason: ErrorRow) {
+        self.send(CallMessage {
+            error: Some(reason),
+            ..start.answer(CallKind::Refused)
+        });
+    }
+
+    /// Lets an execution return its result to this round of the call, and tells the caller that it runs.
+    fn adopt(&mut self, id: ExecutionId, start: &CallMessage) {
+        let row = &mut self.executions[id].row;
+        let has_ended = row.state.is_ended();
+        if row.parent.as_deref() != Some(&start.parent) {
+            row.parent = Some(Box::new(start.parent.clone()));
+            self.touch(id);
+        }
+        if has_ended && start.parent.waits {
+            self.return_result(id, start.parent.clone());
+        }
+        self.answer_started(start, id);
+    }
+
+    fn answer_started(&mut self, start: &CallMessage, id: ExecutionId) {
+        self.send(CallMessage {
+            execution: Some(id),
+            ..start.answer(CallKind::Started)
+        });
+    }
+
+    fn note_round(&mut self, key: Key, request: RequestRow, round: u32) {
+        if request.number < round {
+            let request = RequestRow {
+                number: round,
+                ..request
+            };
+            self.writes.put(key, request.to_bytes());
+        }
+    }
+
+    /// Handles `Cancel`. If it has overtaken the start, marks the request id as used.
+    pub(super) fn cancel_called(
+        &mut self,
+        flow: FlowId,
+        cancel: &CallMessage,
+        rows: &dyn Rows,
+    ) -> Result<(), Damage> {
+        let ParentRow {
+            call, round, waits, ..
+        } = cancel.parent;
+        let tenant = cancel.tenant;
+        match self.start_request(flow, tenant, &call.request_id(), rows)? {
+            (_, Some(request)) if request.number > round => {}
+            (key, Some(request)) => {
+                let id = request.execution;
+                self.note_round(key, request, round);
+                if waits && self.hydrate(id, rows)? && !self.executions[id].row.state.is_ended() {
+                    let reason = format!(
+                        "the calling execution {} no longer waits for it",
+                        call.execution
+                    );
+                    self.end_early(id, ExecutionState::Cancelled, &reason, SYSTEM, "");
+                }
+            }
+            (key, None) => {
+                let now = self.writes.now();
+                let entropy = !entropy_of(&cancel.parent);
+                let mark = RequestRow {
+                    execution: ExecutionId::new(now.as_millis(), flow.partition(), entropy),
+                    number: round,
+                    flow: Some(flow),
+                    ..RequestRow::default()
+                };
+                let due = now.plus_millis(self.config.start_request_kept_ms);
+                let timer = Timer::of_execution(TimerKind::ForgetRequest, mark.execution, due);
+                let owner = Owner { tenant, flow };
+                self.add_request_timer(timer, owner, &key);
+                self.flow_sizes.change(owner, 0, KEPT_REQUEST_BYTES);
+                self.writes.put(key, mark.to_bytes());
+            }
+        }
+        self.send(cancel.answer(CallKind::Cancelled));
+        Ok(())
+    }
+
+    /// Lets the caller know that an execution has ended, if it waits for that.
+    pub(in crate::partition) fn tell_caller(&mut self, id: ExecutionId) {
+        let parent = self.executions[id].row.parent.as_deref();
+        if let Some(parent) = parent.filter(|parent| parent.waits) {
+            self.return_result(id, parent.clone());
+        }
+    }
+
+    /// Writes the row with the result of an execution. The output is added when it is sent, so that it is not stored twice.
+    fn return_result(&mut self, id: ExecutionId, parent: ParentRow) {
+        let row = &self.executions[id].row;
+        self.put_result(id, result_of(id, row, parent, self.error_of_called(id)));
+    }
+
+    fn put_result(&mut self, id: ExecutionId, result: CallMessage) {
+        self.writes.put(return_key(id), result.to_bytes());
+        self.outbox.add(Item::Result(id), route_of_result(&result));
+    }
+
+    fn error_of_called(&self, id: ExecutionId) -> Option<ErrorRow> {
+        let execution = &self.executions[id];
+        let (row, name) = (&execution.row, &execution.plan.name);
+        let (code, what) = match row.state {
+            ExecutionState::Running | ExecutionState::Succeeded => return None,
+            ExecutionState::Cancelled => ("SUBFLOW_CANCELLED", "was cancelled".to_owned()),
+            ExecutionState::TimedOut => (TIMED_OUT, "has exceeded its timeout".to_owned()),
+            ExecutionState::Failed => {
+                let dead = execution
+                    .steps
+                    .values()
+                    .find(|step| step.state == StepState::Dead);
+                let cause = dead.and_then(|step| step.error.as_ref());
+                let cause = cause.map_or("", |cause| &cause.message);
+                let (node, code) = (&row.failed_node, &row.error_code);
+                (
+                    "SUBFLOW_FAILED",
+                    format!("has failed at `{node}` with {code}: {cause}"),
+                )
+            }
+        };
+        let details = json!({
+            "execution": id.to_string(),
+            "cause": { "node": row.failed_node, "code": row.error_code },
+        });
+        Some(ErrorRow {
+            details: details.to_string().into(),
+            ..error(code, format!("{name} ({id}) {what}"), true)
+        })
+    }
+
+    /// Returns the result of an execution with its output, unless the caller has confirmed it.
+    pub(super) fn message_of_result(
+        &mut self,
+        id: ExecutionId,
+        rows: &dyn Rows,
+    ) -> Result<Option<CallMessage>, Damage> {
+        let Some(mut result) = self.writes.read::<CallMessage>(rows, &return_key(id))? else {
+            return Ok(None);
+        };
+        if result.parent.wants_output && result.error.is_none() && result.message.is_none() {
+            let output = match self.hydrate(id, rows)? {
+                true => self.output_of_called(id, rows)?,
+                false => Err(lost()),
+            };
+            match output {
+                Ok(output) => result.message = Some(output),
+                Err(reason) => result.error = Some(reason),
+            }
+        }
+        Ok(Some(result))
+    }
+
+    /// Copies the output of an execution into its unconfirmed result, because the execution is removed.
+    pub(in crate::partition) fn keep_result(
+        &mut self,
+        id: ExecutionId,
+        row: &ExecutionRow,
+        rows: &dyn Rows,
+    ) -> Result<(), Damage> {
+        let Some(parent) = row.parent.as_deref().filter(|parent| parent.waits) else {
+            return Ok(());
+        };
+        if !row.state.is_ended() {
+            // Its rows are damaged, so it is removed without an end.
+            self.put_result(id, result_of(id, row, parent.clone(), Some(lost())));
+        } else if let Some(result) = self.message_of_result(id, rows)? {
+            self.writes.put(return_key(id), result.to_bytes());
+        }
+        Ok(())
+    }
+
+    /// Returns what a webhook with `reply: wait` would get: the answer of `respond`, the only output, or a list of them.
+    fn output_of_called(
+        &mut self,
+        id: ExecutionId,
+        rows: &dyn Rows,
+    ) -> Result<Result<Message, ErrorRow>, Damage> {
+        let execution = &self.executions[id];
+        if let Some(reply) = execution.row.reply {
+            return Ok(Ok(self.message(id, reply, rows)?));
+        }
+        let numbers = output_numbers(execution);
+        self.spend(fuel_of_rows(numbers.len()));
+        match numbers[..] {
+            [] => return Ok(Ok(of_data("null"))),
+            [only] => return Ok(Ok(self.message(id, only, rows)?)),
+            _ => {}
+        }
+        let limit = self.config.message_bytes_max;
+        let (mut list, mut read) = (Vec::new(), 0);
+        for number in numbers {
+            let message = self.message(id, number, rows)?;
+            read += message.payload_len();
+            list.push(if list.is_empty() { b'[' } else { b',' });
+            list.extend_from_slice(if message.data.is_empty() {
+                b"null"
+            } else {
+                &message.data
+            });
+            if list.len() >= limit || read > limit + MESSAGE_HEAD_BYTES_MAX {
+                let reason = format!(
+                    "the output of {id} has more than {limit} bytes: let the called flow return less"
+                );
+                return Ok(Err(error(OUTPUT_TOO_LARGE, reason, true)));
+            }
+        }
+        list.push(b']');
+        Ok(Ok(of_data(Bytes::from(list))))
+    }
+
+    /// Handles `Confirmed`.
+    pub(super) fn forget_result(
+        &mut self,
+        confirmed: &CallMessage,
+        rows: &dyn Rows,
+    ) -> Result<(), Damage> {
+        let Some(id) = confirmed.execution else {
+            return Ok(());
+        };
+        let result = self.writes.read::<CallMessage>(rows, &return_key(id))?;
+        if result.is_some_and(|result| result.parent.round == confirmed.parent.round) {
+            self.writes.delete(return_key(id));
+            self.outbox.remove(Item::Result(id));
+        }
+        Ok(())
+    }
+}
+
+fn result_of(
+    id: ExecutionId,
+    row: &ExecutionRow,
+    parent: ParentRow,
+    error: Option<ErrorRow>,
+) -> CallMessage {
+    CallMessage {
+        kind: CallKind::Ended,
+        parent,
+        tenant: row.tenant,
+        flow: Some(row.flow),
+        execution: Some(id),
+        error,
+        ..CallMessage::default()
+    }
+}
+
+/// Returns whether a request only marks its id as used, and has started nothing.
+fn is_mark(request: &RequestRow) -> bool {
+    request.fingerprint == tidemill_rows::Hash::default()
+}
+
+fn lost() -> ErrorRow {
+    let reason = "the called execution is not kept any more, so its result is unknown; a redrive starts a new one";
+    error("SUBFLOW_LOST", reason, true)
+}
+
+/// The catalog has checked that the caller sees the flow.
+fn scope_of(message: &CallMessage) -> Scope {
+    Scope {
+        tenant: message.tenant,
+        actor: SYSTEM.into(),
+        ..Scope::open()
+    }
+}
+
+/// Deciders draw no random numbers, so the id of a called execution follows from its call.
+fn entropy_of(parent: &ParentRow) -> u64 {
+    let digest = Sha256::new()
+        .chain_update(parent.call.request_id())
+        .chain_update(parent.round.to_be_bytes());
+    let [a, b, c, d, e, f, g, h, ..]: [u8; 32] = digest.finalize().into();
+    u64::from_be_bytes([a, b, c, d, e, f, g, h])
+}

@@ -1,0 +1,461 @@
+//! Runs `subflow` steps. Such a step is `running` without a lease: its calls are rows.
+
+use serde_json::json;
+use tidemill_expression::lost_integer;
+use tidemill_flow::{Response, Subflow};
+use tidemill_rows::{
+    Stored as _,
+    journal::{NewRecord, kind},
+    key::after_prefix,
+    table::{
+        CallId, CallKind, CallMessage, CallRow, CallsRow, ErrorRow, Message, ParentRow, StepState,
+        Timer, TimerKind, call_key, calls_prefix,
+    },
+};
+use tidemill_types::{ExecutionId, StepId, environment::qualified, limits::CALL_DEPTH_MAX};
+
+use super::{outbox::Item, route_of_call};
+use crate::{
+    command::Targets,
+    partition::{
+        Partition, SYSTEM, builtin::Input, failure::backoff_ms, routing::parse, steps::error,
+    },
+    write_buffer::{Damage, Rows},
+};
+
+/// Code of the error if a field has no usable value for a message.
+pub(super) const FIELD_INVALID: &str = "SUBFLOW_FIELD_INVALID";
+pub(super) const TIMED_OUT: &str = "SUBFLOW_TIMED_OUT";
+
+/// The end of a call: the output, if the step needs it, or the error.
+pub(super) type CallEnd = Result<Option<Message>, ErrorRow>;
+
+impl Partition {
+    /// Begins a round of a `subflow` step: its first run, a retry or a redrive. It first asks for the id of the flow.
+    pub(in crate::partition) fn begin_calls(
+        &mut self,
+        id: StepId,
+        input: &Input,
+        rows: &dyn Rows,
+    ) -> Result<(), Damage> {
+        let (execution, step) = self.executions.step(id);
+        let timeout_ms = execution.node(step.node).timeout_ms;
+        let first_input = step.inputs.first().map_or(0, |input| input.message);
+        let round = step.calls.as_ref().map_or(0, |calls| calls.round) + 1;
+        let earlier = step.calls.clone();
+        if depth_of(execution.row.parent.as_deref()) > CALL_DEPTH_MAX {
+            let reason = format!(
+                "flows may call each other {CALL_DEPTH_MAX} levels deep: does a flow call itself without an end?"
+            );
+            self.fail_builtin(id, error("SUBFLOW_TOO_DEEP", reason, true));
+            return Ok(());
+        }
+        let calls = match earlier.filter(|calls| calls.input == first_input) {
+            Some(calls) => Ok(*calls),
+            None => self.store_items(id, input, rows)?,
+        };
+        let is_each = self.subflow(id).each.is_some();
+        let calls = match calls {
+            Ok(calls) => CallsRow {
+                flow: None,
+                round,
+                input: first_input,
+                failed: 0,
+                to_retry: if is_each {
+                    calls.to_retry + calls.failed
+                } else {
+                    0
+                },
+                retry_from: 0,
+                ..calls
+            },
+            Err(reason) => {
+                self.fail_builtin(id, reason);
+                return Ok(());
+            }
+        };
+        let is_done = is_each && calls.succeeded == calls.total;
+        let now = self.writes.now();
+        let due = timeout_ms.map(|ms| now.plus_millis(ms));
+        self.change_step(id, |step| {
+            step.calls = Some(Box::new(calls));
+            step.due_at = due;
+        });
+        if let Some(due) = due {
+            let (step, kind) = (id, TimerKind::Wait);
+            self.add_timer(Timer { due, step, kind });
+        }
+        self.record_step(id, NewRecord::of(kind::STEP_STARTED, SYSTEM));
+        if is_done {
+            return self.continue_each(id, rows);
+        }
+        self.open_call(id, CallId::FIND);
+        Ok(())
+    }
+
+    /// Stores what the called flow gets. Returns the error with which the step fails if there is no such data.
+    fn store_items(
+        &mut self,
+        id: StepId,
+        input: &Input,
+        rows: &dyn Rows,
+    ) -> Result<Result<CallsRow, ErrorRow>, Damage> {
+        let subflow = self.subflow(id).clone();
+        if let Some(each) = &subflow.each {
+            return self.store_list(id, each, &input.row, rows);
+        }
+        let first_piece = match (&subflow.data, input.number) {
+            (None, Some(number)) => number,
+            (None, None) => self.put_unread_message(id.execution, None, &input.row, rows)?,
+            (Some(data), _) => match self.mapped(("/fields/data", data), &input.row, None) {
+                Ok(message) => self.put_unread_message(id.execution, None, &message, rows)?,
+                Err(reason) => return Ok(Err(reason)),
+            },
+        };
+        Ok(Ok(CallsRow {
+            total: 1,
+            first_piece,
+            ..CallsRow::default()
+        }))
+    }
+
+    /// Returns a message with the data that a field computes from it. `body` is the JSON for `$response.body`.
+    pub(super) fn mapped(
+        &mut self,
+        (pointer, field): (&str, &tidemill_flow::Mapping),
+        message: &Message,
+        body: Option<&[u8]>,
+    ) -> Result<Message, ErrorRow> {
+        let mut fuel = super::fuel_of_bytes(message.data.len());
+        let response = body.map(|body| {
+            Ok::<_, ErrorRow>(Response {
+                value: json!({ "body": parse(body, &mut fuel)? }),
+                is_rounded: lost_integer(body).is_some(),
+            })
+        });
+        let response = response.transpose()?;
+        let value = field.value(pointer, (message, response), self.writes.now(), &mut fuel);
+        self.spend(fuel);
+        let nothing = || format!("{pointer}: the expression returned nothing");
+        let value = value.and_then(|value| value.ok_or_else(nothing));
+        let value = value.map_err(|reason| error(FIELD_INVALID, reason, true))?;
+        let message = Message {
+            data: value.to_string().into(),
+            ..message.clone()
+        };
+        match message.excess(self.config.message_bytes_max) {
+            None => Ok(message),
+            Some(excess) => {
+                let reason = format!("{pointer}: the message would have {excess}");
+                Err(error("MESSAGE_TOO_LARGE", reason, true))
+            }
+        }
+    }
+
+    /// Returns the fields of a `subflow` step.
+    pub(super) fn subflow(&self, id: StepId) -> &Subflow {
+        let (execution, step) = self.executions.step(id);
+        let subflow = execution.node(step.node).subflow.as_deref();
+        subflow.unwrap_or_else(|| panic!("step {id} calls no flow"))
+    }
+
+    /// Returns the progress of a step that has begun its calls.
+    pub(super) fn calls(&self, id: StepId) -> &CallsRow {
+        let calls = self.executions.step(id).1.calls.as_deref();
+        calls.unwrap_or_else(|| panic!("step {id} has no calls"))
+    }
+
+    pub(super) fn change_calls(&mut self, id: StepId, change: impl FnOnce(&mut CallsRow)) {
+        self.change_step(id, |step| change(step.calls.get_or_insert_default()));
+    }
+
+    /// Writes the row of a call, and lets it be sent.
+    pub(super) fn open_call(&mut self, id: StepId, item: u32) {
+        let (execution, step) = self.executions.step(id);
+        let calls = self.calls(id);
+        let call = CallId {
+            execution: id.execution,
+            step: id.step,
+            created_at: step.created_at,
+            input: calls.input,
+            item,
+        };
+        let row = CallRow {
+            tenant: execution.row.tenant,
+            caller: execution.row.flow,
+            flow: calls.flow,
+            round: calls.round,
+            waits: self.subflow(id).waits,
+            is_given_up: false,
+        };
+        self.put_call(call, &row);
+    }
+
+    fn put_call(&mut self, call: CallId, row: &CallRow) {
+        self.writes.put(call_key(call), row.to_bytes());
+        self.outbox.add(Item::Call(call), route_of_call(row));
+    }
+
+    fn delete_call(&mut self, call: CallId) {
+        self.writes.delete(call_key(call));
+        self.outbox.remove(Item::Call(call));
+    }
+
+    /// Returns whether a step still waits for a call. If so, its execution is in memory.
+    pub(super) fn waits_for(
+        &mut self,
+        call: CallId,
+        row: &CallRow,
+        rows: &dyn Rows,
+    ) -> Result<bool, Damage> {
+        let id = call.step_id();
+        if row.is_given_up || self.read_step(id, rows)? != Some(StepState::Running) {
+            return Ok(false);
+        }
+        let calls = self.executions.step(id).1.calls.as_ref();
+        Ok(calls.is_some_and(|calls| calls.round == row.round) && !self.is_ending(id.execution))
+    }
+
+    /// Lets the calls of a step be cancelled, because it ends. Their rows need no change: nobody waits for them any more.
+    pub(in crate::partition) fn cancel_calls(&mut self, id: StepId) {
+        if self.executions.step(id).1.calls.is_some() {
+            let prefix = calls_prefix(id);
+            let range = (prefix.to_vec(), after_prefix(&prefix));
+            self.outbox.unread.push_back(range);
+        }
+    }
+
+    /// Returns what the row of a call says at present. `None` if it has nothing to say.
+    pub(super) fn message_of_call(
+        &mut self,
+        call: CallId,
+        rows: &dyn Rows,
+    ) -> Result<Option<CallMessage>, Damage> {
+        let Some(row) = self.writes.read::<CallRow>(rows, &call_key(call))? else {
+            return Ok(None);
+        };
+        let mut message = CallMessage {
+            kind: CallKind::Cancel,
+            parent: ParentRow {
+                call,
+                round: row.round,
+                waits: row.waits,
+                ..ParentRow::default()
+            },
+            tenant: row.tenant,
+            flow: row.flow,
+            ..CallMessage::default()
+        };
+        if !self.waits_for(call, &row, rows)? {
+            if row.flow.is_none() {
+                self.delete_call(call);
+            }
+            return Ok(row.flow.map(|_| message));
+        }
+        let id = call.step_id();
+        let (execution, subflow) = (&self.executions[id.execution].row, self.subflow(id));
+        if row.flow.is_none() {
+            message.kind = CallKind::Find;
+            message.name = subflow.flow.clone();
+            message.environment = execution.environment.clone();
+            message.account = execution.account.clone();
+            return Ok(Some(message));
+        }
+        message.kind = CallKind::Start;
+        message.parent.depth = depth_of(execution.parent.as_deref());
+        message.parent.wants_output = subflow.wants_output();
+        message.traceparent.clone_from(&execution.traceparent);
+        message.tracestate.clone_from(&execution.tracestate);
+        message.message = Some(match subflow.each {
+            Some(_) => self.read_item(id, call.item, rows)?,
+            None => self.message(id.execution, self.calls(id).first_piece, rows)?,
+        });
+        Ok(Some(message))
+    }
+
+    /// Handles a message of the catalog or of the called partition.
+    pub(super) fn hear_answer(
+        &mut self,
+        message: &CallMessage,
+        rows: &dyn Rows,
+    ) -> Result<(), Damage> {
+        let call = message.parent.call;
+        let row = self.writes.read::<CallRow>(rows, &call_key(call))?;
+        let row =
+            row.filter(|row| row.round == message.parent.round && row.tenant == message.tenant);
+        if let Some(row) = row {
+            if self.waits_for(call, &row, rows)? {
+                self.continue_call(row, message, rows)?;
+            } else if matches!(message.kind, CallKind::Cancelled | CallKind::Ended) {
+                self.delete_call(call);
+            }
+        }
+        if message.kind == CallKind::Ended {
+            self.send(message.answer(CallKind::Confirmed));
+        }
+        Ok(())
+    }
+
+    /// Handles an answer about a call that its step waits for.
+    fn continue_call(
+        &mut self,
+        row: CallRow,
+        message: &CallMessage,
+        rows: &dyn Rows,
+    ) -> Result<(), Damage> {
+        let call = message.parent.call;
+        let (id, item, now) = (call.step_id(), Item::Call(call), self.writes.now());
+        let is_each = self.subflow(id).each.is_some();
+        if !is_each && message.execution.is_some() && self.calls(id).execution != message.execution
+        {
+            self.change_calls(id, |calls| calls.execution = message.execution);
+        }
+        let reason = match message.kind {
+            CallKind::Found => {
+                self.delete_call(call);
+                if message.flow.is_none() {
+                    let reason = self.not_active(id);
+                    self.fail_calls(
+                        id,
+                        ErrorRow {
+                            fatal: false,
+                            ..reason
+                        },
+                    );
+                    return Ok(());
+                }
+                self.change_calls(id, |calls| calls.flow = message.flow);
+                if is_each {
+                    return self.continue_each(id, rows);
+                }
+                self.open_call(id, 0);
+                return Ok(());
+            }
+            CallKind::Started if row.waits => {
+                self.outbox.remove(item);
+                return Ok(());
+            }
+            CallKind::Started | CallKind::Ended => {
+                self.delete_call(call);
+                let end = message
+                    .error
+                    .clone()
+                    .map_or(Ok(message.message.clone()), Err);
+                return self.end_call(call, message.execution, end, rows);
+            }
+            CallKind::Busy => {
+                self.outbox.pause(item, now);
+                return Ok(());
+            }
+            CallKind::NotActive => {
+                let Some(refusals) = self.outbox.count_refusal(item) else {
+                    return Ok(());
+                };
+                let (execution, step) = self.executions.step(id);
+                let retry = execution.node(step.node).retry;
+                if refusals < retry.max_attempts {
+                    let until = now.plus_millis(backoff_ms(&retry, refusals, id));
+                    self.outbox.pause_until(item, until);
+                    return Ok(());
+                }
+                self.not_active(id)
+            }
+            CallKind::Refused => message.error.clone().unwrap_or_default(),
+            // After a restore, the answer to a `Cancel` of the former cluster. The `Start` gets its own answer.
+            CallKind::Cancelled
+            | CallKind::Find
+            | CallKind::Start
+            | CallKind::Cancel
+            | CallKind::Confirmed => return Ok(()),
+        };
+        let row = CallRow {
+            is_given_up: true,
+            ..row
+        };
+        self.put_call(call, &row);
+        self.end_call(call, None, Err(reason), rows)
+    }
+
+    fn not_active(&self, id: StepId) -> ErrorRow {
+        let environment = &self.executions[id.execution].row.environment;
+        let name = qualified(&self.subflow(id).flow, environment);
+        let reason = format!(
+            "there is no active flow {name:?}, or it is private to others: start it, then redrive this execution"
+        );
+        error("SUBFLOW_NOT_ACTIVE", reason, true)
+    }
+
+    fn end_call(
+        &mut self,
+        call: CallId,
+        called: Option<ExecutionId>,
+        end: CallEnd,
+        rows: &dyn Rows,
+    ) -> Result<(), Damage> {
+        let id = call.step_id();
+        if self.subflow(id).each.is_some() {
+            self.note_end_of_item(call, called, end, rows)?;
+            return self.continue_each(id, rows);
+        }
+        let is_success = end.is_ok();
+        self.change_calls(id, |calls| {
+            calls.succeeded = is_success.into();
+            calls.failed = (!is_success).into();
+        });
+        let output = self.subflow(id).output.clone();
+        let message = match (end, output) {
+            (Err(reason), _) => Err(reason),
+            (Ok(Some(result)), None) => Ok(result),
+            (Ok(None), _) => self.builtin_input(id, rows)?.map(|input| input.row),
+            (Ok(Some(result)), Some(output)) => self.builtin_input(id, rows)?.and_then(|input| {
+                self.mapped(("/fields/output", &output), &input.row, Some(&result.data))
+            }),
+        };
+        self.finish_calls(id, message);
+        Ok(())
+    }
+
+    /// Ends a step whose calls have all ended.
+    pub(super) fn finish_calls(&mut self, id: StepId, message: Result<Message, ErrorRow>) {
+        match message {
+            Ok(message) => {
+                self.remove_timeout(id);
+                self.succeed_with(id, vec![(message, Targets::All)], None, SYSTEM);
+            }
+            Err(reason) => self.fail_calls(id, reason),
+        }
+    }
+
+    fn fail_calls(&mut self, id: StepId, reason: ErrorRow) {
+        self.remove_timeout(id);
+        self.fail_builtin(id, reason);
+    }
+
+    fn remove_timeout(&mut self, id: StepId) {
+        if let Some(due) = self.executions.step(id).1.due_at {
+            let (step, kind) = (id, TimerKind::Wait);
+            self.remove_timer(Timer { due, step, kind });
+        }
+    }
+
+    /// Fails a step because the `timeout` of its node has ended, and cancels its calls.
+    pub(in crate::partition) fn time_out_calls(
+        &mut self,
+        id: StepId,
+        rows: &dyn Rows,
+    ) -> Result<(), Damage> {
+        let reason = "the node's timeout has ended, so its calls are cancelled";
+        let reason = error(TIMED_OUT, reason, true);
+        if self.subflow(id).each.is_some() {
+            self.fail_open_items(id, &reason, rows)?;
+        }
+        self.cancel_calls(id);
+        self.fail_builtin(id, reason);
+        Ok(())
+    }
+}
+
+/// Returns the depth of the executions that an execution with this parent calls.
+fn depth_of(parent: Option<&ParentRow>) -> u32 {
+    parent.map_or(0, |parent| parent.depth) + 1
+}

@@ -1,0 +1,201 @@
+//! Tests of `each`.
+
+use tidemill_types::limits::{EACH_CONCURRENCY_DEFAULT, EACH_ITEMS_MAX};
+
+use super::*;
+
+const EACH: &str = r#"flow: child, each: "{% items %}""#;
+const OUTPUT: &str = r#"output: "{% $response.body %}""#;
+
+fn items(count: usize) -> Value {
+    json!({ "items": (0..count).collect::<Vec<_>>() })
+}
+
+impl Pair {
+    /// Returns the data of the tasks that have not been taken.
+    fn running(&self) -> Vec<Value> {
+        let grants = self.called.grants.iter();
+        grants.map(|grant| value(&grant.inputs[0].0)).collect()
+    }
+
+    /// Runs all tasks, newest first. They fail if `fails` accepts their number, and else return its double. Returns the
+    /// numbers.
+    fn double_all(&mut self, fails: impl Fn(u64) -> bool) -> Vec<u64> {
+        let mut numbers = Vec::new();
+        while let Some(grant) = self.called.grants.pop() {
+            let number = value(&grant.inputs[0].0).as_u64().expect("a number");
+            match fails(number) {
+                true => self.called.fail(grant.task, true),
+                false => self.called.succeed(grant.task, &[json!(2 * number)]),
+            }
+            numbers.push(number);
+            self.exchange();
+        }
+        numbers.sort_unstable();
+        numbers
+    }
+}
+
+#[test]
+fn items_run_a_few_at_a_time_and_their_results_keep_the_order() {
+    let mut pair = Pair::new(&calling(&format!("{EACH}, {OUTPUT}"), ""), CHILD);
+    let id = pair.start(items(50));
+    let in_flight = EACH_CONCURRENCY_DEFAULT as usize;
+    assert_eq!(
+        (pair.running().len(), pair.caller.count(Table::Call)),
+        (in_flight, in_flight)
+    );
+    pair.caller.fail_over();
+    assert_eq!(pair.double_all(|_| false), (0..50).collect::<Vec<_>>());
+    let doubles: Vec<_> = (0..50).map(|n| 2 * n).collect();
+    assert_eq!(pair.caller.outputs(id, 0), [json!(doubles)]);
+    pair.assert_nothing_is_open();
+    pair.advance(pair.caller.config.retention_ms);
+    assert_eq!(
+        [Table::Message, Table::DiskUse].map(|table| pair.caller.count(table)),
+        [0, 0]
+    );
+}
+
+#[test]
+fn items_of_a_list_in_many_pieces_arrive_whole() {
+    let mut pair = Pair::new(&calling(EACH, "concurrency: 100"), CHILD);
+    let list: Vec<Value> = (0..60)
+        .map(|n| json!("a\r\n\u{2028}".repeat(n * 100)))
+        .collect();
+    let id = pair.start(json!({ "items": list }));
+    assert_eq!(pair.running(), list);
+    assert!(
+        pair.caller.steps(id)[&0]
+            .calls
+            .as_ref()
+            .is_some_and(|calls| calls.piece_starts.len() > 10)
+    );
+}
+
+#[test]
+fn batches_are_lists_also_with_one_item() {
+    let mut pair = Pair::new(&calling(&format!("{EACH}, batch: 2"), ""), CHILD);
+    let id = pair.start(items(3));
+    assert_eq!(
+        pair.running(),
+        [json!({"items": [0, 1]}), json!({"items": [2]})]
+    );
+    pair.called.echo_all();
+    pair.exchange();
+    assert_eq!(pair.caller.outputs(id, 0), [items(3)]);
+}
+
+#[test]
+fn empty_list_succeeds_and_a_misspelt_one_fails() {
+    let fields = format!(r#"flow: child, each: "{{% items[$ > 1] %}}", {OUTPUT}"#);
+    let mut pair = Pair::new(&calling(&fields, ""), CHILD);
+    let (empty, misspelt, single) = (
+        pair.start(items(2)),
+        pair.start(json!({"item": []})),
+        pair.start(items(3)),
+    );
+    assert_eq!(pair.caller.outputs(empty, 0), [json!([])]);
+    assert_eq!(pair.error(misspelt).code, "SUBFLOW_FIELD_INVALID");
+    assert_eq!(pair.double_all(|_| false), [2]);
+    assert_eq!(pair.caller.outputs(single, 0), [json!([4])]);
+}
+
+#[test]
+fn longest_list_is_accepted_and_a_longer_one_is_not() {
+    let mut pair = Pair::new(&calling(EACH, ""), CHILD);
+    let (longest, longer) = (
+        pair.start(items(EACH_ITEMS_MAX)),
+        pair.start(items(EACH_ITEMS_MAX + 1)),
+    );
+    assert_eq!(pair.caller.state(longest), ExecutionState::Running);
+    assert!(
+        pair.error(longer)
+            .message
+            .contains("at most 100000 are allowed")
+    );
+    pair.cancel(longest);
+    pair.exchange();
+    assert_eq!(pair.children().len(), EACH_CONCURRENCY_DEFAULT as usize);
+    assert_eq!(pair.called.count(Table::Lease), 0);
+    pair.assert_nothing_is_open();
+}
+
+#[test]
+fn failure_stops_the_list_and_a_redrive_repeats_only_what_has_failed() {
+    let mut pair = Pair::new(
+        &calling(&format!("{EACH}, {OUTPUT}"), "concurrency: 3"),
+        CHILD,
+    );
+    let id = pair.start(items(6));
+    assert_eq!(pair.double_all(|n| n != 1), [0, 1, 2]);
+    let error = pair.error(id);
+    assert_eq!(error.code, "SUBFLOW_ITEMS_FAILED");
+    let details: Value = serde_json::from_slice(&error.details).expect("JSON");
+    assert_eq!(
+        (&details["succeeded"], &details["failed"]),
+        (&json!(1), &json!(2))
+    );
+    assert_eq!(details["failures"][1]["item"], 2);
+    assert_eq!(
+        details["failures"][1]["cause"],
+        json!({"node": "work", "code": "BROKEN"})
+    );
+    pair.redrive(id);
+    pair.exchange();
+    assert_eq!(pair.double_all(|_| false), [0, 2, 3, 4, 5]);
+    assert_eq!(pair.caller.outputs(id, 0), [json!([0, 2, 4, 6, 8, 10])]);
+    assert_eq!(pair.children().len(), 6);
+}
+
+#[test]
+fn allowed_failures_are_in_the_results() {
+    for (allowed, is_enough) in [("1", true), ("25%", true), ("24%", false)] {
+        let fields = format!("{EACH}, {OUTPUT}, maxFailures: {allowed}");
+        let mut pair = Pair::new(&calling(&fields, ""), CHILD);
+        let id = pair.start(items(4));
+        pair.double_all(|n| n == 1);
+        if !is_enough {
+            assert_eq!(pair.error(id).code, "SUBFLOW_ITEMS_FAILED");
+            continue;
+        }
+        let results = pair.caller.outputs(id, 0).remove(0);
+        assert_eq!((&results[0], &results[3]), (&json!(0), &json!(6)));
+        assert_eq!(
+            results[1]["error"]["execution"],
+            pair.children()[1].to_string()
+        );
+    }
+}
+
+#[test]
+fn items_that_a_timeout_has_cancelled_run_after_a_redrive() {
+    let mut pair = Pair::new(
+        &calling(&format!("{EACH}, {OUTPUT}"), "concurrency: 2, timeout: 3s"),
+        CHILD,
+    );
+    let id = pair.start(items(4));
+    pair.finish(&[json!(0)]);
+    pair.wait();
+    assert_eq!(pair.error(id).code, "SUBFLOW_TIMED_OUT");
+    pair.assert_nothing_is_open();
+    pair.called.grants.clear();
+    pair.redrive(id);
+    pair.exchange();
+    assert_eq!(pair.double_all(|_| false), [1, 2, 3]);
+    assert_eq!(pair.caller.outputs(id, 0), [json!([0, 2, 4, 6])]);
+}
+
+#[test]
+fn results_that_are_too_large_stop_the_list_early() {
+    let config = PartitionConfig {
+        message_bytes_max: 1_000,
+        ..PartitionConfig::default()
+    };
+    let parent = calling(&format!("{EACH}, {OUTPUT}"), "concurrency: 1");
+    let mut pair = Pair::with_config(&parent, CHILD, &config);
+    let id = pair.start(items(100));
+    (0..3).for_each(|_| pair.finish(&[json!("x".repeat(400))]));
+    assert_eq!(pair.error(id).code, "SUBFLOW_OUTPUT_TOO_LARGE");
+    assert_eq!(pair.children().len(), 3);
+}

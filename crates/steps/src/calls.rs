@@ -1,0 +1,175 @@
+//! Carries the messages about calls of sub-flows to the leaders of their partitions, and finds the flows that steps name.
+//!
+//! A partition sends each message again until it is answered. So this code drops what it cannot deliver soon, and must not
+//! decide anything about a call.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use tidemill_core::command::PartitionCommand;
+use tidemill_leader::{
+    actor::AskError,
+    route::{self, Origin},
+    scoped::Scoped,
+};
+use tidemill_proto::peer::v1::DeliverCallsRequest;
+use tidemill_replica::PeerChannel;
+use tidemill_rows::{Stored as _, table::CallMessage};
+use tidemill_types::{PartitionId, Scope};
+use tokio::{
+    sync::Notify,
+    time::{Instant, timeout},
+};
+use tonic::Status;
+
+use crate::{Node, work::control_client};
+
+/// A packet ends with the message that makes it larger than this.
+const PACKET_BYTES: usize = 256 * 1024;
+/// Maximum time for delivering a packet, and maximum age of a message. Its sender repeats it sooner.
+const PATIENCE: Duration = Duration::from_secs(2);
+
+/// The messages that the leaders on this node have sent, by the partition that must get them.
+#[derive(Default)]
+pub struct Courier(HashMap<PartitionId, Queue>);
+
+#[derive(Default)]
+struct Queue {
+    messages: Mutex<Vec<(Instant, CallMessage)>>,
+    added: Notify,
+}
+
+impl Courier {
+    /// Creates a queue for each partition. The catalog is one of them.
+    #[must_use]
+    pub fn new(partitions: impl Iterator<Item = PartitionId>) -> Self {
+        Self(partitions.map(|to| (to, Queue::default())).collect())
+    }
+
+    /// Adds a message to its queue. The windows of the senders and [`PATIENCE`] limit the size of the queues.
+    pub(crate) fn send(&self, message: CallMessage) {
+        if let Some(queue) = self.0.get(&message.to()) {
+            let mut messages = queue
+                .messages
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            messages.push((Instant::now(), message));
+            queue.added.notify_one();
+        }
+    }
+}
+
+/// Starts a task for each partition, so that one without a leader delays no other.
+pub fn spawn(node: &Arc<Node>) {
+    for to in node.effects.courier.0.keys().copied() {
+        let stop = node.shutdown.clone();
+        tokio::spawn(stop.run_until_cancelled_owned(run(Arc::clone(node), to)));
+    }
+}
+
+async fn run(node: Arc<Node>, to: PartitionId) {
+    let courier = &node.effects.courier;
+    let queue = &courier.0[&to];
+    loop {
+        queue.added.notified().await;
+        let messages = std::mem::take(
+            &mut *queue
+                .messages
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner),
+        );
+        let mut messages = messages
+            .into_iter()
+            .filter(|(at, _)| at.elapsed() < PATIENCE);
+        loop {
+            let (mut packet, mut bytes) = (Vec::new(), 0);
+            while bytes < PACKET_BYTES
+                && let Some((_, message)) = messages.next()
+            {
+                bytes += message.bytes();
+                packet.push(message);
+            }
+            if packet.is_empty() {
+                break;
+            }
+            match timeout(PATIENCE, deliver(&node, to, &packet)).await {
+                Ok(Ok(answers)) => answers.into_iter().for_each(|answer| courier.send(answer)),
+                Ok(Err(error)) => tracing::debug!(partition = %to, %error, "calls not delivered"),
+                Err(_) => tracing::debug!(partition = %to, "calls not delivered in time"),
+            }
+        }
+    }
+}
+
+/// Brings messages to the leader of their partition. Returns the answers of the catalog.
+async fn deliver(
+    node: &Node,
+    to: PartitionId,
+    packet: &[CallMessage],
+) -> Result<Vec<CallMessage>, Status> {
+    let remote = |channel: PeerChannel| async move {
+        let request = DeliverCallsRequest {
+            partition: to.0.into(),
+            messages: packet.iter().map(CallMessage::to_bytes).collect(),
+        };
+        let answer = control_client(channel).deliver_calls(request).await?;
+        decode(answer.into_inner().answers)
+    };
+    // An unknown outcome is as good as any other failure.
+    let (origin, kind) = (Origin::Client, route::CallKind::Read);
+    match node.partition(to) {
+        Some(partition) => {
+            let local = |_| receive(node, to, packet);
+            node.on_leader(origin, kind, partition, local, remote).await
+        }
+        None => {
+            node.on_catalog(kind, |_| receive(node, to, packet), remote)
+                .await
+        }
+    }
+}
+
+/// Reads the messages of another node.
+pub(crate) fn decode(messages: Vec<bytes::Bytes>) -> Result<Vec<CallMessage>, Status> {
+    let messages = messages.into_iter().map(CallMessage::from_bytes);
+    let messages: Result<_, _> = messages.collect();
+    messages.map_err(|error| Status::invalid_argument(format!("messages: {error}")))
+}
+
+/// Passes messages to a partition that this node leads. Returns the answers of the catalog; the other partitions send
+/// their own.
+pub(crate) async fn receive(
+    node: &Node,
+    to: PartitionId,
+    packet: &[CallMessage],
+) -> Result<Vec<CallMessage>, AskError> {
+    if let Some(partition) = node.partition(to) {
+        for message in packet {
+            let command = PartitionCommand::Call(Box::new(message.clone()));
+            partition.tell(command).await?;
+        }
+        return Ok(Vec::new());
+    }
+    let catalog = node.catalog.system();
+    // A flow that was started a moment ago must be found.
+    catalog.read().await?;
+    let find = |message: &CallMessage| {
+        let mut scope = Scope {
+            tenant: message.tenant,
+            ..Scope::open()
+        };
+        if !message.account.is_empty() {
+            scope.actor = message.account.clone();
+        }
+        let found = Scoped::new(catalog.stale(), &scope).named_flow(&message.name);
+        // If the row of one flow is damaged, only its callers wait.
+        let flow = found
+            .ok()?
+            .and_then(|found| found.row.deployment_in(found.flow, &message.environment));
+        Some(message.found(flow))
+    };
+    Ok(packet.iter().filter_map(find).collect())
+}

@@ -1,0 +1,103 @@
+//! Flows that call other flows, on real nodes: docs/subflows.md.
+
+use anyhow::{Context as _, Result};
+use serde_json::{Value, json};
+use tidemill_tests::{Cli, Cluster, http, until, workspace::root};
+use tidemill_types::FlowId;
+
+async fn apply(cli: &Cli, text: &str, more: &[&str]) -> Result<()> {
+    let args = [&["apply", "-f", "-", "--start"], more].concat();
+    cli.run_with_input(&args, text).await?.success()?;
+    Ok(())
+}
+
+async fn home_of(cli: &Cli, flow: &str) -> Result<u32> {
+    let flow = cli.json(&["flow", "get", flow]).await?;
+    let id: FlowId = flow["id"].as_str().context("an id")?.parse()?;
+    Ok(id.partition().0.into())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn example_of_the_guide_calls_the_flow_of_its_own_environment() -> Result<()> {
+    let guide = std::fs::read_to_string(root().join("docs/subflows.md"))?;
+    let example = guide.split("```").nth(1).context("an example")?;
+    let example = example.trim_start_matches("yaml");
+    let cluster = Cluster::start(1).await?;
+    let cli = cluster.cli();
+    apply(&cli, example, &[]).await?;
+    apply(&cli, "{name: staging, environment: {}}", &[]).await?;
+    let changed = example.replace("Hello", "Hi");
+    apply(&cli, &changed, &["--environment", "staging"]).await?;
+    let data = r#"{"customers": [{"name": "Ada"}, {"name": "Bob"}]}"#;
+    for (flow, expected) in [
+        ("sync-customers", json!(["Hello Ada", "Hello Bob"])),
+        ("sync-customers@staging", json!(["Hi Ada", "Hi Bob"])),
+    ] {
+        let start = ["execution", "start", flow, "--data", data, "--wait"];
+        let output = cli.run(&start).await?.success()?;
+        assert_eq!(serde_json::from_str::<Value>(&output.stdout)?, expected);
+    }
+    let (status, _) = http::get(&cluster.node(1).http, "/hook/sync-customer").await?;
+    assert_eq!(status, 404);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_item_runs_once_when_the_leaders_of_both_flows_are_killed() -> Result<()> {
+    const ITEMS: usize = 120;
+    let mut cluster = Cluster::builder(3).partitions(4).start().await?;
+    let cli = cluster.cli();
+    let parent = |child: &str| {
+        format!(
+            "{{name: parent, graph: {{nodes: [{{id: all, componentId: subflow, function: run, concurrency: 10,
+              fields: {{flow: {child}, each: '{{% $ %}}', output: '{{% $response.body %}}'}}}}]}}}}"
+        )
+    };
+    apply(&cli, &parent("none"), &[]).await?;
+    let mut homes = [home_of(&cli, "parent").await?; 2];
+    let mut child = "child".to_owned();
+    while homes[0] == homes[1] {
+        child.push('x');
+        let node = "{id: rest, componentId: wait, function: delay, fields: {duration: 300ms}}";
+        apply(
+            &cli,
+            &format!("{{name: {child}, graph: {{nodes: [{node}]}}}}"),
+            &[],
+        )
+        .await?;
+        homes[1] = home_of(&cli, &child).await?;
+    }
+    apply(&cli, &parent(&child), &[]).await?;
+    let items = json!((0..ITEMS).collect::<Vec<_>>());
+    let started = cli
+        .json(&["execution", "start", "parent", "--data", &items.to_string()])
+        .await?;
+    let id = started["execution_id"].as_str().context("an id")?;
+    let step_after = async |succeeded: usize| {
+        until("calls succeed", async || {
+            let steps = cli
+                .run(&["execution", "steps", id, "--messages", "--output", "json"])
+                .await
+                .ok()?;
+            let step = steps.document().ok()?["steps"][0].take();
+            (step["calls"]["succeeded"].as_u64()? >= succeeded as u64).then_some(step)
+        })
+        .await
+    };
+    for (home, succeeded) in homes.into_iter().zip([10, 50]) {
+        step_after(succeeded).await?;
+        let leader = cluster.leader_of(home).await?;
+        cluster.node_mut(leader).kill()?;
+        cluster.restart(leader).await?;
+    }
+    assert_eq!(step_after(ITEMS).await?["output"][0]["data"], items);
+    let journals = cluster.verified_journal().await?;
+    let records = journals[homes[1] as usize].records.iter();
+    assert_eq!(
+        records
+            .filter(|record| record.kind == "execution.started")
+            .count(),
+        ITEMS
+    );
+    Ok(())
+}
