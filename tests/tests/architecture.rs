@@ -32,6 +32,18 @@ const LAYERS: &[(&str, &[&str])] = &[
         "http-step",
         &["types", "shares", "http", "rows", "flow", "proto"],
     ),
+    (
+        "flow-test",
+        &[
+            "types",
+            "http",
+            "rows",
+            "flow",
+            "core",
+            "proto",
+            "http-step",
+        ],
+    ),
     // Runs on machines without the server, so it must not depend on `store` or on anything above it.
     (
         "agent",
@@ -117,6 +129,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "api",
             "backup",
             "flow",
+            "flow-test",
             "core",
             "proto",
             "python",

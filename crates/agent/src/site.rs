@@ -11,7 +11,7 @@ use std::{
 
 use futures::FutureExt as _;
 use tidemill_api::Method;
-use tidemill_http::{Clients, Failure, Network, Stage, Target};
+use tidemill_http::{Client, Clients, Failure, Network, Stage, Target};
 use tidemill_http_step::{
     Attempts, Ended, Reach, ServedStep, Settings, Site, Token, completion, error_row, fatal,
     target, wire,
@@ -198,6 +198,7 @@ impl Machine {
 
 impl Site for Here<'_> {
     type Found = Found;
+    type Transport = Client;
 
     fn connection((connection, changed_at): &Found) -> (&Connection, Timestamp) {
         (connection, *changed_at)

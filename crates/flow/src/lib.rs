@@ -52,6 +52,7 @@ use problem::at_most;
 pub use problem::child;
 pub use problem::{Problem, Severity, code};
 pub use read::SERVER_KEYS;
+pub use read::fields::{Object, Reader};
 pub use respond::{Respond, RespondError};
 pub use subflow::{Each, Subflow};
 pub use validate::validate;

@@ -17,6 +17,6 @@ pub use self::{
     completion::completion,
     errors::{error_row, fatal},
     sent::Sent,
-    site::{Reach, ServedStep, Settings, Site, Token, target},
+    site::{Reach, ServedStep, Settings, Site, Token, Transport, target},
     step::{Attempts, Ended, expired_on},
 };

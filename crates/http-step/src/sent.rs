@@ -111,7 +111,8 @@ impl Sent {
     }
 
     /// Converts the request for the partition's leader.
-    pub(crate) fn into_peer(self) -> SentRequest {
+    #[must_use]
+    pub fn into_peer(self) -> SentRequest {
         SentRequest {
             shown: Some(Message {
                 data: self.body,

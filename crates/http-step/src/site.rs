@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use secrecy::SecretString;
-use tidemill_http::{Client, Credentials as Authentication, Target, Tls, Url};
+use tidemill_http::{Client, Credentials as Authentication, Outcome, Request, Target, Tls, Url};
 use tidemill_proto::{
     peer::v1::ServedTask,
     v1::{Connection, Task},
@@ -38,9 +38,29 @@ pub struct Token {
     pub number: u64,
 }
 
+/// Sends requests. Tests of flows have one that answers by itself.
+pub trait Transport: Send + Sync {
+    /// Sends a request once and judges the result.
+    fn send(
+        &self,
+        request: &Request,
+        authentication: &Authentication,
+    ) -> impl Future<Output = Outcome> + Send;
+}
+
+impl Transport for Client {
+    fn send(
+        &self,
+        request: &Request,
+        authentication: &Authentication,
+    ) -> impl Future<Output = Outcome> + Send {
+        Client::send(self, request, authentication)
+    }
+}
+
 /// How a step reaches its API.
-pub struct Reach<F> {
-    pub client: Arc<Client>,
+pub struct Reach<F, T = Client> {
+    pub client: Arc<T>,
     /// `None` if the step has no connection.
     pub found: Option<Arc<F>>,
     pub token: Token,
@@ -63,6 +83,7 @@ pub struct Settings {
 pub trait Site: Sync {
     /// A connection, as the site knows it.
     type Found: Send + Sync;
+    type Transport: Transport;
 
     /// Returns the settings of a connection, and when they were changed.
     fn connection(found: &Self::Found) -> (&Connection, Timestamp);
@@ -79,7 +100,7 @@ pub trait Site: Sync {
     fn reach(
         &self,
         step: &ServedStep,
-    ) -> impl Future<Output = Result<Reach<Self::Found>, ErrorRow>> + Send;
+    ) -> impl Future<Output = Result<Reach<Self::Found, Self::Transport>, ErrorRow>> + Send;
 
     /// Gets another token after the API has refused the one with this number. Returns `None` if there is none.
     fn renew(
@@ -97,6 +118,12 @@ pub trait Site: Sync {
     /// Returns true if a step that could not be prepared must run elsewhere instead of failing.
     fn gives_back(&self, _: &ServedStep) -> impl Future<Output = bool> + Send {
         async { false }
+    }
+
+    /// Returns a random part of a pause, to make it longer. Otherwise, all steps that wait for the same time would return
+    /// together.
+    fn jitter(&self, pause: Duration) -> Duration {
+        pause.mul_f64(rand::random_range(0.0..0.2))
     }
 
     /// Notes how long a request has taken.

@@ -19,8 +19,8 @@ use tidemill_flow::{
     joined_message,
 };
 use tidemill_http::{
-    Answer, Body, Client, Credentials as Authentication, Event, Method, Outcome, Problem, Request,
-    Rules, Url, Verdict, location,
+    Answer, Body, Credentials as Authentication, Event, Method, Outcome, Problem, Request, Rules,
+    Url, Verdict, location,
 };
 use tidemill_proto::v1::Connection;
 use tidemill_rows::table::{ErrorRow, Message, REQUEST_SUCCEEDED};
@@ -35,7 +35,7 @@ use tidemill_types::{
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    ServedStep, Site,
+    ServedStep, Site, Transport as _,
     answer::{details, response},
     errors::{OUTCOME_UNKNOWN, error_row, fatal, unknown_because},
     plans::{Compiled, Plans, Purpose},
@@ -125,7 +125,7 @@ struct Prepared<S: Site> {
     compiled: Arc<Compiled>,
     input: Arc<Input>,
     request: Request,
-    client: Arc<Client>,
+    client: Arc<S::Transport>,
     connection: Option<Arc<S::Found>>,
     authentication: Authentication,
     /// Number of the token. 0 if the authentication cannot be renewed.
@@ -467,8 +467,7 @@ impl<S: Site> Attempt<'_, S> {
             let message = format!("{}. {reason}", problem.message);
             return Err(error_row(Problem { message, ..problem }, true));
         }
-        // Otherwise, all steps that wait for the same time would return together.
-        let jitter = after.mul_f64(rand::random_range(0.0..0.2));
+        let jitter = self.site.jitter(after);
         let most = Duration::from_millis(REBOUND_DELAY_MS_MAX);
         let (tenant, name) = (step.tenant(), step.connection.as_str());
         // Steps without a connection call different APIs, so the others need not wait.

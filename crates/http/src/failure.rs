@@ -82,7 +82,9 @@ impl Failure {
         Self::new(Stage::Body { status }, reason(error))
     }
 
-    pub(crate) fn timed_out(stage: Stage, timeout: Duration) -> Self {
+    /// Creates the failure of a request whose time was up.
+    #[must_use]
+    pub fn timed_out(stage: Stage, timeout: Duration) -> Self {
         let what = match stage {
             Stage::Connect => "no connection",
             Stage::Body { .. } => "the answer was not complete",

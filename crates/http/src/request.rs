@@ -107,8 +107,11 @@ impl Request {
         }
     }
 
-    /// Returns the headers, or a text that says which one is invalid.
-    pub(crate) fn header_map(&self) -> Result<HeaderMap, String> {
+    /// Returns the headers, with the idempotency key and the type of the body.
+    ///
+    /// # Errors
+    /// A text that says which one is invalid.
+    pub fn header_map(&self) -> Result<HeaderMap, String> {
         let mut headers = HeaderMap::new();
         let key = self.idempotency.iter();
         for (name, value) in self.headers.iter().chain(key) {

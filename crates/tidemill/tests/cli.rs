@@ -58,6 +58,38 @@ fn unreachable_endpoint() -> String {
 const GOOD: &str = "name: a\ngraph:\n  nodes:\n    - {id: n, componentId: c, function: f}\n";
 
 #[test]
+fn flow_test_finds_files_in_folders_and_reports_by_exit_code_json_and_junit() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = |name: &str| folder.path().join(name).display().to_string();
+    let run = |more: &[&str]| tidemill(&[&["flow", "test", &path("")], more].concat());
+    assert!(err(&run(&[])).contains("NO_TESTS"));
+    std::fs::create_dir(path("below")).unwrap();
+    std::fs::write(path("a.yaml"), GOOD).unwrap();
+    let tests = "{flow: ../a.yaml, nodes: {n: {data: 1}}, tests: \
+                 [{name: right, expect: {output: 1}}, {name: wrong, expect: {output: 2}}]}";
+    std::fs::write(path("below/a.test.yaml"), tests).unwrap();
+
+    let right = run(&["--name", "right"]);
+    ends(&right, 0);
+    assert!(out(&right).ends_with("a.test.yaml: right\n1 test passed\n"));
+    ends(&run(&["--name", "no such test"]), 1);
+
+    let all = run(&["--output", "json", "--junit", &path("junit.xml")]);
+    ends(&all, 1);
+    assert!(err(&all).contains("1 of 2 tests failed"));
+    let files: Value = serde_json::from_str(&out(&all)).unwrap();
+    assert_eq!(files[0]["tests"][0]["passed"], true);
+    assert_eq!(files[0]["tests"][1]["differences"][0]["place"], "output");
+    let junit = std::fs::read_to_string(path("junit.xml")).unwrap();
+    assert!(junit.contains(r#"tests="2" failures="1" errors="0""#));
+
+    std::fs::write(path("b.test.yaml"), "{flow: a.yaml, test: []}").unwrap();
+    let invalid = run(&["--name", "right"]);
+    ends(&invalid, 1);
+    assert!(out(&invalid).contains("b.test.yaml: error /test: unknown key"));
+}
+
+#[test]
 fn help_is_as_reviewed() {
     let commands: &[&[&str]] = &[
         &[],
@@ -66,6 +98,7 @@ fn help_is_as_reviewed() {
         &["flow"],
         &["flow", "apply"],
         &["flow", "validate"],
+        &["flow", "test"],
         &["flow", "list"],
         &["flow", "get"],
         &["flow", "versions"],

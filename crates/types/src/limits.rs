@@ -712,6 +712,13 @@ pub const PYTHON_WORKFLOWS_MAX: usize = 500;
 /// Maximum size of the traceback of a run that has failed. The rest is cut off.
 pub const PYTHON_TRACEBACK_BYTES_MAX: usize = 16 * 1024;
 
+// Tests of flows.
+
+/// Maximum number of steps in one test of a flow, with those of the flows that it calls.
+pub const FLOW_TEST_STEPS_MAX: usize = 20_000;
+/// Maximum virtual time of one test of a flow, in milliseconds.
+pub const FLOW_TEST_MS_MAX: u64 = 7_300 * 24 * 60 * 60 * 1_000;
+
 // REST.
 
 /// Maximum number of REST requests that a node processes at the same time.

@@ -230,6 +230,19 @@ impl Partition {
         self.timers.near.len() + self.timers.due.len()
     }
 
+    /// Finds the next timer that is only in rows, however late it is. Otherwise, `next_due` names a time each minute, to
+    /// look for it. For callers whose time is virtual: a leader would keep too many timers in memory.
+    ///
+    /// # Errors
+    /// [`Damage`] if rows are inconsistent.
+    pub fn find_next_timer(&mut self, rows: &dyn Rows) -> Result<(), Damage> {
+        let (from, end) = (self.timers.boundary, first_of(Timestamp(i64::MAX)));
+        if let Some(next) = Page::read(&self.writes, rows, from, end, 0)?.next {
+            self.timers.boundary = next;
+        }
+        Ok(())
+    }
+
     pub(super) fn add_timer(&mut self, timer: Timer) {
         let (owner, value) = match self.executions.get(&timer.step.execution) {
             Some(execution) => {

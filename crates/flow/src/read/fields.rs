@@ -8,7 +8,7 @@ use super::suggest::unknown_key;
 use crate::problem::{Problem, child, code};
 
 /// A JSON object with the pointer to it.
-pub(crate) struct Object<'v> {
+pub struct Object<'v> {
     pub map: &'v Map<String, Value>,
     pub pointer: String,
 }
@@ -27,7 +27,7 @@ impl<'v> Object<'v> {
 
 /// Reads values and collects the problems.
 #[derive(Default)]
-pub(crate) struct Reader {
+pub struct Reader {
     pub problems: Vec<Problem>,
 }
 

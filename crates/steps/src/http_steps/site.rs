@@ -3,7 +3,7 @@
 use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use tidemill_access::secrets::{Credentials, CredentialsError, UNREADABLE};
-use tidemill_http::Target;
+use tidemill_http::{Client, Target};
 use tidemill_http_step::{Reach, ServedStep, Settings, Site, Token, error_row, fatal};
 use tidemill_proto::v1::Connection;
 use tidemill_rows::table::ErrorRow;
@@ -16,6 +16,7 @@ use crate::{agents::MOVED_PAUSE, oauth::MISSING};
 
 impl Site for HttpSteps {
     type Found = Credentials;
+    type Transport = Client;
 
     fn connection(found: &Credentials) -> (&Connection, Timestamp) {
         (&found.connection, found.changed_at)

@@ -14,6 +14,7 @@ mod publish;
 mod read;
 pub mod start;
 mod stop;
+mod test;
 mod trial;
 pub mod trigger;
 mod validate;
@@ -23,6 +24,7 @@ mod versions;
 pub enum Flow {
     Apply(apply::Apply),
     Validate(validate::Validate),
+    Test(test::Test),
     List(list::List),
     Get(get::Get),
     Deployments(deployments::Deployments),
@@ -48,6 +50,7 @@ impl Flow {
         match self {
             Self::Apply(command) => command.run(context).await,
             Self::Validate(command) => command.run(context),
+            Self::Test(command) => command.run(context).await,
             Self::List(command) => command.run(context).await,
             Self::Get(command) => command.run(context).await,
             Self::Deployments(command) => command.run(context).await,

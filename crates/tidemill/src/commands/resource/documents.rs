@@ -9,6 +9,7 @@ use serde_json::Value;
 use tidemill_api::KINDS;
 use tidemill_core::resource;
 use tidemill_flow as flow;
+use tidemill_flow_test::is_test_file;
 use tidemill_proto::json::from_json;
 use tidemill_sdk::api::{Resource, resource::Spec};
 use tidemill_types::{environment, flow::FlowDocument, limits::FLOW_DOCUMENT_BYTES_MAX};
@@ -250,7 +251,8 @@ fn files(paths: &[String]) -> Result<Vec<String>, Failure> {
         let mut found = Vec::new();
         for entry in std::fs::read_dir(path)? {
             let entry = entry?.path();
-            if has_ending(&entry) {
+            // The tests of flows lie beside them.
+            if has_ending(&entry) && !is_test_file(&entry) {
                 found.push(entry.display().to_string());
             }
         }
@@ -362,6 +364,7 @@ environment: {}
         let folder = tempfile::tempdir().unwrap();
         std::fs::write(folder.path().join("all.yaml"), text).unwrap();
         std::fs::write(folder.path().join("notes.txt"), "not read").unwrap();
+        std::fs::write(folder.path().join("all.test.yaml"), "not read").unwrap();
         read(&[folder.path().display().to_string()], "", &mut Vec::new())
     }
 

@@ -1,0 +1,86 @@
+//! Hands out the results that a test has prepared.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use crate::{
+    Difference, Test,
+    flows::{Flows, NodeKey},
+    pattern::shown,
+    suite::Prepared,
+};
+
+pub(super) struct Script<'a> {
+    flows: &'a Flows,
+    test: &'a Test,
+    /// How often a result was used, by its node and its index.
+    uses: BTreeMap<(NodeKey, usize), u32>,
+}
+
+impl<'a> Script<'a> {
+    pub fn new(flows: &'a Flows, test: &'a Test) -> Self {
+        Self {
+            flows,
+            test,
+            uses: BTreeMap::new(),
+        }
+    }
+
+    fn uses(&self, node: NodeKey, index: usize) -> u32 {
+        self.uses.get(&(node, index)).copied().unwrap_or_default()
+    }
+
+    /// Returns the first result that is left for a step with this data, and its index.
+    pub fn next(&self, node: NodeKey, data: &Value) -> Option<(usize, &'a Prepared)> {
+        let results = self.test.entries.get(&node)?.results.iter().enumerate();
+        let mut left =
+            results.filter(|(index, one)| one.times.is_none_or(|n| self.uses(node, *index) < n));
+        left.find(|(_, one)| one.when.as_ref().is_none_or(|when| when.matches(data)))
+    }
+
+    pub fn count_use(&mut self, node: NodeKey, index: usize) {
+        *self.uses.entry((node, index)).or_default() += 1;
+    }
+
+    /// Describes a step for which [`next`](Self::next) has nothing. `what` is the request, or else the data.
+    pub fn lacks(&self, node: NodeKey, what: &Value) -> Difference {
+        let expected = if self.test.entries.contains_key(&node) {
+            "no further attempt, because no result of this node is left or fits: add one"
+        } else {
+            "no step, because the node reaches the outside and has no result: add one"
+        };
+        let actual = format!("an attempt with {}", shown(what));
+        Difference::new(self.place(node), expected, actual)
+    }
+
+    /// Describes the results that were used less often than the test says.
+    pub fn left_over(&self) -> Vec<Difference> {
+        let mut differences = Vec::new();
+        for (node, entry) in &self.test.entries {
+            for (index, result) in entry.results.iter().enumerate() {
+                let uses = self.uses(*node, index);
+                if let Some(times) = result.times.filter(|n| entry.must_be_used && uses < *n) {
+                    differences.push(Difference::new(
+                        format!("{}[{index}]", self.place(*node)),
+                        format!("{} with this result", attempts(times)),
+                        attempts(uses),
+                    ));
+                }
+            }
+        }
+        differences
+    }
+
+    fn place(&self, node: NodeKey) -> String {
+        format!("nodes.{}", self.flows.name(self.test.flow, node))
+    }
+}
+
+fn attempts(count: u32) -> String {
+    match count {
+        0 => "no attempt".to_owned(),
+        1 => "1 attempt".to_owned(),
+        _ => format!("{count} attempts"),
+    }
+}

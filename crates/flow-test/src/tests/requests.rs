@@ -1,0 +1,82 @@
+use super::*;
+
+fn request(fields: &str) -> String {
+    let node = format!("{HTTP}, retry: {{jitter: 0}}, timeout: 10s, fields: {{{fields}}}");
+    chain(&[&node])
+}
+
+#[tokio::test]
+async fn answers_are_judged_as_on_a_node() {
+    for (method, results, expected) in [
+        ("GET", "[{status: 500}, {}]", "took: 1s"),
+        (
+            "GET",
+            "[{status: 500, times: 3}]",
+            "error: HTTP_STATUS, took: 3s",
+        ),
+        ("GET", "[{status: 404}]", "error: HTTP_STATUS"),
+        ("GET", "[{status: 401}]", "error: HTTP_UNAUTHORIZED"),
+        ("GET", "[{after: 1h}, {after: 9s}]", "took: 20s"),
+        // Pauses use up no attempt, and double.
+        ("POST", "[{status: 429, times: 4}, {}]", "took: 15s"),
+        (
+            "POST",
+            "[{status: 429, headers: {retry-after: 7200}}]",
+            "error: HTTP_STATUS",
+        ),
+        ("POST", "[{failure: notConnected}, {}]", "took: 1s"),
+        ("POST", "[{status: 500}]", "error: HTTP_OUTCOME_UNKNOWN"),
+        (
+            "POST",
+            "[{after: 1h}]",
+            "error: HTTP_OUTCOME_UNKNOWN, took: 10s",
+        ),
+    ] {
+        let test = format!("nodes: {{a: {results}}}, expect: {{{expected}}}");
+        passes(&request(&format!("method: {method}")), &test).await;
+    }
+}
+
+#[tokio::test]
+async fn request_is_not_repeated_when_the_api_has_forgotten_its_key() {
+    let connection =
+        "---\n{name: api, baseUrl: {env: URL}, idempotencyHeader: key, idempotencyTime: 1m}";
+    let flow = request("method: POST") + connection;
+    let results = "nodes: {a: [{failure: noAnswer}, {}]}";
+    passes(&flow, results).await;
+    let slow = flow.replace("jitter: 0", "initialDelay: 2m, maxDelay: 2m");
+    let test = "nodes: {a: [{failure: noAnswer}]}, expect: {error: HTTP_OUTCOME_UNKNOWN, a: {attempts: 2}}";
+    passes(&slow, test).await;
+}
+
+#[tokio::test]
+async fn request_shows_its_query_its_headers_and_its_body() {
+    let flow = request("method: POST, query: {n: 1, tag: [a, b]}, headers: {x-a: b}, form: {c: d}");
+    let sent = "query: {n: 1, tag: [a, b]}, headers: {x-a: b}, body: {c: d}";
+    let test =
+        format!("nodes: {{a: {{body: text}}}}, expect: {{output: text, a: {{sent: {{{sent}}}}}}}");
+    passes(&flow, &test).await;
+    let found = differences(&flow, &test.replace("n: 1, ", "")).await;
+    assert_eq!(found, [r#"a.sent.query.n: nothing | "1""#]);
+}
+
+#[tokio::test]
+async fn request_without_a_result_is_shown() {
+    let found = differences(&request("path: /a"), "data: 1").await;
+    let request = r#"{"method":"GET","url":"https://api.example/a"}"#;
+    assert!(found[0].ends_with(request), "{found:?}");
+}
+
+#[tokio::test]
+async fn step_that_sends_nothing_needs_no_result() {
+    let test = "expect: {error: HTTP_FIELD_INVALID, a: {sent: []}}";
+    passes(&request("path: '/{% missing %}'"), test).await;
+}
+
+#[tokio::test]
+async fn endless_pages_end_at_their_limit() {
+    let pages = r#"pages: {next: "{% {'query': {'n': $response.body}} %}", max: 2}"#;
+    let test =
+        "nodes: {a: [{body: 1}, {body: 2}]}, expect: {error: HTTP_PAGES_LIMIT, outputs: [1, 2]}";
+    passes(&request(pages), test).await;
+}
