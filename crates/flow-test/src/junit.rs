@@ -10,7 +10,7 @@ pub fn junit(files: &[FileReport]) -> String {
         let errors = usize::from(!report.problems.is_empty());
         xml.push_str(&format!(
             "  <testsuite name=\"{file}\" tests=\"{}\" failures=\"{}\" errors=\"{errors}\">\n",
-            report.tests.len() + errors,
+            report.tests.len() + report.skipped.len() + errors,
             report.failures(),
         ));
         if errors > 0 {
@@ -23,6 +23,13 @@ pub fn junit(files: &[FileReport]) -> String {
         }
         for test in &report.tests {
             xml.push_str(&case(&file, test));
+        }
+        for (name, reason) in &report.skipped {
+            xml.push_str(&format!(
+                "    <testcase classname=\"{file}\" name=\"{}\"><skipped message=\"{}\"/></testcase>\n",
+                escaped(name),
+                escaped(reason),
+            ));
         }
         xml.push_str("  </testsuite>\n");
     }

@@ -9,6 +9,7 @@ mod flows;
 mod junit;
 mod pattern;
 mod read;
+mod record;
 mod report;
 mod run;
 mod suite;
@@ -18,6 +19,7 @@ mod tests;
 pub use self::{
     junit::junit,
     pattern::Difference,
+    record::{Recorder, Recording, Stored},
     report::{FileReport, Report},
     suite::{FileProblem, Suite, Test, is_test_file, read_file},
 };

@@ -6,13 +6,17 @@ mod results;
 use std::{collections::BTreeMap, path::Path};
 
 use bytes::Bytes;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tidemill_flow::{Object, Problem, Reader, child, code, schedule::instant_ms};
 use tidemill_http::Url;
-use tidemill_proto::{json::from_json, v1::Connection};
+use tidemill_proto::{
+    json::{from_json, to_json},
+    v1::Connection,
+};
 use tidemill_rows::table::Message;
 use tidemill_types::Timestamp;
 
+pub(crate) use self::expect::EXPECT_KEYS;
 use crate::{
     FileProblem, Suite, Test,
     flows::{CONNECTION_KEYS, Flows, NodeKey, values_of},
@@ -40,11 +44,7 @@ pub(crate) fn suite(path: &Path, source: Source<'_>) -> Result<Suite, Vec<FilePr
 }
 
 /// Reads the document of the test file at `path`.
-pub(crate) fn suite_of(
-    value: &Value,
-    path: &Path,
-    source: Source<'_>,
-) -> Result<Suite, Vec<FileProblem>> {
+fn suite_of(value: &Value, path: &Path, source: Source<'_>) -> Result<Suite, Vec<FileProblem>> {
     let mut reader = Reader::default();
     let Some(file) = reader.object(value, String::new()) else {
         return Err(FileProblem::all(path, reader.problems));
@@ -73,6 +73,17 @@ pub(crate) fn suite_of(
         Ok(Suite { flows, tests })
     } else {
         Err(problems)
+    }
+}
+
+/// Reads the document of a test file with one test, whose flows are known. Fails with its first problem.
+pub(crate) fn only_test(value: &Value, flows: &Flows) -> Result<Test, String> {
+    let mut reader = Reader::default();
+    let file = reader.object(value, String::new());
+    let test = file.and_then(|file| read_tests(&mut reader, &file, flows).pop());
+    match reader.problems.first() {
+        Some(problem) => Err(problem.to_string()),
+        None => test.ok_or_else(|| "there is no test".to_owned()),
     }
 }
 
@@ -135,7 +146,7 @@ fn start(reader: &mut Reader, test: &Object<'_>) -> Timestamp {
     START
 }
 
-/// Returns the connections of the flow files, replaced by those of the test file.
+/// Returns the connections of the flow files, with the settings of the test file.
 fn connections(
     reader: &mut Reader,
     file: &Object<'_>,
@@ -164,7 +175,12 @@ fn connections(
             let message = format!("must be a URL such as https://api.shop.example: {error}");
             reader.error(object.at("baseUrl"), code::INVALID_VALUE, message);
         }
-        match from_json::<Connection>(value) {
+        // The settings that the test does not name stay as the files have them.
+        let mut settings = connections.get(name).map_or_else(|| json!({}), to_json);
+        for (key, setting) in object.map {
+            settings[key] = setting.clone();
+        }
+        match from_json::<Connection>(&settings) {
             Ok(connection) => drop(connections.insert(name.clone(), connection)),
             Err(error) if reader.problems.len() == known => {
                 let pointer = format!("{}{}", object.pointer, error.pointer);

@@ -88,6 +88,8 @@ pub struct FileReport {
     /// If there are any, no test of the file has run.
     pub problems: Vec<FileProblem>,
     pub tests: Vec<Report>,
+    /// The executions that could not be replayed, each with the reason.
+    pub skipped: Vec<(String, String)>,
 }
 
 impl FileReport {
@@ -105,11 +107,14 @@ impl FileReport {
                 "message": problem.message,
             })
         });
+        let skipped = self.skipped.iter();
+        let skipped = skipped.map(|(name, reason)| json!({ "name": name, "reason": reason }));
         json!({
             "file": self.file,
             "passed": self.problems.is_empty() && self.failures() == 0,
             "problems": problems.collect::<Value>(),
             "tests": self.tests.iter().map(Report::json).collect::<Value>(),
+        "skipped": skipped.collect::<Value>(),
         })
     }
 }

@@ -25,6 +25,7 @@ use tidemill_types::{
     limits::{FLOW_TEST_MS_MAX, FLOW_TEST_STEPS_MAX, LEASE_MS_MAX},
 };
 
+pub(crate) use self::api::query;
 use self::{
     engine::{Engine, bug},
     script::Script,

@@ -74,6 +74,8 @@ pub(crate) struct Entry {
     pub results: Vec<Prepared>,
     /// Whether the test fails if one of them is left over.
     pub must_be_used: bool,
+    /// If false, a step that no `when` describes gets the next result that is left.
+    pub is_strict: bool,
 }
 
 /// One result of a node.

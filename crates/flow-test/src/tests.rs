@@ -1,6 +1,7 @@
 //! Tests of the crate. Most of them run a small test file, and check which differences it reports.
 
 mod reading;
+mod recording;
 mod requests;
 mod running;
 

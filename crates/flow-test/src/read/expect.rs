@@ -9,7 +9,7 @@ use crate::{
     pattern::{ANY_ORDER, Pattern, operator},
 };
 
-const KEYS: &[&str] = &["state", "error", "output", "outputs", "reply", "took"];
+pub(crate) const EXPECT_KEYS: &[&str] = &["state", "error", "output", "outputs", "reply", "took"];
 const NODE_KEYS: &[&str] = &[
     "runs", "attempts", "atOnce", "error", "received", "returned", "sent",
 ];
@@ -31,7 +31,7 @@ pub(super) fn read(
         pointer: test.at("expect"),
     });
     let mut nodes = Vec::new();
-    for (name, key) in named_nodes(reader, &expect, KEYS, flows, tested) {
+    for (name, key) in named_nodes(reader, &expect, EXPECT_KEYS, flows, tested) {
         if let Some(object) = reader.object(&expect.map[name], expect.at(name)) {
             nodes.push((key, of_node(reader, &object, flows.node(key))));
         }

@@ -39,6 +39,7 @@ pub(super) fn entry(reader: &mut Reader, value: &Value, pointer: String, node: &
     Entry {
         results,
         must_be_used: true,
+        is_strict: true,
     }
 }
 

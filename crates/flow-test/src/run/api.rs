@@ -170,7 +170,7 @@ fn request_facts(request: &Request, connection: Option<&Connection>) -> Value {
 }
 
 /// Returns the query of a URL as an object. A name that is repeated has a list.
-pub(crate) fn query(url: &Url) -> Value {
+pub(crate) fn query(url: &Url) -> Map<String, Value> {
     let mut query = Map::new();
     for (name, value) in url.query_pairs() {
         match query.get_mut(&*name) {
@@ -179,7 +179,7 @@ pub(crate) fn query(url: &Url) -> Value {
             Some(first) => *first = json!([first.take(), value]),
         }
     }
-    Value::Object(query)
+    query
 }
 
 /// Stands for the API in one attempt.

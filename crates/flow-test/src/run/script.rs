@@ -33,10 +33,13 @@ impl<'a> Script<'a> {
 
     /// Returns the first result that is left for a step with this data, and its index.
     pub fn next(&self, node: NodeKey, data: &Value) -> Option<(usize, &'a Prepared)> {
-        let results = self.test.entries.get(&node)?.results.iter().enumerate();
+        let entry = self.test.entries.get(&node)?;
+        let results = entry.results.iter().enumerate();
         let mut left =
             results.filter(|(index, one)| one.times.is_none_or(|n| self.uses(node, *index) < n));
+        let any = left.clone().next().filter(|_| !entry.is_strict);
         left.find(|(_, one)| one.when.as_ref().is_none_or(|when| when.matches(data)))
+            .or(any)
     }
 
     pub fn count_use(&mut self, node: NodeKey, index: usize) {

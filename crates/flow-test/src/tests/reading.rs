@@ -161,15 +161,17 @@ async fn junit_has_failures_and_errors_and_escapes_their_texts() {
             file: "a".to_owned(),
             problems: Vec::new(),
             tests: vec![report(&flow, "data: 1").await, failed],
+            skipped: vec![("exe".to_owned(), "why".to_owned())],
         },
         FileReport {
             file: "b".to_owned(),
             problems: read(&flow, "{}").err().expect("problems"),
-            tests: Vec::new(),
+            ..FileReport::default()
         },
     ]);
     for part in [
-        r#"<testsuite name="a" tests="2" failures="1" errors="0">"#,
+        r#"<testsuite name="a" tests="3" failures="1" errors="0">"#,
+        r#"name="exe"><skipped message="why"/>"#,
         "name=\"bell\u{fffd}\"",
         r#"<failure message="output: expected &quot;&amp;&quot;, got &quot;&lt;a&gt;&quot;">"#,
         r#"<testsuite name="b" tests="1" failures="0" errors="1">"#,

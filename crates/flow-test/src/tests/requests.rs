@@ -47,6 +47,13 @@ async fn request_is_not_repeated_when_the_api_has_forgotten_its_key() {
     let slow = flow.replace("jitter: 0", "initialDelay: 2m, maxDelay: 2m");
     let test = "nodes: {a: [{failure: noAnswer}]}, expect: {error: HTTP_OUTCOME_UNKNOWN, a: {attempts: 2}}";
     passes(&slow, test).await;
+
+    // The test file replaces only the settings that it names.
+    let file = format!(
+        "flow: flow.yaml\nconnections: {{api: {{idempotencyTime: 1h}}}}\ntests: [{{name: t, {results}}}]"
+    );
+    let suite = read(&slow, &file).expect("a valid file");
+    assert_eq!(suite.run(&suite.tests()[0], TIME_MAX).await.differences, []);
 }
 
 #[tokio::test]

@@ -25,6 +25,8 @@ mod start_many;
 mod steps;
 mod watch;
 
+pub use self::{filter::since, steps::PAGE_WITH_MESSAGES};
+
 #[derive(Debug, Subcommand)]
 pub enum Execution {
     Start(start::Start),

@@ -37,7 +37,7 @@ impl Filter {
 }
 
 /// Parses a duration before now, or a moment.
-pub(super) fn since(text: &str) -> Result<Timestamp, String> {
+pub fn since(text: &str) -> Result<Timestamp, String> {
     let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
     since_at(text, now)
 }

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Page size for steps with their messages.
-const PAGE_WITH_MESSAGES: u32 = 20;
+pub const PAGE_WITH_MESSAGES: u32 = 20;
 
 /// List the steps of an execution in the order of their creation.
 #[derive(Args, Debug)]

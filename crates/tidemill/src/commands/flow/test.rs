@@ -1,11 +1,15 @@
 //! `tidemill flow test`
 
+mod record;
+
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use tidemill_flow_test::{FileReport, Report, Suite, is_test_file, junit, read_file};
+use tidemill_types::Timestamp;
 
 use crate::{
+    commands::execution::since,
     context::Context,
     failure::Failure,
     output::Output,
@@ -18,9 +22,12 @@ use crate::{
 Examples:
   tidemill flow test orders.test.yaml
   tidemill flow test flows/ --junit results.xml
-  tidemill flow test orders.test.yaml --name 'is busy'")]
+  tidemill flow test orders.test.yaml --name 'is busy'
+  tidemill flow test orders.yaml --record exe_01k… > orders.test.yaml
+  tidemill flow test orders.yaml --replay orders --since 1d")]
 pub struct Test {
-    /// Test files, or folders: all files below them whose names end in .test.yaml, .test.yml or .test.json.
+    /// Test files, or folders: all files below them whose names end in .test.yaml, .test.yml or .test.json. With --record
+    /// or --replay: the file of the flow.
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
     /// Only tests whose names contain this text.
@@ -29,10 +36,29 @@ pub struct Test {
     /// Also write the results to this file, in the XML format of JUnit.
     #[arg(long, value_name = "FILE")]
     junit: Option<PathBuf>,
+    /// Print a test that is written from this execution of a server.
+    #[arg(long, value_name = "EXECUTION", conflicts_with_all = ["name", "junit", "replay"])]
+    record: Option<String>,
+    /// Run executions of this flow of a server against FILE, with their stored results, and list the differences.
+    #[arg(long, value_name = "FLOW", conflicts_with = "name")]
+    replay: Option<String>,
+    /// With --replay: only executions that started at most this long ago, such as 1d, or since a moment.
+    #[arg(long, value_name = "TIME", value_parser = since, requires = "replay")]
+    since: Option<Timestamp>,
+    /// With --replay: at most this number of executions, the newest ones; 0 runs all.
+    #[arg(long, value_name = "COUNT", default_value_t = 100, requires = "replay")]
+    limit: usize,
 }
 
 impl Test {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
+        if let Some(execution) = &self.record {
+            return record::record(context, &self.files, execution).await;
+        }
+        if let Some(flow) = &self.replay {
+            let report = record::replay(context, &self.files, flow, self.since, self.limit);
+            return self.finish(&context.output, &[report.await?]);
+        }
         let mut files = Vec::new();
         for path in &self.files {
             if path.is_dir() {
@@ -98,13 +124,21 @@ impl Test {
         }
         if tests == 0 {
             let hint = match reports {
+                _ if self.replay.is_some() => {
+                    "no execution could be replayed: try an earlier --since"
+                }
                 [] => "in folders, the names of test files must end in .test.yaml",
                 _ => "--name takes a part of the name of a test",
             };
             return Err(Failure::failed("NO_TESTS", "no test was found").hint(hint));
         }
         if !output.is_json() {
-            output.line(format!("{tests} test{plural} passed"))?;
+            output.line(
+                match reports.iter().map(|one| one.skipped.len()).sum::<usize>() {
+                    0 => format!("{tests} test{plural} passed"),
+                    skipped => format!("{tests} test{plural} passed, {skipped} skipped"),
+                },
+            )?;
         }
         Ok(())
     }
