@@ -36,8 +36,8 @@ pub(crate) struct Seen {
     /// How many steps of a node run now.
     at_once: BTreeMap<NodeKey, u32>,
     at_once_max: BTreeMap<NodeKey, u32>,
-    /// The request of each `http` step. All its attempts send the same one.
-    pub requests: BTreeMap<StepId, Value>,
+    /// The request of each `http` step: all its attempts send the same one. Also the calls of `subflow` steps, by their items.
+    pub sent: BTreeMap<(StepId, u32), Value>,
 }
 
 impl Seen {
@@ -162,14 +162,16 @@ impl Seen {
         // The steps that the leader runs itself end in the batch in which they begin.
         let has_begun = steps.iter().any(|step| step.row.attempt > 0);
         let at_once = self.at_once_max.get(&node).copied().unwrap_or_default();
-        let sent = steps.iter().filter_map(|step| self.requests.get(&step.id));
+        let sent = steps
+            .iter()
+            .flat_map(|step| self.sent.range((step.id, 0)..=(step.id, u32::MAX)));
         let mut facts = json!({
             "runs": steps.len(),
             "attempts": steps.iter().map(|step| step.row.attempt).sum::<u32>(),
             "atOnce": at_once.max(has_begun.into()),
             "received": received,
             "returned": returned,
-            "sent": sent.collect::<Vec<_>>(),
+            "sent": sent.map(|(_, one)| one).collect::<Vec<_>>(),
         });
         if let Some(error) = error {
             facts["error"] = error.code.as_str().into();
@@ -192,7 +194,9 @@ impl Seen {
             }
             (line, has_failed)
         };
-        self.steps.iter().map(line).collect()
+        // The other flows are stand-ins.
+        let is_real = |step: &&SeenStep| step.node.flow < flows.all.len();
+        self.steps.iter().filter(is_real).map(line).collect()
     }
 }
 

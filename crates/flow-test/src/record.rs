@@ -192,14 +192,14 @@ impl Parts {
     /// Adds the results of a node that reaches the outside, and what it has sent there.
     fn add(&mut self, flows: &Flows, key: NodeKey, steps: &[&Step]) {
         let node = flows.node(key);
-        if node.runs_on_leader() {
+        if node.runs_on_leader() && node.subflow.is_none() {
             return;
         }
         let is_http = node.builtin == Some(Builtin::Http);
-        let result = if is_http {
-            steps::answer
-        } else {
-            steps::result
+        let result = match node.builtin {
+            Some(Builtin::Http) => steps::answer,
+            Some(Builtin::Subflow) => steps::call,
+            _ => steps::result,
         };
         if let Some(entry) = self.entry(node, steps, result) {
             self.nodes.insert(node.id.to_string(), entry);
@@ -230,12 +230,25 @@ impl Parts {
         result: fn(&PlanNode, &Step) -> Result<Option<Value>, String>,
     ) -> Option<Value> {
         let mut steps = steps.to_vec();
+        let call = node.subflow.as_ref();
+        let maps_data = call.is_some_and(|call| call.data.is_some() || call.each.is_some());
         // An error is for all further attempts, so it must not stand before the success of a step with the same data.
-        steps.sort_by_key(|step| steps::has_failed(step));
+        steps.sort_by_key(|step| !maps_data && steps::has_failed(step));
         let mut results = Vec::new();
         for step in &steps {
             match result(node, step) {
                 Ok(Some(result)) if steps.len() == 1 => return Some(result),
+                // `when` would describe the data of the call, and the server does not return that.
+                Ok(Some(mut result)) if maps_data => {
+                    if node
+                        .subflow
+                        .as_ref()
+                        .is_some_and(|call| call.each.is_some())
+                    {
+                        result["times"] = "always".into();
+                    }
+                    results.push(result);
+                }
                 Ok(Some(mut result)) => {
                     result["when"] = input(node, step);
                     if steps::has_failed(step) {

@@ -1,6 +1,7 @@
 //! Runs one test: starts the execution, answers for the outside, and lets the virtual time pass until all has ended.
 
 mod api;
+mod calls;
 pub(crate) mod engine;
 mod script;
 pub(crate) mod setup;
@@ -18,7 +19,7 @@ use tidemill_core::command::{
 };
 use tidemill_flow::{Builtin, joined_message};
 use tidemill_http::Stage;
-use tidemill_rows::table::ExecutionTrigger;
+use tidemill_rows::table::{CallMessage, ExecutionTrigger};
 use tidemill_types::{
     Scope, TaskId, TenantId, Timestamp,
     duration::FlowDuration,
@@ -33,7 +34,7 @@ use self::{
 use crate::{
     Difference, Report, Test,
     facts::{Seen, data},
-    flows::Flows,
+    flows::{Flows, NodeKey},
     suite::{ApiResult, Content},
 };
 
@@ -51,6 +52,8 @@ pub(crate) async fn run(flows: &Flows, test: &Test, time_max: Duration) -> Repor
                 engine,
                 script: Script::new(flows, test),
                 seen: Seen::default(),
+                calls: VecDeque::new(),
+                stand_ins: Vec::new(),
                 grants: VecDeque::new(),
                 results: BTreeMap::new(),
                 attempts: 0,
@@ -71,6 +74,10 @@ struct Run<'a> {
     engine: Engine,
     script: Script<'a>,
     seen: Seen,
+    /// The messages about calls that the partition has sent to itself.
+    calls: VecDeque<Box<CallMessage>>,
+    /// For each stand-in, the `subflow` node that calls it.
+    stand_ins: Vec<NodeKey>,
     /// The tasks that have not begun yet.
     grants: VecDeque<Box<TaskGrant>>,
     /// The results that are on their way, by the time of their arrival and the number of their attempt in this test.
@@ -118,7 +125,9 @@ impl Run<'_> {
         self.check_bounds()?;
         let now = self.engine.now;
         let due = self.engine.next_due()?;
-        if let Some(grant) = self.grants.pop_front() {
+        if let Some(message) = self.calls.pop_front() {
+            self.deliver(message)?;
+        } else if let Some(grant) = self.grants.pop_front() {
             self.begin(&grant).await?;
         } else if due.is_some_and(|due| due <= now) {
             self.engine.tick()?;
@@ -138,6 +147,7 @@ impl Run<'_> {
         let mut changes = Vec::new();
         for effect in std::mem::take(&mut self.engine.effects) {
             match effect {
+                PartitionEffect::Call(message) => self.calls.push_back(message),
                 PartitionEffect::Grant(grant) => self.grants.push_back(grant),
                 PartitionEffect::Changed {
                     execution, steps, ..
@@ -168,7 +178,7 @@ impl Run<'_> {
 
     /// Begins an attempt, and sends its result on its way.
     async fn begin(&mut self, grant: &TaskGrant) -> Result<(), Difference> {
-        let node = self.seen.node_of(grant.task.step)?;
+        let node = self.node_with_results(self.seen.node_of(grant.task.step)?);
         let input = input_data(grant);
         let next = self.script.next(node, &input);
         let now = self.engine.now;
@@ -189,7 +199,7 @@ impl Run<'_> {
                     if next.is_none() {
                         return Err(self.script.lacks(node, &brief(sent)));
                     }
-                    self.seen.requests.insert(grant.task.step, sent);
+                    self.seen.sent.insert((grant.task.step, 0), sent);
                 }
                 (attempted.outcome, attempted.stored, after_ms)
             }

@@ -65,8 +65,13 @@ fn of_execution(reader: &mut Reader, expect: &Object<'_>) -> Pattern {
 
 fn of_node(reader: &mut Reader, object: &Object<'_>, node: &PlanNode) -> Pattern {
     reader.reject_unknown_keys(object, NODE_KEYS, &[]);
-    if object.get("sent").is_some() && node.builtin != Some(Builtin::Http) {
-        let message = "only `http` nodes send requests: `received` has the message of this node";
+    let sent_keys: &[&str] = match node.builtin {
+        Some(Builtin::Subflow) => &["data"],
+        _ => REQUEST_KEYS,
+    };
+    if object.get("sent").is_some() && !node.builtin.is_some_and(Builtin::calls_others) {
+        let message =
+            "only `http` and `subflow` nodes have it: `received` has the message of this node";
         reader.error(object.at("sent"), code::INVALID_VALUE, message);
     }
     members([
@@ -76,7 +81,7 @@ fn of_node(reader: &mut Reader, object: &Object<'_>, node: &PlanNode) -> Pattern
         ("error", reader.string(object, "error").map(is)),
         ("received", list(reader, object, "received", MESSAGE_KEYS)),
         ("returned", list(reader, object, "returned", MESSAGE_KEYS)),
-        ("sent", list(reader, object, "sent", REQUEST_KEYS)),
+        ("sent", list(reader, object, "sent", sent_keys)),
     ])
 }
 

@@ -23,7 +23,7 @@ const FAILURES: &[(&str, Stage)] = &[("notConnected", Stage::Connect), ("noAnswe
 /// Reads one result for all attempts of a node, or a list of results.
 pub(super) fn entry(reader: &mut Reader, value: &Value, pointer: String, node: &PlanNode) -> Entry {
     let mut results = Vec::new();
-    if node.runs_on_leader() {
+    if node.runs_on_leader() && node.subflow.is_none() {
         let message = format!(
             "`{}` is built in and really runs, so it takes no result; to check it, name it in `expect`",
             node.component

@@ -53,6 +53,27 @@ pub(super) fn result(_: &PlanNode, step: &Step) -> Result<Option<Value>, String>
     }))
 }
 
+/// Returns the result of the flow that a `subflow` step has called.
+pub(super) fn call(node: &PlanNode, step: &Step) -> Result<Option<Value>, String> {
+    let call = node.subflow.as_deref().ok_or("it calls no flow")?;
+    if let Some(error) = failure(step) {
+        let cause = &data(&error.details)["cause"]["code"];
+        return match error.code.as_str() {
+            "SUBFLOW_FAILED" if cause.is_string() => Ok(Some(json!({ "error": cause }))),
+            _ => Err(not_stored(error)),
+        };
+    }
+    let has_failures = step.calls.as_ref().is_some_and(|calls| calls.failed > 0);
+    if call.output.is_some() || has_failures {
+        return Err("the results of its calls are only in the called executions".to_owned());
+    }
+    if call.each.is_some() || !call.waits {
+        // The step does not use them.
+        return Ok(Some(json!({ "data": null })));
+    }
+    result(node, step)
+}
+
 /// Returns the answer to the last request of an `http` step. `None` if it has failed before it had a request.
 pub(super) fn answer(node: &PlanNode, step: &Step) -> Result<Option<Value>, String> {
     let error = failure(step);

@@ -75,7 +75,7 @@ impl<'a> Script<'a> {
         differences
     }
 
-    fn place(&self, node: NodeKey) -> String {
+    pub fn place(&self, node: NodeKey) -> String {
         format!("nodes.{}", self.flows.name(self.test.flow, node))
     }
 }

@@ -15,13 +15,17 @@ use tidemill_types::{
 use super::engine::{Engine, HOME};
 use crate::{Difference, flows::Flows};
 
+/// The id and the component of the only node of a flow that stands in for a called one.
+pub(super) const STAND_IN: &str = "test";
+
 pub(super) fn prepare(engine: &mut Engine, flows: &Flows) -> Result<(), Difference> {
     for (index, flow) in flows.all.iter().enumerate() {
         arm(engine, index, &for_test(flow.document.clone()))?;
     }
     let nodes = flows.keys().map(|key| flows.node(key));
     let of_workers = nodes.filter(|node| node.builtin.is_none());
-    let components = of_workers.map(|node| node.component.clone()).collect();
+    let components = of_workers.map(|node| node.component.clone());
+    let components = components.chain([STAND_IN.into()]).collect();
     engine.send(session(0, TenantId::DEFAULT, "", components))?;
     let http = BTreeSet::from([Builtin::Http.component().into()]);
     engine.send(session(1, TenantId::ALL, environment::ALL, http))?;
@@ -54,7 +58,11 @@ fn for_test(mut document: FlowDocument) -> FlowDocument {
     document
 }
 
-fn arm(engine: &mut Engine, index: usize, document: &FlowDocument) -> Result<(), Difference> {
+pub(super) fn arm(
+    engine: &mut Engine,
+    index: usize,
+    document: &FlowDocument,
+) -> Result<(), Difference> {
     let name = document.name.clone().unwrap_or_default();
     let reply = engine.ask(PartitionCommand::Arm(ArmFlow {
         flow: flow_id(index),

@@ -81,6 +81,22 @@ async fn results_follow_their_data_whatever_order_the_server_had() {
     );
 }
 
+#[tokio::test]
+async fn results_of_calls_are_recorded_unless_the_node_has_mapped_them() {
+    let mut execution = stored(
+        ExecutionState::Succeeded,
+        vec![step("a", &json!({}), &[json!(5)])],
+    );
+    execution.output = vec![message(&json!(5))];
+    let flow = chain(&["componentId: subflow, function: run, fields: {flow: g}"]);
+    let recording = recorder(&flow).record(&execution).expect("a test");
+    let report = recorder(&flow).replay(&recording, TIME_MAX).await;
+    assert_eq!(report.expect("a test").differences, []);
+
+    let mapped = recorder(&flow.replace("flow: g", "flow: g, output: 5"));
+    assert_eq!(mapped.record(&execution).expect("a test").gaps.len(), 1);
+}
+
 #[test]
 fn recording_says_what_the_server_has_not_stored() {
     let empty = json!({});
