@@ -20,6 +20,7 @@ mod complete;
 mod delete;
 mod disk_use;
 mod ending;
+mod error_edges;
 mod execution;
 mod failure;
 mod forget;
@@ -45,7 +46,7 @@ mod transform;
 mod trial;
 mod work;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use tidemill_rows::{
     EncodedBatch, Epoch,
@@ -69,6 +70,7 @@ use self::{
     budget::Unwritten,
     calls::Outbox,
     disk_use::{FlowSizes, owner_of},
+    error_edges::FailedStep,
     execution::{Execution, Executions},
     forget::Removal,
     node_state::FlowNodesWithoutState,
@@ -186,6 +188,8 @@ pub struct Partition {
     jumps: Jumps,
     /// The key of the next timer to correct, after the partition's time was set back.
     correct_from: Option<Vec<u8>>,
+    /// Steps that have just failed for good, and have not followed their error edges yet.
+    failed: VecDeque<FailedStep>,
     /// Scheduled executions that have ended during the current command, with their flows.
     ended_scheduled: Vec<(ExecutionId, FlowId)>,
     /// Deleted flows whose executions or other rows are being removed.
@@ -235,6 +239,7 @@ impl Decider for Partition {
             schedules_waited: BTreeMap::new(),
             jumps: Jumps::default(),
             correct_from: None,
+            failed: VecDeque::new(),
             ended_scheduled: Vec::new(),
             removals: BTreeMap::new(),
             messages_kept: MessagesKept::default(),
@@ -273,6 +278,7 @@ impl Decider for Partition {
         if is_last || matches!(reply, Err(DecideError::Damaged(_))) {
             return reply;
         }
+        self.follow_error_edges(rows)?;
         self.free_leases(rows)?;
         if had_steps {
             // All waiting steps would fill the batch, and each command would need a batch of its own. `tick` runs the rest.
@@ -405,6 +411,7 @@ impl Decider for Partition {
     }
 
     fn take_batch(&mut self, epoch: Epoch, seq: u64) -> Result<EncodedBatch, Damage> {
+        debug_assert!(self.failed.is_empty(), "a failed step has not ended");
         self.flush();
         Ok(self.writes.take(epoch, seq))
     }

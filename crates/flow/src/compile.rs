@@ -168,7 +168,14 @@ fn compile_node(node: &FlowNode) -> PlanNode {
             .then(|| Box::new(crate::Subflow::read(node).0)),
         is_detached: builtin == Some(Builtin::Http)
             && node.fields.get("wait") == Some(&Value::Bool(false)),
+        returns_items: returns_items(node),
     }
+}
+
+/// Returns whether a node is a `transform` with `items: true`. Any other value is a field for its expression.
+pub(super) fn returns_items(node: &FlowNode) -> bool {
+    node.component_id == Builtin::Transform.component()
+        && node.fields.get("items") == Some(&Value::Bool(true))
 }
 
 fn expression_of(node: &FlowNode) -> Option<Expression> {

@@ -26,6 +26,9 @@ pub fn newest_part(doc: &FlowDocument) -> Option<NewPart> {
         return calls("/trigger/webhook".to_owned());
     }
     for (at, node) in doc.graph.nodes.iter().enumerate() {
+        if crate::compile::returns_items(node) {
+            return calls(format!("/graph/nodes/{at}/fields/items"));
+        }
         if node.component_id == Builtin::Subflow.component() {
             return calls(format!("/graph/nodes/{at}/componentId"));
         }

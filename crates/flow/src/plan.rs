@@ -121,6 +121,8 @@ pub struct PlanNode {
     pub subflow: Option<Box<crate::Subflow>>,
     /// Whether the message continues before the step has run: an `http` node with `wait: false`.
     pub is_detached: bool,
+    /// Whether each item of the result becomes a message: a `transform` node with `items: true`.
+    pub returns_items: bool,
 }
 
 impl PlanNode {

@@ -27,6 +27,15 @@ impl Partition {
         if self.is_set_aside(culprit) {
             return Ok(());
         }
+        self.work_on_always(culprit, work)
+    }
+
+    /// Like [`work_on`](Self::work_on), for the rest of a decision that has already begun.
+    pub(super) fn work_on_always(
+        &mut self,
+        culprit: Culprit,
+        work: impl FnOnce(&mut Self) -> Result<(), Damage>,
+    ) -> Result<(), Damage> {
         let outer = self.aside.works_on.replace(culprit);
         work(self)?;
         self.aside.works_on = outer;

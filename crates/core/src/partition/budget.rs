@@ -69,6 +69,10 @@ impl Unwritten {
 impl Partition {
     /// Returns true if the current batch accepts another item.
     pub(super) fn has_room(&self) -> bool {
+        // Nobody knows yet how large the message on the step's error edges is.
+        if !self.failed.is_empty() {
+            return false;
+        }
         if self.one_item {
             return self.fuel_spent == 0 && !self.has_batch();
         }

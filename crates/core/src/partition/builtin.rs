@@ -20,7 +20,7 @@ use super::{
     respond::respond,
     routing::{parse, provide},
     steps::error,
-    transform::evaluate,
+    transform::{evaluate, items},
 };
 use crate::{
     Culprit,
@@ -46,6 +46,8 @@ enum BuiltinResult {
     Input,
     /// The step returns a new message.
     Message(Message),
+    /// The step returns a new message for each item of a list.
+    Items(Vec<Message>),
     /// The step returns no message, so the path ends.
     NoMessage,
     /// The step waits until this time.
@@ -90,6 +92,7 @@ impl Partition {
         let spent_before = self.fuel_spent;
         let culprit = Culprit::Execution(id.execution);
         self.work_on(culprit, |partition| partition.run_builtin(id, rows))?;
+        self.follow_error_edges(rows)?;
         self.builtins.charge(flow, self.fuel_spent - spent_before);
         Ok(true)
     }
@@ -152,6 +155,7 @@ impl Partition {
         match result {
             Ok(BuiltinResult::Input) => self.pass_on(id, input),
             Ok(BuiltinResult::Message(message)) => self.succeed_with_new(id, message),
+            Ok(BuiltinResult::Items(messages)) => self.succeed_with_all(id, messages),
             Ok(BuiltinResult::NoMessage) => self.succeed_with(id, Vec::new(), None, SYSTEM),
             Ok(BuiltinResult::Reply(reply)) => {
                 self.keep_reply(id.execution, reply);
@@ -187,9 +191,19 @@ impl Partition {
 
     /// Ends a step successfully with a new message. Fails the step if the message is too large.
     fn succeed_with_new(&mut self, id: StepId, message: Message) {
+        self.succeed_with_all(id, [message]);
+    }
+
+    /// Ends a step successfully with new messages. Fails the step if one of them is too large.
+    fn succeed_with_all(&mut self, id: StepId, messages: impl IntoIterator<Item = Message>) {
         let limit = self.config.message_bytes_max;
-        match message.excess(limit) {
-            None => self.succeed_with(id, vec![(message, Targets::All)], None, SYSTEM),
+        let messages = messages.into_iter().map(|message| (message, Targets::All));
+        let messages: Vec<_> = messages.collect();
+        match messages
+            .iter()
+            .find_map(|(message, _)| message.excess(limit))
+        {
+            None => self.succeed_with(id, messages, None, SYSTEM),
             Some(excess) => {
                 let reason = format!("the step returned a message with {excess}");
                 self.fail_builtin(id, error("MESSAGE_TOO_LARGE", reason, true));
@@ -253,7 +267,7 @@ impl Partition {
     }
 
     /// After `join: all`, returns a new message whose data is a list with the data of all messages.
-    fn read_input(
+    pub(super) fn read_input(
         &mut self,
         id: StepId,
         rows: &dyn Rows,
@@ -306,6 +320,9 @@ fn transform(
         return Err(error("NO_EXPRESSION", "fields.expression is missing", true));
     };
     match evaluate(expression, message, &node.fields, now, fuel)? {
+        Selection::Value(value) if node.returns_items => {
+            items(value, message, fuel).map(BuiltinResult::Items)
+        }
         Selection::Value(value) => {
             let data = Bytes::from(value.to_string());
             *fuel += fuel_of_bytes(data.len());

@@ -1,11 +1,10 @@
-//! Handles failed attempts: retries with backoff, error edges and dead steps.
+//! Handles failed attempts: retries with backoff, and dead steps.
 
-use serde_json::json;
 use sha2::{Digest, Sha256};
-use tidemill_flow::{On, RetryPolicy};
+use tidemill_flow::RetryPolicy;
 use tidemill_rows::{
     journal::{NewRecord, kind},
-    table::{AttemptRow, ErrorRow, Message, StepRow, StepState, Timer, TimerKind},
+    table::{AttemptRow, ErrorRow, StepRow, StepState, Timer, TimerKind},
 };
 use tidemill_types::{
     ExecutionId, StepId, Timestamp,
@@ -15,14 +14,17 @@ use tidemill_types::{
     },
 };
 
-use super::{Partition, SYSTEM, cut};
+use super::{Partition, SYSTEM, cut, error_edges::FailedStep};
 use crate::{
     Owner,
-    command::{FlowFailure, PartitionEffect, Targets},
+    command::{FlowFailure, PartitionEffect},
 };
 
 impl Partition {
     /// Handles a failed attempt. The caller has already removed the step's lease.
+    ///
+    /// A step that fails for good and has error edges stays live until the caller has returned, and
+    /// [`follow_error_edges`](Self::follow_error_edges) runs.
     pub(super) fn fail(&mut self, id: StepId, error: ErrorRow, actor: &str) {
         if self.cancel_if_ending(id) {
             return;
@@ -72,62 +74,12 @@ impl Partition {
             step.failures = failures;
             step.completed_attempt = completed_attempt;
         });
-        self.fail_for_good(id, error, actor);
-        self.settle(id.execution);
-    }
-
-    /// Ends a step that gets no further attempt. The error follows the matching error edges.
-    /// If there are none, the step is dead.
-    fn fail_for_good(&mut self, id: StepId, error: ErrorRow, actor: &str) {
-        let now = self.writes.now();
-        let (execution, step) = self.executions.step(id);
-        let has_error_edge = execution
-            .node(step.node)
-            .outgoing
-            .iter()
-            .any(|edge| execution.plan.edges[edge.index()].on == On::Error);
-        if !has_error_edge {
-            return self.mark_dead_by(id, error, actor);
-        }
-        let message = error_message(&error, &execution.node(step.node).id, id.step);
-        let messages = [(message, Targets::All)];
-        match self.find_routes(id, On::Error, &messages) {
-            // If the condition of an error edge fails too, report both errors.
-            Err(second) => {
-                let both = ErrorRow {
-                    message: cut(
-                        format!(
-                            "{}; its error edge failed too: {}",
-                            error.message, second.message
-                        ),
-                        ERROR_MESSAGE_BYTES_MAX,
-                    ),
-                    ..error
-                };
-                self.mark_dead_by(id, both, actor);
-            }
-            Ok(routes) if routes.iter().all(Vec::is_empty) => self.mark_dead_by(id, error, actor),
-            Ok(routes) => {
-                let [(message, _)] = messages;
-                let first = self.add_message(id.execution, message);
-                let code = error.code.clone();
-                self.change_step(id, |step| {
-                    step.state = StepState::Failed;
-                    step.ended_at = Some(now);
-                    step.due_at = None;
-                    step.error = Some(error);
-                    step.first_output = first;
-                    step.outputs = 1;
-                });
-                self.record_step(
-                    id,
-                    NewRecord {
-                        detail: &code,
-                        ..NewRecord::of(kind::STEP_FAILED, actor)
-                    },
-                );
-                self.deliver(id, first, &routes);
-            }
+        if self.has_error_edge(id) {
+            let actor = actor.to_owned();
+            self.failed.push_back(FailedStep { id, error, actor });
+        } else {
+            self.mark_dead_by(id, error, actor);
+            self.settle(id.execution);
         }
     }
 
@@ -136,7 +88,7 @@ impl Partition {
         self.mark_dead_by(id, error, SYSTEM);
     }
 
-    fn mark_dead_by(&mut self, id: StepId, error: ErrorRow, actor: &str) {
+    pub(super) fn mark_dead_by(&mut self, id: StepId, error: ErrorRow, actor: &str) {
         self.count_failure(id.execution, FlowFailure::Step);
         let now = self.writes.now();
         let code = error.code.clone();
@@ -210,21 +162,6 @@ fn bounded(error: ErrorRow) -> ErrorRow {
             bytes::Bytes::new()
         },
         fatal: error.fatal,
-    }
-}
-
-/// Creates the message that follows an error edge. Its data describes the error.
-fn error_message(error: &ErrorRow, node: &str, step: u32) -> Message {
-    let details: serde_json::Value =
-        serde_json::from_slice(&error.details).unwrap_or(serde_json::Value::Null);
-    let data = json!({
-        "error": { "code": error.code, "message": error.message, "details": details },
-        "node": node,
-        "step": step,
-    });
-    Message {
-        data: data.to_string().into(),
-        ..Message::default()
     }
 }
 

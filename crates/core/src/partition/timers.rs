@@ -296,6 +296,7 @@ impl Partition {
             self.work_on(culprit_of(timer), |partition| {
                 partition.fire_due(timer, rows)
             })?;
+            self.follow_error_edges(rows)?;
         }
         Ok(())
     }

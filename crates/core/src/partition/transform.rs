@@ -1,12 +1,17 @@
 //! Evaluates the expressions of `transform` steps.
 
+use bytes::Bytes;
 use serde_json::Value;
 use tidemill_expression::{Expression, Selection, lost_integer};
 use tidemill_flow::{MessageVariables, mapping_limits};
 use tidemill_rows::table::{ErrorRow, Message};
-use tidemill_types::{Timestamp, limits::TRANSFORM_FUEL_MAX};
+use tidemill_types::{
+    Timestamp,
+    limits::{COMPLETION_BYTES_MAX, STEP_FAN_OUT_MAX, TRANSFORM_FUEL_MAX},
+};
 
 use super::{
+    budget::fuel_of_bytes,
     routing::{parse, provide},
     steps::error,
 };
@@ -67,6 +72,49 @@ pub(super) fn evaluate(
     expression
         .select(&data, &bindings, &limits, fuel)
         .map_err(|reason| error("EXPRESSION_FAILED", reason.to_string(), true))
+}
+
+/// Returns a message for each item of a result. A single value is one item, because JSONata returns a computed list of one
+/// item without its brackets. The messages have the headers and the metadata of `input`, but not its attachments: each
+/// message would store them again.
+pub(super) fn items(
+    result: Value,
+    input: &Message,
+    fuel: &mut u64,
+) -> Result<Vec<Message>, ErrorRow> {
+    let items = match result {
+        Value::Null => Vec::new(),
+        Value::Array(items) => items,
+        item => vec![item],
+    };
+    let count = items.len();
+    if count > STEP_FAN_OUT_MAX {
+        let reason = format!(
+            "the expression returned {count} items, at most {STEP_FAN_OUT_MAX} are allowed; return fewer, or lists of several items"
+        );
+        return Err(error("FAN_OUT_LIMIT", reason, true));
+    }
+    let mut messages = Vec::with_capacity(count);
+    let mut bytes = 0;
+    for item in items {
+        let message = Message {
+            data: Bytes::from(item.to_string()),
+            headers: input.headers.clone(),
+            metadata: input.metadata.clone(),
+            ..Message::default()
+        };
+        let size = message.payload_len();
+        *fuel += fuel_of_bytes(size);
+        bytes += size;
+        if bytes > COMPLETION_BYTES_MAX {
+            let reason = format!(
+                "the messages of the {count} items, each with the headers and the metadata, have more than {COMPLETION_BYTES_MAX} bytes in total, which is the limit; return fewer or smaller items"
+            );
+            return Err(error("MESSAGE_TOO_LARGE", reason, true));
+        }
+        messages.push(message);
+    }
+    Ok(messages)
 }
 
 #[cfg(test)]

@@ -33,7 +33,10 @@ impl Checker {
         }
         let fields = child(pointer, "fields");
         match builtin {
-            Builtin::Transform => self.check_transform(&child(&fields, "expression"), node),
+            Builtin::Transform => {
+                self.check_transform(&child(&fields, "expression"), node);
+                self.check_items(&child(&fields, "items"), node);
+            }
             Builtin::Wait => self.check_wait(&fields, node),
             Builtin::Log => self.check_log(&fields, node),
             Builtin::Respond => self.check_respond(&fields, node),
@@ -60,6 +63,18 @@ impl Checker {
                 code::WRONG_TYPE,
                 "must be a string that holds JSONata",
             ),
+        }
+    }
+
+    /// Warns about `items` that have no effect. It is no error, because a `transform` may have any fields.
+    fn check_items(&mut self, pointer: &str, node: &FlowNode) {
+        let expression = node.fields.get("expression").and_then(Value::as_str);
+        let is_read = expression.is_some_and(|text| text.contains("$fields"));
+        let items = node.fields.get("items");
+        if !is_read && !matches!(items, None | Some(Value::Null | Value::Bool(_))) {
+            let message =
+                "has no effect: write `items: true`, and let `expression` return the list";
+            self.warning(pointer, code::WRONG_TYPE, message);
         }
     }
 

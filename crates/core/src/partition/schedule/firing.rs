@@ -207,6 +207,8 @@ impl Partition {
     /// Starts the occurrences that waited for a scheduled execution which has now ended. This ignores the limits of the
     /// batch: `ended_scheduled` is not stored, so a new leader could not start the remaining ones.
     pub(in crate::partition) fn start_queued(&mut self, rows: &dyn Rows) -> Result<(), Damage> {
+        // A step that finds no matching error edge may end its execution.
+        self.follow_error_edges(rows)?;
         while let Some((execution, flow)) = self.ended_scheduled.pop() {
             self.work_on(Culprit::Flow(flow), |partition| {
                 partition.after_scheduled(execution, flow, rows)

@@ -329,6 +329,7 @@ impl Partition {
                     self.work_on(culprit, |partition| {
                         partition.fail_absent(&overdue, name, limit_ms, rows)
                     })?;
+                    self.follow_error_edges(rows)?;
                 }
             }
         }

@@ -421,6 +421,7 @@ impl Partition {
             self.work_on(culprit, |partition| {
                 partition.expire_lease(id, &row, session, rows)
             })?;
+            self.follow_error_edges(rows)?;
         }
         Ok(())
     }

@@ -207,6 +207,7 @@ impl Partition {
             self.work_on(Culprit::Execution(task.step.execution), |partition| {
                 partition.free_lease(task, &lease, may_have_run, rows)
             })?;
+            self.follow_error_edges(rows)?;
         }
         Ok(())
     }

@@ -1,0 +1,130 @@
+//! Tests of the data that follows an error edge.
+
+use super::*;
+
+const FLOW: &str = "name: e
+graph:
+  nodes:
+    - {id: a, componentId: w, function: f}
+    - {id: b, componentId: w, function: f, retry: {maxAttempts: 1}, timeout: 5s}
+    - {id: bad, componentId: w, function: f}
+  edges: [{source: a, target: b}, {source: b, target: bad, on: error}]
+";
+
+/// Starts the flow, and lets `a` return messages with this data.
+fn send_to_b(bench: &mut Bench, flow: FlowId, data: &[&str]) {
+    bench.start(flow, json!(0));
+    let messages = data.iter().map(|data| {
+        let mut output = output(json!(0));
+        output.message.data = Bytes::from((*data).to_owned());
+        output
+    });
+    let outcome = Outcome::Success {
+        messages: messages.collect(),
+        node_state: None,
+    };
+    let a = bench.take();
+    assert_eq!(bench.complete(a.task, outcome), CompletionStatus::Accepted);
+}
+
+/// Returns the message on the error edge after `b` has failed on messages with this data.
+fn after_failure(bench: &mut Bench, flow: FlowId, data: &[&str]) -> Message {
+    send_to_b(bench, flow, data);
+    let b = bench.take();
+    bench.fail(b.task, true);
+    let bad = bench.take();
+    bench.succeed(bad.task, &[]);
+    bad.inputs[0].0.clone()
+}
+
+#[test]
+fn error_edge_gets_the_input_unchanged_or_the_reason_why_not() {
+    let mut bench = Bench::with_worker(1);
+    let flow = bench.arm(FLOW);
+    let exact = r#"{"id":123456789012345678901234567890}"#;
+    let sent = after_failure(&mut bench, flow, &[exact]);
+    assert!(
+        sent.data
+            .ends_with(format!(r#""data":{exact}}}"#).as_bytes())
+    );
+    let empty = value(&after_failure(&mut bench, flow, &[""]));
+    assert_eq!(empty.get("data"), Some(&Value::Null));
+    let deepest = "[".repeat(127) + &"]".repeat(127);
+    assert!(serde_json::from_str::<Value>(&deepest).is_ok());
+    for data in ["{", r#"1,"error":2"#, "1,2", &deepest] {
+        let sent = value(&after_failure(&mut bench, flow, &[data]));
+        assert_eq!(sent["error"]["code"], "BROKEN");
+        assert_eq!(
+            (sent.get("data"), &sent["dataOmitted"]),
+            (None, &json!("not_json"))
+        );
+    }
+}
+
+#[test]
+fn message_on_an_error_edge_stays_within_the_limit() {
+    const LIMIT: usize = 1_000;
+    let mut bench = Bench::with_config(PartitionConfig {
+        message_bytes_max: LIMIT,
+        ..PartitionConfig::default()
+    });
+    bench.worker(1, 1);
+    let flow = bench.arm(FLOW);
+    let text = |chars: usize| json!("x".repeat(chars)).to_string();
+    let room = LIMIT - after_failure(&mut bench, flow, &[&text(0)]).data.len();
+    assert_eq!(
+        after_failure(&mut bench, flow, &[&text(room)]).data.len(),
+        LIMIT
+    );
+    let sent = value(&after_failure(&mut bench, flow, &[&text(room + 1)]));
+    assert_eq!(
+        (sent.get("data"), &sent["dataOmitted"]),
+        (None, &json!("too_large"))
+    );
+}
+
+#[test]
+fn error_edge_of_a_join_gets_the_list_and_conditions_see_it() {
+    let mut bench = Bench::with_worker(1);
+    let flow = FLOW.replace("timeout: 5s", "join: all").replace(
+        "on: error",
+        "on: error, config: {condition: '$sum(data) = 3'}",
+    );
+    let flow = bench.arm(&flow);
+    let sent = value(&after_failure(&mut bench, flow, &["1", "2"]));
+    assert_eq!(sent["data"], json!([1, 2]));
+}
+
+#[test]
+fn new_leader_reads_the_inputs_of_many_failed_steps_in_bounded_batches() {
+    const STEPS: usize = 20;
+    const BYTES: usize = 10_000;
+    let mut config = PartitionConfig::default();
+    config.batch.bytes = 2 * BYTES;
+    let mut bench = Bench::with_config(config);
+    bench.worker(1, 100);
+    let flow = bench.arm(FLOW);
+    let data = json!("x".repeat(BYTES));
+    send_to_b(&mut bench, flow, &[data.to_string().as_str(); STEPS]);
+    assert_eq!(std::mem::take(&mut bench.grants).len(), STEPS);
+    bench.fail_over();
+    bench.advance(0);
+    bench.batch_bytes_max = 0;
+    for _ in 0..STEPS {
+        bench.advance(5_000);
+    }
+    assert!(
+        bench.batch_bytes_max < 4 * BYTES,
+        "{}",
+        bench.batch_bytes_max
+    );
+    bench.worker(2, 100);
+    assert_eq!(bench.grants.len(), STEPS);
+    for grant in &bench.grants {
+        let sent = value(&grant.inputs[0].0);
+        assert_eq!(
+            (&sent["error"]["code"], &sent["data"]),
+            (&json!("TIMEOUT"), &data)
+        );
+    }
+}
