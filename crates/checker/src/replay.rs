@@ -57,6 +57,8 @@ pub struct ReplayedExecution {
     pub retired: bool,
     /// Whether its steps are being cancelled, which can take several records.
     ending: bool,
+    /// Whether it waits for its turn.
+    queued: bool,
 }
 
 impl ReplayedExecution {
@@ -135,6 +137,7 @@ impl Replay {
                 steps: Vec::new(),
                 retired: false,
                 ending: false,
+                queued: false,
             };
             return match self.executions.insert(id, fresh) {
                 None => Ok(()),
@@ -190,6 +193,21 @@ impl ReplayedExecution {
                 self.ending = true;
                 return Ok(());
             }
+            "execution.queued" | "execution.dequeued" => {
+                let queued = record.kind == "execution.queued";
+                if was != "running" || live > 0 || self.queued == queued {
+                    let waited = if self.queued {
+                        "waited"
+                    } else {
+                        "did not wait"
+                    };
+                    return Err(format!(
+                        "the execution was {was} with {live} live steps, and {waited} for its turn"
+                    ));
+                }
+                self.queued = queued;
+                return Ok(());
+            }
             "execution.redriven" => {
                 if was != "failed" {
                     return Err(format!("the execution was {was}"));
@@ -214,6 +232,9 @@ impl ReplayedExecution {
         if was != "running" || live > 0 {
             return Err(format!("the execution was {was} with {live} live steps"));
         }
+        if std::mem::take(&mut self.queued) && state != "cancelled" {
+            return Err("the execution waited for its turn".to_owned());
+        }
         let dead = self.dead();
         if (state == "succeeded" && dead > 0) || (state == "failed" && dead == 0) {
             return Err(format!("the execution has {dead} dead steps"));
@@ -231,6 +252,9 @@ impl ReplayedExecution {
         }
         if self.ending && kind != "step.cancelled" {
             return Err("the execution was already ending".to_owned());
+        }
+        if self.queued {
+            return Err("the execution waited for its turn".to_owned());
         }
         if kind == "step.scheduled" {
             if number != self.steps.len() {

@@ -17,6 +17,7 @@ mod builtin;
 mod calls;
 mod cancel;
 mod complete;
+mod concurrency;
 mod delete;
 mod disk_use;
 mod ending;
@@ -68,7 +69,9 @@ use self::{
     aside::concerns_one,
     backlog::MessagesKept,
     budget::Unwritten,
+    builtin::FEW_STEPS_PART,
     calls::Outbox,
+    concurrency::Lines,
     disk_use::{FlowSizes, owner_of},
     error_edges::FailedStep,
     execution::{Execution, Executions},
@@ -176,6 +179,8 @@ pub struct Partition {
     /// Pending steps of built-in components. They need no worker, so they can run immediately.
     builtins: Ready,
     work: Work,
+    /// The executions of flows with `concurrency`, by key.
+    lines: Lines,
     /// True after the first start of another tenant than `default`. Then no tenant may fill the whole backlog.
     has_tenants: bool,
     stateless: FlowNodesWithoutState,
@@ -230,6 +235,7 @@ impl Decider for Partition {
             maybe_idle: Vec::new(),
             builtins: Ready::default(),
             work: Work::default(),
+            lines: Lines::default(),
             has_tenants: false,
             stateless: FlowNodesWithoutState::default(),
             activity: Activity::default(),
@@ -249,6 +255,7 @@ impl Decider for Partition {
         recovered.aside = Aside::recover(&recovered.writes, &recovered.config.build, rows)?;
         recovered.recover_work(rows)?;
         recovered.recover_calls(rows)?;
+        recovered.recover_lines(rows)?;
         recovered.jumps = Jumps::recover(&recovered.writes, rows)?;
         recovered.recover_correction(rows)?;
         Ok(recovered)
@@ -286,6 +293,7 @@ impl Decider for Partition {
         } else {
             self.run_cheap_builtins(rows)?;
         }
+        self.pass_turns(FEW_STEPS_PART, rows)?;
         self.start_queued(rows)?;
         self.dispatch(rows)?;
         self.send_calls(rows)?;
@@ -333,7 +341,10 @@ impl Decider for Partition {
         self.ticks = self.ticks.wrapping_add(1);
         match self.ticks % 4 {
             1 => self.expire_leases(rows)?,
-            2 => self.free_leases(rows)?,
+            2 => {
+                self.free_leases(rows)?;
+                self.pass_turns(2, rows)?;
+            }
             3 => {
                 self.run_builtins(rows)?;
                 self.dispatch(rows)?;
@@ -346,6 +357,7 @@ impl Decider for Partition {
         self.expire_leases(rows)?;
         self.free_leases(rows)?;
         self.run_builtins(rows)?;
+        self.pass_turns(1, rows)?;
         self.start_queued(rows)?;
         self.dispatch(rows)?;
         self.resend_calls(rows)?;
@@ -353,7 +365,7 @@ impl Decider for Partition {
     }
 
     fn next_due(&self) -> Option<Timestamp> {
-        let has_steps = self.builtins.has_next() || self.dispatch_waits;
+        let has_steps = self.builtins.has_next() || self.dispatch_waits || self.lines.has_due();
         if (has_steps && !self.holds_all_steps()) || self.correct_from.is_some() {
             return Some(self.writes.now());
         }

@@ -167,6 +167,14 @@ pub enum Rejection {
         /// The limit, or the share of this flow or tenant.
         most: u64,
     },
+    /// Too many executions of a flow with `concurrency` wait for their turn with the key of this one.
+    #[error(
+        "{most} executions with this key wait for their turn, which is the limit: start slower, raise `concurrency.max` of the flow, or cancel the execution that they wait for"
+    )]
+    KeyFull {
+        /// The limit.
+        most: u64,
+    },
     /// The tenant has no resource of this kind with this name.
     #[error("there is no {kind} {name:?}; `tidemill get {kind}` shows those that exist")]
     ResourceNotFound {
@@ -326,6 +334,7 @@ impl Rejection {
             Self::Damaged(_) => "TM0149",
             Self::TakenBack { .. } => "TM0170",
             Self::BacklogFull { .. } => "TM0205",
+            Self::KeyFull { .. } => "TM0206",
         }
     }
 
@@ -342,7 +351,7 @@ impl Rejection {
             | Self::PermissionMissing { .. }
             | Self::PermissionElsewhere { .. } => ErrorClass::NotAllowed,
             Self::FlowBusy { .. } | Self::SealReplaced => ErrorClass::Unavailable,
-            Self::BacklogFull { .. } => ErrorClass::Overloaded,
+            Self::BacklogFull { .. } | Self::KeyFull { .. } => ErrorClass::Overloaded,
             Self::FlowNotActive(_)
             | Self::RequestIdReused(_)
             | Self::NotRedrivable { .. }

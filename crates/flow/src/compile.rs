@@ -55,6 +55,7 @@ pub fn compile(doc: &FlowDocument) -> Result<Plan, Vec<Problem>> {
         edges,
         timeout_ms: doc.timeout.map(|timeout| timeout.ms),
         retention_ms: doc.retention.map(|retention| retention.ms),
+        concurrency: doc.concurrency.as_ref().map(crate::ConcurrencyPlan::new),
         webhook: doc.webhook(),
         input: input.map(|input| Form::of_input(&mut Reader::default(), input)),
         schedule,

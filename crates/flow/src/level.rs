@@ -25,6 +25,9 @@ pub fn newest_part(doc: &FlowDocument) -> Option<NewPart> {
     if doc.trigger.has_no_webhook {
         return calls("/trigger/webhook".to_owned());
     }
+    if doc.concurrency.is_some() {
+        return calls("/concurrency".to_owned());
+    }
     for (at, node) in doc.graph.nodes.iter().enumerate() {
         if crate::compile::returns_items(node) {
             return calls(format!("/graph/nodes/{at}/fields/items"));

@@ -10,6 +10,7 @@
 mod builtin;
 mod canonical;
 mod compile;
+mod concurrency;
 mod form;
 mod graph;
 mod http;
@@ -39,6 +40,7 @@ pub use self::http::{
 pub use builtin::Builtin;
 pub use canonical::{canonical_json, content_hash};
 pub use compile::compile;
+pub use concurrency::ConcurrencyPlan;
 pub use form::{FieldType, Form, FormError, FormField, OtherMembers};
 pub use level::{NewPart, newest_part};
 pub use message::{MESSAGE_VARIABLES, joined_message};

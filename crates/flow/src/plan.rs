@@ -58,6 +58,8 @@ pub struct Plan {
     pub retention_ms: Option<u64>,
     /// The form that the data of a start must fit.
     pub input: Option<crate::Form>,
+    /// How many executions may run at once. `None` means no limit.
+    pub concurrency: Option<crate::ConcurrencyPlan>,
     /// The schedule that starts executions, if the flow has one.
     pub schedule: Option<Schedule>,
     /// How the flow handles webhook requests. `None` if it accepts none.

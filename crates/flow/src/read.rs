@@ -34,6 +34,7 @@ const DOCUMENT_KEYS: &[&str] = &[
     "multiRoot",
     "flowSettings",
     "timeout",
+    "concurrency",
     "retention",
 ];
 /// Keys that an OIH server adds to a document, as Tidemill's REST API does. They are accepted and ignored, so that clients
@@ -126,6 +127,7 @@ fn read_document(reader: &mut Reader, object: &Object<'_>, is_whole: &mut bool) 
         flow_settings: reader.free_object(object, "flowSettings"),
         timeout: reader.duration(object, "timeout"),
         retention: reader.duration(object, "retention"),
+        concurrency: crate::concurrency::read(reader, object),
     }
 }
 

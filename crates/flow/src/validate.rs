@@ -71,6 +71,7 @@ impl Checker {
         self.check_input(doc);
         self.check_duration("/timeout", doc.timeout);
         self.check_duration("/retention", doc.retention);
+        self.problems.extend(crate::concurrency::check(doc));
         let (nodes, edges) = (&doc.graph.nodes, &doc.graph.edges);
         if nodes.is_empty() {
             self.error(

@@ -57,7 +57,7 @@ pub fn status(error: AskError) -> Status {
                 Rejection::FlowBusy { .. } | Rejection::SealReplaced => {
                     details.set_retry_info(Some(RETRY_AFTER));
                 }
-                Rejection::BacklogFull { .. } => {
+                Rejection::BacklogFull { .. } | Rejection::KeyFull { .. } => {
                     details.set_retry_info(Some(BACKLOG_RETRY_AFTER));
                 }
                 Rejection::FlowNotFound(_)

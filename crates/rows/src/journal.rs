@@ -144,6 +144,10 @@ pub mod kind {
     pub const BACKFILL_STOPPED: &str = "backfill.stopped";
     /// An execution began. (OIH's `flow.execute`.)
     pub const EXECUTION_STARTED: &str = "execution.started";
+    /// An execution waits for its turn, because of its flow's `concurrency`. `number` executions with its key are ahead.
+    pub const EXECUTION_QUEUED: &str = "execution.queued";
+    /// The turn of an execution that has waited began.
+    pub const EXECUTION_DEQUEUED: &str = "execution.dequeued";
     /// An execution ended and all of its steps are done.
     pub const EXECUTION_SUCCEEDED: &str = "execution.succeeded";
     /// An execution ended with dead steps.

@@ -260,6 +260,8 @@ pub enum Table {
     Call = 0x39,
     /// Results of called executions that their callers have not confirmed.
     Return = 0x3a,
+    /// Executions of flows with `concurrency` that have their turn or wait for it, by flow and key.
+    Turn = 0x40,
     /// The journal, by sequence number. This is the highest tag, so journal records are the last rows in a batch.
     Journal = 0x70,
 }

@@ -16,6 +16,7 @@ pub mod schedule;
 pub mod seal;
 pub mod step;
 pub mod timer;
+pub mod turn;
 pub mod work;
 
 pub use activity::*;
@@ -35,6 +36,7 @@ pub use seal::*;
 pub use step::*;
 pub use tidemill_api::{Excess, v1::Message};
 pub use timer::*;
+pub use turn::*;
 pub use work::*;
 
 #[cfg(test)]

@@ -24,6 +24,7 @@ pub mod resources;
 pub mod retention;
 pub mod tenants;
 pub mod tokens;
+pub mod turns;
 mod view;
 
 use std::{collections::BTreeSet, fmt};
@@ -182,6 +183,7 @@ impl Checks {
             self.reads.on_flows(rows)
         } else {
             places::whole(partition, rows)?;
+            turns::whole(partition, rows)?;
             counters::partition(partition, rows)?;
             self.occurrences.whole(partition, rows)?;
             self.acknowledged.whole(partition, rows, &self.history)

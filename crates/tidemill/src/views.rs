@@ -212,6 +212,10 @@ pub fn execution(execution: &Execution) -> Value {
         value["parent"] =
             json!({ "execution_id": execution.parent_execution_id, "step": execution.parent_step });
     }
+    if execution.waits_for_turn {
+        value["waits_for_turn"] = json!(true);
+        value["waits_behind"] = json!(execution.waits_behind);
+    }
     if let Some(trace) = execution
         .trace
         .as_ref()

@@ -4,6 +4,7 @@
 //! purpose: only `tidemill_flow::parse` creates documents, because it reports every problem with its path. serde
 //! would stop at the first problem. `tidemill_flow` also defines what a document means.
 
+mod concurrency;
 mod graph;
 mod headers;
 mod trigger;
@@ -14,6 +15,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 pub use crate::duration::{DurationError, FlowDuration};
+pub use concurrency::{Concurrency, Overlap};
 pub use graph::{Edge, EdgeConfig, FlowNode, Graph, Join, LoopLimit, On, Retry};
 pub use headers::{ANSWER_HEADERS, ANSWER_PREFIXES, RESERVED_HEADERS, is_answer_header};
 pub use trigger::{
@@ -57,6 +59,9 @@ pub struct FlowDocument {
     /// Maximum duration of an execution; after it, the execution ends as `timed_out`. `None` means no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout: Option<FlowDuration>,
+    /// How many executions may run at once. `None` means no limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub concurrency: Option<Concurrency>,
     /// How long a finished execution is kept. `None` means the server's default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retention: Option<FlowDuration>,

@@ -53,6 +53,10 @@ pub const RETRY_MULTIPLIER_MAX: u32 = 100;
 pub const FLOW_DURATION_MS_MAX: u64 = 3_660 * 24 * 60 * 60 * 1_000;
 /// Maximum `concurrency` of a flow node.
 pub const FLOW_NODE_CONCURRENCY_MAX: u32 = 10_000;
+/// Maximum `concurrency.max` of a flow.
+pub const FLOW_CONCURRENCY_MAX: u32 = 10_000;
+/// Maximum number of executions that wait for their turn with the same key. Occurrences of schedules may exceed it.
+pub const KEY_WAITING_MAX: usize = 10_000;
 /// Maximum `loop.maxIterations` of a flow node. The same as the maximum number of steps in an execution.
 pub const FLOW_NODE_ITERATIONS_MAX: u32 = 100_000;
 

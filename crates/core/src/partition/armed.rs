@@ -437,11 +437,7 @@ impl Partition {
                     continue;
                 };
                 if is_running {
-                    let reason = if row.deleted_at.is_some() {
-                        "the flow was deleted"
-                    } else {
-                        "the flow was stopped"
-                    };
+                    let reason = cancel_reason(&row);
                     self.work_on(Culprit::Execution(id), |partition| {
                         if partition.hydrate(id, rows)? {
                             let state = ExecutionState::Cancelled;
@@ -464,6 +460,15 @@ impl Partition {
         }
         self.put_armed(flow, row);
         Ok(())
+    }
+}
+
+/// Returns the reason for the executions that are cancelled together with their flow.
+pub(super) const fn cancel_reason(row: &ArmedFlowRow) -> &'static str {
+    if row.deleted_at.is_some() {
+        "the flow was deleted"
+    } else {
+        STOPPED
     }
 }
 

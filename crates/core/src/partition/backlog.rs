@@ -4,6 +4,8 @@
 //! leader's queues, so their number needs a limit. At the limit, only starts and redrives are rejected. Executions that
 //! are already running continue, or the backlog would never shrink. A step that returns many messages can therefore
 //! push the backlog above the limit. Starts are then rejected until the backlog is below the limit again.
+//!
+//! An execution of a flow with `concurrency` needs as much memory for its turn as a pending step, so it counts as one.
 
 use std::{
     collections::BTreeMap,
@@ -65,8 +67,8 @@ impl Partition {
     pub(super) fn check_backlog(&mut self, owner: Owner) -> Result<(), Rejection> {
         self.has_tenants |= owner.tenant != TenantId::DEFAULT;
         let (of_flow, of_all) = self.work.waiting(&owner.flow);
-        let of_flow = of_flow + self.builtins.len_of(&owner);
-        let of_all = of_all + self.builtins.len();
+        let of_flow = of_flow + self.builtins.len_of(&owner) + self.lines.len_of(owner.flow);
+        let of_all = of_all + self.builtins.len() + self.lines.len();
         let full = |scope, waiting: usize, limit, most: usize| {
             Err(Rejection::BacklogFull {
                 scope,
@@ -86,14 +88,16 @@ impl Partition {
         let half = all_max / 2;
         if of_all >= half {
             let (work, builtins) = (self.work.tenants(), self.builtins.tenants());
-            let tenants = work.len().max(builtins.len());
+            let lines = self.lines.tenants();
+            let tenants = work.len().max(builtins.len()).max(lines.len());
             let share = (half / tenants.max(1)).max(1);
-            let [by_workers, built_in] = [work, builtins].map(|all| all.of(owner.tenant));
-            let of_tenant = by_workers.steps + built_in.steps;
+            let [by_workers, built_in, in_line] =
+                [work, builtins, lines].map(|all| all.of(owner.tenant));
+            let of_tenant = by_workers.steps + built_in.steps + in_line.steps;
             if self.has_tenants && of_tenant >= share {
                 return full("the tenant", of_tenant, LIMIT, share);
             }
-            let flows = by_workers.flows + built_in.flows;
+            let flows = by_workers.flows + built_in.flows + in_line.flows;
             let share = (share / flows.max(1)).max(1);
             if of_flow >= share {
                 return full("the flow", of_flow, LIMIT, share);

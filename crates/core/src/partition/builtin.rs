@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// While steps are waiting, those that run with a command use at most one part in this number of the batch.
-const FEW_STEPS_PART: usize = 16;
+pub(super) const FEW_STEPS_PART: usize = 16;
 /// Maximum size of the text that a `log` step writes. Longer texts are truncated.
 const LOG_TEXT_BYTES_MAX: usize = 4 * 1024;
 

@@ -80,32 +80,30 @@ impl Partition {
             .into());
         }
         let flow = execution.row.flow;
+        let key = execution.row.turn.as_ref().map(|turn| turn.key);
         // Nobody could find the new steps by their flow.
         let deleted = |known: &ArmedFlow| known.row.deleted_at.is_some();
         if self.armed_flow(flow, rows)?.as_ref().is_some_and(deleted) {
             return Err(Rejection::FlowNotFound(flow.to_string()).into());
         }
         self.check_backlog(Owner { tenant, flow })?;
+        self.check_key(flow, key)?;
         self.stop_skipping(Culprit::Execution(id));
         let execution = &mut self.executions[id];
         let now = self.writes.now();
         let retire_at = execution.row.retire_at.take();
-        let deadline = execution.plan.timeout_ms.map(|ms| now.plus_millis(ms));
         execution.row.state = ExecutionState::Running;
         execution.row.ended_at = None;
         execution.row.reason.clear();
         execution.row.failed_node.clear();
         execution.row.error_code.clear();
-        execution.row.deadline = deadline;
+        execution.row.deadline = None;
         execution.index_changed = true;
         let counted = Counted::new(id, &execution.row);
         self.note_activity(counted, Some(state), Some(ExecutionState::Running));
         self.touch(id);
         if let Some(due) = retire_at {
             self.remove_timer(Timer::of_execution(TimerKind::Retire, id, due));
-        }
-        if let Some(due) = deadline {
-            self.add_timer(Timer::of_execution(TimerKind::ExecutionTimeout, id, due));
         }
         let count = steps.len() as u32;
         self.record_execution(
@@ -124,7 +122,9 @@ impl Partition {
             next_at: now,
             actor: scope.actor.to_string(),
         });
-        self.redrive_slice(id);
+        if self.take_turn(id, key, false) {
+            self.redrive_slice(id);
+        }
         self.remember(tenant, id, &request_id, fingerprint, count);
         Ok(PartitionReply::Redriven { steps: count })
     }

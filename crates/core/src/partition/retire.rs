@@ -83,6 +83,9 @@ impl Partition {
             self.writes.delete_prefix(steps_prefix(id));
             self.writes.delete_prefix(messages_prefix(id));
         }
+        if let Some(turn) = row.turn.as_ref().filter(|_| !row.state.is_ended()) {
+            self.leave_line(flow, turn, id);
+        }
         self.note_activity(Counted::new(id, row), Some(row.state), None);
         self.flow_sizes.change(owner_of(row), row.bytes, 0);
         // The index tells which flow the request belongs to.

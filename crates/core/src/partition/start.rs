@@ -13,8 +13,8 @@ use tidemill_rows::{
     journal::{NewRecord, kind, payload_hash},
     table::{
         EXECUTION_BYTES, ExecutionRow, ExecutionState, ExecutionTrigger, InputRow, Message,
-        RequestRow, Timer, TimerKind, execution_by_flow_key, start_request_key,
-        start_request_of_account_key, start_request_of_flow_key,
+        RequestRow, execution_by_flow_key, start_request_key, start_request_of_account_key,
+        start_request_of_flow_key,
     },
 };
 use tidemill_types::{ExecutionId, FlowId, TenantId, Timestamp, level::Feature, scope::account};
@@ -166,6 +166,12 @@ impl Partition {
             // The fingerprint stays that of the message as it was sent, because a repeated request has no defaults either.
             identity.message = EncodedMessage::new(&command.message);
         }
+        let mut key = None;
+        if command.trigger != ExecutionTrigger::Trial {
+            let plan = self.plan(command.flow, version, rows)?;
+            key = self.key_of(&plan, &command.message)?;
+            self.check_key(command.flow, key)?;
+        }
         let actor: &str = &command.scope.actor;
         let begin = Begin {
             tenant: command.scope.tenant,
@@ -183,6 +189,7 @@ impl Partition {
             entropy: command.entropy,
             trigger: command.trigger,
             occurrence_at: None,
+            key,
             notify_end: command.notify_end,
         };
         let is_manual = command.trigger == ExecutionTrigger::Manual;
@@ -243,7 +250,6 @@ impl Partition {
         if self.executions.contains_key(&id) {
             return Ok(None);
         }
-        let deadline = plan.timeout_ms.map(|ms| now.plus_millis(ms));
         let knows_starter = self.level >= Feature::RequestsOfAccounts.level();
         let starter = account(begin.actor).filter(|_| knows_starter);
         let starter = starter.map_or("", |_| begin.actor);
@@ -256,7 +262,6 @@ impl Partition {
             request_id: begin.request_id.clone(),
             traceparent: begin.traceparent,
             tracestate: begin.tracestate,
-            deadline,
             occurrence_at: begin.occurrence_at,
             tenant,
             trigger: begin.trigger,
@@ -273,7 +278,7 @@ impl Partition {
             id,
             Execution {
                 row,
-                plan: Arc::clone(&plan),
+                plan,
                 steps: BTreeMap::new(),
                 messages: BTreeMap::new(),
                 joins: BTreeMap::new(),
@@ -306,10 +311,7 @@ impl Partition {
             execution_by_flow_key(flow, id),
             Bytes::copy_from_slice(&state),
         );
-        if let Some(due) = deadline {
-            self.add_timer(Timer::of_execution(TimerKind::ExecutionTimeout, id, due));
-        }
-        let number = self.add_encoded_message(id, begin.message, message.bytes);
+        self.add_encoded_message(id, begin.message, message.bytes);
         self.touch(id);
         self.record_execution(
             id,
@@ -319,16 +321,24 @@ impl Partition {
                 ..NewRecord::of(kind::EXECUTION_STARTED, begin.actor)
             },
         );
+        if self.take_turn(id, begin.key, true) {
+            self.add_roots(id);
+        }
+        Ok(Some(id))
+    }
+
+    /// Creates the steps that receive the first message of an execution.
+    pub(super) fn add_roots(&mut self, id: ExecutionId) {
+        let plan = Arc::clone(&self.executions[id].plan);
         for root in &plan.roots {
             let input = InputRow {
-                message: number,
+                message: 0,
                 from_step: 0,
                 edge: 0,
             };
             self.add_step(id, *root, vec![input]);
         }
         self.settle(id);
-        Ok(Some(id))
     }
 }
 
@@ -427,5 +437,7 @@ pub(super) struct Begin<'a> {
     pub entropy: u64,
     pub trigger: ExecutionTrigger,
     pub occurrence_at: Option<Timestamp>,
+    /// The key for the flow's `concurrency`. `None` if the execution needs no turn.
+    pub key: Option<Hash>,
     pub notify_end: NotifyEnd,
 }

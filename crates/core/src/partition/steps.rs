@@ -154,7 +154,10 @@ impl Partition {
         }
         self.fire_joins(id);
         let execution = &self.executions[id];
-        if execution.row.state.is_ended() || execution.row.live > 0 {
+        if execution.row.state.is_ended()
+            || execution.row.live > 0
+            || execution.row.waits_for_turn()
+        {
             return;
         }
         let dead = execution.row.dead;
@@ -200,6 +203,7 @@ impl Partition {
             self.remove_timer(Timer::of_execution(TimerKind::ExecutionTimeout, id, due));
         }
         self.add_timer(Timer::of_execution(TimerKind::Retire, id, retire_at));
+        self.end_turn(id);
         self.note_activity(counted, Some(before), Some(state));
         self.touch(id);
         if matches!(state, ExecutionState::Failed | ExecutionState::TimedOut) {

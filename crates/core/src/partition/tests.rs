@@ -5,6 +5,7 @@ mod agents;
 mod aside;
 mod backlog;
 mod calling;
+mod concurrency;
 mod controlling;
 mod defaults;
 mod deleting;

@@ -2,14 +2,17 @@
 
 use tidemill_access as access;
 use tidemill_api::Method as _;
-use tidemill_core::Partition;
+use tidemill_core::{Partition, Rows};
 use tidemill_leader::{
     checks::{CheckResult, Checks},
-    rows::{damaged, stored},
+    rows::{damaged, prefix_range, scan, stored},
     scoped::padded,
 };
 use tidemill_proto::v1::{Execution, GetExecutionRequest, GetExecutionResponse};
-use tidemill_rows::table::{PlanVersionRow, plan_version_key};
+use tidemill_rows::{
+    Stored as _,
+    table::{ExecutionRow, PlanVersionRow, TurnRow, plan_version_key, turn_of_key, turns_prefix},
+};
 use tidemill_types::{ExecutionId, short_id};
 
 use super::read;
@@ -52,9 +55,30 @@ impl Call for GetExecutionRequest {
         Ok(GetExecutionResponse {
             execution: Some(Execution {
                 flow_name: flow.name,
+                waits_behind: waits_behind(&own, id, &row)?,
                 ..read::execution(leader.scope, id, row)
             }),
             document,
         })
     }
+}
+
+/// Returns the first executions that have the turn for which this one waits.
+fn waits_behind(rows: &dyn Rows, id: ExecutionId, row: &ExecutionRow) -> CheckResult<Vec<String>> {
+    const SHOWN: usize = 10;
+    let mut ahead = Vec::new();
+    let Some(turn) = row.turn.as_ref().filter(|turn| turn.waits) else {
+        return Ok(ahead);
+    };
+    let (from, to) = prefix_range(&turns_prefix(row.flow, turn.key));
+    for (key, value) in scan(rows, &from, &to, SHOWN, false)? {
+        let (.., other) = turn_of_key(&key).ok_or_else(|| damaged("a turn has no execution"))?;
+        // The first one is named even if it waits too, because it may be set aside.
+        let waits = TurnRow::from_bytes(value).map_err(damaged)?.waits;
+        if other == id || (waits && !ahead.is_empty()) {
+            break;
+        }
+        ahead.push(other.to_string());
+    }
+    Ok(ahead)
 }

@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use tidemill_core::Rejection;
 use tidemill_proto::v1::StartError;
 use tidemill_types::{Scope, TenantId};
 use tokio::time::Instant;
@@ -81,9 +82,34 @@ impl CachedRejection {
     }
 }
 
+/// Returns false for the rejection of a single key of the flow's `concurrency`. Starts with other keys must not get it.
+pub(super) fn concerns_whole_flow(error: &StartError) -> bool {
+    // The details contain the code as text. To search it costs less than to decode them.
+    let code = Rejection::KeyFull { most: 0 }.code().as_bytes();
+    !error.details.windows(code.len()).any(|part| part == code)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rejection_of_one_key_is_not_for_the_whole_flow() {
+        let is_cached = |rejection| {
+            let status = tonic::Status::from(tidemill_leader::AskError::Rejected(rejection));
+            concerns_whole_flow(&StartError {
+                details: status.details().to_vec().into(),
+                ..StartError::default()
+            })
+        };
+        assert!(!is_cached(Rejection::KeyFull { most: 1 }));
+        assert!(is_cached(Rejection::BacklogFull {
+            scope: "the flow",
+            waiting: 1,
+            limit: "limits.flow_backlog",
+            most: 1,
+        }));
+    }
 
     #[test]
     fn cached_rejection_applies_to_its_flow_until_it_expires() {

@@ -24,7 +24,7 @@ use tokio::time::Instant;
 use tonic::{Code, Status, metadata::MetadataMap};
 use tracing::Instrument as _;
 
-use super::rejections::CachedRejection;
+use super::rejections::{CachedRejection, concerns_whole_flow};
 use crate::{Caller, Handle as _, answer};
 
 /// The name for metrics and traces. Each start of a stream counts like a separate call.
@@ -108,6 +108,7 @@ where
                 bytes_under_way -= bytes;
                 if let Some(Outcome::Error(error)) = &answer.outcome
                     && error.code == i32::from(Code::ResourceExhausted)
+                    && concerns_whole_flow(error)
                 {
                     let rejections = &gateway.rejections;
                     rejections.note(&caller.scope, flow, error.clone(), now);

@@ -144,10 +144,12 @@ fn attempts(row: &StepRow) -> Vec<v1::Attempt> {
 #[must_use]
 pub fn execution(id: ExecutionId, row: ExecutionRow, sees_data: bool) -> v1::Execution {
     let has_trace = !row.traceparent.is_empty();
-    let call = row.parent.map(|parent| parent.call);
+    let call = row.parent.as_ref().map(|parent| parent.call);
     v1::Execution {
         parent_execution_id: call.map_or_else(String::new, |call| call.execution.to_string()),
         parent_step: call.map_or(0, |call| call.step),
+        waits_for_turn: row.waits_for_turn(),
+        waits_behind: Vec::new(),
         id: id.to_string(),
         flow_id: row.flow.to_string(),
         flow_version: published_version(row.version),

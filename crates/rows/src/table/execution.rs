@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tidemill_types::{ExecutionId, FlowId, TenantId, Timestamp};
 
+use super::turn::TurnRow;
 use crate::{
     key::{self, Key, KeyWriter, Table},
     wire::{stored, stored_enum},
@@ -159,6 +160,9 @@ stored! {
         environment: Arc<str> = 30,
         /// The call that has started the execution, if a `subflow` step has.
         parent: Option<Box<super::ParentRow>> = 40,
+        /// The place of the execution among those with its key, if the flow has `concurrency`. It stays after the end, because
+        /// a redrive needs the key.
+        turn: Option<TurnRow> = 50,
     }
 }
 
@@ -169,6 +173,12 @@ pub const EXECUTION_BYTES: u64 = 500;
 pub const STEP_BYTES: u64 = 200;
 
 impl ExecutionRow {
+    /// Returns whether the execution waits for its turn.
+    #[must_use]
+    pub fn waits_for_turn(&self) -> bool {
+        self.turn.as_ref().is_some_and(|turn| turn.waits)
+    }
+
     /// Returns whether the execution is a trial, which runs a draft.
     #[must_use]
     pub const fn is_trial(&self) -> bool {

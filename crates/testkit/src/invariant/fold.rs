@@ -49,6 +49,8 @@ pub struct Folded {
     pub has_ended: bool,
     /// The final state, while the execution is being ended in several batches.
     ending: Option<String>,
+    /// True while the execution waits for its turn.
+    queued: bool,
 }
 
 /// Every execution in the journals.
@@ -102,6 +104,7 @@ impl History {
                 requests: Vec::new(),
                 has_ended: false,
                 ending: None,
+                queued: false,
             };
             return match self.executions.insert(id, fresh) {
                 None => Ok(()),
@@ -146,6 +149,12 @@ impl History {
             return differ(format!(
                 "being ended according to its row: {:?}, according to its journal: {:?}",
                 row.ending, folded.ending
+            ));
+        }
+        if row.waits_for_turn() != folded.queued {
+            return differ(format!(
+                "waits for its turn according to its journal: {}, but its row says {:?}",
+                folded.queued, row.turn
             ));
         }
         // The journal has only the hash of a client's request id.
@@ -200,6 +209,15 @@ impl Folded {
             kind::EXECUTION_FAILED => ExecutionState::Failed,
             kind::EXECUTION_CANCELLED => ExecutionState::Cancelled,
             kind::EXECUTION_TIMED_OUT => ExecutionState::TimedOut,
+            kind::EXECUTION_QUEUED | kind::EXECUTION_DEQUEUED => {
+                let queued = record.kind == kind::EXECUTION_QUEUED;
+                if self.state != ExecutionState::Running || live > 0 || self.queued == queued {
+                    let was = format!("it was {}, queued: {}", self.state, self.queued);
+                    return Err(illegal(record, was));
+                }
+                self.queued = queued;
+                return Ok(());
+            }
             kind::EXECUTION_REDRIVEN => {
                 if self.state != ExecutionState::Failed {
                     return Err(illegal(record, format!("it was {}", self.state)));
@@ -222,6 +240,9 @@ impl Folded {
                 record,
                 format!("it was {} with {live} live steps", self.state),
             ));
+        }
+        if std::mem::take(&mut self.queued) && state != ExecutionState::Cancelled {
+            return Err(illegal(record, "it waited for its turn"));
         }
         if (state == ExecutionState::Succeeded && dead)
             || (state == ExecutionState::Failed && !dead)
@@ -253,6 +274,9 @@ impl Folded {
         }
         if self.ending.is_some() && record.kind != kind::STEP_CANCELLED {
             return Err(illegal(record, "the execution was being ended"));
+        }
+        if self.queued {
+            return Err(illegal(record, "the execution waited for its turn"));
         }
         if record.kind == kind::STEP_SCHEDULED {
             if number != self.steps.len() {

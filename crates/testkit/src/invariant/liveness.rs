@@ -57,7 +57,7 @@ pub fn work_left(partition: PartitionId, rows: &MemoryRows) -> Option<String> {
         (!row.state.is_ended()).then(|| format!("{id} runs with {} live steps", row.live))
     });
     running.or_else(|| {
-        [Table::Queue, Table::Lease, Table::Join]
+        [Table::Queue, Table::Lease, Table::Join, Table::Turn]
             .into_iter()
             .find(|table| !view::table(rows, partition, *table).is_empty())
             .map(|table| format!("partition {partition} has {table:?} rows"))

@@ -123,6 +123,11 @@ fn describe(run: &Run, color: bool) -> String {
         "" => String::new(),
         id => format!("{id}, step {}", run.parent_step),
     };
+    let turn = match (run.waits_for_turn, run.waits_behind.as_slice()) {
+        (false, _) => String::new(),
+        (true, []) => "its turn".to_owned(),
+        (true, ahead) => format!("its turn, behind {}", ahead.join(", ")),
+    };
     details(
         &[
             ("id", run.id.as_str().into()),
@@ -132,6 +137,7 @@ fn describe(run: &Run, color: bool) -> String {
             ("called by", caller.into()),
             ("state", cell(execution_state(run.state()))),
             ("reason", run.reason.as_str().into()),
+            ("waits for", turn.into()),
             ("failed node", run.failed_node.as_str().into()),
             ("error code", run.error_code.as_str().into()),
             (

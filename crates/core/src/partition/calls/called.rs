@@ -156,7 +156,9 @@ impl Partition {
             None => None,
         };
         match rejection {
-            None | Some(Rejection::BacklogFull { .. }) => self.send(start.answer(CallKind::Busy)),
+            None | Some(Rejection::BacklogFull { .. } | Rejection::KeyFull { .. }) => {
+                self.send(start.answer(CallKind::Busy))
+            }
             Some(Rejection::FlowNotActive(_) | Rejection::FlowNotFound(_)) => {
                 self.send(start.answer(CallKind::NotActive));
             }

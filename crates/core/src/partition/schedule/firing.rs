@@ -167,6 +167,11 @@ impl Partition {
             OccurrenceKind::Regular | OccurrenceKind::Manual => ExecutionTrigger::Schedule,
         };
         let digest: [u8; 32] = digest.finalize().into();
+        // An occurrence cannot be rejected. Those without a key take turns with each other.
+        let plan = self.plan(flow, version, rows)?;
+        let key = self
+            .key_of(&plan, &message)
+            .unwrap_or(Some(Hash::default()));
         let begin = Begin {
             tenant: self.tenant_of(flow, rows)?,
             environment: self.environment_of(flow, rows)?,
@@ -183,6 +188,7 @@ impl Partition {
             entropy: u64::from_be_bytes(digest[..8].try_into().expect("SHA-256 has 32 bytes")),
             trigger,
             occurrence_at: Some(named.at),
+            key,
             notify_end: NotifyEnd::No,
         };
         // The execution id is calculated from the occurrence.

@@ -1,0 +1,211 @@
+//! The executions of flows with `concurrency` that have not ended, by key. A new leader reads them from their rows.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use tidemill_rows::{Hash, table::TurnRow};
+use tidemill_types::{ExecutionId, FlowId, TenantId};
+
+use crate::{Owner, TenantTurns, partition::backlog::TenantBacklogs};
+
+/// A flow and the hash of a key.
+pub(super) type LineId = (FlowId, Hash);
+
+/// All lines of a partition.
+#[derive(Debug, Default)]
+pub(in crate::partition) struct Lines {
+    lines: BTreeMap<LineId, Line>,
+    /// Lines that may have a [`Move`]. Tenants and their flows take turns.
+    due: TenantTurns<LineId>,
+    len: usize,
+    len_by_flow: BTreeMap<FlowId, usize>,
+    tenants: TenantBacklogs,
+}
+
+/// The executions with the same key, in the order of their numbers. Never empty.
+#[derive(Debug, Default)]
+struct Line {
+    tenant: TenantId,
+    places: VecDeque<Place>,
+    /// The first executions have their turn. This is their number.
+    running: usize,
+    /// The newest waiting execution that cancels earlier ones.
+    successor: Option<Place>,
+    /// Whether the line is in [`Lines::due`].
+    is_due: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Place {
+    id: ExecutionId,
+    number: u64,
+    max: u32,
+    cancels_running: bool,
+    /// Whether a successor has cancelled the execution. A large one ends some batches later.
+    is_cancelled: bool,
+}
+
+/// The next thing to do for a line.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Move {
+    pub line: LineId,
+    pub id: ExecutionId,
+    pub number: u64,
+    /// The execution that cancels this one. `None` if the turn of this one begins.
+    pub successor: Option<ExecutionId>,
+}
+
+impl Line {
+    fn position(&self, number: u64) -> Option<usize> {
+        let found = self
+            .places
+            .binary_search_by_key(&number, |place| place.number);
+        found.ok()
+    }
+
+    /// Returns the next execution to begin, or to cancel for the sake of the second one.
+    fn next(&self) -> Option<(&Place, Option<ExecutionId>)> {
+        let first = self.places.get(self.running)?;
+        let Some(excess) = self.running.checked_sub(first.max as usize) else {
+            return Some((first, None));
+        };
+        let successor = self.successor?;
+        let cancelled = if successor.number != first.number {
+            Some(first).filter(|first| !first.is_cancelled)
+        } else if successor.cancels_running {
+            let mut oldest = self
+                .places
+                .range(..=excess.min(self.running.checked_sub(1)?));
+            oldest.find(|place| !place.is_cancelled)
+        } else {
+            None
+        };
+        Some((cancelled?, Some(successor.id)))
+    }
+}
+
+impl Lines {
+    /// Returns the number of executions in all lines.
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Returns the number of executions in the lines of a flow.
+    pub fn len_of(&self, flow: FlowId) -> usize {
+        self.len_by_flow.get(&flow).copied().unwrap_or(0)
+    }
+
+    /// Returns the numbers of executions and flows by tenant.
+    pub fn tenants(&self) -> &TenantBacklogs {
+        &self.tenants
+    }
+
+    /// Returns true if an execution may have to begin or to be cancelled.
+    pub fn has_due(&self) -> bool {
+        self.due.tenants() > 0
+    }
+
+    /// Returns how many executions of a line have their turn, how many wait, and the number for the next one.
+    pub(super) fn state(&self, id: LineId) -> (usize, usize, u64) {
+        self.lines.get(&id).map_or((0, 0, 0), |line| {
+            let next = line.places.back().map_or(0, |last| last.number + 1);
+            (line.running, line.places.len() - line.running, next)
+        })
+    }
+
+    /// Adds an execution to the end of its line.
+    pub(super) fn push(&mut self, flow: FlowId, id: ExecutionId, turn: &TurnRow) {
+        let line = self.lines.entry((flow, turn.key)).or_insert_with(|| Line {
+            tenant: turn.tenant,
+            // Most keys never have a second execution.
+            places: VecDeque::with_capacity(1),
+            ..Line::default()
+        });
+        let place = Place {
+            id,
+            number: turn.number,
+            max: turn.max,
+            cancels_running: turn.cancels_running,
+            is_cancelled: false,
+        };
+        line.places.push_back(place);
+        if !turn.waits {
+            line.running = line.places.len();
+        } else if turn.cancels_waiting {
+            line.successor = Some(place);
+        }
+        let of_flow = self.len_by_flow.entry(flow).or_default();
+        self.tenants.add(line.tenant, *of_flow == 0);
+        *of_flow += 1;
+        self.len += 1;
+        self.wake((flow, turn.key));
+    }
+
+    /// Removes an execution from its line.
+    pub(super) fn remove(&mut self, id: LineId, number: u64) {
+        let Some(line) = self.lines.get_mut(&id) else {
+            return;
+        };
+        let Some(at) = line.position(number) else {
+            return;
+        };
+        line.places.remove(at);
+        line.running -= usize::from(at < line.running);
+        line.successor.take_if(|place| place.number == number);
+        let (flow, _) = id;
+        let of_flow = self.len_by_flow.entry(flow).or_default();
+        *of_flow -= 1;
+        self.len -= 1;
+        self.tenants.remove(line.tenant, *of_flow == 0);
+        if *of_flow == 0 {
+            self.len_by_flow.remove(&flow);
+        }
+        if line.places.is_empty() {
+            self.lines.remove(&id);
+        }
+        self.wake(id);
+    }
+
+    /// Returns the next move of the line whose turn it is. The line rests until it changes, or until [`note`](Self::note).
+    pub(super) fn pop_move(&mut self) -> Option<Move> {
+        loop {
+            let id = self.due.pop()?;
+            let Some(line) = self.lines.get_mut(&id) else {
+                continue;
+            };
+            line.is_due = false;
+            if let Some((place, successor)) = line.next() {
+                return Some(Move {
+                    line: id,
+                    id: place.id,
+                    number: place.number,
+                    successor,
+                });
+            }
+        }
+    }
+
+    /// Notes a move that the caller is about to make.
+    pub(super) fn note(&mut self, made: Move) {
+        let Some(line) = self.lines.get_mut(&made.line) else {
+            return;
+        };
+        if made.successor.is_none() {
+            line.running += 1;
+            line.successor.take_if(|place| place.number == made.number);
+        } else if let Some(at) = line.position(made.number) {
+            line.places[at].is_cancelled = true;
+        }
+        self.wake(made.line);
+    }
+
+    fn wake(&mut self, id: LineId) {
+        if let Some(line) = self.lines.get_mut(&id)
+            && !line.is_due
+            && line.next().is_some()
+        {
+            line.is_due = true;
+            let (tenant, flow) = (line.tenant, id.0);
+            self.due.push(Owner { tenant, flow }, id);
+        }
+    }
+}
