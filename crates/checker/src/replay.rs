@@ -26,7 +26,7 @@ pub struct AttemptEnd {
 pub struct ReplayedStep {
     /// Id of its node in the flow.
     pub node: String,
-    /// `pending`, `running`, `retry_wait`, `succeeded`, `failed`, `dead` or `cancelled`.
+    /// `pending`, `running`, `retry_wait`, `succeeded`, `failed`, `dead`, `skipped` or `cancelled`.
     pub state: &'static str,
     /// Number of its latest attempt.
     pub attempt: u32,
@@ -304,6 +304,8 @@ impl ReplayedExecution {
             "step.dead" => (&["running", "pending"], "dead"),
             "step.cancelled" => (&["pending", "running", "retry_wait"], "cancelled"),
             "step.redriven" => (&["dead"], "pending"),
+            "step.input_replaced" => (&["dead"], "dead"),
+            "step.skipped" => (&["dead"], "skipped"),
             "step.resumed" => (&["retry_wait"], "pending"),
             _ => return Err("unknown kind of step record".to_owned()),
         };
@@ -321,7 +323,8 @@ impl ReplayedExecution {
             ));
         }
         let ends_attempt = kind != "step.started"
-            && !matches!(kind, "step.redriven" | "step.resumed" | "step.cancelled");
+            && step.state != "dead"
+            && !matches!(kind, "step.resumed" | "step.cancelled");
         // Attempt 0: the loop limit ended the step before any worker got it.
         if ends_attempt && record.attempt > 0 {
             if let Some(before) = step.ends.iter().find(|e| e.attempt == record.attempt) {

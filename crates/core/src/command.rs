@@ -10,6 +10,7 @@ mod catalog;
 mod complete;
 mod components;
 mod failure;
+mod repair;
 mod restarted;
 mod session;
 mod tokens;
@@ -38,6 +39,7 @@ pub use self::{
     },
     components::{Components, ConnectedWorker, ServedFunction},
     failure::FlowFailure,
+    repair::Repair,
     restarted::Restarted,
     session::{RenewLease, SessionKey, SessionUpdate},
     tokens::{ChangeTokens, IssuedTokens, TokenChange, TokenFailure},
@@ -55,6 +57,8 @@ pub enum PartitionCommand {
     Cancel(CancelExecution),
     /// Runs dead steps of a failed execution again.
     Redrive(RedriveExecution),
+    /// Like `Redrive` with exactly one step, which gets other data or is skipped.
+    Repair(RedriveExecution, Repair),
     /// Deletes finished executions before their retention ends.
     Delete(DeleteExecutions),
     /// Delivers the outcome of a task.
@@ -371,7 +375,7 @@ pub enum PartitionReply {
         /// False if the execution had already ended.
         changed: bool,
     },
-    /// Reply to `Redrive`.
+    /// Reply to `Redrive` and `Repair`.
     Redriven {
         /// Number of steps that run again.
         steps: u32,

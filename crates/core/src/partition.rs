@@ -33,6 +33,7 @@ mod ready;
 mod recover;
 mod redrive;
 mod remember;
+mod repair;
 mod respond;
 mod retire;
 mod routing;
@@ -312,7 +313,7 @@ impl Decider for Partition {
             }
             PartitionCommand::Backfill(backfill) => Some(Owner::of(&backfill.scope, backfill.flow)),
             // The command does not contain the flow. So all redrives of a tenant count as work of the same flow.
-            PartitionCommand::Redrive(redrive) => {
+            PartitionCommand::Redrive(redrive) | PartitionCommand::Repair(redrive, _) => {
                 Some(Owner::of(&redrive.scope, FlowId::default()))
             }
             _ => None,
@@ -455,6 +456,9 @@ impl Partition {
             PartitionCommand::StartTrial(command) => self.start_trial(command, rows),
             PartitionCommand::Cancel(command) => self.cancel(command, rows),
             PartitionCommand::Redrive(command) => self.redrive(command, rows),
+            PartitionCommand::Repair(command, repair) => {
+                self.redrive_with(command, Some(repair), rows)
+            }
             PartitionCommand::Delete(command) => self.delete(command, rows),
             PartitionCommand::Complete(command) => {
                 let (session, task) = (command.session, command.task);

@@ -188,6 +188,10 @@ pub mod kind {
     pub const STEP_CANCELLED: &str = "step.cancelled";
     /// A dead step runs again.
     pub const STEP_REDRIVEN: &str = "step.redriven";
+    /// Somebody has given a dead step other data. `payload_hash` is the hash of its new message.
+    pub const STEP_INPUT_REPLACED: &str = "step.input_replaced";
+    /// Somebody has skipped a dead step. `payload_hash` is the hash of its result, if it has got one.
+    pub const STEP_SKIPPED: &str = "step.skipped";
     /// The delay before a retry or a rebound is over.
     pub const STEP_RESUMED: &str = "step.resumed";
     /// The partition's logic panicked and restarted from the stored rows.

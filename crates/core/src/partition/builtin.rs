@@ -276,8 +276,9 @@ impl Partition {
         if execution.node(step.node).join != Join::All
             && let [input] = step.inputs.as_slice()
         {
-            let number = Some(input.message);
-            let row = self.message(id.execution, input.message, rows)?;
+            let number = step.message_of(input);
+            let row = self.message(id.execution, number, rows)?;
+            let number = Some(number);
             return Ok(Ok(Input { row, number }));
         }
         let limit = self.config.message_bytes_max;

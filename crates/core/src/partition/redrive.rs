@@ -11,11 +11,11 @@ use tidemill_types::{ExecutionId, StepId, limits::REDRIVE_STEPS_MAX};
 
 use super::{
     Partition, activity::Counted, armed::ArmedFlow, budget::fuel_of_rows, cancel::fingerprint,
-    timers::SLICE_PAUSE_MS,
+    repair::verb, timers::SLICE_PAUSE_MS,
 };
 use crate::{
     Culprit, DecideError, Owner, Rejection,
-    command::{PartitionReply, RedriveExecution},
+    command::{PartitionReply, RedriveExecution, Repair},
     write_buffer::Rows,
 };
 
@@ -23,6 +23,15 @@ impl Partition {
     pub(super) fn redrive(
         &mut self,
         command: RedriveExecution,
+        rows: &dyn Rows,
+    ) -> Result<PartitionReply, DecideError> {
+        self.redrive_with(command, None, rows)
+    }
+
+    pub(super) fn redrive_with(
+        &mut self,
+        command: RedriveExecution,
+        repair: Option<Repair>,
         rows: &dyn Rows,
     ) -> Result<PartitionReply, DecideError> {
         let RedriveExecution {
@@ -45,7 +54,7 @@ impl Partition {
             return Err(Rejection::ExecutionNotFound(id).into());
         }
         let chosen = steps.clone();
-        let fingerprint = fingerprint(b"redrive", &steps);
+        let fingerprint = fingerprint(&verb(repair.as_ref()), &steps);
         let tenant = scope.tenant;
         if let Some(steps) = self.repeated(tenant, id, &request_id, fingerprint, rows)? {
             return Ok(PartitionReply::Redriven { steps });
@@ -88,6 +97,8 @@ impl Partition {
         }
         self.check_backlog(Owner { tenant, flow })?;
         self.check_key(flow, key)?;
+        let repair = repair.map(|repair| self.check_repair(id, &chosen, repair, rows));
+        let repair = repair.transpose()?;
         self.stop_skipping(Culprit::Execution(id));
         let execution = &mut self.executions[id];
         let now = self.writes.now();
@@ -114,14 +125,17 @@ impl Partition {
                 ..NewRecord::of(kind::EXECUTION_REDRIVEN, &scope.actor)
             },
         );
-        let row = &mut self.executions[id].row;
-        row.redrive = Some(RedriveRow {
+        let mut redrive = RedriveRow {
             steps: chosen,
-            next: 0,
-            end: row.steps,
+            end: self.executions[id].row.steps,
             next_at: now,
             actor: scope.actor.to_string(),
-        });
+            ..RedriveRow::default()
+        };
+        if let Some(repair) = repair {
+            self.store_repair(repair, &mut redrive, rows)?;
+        }
+        self.executions[id].row.redrive = Some(redrive);
         if self.take_turn(id, key, false) {
             self.redrive_slice(id);
         }
@@ -162,6 +176,10 @@ impl Partition {
                 execution: id,
                 step: number,
             };
+            if redrive.skips {
+                self.skip_step(step, &redrive);
+                continue;
+            }
             self.change_step(step, |step| {
                 step.state = StepState::Pending;
                 step.failures = 0;

@@ -126,6 +126,7 @@ impl Partition {
         }
         let (execution, step) = self.executions.step(id);
         let (node, inputs) = (NodeIndex(step.node), step.inputs.clone());
+        let replaced_input = step.replaced_input;
         if execution.row.steps >= EXECUTION_STEPS_MAX {
             let reason = format!("the execution would have more than {EXECUTION_STEPS_MAX} steps");
             self.fail(id, error("EXECUTION_STEPS_LIMIT", reason, true), actor);
@@ -134,7 +135,9 @@ impl Partition {
         if self.return_messages(id, with_targets(messages), None, actor) {
             let next = self.create_step(id.execution, node, inputs);
             self.unwritten.bytes += place.len();
-            self.change_step(next, |step| step.place = place);
+            self.change_step(next, |step| {
+                (step.place, step.replaced_input) = (place, replaced_input)
+            });
             self.enqueue(next);
             self.settle(id.execution);
         }

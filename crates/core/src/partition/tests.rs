@@ -26,6 +26,7 @@ mod missing;
 mod node_state;
 mod remembering;
 mod removing;
+mod repairing;
 mod repeating;
 mod responding;
 mod scheduling;

@@ -11,7 +11,10 @@ use tidemill_leader::{
 use tidemill_proto::v1::{Execution, GetExecutionRequest, GetExecutionResponse};
 use tidemill_rows::{
     Stored as _,
-    table::{ExecutionRow, PlanVersionRow, TurnRow, plan_version_key, turn_of_key, turns_prefix},
+    table::{
+        ExecutionRow, PlanVersionRow, TurnRow, message_key, plan_version_key, turn_of_key,
+        turns_prefix,
+    },
 };
 use tidemill_types::{ExecutionId, short_id};
 
@@ -21,6 +24,10 @@ use crate::{Call, Caller, Found, Leader};
 impl Call for GetExecutionRequest {
     type Decider = Partition;
     type Checked = ExecutionId;
+
+    fn also_needs(&self) -> Option<&'static str> {
+        self.with_message.then_some(read::DATA)
+    }
 
     async fn check<'a>(&mut self, caller: &'a Caller) -> Found<'a, Self> {
         if self.with_document {
@@ -52,6 +59,12 @@ impl Call for GetExecutionRequest {
             let plan = plan.ok_or_else(|| damaged(format!("the document of {id} is missing")))?;
             document = String::from_utf8(plan.document.into()).map_err(damaged)?;
         }
+        let mut message = None;
+        if self.with_message {
+            let first = stored(&own, &message_key(id, 0))?;
+            let missing = || damaged(format!("the first message of {id} is missing"));
+            message = Some(first.ok_or_else(missing)?);
+        }
         Ok(GetExecutionResponse {
             execution: Some(Execution {
                 flow_name: flow.name,
@@ -59,6 +72,7 @@ impl Call for GetExecutionRequest {
                 ..read::execution(leader.scope, id, row)
             }),
             document,
+            message,
         })
     }
 }

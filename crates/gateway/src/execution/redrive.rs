@@ -2,7 +2,7 @@
 
 use tidemill_core::{
     Partition,
-    command::{PartitionCommand, PartitionReply, RedriveExecution},
+    command::{PartitionCommand, PartitionReply, RedriveExecution, Repair},
 };
 use tidemill_leader::checks::{CheckResult, Checks, invalid};
 use tidemill_proto::v1::{RedriveExecutionRequest, RedriveExecutionResponse};
@@ -15,12 +15,32 @@ impl Call for RedriveExecutionRequest {
     type Decider = Partition;
     type Checked = ExecutionId;
 
+    fn also_needs(&self) -> Option<&'static str> {
+        self.repair.as_ref().map(|_| read::DATA)
+    }
+
     async fn check<'a>(&mut self, caller: &'a Caller) -> Found<'a, Self> {
         if self.steps.len() > EXECUTION_STEPS_MAX as usize {
             let reason = format!("at most {EXECUTION_STEPS_MAX} steps are allowed");
             return Err(invalid("steps", reason).into());
         }
-        Ok(Checks::execution(&self.execution_id, &caller.gateway.node)?)
+        let Some(repair) = &self.repair else {
+            return Ok(Checks::execution(&self.execution_id, &caller.gateway.node)?);
+        };
+        if !self.execution_id.is_empty() || !self.steps.is_empty() {
+            let reason =
+                "names the execution and the step itself: leave `execution_id` and `steps` empty";
+            return Err(invalid("repair", reason).into());
+        }
+        if !repair.data.is_empty() {
+            Checks::json("repair.data", &repair.data)?;
+        } else if !repair.skip {
+            return Err(invalid("repair", "needs `data` or `skip`").into());
+        }
+        Ok(Checks::execution(
+            &repair.execution_id,
+            &caller.gateway.node,
+        )?)
     }
 
     async fn serve(
@@ -28,12 +48,24 @@ impl Call for RedriveExecutionRequest {
         id: &ExecutionId,
         leader: Leader<'_, Partition>,
     ) -> CheckResult<RedriveExecutionResponse> {
-        let command = PartitionCommand::Redrive(RedriveExecution {
+        let mut redrive = RedriveExecution {
             scope: leader.scope.clone(),
             execution: *id,
             steps: self.steps.clone(),
             request_id: self.request_id.clone(),
-        });
+        };
+        let command = match &self.repair {
+            None => PartitionCommand::Redrive(redrive),
+            Some(repair) => {
+                redrive.steps = vec![repair.step];
+                let data = repair.data.clone();
+                let repair = match repair.skip {
+                    true => Repair::Skip(Some(data).filter(|data| !data.is_empty())),
+                    false => Repair::Data(data),
+                };
+                PartitionCommand::Repair(redrive, repair)
+            }
+        };
         let PartitionReply::Redriven { steps } = leader.ask(command).await? else {
             unreachable!("unexpected reply to a redrive command");
         };

@@ -269,7 +269,7 @@ fn read_messages(
         }
         Ok(messages)
     };
-    let input = take(&mut row.inputs.iter().map(|input| input.message))?;
+    let input = take(&mut row.inputs.iter().map(|input| row.message_of(input)))?;
     let outputs = row.first_output..row.first_output.saturating_add(row.outputs);
     let output = take(&mut outputs.into_iter())?;
     Ok((input, output))

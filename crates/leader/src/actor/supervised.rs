@@ -139,6 +139,7 @@ impl Supervised for Partition {
             PartitionCommand::StartTrial(_) => "start_trial",
             PartitionCommand::Cancel(_) => "cancel",
             PartitionCommand::Redrive(_) => "redrive",
+            PartitionCommand::Repair(..) => "repair",
             PartitionCommand::Delete(_) => "delete_executions",
             PartitionCommand::Complete(_) => "complete",
             PartitionCommand::Call(_) => "call",

@@ -7,7 +7,7 @@ use tidemill_types::{ExecutionId, FlowId, TenantId, Timestamp};
 use super::turn::TurnRow;
 use crate::{
     key::{self, Key, KeyWriter, Table},
-    wire::{stored, stored_enum},
+    wire::{Hash, stored, stored_enum},
 };
 
 stored_enum! {
@@ -75,7 +75,7 @@ stored! {
 }
 
 stored! {
-    /// The rest of a redrive that has too many steps for one batch.
+    /// The rest of a redrive that has too many steps for one batch, or waits for its turn.
     pub struct RedriveRow {
         /// Numbers of the steps to redrive; empty means all dead steps.
         steps: Vec<u32> = 1,
@@ -87,6 +87,14 @@ stored! {
         next_at: Timestamp = 4,
         /// The caller that requested the redrive, for the journal.
         actor: String = 5,
+        /// Whether the only step is skipped, and does not run again.
+        skips: bool = 50,
+        /// Number of the message that the skipped step returns.
+        result: Option<u32> = 51,
+        /// Hash of that message, for the journal.
+        result_hash: Option<Hash> = 52,
+        /// Indices of the edges that the message follows.
+        edges: Vec<u32> = 53,
     }
 }
 

@@ -11,9 +11,9 @@ use crate::{
 };
 
 stored_enum! {
-    /// `pending → running → succeeded | failed | dead | skipped | cancelled`,
+    /// `pending → running → succeeded | failed | dead | cancelled`,
     /// `running → retry_wait → pending`, lease lost → `pending`, lease restored → `running`,
-    /// `dead → pending` by redrive.
+    /// `dead → pending | skipped` by redrive.
     pub enum StepState {
         Pending = 1 "pending",
         Running = 2 "running",
@@ -161,6 +161,9 @@ stored! {
         expired_lease: Option<ExpiredLeaseRow> = 30,
         /// The progress of a `subflow` step that has begun.
         calls: Option<Box<super::CallsRow>> = 40,
+        /// Number of the message that a person has put in the place of the only input. `inputs` keeps the original one, which
+        /// would otherwise look like an output of the execution.
+        replaced_input: Option<u32> = 50,
     }
 }
 
@@ -169,6 +172,12 @@ stored! {
 pub const REQUEST_SUCCEEDED: u64 = u64::MAX;
 
 impl StepRow {
+    /// Returns the number of the message that the step receives for one of its inputs.
+    #[must_use]
+    pub fn message_of(&self, input: &InputRow) -> u32 {
+        self.replaced_input.unwrap_or(input.message)
+    }
+
     /// Notes that the present attempt may have taken effect, and that nobody knows.
     pub fn note_unsettled(&mut self) {
         self.unsettled_since = self.unsettled_since.or(self.started_at);

@@ -313,6 +313,8 @@ impl Folded {
             kind::STEP_DEAD => (&[Running, Pending], Dead),
             kind::STEP_CANCELLED => (&[Pending, Running, RetryWait], Cancelled),
             kind::STEP_REDRIVEN => (&[Dead], Pending),
+            kind::STEP_INPUT_REPLACED => (&[Dead], Dead),
+            kind::STEP_SKIPPED => (&[Dead], StepState::Skipped),
             kind::STEP_RESUMED => (&[RetryWait], Pending),
             _ => return Err(illegal(record, "this is not an event of a step")),
         };

@@ -394,7 +394,7 @@ impl Partition {
                 .checked_sub(1)
                 .and_then(|from| execution.steps.get(&from))
                 .map_or_else(Arc::default, |from| execution.node(from.node).id.clone());
-            let message = self.message(id.execution, input.message, rows)?;
+            let message = self.message(id.execution, step.message_of(input), rows)?;
             bytes += message.payload_len();
             if !inputs.is_empty() && bytes > JOIN_BYTES_MAX {
                 return Ok(Err(join_too_large(step.inputs.len(), JOIN_BYTES_MAX)));

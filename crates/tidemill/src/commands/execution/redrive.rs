@@ -4,7 +4,7 @@ mod many;
 
 use clap::{ArgGroup, Args};
 use serde_json::json;
-use tidemill_sdk::api::RedriveExecutionRequest;
+use tidemill_sdk::api::{RedriveExecutionRequest, StepRepair};
 use tidemill_types::Timestamp;
 
 use self::many::Choice;
@@ -14,10 +14,11 @@ use crate::{
     commands::flow::RequestId,
     context::Context,
     failure::Failure,
+    input::read_json,
     views::{self, execution_state},
 };
 
-/// Run the dead steps of failed executions again with their original input, and continue from there.
+/// Run the dead steps of failed executions again, and continue from there.
 #[derive(Args, Debug)]
 #[command(
     group(ArgGroup::new("limits").args(["since", "error"]).multiple(true)),
@@ -25,6 +26,10 @@ use crate::{
 Examples:
   tidemill execution redrive exe_01k…              all dead steps
   tidemill execution redrive exe_01k… --step 3     only this one
+  tidemill execution redrive exe_01k… --step 3 --data @fixed.json
+                                                   with other data
+  tidemill execution redrive exe_01k… --step 3 --skip --data @result.json
+                                                   continue as if the step had returned this
   tidemill execution redrive --failed --since 1h --flow orders
                                                    all dead steps in the failed executions of this flow
   tidemill execution redrive --error CONNECTION_NEEDS_AUTHORIZATION
@@ -47,6 +52,12 @@ pub struct Redrive {
         conflicts_with_all = ["failed", "error"]
     )]
     steps: Vec<u32>,
+    /// With one --step: other data for its message, or with --skip its result. JSON, @FILE, or - for stdin.
+    #[arg(long, value_name = "JSON|@FILE|-", requires = "steps", conflicts_with_all = ["failed", "error"])]
+    data: Option<String>,
+    /// With one --step: do not run it again. Without --data, its path ends.
+    #[arg(long, requires = "steps", conflicts_with_all = ["failed", "error"])]
+    skip: bool,
     /// Redrive all failed executions that match the other options. Needs --since or --error.
     #[arg(long, requires = "limits")]
     failed: bool,
@@ -78,20 +89,33 @@ impl Redrive {
             };
             return many::redrive(context, choice).await;
         };
-        let answer = context
-            .send(RedriveExecutionRequest {
+        let mut request = RedriveExecutionRequest {
+            request_id: self.request.request_id,
+            ..RedriveExecutionRequest::default()
+        };
+        if self.skip || self.data.is_some() {
+            let [step] = self.steps[..] else {
+                return Err(Failure::usage("--data and --skip need exactly one --step"));
+            };
+            let data = self.data.as_deref().map(read_json).transpose()?;
+            request.repair = Some(StepRepair {
                 execution_id,
-                steps: self.steps,
-                request_id: self.request.request_id,
-            })
-            .await?;
+                step,
+                data: data.unwrap_or_default().into(),
+                skip: self.skip,
+            });
+        } else {
+            (request.execution_id, request.steps) = (execution_id, self.steps);
+        }
+        let answer = context.send(request).await?;
         let run = answer.execution.unwrap_or_default();
         let mut value = views::execution(&run);
         value["redriven"] = json!(answer.redriven);
         let (word, style) = execution_state(run.state());
         let word = style.paint(word, context.output.color);
         let steps = counted(answer.redriven.into(), "step");
-        let text = format!("{}: {word}, {steps} redriven", run.id);
+        let done = if self.skip { "skipped" } else { "redriven" };
+        let text = format!("{}: {word}, {steps} {done}", run.id);
         context.output.answer(value, text)
     }
 }

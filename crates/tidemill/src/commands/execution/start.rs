@@ -1,7 +1,7 @@
 //! `tidemill execution start`
 
 use clap::Args;
-use tidemill_sdk::api::{Message, StartExecutionRequest, TraceContext};
+use tidemill_sdk::api::{GetExecutionRequest, Message, StartExecutionRequest, TraceContext};
 
 use super::{show_ended, show_started, start_many::StartMany};
 use crate::{commands::flow::RequestId, context::Context, failure::Failure, input::read_json};
@@ -12,6 +12,7 @@ use crate::{commands::flow::RequestId, context::Context, failure::Failure, input
 Examples:
   tidemill execution start orders --data '{\"customer\": 7}'
   tidemill execution start orders --data @order.json --wait --timeout 2m
+  tidemill execution start orders --like exe_01k…
   tidemill execution start orders --count 1000 --parallel 32 --wait
   tidemill execution start orders --count 1000 --rate 200 --parallel 500 --wait
   jq .order today.json | tidemill execution start orders --data - --request-id order-4711
@@ -23,6 +24,9 @@ pub struct Start {
     /// Data of the first message: JSON, @FILE, or - for stdin.
     #[arg(long, default_value = "{}", value_name = "JSON|@FILE|-")]
     data: String,
+    /// Start with the first message of this execution, including its headers and attachments.
+    #[arg(long, value_name = "EXECUTION", conflicts_with_all = ["data", "count"])]
+    like: Option<String>,
     /// Wait until the execution ends, at most --timeout, and print its output.
     #[arg(long)]
     wait: bool,
@@ -63,12 +67,16 @@ impl Start {
             };
             return many.run(context).await;
         }
-        let request = StartExecutionRequest {
-            flow: self.flow,
-            message: Some(Message {
+        let message = match self.like {
+            Some(execution) => first_message(context, execution).await?,
+            None => Message {
                 data: data.into(),
                 ..Message::default()
-            }),
+            },
+        };
+        let request = StartExecutionRequest {
+            flow: self.flow,
+            message: Some(message),
             request_id: self.request.request_id,
             trace: (!self.trace.is_empty()).then(|| TraceContext {
                 traceparent: self.trace,
@@ -83,4 +91,16 @@ impl Start {
         let ended = client.run(request, context.timeout).await?;
         show_ended(context, ended)
     }
+}
+
+async fn first_message(context: &Context, execution_id: String) -> Result<Message, Failure> {
+    let request = GetExecutionRequest {
+        execution_id,
+        with_message: true,
+        ..GetExecutionRequest::default()
+    };
+    let message = context.send(request).await?.message;
+    message.ok_or_else(|| {
+        Failure::usage("--like needs a newer server: upgrade all nodes, or use --data")
+    })
 }

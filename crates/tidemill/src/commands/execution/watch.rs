@@ -119,6 +119,7 @@ async fn graph(client: &Client, execution: &str) -> Graph {
     let request = GetExecutionRequest {
         execution_id: execution.to_owned(),
         with_document: true,
+        ..GetExecutionRequest::default()
     };
     match client.send(request).await {
         Ok(answer) => Graph::from_document(&answer.document),

@@ -139,6 +139,7 @@ async fn redrive_one(
         execution_id: id,
         steps,
         request_id,
+        repair: None,
     };
     match client.send(request).await {
         Ok(answer) => Ok(Redriven::Steps(answer.redriven)),

@@ -1,0 +1,160 @@
+//! Handles `Repair`: a redrive of one step that gets other data, or is skipped.
+//!
+//! Everything is checked before the execution changes, so a person can try again with better data.
+
+use bytes::Bytes;
+use tidemill_flow::{Builtin, EdgeIndex, Join, On};
+use tidemill_rows::{
+    Stored as _,
+    journal::{NewRecord, kind, payload_hash},
+    table::{Message, RedriveRow, StepState},
+};
+use tidemill_types::{ExecutionId, StepId, level::Feature};
+
+use super::Partition;
+use crate::{
+    DecideError, Rejection,
+    command::{Repair, Targets},
+    write_buffer::{Damage, Rows},
+};
+
+/// A repair that is possible.
+pub(super) struct CheckedRepair {
+    id: StepId,
+    skips: bool,
+    /// The new input of the step, or its result if it is skipped.
+    message: Option<Message>,
+    /// The edges that the result follows.
+    edges: Vec<EdgeIndex>,
+}
+
+/// Returns what two redrives with the same request id must have in common, besides their steps.
+pub(super) fn verb(repair: Option<&Repair>) -> Vec<u8> {
+    let with = |name: &[u8], data: &Bytes| [name, &payload_hash(data).0].concat();
+    match repair {
+        None => b"redrive".to_vec(),
+        Some(Repair::Data(data)) => with(b"data", data),
+        Some(Repair::Skip(Some(data))) => with(b"result", data),
+        Some(Repair::Skip(None)) => b"skip".to_vec(),
+    }
+}
+
+impl Partition {
+    /// Checks a repair of dead steps. Changes nothing.
+    pub(super) fn check_repair(
+        &mut self,
+        execution: ExecutionId,
+        steps: &[u32],
+        repair: Repair,
+        rows: &dyn Rows,
+    ) -> Result<CheckedRepair, DecideError> {
+        if self.level < Feature::Calls.level() {
+            let reason =
+                "is not possible yet, because a node has an older release: upgrade all nodes";
+            return Err(Rejection::invalid("repair", reason).into());
+        }
+        let &[step] = steps else {
+            return Err(Rejection::invalid("steps", "must name exactly one step").into());
+        };
+        let id = StepId { execution, step };
+        let invalid = |reason: &str| DecideError::from(Rejection::invalid("repair.data", reason));
+        let (execution, step) = self.executions.step(id);
+        let node = execution.node(step.node);
+        let skips = matches!(repair, Repair::Skip(_));
+        let message = match (repair, step.inputs.as_slice()) {
+            (Repair::Skip(None), _) => None,
+            (Repair::Skip(Some(_)), _) if step.outputs > 0 => {
+                return Err(invalid(
+                    "cannot continue, because the step has `wait: false` and has already sent its message on: skip it without data",
+                ));
+            }
+            (Repair::Skip(Some(data)), _) => Some(Message {
+                data,
+                ..Message::default()
+            }),
+            (Repair::Data(_), _) if node.builtin == Some(Builtin::Subflow) => {
+                return Err(invalid(
+                    "would not reach the sub-flow, which a redrive only continues: repair the step of the sub-flow, or skip this one",
+                ));
+            }
+            (Repair::Data(data), [input]) if node.join == Join::Each => {
+                let before = match self.message(id.execution, step.message_of(input), rows) {
+                    Err(Damage::Missing(_) | Damage::Row(_)) => Message::default(),
+                    before => before?,
+                };
+                Some(Message { data, ..before })
+            }
+            (Repair::Data(_), _) => {
+                return Err(invalid(
+                    "cannot replace the messages of a step with `join: all`: skip the step, with its result as data",
+                ));
+            }
+        };
+        let limit = self.config.message_bytes_max;
+        if let Some(excess) = message.as_ref().and_then(|message| message.excess(limit)) {
+            return Err(invalid(&format!("makes a message with {excess}")));
+        }
+        let mut edges = Vec::new();
+        if let Some(result) = message.as_ref().filter(|_| skips) {
+            let routes = self.find_routes(id, On::Success, &[(result.clone(), Targets::All)]);
+            let routes =
+                routes.map_err(|why| invalid(&format!("cannot continue: {}", why.message)))?;
+            edges = routes.concat();
+        }
+        Ok(CheckedRepair {
+            id,
+            skips,
+            message,
+            edges,
+        })
+    }
+
+    /// Stores the message of a repair. The redrive uses it at once, or when the execution has its turn.
+    pub(super) fn store_repair(
+        &mut self,
+        repair: CheckedRepair,
+        redrive: &mut RedriveRow,
+        rows: &dyn Rows,
+    ) -> Result<(), Damage> {
+        let id = repair.id;
+        redrive.skips = repair.skips;
+        let Some(message) = repair.message else {
+            return Ok(());
+        };
+        let hash = Some(payload_hash(&message.to_bytes()));
+        let number = Some(self.put_unread_message(id.execution, None, &message, rows)?);
+        if repair.skips {
+            (redrive.result, redrive.result_hash) = (number, hash);
+            redrive.edges = repair.edges.iter().map(|edge| edge.0).collect();
+        } else {
+            self.change_step(id, |step| step.replaced_input = number);
+            let replaced = NewRecord {
+                payload_hash: hash,
+                ..NewRecord::of(kind::STEP_INPUT_REPLACED, &redrive.actor)
+            };
+            self.record_step(id, replaced);
+        }
+        Ok(())
+    }
+
+    /// Ends a dead step as skipped, and sends on the result that a person has given it.
+    pub(super) fn skip_step(&mut self, id: StepId, redrive: &RedriveRow) {
+        let now = self.writes.now();
+        self.change_step(id, |step| {
+            step.state = StepState::Skipped;
+            step.ended_at = Some(now);
+            if let Some(result) = redrive.result {
+                (step.first_output, step.outputs) = (result, 1);
+            }
+        });
+        let skipped = NewRecord {
+            payload_hash: redrive.result_hash,
+            ..NewRecord::of(kind::STEP_SKIPPED, &redrive.actor)
+        };
+        self.record_step(id, skipped);
+        if let Some(result) = redrive.result {
+            let edges = redrive.edges.iter().copied().map(EdgeIndex).collect();
+            self.deliver(id, result, &[edges]);
+        }
+    }
+}
