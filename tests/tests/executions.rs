@@ -222,3 +222,56 @@ async fn components_without_workers_are_listed_while_steps_wait() -> Result<()> 
     ensure!(found.workers.is_empty() && found.missing_partitions.is_empty());
     Ok(())
 }
+
+const IN_TURN: &str = "name: turns
+concurrency: {key: '{% customer %}'}
+graph:
+  nodes:
+    - {id: hold, componentId: wait, function: delay, fields: {until: until}}
+    - {id: double, componentId: transform, function: jsonata, fields: {expression: n * 2}}
+  edges: [{source: hold, target: double}]
+";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn executions_wait_for_their_turn_and_are_repaired_from_the_command_line() -> Result<()> {
+    let cluster = Cluster::start(1).await?;
+    let (client, cli) = (cluster.client().await?, cluster.cli());
+    client.apply_and_start(IN_TURN).await?;
+    let tomorrow = tidemill_types::Timestamp::from_millis(
+        std::time::UNIX_EPOCH.elapsed()?.as_millis() as i64 + 86_400_000,
+    );
+    let holds = json!({"customer": 7, "until": tomorrow.to_string()});
+    let first = client.start("turns", &holds).await?.execution_id;
+    let without_n = json!({"customer": 7, "until": 0});
+    let second = client.start("turns", &without_n).await?.execution_id;
+    let shown = cli.json(&["execution", "get", &second]).await?;
+    ensure!(shown["waits_behind"] == json!([first]), "{shown}");
+    // An execution that waits has no step yet from which its message could be read.
+    let like = cli
+        .json(&["execution", "start", "turns", "--like", &second])
+        .await?;
+    let Some(third) = like["id"].as_str() else {
+        anyhow::bail!("{like}");
+    };
+    cli.json(&["execution", "cancel", &first]).await?;
+
+    let at_most = Duration::from_secs(60);
+    for (id, how, output) in [
+        (&*second, &["--data", r#"{"n": 4}"#][..], "8"),
+        (third, &["--skip", "--data", "5"], "5"),
+    ] {
+        let failed = client
+            .wait(id, at_most)
+            .await?
+            .execution
+            .unwrap_or_default();
+        ensure!(failed.failed_node == "double", "{failed:?}");
+        let redrive = [&["execution", "redrive", id, "--step", "1"], how].concat();
+        cli.json(&redrive).await?;
+        let ended = client.wait(id, at_most).await?;
+        let data: Vec<_> = ended.output.iter().map(|message| &message.data).collect();
+        ensure!(data == [output], "{ended:?}");
+    }
+    cluster.verified_journal().await?;
+    Ok(())
+}

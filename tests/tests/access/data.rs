@@ -5,8 +5,8 @@ use serde_json::json;
 use tidemill_sdk::{
     Outcome, TaskContext, TaskError, Worker,
     api::{
-        BackfillScheduleRequest, GetHeadsRequest, ListExecutionsRequest, Message,
-        WaitExecutionRequest,
+        BackfillScheduleRequest, GetExecutionRequest, GetHeadsRequest, ListExecutionsRequest,
+        Message, RedriveExecutionRequest, StepRepair, WaitExecutionRequest,
     },
 };
 use tidemill_tests::Chain;
@@ -180,5 +180,39 @@ async fn viewer_reads_no_data_in_any_answer() -> Result<()> {
     ensure!(!format!("{first:?}").contains(CANARY), "{first:?}");
     let _ = stop_worker.send(());
     worker.await??;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn repairs_and_first_messages_need_the_permission_for_data() -> Result<()> {
+    let guarded = Guarded::start().await?;
+    let permissions = vec!["executions.read", "executions.control"];
+    let token = guarded.limited("operator", permissions).await?;
+    let get = GetExecutionRequest {
+        with_message: true,
+        ..GetExecutionRequest::default()
+    };
+    let redrive = RedriveExecutionRequest {
+        repair: Some(StepRepair::default()),
+        ..RedriveExecutionRequest::default()
+    };
+    let channel = guarded.channels()?.remove(0);
+    for (path, message) in [
+        (GetExecutionRequest::PATH, get.encode_to_vec()),
+        (RedriveExecutionRequest::PATH, redrive.encode_to_vec()),
+    ] {
+        let permission = "executions.data";
+        let one = Call {
+            path,
+            message,
+            permission,
+        };
+        let status = call(channel.clone(), &one, Some(&token)).await?;
+        let names_it = status.message().contains(permission);
+        ensure!(
+            status.code() == Code::PermissionDenied && names_it,
+            "{status:?}"
+        );
+    }
     Ok(())
 }

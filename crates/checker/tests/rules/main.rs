@@ -256,6 +256,21 @@ fn attempt_that_ended_twice_is_reported() {
 }
 
 #[test]
+fn step_of_an_execution_that_waits_for_its_turn_is_reported() {
+    let mut sample = Sample::valid();
+    let at = sample.at("execution.started", 0);
+    for kind in ["execution.dequeued", "execution.queued"] {
+        let mut record = sample.records[at].clone();
+        record.kind = kind.into();
+        sample.records.insert(at + 1, record);
+    }
+    assert!(sample.check().is_clean());
+    sample.records.remove(at + 2);
+    let verdict = sample.check().to_string();
+    assert!(verdict.contains("waited for its turn"), "{verdict}");
+}
+
+#[test]
 fn attempt_that_two_workers_got_is_reported() {
     let mut sample = Sample::valid();
     sample.events.push(Event::Delivered {

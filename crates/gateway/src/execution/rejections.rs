@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn rejection_of_one_key_is_not_for_the_whole_flow() {
         let is_cached = |rejection| {
-            let status = tonic::Status::from(tidemill_leader::AskError::Rejected(rejection));
+            let status = tonic::Status::from(tidemill_leader::actor::AskError::Rejected(rejection));
             concerns_whole_flow(&StartError {
                 details: status.details().to_vec().into(),
                 ..StartError::default()

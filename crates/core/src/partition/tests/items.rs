@@ -85,6 +85,7 @@ fn items_are_limited_in_number_and_total_size() {
         ..message(json!({"orders": vec![0; COMPLETION_BYTES_MAX / HEADER_BYTES + 1]}))
     };
     let large = start_with(&mut bench, flow, first);
+    bench.advance(0);
     assert_eq!(bench.execution(large).error_code, "MESSAGE_TOO_LARGE");
 }
 
