@@ -54,6 +54,7 @@ proptest! {
             attempts: vec![AttemptRow { number: numbers[1], ended_at: Timestamp(times.0), log: numbers[6], ..AttemptRow::default() }],
             revision: u64::from(numbers[0]),
             request: numbers[2],
+            calls: None,
             replaced_input: times.1.map(|_| numbers[2]),
             protection: u64::from(numbers[3]),
             unsettled_since: times.2.map(Timestamp),
