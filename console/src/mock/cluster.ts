@@ -44,7 +44,7 @@ export const clusterService: Partial<ServiceImpl<typeof ClusterService>> = {
 
 const SERVED =
   'shop.getOrders files.put warehouse.reserve warehouse.backorder crm.upsert mail.send http.request leads.score'
-const BUILT_IN = 'transform.jsonata wait.delay respond.reply log.write'
+const BUILT_IN = 'transform.jsonata wait.delay respond.reply log.write subflow.run'
 
 function served(name: string) {
   const [component, action] = name.split('.')

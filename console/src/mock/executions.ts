@@ -16,6 +16,7 @@ import {
 import { MessageSchema } from '../api/generated/tidemill/v1/common_pb'
 import { readGraph } from '../lib/graph/graph'
 import { ms } from '../lib/time'
+import { callingExecutions } from './calls'
 import { FLOWS, type MockFlow } from './flows'
 import { LARGE, largeSteps } from './large'
 import { id, random } from './random'
@@ -32,6 +33,7 @@ export interface MockExecution {
   requestId: string
   /** When somebody has cancelled it, in ms after the start. */
   cancelled: number
+  head?: Partial<Pick<Execution, 'parentExecutionId' | 'parentStep' | 'waitsForTurn' | 'waitsBehind'>>
 }
 
 const MINUTE = 60_000
@@ -39,7 +41,7 @@ const HOUR = 60 * MINUTE
 const ENDS = { succeeded: StepState.SUCCEEDED, failed: StepState.FAILED, dead: StepState.DEAD }
 const ENDED = [StepState.SUCCEEDED, StepState.FAILED, StepState.DEAD, StepState.CANCELLED]
 
-const BUILT_IN = ['transform', 'wait', 'respond', 'log']
+const BUILT_IN = ['transform', 'wait', 'respond', 'log', 'subflow']
 const FAILURES: [string, string][] = [
   ['INVALID_CONTACT', 'crm.example answered 422: “mail” must not be empty.'],
   ['TIMEOUT', 'no answer within 30 s'],
@@ -61,12 +63,13 @@ export function begin(flow: MockFlow, version: number, trigger: ExecutionTrigger
 }
 
 export const executionService: Partial<ServiceImpl<typeof ExecutionService>> = {
-  startExecution({ flow, requestId, byHand }) {
+  startExecution({ flow, requestId, byHand, message: first }) {
     const found = FLOWS.find(({ name }) => name === flow.replace(/^flw_/, ''))
     if (!found?.active)
       throw new ConnectError(`the flow ${flow} is not active: start it first`, Code.FailedPrecondition)
     const trigger = byHand ? ExecutionTrigger.MANUAL : ExecutionTrigger.REQUEST
     const started = begin(found, found.version, trigger, requestId)
+    if (first && 'input' in found.document) started.steps[0].input = JSON.parse(new TextDecoder().decode(first.data))
     return { executionId: started.id, requestId, created: true }
   },
   startTrial({ flow, requestId }) {
@@ -202,7 +205,15 @@ function stepsThen(one: MockExecution, time: number): Step[] {
       endedAt: ended === undefined ? undefined : at(ended),
       dueAt: state === StepState.RETRY_WAIT && next ? at(next.from) : undefined,
       error:
-        failure && isFailed ? { code: failure[0], message: failure[1], fatal: state === StepState.DEAD } : undefined,
+        failure && isFailed
+          ? {
+              code: failure[0],
+              message: failure[1],
+              fatal: state === StepState.DEAD,
+              details: step.details && new TextEncoder().encode(JSON.stringify(step.details)),
+            }
+          : undefined,
+      calls: step.calls,
       fromSteps: step.from,
       outputs: state === StepState.SUCCEEDED || state === StepState.FAILED ? step.outputs : 0,
       attempts: last?.worker
@@ -247,7 +258,7 @@ function messageOf(one: MockExecution): Execution {
   let state = dead.length > 0 ? ExecutionState.FAILED : ExecutionState.SUCCEEDED
   if (one.cancelled < Infinity) state = ExecutionState.CANCELLED
   const isComplete = steps.length === one.steps.length || one.cancelled < Infinity
-  const isRunning = live > 0 || !isComplete
+  const isRunning = live > 0 || !isComplete || (one.head?.waitsForTurn && one.cancelled === Infinity)
   if (isRunning) state = ExecutionState.RUNNING
   const ends = steps.map(({ endedAt }) => ms(endedAt) ?? 0)
   return create(ExecutionSchema, {
@@ -265,6 +276,7 @@ function messageOf(one: MockExecution): Execution {
     stepsDead: dead.length,
     revision: BigInt(Math.max(1, Math.floor(Date.now() - one.start))),
     trigger: one.trigger,
+    ...one.head,
     failedNode: state === ExecutionState.FAILED ? dead[0].node : '',
     errorCode: state === ExecutionState.FAILED ? dead[0].error?.code : '',
   })
@@ -366,5 +378,6 @@ function history(): MockExecution[] {
     const failed = execution(orders, 7, now - 42_000, ExecutionTrigger.MANUAL, id('req'))
     past.push({ ...failed, id: 'exe_01kdp3xv7g0010s2m4q6f2k9qd', trigger: ExecutionTrigger.SCHEDULE })
   }
+  past.push(...callingExecutions(now))
   return past.sort((a, b) => b.start - a.start)
 }

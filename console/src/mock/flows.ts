@@ -1,5 +1,7 @@
 // Flows of an invented shop, for the console without a server.
 
+import { CALLING } from './calls'
+
 /** A flow as somebody has written it. */
 export interface MockFlow {
   name: string
@@ -172,3 +174,4 @@ const SIGNUP: MockFlow = {
 }
 // `?code` after the address adds a flow that runs Python code.
 if (new URLSearchParams(location.search).has('code')) FLOWS.push(SIGNUP)
+FLOWS.push(...CALLING)

@@ -18,6 +18,9 @@ export interface RecordedStep {
   ends: 'succeeded' | 'failed' | 'dead'
   input: unknown
   output?: unknown[]
+  /** Details of the step's error. */
+  details?: object
+  calls?: { total: number; succeeded: number; failed?: number; executionId?: string }
 }
 
 const ORDERS = [48209, 48210, 48211, 48212, 48213, 48214]

@@ -30,6 +30,8 @@ const ORDER = {
     'labels',
     'trigger',
     'cron',
+    'input',
+    'concurrency',
     'timeout',
     'retention',
     'multiRoot',

@@ -13,6 +13,10 @@ export interface FlowNode {
   /** Display name, if the author has given one. */
   name: string
   joinsAll: boolean
+  /** Name of the flow that a `subflow` node calls. Empty for other nodes. */
+  calls: string
+  /** The node calls that flow for each item of a list. */
+  isLoop: boolean
 }
 
 export interface FlowEdge {
@@ -44,6 +48,7 @@ export function readGraph(document: unknown): FlowGraph {
     const id = text(node.id)
     const key = id === '' || keys.has(id) ? `${id}#${index}` : id
     keys.add(key)
+    const call = node.componentId === 'subflow' ? node.fields : undefined
     return [
       {
         index,
@@ -53,6 +58,8 @@ export function readGraph(document: unknown): FlowGraph {
         function: text(node.function),
         name: text(node.name),
         joinsAll: node.join === 'all',
+        calls: text(member(call, 'flow')),
+        isLoop: member(call, 'each') !== undefined,
       },
     ]
   })

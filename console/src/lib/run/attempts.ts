@@ -75,6 +75,7 @@ function stateWords(step: RunStep, state: StepState, now: number, number: number
     case 'pending':
       return number > 0 ? 'Waits for a worker again' : 'Waits for a worker'
     case 'running':
+      if (step.calls) return 'Waits for the called flow'
       return step.due !== undefined && step.due > now ? `Waits, continues ${countdown(step.due - now)}` : 'Running'
     case 'retry_wait': {
       const next = step.attempts.find((attempt) => attempt.started > now)?.started ?? step.due

@@ -2,7 +2,7 @@
 
 import type { NodeAt } from './state-at'
 import { type Colour, LOOKS } from '../../ui/state'
-import { type StepState, isLive, timeTaken } from './step'
+import { type Calls, type StepState, isLive, timeTaken } from './step'
 import { duration } from './time-words'
 
 /** A part of the bar below a node. */
@@ -23,6 +23,8 @@ export interface NodeView {
   fact: string
   /** The fact is a number of steps that failed. */
   isFailure: boolean
+  /** How far the calls of a loop are, such as `42 of 120`. */
+  progress?: string
   parts: Part[]
   /** State in words, for people who do not see the colours. */
   words: string
@@ -63,8 +65,11 @@ const BY_PLACE: [StepState, Part['style']][] = [
   ['pending', 'hatched'],
 ]
 
-/** Returns the view of a node. `now` is the moment that the canvas shows, for steps that still run then. */
-export function nodeView(node: NodeAt | undefined, now: number): NodeView {
+/**
+ * Returns the view of a node. `now` is the moment that the canvas shows, for steps that still run then. With `countsCalls`,
+ * a node with one step shows the calls of that step.
+ */
+export function nodeView(node: NodeAt | undefined, now: number, countsCalls = false): NodeView {
   if (node === undefined) return NOT_REACHED
   const { counts, steps } = node
   const state = BY_WEIGHT.find((state) => counts[state] > 0) ?? 'none'
@@ -81,7 +86,26 @@ export function nodeView(node: NodeAt | undefined, now: number): NodeView {
     fact = `${counts.failed} failed`
     isFailure = true
   }
-  return { state, fact, isFailure, parts: parts(node), words: words(node, state, ended) }
+  const view: NodeView = { state, fact, isFailure, parts: parts(node), words: words(node, state, ended) }
+  if (steps > 1) return view
+  return countsCalls && node.first.calls ? withCalls(view, node.first.calls) : view
+}
+
+/** Lets the view of a loop count its calls instead of its only step. */
+function withCalls(view: NodeView, { total, succeeded, failed }: Calls): NodeView {
+  const [ended, isSplit] = [succeeded + failed, total <= SPLIT_MAX]
+  const all: Part[] = [
+    { colour: 'done', style: 'plain', steps: succeeded, isSplit },
+    { colour: 'failed', style: 'plain', steps: failed, isSplit },
+    { colour: isLive(view.state) ? 'running' : 'idle', style: 'hatched', steps: total - ended, isSplit },
+  ]
+  return {
+    ...view,
+    ...(failed > 0 && { fact: `${failed} failed`, isFailure: true }),
+    progress: ended < total ? `${ended} of ${total}` : `×${total}`,
+    parts: total === 0 ? view.parts : all.filter(({ steps }) => steps > 0),
+    words: `${view.words}, ${ended} of ${total} calls ended${failed > 0 ? `, ${failed} failed` : ''}`,
+  }
 }
 
 /** Returns the time of a node's only step, up to its end or the moment shown. */

@@ -41,6 +41,7 @@ export function runStep(step: Step): RunStep {
     from: step.fromSteps,
     outputs: step.outputs,
     progress: step.progress,
+    calls: step.calls,
   }
 }
 

@@ -23,6 +23,15 @@ export interface Attempt {
   error?: StepError
 }
 
+/** The calls of a `subflow` step, as they are now. */
+export interface Calls {
+  total: number
+  succeeded: number
+  failed: number
+  /** The called execution. Empty with `each`, and until it has started. */
+  executionId: string
+}
+
 export interface RunStep {
   /** Number of the step in its execution, from 0. */
   number: number
@@ -46,6 +55,7 @@ export interface RunStep {
   outputs: number
   /** Latest progress text of the worker. */
   progress: string
+  calls?: Calls
 }
 
 /** The time that stands for "as it is now". */

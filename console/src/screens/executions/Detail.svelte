@@ -21,6 +21,8 @@
   import Menu from '../../ui/Menu.svelte'
   import StateIcon from '../../ui/StateIcon.svelte'
   import { executionState } from '../../ui/state'
+  import Caller from '../flow/Caller.svelte'
+  import OnDemand from '../flow/OnDemand.svelte'
   import StepPanel from '../flow/StepPanel.svelte'
   import Timeline from '../flow/Timeline.svelte'
   import { firstMessage } from '../flow/play'
@@ -163,7 +165,9 @@
         <p class="facts one-line">
           <code title={id}>{shortId(id)}</code>
           · {execution.flowVersion === 0 ? 'draft' : `version ${execution.flowVersion}`}
-          · <span title={utc(started)}>{TRIGGERS[execution.trigger].toLowerCase()}, {moment(started)}</span>
+          · {#if execution.parentExecutionId}<Caller {execution} />{:else}{TRIGGERS[
+              execution.trigger
+            ].toLowerCase()}{/if}, <span title={utc(started)}>{moment(started)}</span>
           · {isPast ? 'took' : 'runs for'}
           {duration((ms(execution.endedAt) ?? watched.clock) - started)}
         </p>
@@ -206,6 +210,9 @@
       <button type="button" class="button" onclick={onclose}>Close</button>
     </Empty>
   {:else if isLoaded && execution}
+    {#if execution.waitsForTurn}
+      <OnDemand>{#snippet children({ TurnNote })}<TurnNote {id} />{/snippet}</OnDemand>
+    {/if}
     <div class="timeline">
       <Timeline
         run={watched.run}
@@ -228,6 +235,7 @@
         <StepPanel
           {execution}
           {node}
+          flowNode={drawn.nodes.find((each) => each.id === node)}
           {steps}
           {step}
           nodeOf={(number) => watched.run.steps[number]?.node}

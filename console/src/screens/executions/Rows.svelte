@@ -7,7 +7,7 @@
   import Table, { type Column } from '../../ui/Table.svelte'
   import Time from '../../ui/Time.svelte'
   import { executionState } from '../../ui/state'
-  import { TRIGGERS, causeWords, lengthWords } from './words'
+  import { TRIGGERS, causeWords, lengthWords, waitWords } from './words'
 
   interface Props {
     rows: Execution[]
@@ -49,6 +49,7 @@
       </a>
       {#if cause}<code class="failed">{cause}</code>
       {:else if one.state === ExecutionState.CANCELLED && one.reason}<span class="quiet">{one.reason}</span>
+      {:else if waitWords(one)}<span class="live">{waitWords(one)}</span>
       {:else if !isOneFlow}<code>{shortId(one.id)}</code>{/if}
     </td>
     <td class="number left"><Time at={ms(one.startedAt)} as={hasDates ? 'moment' : 'clock'} /></td>

@@ -38,11 +38,18 @@ export function codeWords({ errorCode, state }: Pick<Execution, 'errorCode' | 's
   return state === ExecutionState.TIMED_OUT ? 'out of time' : errorCode
 }
 
+/** Returns for what a running execution waits, or an empty text. */
+export function waitWords({ waitsForTurn }: Execution): string {
+  return waitsForTurn ? 'waits for its turn' : ''
+}
+
 /** Returns what is wrong with an execution, or how far it is: `failed, 1 of 23 steps is dead`. */
-export function verdict({ state, steps, stepsLive, stepsDead, reason, failedNode }: Execution): string {
+export function verdict(execution: Execution): string {
+  const { state, steps, stepsLive, stepsDead, reason, failedNode } = execution
   const dead = `${stepsDead.toLocaleString('en-US')} of ${counted(steps, 'step')} ${stepsDead === 1 ? 'is' : 'are'} dead`
   switch (executionState(state)) {
     case 'running':
+      if (stepsDead === 0 && waitWords(execution)) return waitWords(execution)
       return `running, ${stepsDead > 0 ? dead : `${steps - stepsLive} of ${counted(steps, 'step')} done`}`
     case 'succeeded':
       return 'succeeded'

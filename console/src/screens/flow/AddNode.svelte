@@ -1,6 +1,6 @@
 <script lang="ts">
   import type { ServedFunction } from '../../api/generated/tidemill/v1/worker_pb'
-  import type { NewNode } from '../../lib/document/graph-edit'
+  import { type NewNode } from '../../lib/document/graph-edit'
   import Dialog from '../../ui/Dialog.svelte'
   import { signOf } from './component-sign'
 
@@ -17,6 +17,7 @@
   const BUILT_IN: Record<string, string> = {
     'http.request': 'Call an API',
     'transform.jsonata': 'Change a message with an expression',
+    'subflow.run': 'Call a flow, once or for each item',
     'wait.delay': 'Continue later',
     'respond.reply': 'Answer the webhook request',
     'log.write': 'Write a line to the server log',
@@ -96,7 +97,9 @@
         class:current={index === current}
         onclick={() => add(each.component, each.function || 'run')}
       >
-        <svg width="16" height="16" viewBox="0 0 24 24" aria-hidden="true"><path d={signOf(each.component)} /></svg>
+        <svg width="16" height="16" viewBox="0 0 24 24" aria-hidden="true">
+          <path d={signOf(each.component)} />
+        </svg>
         <code>{name}</code>
         <span class="quiet one-line">{BUILT_IN[name] ?? ''}</span>
         {#if !each.builtIn && each.workers === 0}<span class="missing">no worker</span>{/if}

@@ -8,10 +8,10 @@
   import { ask } from '../../lib/ask.svelte'
   import { action, load } from '../../lib/data.svelte'
   import { reference, runsElsewhere } from '../../lib/environment'
-  import { isObject } from '../../lib/graph/graph'
   import { href } from '../../lib/route.svelte'
   import { ms } from '../../lib/time'
   import Copy from '../../ui/Copy.svelte'
+  import { webhookOf } from '../../lib/trigger'
   import Data from '../../ui/Data.svelte'
   import ErrorNote from '../../ui/ErrorNote.svelte'
   import StateIcon from '../../ui/StateIcon.svelte'
@@ -40,7 +40,7 @@
   const content = $derived<unknown>(JSON.parse(document))
   const code = $derived(codeNode(content))
   const numbers = $derived(code?.source.split('\n').map((_, index) => index + 1))
-  const hasWebhook = $derived(isObject(content) && isObject(content.trigger) && 'webhook' in content.trigger)
+  const hasWebhook = $derived(Boolean(webhookOf(content)))
 
   const settings = load(
     async (signal) => {

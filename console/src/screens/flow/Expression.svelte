@@ -19,6 +19,8 @@
     fields?: string
     /** The result must be true or false. */
     condition?: boolean
+    /** The step need not fail if the expression gives nothing. */
+    mayBeEmpty?: boolean
     onundo: () => void
     onredo: () => void
   }
@@ -31,6 +33,7 @@
     choice,
     fields = '{}',
     condition = false,
+    mayBeEmpty = false,
     onundo,
     onredo,
   }: Props = $props()
@@ -80,7 +83,7 @@
     {:else if json}
       <div class="value"><JsonValue {json} /></div>
     {:else if result.data}
-      <p class="quiet">Nothing{condition ? '' : ': the step would fail'}.</p>
+      <p class="quiet">Nothing{condition || mayBeEmpty ? '' : ': the step would fail'}.</p>
     {/if}
   {/if}
 </section>
@@ -103,7 +106,7 @@
   }
   .value {
     max-height: 260px;
-    padding: 6px 10px;
+    padding: 6px 21px;
     border: 1px solid var(--line);
     border-radius: var(--round);
     overflow: auto;

@@ -7,6 +7,7 @@
   import { action, load } from '../../lib/data.svelte'
   import { differences } from '../../lib/document/difference'
   import { DEFAULT, plainName, qualified, reference, sharedId } from '../../lib/environment'
+  import { isObject } from '../../lib/graph/graph'
   import { targetOf } from '../../lib/graph/target'
   import { href, route } from '../../lib/route.svelte'
   import { counted } from '../../lib/run/time-words'
@@ -26,8 +27,8 @@
   import type { Draft } from './draft.svelte'
   import { kept } from './kept-drafts'
   import { lastExecutions } from './last-executions'
+  import OnDemand from './OnDemand.svelte'
   import { type Play, firstMessage, play } from './play'
-  import PlayDialog from './PlayDialog.svelte'
   import RunView from './RunView.svelte'
   import SaveNote from './SaveNote.svelte'
   import { watchRun } from './watched-run.svelte'
@@ -127,7 +128,9 @@
     return before && document !== '' && before !== document ? differences(JSON.parse(before), content) : []
   })
 
-  const spec = $derived(scheduleOf(draft && flow === draft.flow ? draft.source.value : content))
+  /** The draft with what somebody has typed here. */
+  const typed = $derived(draft && flow === draft.flow ? draft.source.value : content)
+  const spec = $derived(scheduleOf(typed))
   const fires = $derived(spec !== undefined && firesIn(spec, environment))
   const isActive = $derived(loaded.data?.flow?.status === FlowStatus.ACTIVE)
   const schedule = load(
@@ -150,6 +153,12 @@
     if (flow.id === '') loaded.refresh()
     route.go(path(''), { query: { execution: id } })
   })
+  const input = $derived(isObject(typed) ? typed.input : undefined)
+  /** Plays the flow, or first asks for the values of its `input`. */
+  function playOrAsk(own: Flow) {
+    if (isObject(input) && Object.keys(input).length > 0) dialog = 'play'
+    else void start.run(own, { draft: playsDraft })
+  }
   /** Starts the active version on the message with which the shown execution began. */
   async function anew(stored: Flow) {
     const id = watched.execution?.id
@@ -189,7 +198,7 @@
     return [
       ...(session.can('executions.start', environment) && (isActive || canPlayDraft)
         ? [
-            { title: 'Play', keys: 'ctrl+enter', run: () => void start.run(own, { draft: playsDraft }) },
+            { title: 'Play', keys: 'ctrl+enter', run: () => playOrAsk(own) },
             { title: 'Play with another message', run: () => (dialog = 'play') },
           ]
         : []),
@@ -275,7 +284,7 @@
               class="button first"
               disabled={start.running}
               title="{playsDraft ? 'Run the draft once' : `Run version ${flow.activeVersion}`} (Ctrl Enter)"
-              onclick={() => flow && start.run(flow, { draft: playsDraft })}
+              onclick={() => flow && playOrAsk(flow)}
             >
               <svg width="11" height="12" viewBox="0 0 11 12" aria-hidden="true"><path d="M0 0l11 6-11 6z" /></svg>
               Play
@@ -388,15 +397,20 @@
 {/snippet}
 
 {#if flow && dialog === 'play'}
-  <PlayDialog
-    {flow}
-    draft={playsDraft}
-    onclose={() => (dialog = undefined)}
-    onplay={(isDraft, message) => {
-      dialog = undefined
-      if (flow) void start.run(flow, { draft: isDraft, message })
-    }}
-  />
+  <OnDemand>
+    {#snippet children({ PlayDialog })}
+      <PlayDialog
+        {flow}
+        {input}
+        draft={playsDraft}
+        onclose={() => (dialog = undefined)}
+        onplay={(isDraft, message) => {
+          dialog = undefined
+          if (flow) void start.run(flow, { draft: isDraft, message })
+        }}
+      />
+    {/snippet}
+  </OnDemand>
 {:else if tools && draft?.flow && draft.flow === flow}
   {#if dialog === 'publish'}
     <tools.PublishDialog

@@ -2,7 +2,7 @@
   import { Handle, type NodeProps, Position } from '@xyflow/svelte'
   import { LOOKS } from '../../ui/state'
   import StateIcon from '../../ui/StateIcon.svelte'
-  import { signOf } from './component-sign'
+  import { LOOP, signOf } from './component-sign'
   import { getPicture } from './picture'
 
   let { id }: NodeProps = $props()
@@ -13,9 +13,16 @@
   const problem = $derived(picture.problem(id))
   const note = $derived(node && picture.editing ? picture.note(node) : undefined)
   const colour = $derived(view && view.state !== 'none' ? LOOKS[view.state].colour : 'none')
-  const fact = $derived(view?.fact || (node?.joinsAll && (!view || view.state === 'none') ? 'joins all' : ''))
+  const isIdle = $derived(!view || view.state === 'none')
+  const fact = $derived(view?.fact || (!isIdle ? '' : node?.joinsAll ? 'joins all' : node?.isLoop ? 'for each' : ''))
+  const does = $derived.by(() => {
+    if (node?.calls) return `calls ${node.calls}${node.isLoop ? ' for each item' : ''}`
+    return ''
+  })
   const title = $derived(node?.id || 'no id')
-  const spoken = $derived([title, view?.words, problem && `problem: ${problem}`, note?.text].filter(Boolean).join(', '))
+  const spoken = $derived(
+    [title, does, view?.words, problem && `problem: ${problem}`, note?.text].filter(Boolean).join(', '),
+  )
 </script>
 
 {#if node}
@@ -24,19 +31,25 @@
     class="node {colour}"
     class:selected={picture.isSelected(id)}
     class:wrong={problem}
+    class:loop={node.isLoop}
     data-node={id}
     tabindex={picture.isStop(id) ? 0 : -1}
     aria-label={spoken}
     aria-current={picture.isSelected(id) ? 'true' : undefined}
-    title={problem ?? (node.name || undefined)}
+    title={problem ?? (node.name || does || undefined)}
     onclick={(event) => picture.select(id, event)}
   >
     <svg class="sign" width="16" height="16" viewBox="0 0 24 24" aria-hidden="true">
-      <path d={signOf(node.component)} />
+      <path d={node.isLoop ? LOOP : signOf(node.component)} />
     </svg>
-    <span class="name one-line">{title}</span>
-    {#if view}<span class="state"><StateIcon state={view.state} label="" /></span>{/if}
-    <span class="function one-line">{node.component}{node.function && `.${node.function}`}</span>
+    <span class="head">
+      <span class="name one-line">{title}</span>
+      {#if view?.progress}<span class="fact">{view.progress}</span>{/if}
+      {#if view}<StateIcon state={view.state} label="" />{/if}
+    </span>
+    <span class="function one-line">
+      {#if node.calls}{node.calls}{:else}{node.component}{node.function && `.${node.function}`}{/if}
+    </span>
     {#if note}<span class="fact" class:failure={note.wrong}>{note.text}</span>
     {:else if fact}<span class="fact" class:failure={view?.isFailure}>{fact}</span>{/if}
     {#if view}
@@ -89,13 +102,24 @@
     stroke-linecap: round;
     stroke-linejoin: round;
   }
-  .name {
-    font: 600 13px/17px var(--sans);
+  /* A pile of cards: one for each item. */
+  .loop {
+    box-shadow:
+      4px 4px 0 -1px var(--surface),
+      4px 4px 0 0 var(--line-2),
+      8px 8px 0 -1px var(--surface),
+      8px 8px 0 0 var(--line-2);
   }
-  .state {
+  .head {
     display: flex;
+    grid-column: 2 / 4;
     align-items: center;
-    justify-content: flex-end;
+    gap: 5px;
+    min-width: 0;
+  }
+  .name {
+    flex: 1;
+    font: 600 13px/17px var(--sans);
   }
   .function {
     grid-column: 2;

@@ -28,7 +28,7 @@
   interface Known {
     name: string
     label: string
-    kind: 'expression' | 'text' | 'number' | 'json' | 'choice'
+    kind: 'expression' | 'text' | 'number' | 'json' | 'choice' | 'flag'
     hint?: string
     /** For a choice. The first one is the default, which the document leaves out. */
     options?: string[]
@@ -47,7 +47,10 @@
       { name: 'headers', label: 'Headers', kind: 'json' },
       { name: 'body', label: 'Body', kind: 'json', hint: '"{% $ %}" sends the data of the message' },
     ],
-    'transform.jsonata': [{ name: 'expression', label: 'Expression', kind: 'expression' }],
+    'transform.jsonata': [
+      { name: 'expression', label: 'Expression', kind: 'expression' },
+      { name: 'items', label: 'Send a message for each item of the result', kind: 'flag' },
+    ],
     'wait.delay': [
       { name: 'duration', label: 'Duration', kind: 'text', hint: 'Such as 30s, 5m or 2d' },
       { name: 'until', label: 'Or until', kind: 'expression', hint: 'A time, or an expression that gives one' },
@@ -81,6 +84,7 @@
         {sample}
         {choice}
         fields={writeJson(fields)}
+        mayBeEmpty={fields.items === true}
         {onundo}
         {onredo}
       />
@@ -93,6 +97,15 @@
         {onundo}
         {onredo}
       />
+    {:else if field.kind === 'flag'}
+      <label class="check">
+        <input
+          type="checkbox"
+          checked={fields[field.name] === true}
+          onchange={(event) => onchange([field.name], event.currentTarget.checked || undefined)}
+        />
+        {field.label}
+      </label>
     {:else if field.kind === 'choice'}
       {@const options = field.options ?? []}
       <Field label={field.label} hint={field.hint} wrong={problem(field.name)}>

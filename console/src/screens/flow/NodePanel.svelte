@@ -10,6 +10,7 @@
   import Icon from '../../ui/Icon.svelte'
   import Panel from '../../ui/Panel.svelte'
   import { connectionNames } from '../connections/names'
+  import CallFields from './CallFields.svelte'
   import type { Draft } from './draft.svelte'
   import NodeFields from './NodeFields.svelte'
   import RetryFields from './RetryFields.svelte'
@@ -64,7 +65,13 @@
     'retry/multiplier',
     'retry/maxDelay',
   ]
-  const others = $derived(problems.filter(({ path }) => !SHOWN.includes(path)))
+  const isCall = $derived(node.component === 'subflow')
+  const shown = $derived([
+    ...SHOWN,
+    ...(isCall ? ['fields/flow'] : []),
+    ...(node.isLoop ? ['fields/batch', 'fields/maxFailures', 'concurrency'] : []),
+  ])
+  const others = $derived(problems.filter(({ path }) => !shown.includes(path)))
   const problem = (path: string) => problems.find((each) => each.path === path)?.message
 
   function change(path: Path, value: unknown) {
@@ -94,7 +101,7 @@
   // Documents of the Open Integration Hub call it `credentials_id`.
   const connectionKey = $derived('credentials_id' in own ? 'credentials_id' : 'connection')
   const connections = load((signal) => connectionNames(signal))
-  const isBuiltIn = $derived(['transform', 'wait', 'respond', 'log'].includes(node.component))
+  const isBuiltIn = $derived(['transform', 'wait', 'respond', 'log', 'subflow'].includes(node.component))
 
   const sources = $derived(sourcesFor(watched, graph, node.id))
   let chosen = $state('')
@@ -152,16 +159,20 @@
   </div>
 
   {#key node.key}
-    <NodeFields
-      action="{node.component}.{node.function}"
-      value={own.fields}
-      onchange={(path, value) => change(['fields', ...path], value)}
-      sample={sample.data}
-      {choice}
-      problem={(name) => problem(`fields/${name}`)}
-      onundo={draft.undo}
-      onredo={draft.redo}
-    />
+    {#if isCall}
+      <CallFields {draft} {node} {own} onchange={change} {problem} sample={sample.data} {choice} />
+    {:else}
+      <NodeFields
+        action="{node.component}.{node.function}"
+        value={own.fields}
+        onchange={(path, value) => change(['fields', ...path], value)}
+        sample={sample.data}
+        {choice}
+        problem={(name) => problem(`fields/${name}`)}
+        onundo={draft.undo}
+        onredo={draft.redo}
+      />
+    {/if}
   {/key}
 
   <h3>Next</h3>
@@ -196,6 +207,7 @@
     {problem}
     {onerrorpath}
   />
+  {#if isCall}<p class="quiet">A call is tried again only while the called flow is not active.</p>{/if}
 
   <details>
     <summary>More</summary>
@@ -212,19 +224,24 @@
       {/snippet}
     </Field>
     <div class="grid">
-      <Field label="Steps at once" wrong={problem('concurrency')}>
-        {#snippet children(field)}
-          <input
-            {...field}
-            type="number"
-            min="1"
-            placeholder="no limit"
-            value={own.concurrency ?? ''}
-            oninput={(event) =>
-              change(['concurrency'], event.currentTarget.value === '' ? undefined : Number(event.currentTarget.value))}
-          />
-        {/snippet}
-      </Field>
+      {#if !isCall}
+        <Field label="Steps at once" wrong={problem('concurrency')}>
+          {#snippet children(field)}
+            <input
+              {...field}
+              type="number"
+              min="1"
+              placeholder="no limit"
+              value={own.concurrency ?? ''}
+              oninput={(event) =>
+                change(
+                  ['concurrency'],
+                  event.currentTarget.value === '' ? undefined : Number(event.currentTarget.value),
+                )}
+            />
+          {/snippet}
+        </Field>
+      {/if}
       <Field label="Runs in a loop" wrong={problem('loop/maxIterations')}>
         {#snippet children(field)}
           <input

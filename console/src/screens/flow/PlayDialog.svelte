@@ -1,8 +1,11 @@
 <script lang="ts">
+  import { SvelteMap } from 'svelte/reactivity'
+  import { flows } from '../../api/client'
   import type { Message } from '../../api/generated/tidemill/v1/common_pb'
   import type { Flow } from '../../api/generated/tidemill/v1/flow_pb'
   import { load } from '../../lib/data.svelte'
   import { reference } from '../../lib/environment'
+  import { fill, readForm } from '../../lib/form'
   import { shortId } from '../../lib/id'
   import { readJson, writeTree } from '../../lib/json/tree'
   import { clock, moment, ms } from '../../lib/time'
@@ -11,18 +14,21 @@
   import Segments from '../../ui/Segments.svelte'
   import { LOOKS, executionState } from '../../ui/state'
   import CodeEditor from './CodeEditor.svelte'
+  import FormFields from './FormFields.svelte'
   import { lastExecutions } from './last-executions'
   import { firstMessage, messageOf } from './play'
   import { lastMessage } from './used-messages'
 
   interface Props {
     flow: Flow
+    /** The `input` of the draft. */
+    input: unknown
     /** The draft is chosen at first. */
     draft: boolean
     onplay: (draft: boolean, message: Message) => void
     onclose: () => void
   }
-  let { flow, draft, onplay, onclose }: Props = $props()
+  let { flow, input, draft, onplay, onclose }: Props = $props()
 
   // svelte-ignore state_referenced_locally
   let text = $state(lastMessage(reference(flow)) || '{}')
@@ -35,6 +41,30 @@
   /** The editor reads its whole text for each letter, which larger data would make slow. */
   const EDITED_BYTES = 256 * 1024
   const isLarge = $derived(from !== '' && taken !== undefined && taken.data.length > EDITED_BYTES)
+
+  // The flow is fetched again and again. These values change less often.
+  const stored = $derived(reference(flow))
+  const version = $derived(flow.activeVersion)
+  const active = load(async (signal) => {
+    const found = version > 0 ? (await flows.getFlowVersion({ flow: stored, version }, { signal })).version : undefined
+    return readForm((JSON.parse(found?.document || '{}') as { input?: unknown }).input)
+  })
+  const fields = $derived(what === 'draft' ? readForm(input) : (active.data ?? readForm(input)))
+  let view = $state<'form' | 'json'>('form')
+  const isForm = $derived(fields.length > 0 && view === 'form')
+  /** What somebody has typed into the form. It replaces members of `text`. */
+  const typed = new SvelteMap<string, string>()
+  const filled = $derived(fill(fields, typed, json))
+  const others = $derived(
+    (json?.kind === 'object' ? json.members : []).flatMap(([name]) => (filled.texts.has(name) ? [] : name)),
+  )
+  let isChecked = $state(false)
+
+  /** Writes the form into the text, before the person sees the text or another form. */
+  function leaveForm() {
+    if (typed.size > 0) text = filled.json
+    typed.clear()
+  }
 
   const earlier = load((signal) => lastExecutions(flow.name, 20, signal))
 
@@ -60,8 +90,9 @@
 
   function submit() {
     if (isLarge && taken) return onplay(what === 'draft', taken)
-    if (!json) return
-    const message = messageOf(reference(flow), text)
+    isChecked = true
+    if (isForm ? filled.wrong.size > 0 : !json) return
+    const message = messageOf(reference(flow), isForm ? filled.json : text)
     onplay(what === 'draft', taken && from !== '' ? { ...taken, data: message.data } : message)
   }
 </script>
@@ -75,13 +106,24 @@
           { value: 'version', label: `Version ${flow.activeVersion}` },
           { value: 'draft', label: 'Draft' },
         ]}
-        bind:value={what}
+        value={what}
+        onchange={(next) => {
+          leaveForm()
+          what = next
+        }}
       />
     </div>
   {/if}
   <Field label="Start with the message of">
     {#snippet children(field)}
-      <select {...field} value={from} onchange={(event) => void take(event.currentTarget.value)}>
+      <select
+        {...field}
+        value={from}
+        onchange={({ currentTarget: { value } }) => {
+          if (value !== '') typed.clear()
+          void take(value)
+        }}
+      >
         <option value="">my own</option>
         {#each earlier.data?.executions ?? [] as execution (execution.id)}
           {@const at = ms(execution.startedAt) ?? 0}
@@ -94,9 +136,26 @@
       </select>
     {/snippet}
   </Field>
-  <h3>Data</h3>
+  {#if fields.length > 0 && !isLarge}
+    <div class="what">
+      <Segments
+        label="How to enter the data"
+        options={[
+          { value: 'form', label: 'Form' },
+          { value: 'json', label: 'JSON' },
+        ]}
+        bind:value={view}
+        onchange={leaveForm}
+      />
+    </div>
+  {:else}
+    <h3>Data</h3>
+  {/if}
   {#if isLarge}
     <p>This message is too large to edit here. It is sent as it is.</p>
+  {:else if isForm}
+    <FormFields {fields} {filled} {isChecked} onchange={(name, next) => typed.set(name, next)} />
+    {#if others.length > 0}<p class="quiet">The data also has {others.join(', ')}. JSON shows all of it.</p>{/if}
   {:else}
     <CodeEditor label="Data of the message" value={text} language="json" onchange={(next) => (text = next)} />
     {#if !json}<p class="wrong">This is not JSON.</p>{/if}
@@ -104,7 +163,7 @@
   {#snippet footer()}
     <span class="quiet">{what === 'draft' ? 'The draft runs once. Its trigger stays as it is.' : ''}</span>
     <button type="button" class="button" onclick={onclose}>Cancel</button>
-    <button type="submit" class="button first" disabled={!json && !isLarge}>Play</button>
+    <button type="submit" class="button first" disabled={!json && !isLarge && !isForm}>Play</button>
   {/snippet}
 </Dialog>
 

@@ -6,6 +6,7 @@
   import StateIcon from '../../ui/StateIcon.svelte'
   import { LOOKS, executionState } from '../../ui/state'
   import type { Snippet } from 'svelte'
+  import Caller from './Caller.svelte'
 
   interface Props {
     execution: Execution
@@ -36,7 +37,10 @@
   <StateIcon {state} label="" />
   <code title={execution.id}>{shortId(execution.id)}</code>
   <span class="state">{word[0].toUpperCase()}{word.slice(1)} · {duration(length)}</span>
-  <span class="facts one-line" title={utc(started)}>{TRIGGERS[execution.trigger]} at {clock(started)} · {version}</span>
+  <span class="facts one-line" title={utc(started)}>
+    {#if execution.parentExecutionId}<Caller {execution} />{:else}{TRIGGERS[execution.trigger]}{/if} at {clock(started)} ·
+    {version}
+  </span>
   {@render children()}
 </header>
 

@@ -26,6 +26,7 @@
   import { copiesOf } from '../executions/copies'
   import { isServed } from '../workers/served'
   import Canvas from './Canvas.svelte'
+  import OnDemand from './OnDemand.svelte'
   import RunBar from './RunBar.svelte'
   import StepPanel from './StepPanel.svelte'
   import Timeline from './Timeline.svelte'
@@ -90,8 +91,10 @@
   function view(each: FlowNode) {
     const at = watched.at.nodes.get(each.id)
     const isLive = at && at.counts.running + at.counts.retry_wait + at.counts.pending > 0
+    // The server knows only the newest numbers of calls.
+    const countsCalls = each.isLoop && (!isLive || watched.moment === NOW)
     // Only what runs needs the clock, so that the others are not drawn in every frame.
-    return nodeView(at, isLive ? watched.shown : NOW)
+    return nodeView(at, isLive ? watched.shown : NOW, countsCalls)
   }
 
   const environment = $derived(flow.environment)
@@ -225,6 +228,9 @@
         </RunBar>
         <ErrorNote action={redrive} />
         <ErrorNote action={cancel} />
+        {#if execution.waitsForTurn}
+          <OnDemand>{#snippet children({ TurnNote })}<TurnNote id={execution.id} />{/snippet}</OnDemand>
+        {/if}
         <Timeline
           run={watched.run}
           round={watched.round}
@@ -249,6 +255,7 @@
     <StepPanel
       {execution}
       {node}
+      flowNode={graph.nodes.find(({ id }) => id === node)}
       {steps}
       {step}
       nodeOf={(number) => watched.run.steps[number]?.node}

@@ -10,6 +10,7 @@
   import { scheduleOf } from '../../lib/schedule/spec'
   import { ordinal } from '../../lib/schedule/words'
   import { fieldTime, ms } from '../../lib/time'
+  import { webhookOf } from '../../lib/trigger'
   import Dialog from '../../ui/Dialog.svelte'
   import ErrorNote from '../../ui/ErrorNote.svelte'
   import Field from '../../ui/Field.svelte'
@@ -297,6 +298,10 @@
               />{/snippet}
           </Field>
         </details>
+      {:else if webhookOf(draft.source.value) === false}
+        <p class="manual">
+          The flow runs when somebody plays it, or when a program or another flow starts it. Its webhook is closed.
+        </p>
       {:else}
         <p class="manual">
           The flow runs when somebody plays it, when a program starts it, or for each request to its webhook:

@@ -10,11 +10,14 @@
   import { isObject } from '../../lib/graph/graph'
   import { route } from '../../lib/route.svelte'
   import { scheduleOf } from '../../lib/schedule/spec'
+  import { webhookOf } from '../../lib/trigger'
   import ErrorNote from '../../ui/ErrorNote.svelte'
   import Field from '../../ui/Field.svelte'
   import type { Draft } from './draft.svelte'
+  import FormEditor from './FormEditor.svelte'
   import JsonField from './JsonField.svelte'
   import NameValues from './NameValues.svelte'
+  import TurnSettings from './TurnSettings.svelte'
   import WebhookAddress from './WebhookAddress.svelte'
 
   interface Props {
@@ -25,8 +28,8 @@
   let { flow, draft, onchanged }: Props = $props()
 
   const document = $derived(isObject(draft.source.value) ? draft.source.value : {})
-  const trigger = $derived(isObject(document.trigger) ? document.trigger : {})
-  const webhook = $derived(isObject(trigger.webhook) ? trigger.webhook : {})
+  const written = $derived(webhookOf(document))
+  const webhook = $derived(isObject(written) ? written : {})
   const signature = $derived(isObject(webhook.signature) ? webhook.signature : {})
   /** The secret has a name in the configuration of the nodes, or it is a variable of their environment. */
   const secretKey = $derived('secret' in signature ? 'secret' : 'secretEnv')
@@ -41,6 +44,19 @@
     return draft.problems.find((each) => each.pointer === pointer)?.message
   }
   const text = (value: unknown) => (value === undefined || value === null ? '' : String(value))
+
+  /** The settings of the webhook before it was closed here. Without them, it would open again for everybody. */
+  let beforeClosing: unknown
+  function openWebhook(isOpen: boolean) {
+    if (!isOpen) beforeClosing = written
+    draft.change(setValue(draft.text, ['trigger', 'webhook'], isOpen ? beforeClosing : false))
+  }
+
+  function changeInput(form: Record<string, unknown>, isRenamed: boolean) {
+    if (Object.keys(form).length === 0) change(['input'], undefined)
+    else draft.change((isRenamed ? setValue : changeValue)(draft.text, ['input'], form), 'input')
+  }
+  const inputProblems = $derived(draft.problems.filter(({ pointer }) => /^\/input(\/|$)/.test(pointer)))
 
   const isActive = $derived(flow.status !== FlowStatus.INACTIVE)
   const stop = action(async (requestId) => {
@@ -136,9 +152,37 @@
     </section>
 
     <section>
+      <h2>Input</h2>
+      <p class="quiet lead">The data of each start must have these fields. Play asks for them.</p>
+      <FormEditor value={document.input} onchange={changeInput} />
+      {#each inputProblems as { pointer, message } (pointer + message)}
+        <p class="wrong"><code>{pointer}</code> {message}</p>
+      {/each}
+    </section>
+
+    <section>
+      <h2>Concurrency</h2>
+      <TurnSettings {draft} value={document.concurrency} {problem} />
+    </section>
+
+    <section>
       <h2>Webhook</h2>
+      {#if !schedule}
+        <label class="check lead">
+          <input
+            type="checkbox"
+            checked={written !== false}
+            onchange={(event) => openWebhook(event.currentTarget.checked)}
+          />
+          Accept webhook requests
+        </label>
+      {/if}
       {#if schedule}
         <p class="quiet">A flow with a schedule accepts no webhook requests. Set its schedule to manual first.</p>
+      {:else if written === false}
+        <p class="quiet">
+          A version with this setting has no address. Only people, programs with access, and other flows can start it.
+        </p>
       {:else}
         <WebhookAddress {flow} />
         <p class="quiet">
@@ -303,7 +347,14 @@
     column-gap: 16px;
     margin-top: 12px;
   }
-  input,
+  .lead {
+    margin-bottom: 10px;
+  }
+  .wrong {
+    margin-top: 8px;
+    color: var(--failed-ink);
+  }
+  input:not([type='checkbox']),
   select,
   textarea {
     width: 100%;

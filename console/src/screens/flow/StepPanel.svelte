@@ -2,6 +2,7 @@
   import { executions } from '../../api/client'
   import type { Execution } from '../../api/generated/tidemill/v1/execution_pb'
   import { load } from '../../lib/data.svelte'
+  import type { FlowNode } from '../../lib/graph/graph'
   import { shortId } from '../../lib/id'
   import { href } from '../../lib/route.svelte'
   import { stepWords } from '../../lib/run/attempts'
@@ -18,12 +19,15 @@
   import { logsOf } from './code'
   import LogText from './LogText.svelte'
   import Messages from './Messages.svelte'
+  import OnDemand from './OnDemand.svelte'
   import Request from './Request.svelte'
   import StepChips from './StepChips.svelte'
 
   interface Props {
     execution: Execution
     node: string
+    /** The node in the document that the execution runs. */
+    flowNode: FlowNode | undefined
     /** The node's steps, sorted by number. */
     steps: readonly RunStep[]
     step: RunStep | undefined
@@ -46,6 +50,7 @@
   let {
     execution,
     node,
+    flowNode,
     steps,
     step,
     nodeOf,
@@ -167,6 +172,22 @@
             {/if}
             {#if state === 'dead' && actions}<div class="actions">{@render actions(step)}</div>{/if}
           </div>
+        {/if}
+
+        {#if step.calls}
+          <OnDemand>
+            {#snippet children({ StepCalls })}
+              {#if step.calls && flowNode}
+                <StepCalls
+                  node={flowNode}
+                  environment={execution.environment}
+                  calls={step.calls}
+                  hasNumbers={isOver || moment === NOW}
+                  {error}
+                />
+              {/if}
+            {/snippet}
+          </OnDemand>
         {/if}
 
         {#each logs as { key, title, text }, index (key)}

@@ -62,5 +62,7 @@ async function usualMessage(flow: string, like: string | undefined): Promise<Mes
 /** Returns the message with which an execution began. */
 export async function firstMessage(executionId: string): Promise<Message | undefined> {
   const { steps } = await executions.listSteps({ executionId, number: 0, withMessages: true })
-  return steps[0]?.input[0]
+  // An execution that has not had its turn has no steps.
+  if (steps.length === 0) return (await executions.getExecution({ executionId, withMessage: true })).message
+  return steps[0].input[0]
 }

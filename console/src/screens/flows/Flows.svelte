@@ -134,7 +134,7 @@
               <td class="mono">{versionOf(flow)}</td>
               <td class:quiet={!schedule}>
                 {#if schedule}{scheduleWords(JSON.parse(schedule.schedule), ZONE)}
-                {:else if flow.activeVersion}by webhook or by hand{/if}
+                {:else if flow.activeVersion}on request{/if}
               </td>
               <td>
                 {#if schedule?.pausedAt}<span class="quiet">paused</span>

@@ -1,0 +1,35 @@
+// Reads the errors of `subflow` steps.
+
+import { isObject } from '../graph/graph'
+import { wholeId } from '../id'
+import type { StepError } from './step'
+
+/** A call of a step with `each` that has failed. */
+export interface FailedItem {
+  /** Position of the item or batch, from 0. */
+  item: number
+  /** Missing if no execution has started. */
+  execution?: string
+  /** Such as `push: HTTP_500`. */
+  cause: string
+  message: string
+}
+
+/** Returns the failed items that an error lists. */
+export function failedItems(error: StepError | undefined): FailedItem[] {
+  if (error?.code !== 'SUBFLOW_ITEMS_FAILED') return []
+  let details: unknown
+  try {
+    details = JSON.parse(error.details)
+  } catch {
+    // People who may not read data get no details.
+    return []
+  }
+  const failures: unknown[] = isObject(details) && Array.isArray(details.failures) ? details.failures : []
+  return failures.filter(isObject).map(({ item, execution, code, message, cause }) => ({
+    item: Number(item),
+    execution: wholeId(String(execution)),
+    cause: isObject(cause) && cause.node && cause.code ? `${cause.node}: ${cause.code}` : String(code),
+    message: String(message ?? ''),
+  }))
+}
