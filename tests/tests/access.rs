@@ -2,6 +2,8 @@
 
 #[path = "access/agents.rs"]
 mod agents;
+#[path = "access/approvals.rs"]
+mod approvals;
 #[path = "access/claims.rs"]
 mod claims;
 #[path = "access/data.rs"]

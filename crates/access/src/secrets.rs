@@ -4,6 +4,7 @@
 //! keys, one or more for each tenant, which the catalog stores. A seal encrypts the secrets of its tenant. The catalog
 //! never sees a secret, and no answer contains one. docs/adr/0014-secrets.md gives the reasons.
 
+mod address;
 mod cipher;
 mod credentials;
 mod peers;

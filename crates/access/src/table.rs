@@ -2,6 +2,7 @@
 
 mod agents;
 mod explain;
+mod grants;
 mod token;
 
 use std::{

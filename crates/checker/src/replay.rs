@@ -32,11 +32,41 @@ pub struct ReplayedStep {
     pub attempt: u32,
     /// The ends of its attempts, oldest first.
     pub ends: Vec<AttemptEnd>,
+    /// Whether it has got an answer since it was created or redriven.
+    is_answered: bool,
 }
 
 impl ReplayedStep {
     fn is_live(&self) -> bool {
         matches!(self.state, "pending" | "running" | "retry_wait")
+    }
+
+    /// Follows a record about the wait for an answer, or the first one after the answer. Only `step.waiting` ends an attempt.
+    fn on_wait(&mut self, record: &JournalRecord) -> Result<(), String> {
+        if !self.is_live() || self.attempt != record.attempt {
+            return Err(format!("was {} at attempt {}", self.state, self.attempt));
+        }
+        self.state = match (record.kind.as_str(), self.is_answered) {
+            ("step.waiting", false) if self.state == "running" => {
+                self.ends.push(AttemptEnd {
+                    attempt: record.attempt,
+                    kind: record.kind.clone(),
+                    actor: record.actor.clone(),
+                    detail: record.detail.clone(),
+                });
+                "running"
+            }
+            ("step.answered", false) => {
+                self.is_answered = true;
+                "running"
+            }
+            (_, false) => return Err(format!("was {}", self.state)),
+            ("step.succeeded", true) => "succeeded",
+            ("step.failed", true) if record.detail != "WAIT_TIMEOUT" => "failed",
+            ("step.dead", true) if record.detail != "WAIT_TIMEOUT" => "dead",
+            (_, true) => return Err("was already answered".to_owned()),
+        };
+        Ok(())
     }
 }
 
@@ -268,6 +298,7 @@ impl ReplayedExecution {
                 state: "pending",
                 attempt: record.attempt,
                 ends: Vec::new(),
+                is_answered: false,
             });
             return Ok(());
         }
@@ -276,6 +307,14 @@ impl ReplayedExecution {
         };
         if step.node != record.node {
             return Err(format!("step {number} belongs to node {}", step.node));
+        }
+        if step.state == "dead" {
+            step.is_answered = false;
+        }
+        if step.is_answered || matches!(kind, "step.waiting" | "step.answered") {
+            return step
+                .on_wait(record)
+                .map_err(|why| format!("step {number} {why}"));
         }
         if kind == "step.lease_restored" {
             let expired = step

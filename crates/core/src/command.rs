@@ -6,6 +6,7 @@
 //! one that never existed. Commands that the engine sends itself have none.
 
 mod agents;
+mod answer;
 mod catalog;
 mod complete;
 mod components;
@@ -30,6 +31,7 @@ use tidemill_types::{ExecutionId, FlowId, Scope, StepId, TaskId, TenantId, Times
 
 pub use self::{
     agents::{AgentChange, AgentPresence, AgentRoutes, ChangeAgent, RoutedAgent},
+    answer::{ADDRESS_KEY_PREFIX, ANONYMOUS, AnswerStep, ChosenStep, Question},
     catalog::{
         AdmitPerson, AnswerLogin, ApplyFlow, CatalogCommand, CatalogEffect, CatalogReply,
         PatchFlow, PrepareTrial, RecoverAdmin, TokenUse,
@@ -61,6 +63,8 @@ pub enum PartitionCommand {
     Repair(RedriveExecution, Repair),
     /// Deletes finished executions before their retention ends.
     Delete(DeleteExecutions),
+    /// Answers a step whose flow node has `waitFor`.
+    Answer(AnswerStep),
     /// Delivers the outcome of a task.
     Complete(CompleteTask),
     /// Delivers a message about the call of a sub-flow. Its answer is an effect.
@@ -382,6 +386,8 @@ pub enum PartitionReply {
     },
     /// Reply to `Delete`.
     Deleted(Deleted),
+    /// Reply to `Answer`.
+    Question(Box<Question>),
     /// Reply to `Complete`.
     Completed(CompletionStatus),
     /// Reply to `Renew`.
@@ -463,6 +469,8 @@ pub struct TaskGrant {
     pub connection: Arc<str>,
     /// For Python code: the account that has started the flow. May be empty.
     pub account: Arc<str>,
+    /// If the flow node has `waitFor`: when the step was created. The node signs the step's address with it.
+    pub address_since: Option<Timestamp>,
     /// Further parts of a task for the workers inside the nodes. `None` in tasks for the users' workers.
     pub served: Option<ServedTask>,
     /// Approximate size of the whole task in bytes.

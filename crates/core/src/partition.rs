@@ -9,6 +9,7 @@
 // Long because: it has the state of a partition, and one line or arm for each of its commands.
 
 mod activity;
+mod answer;
 mod armed;
 mod aside;
 mod backlog;
@@ -46,6 +47,7 @@ mod telling;
 mod timers;
 mod transform;
 mod trial;
+mod wait_for;
 mod work;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -460,6 +462,7 @@ impl Partition {
                 self.redrive_with(command, Some(repair), rows)
             }
             PartitionCommand::Delete(command) => self.delete(command, rows),
+            PartitionCommand::Answer(command) => self.answer(command, rows),
             PartitionCommand::Complete(command) => {
                 let (session, task) = (command.session, command.task);
                 let status = self.complete(command, rows)?;

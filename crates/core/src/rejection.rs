@@ -3,7 +3,7 @@
 use thiserror::Error;
 use tidemill_flow::Problem;
 use tidemill_rows::table::{ExecutionState, FlowStatus};
-use tidemill_types::{ErrorClass, ExecutionId, FlowId, environment};
+use tidemill_types::{ErrorClass, ExecutionId, FlowId, StepId, Timestamp, environment};
 
 /// Why a command was rejected. Nothing has changed, except as described for [`FlowBusy`](Self::FlowBusy).
 ///
@@ -51,6 +51,29 @@ pub enum Rejection {
         execution: ExecutionId,
         /// Number of the step within the execution.
         step: u32,
+    },
+    /// The step has got another answer.
+    #[error("step {step} was answered by {by} at {at}; only its first answer counts")]
+    AlreadyAnswered {
+        /// The step in the request.
+        step: StepId,
+        /// Who has answered, as in the journal.
+        by: String,
+        /// When that answer arrived.
+        at: Timestamp,
+    },
+    /// The step has ended without an answer, or its execution is ending.
+    #[error("step {0} has ended without an answer and takes none any more")]
+    NotWaiting(StepId),
+    /// The caller has none of the roles in `waitFor.from`.
+    #[error(
+        "{actor} may not answer this step: it needs the role {roles}, and a login or token that is not limited"
+    )]
+    RoleMissing {
+        /// The caller, as in the journal.
+        actor: String,
+        /// The roles, for people.
+        roles: String,
     },
     /// The flow uses component functions that no connected worker serves.
     #[error("no worker serves {}; start one, or start the flow with `--without-workers`", .0.join(", "))]
@@ -322,6 +345,9 @@ impl Rejection {
             Self::PermissionNotHeld { .. }
             | Self::PermissionMissing { .. }
             | Self::PermissionElsewhere { .. } => "TM0118",
+            Self::AlreadyAnswered { .. } => "TM0122",
+            Self::NotWaiting(_) => "TM0123",
+            Self::RoleMissing { .. } => "TM0124",
             Self::FlowBusy { .. } => "TM0130",
             Self::ResourceNotFound { .. } => "TM0141",
             Self::ResourceInUse { .. } => "TM0142",
@@ -349,6 +375,7 @@ impl Rejection {
             | Self::ResourceNotFound { .. } => ErrorClass::NotFound,
             Self::PermissionNotHeld { .. }
             | Self::PermissionMissing { .. }
+            | Self::RoleMissing { .. }
             | Self::PermissionElsewhere { .. } => ErrorClass::NotAllowed,
             Self::FlowBusy { .. } | Self::SealReplaced => ErrorClass::Unavailable,
             Self::BacklogFull { .. } | Self::KeyFull { .. } => ErrorClass::Overloaded,
@@ -356,6 +383,8 @@ impl Rejection {
             | Self::RequestIdReused(_)
             | Self::NotRedrivable { .. }
             | Self::StepNotDead { .. }
+            | Self::AlreadyAnswered { .. }
+            | Self::NotWaiting(_)
             | Self::NotServed(_)
             | Self::StaleActivation { .. }
             | Self::Quarantined(_)

@@ -28,7 +28,7 @@ macro_rules! builtins {
                 }
             }
 
-            /// Returns the name of the component's only function.
+            /// Returns the name of the component's first function. Most have no other one.
             pub const fn function(self) -> &'static str {
                 match self {
                     $(Self::$name => $function,)*
@@ -43,7 +43,7 @@ builtins! {
     Http: "http", "request";
     /// Evaluates an expression on its message.
     Transform: "transform", "jsonata";
-    /// Waits, then returns its message unchanged.
+    /// Waits for some time, or for an answer.
     Wait: "wait", "delay";
     /// Answers the webhook request that started the execution.
     Respond: "respond", "reply";
@@ -54,6 +54,12 @@ builtins! {
 }
 
 impl Builtin {
+    /// Returns the names of all functions of the component.
+    pub fn functions(self) -> impl Iterator<Item = &'static str> {
+        let second = (self == Builtin::Wait).then_some(crate::WAIT_MESSAGE);
+        std::iter::once(self.function()).chain(second)
+    }
+
     /// Returns whether the partition's leader runs the component itself, within a decision. The steps of the others
     /// wait for something outside of Tidemill. They run in a worker inside each node.
     pub const fn runs_on_leader(self) -> bool {

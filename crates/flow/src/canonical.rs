@@ -47,6 +47,10 @@ enum Order {
     Sorted,
     /// The object is a whole document. It is sorted, and its `input` is as written.
     Document,
+    /// The object is the graph of a document, or one of its nodes. It is sorted.
+    Graph,
+    /// The object is `waitFor` of a node. It is sorted, and its `form` is as written.
+    WaitFor,
     /// The object contains the fields of an `http` node. It is sorted, and those in [`ORDERED`] are as written.
     HttpFields,
     AsWritten,
@@ -65,12 +69,18 @@ impl Order {
         match self {
             Self::AsWritten => Self::AsWritten,
             Self::Document if key == "input" => Self::AsWritten,
+            Self::Document if key == "graph" => Self::Graph,
+            Self::Graph if key == "nodes" => Self::Graph,
+            Self::Graph if key == "waitFor" => Self::WaitFor,
+            Self::WaitFor if key == "form" => Self::AsWritten,
             Self::HttpFields if ORDERED.contains(&key) => Self::AsWritten,
-            Self::Sorted if key == "fields" => {
+            Self::Graph | Self::Sorted if key == "fields" => {
                 let component = object.get("componentId").and_then(Value::as_str);
                 component.map_or(Self::Sorted, Self::of_fields)
             }
-            Self::Document | Self::HttpFields | Self::Sorted => Self::Sorted,
+            Self::Document | Self::Graph | Self::WaitFor | Self::HttpFields | Self::Sorted => {
+                Self::Sorted
+            }
         }
     }
 }

@@ -22,6 +22,7 @@ use super::python;
 use super::read::fields::Reader;
 use super::respond::Respond;
 use super::validate::validate;
+use super::wait_for::WaitFor;
 use crate::schedule::{self, Schedule, ScheduleError};
 
 /// Compiles a document. If an error [prevents](Problem::prevents_compiling) that, returns all of its problems,
@@ -130,6 +131,7 @@ fn compile_node(node: &FlowNode) -> PlanNode {
             expression = expression_of(node);
             respond = Some(Respond::of_fields(&node.fields).0);
         }
+        Some(Builtin::Wait) if node.wait_for.is_some() => {}
         Some(Builtin::Wait) => {
             let (how, text) = wait_of(node).expect("validation found how long it waits");
             wait = Some(how);
@@ -167,6 +169,7 @@ fn compile_node(node: &FlowNode) -> PlanNode {
         respond,
         subflow: (builtin == Some(Builtin::Subflow))
             .then(|| Box::new(crate::Subflow::read(node).0)),
+        wait_for: WaitFor::read(&mut Reader::default(), node, "").map(Arc::new),
         is_detached: builtin == Some(Builtin::Http)
             && node.fields.get("wait") == Some(&Value::Bool(false)),
         returns_items: returns_items(node),

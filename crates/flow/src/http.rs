@@ -107,6 +107,8 @@ pub struct HttpInput<'a> {
     pub created_at: Timestamp,
     /// [`HttpResult::next`] of the previous page. `None` for the first page.
     pub place: Option<&'a Value>,
+    /// The address at which the step takes its answer, if its node has `waitFor`. Otherwise empty.
+    pub callback_url: &'a str,
 }
 
 /// The request of a step.
@@ -166,7 +168,8 @@ impl HttpPlan {
         let fields: Map<String, Value> = serde_json::from_slice(fields).map_err(|error| {
             Invalid::new(format!("not a JSON object: {error}")).into_error(FIELD_INVALID)
         })?;
-        Self::read(&fields).map_err(|problems| {
+        // Validation has checked that only nodes with `waitFor` use the address.
+        Self::read(&fields, true).map_err(|problems| {
             let first = problems.into_iter().next();
             let message = first.map_or_else(String::new, |problem| {
                 format!("{}: {}", problem.pointer, problem.message)
@@ -181,8 +184,11 @@ impl HttpPlan {
     }
 
     /// Compiles the `fields` of a node, or returns all of their problems. The pointers start with `/fields`.
-    pub(super) fn read(fields: &Map<String, Value>) -> Result<Self, Vec<Problem>> {
-        let fields = Arc::new(read::read(fields)?);
+    pub(super) fn read(
+        fields: &Map<String, Value>,
+        has_callback: bool,
+    ) -> Result<Self, Vec<Problem>> {
+        let fields = Arc::new(read::read(fields, has_callback)?);
         Ok(Self { fields })
     }
 

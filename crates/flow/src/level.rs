@@ -32,6 +32,9 @@ pub fn newest_part(doc: &FlowDocument) -> Option<NewPart> {
         if crate::compile::returns_items(node) {
             return calls(format!("/graph/nodes/{at}/fields/items"));
         }
+        if node.wait_for.is_some() {
+            return calls(format!("/graph/nodes/{at}/waitFor"));
+        }
         if node.component_id == Builtin::Subflow.component() {
             return calls(format!("/graph/nodes/{at}/componentId"));
         }

@@ -26,6 +26,7 @@ pub mod schedule;
 mod source;
 mod subflow;
 mod validate;
+mod wait_for;
 pub mod webhook;
 
 use serde_json::Value;
@@ -58,6 +59,7 @@ pub use read::fields::{Object, Reader};
 pub use respond::{Respond, RespondError};
 pub use subflow::{Each, Subflow};
 pub use validate::validate;
+pub use wait_for::{WAIT_MESSAGE, WaitFor};
 
 /// Reads the documents of a text in YAML or JSON: a single document, an array of documents or a YAML stream.
 ///

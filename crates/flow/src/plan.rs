@@ -121,6 +121,8 @@ pub struct PlanNode {
     pub respond: Option<Respond>,
     /// The fields of a `subflow` node.
     pub subflow: Option<Box<crate::Subflow>>,
+    /// The answer for which the node's steps wait after their attempt.
+    pub wait_for: Option<Arc<crate::WaitFor>>,
     /// Whether the message continues before the step has run: an `http` node with `wait: false`.
     pub is_detached: bool,
     /// Whether each item of the result becomes a message: a `transform` node with `items: true`.

@@ -67,6 +67,7 @@ const NODE_KEYS: &[&str] = &[
     "join",
     "concurrency",
     "loop",
+    "waitFor",
 ];
 const RETRY_KEYS: &[&str] = &[
     "maxAttempts",
@@ -256,6 +257,7 @@ fn read_node(reader: &mut Reader, object: &Object<'_>) -> FlowNode {
             .choice(object, "join", &[("each", Join::Each), ("all", Join::All)])
             .unwrap_or_default(),
         concurrency: reader.integer(object, "concurrency"),
+        wait_for: reader.written_object(object, "waitFor"),
         loop_limit: reader.child_object(object, "loop").and_then(|object| {
             reader.reject_unknown_keys(&object, LOOP_KEYS, &[]);
             reader.required(&object, "maxIterations")?;

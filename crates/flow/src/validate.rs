@@ -6,6 +6,7 @@
 mod builtins;
 mod input;
 mod topology;
+mod wait_for;
 mod webhook;
 
 use std::fmt::Display;
@@ -168,6 +169,7 @@ impl Checker {
             self.check_range(&pointer, limit.max_iterations, 1..=FLOW_NODE_ITERATIONS_MAX);
         }
         self.check_builtin(pointer, node);
+        self.check_wait_for(pointer, node);
         if python::runs_code(node) {
             for problem in python::check(&node.fields) {
                 let pointer = pointer.to_owned() + &problem.pointer;

@@ -1,6 +1,7 @@
 //! `ExecutionService`, with one file for each call. The leader of the execution's partition answers.
 
 mod activity;
+mod answer;
 mod cancel;
 mod delete;
 mod get;

@@ -250,6 +250,7 @@ fn forwarded_calls(calls: Calls, gateway: &Arc<GatewayState>) -> Calls {
         .unary::<WaitExecutionRequest>(gateway)
         .unary::<CancelExecutionRequest>(gateway)
         .unary::<RedriveExecutionRequest>(gateway)
+        .unary::<AnswerStepRequest>(gateway)
         .unary::<DeleteExecutionsRequest>(gateway)
         .stream(
             "/tidemill.v1.ExecutionService/WatchExecution",

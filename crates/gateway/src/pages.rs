@@ -1,8 +1,9 @@
 //! The pages for people who log in with a browser: log in and out, confirm the login of a command line, and choose a
-//! password. They are plain HTML and work without scripts.
+//! password. Also the page where people answer a step. They are plain HTML and work without scripts.
 //!
 //! `POST /login` belongs to clients of the Open Integration Hub, so the forms have paths of their own.
 
+mod answer;
 mod code;
 mod invitation;
 mod sign_in;
@@ -55,6 +56,10 @@ const HEADERS: [(HeaderName, &str); 5] = [
 pub(super) fn routes() -> Router<Arc<Rest>> {
     Router::new()
         .route("/", get(home))
+        .route(
+            "/answer/{execution}/{step}/{key}",
+            get(answer::show).post(answer::receive),
+        )
         .route("/login", get(sign_in::show))
         .route("/login/password", post(sign_in::log_in))
         .route("/login/end", post(sign_in::log_out))
@@ -151,8 +156,20 @@ pub fn page(status: StatusCode, title: &str, content: Html) -> Response {
 }
 
 fn render(status: StatusCode, title: &str, head: &Html, content: &Html) -> Response {
+    render_in("en", status, title, head, content)
+}
+
+fn render_in(
+    language: &'static str,
+    status: StatusCode,
+    title: &str,
+    head: &Html,
+    content: &Html,
+) -> Response {
     let page = Html::default()
-        .raw("<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">")
+        .raw("<!doctype html>\n<html lang=\"")
+        .raw(language)
+        .raw("\"><head><meta charset=\"utf-8\">")
         .raw("<meta name=\"viewport\" content=\"width=device-width, initial-scale=1\"><title>")
         .text(title)
         .raw(" – Tidemill</title><link rel=\"stylesheet\" href=\"/login/style.css\">")
@@ -194,7 +211,8 @@ pub fn go_on(cookie: HeaderValue, url: &str) -> Response {
 
 /// The paths to which a login can lead, with everything below them. Flows answer under other paths of the same host, and
 /// could ask people for their passwords there.
-const PAGES: [&str; 6] = [
+const PAGES: [&str; 7] = [
+    "/answer",
     "/console",
     "/executions",
     "/flows",

@@ -55,7 +55,7 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The REST gateway of a node.
 pub struct Rest {
     pub(super) callers: HttpCallers,
-    places: Shares<Party>,
+    pub(super) places: Shares<Party>,
     strangers: Strangers,
 }
 

@@ -89,6 +89,7 @@ struct Input {
     place: Option<Value>,
     /// The URL of the previous page.
     from: Option<Url>,
+    callback_url: String,
 }
 
 impl Input {
@@ -108,6 +109,7 @@ impl Input {
             created_at: Timestamp(step.served.created_at_us),
             place: place.get_mut("next").map(Value::take),
             from,
+            callback_url: step.task.callback_url.clone(),
         }
     }
 
@@ -116,6 +118,7 @@ impl Input {
             message: &self.message,
             created_at: self.created_at,
             place: self.place.as_ref(),
+            callback_url: &self.callback_url,
         }
     }
 }

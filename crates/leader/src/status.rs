@@ -66,6 +66,9 @@ pub fn status(error: AskError) -> Status {
                 | Rejection::ExecutionNotFound(_)
                 | Rejection::NotRedrivable { .. }
                 | Rejection::StepNotDead { .. }
+                | Rejection::AlreadyAnswered { .. }
+                | Rejection::NotWaiting(_)
+                | Rejection::RoleMissing { .. }
                 | Rejection::NotServed(_)
                 | Rejection::StaleActivation { .. }
                 | Rejection::Quarantined(_)

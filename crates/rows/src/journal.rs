@@ -168,6 +168,11 @@ pub mod kind {
     pub const STEP_SCHEDULED: &str = "step.scheduled";
     /// An attempt began: a worker has the task, or a built-in component runs it.
     pub const STEP_STARTED: &str = "step.started";
+    /// A step with `waitFor` has finished its attempt and waits for an answer. `number` is the end of the wait, in
+    /// milliseconds since 1970.
+    pub const STEP_WAITING: &str = "step.waiting";
+    /// The actor has answered a step with `waitFor`. The step's next record is its end.
+    pub const STEP_ANSWERED: &str = "step.answered";
     /// A step finished and returned its messages.
     pub const STEP_SUCCEEDED: &str = "step.succeeded";
     /// An attempt failed, and another one follows.

@@ -5,7 +5,7 @@ use prost_types::Timestamp;
 use serde_json::{Map, Value, json};
 use tidemill_sdk::api::{
     Attempt, Execution, ExecutionState, ExecutionTrigger, Flow, FlowOwner, FlowStatus, FlowVersion,
-    Message, Step, StepError, StepState,
+    Message, Step, StepError, StepState, StepWait,
 };
 use tidemill_types::account_name;
 use tidemill_types::environment;
@@ -216,6 +216,9 @@ pub fn execution(execution: &Execution) -> Value {
         value["waits_for_turn"] = json!(true);
         value["waits_behind"] = json!(execution.waits_behind);
     }
+    if execution.steps_waiting > 0 {
+        value["steps_waiting"] = json!(execution.steps_waiting);
+    }
     if let Some(trace) = execution
         .trace
         .as_ref()
@@ -277,6 +280,9 @@ pub fn step(step: &Step, with_messages: bool) -> Value {
             value["calls"]["execution_id"] = json!(calls.execution_id);
         }
     }
+    if let Some(own) = &step.wait {
+        value["wait"] = wait(own);
+    }
     if with_messages {
         value["input"] = messages(&step.input);
         value["output"] = messages(&step.output);
@@ -287,6 +293,43 @@ pub fn step(step: &Step, with_messages: bool) -> Value {
     value
 }
 
+/// Converts the wait of a step to JSON.
+pub fn wait(wait: &StepWait) -> Value {
+    let mut value = json!({
+        "form": optional(wait.form.clone()),
+        "roles": wait.roles,
+        "until": optional(time(wait.until.as_ref())),
+        "url": optional(wait.url.clone()),
+        "answered_by": optional(wait.answered_by.clone()),
+        "answered_at": optional(time(wait.answered_at.as_ref())),
+    });
+    if !wait.answer.is_empty() {
+        value["answer"] = bytes_as_json(&wait.answer);
+    }
+    value
+}
+
+/// Says who has answered a step, or else what it waits for, from whom and until when. Empty if neither applies.
+pub fn wait_remark(wait: &StepWait) -> String {
+    if wait.answered_at.is_some() {
+        let at = short_time(wait.answered_at.as_ref());
+        return format!("answered by {} at {at}", wait.answered_by);
+    }
+    if wait.until.is_none() {
+        return String::new();
+    }
+    let what = match wait.form.as_str() {
+        "" => "any JSON",
+        form => form,
+    };
+    let who = match wait.roles.as_slice() {
+        [] => "whoever has its address".to_owned(),
+        roles => format!("the role {}", roles.join(" or ")),
+    };
+    let until = short_time(wait.until.as_ref());
+    format!("waits until {until} for {what} from {who}")
+}
+
 /// Describes an agent or a machine that is not connected. `since` is when it last was.
 pub fn absent_since(since: Option<&Timestamp>) -> String {
     match since {
@@ -295,7 +338,7 @@ pub fn absent_since(since: Option<&Timestamp>) -> String {
     }
 }
 
-/// Returns for which absent agent the step waits, or else its calls, its error or its progress.
+/// Returns for which absent agent or answer the step waits, or else its calls, its error or its progress.
 pub fn step_remark(step: &Step) -> String {
     if let Some(agent) = &step.absent_agent {
         return format!(
@@ -309,6 +352,16 @@ pub fn step_remark(step: &Step) -> String {
     }
     // A step keeps the error of its last attempt during a redrive and after it.
     let is_well = matches!(step.state(), StepState::Running | StepState::Succeeded);
+    let wait = step.wait.as_ref().map(wait_remark).unwrap_or_default();
+    if is_well && !wait.is_empty() {
+        return match &step.error {
+            // Its request may not have arrived.
+            Some(error) if step.state() == StepState::Running => {
+                format!("{wait}, after {}", error.code)
+            }
+            _ => wait,
+        };
+    }
     match (&step.calls, &step.error) {
         (Some(calls), _) if is_well && !calls.execution_id.is_empty() => {
             format!("calls {}", calls.execution_id)

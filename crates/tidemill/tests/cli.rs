@@ -120,6 +120,7 @@ fn help_is_as_reviewed() {
         &["execution", "get"],
         &["execution", "steps"],
         &["execution", "watch"],
+        &["execution", "answer"],
         &["execution", "cancel"],
         &["execution", "redrive"],
         &["schedule"],

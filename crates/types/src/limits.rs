@@ -33,6 +33,12 @@ pub const FLOW_LABEL_VALUE_CHARS_MAX: usize = 256;
 pub const FORM_FIELDS_MAX: usize = 64;
 /// Maximum length of the name of a form's field.
 pub const FORM_NAME_CHARS_MAX: usize = 64;
+/// Maximum number of roles in `waitFor.from`.
+pub const WAIT_ROLES_MAX: usize = 16;
+/// How long a step waits for its answer without `waitFor.within`: 7 days.
+pub const WAIT_MS_DEFAULT: u64 = 7 * 24 * 60 * 60 * 1_000;
+/// Maximum size of the answer for a step with `waitFor`.
+pub const STEP_ANSWER_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum number of flow nodes in a flow.
 pub const FLOW_NODES_MAX: usize = 1_000;
 /// Maximum number of edges in a flow.

@@ -82,7 +82,7 @@ pub const REQUESTS: &[(&str, Read)] = &{
         TestConnectionRequest RotateSecretsRequest AuthorizeConnectionRequest
         StartTrialRequest GetActivityRequest ListComponentsRequest
         EvaluateExpressionRequest ListSchedulesRequest
-        ReadBackupRequest
+        ReadBackupRequest AnswerStepRequest
         GetTaskFieldsRequest GetNodeStateRequest PushCodeRequest
         GetCodeSettingsRequest ChangeCodeSettingsRequest DeleteExecutionsRequest
         DeployFlowRequest

@@ -49,6 +49,7 @@ fn calls_in(end: &str, execution: &str) -> Vec<Call> {
         of::<ListStepsRequest>(json!({ "executionId": execution, "withMessages": true })),
         of::<WaitExecutionRequest>(json!({ "executionId": execution, "timeoutMs": 1 })),
         of::<RedriveExecutionRequest>(json!({ "executionId": execution })),
+        of::<AnswerStepRequest>(json!({ "executionId": execution })),
         of::<CancelExecutionRequest>(json!({ "executionId": execution })),
         Call {
             path: WATCH,

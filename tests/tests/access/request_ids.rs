@@ -4,7 +4,7 @@ use prost::Name;
 use serde_json::{Value, json};
 use tidemill_api::Method;
 use tidemill_sdk::api::{
-    Agent, ApplyFlowRequest, BackfillScheduleRequest, CancelExecutionRequest,
+    Agent, AnswerStepRequest, ApplyFlowRequest, BackfillScheduleRequest, CancelExecutionRequest,
     ChangeFlowOwnersRequest, DeleteFlowRequest, DeployFlowRequest, PatchFlowRequest,
     PauseScheduleRequest, RecordEventRequest, RedriveExecutionRequest, RemoveMachineRequest,
     SetPasswordRequest, StartTrialRequest, StopFlowRequest, WaitExecutionRequest,
@@ -182,6 +182,20 @@ async fn request_id_is_rejected_for_another_request_of_every_method() -> Result<
     check(two::<RedriveExecutionRequest>(
         json!({ "executionId": failed }),
         json!({ "executionId": failed, "steps": [0] }),
+    ))
+    .await?;
+
+    let asking = "{name: asks, graph: {nodes: [{id: a, componentId: wait, function: message, waitFor: {}}]}}";
+    guarded.admin.apply_and_start(asking).await?;
+    let start = StartExecutionRequest {
+        flow: "asks".into(),
+        ..StartExecutionRequest::default()
+    };
+    let asking = guarded.admin.send(start).await?.execution_id;
+    // The answers are 1 and 2, in base64.
+    check(two::<AnswerStepRequest>(
+        json!({ "executionId": asking, "data": "MQ==" }),
+        json!({ "executionId": asking, "data": "Mg==" }),
     ))
     .await?;
 

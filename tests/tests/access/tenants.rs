@@ -7,18 +7,18 @@ use serde_json::{Value, json};
 use tidemill_api::{KINDS, Method};
 use tidemill_proto::json::from_json;
 use tidemill_sdk::api::{
-    ApplyFlowRequest, AuthorizeConnectionRequest, BackfillScheduleRequest, CancelExecutionRequest,
-    ChangeCodeSettingsRequest, ChangeFlowOwnersRequest, CheckAccessRequest, CodeSettings,
-    Completion, CompletionStatus, Connection, CreateAdminRequest, DeleteExecutionsRequest,
-    DeleteFlowRequest, DeployFlowRequest, Environment, Flow, GetActivityRequest,
-    GetCodeSettingsRequest, GetExecutionRequest, GetFlowRequest, GetFlowVersionRequest,
-    GetNodeStateRequest, GetScheduleRequest, GetTaskFieldsRequest, InviteMachineRequest,
-    ListAgentsRequest, ListExecutionsRequest, ListFlowVersionsRequest, ListFlowsRequest,
-    ListOccurrencesRequest, ListSchedulesRequest, Message, PatchFlowRequest, PauseScheduleRequest,
-    PollTasksRequest, PreviewScheduleRequest, PushCodeRequest, RedriveExecutionRequest,
-    RemoveMachineRequest, Renewal, ResumeScheduleRequest, Role, SetPasswordRequest,
-    StartExecutionsRequest, StartTrialRequest, StopFlowRequest, Success, Tenant,
-    TestConnectionRequest, UpgradeMachineRequest, WaitExecutionRequest, completion,
+    AnswerStepRequest, ApplyFlowRequest, AuthorizeConnectionRequest, BackfillScheduleRequest,
+    CancelExecutionRequest, ChangeCodeSettingsRequest, ChangeFlowOwnersRequest, CheckAccessRequest,
+    CodeSettings, Completion, CompletionStatus, Connection, CreateAdminRequest,
+    DeleteExecutionsRequest, DeleteFlowRequest, DeployFlowRequest, Environment, Flow,
+    GetActivityRequest, GetCodeSettingsRequest, GetExecutionRequest, GetFlowRequest,
+    GetFlowVersionRequest, GetNodeStateRequest, GetScheduleRequest, GetTaskFieldsRequest,
+    InviteMachineRequest, ListAgentsRequest, ListExecutionsRequest, ListFlowVersionsRequest,
+    ListFlowsRequest, ListOccurrencesRequest, ListSchedulesRequest, Message, PatchFlowRequest,
+    PauseScheduleRequest, PollTasksRequest, PreviewScheduleRequest, PushCodeRequest,
+    RedriveExecutionRequest, RemoveMachineRequest, Renewal, ResumeScheduleRequest, Role,
+    SetPasswordRequest, StartExecutionsRequest, StartTrialRequest, StopFlowRequest, Success,
+    Tenant, TestConnectionRequest, UpgradeMachineRequest, WaitExecutionRequest, completion,
 };
 use tidemill_types::{ExecutionId, FlowId, SHORT_ID_BYTES, StepId, TaskId, limits::LEASE_MS_MAX};
 
@@ -138,6 +138,7 @@ pub(super) fn naming(x: &str) -> Vec<Call> {
         calling::<WaitExecutionRequest>(json!({ "executionId": x, "timeoutMs": 1 })),
         calling::<CancelExecutionRequest>(json!({ "executionId": x })),
         calling::<RedriveExecutionRequest>(json!({ "executionId": x })),
+        calling::<AnswerStepRequest>(json!({ "executionId": x, "step": 0 })),
         calling::<DeleteExecutionsRequest>(json!({ "executionId": x })),
         calling::<DeleteExecutionsRequest>(json!({ "flow": x })),
         calling::<PreviewScheduleRequest>(json!({ "flow": x })),

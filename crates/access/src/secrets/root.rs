@@ -75,7 +75,7 @@ impl RootKeys {
         Self::parse(&text).context("[secrets]")
     }
 
-    fn parse(text: &str) -> anyhow::Result<Self> {
+    pub(super) fn parse(text: &str) -> anyhow::Result<Self> {
         let lines = text
             .lines()
             .map(|line| line.split('#').next().unwrap_or_default());
@@ -110,6 +110,14 @@ impl RootKeys {
             Sha256::digest(derived.as_ref()).into()
         };
         self.0.iter().map(derive).collect()
+    }
+
+    /// Returns the keys that sign the addresses of steps. New addresses get the first one.
+    pub(super) fn address_keys(&self) -> impl Iterator<Item = hmac::Key> {
+        self.0.iter().map(|key| {
+            let derived = hmac::sign(&key.peers, b"tidemill addresses of steps");
+            hmac::Key::new(hmac::HMAC_SHA256, derived.as_ref())
+        })
     }
 
     /// Returns the ids of all keys.

@@ -102,6 +102,7 @@ fn is_retired(evidence: &Evidence, task: &str) -> bool {
 fn effects(end: &AttemptEnd) -> &'static [Completed] {
     match end.kind.as_str() {
         "step.succeeded" => &[Completed::Success],
+        "step.waiting" => &[Completed::Success],
         "step.rebound" => &[Completed::Rebound],
         // An invalid completion fails the attempt, and so can the condition of an outgoing edge.
         "step.retry_scheduled" | "step.failed" | "step.dead" => {

@@ -271,6 +271,22 @@ fn step_of_an_execution_that_waits_for_its_turn_is_reported() {
 }
 
 #[test]
+fn step_that_is_answered_and_times_out_is_reported() {
+    let mut sample = Sample::valid();
+    let at = sample.at("step.succeeded", 1);
+    for kind in ["step.answered", "step.waiting"] {
+        let mut record = sample.records[at].clone();
+        record.kind = kind.into();
+        sample.records.insert(at, record);
+    }
+    assert!(sample.check().is_clean(), "{}", sample.check());
+    sample.records[at + 2].kind = "step.dead".into();
+    sample.records[at + 2].detail = "WAIT_TIMEOUT".into();
+    let verdict = sample.check().to_string();
+    assert!(verdict.contains("was already answered"), "{verdict}");
+}
+
+#[test]
 fn attempt_that_two_workers_got_is_reported() {
     let mut sample = Sample::valid();
     sample.events.push(Event::Delivered {

@@ -121,6 +121,10 @@ impl Partition {
             step.started_at = Some(now);
             step.worker.clear();
         });
+        if self.has_wait_for(id) {
+            self.wait_without_asking(id);
+            return Ok(());
+        }
         let input = match self.builtin_input(id, rows)? {
             Ok(input) => input,
             Err(reason) => {
@@ -190,7 +194,7 @@ impl Partition {
     }
 
     /// Ends a step successfully with a new message. Fails the step if the message is too large.
-    fn succeed_with_new(&mut self, id: StepId, message: Message) {
+    pub(super) fn succeed_with_new(&mut self, id: StepId, message: Message) {
         self.succeed_with_all(id, [message]);
     }
 
@@ -231,6 +235,10 @@ impl Partition {
     pub(super) fn finish_wait(&mut self, id: StepId, rows: &dyn Rows) -> Result<(), Damage> {
         if self.executions.step(id).1.calls.is_some() {
             return self.time_out_calls(id, rows);
+        }
+        if self.has_wait_for(id) {
+            self.time_out_wait(id);
+            return Ok(());
         }
         match self.builtin_input(id, rows)? {
             Ok(input) => self.pass_on(id, input),

@@ -17,7 +17,10 @@ use tidemill_types::{
     },
 };
 
-use super::{Partition, SYSTEM, failure::note_attempt, invalid, steps::error, work::Claim};
+use super::{
+    Partition, SYSTEM, failure::note_attempt, invalid, steps::error, wait_for::hide_addresses,
+    work::Claim,
+};
 use crate::{
     command::{CompleteTask, CompletionStatus, NotifyEnd, Outcome, OutputMessage, Targets},
     write_buffer::{Damage, Rows},
@@ -39,9 +42,9 @@ impl Partition {
         let Some(step) = execution.steps.get(&id.step) else {
             return Ok(CompletionStatus::LeaseLost);
         };
-        // A built-in `wait` step is also in the state `Running`, but no worker holds it.
+        // A step that waits for a time or an answer is also in the state `Running`, but no worker holds it.
         let runs_on_leader = execution.node(step.node).runs_on_leader();
-        let is_held = step.state == StepState::Running && !runs_on_leader;
+        let is_held = step.state == StepState::Running && !runs_on_leader && step.due_at.is_none();
         if attempt == 0 || attempt != step.attempt || !is_held {
             return Ok(if attempt != 0 && attempt == step.completed_attempt {
                 CompletionStatus::Already
@@ -61,6 +64,9 @@ impl Partition {
                 *node_state = None;
             }
         }
+        if execution.node(step.node).wait_for.is_some() {
+            hide_addresses(&mut command);
+        }
         let actor = format!("worker:{}", step.worker);
         let account = &command.account;
         if !self.work.end_lease(id, account, &mut self.writes) {
@@ -77,6 +83,9 @@ impl Partition {
             }
             Outcome::Success { .. } if self.has_new_state(id, command.state_revision, rows)? => {
                 self.run_with_new_state(id, &actor)
+            }
+            outcome if self.waits_after(id, &outcome) => {
+                self.wait_after_attempt(id, outcome, &actor)
             }
             Outcome::Success {
                 messages,

@@ -23,6 +23,7 @@ use super::{
     Partition, SYSTEM,
     backlog::KeptMessage,
     budget::{Unwritten, fuel_of_rows},
+    wait_for::awaits_answer,
 };
 use crate::{
     DecideError,
@@ -471,7 +472,7 @@ impl Partition {
         let step = execution.steps.get_mut(&id.step);
         let step = step.unwrap_or_else(|| panic!("step {id} is not in memory"));
         let (was_live, was_dead) = (step.state.is_live(), step.state == StepState::Dead);
-        let was_waiting = is_waiting(step);
+        let (was_waiting, was_asking) = (is_waiting(step), awaits_answer(step));
         let details_before = details_bytes(step);
         change(step);
         let details = details_bytes(step);
@@ -486,6 +487,10 @@ impl Partition {
         count(&mut execution.row.live, was_live, is_live);
         count(&mut execution.row.dead, was_dead, is_dead);
         count(&mut execution.waiting, was_waiting, is_waiting(step));
+        if execution.plan.nodes[step.node as usize].wait_for.is_some() {
+            let asking = &mut execution.row.awaiting_answer;
+            count(asking, was_asking, awaits_answer(step));
+        }
         let live_here = execution.live_at.entry(step.node).or_insert(0);
         count(live_here, was_live, is_live);
         if *live_here == 0 {

@@ -146,7 +146,7 @@ pub(super) fn note_attempt(step: &mut StepRow, now: Timestamp, code: &str, messa
 }
 
 /// Truncates the texts of a worker's error to their limits. Drops details that are too large.
-fn bounded(error: ErrorRow) -> ErrorRow {
+pub(super) fn bounded(error: ErrorRow) -> ErrorRow {
     let code = if error.code.is_empty() {
         "ERROR".into()
     } else {

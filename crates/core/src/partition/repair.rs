@@ -127,7 +127,11 @@ impl Partition {
             (redrive.result, redrive.result_hash) = (number, hash);
             redrive.edges = repair.edges.iter().map(|edge| edge.0).collect();
         } else {
-            self.change_step(id, |step| step.replaced_input = number);
+            self.change_step(id, |step| {
+                step.replaced_input = number;
+                // A step with `waitFor` has asked about the old data, so it must ask again.
+                step.has_asked = false;
+            });
             let replaced = NewRecord {
                 payload_hash: hash,
                 ..NewRecord::of(kind::STEP_INPUT_REPLACED, &redrive.actor)

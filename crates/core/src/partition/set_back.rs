@@ -131,12 +131,14 @@ impl Partition {
                     return Ok(());
                 }
                 let (execution, step) = self.executions.step(timer.step);
-                // The other waits are for a time that somebody has chosen.
                 let node = execution.node(step.node);
+                let within = node.wait_for.as_ref().map(|wait_for| wait_for.within_ms);
+                // The other waits are for a time that somebody has chosen.
                 let timeout = step
                     .calls
                     .as_ref()
                     .and(node.timeout_ms)
+                    .or(within)
                     .map(Wait::DurationMs);
                 if let Some(Wait::DurationMs(ms)) = node.wait.or(timeout)
                     && timer.due > now.plus_millis(ms)

@@ -95,8 +95,8 @@ impl Partition {
             tenant: execution.row.tenant,
             connection: connection.unwrap_or_default(),
             environment: execution.row.environment.clone(),
-            // A step that runs again has already sent its input on.
-            sends_input: node.is_detached && step.outputs == 0,
+            // A step that runs again has already sent its input on, or has already asked for its answer.
+            sends_input: (node.is_detached && step.outputs == 0) || step.has_asked,
             account: if *node.component == *COMPONENT {
                 execution.row.account.clone()
             } else {

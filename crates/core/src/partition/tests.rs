@@ -2,6 +2,7 @@
 
 mod activity;
 mod agents;
+mod answering;
 mod aside;
 mod backlog;
 mod calling;

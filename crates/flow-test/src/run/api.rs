@@ -88,6 +88,8 @@ fn step(grant: &TaskGrant) -> ServedStep {
             idempotency_key: grant.idempotency_key.clone(),
             rebounds: grant.rebounds,
             may_have_run: grant.may_have_run,
+            // A test has no server that could sign the address.
+            callback_url: "https://tidemill.invalid/answer".to_owned(),
             ..Task::default()
         },
         connection: grant.connection.to_string(),

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 use tidemill_expression::{Part, Template};
 
-use super::scope::{Invalid, Scope};
+use super::scope::{CALLBACK_URL, Invalid, Scope};
 use crate::message::unknown_variable;
 use crate::problem::{child, code};
 use crate::read::fields::Reader;
@@ -129,10 +129,12 @@ pub(super) fn read_text(
     pointer: &str,
     variables: &[&str],
 ) -> Option<Template> {
+    let mut variables = variables.to_vec();
+    variables.extend(reader.has_callback.then_some(CALLBACK_URL));
     match Template::parse(text) {
         Ok(template) => {
             for expression in template.expressions() {
-                if let Some(message) = unknown_variable(expression, variables) {
+                if let Some(message) = unknown_variable(expression, &variables) {
                     reader.error(pointer.to_owned(), code::UNKNOWN_VARIABLE, message);
                 }
             }

@@ -47,8 +47,14 @@ const METHODS: &[(&str, &str)] = &[
 /// The variable that expressions for the answer can read in addition.
 const RESPONSE: &[&str] = &["response"];
 
-pub(super) fn read(fields: &Map<String, Value>) -> Result<Fields, Vec<Problem>> {
-    let mut reader = Reader::default();
+pub(super) fn read(
+    fields: &Map<String, Value>,
+    has_callback: bool,
+) -> Result<Fields, Vec<Problem>> {
+    let mut reader = Reader {
+        has_callback,
+        ..Reader::default()
+    };
     let object = Object {
         map: fields,
         pointer: "/fields".to_owned(),

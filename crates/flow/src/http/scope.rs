@@ -15,6 +15,9 @@ use crate::message::{MessageVariables, mapping_limits};
 use crate::problem::child;
 use crate::read::quoted;
 
+/// The variable with the address at which a step takes its answer.
+pub(super) const CALLBACK_URL: &str = "callbackUrl";
+
 /// Why a field has no usable value.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Invalid {
@@ -65,13 +68,17 @@ pub(super) struct Scope<'m> {
     variables: MessageVariables,
     /// The variable `$response`.
     response: Option<Value>,
+    callback_url: Option<Value>,
     limits: Limits,
     fuel_spent: u64,
 }
 
 impl<'m> Scope<'m> {
     pub fn new(input: &HttpInput<'m>) -> Self {
-        Self::at(input.message, input.created_at)
+        Self {
+            callback_url: (!input.callback_url.is_empty()).then(|| input.callback_url.into()),
+            ..Self::at(input.message, input.created_at)
+        }
     }
 
     /// Creates a scope whose expressions see this time.
@@ -81,6 +88,7 @@ impl<'m> Scope<'m> {
             data: None,
             variables: MessageVariables::default(),
             response: None,
+            callback_url: None,
             limits: mapping_limits(time),
             fuel_spent: 0,
         }
@@ -125,6 +133,19 @@ impl<'m> Scope<'m> {
         self.limits.steps = HTTP_FUEL_MAX.saturating_sub(self.fuel_spent);
         let mut bindings = self.variables.bindings();
         bindings.extend(self.response.iter().map(|response| ("response", response)));
+        match &self.callback_url {
+            Some(url) => bindings.push((CALLBACK_URL, url)),
+            None if expression.mentions(CALLBACK_URL)
+                && expression
+                    .free_variables()
+                    .any(|(name, _)| name == CALLBACK_URL) =>
+            {
+                return Err(Invalid::new(
+                    "`$callbackUrl` needs a key for its signature: set `key_file` under [secrets] in the configuration of all nodes",
+                ));
+            }
+            None => {}
+        }
         let data = self.data.as_ref().unwrap_or(&Value::Null);
         evaluate(
             expression,

@@ -27,6 +27,7 @@ fn input(message: &Message) -> HttpInput<'_> {
         message,
         created_at: Timestamp::from_millis(1_800_000_000_000),
         place: None,
+        callback_url: "",
     }
 }
 

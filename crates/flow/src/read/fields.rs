@@ -29,6 +29,8 @@ impl<'v> Object<'v> {
 #[derive(Default)]
 pub struct Reader {
     pub problems: Vec<Problem>,
+    /// Whether expressions can read `$callbackUrl`.
+    pub has_callback: bool,
 }
 
 impl Reader {

@@ -24,10 +24,13 @@ impl Checker {
             return;
         };
         let component = builtin.component();
-        if node.function != builtin.function() {
+        if builtin.functions().all(|known| node.function != known) {
             let message = format!(
                 "the built-in component `{component}` has only the function `{}`",
-                builtin.function()
+                builtin
+                    .functions()
+                    .collect::<Vec<_>>()
+                    .join("` and the function `")
             );
             self.error(&child(pointer, "function"), code::UNKNOWN_FUNCTION, message);
         }
@@ -37,6 +40,8 @@ impl Checker {
                 self.check_transform(&child(&fields, "expression"), node);
                 self.check_items(&child(&fields, "items"), node);
             }
+            // `check_wait_for` checks this function.
+            Builtin::Wait if node.function == crate::WAIT_MESSAGE => {}
             Builtin::Wait => self.check_wait(&fields, node),
             Builtin::Log => self.check_log(&fields, node),
             Builtin::Respond => self.check_respond(&fields, node),
@@ -132,7 +137,7 @@ impl Checker {
 
     fn check_http(&mut self, pointer: &str, node: &FlowNode) {
         let has_connection = node.connection_name().is_some();
-        match HttpPlan::read(&node.fields) {
+        match HttpPlan::read(&node.fields, node.wait_for.is_some()) {
             Err(problems) => {
                 let name = quoted(&node.id);
                 for problem in problems {

@@ -84,7 +84,11 @@ impl OfPartition for ListExecutionsRequest {
     async fn serve(&self, leader: Leader<'_, Partition>) -> CheckResult<ListExecutionsResponse> {
         let filter = Filter::check(self, leader.partition_id())?;
         let rows = leader.read().await?.only_in(&self.environment);
-        leader.list(|| list(&rows, &filter)).await
+        let mut answer = leader.list(|| list(&rows, &filter)).await?;
+        if self.waiting {
+            answer.executions.retain(|found| found.steps_waiting > 0);
+        }
+        Ok(answer)
     }
 }
 
@@ -151,6 +155,10 @@ impl Filter {
                 .map_err(|number| invalid("states", format!("{number} is not a state")))?;
             // No state means any state.
             states.extend(state);
+        }
+        if request.waiting && states.is_empty() {
+            // The index has the states, so the rows of all other executions stay unread.
+            states.push(ExecutionState::Running);
         }
         for (field, text, chars_max) in [
             ("error_code", &request.error_code, ERROR_CODE_BYTES_MAX),

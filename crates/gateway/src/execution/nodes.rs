@@ -14,8 +14,8 @@ use tidemill_leader::{
 use tidemill_rows::table::{PlanVersionRow, plan_version_key};
 use tidemill_types::{FlowId, limits::NODE_NAMES_CACHED_MAX};
 
-/// The ids of the flow nodes of one version, by index.
-pub type Names = Arc<[Arc<str>]>;
+/// The ids of the flow nodes of one version, by index, each with the answer for which its steps wait.
+pub type Names = Arc<[(Arc<str>, Option<Arc<flow::WaitFor>>)]>;
 
 /// The cache. Its entries stay valid, because versions never change.
 #[derive(Default)]
@@ -41,7 +41,8 @@ impl NodeNames {
         };
         let document = flow::parse_value(&document).map_err(does_not_compile)?;
         let plan = flow::compile(&document).map_err(does_not_compile)?;
-        let names: Names = plan.nodes.iter().map(|node| node.id.clone()).collect();
+        let nodes = plan.nodes.into_iter();
+        let names: Names = nodes.map(|node| (node.id, node.wait_for)).collect();
         let mut known = lock();
         while known.len() >= NODE_NAMES_CACHED_MAX {
             known.pop_first();
@@ -81,11 +82,11 @@ mod tests {
         let kept = || names.known.lock().expect("not poisoned").len();
         for version in 1..=most + 1 {
             let found = names.of(&rows, flow, version).expect("a version");
-            assert_eq!(*found[0], *format!("n{version}"));
+            assert_eq!(*found[0].0, *format!("n{version}"));
             assert_eq!(kept(), most.min(version) as usize);
         }
         // Version 1 was removed to make room for the last version. It is read again.
         let found = names.of(&rows, flow, 1).expect("a version");
-        assert_eq!((&*found[0], kept()), ("n1", NODE_NAMES_CACHED_MAX));
+        assert_eq!((&*found[0].0, kept()), ("n1", NODE_NAMES_CACHED_MAX));
     }
 }

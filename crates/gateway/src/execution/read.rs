@@ -11,7 +11,9 @@ use tidemill_leader::{
 use tidemill_proto::{convert, v1};
 use tidemill_rows::{
     Stored,
-    table::{ExecutionRow, Message, StepRow, message_key, step_key, step_of_key, steps_prefix},
+    table::{
+        ExecutionRow, Message, StepRow, StepState, message_key, step_key, step_of_key, steps_prefix,
+    },
 };
 use tidemill_types::{ExecutionId, Scope, StepId, limits::PAGE_BYTES_MAX};
 
@@ -73,12 +75,20 @@ pub(super) fn names(
 /// Converts a step to the API's format, without its messages.
 pub(super) fn step(number: u32, row: StepRow, names: &Names) -> CheckResult<v1::Step> {
     let at = usize::try_from(row.node).expect("32 bits fit");
-    let node = names.get(at).ok_or_else(|| {
+    let (node, wait_for) = names.get(at).ok_or_else(|| {
         damaged(format!(
             "step {number} refers to flow node {at}, which does not exist"
         ))
     })?;
-    Ok(convert::step(number, node, row))
+    let wait = wait_for.as_ref().map(|wait_for| {
+        let until = row.due_at.filter(|_| row.state == StepState::Running);
+        let answer = row.answer.as_ref().filter(|_| !row.state.is_live());
+        super::answer::wait(wait_for, until, answer)
+    });
+    Ok(v1::Step {
+        wait,
+        ..convert::step(number, node, row)
+    })
 }
 
 /// Converts an execution to the API's format, as the caller may see it.
@@ -117,7 +127,11 @@ pub(super) fn hide_data(scope: &Scope, environment: &str, steps: &mut [v1::Step]
             progress,
             attempts,
             request,
+            wait,
         } = step;
+        if let Some(wait) = wait {
+            wait.answer.clear();
+        }
         input.clear();
         output.clear();
         progress.clear();

@@ -19,7 +19,7 @@ use tidemill_types::{
 };
 use tonic::Status;
 
-use super::{NodeNames, nodes::Names, read};
+use super::{NodeNames, answer::add_addresses, nodes::Names, read};
 use crate::{
     Call, Caller, Found, Leader,
     page::{self, Page},
@@ -76,6 +76,10 @@ impl Call for ListStepsRequest {
             }
         }
         crate::agent::note_absent_agents(&leader, &rows, execution, &mut answer.steps).await?;
+        if answer.steps.iter().any(|step| step.wait.is_some()) {
+            let (row, _) = rows.execution(execution)?;
+            add_addresses(&leader, (execution, &row.environment), &mut answer.steps);
+        }
         if !leader.scope.has(read::DATA) {
             let (row, _) = rows.execution(execution)?;
             read::hide_data(leader.scope, &row.environment, &mut answer.steps);
@@ -222,7 +226,14 @@ fn step(
     } else {
         BTreeMap::new()
     };
+    let answer = row.answer.as_ref().map(|answer| answer.message);
     let mut step = step_with_messages(rows, id, number, row, request, names, bytes)?;
+    if let Some(wait) = &mut step.wait {
+        if let Some(number) = answer.filter(|_| request.with_messages) {
+            wait.answer = read::message(rows, id, number)?.data;
+        }
+        *bytes += wait.form.len() + wait.answer.len();
+    }
     for attempt in &mut step.attempts {
         attempt.log = logs.get(&attempt.number).cloned().unwrap_or_default();
     }

@@ -141,6 +141,7 @@ impl Supervised for Partition {
             PartitionCommand::Redrive(_) => "redrive",
             PartitionCommand::Repair(..) => "repair",
             PartitionCommand::Delete(_) => "delete_executions",
+            PartitionCommand::Answer(_) => "answer",
             PartitionCommand::Complete(_) => "complete",
             PartitionCommand::Call(_) => "call",
             PartitionCommand::Renew(_) => "renew",
@@ -202,6 +203,7 @@ impl Supervised for Partition {
                 outcome + complete.log.len()
             }
             PartitionCommand::Call(message) => message.bytes(),
+            PartitionCommand::Answer(answer) => answer.data.as_ref().map_or(0, bytes::Bytes::len),
             PartitionCommand::Arm(arm) => arm.document.len(),
             _ => 0,
         }

@@ -165,6 +165,7 @@ pub fn execution(id: ExecutionId, row: ExecutionRow, sees_data: bool) -> v1::Exe
         steps: row.steps,
         steps_live: row.live,
         steps_dead: row.dead,
+        steps_waiting: row.awaiting_answer,
         revision: row.revision,
         trace: has_trace.then_some(v1::TraceContext {
             traceparent: row.traceparent,
@@ -199,6 +200,7 @@ pub fn step(number: u32, node: &str, row: StepRow) -> v1::Step {
                 .execution
                 .map_or_else(String::new, |id| id.to_string()),
         }),
+        wait: None,
         number,
         node: node.to_owned(),
         state: step_state(row.state).into(),

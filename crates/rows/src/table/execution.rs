@@ -168,6 +168,8 @@ stored! {
         environment: Arc<str> = 30,
         /// The call that has started the execution, if a `subflow` step has.
         parent: Option<Box<super::ParentRow>> = 40,
+        /// Number of steps that wait for an answer, after their attempt.
+        awaiting_answer: u32 = 45,
         /// The place of the execution among those with its key, if the flow has `concurrency`. It stays after the end, because
         /// a redrive needs the key.
         turn: Option<TurnRow> = 50,

@@ -101,6 +101,18 @@ stored! {
 }
 
 stored! {
+    /// The answer that has ended a step whose flow node has `waitFor`.
+    pub struct AnswerRow {
+        /// The caller, as in the journal.
+        by: String = 1,
+        /// When the answer arrived.
+        at: Timestamp = 2,
+        /// Number of the message with the answer.
+        message: u32 = 3,
+    }
+}
+
+stored! {
     /// One run of a flow node on one message, or on several messages with `join: all`.
     pub struct StepRow {
         /// Index of the flow node in the plan.
@@ -161,6 +173,10 @@ stored! {
         expired_lease: Option<ExpiredLeaseRow> = 30,
         /// The progress of a `subflow` step that has begun.
         calls: Option<Box<super::CallsRow>> = 40,
+        /// With `waitFor`: whether an attempt has passed the step's address on. After a redrive, the step then only waits.
+        has_asked: bool = 45,
+        /// With `waitFor`: the answer, once it has arrived.
+        answer: Option<AnswerRow> = 46,
         /// Number of the message that a person has put in the place of the only input. `inputs` keeps the original one, which
         /// would otherwise look like an output of the execution.
         replaced_input: Option<u32> = 50,

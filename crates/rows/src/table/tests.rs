@@ -58,6 +58,8 @@ proptest! {
             replaced_input: times.1.map(|_| numbers[2]),
             protection: u64::from(numbers[3]),
             unsettled_since: times.2.map(Timestamp),
+            has_asked: numbers[1] % 2 == 1,
+            answer: times.2.map(|at| AnswerRow { by: "user:ada".into(), at: Timestamp(at), message: numbers[2] }),
             expired_lease: times.1.map(|at| ExpiredLeaseRow { timeout_at: Some(Timestamp(at)), lease_ms: numbers[4], ..ExpiredLeaseRow::default() }),
         });
     }

@@ -14,7 +14,7 @@ use crate::key::{self, Key, Table};
 pub enum TimerKind {
     /// A step in the state `retry_wait` becomes pending.
     Retry = 1,
-    /// A step of the `wait` component succeeds.
+    /// A step of the `wait` component succeeds, or the time for the answer to a step is over.
     Wait = 2,
     /// The execution exceeds its timeout.
     ExecutionTimeout = 3,

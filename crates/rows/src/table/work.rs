@@ -30,7 +30,8 @@ stored! {
         tenant: TenantId = 6,
         /// Name of the connection. Only set for `http` steps and Python code, which the agent of a connection runs.
         connection: Arc<str> = 7,
-        /// Whether the leader first sends the step's input on, for `http` steps with `wait: false`.
+        /// Whether the leader gets the step, and no worker. It first sends the input of `http` steps with `wait: false` on,
+        /// and lets a step with `waitFor` wait again after its redrive.
         sends_input: bool = 8,
         /// The account whose share of the places for Python code the step uses. Empty for other steps.
         account: Arc<str> = 9,

@@ -227,6 +227,13 @@ impl TaskContext {
         self.task.may_have_run
     }
 
+    /// Returns the address at which the step takes its answer, if the node has `waitFor`. Pass it on and succeed: the step
+    /// then waits. All attempts get the same address. It may be enough to answer, so do not log it.
+    #[must_use]
+    pub fn callback_url(&self) -> Option<&str> {
+        Some(self.task.callback_url.as_str()).filter(|url| !url.is_empty())
+    }
+
     /// Returns what a call with the node's connection needs, such as the base URL and the header `authorization`. Returns
     /// `None` if the node names no connection. Do not store the values: each attempt gets the current ones.
     #[must_use]

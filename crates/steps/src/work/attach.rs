@@ -113,7 +113,7 @@ async fn run(
     };
     tokio::select! {
         ended = read => ended.map_err(|error: ReadError| error.0),
-        ended = write(events, outbound) => ended,
+        ended = write(node, events, outbound) => ended,
     }
 }
 
@@ -284,6 +284,7 @@ async fn renew(partition: &PartitionHandle<Partition>, command: RenewLease) -> b
 }
 
 async fn write(
+    node: &Node,
     mut events: mpsc::Receiver<GatewayEvent>,
     outbound: &mpsc::Sender<Result<AttachResponse, Status>>,
 ) -> Result<(), Status> {
@@ -298,7 +299,7 @@ async fn write(
         let mut response = AttachResponse::default();
         let mut batch = Batch::default();
         for event in taken.drain(..) {
-            let bytes = add(event, &mut response);
+            let bytes = add(node, event, &mut response);
             batch.admits(bytes);
             if batch.is_full() {
                 send(outbound, &mut response).await?;
@@ -309,10 +310,10 @@ async fn write(
     }
 }
 
-fn add(event: GatewayEvent, response: &mut AttachResponse) -> usize {
+fn add(node: &Node, event: GatewayEvent, response: &mut AttachResponse) -> usize {
     match event {
         GatewayEvent::Task(grant) => {
-            let task = translate::session_task(*grant);
+            let task = translate::session_task(node, *grant);
             let bytes = task.encoded_len();
             response.tasks.push(task);
             bytes

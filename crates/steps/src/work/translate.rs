@@ -26,7 +26,7 @@ use tidemill_types::{
 pub(super) const INVALID_COMPLETION: &str = "INVALID_COMPLETION";
 
 /// Converts a task into the message for its gateway.
-pub(super) fn session_task(mut grant: TaskGrant) -> SessionTask {
+pub(super) fn session_task(node: &crate::Node, mut grant: TaskGrant) -> SessionTask {
     let served = grant.served.take().map(|served| ServedTask {
         tenant: served.tenant.0,
         created_at_us: served.created_at.0,
@@ -36,17 +36,19 @@ pub(super) fn session_task(mut grant: TaskGrant) -> SessionTask {
         protection: served.protection,
         unsettled_since_us: served.unsettled_since.map_or(0, |since| since.0),
     });
+    let since = grant.address_since;
+    let address = since.and_then(|since| node.answer_url(grant.task.step, since));
     SessionTask {
         session: grant.session.session,
         bytes: grant.bytes,
         connection: grant.connection.to_string(),
         served,
-        task: Some(task(grant)),
+        task: Some(task(grant, address.unwrap_or_default())),
     }
 }
 
 /// Converts a task into its message.
-fn task(grant: TaskGrant) -> v1::Task {
+fn task(grant: TaskGrant, callback_url: String) -> v1::Task {
     let has_trace = !grant.traceparent.is_empty();
     let mut input = Vec::with_capacity(grant.inputs.len());
     let mut input_nodes = Vec::with_capacity(grant.inputs.len());
@@ -81,6 +83,7 @@ fn task(grant: TaskGrant) -> v1::Task {
         targets: grant.targets.iter().map(ToString::to_string).collect(),
         rebounds: grant.rebounds,
         may_have_run: grant.may_have_run,
+        callback_url,
         // Added by the worker's gateway when it hands the task out.
         credentials: None,
         settings: None,

@@ -22,6 +22,8 @@ pub struct Completions {
     /// How each attempt ended (kind of the record), and the actor that caused it.
     ended: BTreeMap<TaskId, (String, String)>,
     succeeded: BTreeSet<StepId>,
+    /// Steps that wait for an answer, or have just got it.
+    waiting: BTreeSet<StepId>,
     sent: BTreeSet<TaskId>,
     accepted: BTreeSet<TaskId>,
     /// Number of leases that were restored.
@@ -60,6 +62,14 @@ impl Completions {
                     return twice("was restored, but its lease had not expired");
                 }
             }
+            // The attempt of a step with `waitFor` may have ended earlier. I8 checks how such a step ends.
+            kind::STEP_WAITING | kind::STEP_ANSWERED => {
+                let how = (record.kind.clone(), record.actor.clone());
+                self.ended.entry(task).or_insert(how);
+                self.waiting.insert(step);
+            }
+            kind::STEP_SUCCEEDED | kind::STEP_FAILED | kind::STEP_DEAD
+                if self.waiting.remove(&step) => {}
             kind::STEP_SUCCEEDED
             | kind::STEP_RETRY_SCHEDULED
             | kind::STEP_REBOUND

@@ -26,6 +26,8 @@ pub struct FoldedStep {
     /// Number of the last attempt.
     pub attempt: u32,
     node: String,
+    /// Whether the step's latest record is its answer.
+    is_answered: bool,
 }
 
 /// The state of an execution, according to the journal.
@@ -289,6 +291,7 @@ impl Folded {
                 state: StepState::Pending,
                 attempt: record.attempt,
                 node: record.node.clone(),
+                is_answered: false,
             });
             return Ok(());
         }
@@ -305,6 +308,8 @@ impl Folded {
         // A built-in step may begin and end in the same batch, without a record of its beginning.
         let (from, to): (&[StepState], StepState) = match record.kind.as_str() {
             kind::STEP_STARTED | kind::STEP_LEASE_RESTORED => (&[Pending], Running),
+            kind::STEP_WAITING => (&[Running], Running),
+            kind::STEP_ANSWERED => (&[Pending, Running, RetryWait], Running),
             kind::STEP_SUCCEEDED => (&[Running, Pending], Succeeded),
             kind::STEP_RETRY_SCHEDULED => (&[Running, Pending], RetryWait),
             kind::STEP_REBOUND => (&[Running], RetryWait),
@@ -321,6 +326,11 @@ impl Folded {
         if !from.contains(&step.state) {
             return Err(illegal(record, format!("step {number} was {}", step.state)));
         }
+        let is_end = matches!(to, Succeeded | Failed | Dead) && record.detail != "WAIT_TIMEOUT";
+        if step.is_answered && !is_end {
+            return Err(illegal(record, format!("step {number} was answered")));
+        }
+        step.is_answered = record.kind == kind::STEP_ANSWERED;
         let begins = record.kind == kind::STEP_STARTED
             || (step.state == Pending && matches!(to, Succeeded | RetryWait | Failed));
         let may_begin = begins || (step.state == Pending && to == Dead);

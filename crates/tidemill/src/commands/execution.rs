@@ -13,6 +13,7 @@ use crate::{
     views::{self, cell, execution_state, execution_trigger, short_time, took},
 };
 
+mod answer;
 mod cancel;
 mod delete;
 mod filter;
@@ -34,6 +35,7 @@ pub enum Execution {
     Get(get::Get),
     Steps(steps::Steps),
     Watch(watch::Watch),
+    Answer(answer::Answer),
     Cancel(cancel::Cancel),
     Redrive(redrive::Redrive),
     Delete(delete::Delete),
@@ -47,6 +49,7 @@ impl Execution {
             Self::Get(command) => command.run(context).await,
             Self::Steps(command) => command.run(context).await,
             Self::Watch(command) => command.run(context).await,
+            Self::Answer(command) => command.run(context).await,
             Self::Cancel(command) => command.run(context).await,
             Self::Redrive(command) => command.run(context).await,
             Self::Delete(command) => command.run(context).await,

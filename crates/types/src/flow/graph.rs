@@ -57,6 +57,9 @@ pub struct FlowNode {
     /// Allows a cycle to pass through this node, and limits it.
     #[serde(rename = "loop", skip_serializing_if = "Option::is_none")]
     pub loop_limit: Option<LoopLimit>,
+    /// The answer for which the node's steps wait, as written.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub wait_for: Option<Map<String, Value>>,
 }
 
 impl FlowNode {

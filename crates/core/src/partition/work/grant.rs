@@ -345,6 +345,7 @@ impl Partition {
             connection: connection_of(node, &execution.row),
             environment: execution.row.environment.clone(),
             account: starter,
+            address_since: node.wait_for.as_ref().map(|_| step.created_at),
             served: node.builtin.is_some().then(|| ServedTask {
                 tenant: execution.row.tenant,
                 created_at: step.created_at,

@@ -130,6 +130,7 @@ fn token(expression: &str, answer: &Answer) -> Result<SecretString, String> {
         message: &message,
         created_at: Timestamp::default(),
         place: None,
+        callback_url: "",
     };
     let found = plan.answer(&input, &response(answer));
     // The error could contain a part of the answer.

@@ -34,6 +34,9 @@ pub struct List {
     /// Only failed executions, as with --state failed.
     #[arg(long, conflicts_with = "states")]
     failed: bool,
+    /// Only executions with a step that waits for an answer.
+    #[arg(long, conflicts_with_all = ["states", "failed"])]
+    waiting: bool,
     #[command(flatten)]
     filter: Filter,
     /// Only the execution that the request with this id started.
@@ -80,6 +83,7 @@ impl List {
         while let Some(page) = executions.next_page() {
             let request = ListExecutionsRequest {
                 states: states.clone(),
+                waiting: self.waiting,
                 request_id: self.request_id.clone().unwrap_or_default(),
                 page: Some(page),
                 ..self.filter.request(flow)
@@ -114,7 +118,11 @@ fn table(executions: &[Execution]) -> Table {
             short_time(run.started_at.as_ref()).into(),
             took(run.started_at.as_ref(), run.ended_at.as_ref()).into(),
             run.steps.to_string().into(),
-            run.reason.as_str().into(),
+            match run.steps_waiting {
+                0 => run.reason.as_str().into(),
+                1 => "waits for an answer".into(),
+                count => format!("waits for {count} answers").into(),
+            },
         ]);
     }
     table

@@ -112,6 +112,9 @@ fn details(step: &Step) -> Vec<String> {
             ));
         }
     }
+    if let Some(answer) = views::step(step, false)["wait"].get("answer") {
+        lines.push(shown("answer", answer));
+    }
     let output = step.output.iter().map(views::message);
     lines.extend(output.map(|output| shown("output", &output)));
     lines

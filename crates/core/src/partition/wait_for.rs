@@ -1,0 +1,169 @@
+//! Lets the steps of a flow node with `waitFor` wait for their answer. `answer.rs` ends the wait.
+//!
+//! Such a step first runs like any other, and its attempt passes the step's address on. After that attempt, the step
+//! stays `running`, and only a timer holds it. So its execution can leave memory.
+
+use bytes::Bytes;
+use tidemill_flow::HTTP_SUCCEEDED;
+use tidemill_rows::{
+    journal::{NewRecord, kind},
+    table::{ErrorRow, StepRow, StepState, Timer, TimerKind},
+};
+use tidemill_types::{StepId, flow::FlowDuration};
+
+use super::{Partition, SYSTEM, failure::bounded, steps::error};
+use crate::command::{ADDRESS_KEY_PREFIX, CompleteTask, CompletionStatus, Outcome, ServedOutcome};
+
+/// The error of an `http` step whose request may have arrived.
+const OUTCOME_UNKNOWN: &str = "HTTP_OUTCOME_UNKNOWN";
+
+/// Returns true if a step has no attempt that runs, and waits for its answer. Its flow node must have `waitFor`.
+pub(super) fn awaits_answer(step: &StepRow) -> bool {
+    step.state == StepState::Running && step.due_at.is_some()
+}
+
+impl Partition {
+    /// Returns true if the flow node of a step has `waitFor`.
+    pub(super) fn has_wait_for(&self, id: StepId) -> bool {
+        let (execution, step) = self.executions.step(id);
+        execution.node(step.node).wait_for.is_some()
+    }
+
+    /// Returns true if a step begins to wait after an attempt with this outcome.
+    pub(super) fn waits_after(&self, id: StepId, outcome: &Outcome) -> bool {
+        let (execution, step) = self.executions.step(id);
+        let node = execution.node(step.node);
+        node.wait_for.is_some()
+            && match outcome {
+                Outcome::Success { .. } | Outcome::Served(ServedOutcome::Page { .. }) => true,
+                // The request must not be sent again, and an answer would prove that it has arrived.
+                Outcome::Failure(ErrorRow { code, .. }) => {
+                    node.builtin.is_some()
+                        && (code == OUTCOME_UNKNOWN || HTTP_SUCCEEDED.contains(&code.as_str()))
+                }
+                Outcome::Rebound { .. } | Outcome::Served(_) => false,
+            }
+    }
+
+    /// Ends an attempt for which [`waits_after`](Self::waits_after) is true. Its messages are dropped.
+    pub(super) fn wait_after_attempt(
+        &mut self,
+        id: StepId,
+        outcome: Outcome,
+        actor: &str,
+    ) -> CompletionStatus {
+        let mut failure = None;
+        match outcome {
+            Outcome::Success {
+                node_state: Some(state),
+                ..
+            } => {
+                if let Err(reason) = self.check_success(id, &[], Some(&state)) {
+                    self.note_effect(id);
+                    return self.refuse(id, reason, actor);
+                }
+                let node = self.executions.step(id).1.node;
+                self.put_node_state(id.execution, node, state);
+            }
+            Outcome::Failure(error) => {
+                let details = Bytes::new();
+                failure = Some(bounded(ErrorRow { details, ..error }));
+            }
+            Outcome::Success { .. } | Outcome::Rebound { .. } | Outcome::Served(_) => {}
+        }
+        self.change_step(id, |step| {
+            step.completed_attempt = step.attempt;
+            step.has_asked = failure
+                .as_ref()
+                .is_none_or(|error| error.code != OUTCOME_UNKNOWN);
+            step.error = failure;
+        });
+        self.begin_wait(id, actor);
+        CompletionStatus::Accepted
+    }
+
+    /// Lets a step wait that needs no worker: one of `wait, message`, or one that has asked before its redrive.
+    pub(super) fn wait_without_asking(&mut self, id: StepId) {
+        self.change_step(id, |step| {
+            step.has_asked = true;
+            step.error = None;
+        });
+        self.record_step(id, NewRecord::of(kind::STEP_STARTED, SYSTEM));
+        self.begin_wait(id, SYSTEM);
+    }
+
+    fn begin_wait(&mut self, id: StepId, actor: &str) {
+        let due = self.writes.now().plus_millis(self.within_ms(id));
+        self.change_step(id, |step| {
+            step.due_at = Some(due);
+            step.answer = None;
+        });
+        self.add_timer(Timer {
+            due,
+            step: id,
+            kind: TimerKind::Wait,
+        });
+        self.record_step(
+            id,
+            NewRecord {
+                number: due.as_millis().unsigned_abs(),
+                ..NewRecord::of(kind::STEP_WAITING, actor)
+            },
+        );
+    }
+
+    /// Fails a step whose time for an answer is over. Its timer is already removed.
+    pub(super) fn time_out_wait(&mut self, id: StepId) {
+        let within = FlowDuration::from_ms(self.within_ms(id));
+        let doubt = match self.executions.step(id).1.has_asked {
+            true => "",
+            false => "; nobody knows whether the request has arrived",
+        };
+        let reason = format!("no answer came within {within}{doubt}");
+        self.fail_builtin(id, error("WAIT_TIMEOUT", reason, true));
+    }
+
+    fn within_ms(&self, id: StepId) -> u64 {
+        let (execution, step) = self.executions.step(id);
+        let wait_for = execution.node(step.node).wait_for.as_ref();
+        wait_for.expect("the flow node has `waitFor`").within_ms
+    }
+}
+
+/// Removes the keys of addresses from everything that an execution shows of an attempt. Otherwise, the permission to read
+/// data would be enough to answer. APIs repeat the address in their errors, and code prints it.
+pub(super) fn hide_addresses(command: &mut CompleteTask) {
+    hide_in_text(&mut command.log);
+    if let Some(request) = &mut command.request {
+        hide(&mut request.shown.data);
+        hide(&mut request.shown.metadata);
+        request.shown.headers.values_mut().for_each(hide_in_text);
+    }
+    match &mut command.outcome {
+        Outcome::Failure(error) => {
+            hide_in_text(&mut error.message);
+            hide(&mut error.details);
+        }
+        Outcome::Served(ServedOutcome::Throttled { reason, .. }) => hide_in_text(reason),
+        Outcome::Success { .. } | Outcome::Rebound { .. } | Outcome::Served(_) => {}
+    }
+}
+
+fn hide(json: &mut Bytes) {
+    let mut text = String::from_utf8_lossy(json).into_owned();
+    if text.contains(ADDRESS_KEY_PREFIX) {
+        hide_in_text(&mut text);
+        *json = text.into();
+    }
+}
+
+/// The encodings of URLs, JSON and XML leave the characters of a key as they are.
+fn hide_in_text(text: &mut String) {
+    let mut parts = text.split(ADDRESS_KEY_PREFIX);
+    let mut hidden = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        hidden.push_str("***");
+        hidden.push_str(part.trim_start_matches(|letter: char| letter.is_ascii_alphanumeric()));
+    }
+    *text = hidden;
+}
