@@ -51,6 +51,49 @@ test('loop is added by mouse', async ({ page }) => {
   )
 })
 
+test('form of a waiting step is answered', async ({ page }) => {
+  await page.goto(graph('refund', 'askedme'))
+  await expect(node(page, 'approve')).toHaveAccessibleName('approve, waits for an answer')
+  const answer = page.getByRole('region', { name: 'Answer' })
+  await expect(answer).toContainText(/role accounting\s+may answer, until \w/)
+  await answer.getByRole('button', { name: 'Send the answer' }).click()
+  await expect(answer.getByText('Choose yes or no.')).toBeVisible()
+  await answer.getByRole('radio', { name: 'No' }).check()
+  await answer.getByLabel('reason').fill('Too late')
+  await page.keyboard.press('Control+Enter')
+  await expect(answer).toContainText('Answered by user:ada')
+  await expect(answer).toContainText(/approved.*false.*reason.*Too late/s)
+  await expect(node(page, 'approve')).toHaveAccessibleName('approve, succeeded')
+  await expect(page.getByRole('dialog', { name: 'Play' })).toBeHidden()
+})
+
+test('person without the role gets no form', async ({ page }) => {
+  await page.goto(`executions/${id('askedhr')}?calls`)
+  await expect(page.getByText('You may not answer')).toBeVisible()
+  await expect(page.getByRole('button', { name: 'Send the answer' })).toBeHidden()
+})
+
+test('wait is added by mouse, and a renamed field keeps its place', async ({ page }) => {
+  await page.goto('flows/sync-customer?calls&view=edit')
+  await add(page, 'wait.message')
+  await page.getByRole('button', { name: 'Add a field' }).click()
+  await page.getByLabel('field2 is optional').check()
+  await page.getByLabel('Name of field 1').fill('pay')
+  await page.getByLabel('Roles that may answer').fill('accounting')
+  await page.getByLabel('Wait at most').fill('3d')
+  await expect(page.getByRole('button', { name: 'Remove the role accounting' })).toBeVisible()
+  await expect(await yaml(page)).toContainText(
+    /pay: boolean,?\s*field2:[\s{]*type: string,?\s*optional: true.*role: accounting.*within: 3d/s,
+  )
+})
+
+test('node still waits when the last key of its `waitFor` is removed', async ({ page }) => {
+  await page.goto('flows/sync-customer?calls&view=edit&node=push')
+  await page.getByLabel('Wait for an answer').check()
+  await page.getByRole('radio', { name: 'Any JSON' }).check()
+  await expect(await yaml(page)).toContainText('waitFor: {}')
+})
+
 test('flow with an input is played with its form', async ({ page }) => {
   await page.goto(graph('refund', 'askedme'))
   await page.getByRole('button', { name: 'Play', exact: true }).click()
@@ -106,9 +149,11 @@ test('execution that waits for its turn leads to the one before it', async ({ pa
 /** Each page with a text that is there when it is complete. */
 const PAGES = {
   [graph('sync-customers', 'failing')]: 'push: HTTP_500',
+  [graph('refund', 'askedme')]: 'Shall we pay?',
   [graph('sync-customer', 'called3')]: 'crm.example answered 500',
   [`executions/${id('waiting')}?calls`]: 'exe_pushing',
   'flows/sync-customers?calls&view=edit&node=sync': 'Calls that may fail',
+  'flows/refund?calls&view=edit&node=approve': 'Roles that may answer',
   'flows/refund/settings?calls': 'Add a field',
   'flows/sync-customer/settings?calls': 'For each key',
 }

@@ -6,6 +6,7 @@ import type { MockFlow } from './flows'
 import type { RecordedStep } from './recorded'
 
 const MINUTE = 60_000
+const DAY = 1440 * MINUTE
 
 function flow(name: string, more: object, nodes: { id: string; [key: string]: unknown }[]): MockFlow {
   const edges = nodes.slice(1).map(({ id }, index) => ({ source: nodes[index].id, target: id }))
@@ -26,17 +27,22 @@ const INPUT = {
   amount: 'number',
   urgent: { type: 'boolean', default: false },
 }
+const FORM = { approved: { type: 'boolean', description: 'Shall we pay?' }, reason: { type: 'string', optional: true } }
 const REFUND = flow('refund', { input: INPUT }, [
   {
     id: 'approve',
     name: 'Approve a refund',
     componentId: 'wait',
-    function: 'delay',
+    function: 'message',
+    waitFor: { form: FORM, from: [{ role: 'accounting' }], within: '3d' },
   },
   { id: 'pay', componentId: 'shop', function: 'refund' },
 ])
 
 export const CALLING: MockFlow[] = new URLSearchParams(location.search).has('calls') ? [SYNC, CUSTOMER, REFUND] : []
+
+/** The roles of the person who uses the console. */
+export const OWN_ROLES = ['accounting']
 
 /** Returns an id whose short form is `exe_` and a name of 7 characters. */
 const id = (name: string) => `exe_${name.padStart(26, '0')}`
@@ -63,8 +69,9 @@ export function callingExecutions(now: number): MockExecution[] {
     { from: [0], calls: { total: 120, succeeded: 27, failed: 2 }, details: { failures } },
     ['SUBFLOW_ITEMS_FAILED', '2 of 120 calls have failed, and `maxFailures` allows 1'],
   )
-  const asking = () => {
-    return [step('approve', 2, Infinity, { input: { order: 48213, amount: 240, shop: 'north' } })]
+  const asking = (role: string) => {
+    const wait = { roles: [role], until: 3 * DAY }
+    return [step('approve', 2, Infinity, { wait, input: { order: 48213, amount: 240, shop: 'north' } })]
   }
   const calledBy = (parent: string, parentStep: number) => ({ parentExecutionId: id(parent), parentStep })
   const all: [string, MockFlow, RecordedStep[], MockExecution['head']?][] = [
@@ -74,7 +81,8 @@ export function callingExecutions(now: number): MockExecution[] {
     ['called3', CUSTOMER, [step('push', 2, 300, {}, ['HTTP_500', 'crm.example answered 500'])], calledBy('failing', 1)],
     ['pushing', CUSTOMER, [step('push', 2, Infinity, {})]],
     ['waiting', CUSTOMER, [], { waitsForTurn: true, waitsBehind: [id('pushing')] }],
-    ['askedme', REFUND, asking()],
+    ['askedme', REFUND, asking('accounting')],
+    ['askedhr', REFUND, asking('personnel')],
   ]
   return all.map(([name, flow, steps, head], index) => ({
     id: id(name),

@@ -14,9 +14,10 @@ import {
   StepState,
 } from '../api/generated/tidemill/v1/execution_pb'
 import { MessageSchema } from '../api/generated/tidemill/v1/common_pb'
-import { readGraph } from '../lib/graph/graph'
+import { readForm } from '../lib/form'
+import { listOf, readGraph } from '../lib/graph/graph'
 import { ms } from '../lib/time'
-import { callingExecutions } from './calls'
+import { OWN_ROLES, callingExecutions } from './calls'
 import { FLOWS, type MockFlow } from './flows'
 import { LARGE, largeSteps } from './large'
 import { id, random } from './random'
@@ -133,6 +134,24 @@ export const executionService: Partial<ServiceImpl<typeof ExecutionService>> = {
     if (changed) one.cancelled = Date.now() - one.start
     return { execution: message(one), changed }
   },
+  answerStep({ executionId, step: number = 0, onlyShow, data }) {
+    const one = find(executionId)
+    const step = one.steps[number]
+    const { wait } = step
+    if (!wait?.roles.some((role) => OWN_ROLES.includes(role))) {
+      throw new ConnectError(`user:ada lacks the role ${wait?.roles.join(' or ')}`, Code.PermissionDenied)
+    }
+    if (!onlyShow) {
+      wait.answer = data
+      step.attempts[0].to = Date.now() - one.start
+      step.output = [JSON.parse(new TextDecoder().decode(data))]
+    }
+    const nodes = listOf(one.flow.document, 'nodes') as { id: string; name?: string; waitFor?: { form: object } }[]
+    const node = nodes.find(({ id }) => id === step.node)
+    const fields = readForm(node?.waitFor?.form)
+    const form = `{${fields.map(({ name, type }) => `${name}: ${type}`).join(', ')}}`
+    return { step: number, node: step.node, title: node?.name, fields, wait: { form }, changed: !onlyShow }
+  },
   redriveExecution({ executionId, steps }) {
     const one = find(executionId)
     const now = Date.now() - one.start
@@ -214,6 +233,12 @@ function stepsThen(one: MockExecution, time: number): Step[] {
             }
           : undefined,
       calls: step.calls,
+      wait: step.wait && {
+        roles: step.wait.roles,
+        until: ended === undefined ? at(step.wait.until) : undefined,
+        ...(step.wait.answer &&
+          ended !== undefined && { answeredBy: 'user:ada', answeredAt: at(ended), answer: step.wait.answer }),
+      },
       fromSteps: step.from,
       outputs: state === StepState.SUCCEEDED || state === StepState.FAILED ? step.outputs : 0,
       attempts: last?.worker
@@ -276,6 +301,7 @@ function messageOf(one: MockExecution): Execution {
     stepsDead: dead.length,
     revision: BigInt(Math.max(1, Math.floor(Date.now() - one.start))),
     trigger: one.trigger,
+    stepsWaiting: steps.filter(({ wait }) => wait?.until).length,
     ...one.head,
     failedNode: state === ExecutionState.FAILED ? dead[0].node : '',
     errorCode: state === ExecutionState.FAILED ? dead[0].error?.code : '',

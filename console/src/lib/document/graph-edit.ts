@@ -14,7 +14,11 @@ export interface NewNode {
   componentId: string
   function: string
   fields?: Record<string, unknown>
+  waitFor?: Record<string, unknown>
 }
+
+/** The `waitFor` with which a node begins to wait. */
+export const APPROVAL = { form: { approved: 'boolean' } }
 
 /** The place of a new node: in an edge, behind a node, or without any edge. */
 export type Where = { edge: FlowEdge } | { after: string; on?: Outcome } | undefined
@@ -38,7 +42,18 @@ export function addNode(text: string, graph: FlowGraph, node: NewNode, where?: W
 
 /** Returns an id that no node has: the function's name, or that of the component if the function's says little. */
 function freeId(graph: FlowGraph, { componentId, function: name }: NewNode): string {
-  const isVague = ['jsonata', 'execute', 'exec', 'run', 'write', 'request', 'reply', 'delay', 'process'].includes(name)
+  const isVague = [
+    'jsonata',
+    'execute',
+    'exec',
+    'run',
+    'write',
+    'request',
+    'reply',
+    'delay',
+    'message',
+    'process',
+  ].includes(name)
   const words = isVague || name === '' ? componentId : name
   const base =
     words

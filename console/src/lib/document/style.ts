@@ -47,6 +47,7 @@ const ORDER = {
     'function',
     'credentials_id',
     'fields',
+    'waitFor',
     'nodeSettings',
     'join',
     'concurrency',

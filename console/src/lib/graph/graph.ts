@@ -17,6 +17,8 @@ export interface FlowNode {
   calls: string
   /** The node calls that flow for each item of a list. */
   isLoop: boolean
+  /** Its steps wait for an answer. */
+  waits: boolean
 }
 
 export interface FlowEdge {
@@ -60,6 +62,7 @@ export function readGraph(document: unknown): FlowGraph {
         joinsAll: node.join === 'all',
         calls: text(member(call, 'flow')),
         isLoop: member(call, 'each') !== undefined,
+        waits: isObject(node.waitFor),
       },
     ]
   })

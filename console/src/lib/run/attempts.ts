@@ -1,7 +1,7 @@
 // Describes a step in words: its state, and the plan of its attempts.
 
 import { countdown, duration } from './time-words'
-import { type RunStep, type StepState, timeTaken } from './step'
+import { type RunStep, type StepState, awaitsAnswer, timeTaken } from './step'
 
 /** A retry policy with all options set, in milliseconds. */
 export interface RetryPlan {
@@ -76,6 +76,7 @@ function stateWords(step: RunStep, state: StepState, now: number, number: number
       return number > 0 ? 'Waits for a worker again' : 'Waits for a worker'
     case 'running':
       if (step.calls) return 'Waits for the called flow'
+      if (step.wait) return awaitsAnswer(step, now) ? 'Waits for an answer' : 'Running'
       return step.due !== undefined && step.due > now ? `Waits, continues ${countdown(step.due - now)}` : 'Running'
     case 'retry_wait': {
       const next = step.attempts.find((attempt) => attempt.started > now)?.started ?? step.due

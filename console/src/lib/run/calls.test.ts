@@ -1,9 +1,10 @@
 import { describe, expect, it } from 'vitest'
+import { stepWords } from './attempts'
 import { failedItems } from './calls'
 import { nodeView } from './node-view'
 import { Run } from './run'
 import { stateAt } from './state-at'
-import { NOW, type RunStep } from './step'
+import { NOW, type RunStep, awaitsAnswer, stepAt } from './step'
 
 function step(changes: Partial<RunStep>): RunStep {
   const attempts = [{ number: 1, worker: '', started: 0 }]
@@ -42,5 +43,22 @@ describe('loop', () => {
       { item: 4, execution: undefined, cause: 'SUBFLOW_REJECTED', message: 'n' },
     ])
     expect(failedItems({ ...error, details: '' })).toEqual([])
+  })
+})
+
+describe('step with `waitFor`', () => {
+  const wait = { roles: [], answeredBy: '' }
+  const attempts = [{ number: 1, worker: 'http-1', started: 10, ended: 20 }]
+
+  it('waits between its attempt and its answer, and not for another attempt', () => {
+    const answered = step({ state: 'succeeded', attempts, ended: 90, wait })
+    expect([15, 50, 95].map((time) => stepAt(answered, time))).toEqual(['running', 'running', 'succeeded'])
+    expect([15, 50, 95].map((time) => awaitsAnswer(answered, time))).toEqual([false, true, false])
+  })
+
+  it('does not say that it continues when its time is up', () => {
+    const waiting = step({ due: 900, wait: { ...wait, until: 900 } })
+    expect(stepWords(waiting, 'running', 50).state).toBe('Waits for an answer')
+    expect(view(waiting, false).fact).toBe('needs answer')
   })
 })

@@ -42,6 +42,12 @@ export function runStep(step: Step): RunStep {
     outputs: step.outputs,
     progress: step.progress,
     calls: step.calls,
+    wait: step.wait && {
+      roles: step.wait.roles,
+      until: ms(step.wait.until),
+      answeredBy: step.wait.answeredBy,
+      answeredAt: ms(step.wait.answeredAt),
+    },
   }
 }
 

@@ -32,6 +32,17 @@ export interface Calls {
   executionId: string
 }
 
+/** The answer for which a step waits, or has waited. */
+export interface Wait {
+  /** Empty if the address of the step is enough. */
+  roles: string[]
+  /** Set while the step waits, after its attempt. */
+  until?: number
+  /** Empty without an answer. */
+  answeredBy: string
+  answeredAt?: number
+}
+
 export interface RunStep {
   /** Number of the step in its execution, from 0. */
   number: number
@@ -56,6 +67,7 @@ export interface RunStep {
   /** Latest progress text of the worker. */
   progress: string
   calls?: Calls
+  wait?: Wait
 }
 
 /** The time that stands for "as it is now". */
@@ -79,8 +91,16 @@ export function stepAt(step: RunStep, time: number): StepState | undefined {
   }
   const { ended } = attempts[last]
   if (ended === undefined || time < ended) return 'running'
-  // The attempt is over, and the step is not: it waits for the next attempt, or for a redrive.
+  // The attempt is over, and the step is not: it waits for an answer, for the next attempt, or for a redrive.
+  if (step.wait && !attempts[last].error) return 'running'
   return last === attempts.length - 1 && isLive(step.state) ? step.state : 'retry_wait'
+}
+
+/** Returns whether a step only waits for its answer at a time: it has sent its request, or has none to send. */
+export function awaitsAnswer(step: RunStep, time: number): boolean {
+  if (!step.wait || stepAt(step, time) !== 'running') return false
+  const attempt = step.attempts.findLast(({ started }) => started <= time)
+  return !attempt?.worker || (attempt.ended === undefined ? step.wait.until !== undefined : attempt.ended <= time)
 }
 
 /** Returns the time at which a step first ran, or `undefined` if it never has. */

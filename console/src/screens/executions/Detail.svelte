@@ -66,13 +66,14 @@
   const drawn = $derived(readGraph(parsed))
   const lines = $derived(watched.linesOf(drawn))
 
-  // The selected step. Without one in the address, it is what the execution died of, or else the first message.
+  // The selected step. Without one in the address, it is what the execution died of, what needs an answer, or else
+  // the first message.
   const step = $derived.by(() => {
     void watched.round
     const { run } = watched
     const [number, node] = [route.get('step'), route.get('node') || execution?.failedNode]
     if (number !== '') return run.steps[Number(number)]
-    return node ? mostUrgent(run.of(node)) : run.steps[0]
+    return node ? mostUrgent(run.of(node)) : (watched.asking ?? run.steps[0])
   })
   const node = $derived(step?.node ?? route.get('node'))
   const steps = $derived.by(() => {

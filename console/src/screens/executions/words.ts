@@ -39,8 +39,9 @@ export function codeWords({ errorCode, state }: Pick<Execution, 'errorCode' | 's
 }
 
 /** Returns for what a running execution waits, or an empty text. */
-export function waitWords({ waitsForTurn }: Execution): string {
-  return waitsForTurn ? 'waits for its turn' : ''
+export function waitWords({ waitsForTurn, stepsWaiting }: Execution): string {
+  if (waitsForTurn) return 'waits for its turn'
+  return stepsWaiting === 0 ? '' : `waits for ${stepsWaiting === 1 ? 'an answer' : counted(stepsWaiting, 'answer')}`
 }
 
 /** Returns what is wrong with an execution, or how far it is: `failed, 1 of 23 steps is dead`. */

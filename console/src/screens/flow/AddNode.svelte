@@ -1,8 +1,8 @@
 <script lang="ts">
   import type { ServedFunction } from '../../api/generated/tidemill/v1/worker_pb'
-  import { type NewNode } from '../../lib/document/graph-edit'
+  import { APPROVAL, type NewNode } from '../../lib/document/graph-edit'
   import Dialog from '../../ui/Dialog.svelte'
-  import { signOf } from './component-sign'
+  import { QUESTION, signOf } from './component-sign'
 
   interface Props {
     /** Missing until the server has answered. */
@@ -19,6 +19,7 @@
     'transform.jsonata': 'Change a message with an expression',
     'subflow.run': 'Call a flow, once or for each item',
     'wait.delay': 'Continue later',
+    'wait.message': 'Wait for an approval or a callback',
     'respond.reply': 'Answer the webhook request',
     'log.write': 'Write a line to the server log',
   }
@@ -52,6 +53,8 @@
   ])
 
   function add(component: string, name: string) {
+    if (component === 'wait' && name === 'message')
+      return onadd({ componentId: component, function: name, waitFor: APPROVAL })
     const fields = FIELDS.get(component)
     onadd({ componentId: component, function: name, ...(fields && { fields }) })
   }
@@ -98,7 +101,7 @@
         onclick={() => add(each.component, each.function || 'run')}
       >
         <svg width="16" height="16" viewBox="0 0 24 24" aria-hidden="true">
-          <path d={signOf(each.component)} />
+          <path d={name === 'wait.message' ? QUESTION : signOf(each.component)} />
         </svg>
         <code>{name}</code>
         <span class="quiet one-line">{BUILT_IN[name] ?? ''}</span>

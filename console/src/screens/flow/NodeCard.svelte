@@ -2,7 +2,7 @@
   import { Handle, type NodeProps, Position } from '@xyflow/svelte'
   import { LOOKS } from '../../ui/state'
   import StateIcon from '../../ui/StateIcon.svelte'
-  import { LOOP, signOf } from './component-sign'
+  import { LOOP, QUESTION, signOf } from './component-sign'
   import { getPicture } from './picture'
 
   let { id }: NodeProps = $props()
@@ -14,10 +14,13 @@
   const note = $derived(node && picture.editing ? picture.note(node) : undefined)
   const colour = $derived(view && view.state !== 'none' ? LOOKS[view.state].colour : 'none')
   const isIdle = $derived(!view || view.state === 'none')
-  const fact = $derived(view?.fact || (!isIdle ? '' : node?.joinsAll ? 'joins all' : node?.isLoop ? 'for each' : ''))
+  const fact = $derived(
+    view?.fact ||
+      (!isIdle ? '' : node?.joinsAll ? 'joins all' : node?.waits ? 'needs answer' : node?.isLoop ? 'for each' : ''),
+  )
   const does = $derived.by(() => {
     if (node?.calls) return `calls ${node.calls}${node.isLoop ? ' for each item' : ''}`
-    return ''
+    return node?.waits && isIdle ? 'needs an answer' : ''
   })
   const title = $derived(node?.id || 'no id')
   const spoken = $derived(
@@ -40,7 +43,7 @@
     onclick={(event) => picture.select(id, event)}
   >
     <svg class="sign" width="16" height="16" viewBox="0 0 24 24" aria-hidden="true">
-      <path d={node.isLoop ? LOOP : signOf(node.component)} />
+      <path d={node.isLoop ? LOOP : node.waits ? QUESTION : signOf(node.component)} />
     </svg>
     <span class="head">
       <span class="name one-line">{title}</span>

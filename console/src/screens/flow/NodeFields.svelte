@@ -51,6 +51,7 @@
       { name: 'expression', label: 'Expression', kind: 'expression' },
       { name: 'items', label: 'Send a message for each item of the result', kind: 'flag' },
     ],
+    'wait.message': [],
     'wait.delay': [
       { name: 'duration', label: 'Duration', kind: 'text', hint: 'Such as 30s, 5m or 2d' },
       { name: 'until', label: 'Or until', kind: 'expression', hint: 'A time, or an expression that gives one' },

@@ -15,6 +15,7 @@
   import NodeFields from './NodeFields.svelte'
   import RetryFields from './RetryFields.svelte'
   import { loadSample, sourcesFor } from './sample.svelte'
+  import WaitFields from './WaitFields.svelte'
   import type { WatchedRun } from './watched-run.svelte'
 
   interface Props {
@@ -70,6 +71,7 @@
     ...SHOWN,
     ...(isCall ? ['fields/flow'] : []),
     ...(node.isLoop ? ['fields/batch', 'fields/maxFailures', 'concurrency'] : []),
+    ...(node.waits ? ['waitFor/from', 'waitFor/within'] : []),
   ])
   const others = $derived(problems.filter(({ path }) => !shown.includes(path)))
   const problem = (path: string) => problems.find((each) => each.path === path)?.message
@@ -102,6 +104,7 @@
   const connectionKey = $derived('credentials_id' in own ? 'credentials_id' : 'connection')
   const connections = load((signal) => connectionNames(signal))
   const isBuiltIn = $derived(['transform', 'wait', 'respond', 'log', 'subflow'].includes(node.component))
+  const canWait = $derived(!isBuiltIn || (node.component === 'wait' && node.function === 'message'))
 
   const sources = $derived(sourcesFor(watched, graph, node.id))
   let chosen = $state('')
@@ -173,6 +176,7 @@
         onredo={draft.redo}
       />
     {/if}
+    {#if canWait || node.waits}<WaitFields {draft} {node} value={own.waitFor} onchange={change} {problem} />{/if}
   {/key}
 
   <h3>Next</h3>

@@ -66,13 +66,13 @@
     }
   })
 
-  // The selected step. Without one in the address, a failed execution shows what it died of.
+  // The selected step. Without one in the address, an execution shows what it died of, or what needs an answer.
   const asked = $derived(route.get('step'))
   let closed = $state('')
   const node = $derived.by(() => {
     void watched.round
     if (asked !== '') return watched.run.steps[Number(asked)]?.node ?? ''
-    return route.get('node') || (closed === execution?.id ? '' : (execution?.failedNode ?? ''))
+    return route.get('node') || (closed === execution?.id ? '' : execution?.failedNode || (watched.asking?.node ?? ''))
   })
   const steps = $derived.by(() => {
     void watched.round

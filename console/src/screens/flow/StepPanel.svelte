@@ -174,9 +174,9 @@
           </div>
         {/if}
 
-        {#if step.calls}
+        {#if step.calls || step.wait}
           <OnDemand>
-            {#snippet children({ StepCalls })}
+            {#snippet children({ StepAnswer, StepCalls })}
               {#if step.calls && flowNode}
                 <StepCalls
                   node={flowNode}
@@ -185,6 +185,18 @@
                   hasNumbers={isOver || moment === NOW}
                   {error}
                 />
+              {:else if step.wait && number !== undefined}
+                {#key `${executionId} ${number}`}
+                  <StepAnswer
+                    {executionId}
+                    step={number}
+                    wait={step.wait}
+                    whole={messages.data?.wait}
+                    {isOver}
+                    {isOpen}
+                    onbegin={() => onstep(number)}
+                  />
+                {/key}
               {/if}
             {/snippet}
           </OnDemand>

@@ -12,6 +12,7 @@ const CHART = 'M5 20V11M12 20V5M19 20v-6'
 const CALL = 'M3.5 5.5h17v13h-17zM7.5 5.5v13M16.5 5.5v13'
 export const LOOP =
   'M4 11.5V11a4 4 0 0 1 4-4h12M16.5 3.5 20 7l-3.5 3.5M20 12.5v.5a4 4 0 0 1-4 4H4M7.5 13.5 4 17l3.5 3.5'
+export const QUESTION = 'M3.5 4.5h17v12H11l-4.5 4v-4h-3zM8.5 10.5h.01M12 10.5h.01M15.5 10.5h.01'
 
 /** The first pattern that fits the name decides. */
 const SIGNS: [RegExp, string][] = [

@@ -1,5 +1,6 @@
 // Parts that few flows and executions need. They are loaded when they appear, so that the first pages stay small.
 
 export { default as PlayDialog } from './PlayDialog.svelte'
+export { default as StepAnswer } from './StepAnswer.svelte'
 export { default as StepCalls } from './StepCalls.svelte'
 export { default as TurnNote } from './TurnNote.svelte'

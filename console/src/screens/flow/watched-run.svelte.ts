@@ -54,6 +54,11 @@ export class WatchedRun {
     void this.round
     return stateAt(this.run, this.moment)
   })
+  /** The first step that waits for an answer. */
+  readonly asking = $derived.by(() => {
+    void this.round
+    return this.execution?.stepsWaiting ? this.run.steps.find((step) => step?.wait?.until !== undefined) : undefined
+  })
 
   #id = ''
   #behind = Infinity
