@@ -1,7 +1,7 @@
 //! Flows that call other flows, on real nodes: docs/subflows.md.
 
 use anyhow::{Context as _, Result};
-use serde_json::{Value, json};
+use serde_json::json;
 use tidemill_tests::{Cli, Cluster, http, until, workspace::root};
 use tidemill_types::FlowId;
 
@@ -34,8 +34,7 @@ async fn example_of_the_guide_calls_the_flow_of_its_own_environment() -> Result<
         ("sync-customers@staging", json!(["Hi Ada", "Hi Bob"])),
     ] {
         let start = ["execution", "start", flow, "--data", data, "--wait"];
-        let output = cli.run(&start).await?.success()?;
-        assert_eq!(serde_json::from_str::<Value>(&output.stdout)?, expected);
+        assert_eq!(cli.json(&start).await?["output"][0]["data"], expected);
     }
     let (status, _) = http::get(&cluster.node(1).http, "/hook/sync-customer").await?;
     assert_eq!(status, 404);
@@ -79,7 +78,7 @@ async fn each_item_runs_once_when_the_leaders_of_both_flows_are_killed() -> Resu
                 .run(&["execution", "steps", id, "--messages", "--output", "json"])
                 .await
                 .ok()?;
-            let step = steps.document().ok()?["steps"][0].take();
+            let step = steps.document().ok()?[0].take();
             (step["calls"]["succeeded"].as_u64()? >= succeeded as u64).then_some(step)
         })
         .await
