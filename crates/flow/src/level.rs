@@ -22,6 +22,9 @@ pub fn newest_part(doc: &FlowDocument) -> Option<NewPart> {
     if doc.input.is_some() {
         return calls("/input".to_owned());
     }
+    if doc.trigger.tool {
+        return calls("/trigger/tool".to_owned());
+    }
     if doc.trigger.has_no_webhook {
         return calls("/trigger/webhook".to_owned());
     }

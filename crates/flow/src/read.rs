@@ -50,7 +50,7 @@ pub const SERVER_KEYS: &[&str] = &[
     "updatedAt",
     "fromTemplate",
 ];
-const TRIGGER_KEYS: &[&str] = &["schedule", "webhook"];
+const TRIGGER_KEYS: &[&str] = &["schedule", "webhook", "tool"];
 const GRAPH_KEYS: &[&str] = &["nodes", "edges"];
 const NODE_KEYS: &[&str] = &[
     "id",
@@ -172,18 +172,19 @@ fn read_trigger(reader: &mut Reader, object: &Object<'_>) -> Trigger {
         return Trigger::default();
     };
     reader.reject_unknown_keys(&trigger, TRIGGER_KEYS, &[]);
-    // `true` means the defaults, like no `webhook` at all.
     let flag = trigger.get("webhook").and_then(Value::as_bool);
     Trigger {
+        tool: reader.boolean(&trigger, "tool").unwrap_or_default(),
         has_no_webhook: flag == Some(false),
         schedule: reader
             .child_object(&trigger, "schedule")
             .map(|schedule| schedule::read_schedule(reader, &schedule)),
-        webhook: flag
-            .is_none()
-            .then(|| reader.child_object(&trigger, "webhook"))
-            .flatten()
-            .map(|webhook| webhook::read_webhook(reader, &webhook)),
+        webhook: match flag {
+            Some(is_open) => is_open.then(Default::default),
+            None => reader
+                .child_object(&trigger, "webhook")
+                .map(|webhook| webhook::read_webhook(reader, &webhook)),
+        },
     }
 }
 

@@ -117,10 +117,31 @@ impl Checker {
         if let Some(webhook) = &doc.trigger.webhook {
             self.check_webhook("/trigger/webhook", webhook);
         }
+        if doc.trigger.tool {
+            self.check_tool(doc);
+        }
         if let Err(problems) = schedule_of(doc) {
             self.problems.extend(problems);
         }
         self.problems.extend(schedule_warnings(doc));
+    }
+
+    fn check_tool(&mut self, doc: &FlowDocument) {
+        // The APIs of most models allow no other names.
+        const NAME_CHARS_MAX: usize = 64;
+        let name = doc.name.as_deref().unwrap_or_default();
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+        let has_length = (1..=NAME_CHARS_MAX).contains(&name.len());
+        if !has_length || !name.bytes().all(is_allowed) || name == tidemill_types::flow::OWN_TOOL {
+            let message = format!(
+                "a tool needs a name of its own, with at most {NAME_CHARS_MAX} letters, digits, `-` and `_`"
+            );
+            self.error("/name", code::INVALID_VALUE, message);
+        }
+        if doc.description.as_deref().is_none_or(str::is_empty) {
+            let message = "a tool needs a description: the assistant chooses it by this text";
+            self.error("/description", code::MISSING, message);
+        }
     }
 
     fn check_node(&mut self, pointer: &str, node: &FlowNode) {

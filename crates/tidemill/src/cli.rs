@@ -130,6 +130,7 @@ pub enum Command {
     /// List the connected workers, and run those that come with this binary.
     #[command(subcommand)]
     Worker(commands::worker::Worker),
+    Mcp(commands::mcp::Mcp),
     Completions(commands::completions::Completions),
 }
 

@@ -20,6 +20,7 @@ pub mod flow;
 pub mod journal;
 pub mod login;
 pub mod logout;
+pub mod mcp;
 pub mod resource;
 pub mod run;
 pub mod schedule;
@@ -67,6 +68,7 @@ pub async fn run(command: Command, context: &Context) -> Result<(), Failure> {
         Command::Whoami(whoami) => whoami.run(context).await,
         Command::Cert(cert) => cert.run(context),
         Command::Worker(worker) => worker.run(context).await,
+        Command::Mcp(mcp) => mcp.run(context).await,
         Command::Completions(completions) => completions.run(context),
     }
 }

@@ -19,7 +19,7 @@ pub use concurrency::{Concurrency, Overlap};
 pub use graph::{Edge, EdgeConfig, FlowNode, Graph, Join, LoopLimit, On, Retry};
 pub use headers::{ANSWER_HEADERS, ANSWER_PREFIXES, RESERVED_HEADERS, is_answer_header};
 pub use trigger::{
-    Authentication, Reply, SignatureScheme, Trigger, WebhookRateLimit, WebhookSignature,
+    Authentication, OWN_TOOL, Reply, SignatureScheme, Trigger, WebhookRateLimit, WebhookSignature,
     WebhookTrigger,
 };
 
@@ -68,14 +68,16 @@ pub struct FlowDocument {
 }
 
 impl FlowDocument {
-    /// Returns how the flow handles webhook requests. Returns `None` if it accepts none: with a schedule, or with
-    /// `webhook: false`.
+    /// Returns how the flow handles webhook requests. Returns `None` if it accepts none: with a schedule, with
+    /// `webhook: false`, or as a tool without `webhook`.
     ///
     /// OIH protects webhooks with settings that Tidemill does not have. Such a flow needs a token here, so that an
     /// import never opens a webhook to everybody.
     #[must_use]
     pub fn webhook(&self) -> Option<WebhookTrigger> {
-        if self.trigger.schedule.is_some() || self.cron.is_some() || self.trigger.has_no_webhook {
+        let is_closed =
+            self.trigger.has_no_webhook || (self.trigger.tool && self.trigger.webhook.is_none());
+        if self.trigger.schedule.is_some() || self.cron.is_some() || is_closed {
             return None;
         }
         let mut webhook = self.trigger.webhook.clone().unwrap_or_default();

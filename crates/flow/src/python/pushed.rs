@@ -122,6 +122,7 @@ impl PushedCode {
             draft.cron = None;
             draft.trigger = Trigger {
                 schedule: Some(schedule.clone()),
+                tool: draft.trigger.tool,
                 ..Trigger::default()
             };
         }

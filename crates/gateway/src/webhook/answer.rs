@@ -106,7 +106,7 @@ impl HttpError {
     pub fn no_webhook() -> Self {
         Self::new(
             StatusCode::NOT_FOUND,
-            "the flow has a schedule or `webhook: false`: it takes no webhook requests",
+            "the flow takes no webhook requests: its trigger says so, or it has a schedule",
         )
     }
 

@@ -5,7 +5,7 @@ use serde::Serialize;
 use crate::duration::FlowDuration;
 use crate::schedule::ScheduleSpec;
 
-/// The `trigger` of a document. At most one of its fields is set.
+/// The `trigger` of a document. It has at most one of `schedule` and `webhook`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Trigger {
     /// Starts executions at the times of a schedule.
@@ -22,7 +22,13 @@ pub struct Trigger {
         serialize_with = "negated"
     )]
     pub has_no_webhook: bool,
+    /// Whether `tidemill mcp` offers the flow to assistants.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub tool: bool,
 }
+
+/// The name of the tool that is no flow.
+pub const OWN_TOOL: &str = "tidemill_result";
 
 fn negated<S: serde::Serializer>(flag: &bool, serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_bool(!flag)
@@ -31,7 +37,7 @@ fn negated<S: serde::Serializer>(flag: &bool, serializer: S) -> Result<S::Ok, S:
 impl Trigger {
     /// Returns whether no trigger is set.
     pub fn is_empty(&self) -> bool {
-        self.schedule.is_none() && self.webhook.is_none() && !self.has_no_webhook
+        self.schedule.is_none() && self.webhook.is_none() && !self.has_no_webhook && !self.tool
     }
 }
 

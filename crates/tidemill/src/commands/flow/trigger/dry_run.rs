@@ -245,7 +245,7 @@ async fn known(flow: &str, context: &Context) -> Result<KnownTrigger, Failure> {
     let document = tidemill_flow::parse_value(&value).map_err(|_| unreadable())?;
     let trigger = document.webhook();
     let refusal = if trigger.is_none() {
-        Some("the flow has a schedule or `webhook: false`, so it accepts no webhook requests")
+        Some("the flow accepts no webhook requests: its trigger says so, or it has a schedule")
     } else if is_active {
         None
     } else {

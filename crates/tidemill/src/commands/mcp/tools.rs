@@ -1,0 +1,236 @@
+//! The tools that an assistant gets: the flows that ask for it, and one that returns their results later.
+
+use std::time::Duration;
+
+use serde_json::{Map, Value, json};
+use tidemill_flow::Form;
+use tidemill_sdk::{
+    Client, ClientError, ErrorKind, MessageJson as _, Pages,
+    api::{
+        Execution, ExecutionState, Flow, GetExecutionRequest, GetFlowRequest,
+        GetFlowVersionRequest, ListFlowsRequest, Message, StartExecutionRequest,
+        WaitExecutionRequest, WaitExecutionResponse,
+    },
+};
+use tidemill_types::flow::OWN_TOOL;
+
+use crate::{failure::Failure, views};
+
+/// A larger result would fill the assistant's context.
+const RESULT_BYTES_MAX: usize = 256 * 1024;
+
+/// The tools of one account in one environment.
+pub struct Tools {
+    pub client: Client,
+    pub environment: String,
+    /// How long a call waits for the end of its execution.
+    pub wait: Duration,
+}
+
+impl Tools {
+    /// Returns the descriptions of all tools.
+    pub async fn list(&self) -> Result<Vec<Value>, Failure> {
+        let mut flows = Pages::new(0);
+        while let Some(page) = flows.next_page() {
+            let request = ListFlowsRequest {
+                page: Some(page),
+                environment: self.environment.clone(),
+                ..ListFlowsRequest::default()
+            };
+            let answer = self.client.send(request).await?;
+            flows.add(answer.flows, answer.next_token);
+        }
+        let mut tools = Vec::new();
+        for flow in &flows.entries {
+            tools.extend(self.tool_of(flow).await?);
+        }
+        tools.push(json!({
+            "name": OWN_TOOL,
+            "description": "Waits for the result of an earlier call that was still running. Starts nothing.",
+            "inputSchema": {
+                "type": "object",
+                "properties": { "execution": { "type": "string", "description": "The id: exe_…" } },
+                "required": ["execution"],
+            },
+            "annotations": { "readOnlyHint": true },
+        }));
+        Ok(tools)
+    }
+
+    /// Describes a flow if its active version is a tool.
+    async fn tool_of(&self, flow: &Flow) -> Result<Option<Value>, ClientError> {
+        if flow.active_version == 0 {
+            return Ok(None);
+        }
+        let request = GetFlowVersionRequest {
+            flow: flow.id.clone(),
+            version: flow.active_version,
+        };
+        let version = self.client.send(request).await?.version.unwrap_or_default();
+        let documents = tidemill_flow::parse(&version.document).unwrap_or_default();
+        let document = documents.first().filter(|document| document.trigger.tool);
+        Ok(document.and_then(|document| {
+            let plan = tidemill_flow::compile(document).ok()?;
+            Some(json!({
+                "name": document.name,
+                "description": document.description,
+                "inputSchema": schema_of(&plan.input.unwrap_or_default()),
+            }))
+        }))
+    }
+
+    /// Returns the id of a flow, unless it is no tool. An assistant must not reach other flows by guessing their names.
+    async fn find(&self, flow: &str) -> Result<Option<String>, ClientError> {
+        let request = GetFlowRequest {
+            flow: flow.to_owned(),
+        };
+        let flow = match self.client.send(request).await {
+            Err(error) if error.kind == ErrorKind::NotFound => return Ok(None),
+            found => found?.flow.unwrap_or_default(),
+        };
+        if flow.environment != self.environment {
+            return Ok(None);
+        }
+        Ok(self.tool_of(&flow).await?.map(|_| flow.id))
+    }
+
+    /// Calls a tool. Returns `None` if there is no such tool. Other errors are results, so that the assistant reads them.
+    pub async fn call(&self, name: &str, arguments: &Value) -> Option<Value> {
+        let execution = match name {
+            OWN_TOOL => {
+                self.earlier(arguments["execution"].as_str().unwrap_or_default())
+                    .await
+            }
+            _ => self.start(name, arguments).await,
+        };
+        let id = match execution {
+            Ok(id) => id?,
+            Err(error) => return Some(text(true, error.to_string())),
+        };
+        Some(match self.result(&id).await {
+            Ok(result) => result,
+            Err(error) => text(
+                true,
+                format!(
+                    "{id} has started, but its result cannot be read: {error}. Do not start it again."
+                ),
+            ),
+        })
+    }
+
+    async fn start(&self, name: &str, arguments: &Value) -> Result<Option<String>, ClientError> {
+        let Some(flow) = self.find(name).await? else {
+            return Ok(None);
+        };
+        let data = if arguments.is_null() {
+            &json!({})
+        } else {
+            arguments
+        };
+        let request = StartExecutionRequest {
+            flow,
+            message: Some(Message::from_json(data)),
+            ..StartExecutionRequest::default()
+        };
+        Ok(Some(
+            self.client.start_execution(request).await?.execution_id,
+        ))
+    }
+
+    /// Returns the id of an execution if its flow is a tool.
+    async fn earlier(&self, id: &str) -> Result<Option<String>, ClientError> {
+        let request = GetExecutionRequest {
+            execution_id: id.to_owned(),
+            ..GetExecutionRequest::default()
+        };
+        let execution = self
+            .client
+            .send(request)
+            .await?
+            .execution
+            .unwrap_or_default();
+        Ok(self.find(&execution.flow_id).await?.map(|_| execution.id))
+    }
+
+    /// Returns what a webhook with `reply: wait` would get, or why there is nothing.
+    async fn result(&self, id: &str) -> Result<Value, ClientError> {
+        let execution = self
+            .client
+            .wait(id, self.wait)
+            .await?
+            .execution
+            .unwrap_or_default();
+        match execution.state() {
+            ExecutionState::Succeeded => {}
+            ExecutionState::Running | ExecutionState::Unspecified => {
+                let advice = format!(
+                    "{id} is still running. Do not start it again: call {OWN_TOOL} for its result."
+                );
+                return Ok(text(false, advice));
+            }
+            _ => return Ok(text(true, why_not(&execution))),
+        }
+        let request = WaitExecutionRequest {
+            execution_id: id.to_owned(),
+            timeout_ms: 1,
+            with_output: true,
+            or_reply: true,
+        };
+        let WaitExecutionResponse { reply, output, .. } = self.client.send(request).await?;
+        let messages = reply.map_or(output, |reply| vec![reply]);
+        let data: Vec<_> = messages
+            .iter()
+            .map(|message| String::from_utf8_lossy(&message.data))
+            .collect();
+        let data = match &data[..] {
+            [] => "null".to_owned(),
+            [only] => only.to_string(),
+            several => format!("[{}]", several.join(",")),
+        };
+        if data.len() > RESULT_BYTES_MAX {
+            let bytes = data.len();
+            return Ok(text(
+                false,
+                format!(
+                    "{id} has succeeded. Its result has {bytes} bytes, and at most {RESULT_BYTES_MAX} are shown."
+                ),
+            ));
+        }
+        Ok(text(false, data))
+    }
+}
+
+fn why_not(execution: &Execution) -> String {
+    let (id, state) = (&execution.id, views::execution_state(execution.state()).0);
+    let cause = match execution.error_code.as_str() {
+        "" => execution.reason.clone(),
+        code => format!("{code} at the node `{}`", execution.failed_node),
+    };
+    format!("{id} has ended as {state}: {cause}. Its earlier steps may have taken effect.")
+}
+
+fn text(is_error: bool, text: String) -> Value {
+    json!({ "content": [{ "type": "text", "text": text }], "isError": is_error })
+}
+
+/// Returns a form as JSON Schema.
+fn schema_of(form: &Form) -> Value {
+    let mut properties = Map::new();
+    for field in &form.fields {
+        let mut property = json!({ "type": field.kind.name() });
+        if !field.description.is_empty() {
+            property["description"] = json!(field.description);
+        }
+        if let Some(default) = &field.default {
+            property["default"] = default.clone();
+        }
+        if field.kind == tidemill_flow::FieldType::Array {
+            // Some models reject a list without it.
+            property["items"] = json!({});
+        }
+        properties.insert(field.name.clone(), property);
+    }
+    let required = form.fields.iter().filter(|field| field.is_required());
+    let required: Vec<_> = required.map(|field| &field.name).collect();
+    json!({ "type": "object", "properties": properties, "required": required })
+}
