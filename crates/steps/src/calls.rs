@@ -32,6 +32,9 @@ const PACKET_BYTES: usize = 256 * 1024;
 /// Maximum time for delivering a packet, and maximum age of a message. Its sender repeats it sooner.
 const PATIENCE: Duration = Duration::from_secs(2);
 
+/// An account that cannot exist, because its name has a space.
+const NOBODY: &str = "user:no body";
+
 /// The messages that the leaders on this node have sent, by the partition that must get them.
 #[derive(Default)]
 pub struct Courier(HashMap<PartitionId, Queue>);
@@ -163,6 +166,9 @@ pub(crate) async fn receive(
         };
         if !message.account.is_empty() {
             scope.actor = message.account.clone();
+        } else if node.access.needs_token() {
+            // The caller was started before there were accounts, so it owns nothing.
+            scope.actor = NOBODY.into();
         }
         let found = Scoped::new(catalog.stale(), &scope).named_flow(&message.name);
         // If the row of one flow is damaged, only its callers wait.

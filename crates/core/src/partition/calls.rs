@@ -15,10 +15,10 @@ use tidemill_rows::{
     key::{self, Table, after, after_prefix},
     table::{CallKind, CallMessage, CallRow, call_of_key, execution_of_key},
 };
-use tidemill_types::PartitionId;
+use tidemill_types::{FlowId, PartitionId};
 
-use self::outbox::Item;
 pub(super) use self::outbox::Outbox;
+use self::outbox::{Item, Route};
 use super::{
     Partition,
     budget::{fuel_of_bytes, fuel_of_rows},
@@ -59,8 +59,19 @@ impl Partition {
             (CallKind::Start, Some(flow)) => self.start_called(flow, message, rows),
             (CallKind::Cancel, Some(flow)) => self.cancel_called(flow, message, rows),
             (CallKind::Confirmed, _) => self.forget_result(message, rows),
+            (CallKind::Postponed, _) => {
+                let result = Item::Result(message.execution.unwrap_or_default());
+                self.outbox.pause(result, self.writes.now());
+                Ok(())
+            }
+            (kind, _) if !self.is_readable(message.parent.call.execution, rows)? => {
+                // The caller is set aside. It needs the result when it continues.
+                if kind == CallKind::Ended {
+                    self.send(message.answer(CallKind::Postponed));
+                }
+                Ok(())
+            }
             _ => {
-                // The called partition goes on sending a result until the execution continues.
                 let culprit = Culprit::Execution(message.parent.call.execution);
                 self.work_on(culprit, |partition| partition.hear_answer(message, rows))
             }
@@ -74,7 +85,11 @@ impl Partition {
         while self.has_room()
             && let Some(item) = self.outbox.pop(now)
         {
-            // If the execution is set aside, the item counts as lost, and is tried again later.
+            if !self.is_readable(item.execution(), rows)? {
+                self.spend(fuel_of_rows(1));
+                self.outbox.pause(item, now);
+                continue;
+            }
             self.work_on(Culprit::Execution(item.execution()), |partition| {
                 let message = match item {
                     Item::Call(call) => partition.message_of_call(call, rows)?,
@@ -142,15 +157,20 @@ impl Partition {
     }
 }
 
-/// Returns whose turns the messages of a call use, and where they go.
-fn route_of_call(row: &CallRow) -> (Owner, PartitionId) {
+fn route_of_call(row: &CallRow) -> Route {
     let (tenant, flow) = (row.tenant, row.caller);
-    let to = row.flow.map(|flow| flow.partition());
-    (Owner { tenant, flow }, to.unwrap_or(PartitionId::CATALOG))
+    Route {
+        owner: Owner { tenant, flow },
+        to: row.flow.map_or(PartitionId::CATALOG, FlowId::partition),
+        depth: row.depth,
+    }
 }
 
-/// The same for the result of a called execution.
-fn route_of_result(result: &CallMessage) -> (Owner, PartitionId) {
+fn route_of_result(result: &CallMessage) -> Route {
     let (tenant, flow) = (result.tenant, result.flow.unwrap_or_default());
-    (Owner { tenant, flow }, result.to())
+    Route {
+        owner: Owner { tenant, flow },
+        to: result.to(),
+        depth: 0,
+    }
 }

@@ -85,6 +85,7 @@ impl Partition {
             self.ended_scheduled.push((id, row.flow));
         }
         self.writes.delete_prefix(joins_prefix(id));
+        self.cancel_all_calls(id);
         self.remove_execution(id, &row, rows)?;
         self.stop_skipping(culprit);
         Ok(PartitionReply::Cancelled { changed: true })

@@ -64,6 +64,9 @@ pub(super) struct Execution {
 /// Approximate size of the row of an execution or a step, with its key and without its texts.
 const ROW_BYTES: usize = 160;
 
+/// To read an execution with this number of steps costs about as much as a decision.
+const STEPS_READ_CHEAPLY: usize = 32;
+
 /// Approximate size of one input in the row of a step.
 const INPUT_BYTES: usize = 10;
 
@@ -105,6 +108,11 @@ impl Execution {
 
     /// Returns true if nothing can happen to the execution before a timer fires or a client sends a request.
     pub fn only_waits(&self) -> bool {
+        // Each answer to one of its calls would read all its steps again.
+        let is_calling = |node: &u32| self.node(*node).subflow.is_some();
+        if self.steps.len() > STEPS_READ_CHEAPLY && self.live_at.keys().any(is_calling) {
+            return false;
+        }
         // An execution that is ending continues with its next slice almost immediately.
         self.row.ending.is_none() && (self.row.state.is_ended() || self.row.live == self.waiting)
     }

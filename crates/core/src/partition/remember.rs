@@ -9,7 +9,8 @@ use tidemill_rows::{
     Key, Stored as _,
     table::{
         ExecutionRow, ExecutionTrigger, KEPT_REQUEST_BYTES, RequestRow, Timer, TimerKind,
-        owner_of_timer_value, request_of_timer_value, start_request_of_account_key, timer_key,
+        owner_of_timer_value, request_of_timer_value, return_key, start_request_of_account_key,
+        timer_key,
     },
 };
 use tidemill_types::{ExecutionId, Timestamp, level::Feature};
@@ -36,7 +37,14 @@ impl Partition {
             let Some(request) = request.filter(|request| request.execution == id) else {
                 continue;
             };
-            let due = self.remembered_until(id);
+            let due = match row.trigger {
+                // Its caller repeats the start until it has the result, however long the execution has taken.
+                ExecutionTrigger::Subflow => self
+                    .writes
+                    .now()
+                    .plus_millis(self.config.start_request_kept_ms),
+                _ => self.remembered_until(id),
+            };
             if due <= self.writes.now() || !self.must_remember(row, rows)? {
                 self.writes.delete(key);
                 return Ok(());
@@ -106,6 +114,14 @@ impl Partition {
         let id = timer.step.execution;
         let due = self.remembered_until(id);
         if self.skipped_since(id) > 0 && due > self.writes.now() {
+            self.add_request_timer(Timer { due, ..timer }, owner, &request);
+            return Ok(());
+        }
+        if self.writes.get(rows, &return_key(id))?.is_some() {
+            let due = self
+                .writes
+                .now()
+                .plus_millis(self.config.start_request_kept_ms);
             self.add_request_timer(Timer { due, ..timer }, owner, &request);
             return Ok(());
         }

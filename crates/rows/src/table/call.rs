@@ -112,6 +112,8 @@ stored! {
         waits: bool = 5,
         /// Whether the item has failed without an execution. A delayed copy of its start must not begin one.
         is_given_up: bool = 6,
+        /// See [`ParentRow::depth`].
+        depth: u32 = 7,
     }
 }
 
@@ -145,6 +147,7 @@ stored_enum! {
         Cancelled = 9 "cancelled",
         Ended = 10 "ended",
         Confirmed = 11 "confirmed",
+        Postponed = 12 "postponed",
     }
 }
 
@@ -183,9 +186,11 @@ impl CallMessage {
     #[must_use]
     pub fn to(&self) -> PartitionId {
         match self.kind {
-            CallKind::Find | CallKind::Start | CallKind::Cancel | CallKind::Confirmed => {
-                self.flow.map_or(PartitionId::CATALOG, FlowId::partition)
-            }
+            CallKind::Find
+            | CallKind::Start
+            | CallKind::Cancel
+            | CallKind::Confirmed
+            | CallKind::Postponed => self.flow.map_or(PartitionId::CATALOG, FlowId::partition),
             CallKind::Found
             | CallKind::Started
             | CallKind::Busy

@@ -1,7 +1,7 @@
 //! Starts, redrives and cancels executions for the calls of other flows, and returns their results.
 //!
 //! The request id of the start names the call, and the row of this request has the newest round that the partition has
-//! heard of. So a repeated message changes nothing, and one of an earlier round is ignored.
+//! heard of. So a repeated message changes nothing, and neither does one of an earlier round.
 
 use bytes::Bytes;
 use serde_json::json;
@@ -42,6 +42,12 @@ impl Partition {
             return self.start_anew(flow, start, None, rows);
         };
         if request.number > round {
+            // The caller ignores this, unless a restore has set it back.
+            self.refuse_call(start, lost());
+            return Ok(());
+        }
+        if !self.is_readable(request.execution, rows)? {
+            self.send(start.answer(CallKind::Busy));
             return Ok(());
         }
         let (id, is_new_round) = (request.execution, request.number < round);
@@ -139,8 +145,9 @@ impl Partition {
         begin: impl FnOnce(&mut Self) -> Result<PartitionReply, DecideError>,
     ) -> Option<Result<PartitionReply, DecideError>> {
         let tenant = start.tenant;
-        // Clients are rejected at half of this, so that a flow which calls itself can finish what it has accepted.
-        let has_too_many_calls = self.outbox.len_of(flow) / 2 >= self.config.flow_backlog_max;
+        // The deepest calls are always accepted. Otherwise, flows that call themselves or each other would wait for ever.
+        let has_too_many_calls = self.check_calls(Owner { tenant, flow }).is_err()
+            && self.outbox.has_deeper(flow, start.parent.depth);
         (!has_too_many_calls && !self.held.contains(Owner { tenant, flow })).then(|| begin(self))
     }
 

@@ -187,6 +187,7 @@ impl Partition {
             round: calls.round,
             waits: self.subflow(id).waits,
             is_given_up: false,
+            depth: depth_of(execution.row.parent.as_deref()),
         };
         self.put_call(call, &row);
     }
@@ -223,6 +224,14 @@ impl Partition {
             let range = (prefix.to_vec(), after_prefix(&prefix));
             self.outbox.unread.push_back(range);
         }
+    }
+
+    /// Lets all calls of an execution be cancelled, because it is removed without an end.
+    pub(in crate::partition) fn cancel_all_calls(&mut self, execution: ExecutionId) {
+        let [first, last] = [0, u32::MAX].map(|step| calls_prefix(StepId { execution, step }));
+        self.outbox
+            .unread
+            .push_back((first.to_vec(), after_prefix(&last)));
     }
 
     /// Returns what the row of a call says at present. `None` if it has nothing to say.
@@ -262,7 +271,7 @@ impl Partition {
             return Ok(Some(message));
         }
         message.kind = CallKind::Start;
-        message.parent.depth = depth_of(execution.parent.as_deref());
+        message.parent.depth = row.depth;
         message.parent.wants_output = subflow.wants_output();
         message.traceparent.clone_from(&execution.traceparent);
         message.tracestate.clone_from(&execution.tracestate);
@@ -366,7 +375,8 @@ impl Partition {
             | CallKind::Find
             | CallKind::Start
             | CallKind::Cancel
-            | CallKind::Confirmed => return Ok(()),
+            | CallKind::Confirmed
+            | CallKind::Postponed => return Ok(()),
         };
         let row = CallRow {
             is_given_up: true,

@@ -28,8 +28,10 @@ use crate::{
     write_buffer::{Damage, Rows},
 };
 
-/// A piece of a list ends with the item that makes it larger than this. Each call reads the piece of its item.
+/// Maximum size of a piece of a list, unless it has only one item. Each call reads the piece of its item.
 const PIECE_BYTES: usize = 16 * 1024;
+/// While a flow has more unanswered calls than this part of its backlog, each of its steps keeps only one call open.
+const CROWDED_PART: usize = 10;
 /// Number of failures that the error of the step lists.
 const FAILURES_LISTED: usize = 10;
 
@@ -151,7 +153,11 @@ impl Partition {
         let is_too_large = calls.result_bytes > self.config.message_bytes_max as u64;
         let has_failed = calls.failed > allowed;
         if !has_failed && !is_too_large {
-            self.call_items(id, each.concurrency.saturating_sub(calls.open), rows)?;
+            // Thousands of steps with a thousand calls each would fill the memory.
+            let waiting = self.outbox.len_of(self.executions[id.execution].row.flow);
+            let is_crowded = waiting > self.config.flow_backlog_max / CROWDED_PART;
+            let most = if is_crowded { 1 } else { each.concurrency };
+            self.call_items(id, most.saturating_sub(calls.open), rows)?;
         }
         if self.calls(id).open > 0 {
             return Ok(());
@@ -364,7 +370,7 @@ fn pieces_of(list: Vec<Value>, batch: Option<u32>) -> Result<(Vec<(u32, String)>
         }
         match pieces
             .last_mut()
-            .filter(|(_, piece)| piece.len() < PIECE_BYTES)
+            .filter(|(_, piece)| piece.len() + line.len() < PIECE_BYTES)
         {
             Some((_, piece)) => piece.extend(["\n", &line]),
             None => pieces.push((total, line)),

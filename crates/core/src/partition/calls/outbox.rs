@@ -51,10 +51,18 @@ enum State {
     Paused { until: Timestamp },
 }
 
+/// Whose turns the messages of a row use, and where they go.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Route {
+    pub owner: Owner,
+    pub to: PartitionId,
+    /// The depth of the called execution; 0 for results.
+    pub depth: u32,
+}
+
 #[derive(Debug)]
 struct Entry {
-    owner: Owner,
-    to: PartitionId,
+    route: Route,
     state: State,
     pauses: u32,
     /// How often the called flow was not active.
@@ -85,8 +93,8 @@ pub(in crate::partition) struct Outbox {
     windows: BTreeMap<PartitionId, Window>,
     /// The entries that are sent or paused, by their time.
     timed: BTreeSet<(Timestamp, Item)>,
-    /// Number of entries of each flow.
-    of_flow: BTreeMap<FlowId, usize>,
+    /// Number of entries by flow and depth.
+    of_flow: BTreeMap<(FlowId, u32), usize>,
     /// The partition that has got the last message.
     last: Option<PartitionId>,
     /// Ranges of keys whose rows must be added.
@@ -104,21 +112,30 @@ impl Outbox {
 
     /// Returns the number of unanswered rows of a flow.
     pub fn len_of(&self, flow: FlowId) -> usize {
-        self.of_flow.get(&flow).copied().unwrap_or(0)
+        let counts = self.of_flow.range((flow, 0)..=(flow, u32::MAX));
+        counts.map(|(_, count)| count).sum()
+    }
+
+    /// Returns whether a flow has an unanswered call that is deeper than this.
+    pub(super) fn has_deeper(&self, flow: FlowId, depth: u32) -> bool {
+        let deepest = self.of_flow.range((flow, 0)..=(flow, u32::MAX)).next_back();
+        deepest.is_some_and(|((_, deepest), _)| *deepest > depth)
     }
 
     /// Lets a row be sent as soon as possible, because it is new or says something else now.
-    pub(super) fn add(&mut self, item: Item, (owner, to): (Owner, PartitionId)) {
+    pub(super) fn add(&mut self, item: Item, route: Route) {
         self.remove(item);
         let entry = Entry {
-            owner,
-            to,
+            route,
             state: State::Ready,
             pauses: 0,
             refusals: 0,
         };
         self.entries.insert(item, entry);
-        *self.of_flow.entry(owner.flow).or_default() += 1;
+        *self
+            .of_flow
+            .entry((route.owner.flow, route.depth))
+            .or_default() += 1;
         self.set(item, State::Ready);
     }
 
@@ -126,11 +143,14 @@ impl Outbox {
     pub(super) fn remove(&mut self, item: Item) {
         self.leave_state(item);
         if let Some(entry) = self.entries.remove(&item)
-            && let Some(count) = self.of_flow.get_mut(&entry.owner.flow)
+            && let Some(count) = self
+                .of_flow
+                .get_mut(&(entry.route.owner.flow, entry.route.depth))
         {
             *count -= 1;
             if *count == 0 {
-                self.of_flow.remove(&entry.owner.flow);
+                self.of_flow
+                    .remove(&(entry.route.owner.flow, entry.route.depth));
             }
         }
     }
@@ -144,7 +164,7 @@ impl Outbox {
             self.last = Some(to);
             let item = self.windows.get_mut(&to)?.ready.pop()?;
             let entry = self.entries.get(&item);
-            if entry.is_some_and(|entry| entry.state == State::Ready && entry.to == to) {
+            if entry.is_some_and(|entry| entry.state == State::Ready && entry.route.to == to) {
                 let until = now.plus_millis(ANSWER_MS);
                 self.set(item, State::Sent { until, bytes: 0 });
                 return Some(item);
@@ -199,9 +219,9 @@ impl Outbox {
             return;
         };
         entry.state = state;
-        let window = self.windows.entry(entry.to).or_default();
+        let window = self.windows.entry(entry.route.to).or_default();
         match state {
-            State::Ready => window.ready.push(entry.owner, item),
+            State::Ready => window.ready.push(entry.route.owner, item),
             State::Sent { until, bytes } => {
                 window.sent += 1;
                 window.bytes += bytes;
@@ -221,7 +241,7 @@ impl Outbox {
             self.timed.remove(&(until, item));
         }
         if let (State::Sent { bytes, .. }, Some(window)) =
-            (entry.state, self.windows.get_mut(&entry.to))
+            (entry.state, self.windows.get_mut(&entry.route.to))
         {
             window.sent -= 1;
             window.bytes -= bytes;

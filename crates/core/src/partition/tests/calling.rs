@@ -401,6 +401,80 @@ fn flow_that_calls_itself_stops_at_the_limit() {
 }
 
 #[test]
+fn flow_that_calls_itself_finishes_a_tree_that_exceeds_its_backlog() {
+    let config = PartitionConfig {
+        flow_backlog_max: 4,
+        ..PartitionConfig::default()
+    };
+    // Each execution has three steps that call the flow, down to the level 0.
+    let tree = r#"{name: parent, multiRoot: true, graph: {nodes: [
+        &call {id: a, componentId: subflow, function: run, fields: {flow: parent, each: "{% $ > 0 ? [$ - 1] : [] %}"}},
+        {<<: *call, id: b}, {<<: *call, id: c}]}}"#;
+    let mut pair = Pair::with_config(tree, CHILD, &config);
+    let id = pair.start(json!(4));
+    (0..100).for_each(|_| pair.wait());
+    assert_eq!(pair.caller.state(id), ExecutionState::Succeeded);
+    assert_eq!(pair.caller.count(Table::Execution), 1 + 3 + 9 + 27 + 81);
+}
+
+#[test]
+fn start_is_not_repeated_after_a_long_execution_whose_result_is_not_confirmed() {
+    let mut pair = Pair::new(
+        &calling("flow: child", ""),
+        "{name: child, retention: 1ms, graph: {nodes: [{id: a, componentId: wait, function: delay, fields: {duration: 2d}}]}}",
+    );
+    let id = pair.start(json!(1));
+    for _ in 0..6 {
+        pair.advance(pair.called.config.start_request_kept_ms);
+        pair.exchange_except(Some(CallKind::Ended));
+        pair.caller.fail_over();
+        pair.exchange_except(Some(CallKind::Ended));
+    }
+    pair.wait();
+    assert_eq!(
+        (pair.caller.state(id), pair.children().len()),
+        (ExecutionState::Succeeded, 1)
+    );
+}
+
+#[test]
+fn caller_from_before_a_redrive_does_not_wait_for_ever_after_a_restore() {
+    let mut pair = Pair::new(&calling("flow: child", ""), CHILD);
+    let id = pair.start(json!(1));
+    let backup = pair.caller.rows.clone();
+    pair.fail();
+    pair.redrive(id);
+    pair.exchange();
+    pair.finish(&[json!("done")]);
+    pair.caller.rows = backup;
+    pair.caller.fail_over();
+    pair.exchange();
+    assert_eq!(pair.error(id).code, "SUBFLOW_LOST");
+    pair.redrive(id);
+    pair.exchange();
+    assert_eq!(
+        (pair.caller.outputs(id, 0), pair.children().len()),
+        (vec![json!("done")], 1)
+    );
+}
+
+#[test]
+fn caller_that_is_set_aside_gets_its_result_when_it_continues() {
+    let mut pair = Pair::new(&calling("flow: child", ""), CHILD);
+    let id = pair.start(json!(1));
+    pair.caller.partition.leave_alone(Culprit::Execution(id));
+    pair.finish(&[json!("done")]);
+    pair.wait();
+    assert_eq!(
+        (pair.caller.state(id), pair.called.count(Table::Return)),
+        (ExecutionState::Running, 1)
+    );
+    pair.caller.fail_over();
+    pair.wait();
+    assert_eq!(pair.caller.outputs(id, 0), [json!("done")]);
+}
+
+#[test]
 fn partition_without_answers_gets_only_a_window_of_messages() {
     let large = "x".repeat(CALLS_UNANSWERED_BYTES_MAX / 4);
     for (data, count, expected) in [("", 300, CALLS_UNANSWERED_MAX), (&*large, 6, 4)] {

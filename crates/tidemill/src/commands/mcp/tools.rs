@@ -177,6 +177,10 @@ impl Tools {
             or_reply: true,
         };
         let WaitExecutionResponse { reply, output, .. } = self.client.send(request).await?;
+        let metadata = reply
+            .as_ref()
+            .map(|reply| serde_json::from_slice::<Value>(&reply.metadata));
+        let status = metadata.and_then(|metadata| metadata.ok()?["status"].as_u64());
         let messages = reply.map_or(output, |reply| vec![reply]);
         let data: Vec<_> = messages
             .iter()
@@ -196,7 +200,7 @@ impl Tools {
                 ),
             ));
         }
-        Ok(text(false, data))
+        Ok(text(status.is_some_and(|status| status >= 400), data))
     }
 }
 

@@ -199,3 +199,22 @@ fn results_that_are_too_large_stop_the_list_early() {
     assert_eq!(pair.error(id).code, "SUBFLOW_OUTPUT_TOO_LARGE");
     assert_eq!(pair.children().len(), 3);
 }
+
+#[test]
+fn steps_of_a_flow_with_many_waiting_calls_open_only_one() {
+    let config = PartitionConfig {
+        flow_backlog_max: 100,
+        ..PartitionConfig::default()
+    };
+    let mut pair = Pair::with_config(&calling(EACH, ""), CHILD, &config);
+    for _ in 0..5 {
+        pair.caller.start(pair.parent, items(30));
+        pair.exchange_except(Some(CallKind::Start));
+    }
+    assert_eq!(
+        pair.caller.count(Table::Call),
+        EACH_CONCURRENCY_DEFAULT as usize + 4
+    );
+    pair.wait();
+    assert_eq!(pair.double_all(|_| false).len(), 5 * 30);
+}
