@@ -61,11 +61,20 @@ impl Partition {
         let (execution, step) = self.executions.step(id);
         let node = execution.node(step.node);
         let skips = matches!(repair, Repair::Skip(_));
+        let needs_role = node
+            .wait_for
+            .as_ref()
+            .is_some_and(|wait_for| !wait_for.roles.is_empty());
         let message = match (repair, step.inputs.as_slice()) {
             (Repair::Skip(None), _) => None,
             (Repair::Skip(Some(_)), _) if step.outputs > 0 => {
                 return Err(invalid(
                     "cannot continue, because the step has `wait: false` and has already sent its message on: skip it without data",
+                ));
+            }
+            (Repair::Skip(Some(_)), _) if needs_role => {
+                return Err(invalid(
+                    "cannot replace an answer that needs a role: redrive the step, and let somebody with the role answer",
                 ));
             }
             (Repair::Skip(Some(data)), _) => Some(Message {
@@ -127,8 +136,13 @@ impl Partition {
             (redrive.result, redrive.result_hash) = (number, hash);
             redrive.edges = repair.edges.iter().map(|edge| edge.0).collect();
         } else {
+            let (asks, now) = (self.has_wait_for(id), self.writes.now());
             self.change_step(id, |step| {
                 step.replaced_input = number;
+                if asks {
+                    // The address contains this time. An answer to the old question must not count for the new data.
+                    step.created_at = now.max(step.created_at.plus_millis(1));
+                }
                 // A step with `waitFor` has asked about the old data, so it must ask again.
                 step.has_asked = false;
             });

@@ -36,7 +36,7 @@ impl Checker {
                     self.error(&child(&fields, key), code::CONFLICT, message);
                 }
             }
-        } else if builtin.is_some() {
+        } else if builtin.is_some() || crate::python::runs_code(node) {
             let message =
                 "only `wait, message`, `http` and the components of workers can wait for an answer";
             self.error(&own, code::CONFLICT, message);

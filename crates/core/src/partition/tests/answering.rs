@@ -409,3 +409,30 @@ fn step_whose_output_fails_takes_another_answer_after_a_redrive() {
     assert_eq!(bench.answer(step, json!({"id": 5})), Ok(true));
     assert_eq!(bench.outputs(id, 0), [json!(5)]);
 }
+
+#[test]
+fn repair_neither_forges_an_approval_nor_keeps_the_old_address() {
+    let mut bench = Bench::new();
+    let step = bench.asking(ONLY_WAIT, "from: [{role: accounting}], within: 1s");
+    let old = bench.address_of(step);
+    bench.advance(1_000);
+    let repair = |repair| {
+        let redrive = RedriveExecution {
+            scope: Scope::open(),
+            execution: step.execution,
+            steps: vec![0],
+            request_id: "repair".into(),
+        };
+        PartitionCommand::Repair(redrive, repair)
+    };
+    let forged = bench.ask(repair(Repair::Skip(Some("true".into()))));
+    assert!(forged.is_err_and(|rejection| rejection.to_string().contains("needs a role")));
+    bench.send(repair(Repair::Data("10000".into())));
+    for (address, counts) in [(old, false), (bench.address_of(step), true)] {
+        let command = AnswerStep {
+            step: address,
+            ..bench.answer_command(step, &json!(true))
+        };
+        assert_eq!(bench.give(command).is_ok(), counts);
+    }
+}
