@@ -65,10 +65,29 @@ impl Partition {
     /// only while it has less than an equal share of the half, so that the first flows do not block all others. Tenants
     /// share the half first, and then the flows of each tenant. A single tenant may fill the other half too.
     pub(super) fn check_backlog(&mut self, owner: Owner) -> Result<(), Rejection> {
+        self.check_backlog_of(owner, false)
+    }
+
+    /// Like [`check_backlog`](Self::check_backlog). Executions in line may be waiting for a call. So if a flow is called, only
+    /// its own count, and only half of them.
+    pub(super) fn check_backlog_of(
+        &mut self,
+        owner: Owner,
+        is_called: bool,
+    ) -> Result<(), Rejection> {
+        let none = TenantBacklogs::default();
+        let (lines_of_flow, lines_of_all, lines) = match is_called {
+            true => (self.lines.len_of(owner.flow) / 2, 0, &none),
+            false => (
+                self.lines.len_of(owner.flow),
+                self.lines.len(),
+                self.lines.tenants(),
+            ),
+        };
         self.has_tenants |= owner.tenant != TenantId::DEFAULT;
         let (of_flow, of_all) = self.work.waiting(&owner.flow);
-        let of_flow = of_flow + self.builtins.len_of(&owner) + self.lines.len_of(owner.flow);
-        let of_all = of_all + self.builtins.len() + self.lines.len();
+        let of_flow = of_flow + self.builtins.len_of(&owner) + lines_of_flow;
+        let of_all = of_all + self.builtins.len() + lines_of_all;
         let full = |scope, waiting: usize, limit, most: usize| {
             Err(Rejection::BacklogFull {
                 scope,
@@ -88,7 +107,6 @@ impl Partition {
         let half = all_max / 2;
         if of_all >= half {
             let (work, builtins) = (self.work.tenants(), self.builtins.tenants());
-            let lines = self.lines.tenants();
             let tenants = work.len().max(builtins.len()).max(lines.len());
             let share = (half / tenants.max(1)).max(1);
             let [by_workers, built_in, in_line] =

@@ -95,7 +95,8 @@ impl Partition {
         if self.armed_flow(flow, rows)?.as_ref().is_some_and(deleted) {
             return Err(Rejection::FlowNotFound(flow.to_string()).into());
         }
-        self.check_backlog(Owner { tenant, flow })?;
+        let is_called = self.executions[id].row.parent.is_some();
+        self.check_backlog_of(Owner { tenant, flow }, is_called)?;
         self.check_key(flow, key)?;
         let repair = repair.map(|repair| self.check_repair(id, &chosen, repair, rows));
         let repair = repair.transpose()?;

@@ -32,7 +32,18 @@ impl Partition {
         command: StartExecution,
         rows: &dyn Rows,
     ) -> Result<PartitionReply, DecideError> {
+        self.start_as(command, true, rows)
+    }
+
+    /// Like [`start`](Self::start). See [`Begin::is_new`].
+    pub(super) fn start_as(
+        &mut self,
+        command: StartExecution,
+        is_new: bool,
+        rows: &dyn Rows,
+    ) -> Result<PartitionReply, DecideError> {
         let mut identity = Identity::new(&command, b"");
+        identity.is_new = is_new;
         let flow = self.flow_seen_by(&command.scope, command.flow, rows)?;
         // The flow's row stays as long as its executions. So without a flow, the caller does not see it.
         let is_seen = flow.is_some();
@@ -148,9 +159,10 @@ impl Partition {
             return Err(Rejection::invalid("message", format!("has {excess}")));
         }
         let owner = Owner::of(&command.scope, command.flow);
-        if command.trigger != ExecutionTrigger::Subflow {
-            self.check_calls(owner)?;
+        if command.trigger == ExecutionTrigger::Subflow {
+            return self.check_backlog_of(owner, true);
         }
+        self.check_calls(owner)?;
         self.check_backlog(owner)
     }
 
@@ -190,6 +202,7 @@ impl Partition {
             trigger: command.trigger,
             occurrence_at: None,
             key,
+            is_new: identity.is_new,
             notify_end: command.notify_end,
         };
         let is_manual = command.trigger == ExecutionTrigger::Manual;
@@ -321,7 +334,7 @@ impl Partition {
                 ..NewRecord::of(kind::EXECUTION_STARTED, begin.actor)
             },
         );
-        if self.take_turn(id, begin.key, true) {
+        if self.take_turn(id, begin.key, begin.is_new) {
             self.add_roots(id);
         }
         Ok(Some(id))
@@ -364,6 +377,8 @@ pub(super) struct Identity {
     webhook: Option<Hash>,
     /// The key for the row of the request, after [`Partition::started_before`].
     request_key: Option<Key>,
+    /// See [`Begin::is_new`].
+    is_new: bool,
 }
 
 impl Identity {
@@ -381,6 +396,7 @@ impl Identity {
             fingerprint: Hash(digest.finalize().into()),
             webhook: is_webhook.then(|| webhook_hash(command)),
             request_key: None,
+            is_new: true,
         }
     }
 
@@ -439,5 +455,7 @@ pub(super) struct Begin<'a> {
     pub occurrence_at: Option<Timestamp>,
     /// The key for the flow's `concurrency`. `None` if the execution needs no turn.
     pub key: Option<Hash>,
+    /// False if a redrive of the caller starts it. Its data is old then, so it replaces no other execution with its key.
+    pub is_new: bool,
     pub notify_end: NotifyEnd,
 }

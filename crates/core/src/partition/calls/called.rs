@@ -112,12 +112,13 @@ impl Partition {
             trigger: ExecutionTrigger::Subflow,
             notify_end: NotifyEnd::No,
         };
+        let is_new = earlier.is_none();
         let started = self.if_room(flow, start, |partition| {
             let Some((key, request)) = earlier else {
-                return partition.start(command, rows);
+                return partition.start_as(command, is_new, rows);
             };
             partition.writes.delete(key.clone());
-            let started = partition.start(command, rows);
+            let started = partition.start_as(command, is_new, rows);
             if started.is_err() {
                 partition.writes.put(key, request.to_bytes());
             }

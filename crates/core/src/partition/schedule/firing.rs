@@ -189,6 +189,7 @@ impl Partition {
             trigger,
             occurrence_at: Some(named.at),
             key,
+            is_new: true,
             notify_end: NotifyEnd::No,
         };
         // The execution id is calculated from the occurrence.

@@ -475,6 +475,45 @@ fn caller_that_is_set_aside_gets_its_result_when_it_continues() {
 }
 
 #[test]
+fn callers_that_wait_for_their_turns_do_not_block_the_calls_before_them() {
+    let config = PartitionConfig {
+        backlog_max: 8,
+        ..PartitionConfig::default()
+    };
+    let mut pair = Pair::with_config(
+        &format!("{}\nconcurrency: 1", calling("flow: child", "")),
+        CHILD,
+        &config,
+    );
+    // In the partition of the caller, which has filled the backlog of its tenant.
+    pair.caller.partition.has_tenants = true;
+    let child = pair
+        .caller
+        .arm("{name: child, graph: {nodes: [{id: a, componentId: log, function: write}]}}");
+    pair.names.insert("child", child);
+    let ids = [1, 2, 3, 4].map(|n| pair.caller.start(pair.parent, json!(n)));
+    pair.wait();
+    assert_eq!(
+        ids.map(|id| pair.caller.state(id)),
+        [ExecutionState::Succeeded; 4]
+    );
+}
+
+#[test]
+fn redriven_call_does_not_replace_a_newer_execution() {
+    let child = format!("{CHILD}\nconcurrency: {{overlap: cancelPrevious}}");
+    let mut pair = Pair::new(&calling("flow: child", ""), &child);
+    let (old, new) = (pair.start(json!(1)), pair.start(json!(2)));
+    assert_eq!(pair.error(old).code, "SUBFLOW_CANCELLED");
+    pair.redrive(old);
+    pair.wait();
+    assert_eq!(
+        [old, new].map(|id| pair.caller.state(id)),
+        [ExecutionState::Running; 2]
+    );
+}
+
+#[test]
 fn partition_without_answers_gets_only_a_window_of_messages() {
     let large = "x".repeat(CALLS_UNANSWERED_BYTES_MAX / 4);
     for (data, count, expected) in [("", 300, CALLS_UNANSWERED_MAX), (&*large, 6, 4)] {
