@@ -1,5 +1,5 @@
 //! Simulates calls over a network that loses, delays and repeats messages, while leaders change and people cancel and
-//! redrive. `TIDEMILL_CALL_SEEDS` sets the number of seeds.
+//! redrive.
 
 use super::*;
 
@@ -195,9 +195,7 @@ fn simulate(seed: u64) {
 
 #[test]
 fn calls_run_once_and_end_whatever_happens_to_their_messages() {
-    let seeds =
-        std::env::var("TIDEMILL_CALL_SEEDS").map_or(SEEDS, |text| text.parse().expect("a number"));
-    for seed in 0..seeds {
+    for seed in 0..SEEDS {
         let simulated = std::panic::catch_unwind(|| simulate(seed));
         assert!(simulated.is_ok(), "seed {seed}");
     }
