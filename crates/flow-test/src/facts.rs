@@ -25,6 +25,19 @@ pub(crate) struct SeenStep {
     pub row: StepRow,
 }
 
+impl SeenStep {
+    /// Returns the message that the step has received. With `join: all`, that is one with the data of all.
+    fn input(&self, engine: &Engine, flows: &Flows) -> Result<Message, Difference> {
+        let message = |number| engine.row::<Message>(&message_key(self.id.execution, number));
+        let inputs = self.row.inputs.iter().map(|input| message(input.message));
+        let mut inputs = inputs.collect::<Result<Vec<_>, _>>()?;
+        Ok(match flows.node(self.node).join {
+            Join::All => joined_message(inputs),
+            Join::Each => inputs.pop().unwrap_or_default(),
+        })
+    }
+}
+
 /// What a test has seen so far.
 #[derive(Default)]
 pub(crate) struct Seen {
@@ -33,6 +46,8 @@ pub(crate) struct Seen {
     /// The index of each step in `steps`.
     indices: BTreeMap<StepId, usize>,
     running: BTreeSet<ExecutionId>,
+    /// The steps that have begun to wait for a time or an answer, until somebody takes them.
+    pub began_to_wait: Vec<StepId>,
     /// How many steps of a node run now.
     at_once: BTreeMap<NodeKey, u32>,
     at_once_max: BTreeMap<NodeKey, u32>,
@@ -78,6 +93,10 @@ impl Seen {
         let at_once = self.at_once.entry(step.node).or_default();
         *at_once += runs(&step);
         let index = *self.indices.entry(step.id).or_insert(self.steps.len());
+        let waits = |step: &SeenStep| runs(step) == 1 && step.row.due_at.is_some();
+        if waits(&step) && !self.steps.get(index).is_some_and(waits) {
+            self.began_to_wait.push(step.id);
+        }
         match self.steps.get_mut(index) {
             Some(known) => {
                 *at_once -= runs(known);
@@ -91,10 +110,19 @@ impl Seen {
         !self.running.is_empty()
     }
 
-    pub fn node_of(&self, step: StepId) -> Result<NodeKey, Difference> {
-        let index = self.indices.get(&step);
-        let index = index.ok_or_else(|| bug("a task has no step"))?;
-        Ok(self.steps[*index].node)
+    fn step(&self, id: StepId) -> Result<&SeenStep, Difference> {
+        let index = self.indices.get(&id);
+        let index = index.ok_or_else(|| bug("a step is unknown"))?;
+        Ok(&self.steps[*index])
+    }
+
+    pub fn node_of(&self, id: StepId) -> Result<NodeKey, Difference> {
+        Ok(self.step(id)?.node)
+    }
+
+    /// Returns the data that a step has received.
+    pub fn data_of(&self, engine: &Engine, flows: &Flows, id: StepId) -> Result<Value, Difference> {
+        Ok(data(&self.step(id)?.input(engine, flows)?.data))
     }
 
     /// Returns the facts of an execution that has ended.
@@ -142,14 +170,9 @@ impl Seen {
     ) -> Result<Value, Difference> {
         let steps: Vec<_> = self.steps.iter().filter(|one| one.node == node).collect();
         let (mut received, mut returned, mut error) = (Vec::new(), Vec::new(), None);
-        for SeenStep { id, row, .. } in &steps {
+        for step @ SeenStep { id, row, .. } in &steps {
             let message = |number| engine.row::<Message>(&message_key(id.execution, number));
-            let inputs = row.inputs.iter().map(|input| message(input.message));
-            let mut inputs = inputs.collect::<Result<Vec<_>, _>>()?;
-            received.push(message_facts(&match flows.node(node).join {
-                Join::All => joined_message(inputs),
-                Join::Each => inputs.pop().unwrap_or_default(),
-            }));
+            received.push(message_facts(&step.input(engine, flows)?));
             match row.state {
                 StepState::Failed | StepState::Dead => error = error.or(row.error.as_ref()),
                 _ => {

@@ -17,14 +17,15 @@ use tidemill_rows::table::Message;
 use tidemill_types::Timestamp;
 
 pub(crate) use self::expect::EXPECT_KEYS;
+use self::results::Side;
 use crate::{
     FileProblem, Suite, Test,
     flows::{CONNECTION_KEYS, Flows, NodeKey, values_of},
     suite::{Entry, Source},
 };
 
-const FILE_KEYS: &[&str] = &["flow", "uses", "connections", "nodes", "tests"];
-const TEST_KEYS: &[&str] = &["name", "flow", "at", "nodes", "expect"];
+const FILE_KEYS: &[&str] = &["flow", "uses", "connections", "nodes", "answers", "tests"];
+const TEST_KEYS: &[&str] = &["name", "flow", "at", "nodes", "answers", "expect"];
 const MESSAGE_KEYS: &[&str] = &["data", "headers", "metadata", "attachments"];
 /// When a test without `at` starts: Monday, 2027-01-04, at 09:00 UTC.
 const START: Timestamp = Timestamp::from_millis(1_799_053_200_000);
@@ -89,8 +90,9 @@ pub(crate) fn only_test(value: &Value, flows: &Flows) -> Result<Test, String> {
 
 fn read_tests(reader: &mut Reader, file: &Object<'_>, flows: &Flows) -> Vec<Test> {
     let connections = connections(reader, file, flows);
-    let mut shared = entries(reader, file, flows, 0);
-    for entry in shared.values_mut() {
+    let mut shared =
+        [Side::Outside, Side::Answer].map(|side| entries(reader, file, side, flows, 0));
+    for entry in shared.iter_mut().flat_map(BTreeMap::values_mut) {
         // Not each test reaches each node.
         entry.must_be_used = false;
     }
@@ -116,8 +118,9 @@ fn read_tests(reader: &mut Reader, file: &Object<'_>, flows: &Flows) -> Vec<Test
         let names = flows.all.iter().map(|flow| &*flow.plan.name);
         let choices: Vec<(&str, usize)> = names.zip(0..).collect();
         let flow = reader.choice(&object, "flow", &choices).unwrap_or(0);
-        let mut all = shared.clone();
-        all.extend(entries(reader, &object, flows, flow));
+        let [mut all, mut answers] = shared.clone();
+        all.extend(entries(reader, &object, Side::Outside, flows, flow));
+        answers.extend(entries(reader, &object, Side::Answer, flows, flow));
         let (expected, expected_of_nodes) = expect::read(reader, &object, flows, flow);
         tests.push(Test {
             name,
@@ -126,6 +129,7 @@ fn read_tests(reader: &mut Reader, file: &Object<'_>, flows: &Flows) -> Vec<Test
             message: message(reader, &object),
             connections: connections.clone(),
             entries: all,
+            answers,
             expected,
             expected_of_nodes,
         });
@@ -192,19 +196,29 @@ fn connections(
     connections
 }
 
-/// Reads the member `nodes` of a test or of the file.
+/// Reads the member `nodes` or `answers` of a test or of the file.
 fn entries(
     reader: &mut Reader,
     parent: &Object<'_>,
+    side: Side,
     flows: &Flows,
     tested: usize,
 ) -> BTreeMap<NodeKey, Entry> {
-    let Some(nodes) = reader.child_object(parent, "nodes") else {
+    let key = match side {
+        Side::Outside => "nodes",
+        Side::Answer => "answers",
+    };
+    let Some(nodes) = reader.child_object(parent, key) else {
         return BTreeMap::new();
     };
     let mut entries = BTreeMap::new();
     for (name, key) in named_nodes(reader, &nodes, &[], flows, tested) {
-        let entry = results::entry(reader, &nodes.map[name], nodes.at(name), flows.node(key));
+        let entry = results::entry(
+            reader,
+            &nodes.map[name],
+            nodes.at(name),
+            (side, flows.node(key)),
+        );
         entries.insert(key, entry);
     }
     entries

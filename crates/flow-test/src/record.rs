@@ -131,6 +131,9 @@ impl Recorder {
         }
         expect.extend(parts.expect);
         test["nodes"] = Value::Object(parts.nodes);
+        if !parts.answers.is_empty() {
+            test["answers"] = Value::Object(parts.answers);
+        }
         test["expect"] = Value::Object(expect);
         let mut file = json!({ "flow": self.files[0] });
         if self.files.len() > 1 {
@@ -165,7 +168,7 @@ impl Recorder {
         time_max: Duration,
     ) -> Result<Report, String> {
         let mut test = read::only_test(&recording.file, &self.flows)?;
-        for entry in test.entries.values_mut() {
+        for entry in test.entries.values_mut().chain(test.answers.values_mut()) {
             entry.is_strict = false;
             // `expect` reports missing steps.
             entry.must_be_used = false;
@@ -182,6 +185,7 @@ impl Recorder {
 #[derive(Default)]
 struct Parts {
     nodes: Map<String, Value>,
+    answers: Map<String, Value>,
     expect: Map<String, Value>,
     connections: Map<String, Value>,
     gaps: Vec<String>,
@@ -192,11 +196,17 @@ impl Parts {
     /// Adds the results of a node that reaches the outside, and what it has sent there.
     fn add(&mut self, flows: &Flows, key: NodeKey, steps: &[&Step]) {
         let node = flows.node(key);
+        if node.wait_for.is_some()
+            && let Some(entry) = self.entry(node, steps, steps::reply)
+        {
+            self.answers.insert(node.id.to_string(), entry);
+        }
         if node.runs_on_leader() && node.subflow.is_none() {
             return;
         }
         let is_http = node.builtin == Some(Builtin::Http);
         let result = match node.builtin {
+            _ if node.wait_for.is_some() => steps::question,
             Some(Builtin::Http) => steps::answer,
             Some(Builtin::Subflow) => steps::call,
             _ => steps::result,

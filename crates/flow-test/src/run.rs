@@ -1,5 +1,6 @@
 //! Runs one test: starts the execution, answers for the outside, and lets the virtual time pass until all has ended.
 
+mod answers;
 mod api;
 mod calls;
 pub(crate) mod engine;
@@ -14,14 +15,14 @@ use std::{
 
 use serde_json::{Value, json};
 use tidemill_core::command::{
-    CompleteTask, NotifyEnd, PartitionCommand, PartitionEffect, PartitionReply, RenewLease,
-    StartExecution, TaskGrant,
+    AnswerStep, CompleteTask, NotifyEnd, PartitionCommand, PartitionEffect, PartitionReply,
+    RenewLease, StartExecution, TaskGrant,
 };
 use tidemill_flow::{Builtin, joined_message};
 use tidemill_http::Stage;
 use tidemill_rows::table::{CallMessage, ExecutionTrigger};
 use tidemill_types::{
-    Scope, TaskId, TenantId, Timestamp,
+    Scope, StepId, TaskId, TenantId, Timestamp,
     duration::FlowDuration,
     limits::{FLOW_TEST_MS_MAX, FLOW_TEST_STEPS_MAX, LEASE_MS_MAX},
 };
@@ -50,7 +51,9 @@ pub(crate) async fn run(flows: &Flows, test: &Test, time_max: Duration) -> Repor
                 flows,
                 test,
                 engine,
-                script: Script::new(flows, test),
+                script: Script::of_nodes(flows, test),
+                answer_script: Script::of_answers(flows, test),
+                answers: BTreeMap::new(),
                 seen: Seen::default(),
                 calls: VecDeque::new(),
                 stand_ins: Vec::new(),
@@ -73,6 +76,7 @@ struct Run<'a> {
     test: &'a Test,
     engine: Engine,
     script: Script<'a>,
+    answer_script: Script<'a>,
     seen: Seen,
     /// The messages about calls that the partition has sent to itself.
     calls: VecDeque<Box<CallMessage>>,
@@ -82,6 +86,8 @@ struct Run<'a> {
     grants: VecDeque<Box<TaskGrant>>,
     /// The results that are on their way, by the time of their arrival and the number of their attempt in this test.
     results: BTreeMap<(Timestamp, u64), CompleteTask>,
+    /// The same for answers.
+    answers: BTreeMap<(Timestamp, u64), (StepId, AnswerStep)>,
     attempts: u64,
     renewed_at: Timestamp,
     begun: Instant,
@@ -114,6 +120,7 @@ impl Run<'_> {
             expected.compare(&facts, &place, &mut differences);
         }
         differences.extend(self.script.left_over());
+        differences.extend(self.answer_script.left_over());
         Ok(differences)
     }
 
@@ -122,6 +129,7 @@ impl Run<'_> {
     /// Results come last. So all steps that can run at the same time do so, and a test sees if a limit is missing.
     async fn advance(&mut self) -> Result<bool, Difference> {
         self.take_effects()?;
+        self.prepare_answers()?;
         self.check_bounds()?;
         let now = self.engine.now;
         let due = self.engine.next_due()?;
@@ -135,6 +143,9 @@ impl Run<'_> {
             // If the attempt has timed out meanwhile, the partition ignores its result.
             let command = PartitionCommand::Complete(first.remove());
             self.engine.send(command)?;
+        } else if let Some(first) = self.answers.first_entry().filter(|one| one.key().0 <= now) {
+            let (id, answer) = first.remove();
+            self.answer(id, answer)?;
         } else if self.seen.has_running() {
             self.pass_time(due)?;
         } else {
@@ -228,7 +239,8 @@ impl Run<'_> {
         let renewal = self.renewed_at.plus_millis(RENEW_MS);
         let arrival = self.results.keys().next().map(|(at, _)| renewal.min(*at));
         let end = self.test.at.plus_millis(FLOW_TEST_MS_MAX);
-        let next = due.into_iter().chain(arrival).min();
+        let answer = self.answers.keys().next().map(|(at, _)| *at);
+        let next = [due, arrival, answer].into_iter().flatten().min();
         let Some(next) = next.filter(|next| *next <= end) else {
             let most = FlowDuration::from_ms(FLOW_TEST_MS_MAX);
             let expected = format!("an end within {most} of virtual time");

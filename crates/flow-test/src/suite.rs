@@ -62,6 +62,8 @@ pub struct Test {
     pub(crate) message: Message,
     pub(crate) connections: BTreeMap<String, Connection>,
     pub(crate) entries: BTreeMap<NodeKey, Entry>,
+    /// The answers for nodes with `waitFor`.
+    pub(crate) answers: BTreeMap<NodeKey, Entry>,
     /// Describes the facts of the execution.
     pub(crate) expected: Pattern,
     /// Describes the facts of nodes.
@@ -95,6 +97,12 @@ pub(crate) struct Prepared {
 pub(crate) enum Content {
     Worker(Outcome),
     Api(ApiResult),
+    Answer {
+        /// `None` if nobody answers.
+        data: Option<Bytes>,
+        /// The name of the user who answers.
+        by: Option<String>,
+    },
 }
 
 /// What becomes of a request.

@@ -1,5 +1,6 @@
 //! Tests of the crate. Most of them run a small test file, and check which differences it reports.
 
+mod answering;
 mod calling;
 mod reading;
 mod recording;

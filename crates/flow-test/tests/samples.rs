@@ -97,3 +97,18 @@ async fn example_of_the_guide_passes_and_fails_as_the_guide_says() {
     let guide = std::fs::read_to_string(root().join(GUIDE)).expect("the guide");
     assert!(guide.contains(&format!("```text\n{shown}\n```")), "{shown}");
 }
+
+#[tokio::test]
+async fn larger_example_of_the_guide_passes_only_with_its_limit_for_each_customer() {
+    const GUIDE: &str = "docs/testing.md";
+    let file = Path::new("orders.test.yaml");
+    assert_passes(file, &|path| named_block(GUIDE, path)).await;
+
+    let without = |path: &Path| Ok(named_block(GUIDE, path)?.replace("concurrency:", "#"));
+    let differences = run(file, &without).await.remove(0).differences;
+    assert!(
+        differences
+            .iter()
+            .any(|one| one.place == "order/push.atOnce")
+    );
+}

@@ -20,21 +20,31 @@ const ANSWER_KEYS: &[&str] = &["status", "headers", "body"];
 const ERROR_KEYS: &[&str] = &["code", "message", "details", "fatal"];
 const FAILURES: &[(&str, Stage)] = &[("notConnected", Stage::Connect), ("noAnswer", Stage::Sent)];
 
+/// What an entry describes.
+#[derive(Clone, Copy)]
+pub(super) enum Side {
+    /// The worker, the API or the called flow.
+    Outside,
+    /// Whoever answers a step with `waitFor`.
+    Answer,
+}
+
 /// Reads one result for all attempts of a node, or a list of results.
-pub(super) fn entry(reader: &mut Reader, value: &Value, pointer: String, node: &PlanNode) -> Entry {
+pub(super) fn entry(
+    reader: &mut Reader,
+    value: &Value,
+    pointer: String,
+    of: (Side, &PlanNode),
+) -> Entry {
     let mut results = Vec::new();
-    if node.runs_on_leader() && node.subflow.is_none() {
-        let message = format!(
-            "`{}` is built in and really runs, so it takes no result; to check it, name it in `expect`",
-            node.component
-        );
+    if let Some(message) = refusal(of) {
         reader.error(pointer, code::INVALID_VALUE, message);
     } else if let Value::Array(items) = value {
         for (index, item) in items.iter().enumerate() {
-            results.extend(result(reader, item, child(&pointer, index), node, Some(1)));
+            results.extend(result(reader, item, child(&pointer, index), of, Some(1)));
         }
     } else {
-        results.extend(result(reader, value, pointer, node, None));
+        results.extend(result(reader, value, pointer, of, None));
     }
     Entry {
         results,
@@ -43,12 +53,30 @@ pub(super) fn entry(reader: &mut Reader, value: &Value, pointer: String, node: &
     }
 }
 
+/// Returns why a node can have no such entry.
+fn refusal((side, node): (Side, &PlanNode)) -> Option<String> {
+    let is_inside = node.runs_on_leader() && node.subflow.is_none();
+    match (side, &node.wait_for) {
+        (Side::Outside, Some(_)) if is_inside => {
+            Some("this node only waits: name it in `answers`".to_owned())
+        }
+        (Side::Outside, None) if is_inside => Some(format!(
+            "`{}` is built in and really runs, so it takes no result; to check it, name it in `expect`",
+            node.component
+        )),
+        (Side::Answer, None) => {
+            Some("only nodes with `waitFor` take answers: results belong into `nodes`".to_owned())
+        }
+        (Side::Outside | Side::Answer, _) => None,
+    }
+}
+
 /// Reads a result. `times` applies if it has no such key.
 fn result(
     reader: &mut Reader,
     value: &Value,
     pointer: String,
-    node: &PlanNode,
+    (side, node): (Side, &PlanNode),
     times: Option<u32>,
 ) -> Option<Prepared> {
     let object = reader.object(value, pointer)?;
@@ -64,8 +92,9 @@ fn result(
             number
         }
     };
-    let content = match node.builtin {
-        Some(Builtin::Http) => Content::Api(api_result(reader, &object)),
+    let content = match (side, node.builtin) {
+        (Side::Answer, _) => answer(reader, &object),
+        (_, Some(Builtin::Http)) => Content::Api(api_result(reader, &object)),
         _ => Content::Worker(worker_result(reader, &object)),
     };
     Some(Prepared {
@@ -74,6 +103,17 @@ fn result(
         after_ms: reader.duration(&object, "after").map_or(0, |time| time.ms),
         content,
     })
+}
+
+fn answer(reader: &mut Reader, object: &Object<'_>) -> Content {
+    reader.reject_unknown_keys(object, &[&["data", "by", "none"], KEYS].concat(), &[]);
+    let data = object.map.get("data").map(json_bytes);
+    if data.is_some() == reader.boolean(object, "none").unwrap_or_default() {
+        let message = "an answer needs either `data`, or `none: true` if nobody answers";
+        reader.error(object.pointer.clone(), code::INVALID_VALUE, message);
+    }
+    let by = reader.string(object, "by");
+    Content::Answer { data, by }
 }
 
 fn worker_result(reader: &mut Reader, object: &Object<'_>) -> Outcome {

@@ -4,7 +4,7 @@ use serde_json::{Map, Value, json};
 use tidemill_flow::{HTTP_ANSWER_INVALID, PlanNode};
 use tidemill_http::{OUTCOME_UNKNOWN, Url};
 use tidemill_proto::v1::{Message, Step, StepError, StepState};
-use tidemill_types::limits::HTTP_KEPT_BYTES;
+use tidemill_types::{limits::HTTP_KEPT_BYTES, scope::account};
 
 use crate::{facts::data, pattern::CONTAINS, run::query};
 
@@ -51,6 +51,41 @@ pub(super) fn result(_: &PlanNode, step: &Step) -> Result<Option<Value>, String>
         1 => Value::Object(messages.remove(0)),
         _ => json!({ "messages": messages }),
     }))
+}
+
+/// Returns whether the attempt of a step with `waitFor` was followed by its wait.
+fn has_waited(step: &Step) -> bool {
+    let is_answered = step
+        .wait
+        .as_ref()
+        .is_some_and(|wait| wait.answered_at.is_some());
+    is_answered || failure(step).is_some_and(|error| error.code == "WAIT_TIMEOUT")
+}
+
+/// Returns the result of the attempt with which a step with `waitFor` has asked. What it returns is dropped.
+pub(super) fn question(node: &PlanNode, step: &Step) -> Result<Option<Value>, String> {
+    match (has_waited(step), node.builtin.is_some()) {
+        (true, true) => Ok(Some(json!({}))),
+        (true, false) => Ok(Some(json!({ "messages": [] }))),
+        (false, true) => answer(node, step),
+        (false, false) => result(node, step),
+    }
+}
+
+/// Returns the answer for which a step with `waitFor` has waited.
+pub(super) fn reply(_: &PlanNode, step: &Step) -> Result<Option<Value>, String> {
+    Ok(
+        match step.wait.as_ref().filter(|wait| wait.answered_at.is_some()) {
+            Some(wait) => {
+                let mut answer = json!({ "data": data(&wait.answer) });
+                if let Some(("user", name)) = account(&wait.answered_by) {
+                    answer["by"] = name.into();
+                }
+                Some(answer)
+            }
+            None => has_waited(step).then(|| json!({ "none": true })),
+        },
+    )
 }
 
 /// Returns the result of the flow that a `subflow` step has called.
@@ -143,7 +178,7 @@ pub(super) fn request(node: &PlanNode, step: &Step) -> Option<Value> {
     let request = step.request.as_ref()?;
     let facts = data(&request.metadata);
     let mut sent = json!({ "method": facts["method"] });
-    let is_whole = |text: &str| !text.contains(HIDDEN) && !text.contains("tmq_");
+    let is_whole = |text: &str| !text.contains(HIDDEN);
     if let Some(url) = url(step) {
         let below = url.path().strip_prefix(HIDDEN_FOLDER);
         if is_whole(url.path()) {

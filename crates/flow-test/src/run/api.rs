@@ -8,7 +8,7 @@ use std::{
 
 use serde_json::{Map, Value, json};
 use tidemill_core::command::{
-    Outcome, OutputMessage, SentRequest, ServedOutcome, Targets, TaskGrant,
+    ADDRESS_KEY_PREFIX, Outcome, OutputMessage, SentRequest, ServedOutcome, Targets, TaskGrant,
 };
 use tidemill_flow::webhook::{Headers, read_answer};
 use tidemill_http::{self as http, Answer, Credentials, Failure, Request, Stage, Url};
@@ -18,7 +18,7 @@ use tidemill_proto::{
     v1::{Connection, Task},
 };
 use tidemill_rows::table::ErrorRow;
-use tidemill_types::{Timestamp, limits::MESSAGE_BYTES_DEFAULT};
+use tidemill_types::{StepId, Timestamp, limits::MESSAGE_BYTES_DEFAULT};
 use tokio_util::sync::CancellationToken;
 
 use crate::{facts::data, suite::ApiResult};
@@ -88,8 +88,10 @@ fn step(grant: &TaskGrant) -> ServedStep {
             idempotency_key: grant.idempotency_key.clone(),
             rebounds: grant.rebounds,
             may_have_run: grant.may_have_run,
-            // A test has no server that could sign the address.
-            callback_url: "https://tidemill.invalid/answer".to_owned(),
+            callback_url: grant
+                .address_since
+                .map(|_| address(grant.task.step))
+                .unwrap_or_default(),
             ..Task::default()
         },
         connection: grant.connection.to_string(),
@@ -103,6 +105,11 @@ fn step(grant: &TaskGrant) -> ServedStep {
             unsettled_since_us: served.unsettled_since.map_or(0, |since| since.0),
         },
     }
+}
+
+/// Returns the value of `$callbackUrl`.
+fn address(StepId { execution, step }: StepId) -> String {
+    format!("https://tidemill.example/answer/{execution}/{step}/{ADDRESS_KEY_PREFIX}test")
 }
 
 fn outcome(ended: Ended) -> Outcome {

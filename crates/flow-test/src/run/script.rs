@@ -1,4 +1,4 @@
-//! Hands out the results that a test has prepared.
+//! Hands out the results or the answers that a test has prepared.
 
 use std::collections::BTreeMap;
 
@@ -8,22 +8,35 @@ use crate::{
     Difference, Test,
     flows::{Flows, NodeKey},
     pattern::shown,
-    suite::Prepared,
+    suite::{Entry, Prepared},
 };
 
 pub(super) struct Script<'a> {
     flows: &'a Flows,
     test: &'a Test,
+    /// The key of the test that has the entries.
+    key: &'static str,
+    entries: &'a BTreeMap<NodeKey, Entry>,
     /// How often a result was used, by its node and its index.
     uses: BTreeMap<(NodeKey, usize), u32>,
 }
 
 impl<'a> Script<'a> {
-    pub fn new(flows: &'a Flows, test: &'a Test) -> Self {
+    pub fn of_nodes(flows: &'a Flows, test: &'a Test) -> Self {
         Self {
             flows,
             test,
+            key: "nodes",
+            entries: &test.entries,
             uses: BTreeMap::new(),
+        }
+    }
+
+    pub fn of_answers(flows: &'a Flows, test: &'a Test) -> Self {
+        Self {
+            key: "answers",
+            entries: &test.answers,
+            ..Self::of_nodes(flows, test)
         }
     }
 
@@ -33,7 +46,7 @@ impl<'a> Script<'a> {
 
     /// Returns the first result that is left for a step with this data, and its index.
     pub fn next(&self, node: NodeKey, data: &Value) -> Option<(usize, &'a Prepared)> {
-        let entry = self.test.entries.get(&node)?;
+        let entry = self.entries.get(&node)?;
         let results = entry.results.iter().enumerate();
         let mut left =
             results.filter(|(index, one)| one.times.is_none_or(|n| self.uses(node, *index) < n));
@@ -48,7 +61,7 @@ impl<'a> Script<'a> {
 
     /// Describes a step for which [`next`](Self::next) has nothing. `what` is the request, or else the data.
     pub fn lacks(&self, node: NodeKey, what: &Value) -> Difference {
-        let expected = if self.test.entries.contains_key(&node) {
+        let expected = if self.entries.contains_key(&node) {
             "no further attempt, because no result of this node is left or fits: add one"
         } else {
             "no step, because the node reaches the outside and has no result: add one"
@@ -60,7 +73,7 @@ impl<'a> Script<'a> {
     /// Describes the results that were used less often than the test says.
     pub fn left_over(&self) -> Vec<Difference> {
         let mut differences = Vec::new();
-        for (node, entry) in &self.test.entries {
+        for (node, entry) in self.entries {
             for (index, result) in entry.results.iter().enumerate() {
                 let uses = self.uses(*node, index);
                 if let Some(times) = result.times.filter(|n| entry.must_be_used && uses < *n) {
@@ -76,7 +89,7 @@ impl<'a> Script<'a> {
     }
 
     pub fn place(&self, node: NodeKey) -> String {
-        format!("nodes.{}", self.flows.name(self.test.flow, node))
+        format!("{}.{}", self.key, self.flows.name(self.test.flow, node))
     }
 }
 

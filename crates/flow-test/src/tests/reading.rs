@@ -65,6 +65,7 @@ fn mistakes_name_their_place_and_what_is_allowed() {
             "not allow",
         ),
         ("nodes: {c: {data: 1}}", "nodes/c", "really runs"),
+        ("answers: {a: {data: 1}}", "answers/a", "`waitFor`"),
         ("expect: {x: {runs: 0}}", "expect/x", "took, a, b, c"),
         ("expect: {state: done}", "expect/state", "`succeeded`"),
         ("expect: {outputs: 1}", "expect/outputs", "must be an array"),

@@ -1,5 +1,7 @@
 use serde_json::{Value, json};
-use tidemill_proto::v1::{Execution, ExecutionState, Message, Step, StepError, StepState};
+use tidemill_proto::v1::{
+    Execution, ExecutionState, Message, Step, StepError, StepState, StepWait,
+};
 
 use super::*;
 use crate::{Recorder, Stored};
@@ -95,6 +97,29 @@ async fn results_of_calls_are_recorded_unless_the_node_has_mapped_them() {
 
     let mapped = recorder(&flow.replace("flow: g", "flow: g, output: 5"));
     assert_eq!(mapped.record(&execution).expect("a test").gaps.len(), 1);
+}
+
+#[tokio::test]
+async fn answers_and_their_absence_are_recorded() {
+    let wait = StepWait {
+        answered_by: "user:ada".to_owned(),
+        answered_at: Some(Default::default()),
+        answer: "5".into(),
+        ..StepWait::default()
+    };
+    let output = json!([5, "user:ada"]);
+    let answered = Step {
+        wait: Some(wait),
+        ..step("a", &json!({}), &[])
+    };
+    let steps = vec![answered, dead(step("b", &output, &[]), "WAIT_TIMEOUT")];
+    let mut execution = stored(ExecutionState::Failed, steps);
+    execution.execution.error_code = "WAIT_TIMEOUT".to_owned();
+    let first = format!("{WORKER}, waitFor: {{output: '{{% $response.[body, by] %}}'}}");
+    let recorder = recorder(&chain(&[&first, &format!("{WORKER}, waitFor: {{}}")]));
+    let recording = recorder.record(&execution).expect("a test");
+    let report = recorder.replay(&recording, TIME_MAX).await;
+    assert_eq!(report.expect("a test").differences, []);
 }
 
 #[test]
