@@ -7,7 +7,7 @@ use tidemill_core::command::{ArmFlow, PartitionCommand, SessionKey, SessionUpdat
 use tidemill_flow::{Builtin, canonical_json, content_hash, python};
 use tidemill_rows::Hash;
 use tidemill_types::{
-    FlowId, TenantId, environment,
+    FlowId, TenantId,
     flow::FlowDocument,
     limits::{LEASE_MS_MAX, WORKER_CREDITS_MAX},
 };
@@ -26,9 +26,9 @@ pub(super) fn prepare(engine: &mut Engine, flows: &Flows) -> Result<(), Differen
     let of_workers = nodes.filter(|node| node.builtin.is_none());
     let components = of_workers.map(|node| node.component.clone());
     let components = components.chain([STAND_IN.into()]).collect();
-    engine.send(session(0, TenantId::DEFAULT, "", components))?;
+    engine.send(session(0, TenantId::DEFAULT, components))?;
     let http = BTreeSet::from([Builtin::Http.component().into()]);
-    engine.send(session(1, TenantId::ALL, environment::ALL, http))?;
+    engine.send(session(1, TenantId::ALL, http))?;
     Ok(())
 }
 
@@ -83,12 +83,7 @@ pub(super) fn arm(
         .map_err(|reason| refused(reason.to_string()))
 }
 
-fn session(
-    session: u64,
-    tenant: TenantId,
-    environment: &str,
-    components: BTreeSet<Arc<str>>,
-) -> PartitionCommand {
+fn session(session: u64, tenant: TenantId, components: BTreeSet<Arc<str>>) -> PartitionCommand {
     let all_functions = |component| (component, Arc::default());
     PartitionCommand::Session(SessionUpdate {
         key: SessionKey {
@@ -97,7 +92,7 @@ fn session(
         },
         tenant,
         account: Arc::default(),
-        environment: environment.into(),
+        environment: Arc::default(),
         worker: "test".into(),
         serves: components.into_iter().map(all_functions).collect(),
         lease_ms: LEASE_MS_MAX,

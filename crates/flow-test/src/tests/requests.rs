@@ -68,6 +68,13 @@ async fn request_shows_its_query_its_headers_and_its_body() {
 }
 
 #[tokio::test]
+async fn requests_of_one_connection_run_at_the_same_time() {
+    let test = "nodes: {a: {messages: [{data: 1}, {data: 2}, {data: 3}]}, b: {after: 5s}}, \
+        expect: {took: 5s, b: {atOnce: 3}}";
+    passes(&chain(&[WORKER, HTTP]), test).await;
+}
+
+#[tokio::test]
 async fn request_without_a_result_is_shown() {
     let found = differences(&request("path: /a"), "data: 1").await;
     let request = r#"{"method":"GET","url":"https://api.example/a"}"#;
