@@ -199,7 +199,7 @@ mod tests {
             "tidemill execution list f --state failed",
             "tidemill execution list --flow f --state failed",
             "tidemill execution list --state failed --state timed-out",
-            "tidemill execution list --failed --since 1h --error HTTP_500 --node push",
+            "tidemill execution list --failed --since 1h --error HTTP_STATUS --node push",
             "tidemill execution list --request-id r --since 2027-01-01T00:00:00Z",
             "tidemill execution steps e --failed",
             "tidemill execution redrive --failed --flow f --since 1h --error E --request-id r",

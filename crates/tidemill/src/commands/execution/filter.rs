@@ -15,7 +15,7 @@ pub struct Filter {
     /// Only executions that started at most this long ago, such as 90m, or since a moment such as 2027-03-27T00:00:00Z.
     #[arg(long, value_name = "TIME", value_parser = since)]
     since: Option<Timestamp>,
-    /// Only executions that failed with this error code, such as HTTP_500.
+    /// Only executions that failed with this error code, such as HTTP_STATUS.
     #[arg(long, value_name = "CODE")]
     error: Option<String>,
     /// Only executions that failed at this node of their flow.

@@ -20,7 +20,7 @@ use crate::{
 Examples:
   tidemill execution list --failed --since 1h
   tidemill execution list orders --state failed --state timed-out
-  tidemill execution list --failed --error HTTP_500 --node push
+  tidemill execution list --failed --error HTTP_STATUS --node push
   tidemill execution list orders --limit 0 --output json | jq length")]
 pub struct List {
     /// Id or name of the flow; default: all flows.

@@ -61,7 +61,7 @@ pub struct Redrive {
     /// Redrive all failed executions that match the other options. Needs --since or --error.
     #[arg(long, requires = "limits")]
     failed: bool,
-    /// Only steps that died of this error, such as HTTP_500. Does not need --failed.
+    /// Only steps that died of this error, such as HTTP_STATUS. Does not need --failed.
     #[arg(long, value_name = "CODE")]
     error: Option<String>,
     /// Only steps of this node of their flow.
