@@ -264,3 +264,29 @@ async fn administrator_of_accounts_finds_a_private_flow_and_takes_it_over() -> R
     dave.send(read).await?;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn private_flow_can_only_be_called_by_flows_that_an_owner_has_started() -> Result<()> {
+    let guarded = Guarded::start().await?;
+    guarded.private_flow().await?;
+    let bob = Token::new(&guarded.user("bob", "developer").await?)?;
+    let bob = Client::builder(guarded.cluster.endpoints()).token(bob);
+    let bob = bob.connect().await?;
+    for (client, name, expected) in [
+        (&guarded.admin, "of-ada", ""),
+        (&bob, "of-bob", "SUBFLOW_NOT_ACTIVE"),
+    ] {
+        let node = "{id: a, componentId: subflow, function: run, retry: {maxAttempts: 1}, \
+                    fields: {flow: marker-flow, wait: false}}";
+        let document = format!("{{name: {name}, graph: {{nodes: [{node}]}}}}");
+        client.apply_and_start(&document).await?;
+        let start = StartExecutionRequest {
+            flow: name.to_owned(),
+            ..StartExecutionRequest::default()
+        };
+        let ran = guarded.admin.run(start, Duration::from_secs(120)).await?;
+        ensure!(ran.ended, "{ran:?}");
+        assert_eq!(ran.execution.unwrap_or_default().error_code, expected);
+    }
+    Ok(())
+}
