@@ -513,7 +513,8 @@ fn only_listed_parts_of_requests_get_more_permissions_than_their_caller() {
     let found: Vec<_> = found
         .map(|path| path.strip_prefix(&gateway).expect("below it").to_owned())
         .collect();
-    assert_eq!(found, [PathBuf::from("parts.rs")]);
+    // The page for answers gives a stranger a scope without any permission.
+    assert_eq!(found, ["pages/answer.rs", "parts.rs"].map(PathBuf::from));
 }
 
 #[test]
