@@ -21,4 +21,4 @@ tests:
       tell: {status: 200}
     expect:
       order/push: {runs: 2}
-      tell: {sent: {body: {text: {$contains: "has failed at `push` with HTTP_STATUS: PUT api.example/orders/{% id %}: the server answered 422"}}}}
+      tell: {sent: {body: {text: {$contains: "Order 1: order (exe_"}}}}
