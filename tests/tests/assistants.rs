@@ -79,7 +79,10 @@ async fn assistant_reaches_only_the_flows_that_are_tools() -> Result<()> {
         json!(["2026-07-28"])
     );
     assert_eq!(text(&answers[3]), r#"{"gross":119}"#);
-    assert!(text(&answers[4]).contains("net") && answers[4]["result"]["isError"] == true);
+    assert!(
+        text(&answers[4]).starts_with("the argument net: ")
+            && answers[4]["result"]["isError"] == true
+    );
     for refused in &answers[5..] {
         assert_eq!(refused["error"]["code"], -32602, "{refused}");
     }

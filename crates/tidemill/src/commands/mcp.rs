@@ -129,7 +129,7 @@ async fn result(tools: &Tools, method: &str, params: &Value) -> Result<Value, Va
         "ping" => json!({}),
         "tools/list" => {
             let listed = tools.list().await;
-            json!({ "tools": listed.map_err(|failure| error(INTERNAL_ERROR, failure.message()))? })
+            json!({ "tools": listed.map_err(|why| error(INTERNAL_ERROR, tools::explain(&why)))? })
         }
         "tools/call" => {
             let name = params["name"].as_str().unwrap_or_default();

@@ -8,13 +8,13 @@ use tidemill_sdk::{
     Client, ClientError, ErrorKind, MessageJson as _, Pages,
     api::{
         Execution, ExecutionState, Flow, GetExecutionRequest, GetFlowRequest,
-        GetFlowVersionRequest, ListFlowsRequest, Message, StartExecutionRequest,
-        WaitExecutionRequest, WaitExecutionResponse,
+        GetFlowVersionRequest, ListFlowsRequest, ListStepsRequest, Message, PageRequest,
+        StartExecutionRequest, StepState, WaitExecutionRequest, WaitExecutionResponse,
     },
 };
 use tidemill_types::flow::OWN_TOOL;
 
-use crate::{failure::Failure, views};
+use crate::views;
 
 /// A larger result would fill the assistant's context.
 const RESULT_BYTES_MAX: usize = 256 * 1024;
@@ -29,7 +29,7 @@ pub struct Tools {
 
 impl Tools {
     /// Returns the descriptions of all tools.
-    pub async fn list(&self) -> Result<Vec<Value>, Failure> {
+    pub async fn list(&self) -> Result<Vec<Value>, ClientError> {
         let mut flows = Pages::new(0);
         while let Some(page) = flows.next_page() {
             let request = ListFlowsRequest {
@@ -105,7 +105,7 @@ impl Tools {
         };
         let id = match execution {
             Ok(id) => id?,
-            Err(error) => return Some(text(true, error.to_string())),
+            Err(error) => return Some(text(true, explain(&error))),
         };
         Some(match self.result(&id).await {
             Ok(result) => result,
@@ -168,7 +168,7 @@ impl Tools {
                 );
                 return Ok(text(false, advice));
             }
-            _ => return Ok(text(true, why_not(&execution))),
+            _ => return Ok(text(true, self.why_not(&execution).await)),
         }
         let request = WaitExecutionRequest {
             execution_id: id.to_owned(),
@@ -202,15 +202,33 @@ impl Tools {
         }
         Ok(text(status.is_some_and(|status| status >= 400), data))
     }
+
+    async fn why_not(&self, execution: &Execution) -> String {
+        let (id, state) = (&execution.id, views::execution_state(execution.state()).0);
+        let request = ListStepsRequest {
+            execution_id: id.clone(),
+            states: vec![StepState::Dead.into()],
+            page: Some(PageRequest {
+                size: 1,
+                token: String::new(),
+            }),
+            ..ListStepsRequest::default()
+        };
+        let dead = self.client.send(request).await.unwrap_or_default().steps;
+        let cause = match dead.first() {
+            Some(step) => format!("at the node `{}`, {}", step.node, views::step_remark(step)),
+            None => execution.reason.clone(),
+        };
+        format!("{id} has ended as {state}: {cause}. Its earlier steps may have taken effect.")
+    }
 }
 
-fn why_not(execution: &Execution) -> String {
-    let (id, state) = (&execution.id, views::execution_state(execution.state()).0);
-    let cause = match execution.error_code.as_str() {
-        "" => execution.reason.clone(),
-        code => format!("{code} at the node `{}`", execution.failed_node),
-    };
-    format!("{id} has ended as {state}: {cause}. Its earlier steps may have taken effect.")
+/// Returns the text of an error for the assistant, which sends no headers and calls the data its arguments.
+pub fn explain(error: &ClientError) -> String {
+    match error.kind {
+        ErrorKind::NotSignedIn => "the server needs a valid token: run `tidemill login`, or set TIDEMILL_TOKEN for this command".to_owned(),
+        _ => error.message.replace("message.data.", "the argument "),
+    }
 }
 
 fn text(is_error: bool, text: String) -> Value {
