@@ -378,6 +378,7 @@ impl Decider for Partition {
         [
             held,
             calls,
+            self.lines.next_due(),
             self.timers.next_due(),
             self.work.next_deadline(),
         ]

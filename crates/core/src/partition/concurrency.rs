@@ -155,6 +155,7 @@ impl Partition {
     /// Begins the executions whose turn has come, and cancels those that newer ones replace. Uses at most one of `parts`
     /// equal parts of the batch's room.
     pub(super) fn pass_turns(&mut self, parts: usize, rows: &dyn Rows) -> Result<(), Damage> {
+        self.lines.end_pauses(self.writes.now());
         if !self.lines.has_due() || self.holds_all_steps() {
             return Ok(());
         }

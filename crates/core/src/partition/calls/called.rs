@@ -237,6 +237,9 @@ impl Partition {
                         "the calling execution {} no longer waits for it",
                         call.execution
                     );
+                    if let Some(turn) = &self.executions[id].row.turn {
+                        self.lines.pause(flow, turn, self.writes.now());
+                    }
                     self.end_early(id, ExecutionState::Cancelled, &reason, SYSTEM, "");
                 }
             }

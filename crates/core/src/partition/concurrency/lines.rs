@@ -1,14 +1,18 @@
 //! The executions of flows with `concurrency` that have not ended, by key. A new leader reads them from their rows.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use tidemill_rows::{Hash, table::TurnRow};
-use tidemill_types::{ExecutionId, FlowId, TenantId};
+use tidemill_types::{ExecutionId, FlowId, TenantId, Timestamp};
 
 use crate::{Owner, TenantTurns, partition::backlog::TenantBacklogs};
 
 /// A flow and the hash of a key.
 pub(super) type LineId = (FlowId, Hash);
+
+/// A line pauses for this time after the last cancellation by a caller, and at most for the second one.
+const PAUSE_MS: u64 = 1_000;
+const PAUSE_MS_MAX: u64 = 10_000;
 
 /// All lines of a partition.
 #[derive(Debug, Default)]
@@ -16,6 +20,8 @@ pub(in crate::partition) struct Lines {
     lines: BTreeMap<LineId, Line>,
     /// Lines that may have a [`Move`]. Tenants and their flows take turns.
     due: TenantTurns<LineId>,
+    /// The lines that pause, by the end of their pause.
+    pauses: BTreeSet<(Timestamp, LineId)>,
     len: usize,
     len_by_flow: BTreeMap<FlowId, usize>,
     tenants: TenantBacklogs,
@@ -32,6 +38,8 @@ struct Line {
     successor: Option<Place>,
     /// Whether the line is in [`Lines::due`].
     is_due: bool,
+    /// The beginning and the end of a pause, in which the line makes no move.
+    pause: Option<(Timestamp, Timestamp)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -64,7 +72,10 @@ impl Line {
 
     /// Returns the next execution to begin, or to cancel for the sake of the second one.
     fn next(&self) -> Option<(&Place, Option<ExecutionId>)> {
-        let first = self.places.get(self.running)?;
+        let first = self
+            .places
+            .get(self.running)
+            .filter(|_| self.pause.is_none())?;
         let Some(excess) = self.running.checked_sub(first.max as usize) else {
             return Some((first, None));
         };
@@ -102,6 +113,48 @@ impl Lines {
     /// Returns true if an execution may have to begin or to be cancelled.
     pub fn has_due(&self) -> bool {
         self.due.tenants() > 0
+    }
+
+    /// Pauses a line, because a caller cancels one of its executions. The cancellations of the caller's other items follow
+    /// one by one. Without the pause, each of them would get its turn, and run its first step.
+    pub fn pause(&mut self, flow: FlowId, turn: &TurnRow, now: Timestamp) {
+        let id = (flow, turn.key);
+        let Some(line) = self.lines.get_mut(&id) else {
+            return;
+        };
+        let since = match line.pause {
+            Some((since, until)) => {
+                self.pauses.remove(&(until, id));
+                since
+            }
+            None if turn.waits || line.places.len() == line.running => return,
+            None => now,
+        };
+        let until = now
+            .plus_millis(PAUSE_MS)
+            .min(since.plus_millis(PAUSE_MS_MAX));
+        line.pause = Some((since, until));
+        self.pauses.insert((until, id));
+    }
+
+    /// Returns when the next pause ends.
+    pub fn next_due(&self) -> Option<Timestamp> {
+        self.pauses.first().map(|(until, _)| *until)
+    }
+
+    pub(super) fn end_pauses(&mut self, now: Timestamp) {
+        while let Some((_, id)) = self
+            .pauses
+            .first()
+            .copied()
+            .filter(|(until, _)| *until <= now)
+        {
+            self.pauses.pop_first();
+            if let Some(line) = self.lines.get_mut(&id) {
+                line.pause.take_if(|(_, until)| *until <= now);
+            }
+            self.wake(id);
+        }
     }
 
     /// Returns how many executions of a line have their turn, how many wait, and the number for the next one.

@@ -218,3 +218,13 @@ fn steps_of_a_flow_with_many_waiting_calls_open_only_one() {
     pair.wait();
     assert_eq!(pair.double_all(|_| false).len(), 5 * 30);
 }
+
+#[test]
+fn cancelled_items_that_wait_for_their_turns_run_nothing() {
+    let mut pair = Pair::new(&calling(EACH, ""), &format!("{CHILD}\nconcurrency: 1"));
+    let id = pair.start(items(10));
+    pair.start(json!({"items": ["of another caller"]}));
+    pair.cancel(id);
+    pair.wait();
+    assert_eq!(pair.running(), [json!(0), json!("of another caller")]);
+}
