@@ -8,9 +8,9 @@
 use tidemill_rows::{
     Key, Stored as _,
     table::{
-        ExecutionRow, ExecutionTrigger, KEPT_REQUEST_BYTES, RequestRow, Timer, TimerKind,
-        owner_of_timer_value, request_of_timer_value, return_key, start_request_of_account_key,
-        timer_key,
+        ExecutionRow, ExecutionState, ExecutionTrigger, KEPT_REQUEST_BYTES, RequestRow, Timer,
+        TimerKind, owner_of_timer_value, request_of_timer_value, return_key,
+        start_request_of_account_key, timer_key,
     },
 };
 use tidemill_types::{ExecutionId, Timestamp, level::Feature};
@@ -53,6 +53,7 @@ impl Partition {
             self.add_request_timer(timer, owner_of(row), &key);
             let request = RequestRow {
                 flow: Some(flow),
+                has_succeeded: row.parent.is_some() && row.state == ExecutionState::Succeeded,
                 ..request
             };
             self.writes.put(key, request.to_bytes());

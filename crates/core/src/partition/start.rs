@@ -312,7 +312,7 @@ impl Partition {
             number: 1,
             webhook: begin.webhook,
             account: starter.to_owned(),
-            flow: None,
+            ..RequestRow::default()
         };
         let request_key = match begin.request_key {
             Some(key) => key,

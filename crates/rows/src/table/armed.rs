@@ -90,6 +90,8 @@ stored! {
         account: String = 5,
         /// The flow of a request whose execution was removed. `None` as long as the execution exists.
         flow: Option<FlowId> = 6,
+        /// Whether the removed execution was called by another flow and had succeeded.
+        has_succeeded: bool = 7,
     }
 }
 

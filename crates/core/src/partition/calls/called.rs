@@ -25,6 +25,7 @@ use crate::{
 };
 
 pub(super) const OUTPUT_TOO_LARGE: &str = "SUBFLOW_OUTPUT_TOO_LARGE";
+const LOST: &str = "SUBFLOW_LOST";
 
 impl Partition {
     /// Handles `Start`.
@@ -59,15 +60,27 @@ impl Partition {
             self.answer_started(start, id);
             return Ok(());
         }
+        // The result of this round may still be on its way.
+        if !exists && !is_new_round && self.writes.get(rows, &return_key(id))?.is_some() {
+            return Ok(());
+        }
         match state {
+            None if request.has_succeeded => {
+                let reason = format!(
+                    "{id} has succeeded, but its result is not kept any more; it does not run again: skip this step"
+                );
+                self.send(CallMessage {
+                    execution: Some(id),
+                    error: start.parent.wants_output.then(|| error(LOST, reason, true)),
+                    ..start.answer(CallKind::Ended)
+                });
+                return Ok(());
+            }
             None | Some(ExecutionState::Cancelled | ExecutionState::TimedOut) if is_new_round => {
                 return self.start_anew(flow, start, Some((key, request)), rows);
             }
             None => {
-                // The result may still be on its way.
-                if self.writes.get(rows, &return_key(id))?.is_none() {
-                    self.refuse_call(start, lost());
-                }
+                self.refuse_call(start, lost());
                 return Ok(());
             }
             Some(ExecutionState::Failed) if is_new_round => {
@@ -436,7 +449,7 @@ fn is_mark(request: &RequestRow) -> bool {
 
 fn lost() -> ErrorRow {
     let reason = "the called execution is not kept any more, so its result is unknown; a redrive starts a new one";
-    error("SUBFLOW_LOST", reason, true)
+    error(LOST, reason, true)
 }
 
 /// The catalog has checked that the caller sees the flow.

@@ -228,3 +228,32 @@ fn cancelled_items_that_wait_for_their_turns_run_nothing() {
     pair.wait();
     assert_eq!(pair.running(), [json!(0), json!("of another caller")]);
 }
+
+#[test]
+fn item_that_has_succeeded_does_not_run_again_after_its_retention() {
+    let with_output = format!("{EACH}, {OUTPUT}");
+    for (fields, expected) in [
+        (EACH, ExecutionState::Succeeded),
+        (&with_output, ExecutionState::Failed),
+    ] {
+        let mut pair = Pair::new(&calling(fields, ""), &format!("{CHILD}\nretention: 1s"));
+        let id = pair.start(items(1));
+        pair.fail();
+        pair.called
+            .send(PartitionCommand::Redrive(RedriveExecution {
+                scope: Scope::open(),
+                execution: pair.children()[0],
+                steps: Vec::new(),
+                request_id: "by hand".into(),
+            }));
+        pair.finish(&[json!(0)]);
+        pair.wait();
+        pair.redrive(id);
+        pair.wait();
+        assert_eq!(
+            (pair.caller.state(id), pair.children().len()),
+            (expected, 1)
+        );
+        pair.assert_nothing_is_open();
+    }
+}

@@ -174,7 +174,18 @@ fn simulate(seed: u64) {
         }
     }
     for (first, parent) in (0..).step_by(100).zip(&world.parents) {
-        if world.pair.caller.state(*parent) != ExecutionState::Cancelled {
+        let state = world.pair.caller.state(*parent);
+        // If a result came too late for its step and is not kept any more, only a person can go on.
+        let may_be_lost = has_timeout && !is_kept && state == ExecutionState::Failed;
+        if may_be_lost {
+            assert!(
+                world
+                    .pair
+                    .error(*parent)
+                    .message
+                    .contains("has succeeded, but")
+            );
+        } else if state != ExecutionState::Cancelled {
             let doubles: Vec<u64> = (first..first + ITEMS).map(|item| 2 * item).collect();
             assert_eq!(
                 world.pair.caller.outputs(*parent, 0),
@@ -183,13 +194,10 @@ fn simulate(seed: u64) {
             );
         }
     }
-    // If a result came too late for its step and is not kept any more, the redrive must run the item again.
-    if is_kept || !has_timeout {
-        assert!(
-            world.successes.values().all(|count| *count == 1),
-            "an item has run twice"
-        );
-    }
+    assert!(
+        world.successes.values().all(|count| *count == 1),
+        "an item has run twice"
+    );
     world.pair.assert_nothing_is_open();
 }
 
