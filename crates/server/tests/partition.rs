@@ -81,9 +81,15 @@ fn start_of(flow: FlowId, n: u64) -> PartitionCommand {
 }
 
 async fn started(running: &Running, flow: FlowId, n: u64) -> (ExecutionId, bool) {
-    match running.node.partitions[0].ask(start_of(flow, n)).await {
-        Ok(PartitionReply::Started { execution, created }) => (execution, created),
-        other => panic!("not started: {other:?}"),
+    loop {
+        match running.node.partitions[0].ask(start_of(flow, n)).await {
+            Ok(PartitionReply::Started { execution, created }) => return (execution, created),
+            // The machine has stalled during a burst.
+            Err(tidemill_leader::actor::AskError::Overloaded { .. }) => {
+                tokio::task::yield_now().await
+            }
+            other => panic!("not started: {other:?}"),
+        }
     }
 }
 

@@ -161,7 +161,10 @@ where
         match send(request.clone()).await {
             Ok(answer) => return answer.into_inner(),
             Err(status) => assert!(
-                matches!(status.code(), Code::Unavailable | Code::Unknown),
+                matches!(
+                    status.code(),
+                    Code::Unavailable | Code::Unknown | Code::ResourceExhausted
+                ),
                 "{status:?}"
             ),
         }

@@ -442,7 +442,7 @@ pub const MAILBOX_COMMANDS_MAX: usize = 4_096;
 pub const MAILBOX_WAIT_MS_MAX: u64 = 100;
 /// With fewer waiting starts than this, none is rejected because of the wait. Its cause is then a stall of the machine,
 /// and one batch decides them all.
-pub const MAILBOX_OVERLOAD_COMMANDS_MIN: usize = 32;
+pub const MAILBOX_OVERLOAD_COMMANDS_MIN: usize = 64;
 /// Maximum total size of the large commands in one queue.
 pub const MAILBOX_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Maximum number of commands that a leader decides before it checks its log and its clock again.

@@ -314,7 +314,7 @@ mod tests {
     fn old_queue_rejects_only_the_owners_that_filled_it() {
         let (admission, now) = (Admission::new(), Instant::now());
         let limit = Duration::from_millis(MAILBOX_WAIT_MS_MAX);
-        let flood: Vec<_> = (0..40).map(|_| admission.admit(flow(1), now)).collect();
+        let flood: Vec<_> = (0..70).map(|_| admission.admit(flow(1), now)).collect();
         assert!(flood.iter().all(Result::is_ok));
         note(&admission, now, 1);
         assert!(
@@ -331,7 +331,7 @@ mod tests {
         note(&admission, now, 2);
         let (other, reason) = admit_all(&admission, flow(2), late);
         assert_eq!(reason, RejectReason::Wait);
-        assert!((20..=41).contains(&other.len()), "{}", other.len());
+        assert!((35..=71).contains(&other.len()), "{}", other.len());
         // When the oldest command has been decided, the first flow gets permits again.
         note(&admission, late, 2);
         assert!(admission.admit(flow(1), late).is_ok());
@@ -416,7 +416,7 @@ mod tests {
     fn slow_commits_allow_longer_waits() {
         let (admission, now) = (Admission::new(), Instant::now());
         (0..100).for_each(|_| admission.committed(Duration::from_secs(1)));
-        let _held: Vec<_> = (0..40).map(|_| admission.admit(flow(1), now)).collect();
+        let _held: Vec<_> = (0..70).map(|_| admission.admit(flow(1), now)).collect();
         note(&admission, now, 1);
         assert!(
             admission

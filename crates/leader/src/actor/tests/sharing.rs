@@ -123,7 +123,7 @@ async fn progress_goes_first_but_does_not_block_new_work() {
 #[tokio::test(start_paused = true)]
 async fn flow_gets_no_more_permits_when_its_commands_wait_too_long() {
     let fixture = busy().await;
-    let mut asks = wait_for(&fixture, "a", 40).await;
+    let mut asks = wait_for(&fixture, "a", 70).await;
     let limit = Duration::from_millis(MAILBOX_WAIT_MS_MAX);
     tokio::time::advance(limit / 2).await;
     asks.extend(wait_for(&fixture, "a", 1).await);
