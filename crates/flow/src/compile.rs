@@ -52,6 +52,7 @@ pub fn compile(doc: &FlowDocument) -> Result<Plan, Vec<Problem>> {
     Ok(Plan {
         name: doc.name.as_deref().unwrap_or_default().into(),
         labels: doc.labels.clone(),
+        label: doc.label.as_deref().map(crate::Label::new),
         roots: roots(&nodes, &edges),
         nodes,
         edges,

@@ -15,6 +15,10 @@ pub struct NewPart {
 
 /// Returns the part of a document that needs the highest level, if any needs one.
 pub fn newest_part(doc: &FlowDocument) -> Option<NewPart> {
+    if doc.label.is_some() {
+        let (pointer, feature) = ("/label".to_owned(), Feature::Labels);
+        return Some(NewPart { pointer, feature });
+    }
     for (at, node) in doc.graph.nodes.iter().enumerate() {
         if python::runs_code(node) && python::language(&node.fields) != Language::Python {
             let (pointer, feature) = (format!("/graph/nodes/{at}/fields/file"), Feature::Languages);

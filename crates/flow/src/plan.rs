@@ -47,6 +47,8 @@ pub struct Plan {
     pub name: Arc<str>,
     /// The labels of the document, by which alerts choose flows.
     pub labels: BTreeMap<String, String>,
+    /// The rule for the label of each execution.
+    pub label: Option<crate::Label>,
     /// The flow nodes, in the document's order.
     pub nodes: Vec<PlanNode>,
     /// The edges, in the document's order.

@@ -27,6 +27,7 @@ const DOCUMENT_KEYS: &[&str] = &[
     "description",
     "type",
     "labels",
+    "label",
     "trigger",
     "cron",
     "input",
@@ -117,6 +118,7 @@ fn read_document(reader: &mut Reader, object: &Object<'_>, is_whole: &mut bool) 
         description: reader.string(object, "description"),
         flow_type: reader.string(object, "type"),
         labels: read_labels(reader, object),
+        label: reader.string(object, "label"),
         trigger: read_trigger(reader, object),
         // OIH ignores an empty `cron`.
         cron: reader

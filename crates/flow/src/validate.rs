@@ -68,6 +68,7 @@ impl Checker {
         self.check_description("/description", doc.description.as_deref());
         self.check_optional("/type", doc.flow_type.as_deref(), FLOW_REFERENCE_CHARS_MAX);
         self.check_labels(doc);
+        self.problems.extend(crate::label::check(doc));
         self.check_trigger(doc);
         self.check_input(doc);
         self.check_duration("/timeout", doc.timeout);

@@ -208,6 +208,9 @@ pub fn execution(execution: &Execution) -> Value {
         "steps_dead": execution.steps_dead,
         "revision": execution.revision,
     });
+    if !execution.label.is_empty() {
+        value["label"] = json!(execution.label);
+    }
     if !execution.parent_execution_id.is_empty() {
         value["parent"] =
             json!({ "execution_id": execution.parent_execution_id, "step": execution.parent_step });

@@ -39,6 +39,9 @@ pub struct FlowDocument {
     /// The author's labels for finding flows.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
+    /// The label of each execution: a text with expressions, which see the first message.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub label: Option<String>,
     /// What starts executions. If empty, webhook requests and manual starts do.
     #[serde(skip_serializing_if = "Trigger::is_empty")]
     pub trigger: Trigger,

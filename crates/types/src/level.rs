@@ -54,6 +54,8 @@ pub enum Feature {
     /// Steps have checkpoints, and pushed code can be JavaScript. An older leader would drop the checkpoints, and an older
     /// worker would take the code for Python.
     Languages = 18,
+    /// Flows give their executions labels. An older node would reject such a flow, and an older leader would drop the labels.
+    Labels = 19,
 }
 
 impl Feature {
@@ -77,7 +79,7 @@ impl Levels {
     /// The levels that this release knows. Level 0 is a cluster without any [`Feature`].
     pub const KNOWN: Self = Self {
         min: 0,
-        max: Feature::Languages.level(),
+        max: Feature::Labels.level(),
     };
 
     /// Returns why a node with these levels cannot work in a cluster of this level, and what to do. Returns `None` if

@@ -29,6 +29,8 @@ pub const FLOW_LABELS_MAX: usize = 64;
 pub const FLOW_LABEL_KEY_CHARS_MAX: usize = 64;
 /// Maximum length of a label's value.
 pub const FLOW_LABEL_VALUE_CHARS_MAX: usize = 256;
+/// Maximum length of the label of an execution. A longer one is cut.
+pub const EXECUTION_LABEL_CHARS_MAX: usize = 100;
 /// Maximum number of fields in a form.
 pub const FORM_FIELDS_MAX: usize = 64;
 /// Maximum length of the name of a form's field.

@@ -19,7 +19,7 @@ use tidemill_rows::{
 };
 use tidemill_types::{ExecutionId, FlowId, TenantId, Timestamp, level::Feature, scope::account};
 
-use super::{Partition, activity::Counted, execution::Execution};
+use super::{Partition, activity::Counted, budget::fuel_of_bytes, execution::Execution};
 use crate::{
     DecideError, Owner, Rejection,
     command::{NotifyEnd, PartitionReply, StartExecution},
@@ -238,6 +238,17 @@ impl Partition {
         Ok(flow.map_or_else(Arc::default, |flow| flow.row.started_by))
     }
 
+    /// Returns the label of a new execution; empty if its flow has none.
+    fn label_of(&mut self, begin: &Begin<'_>) -> String {
+        let Some(label) = &begin.plan.label else {
+            return String::new();
+        };
+        let mut fuel = fuel_of_bytes(begin.message.data.len());
+        let label = label.of(&begin.message, self.writes.now(), &mut fuel);
+        self.spend(fuel);
+        label
+    }
+
     /// Begins an execution: writes its rows and creates its first steps.
     /// Returns `None` if the execution id is already in use.
     pub(super) fn begin(
@@ -262,6 +273,7 @@ impl Partition {
         let starter = account(begin.actor).filter(|_| knows_starter);
         let starter = starter.map_or("", |_| begin.actor);
         let account = self.account_of(&begin, rows)?;
+        let label = self.label_of(&begin);
         let row = ExecutionRow {
             flow,
             version,
@@ -277,7 +289,8 @@ impl Partition {
             account,
             starter: starter.into(),
             environment: begin.environment,
-            bytes: EXECUTION_BYTES,
+            bytes: EXECUTION_BYTES + label.len() as u64,
+            label,
             ..ExecutionRow::default()
         };
         let counted = Counted::new(id, &row);

@@ -19,7 +19,11 @@ use tidemill_proto::{
 use tidemill_rows::table::{ExecutionRow, ExecutionState};
 use tidemill_types::{
     ExecutionId, FlowId, PartitionId, Scope, Timestamp,
-    limits::{ERROR_CODE_BYTES_MAX, FLOW_NODE_ID_CHARS_MAX, REQUEST_ID_CHARS_MAX},
+    level::Feature,
+    limits::{
+        ERROR_CODE_BYTES_MAX, EXECUTION_LABEL_CHARS_MAX, FLOW_NODE_ID_CHARS_MAX,
+        REQUEST_ID_CHARS_MAX,
+    },
 };
 use tonic::Status;
 
@@ -49,6 +53,10 @@ impl Handle for ListExecutionsRequest {
         };
         check_filter(caller, flow.is_some(), &mut self.environment)?;
         let filter = Filter::check(&self, PartitionId::CATALOG)?;
+        if !self.label_contains.is_empty() && !caller.gateway.node.replica.has(Feature::Labels) {
+            // No execution has a label yet, and an older leader would ignore the filter.
+            return Ok(ListExecutionsResponse::default());
+        }
         if let Some(flow) = flow {
             let partition = u32::from(flow.id.partition().0);
             self.partition = Some(partition);
@@ -142,6 +150,8 @@ struct Filter {
     error_code: String,
     failed_node: String,
     request_id: String,
+    /// A part of the label, in lower case.
+    label: String,
     page: Page,
     span: Span,
 }
@@ -164,6 +174,11 @@ impl Filter {
             ("error_code", &request.error_code, ERROR_CODE_BYTES_MAX),
             ("failed_node", &request.failed_node, FLOW_NODE_ID_CHARS_MAX),
             ("request_id", &request.request_id, REQUEST_ID_CHARS_MAX),
+            (
+                "label_contains",
+                &request.label_contains,
+                EXECUTION_LABEL_CHARS_MAX,
+            ),
         ] {
             Checks::text(field, text, chars_max)?;
         }
@@ -183,6 +198,7 @@ impl Filter {
             error_code: request.error_code.clone(),
             failed_node: request.failed_node.clone(),
             request_id: request.request_id.clone(),
+            label: request.label_contains.to_lowercase(),
             page,
             span,
         })
@@ -201,6 +217,13 @@ impl Filter {
         is_same(&self.failed_node, failed_node) && is_same(&self.error_code, error_code)
     }
 
+    /// Labels are data. Callers who may not see them must not learn them by searching either.
+    fn has_label(&self, scope: &Scope, row: &ExecutionRow) -> bool {
+        self.label.is_empty()
+            || (row.label.to_lowercase().contains(&self.label)
+                && scope.has_in(read::DATA, &row.environment))
+    }
+
     /// Returns whether only executions match that did not succeed. A small table has these.
     fn is_unsuccessful(&self) -> bool {
         let has_cause = !(self.failed_node.is_empty() && self.error_code.is_empty());
@@ -213,18 +236,22 @@ impl Filter {
 fn list(rows: &Scoped<impl Rows + Sync>, filter: &Filter) -> CheckResult<ListExecutionsResponse> {
     let limit = filter.page.size;
     let execution = |listed| execution(rows.scope(), listed);
+    let is_wanted = |row: &ExecutionRow| {
+        filter.has_cause(&row.failed_node, &row.error_code) && filter.has_label(rows.scope(), row)
+    };
     if !filter.request_id.is_empty() {
         let found = rows.started_by(filter.span.partition, &filter.request_id)?;
         let found = found.into_iter().filter(|Listed { id, row, .. }| {
             (filter.span.from..filter.span.before).contains(id)
                 && filter.has_flow(row.flow)
                 && filter.has_state(row.state)
-                && filter.has_cause(&row.failed_node, &row.error_code)
+                && is_wanted(row)
         });
         return Ok(answer(found.take(limit).map(execution).collect(), None));
     }
-    if !filter.is_unsuccessful() {
-        let part = rows.newest(filter.span, filter.flow, &filter.states, limit)?;
+    // The table of unsuccessful executions has no labels.
+    if !filter.is_unsuccessful() || !filter.label.is_empty() {
+        let part = rows.newest(filter.span, filter.flow, &filter.states, limit, &is_wanted)?;
         let found = part.found.into_iter().map(execution).collect();
         return Ok(answer(found, part.rest));
     }

@@ -224,13 +224,15 @@ impl<R: Rows + Sync> Scoped<R> {
         Ok(Listed { id, row, flow_name })
     }
 
-    /// Lists executions of one flow or of all flows. With `states`, only those in one of these states.
+    /// Lists executions of one flow or of all flows. With `states`, only those in one of these states. `is_wanted` sees
+    /// only these.
     pub fn newest(
         &self,
         span: Span,
         flow: Option<FlowId>,
         states: &[ExecutionState],
         limit: usize,
+        is_wanted: &dyn Fn(&ExecutionRow) -> bool,
     ) -> CheckResult<Part<ExecutionRow>> {
         let mut list = List {
             part: Part {
@@ -239,6 +241,7 @@ impl<R: Rows + Sync> Scoped<R> {
             },
             examined: Examined::default(),
             states,
+            is_wanted,
             limit,
         };
         let mut seen = SeenFlows::new(self);
@@ -261,8 +264,8 @@ impl<R: Rows + Sync> Scoped<R> {
             let mut flows = Vec::new();
             for Slot { flow, row, .. } in slots {
                 let has_state = |state: &ExecutionState| row.number_of(*state) > 0;
-                let is_wanted = states.is_empty() || row.trials > 0 || states.iter().any(has_state);
-                if is_wanted && let Some(name) = seen.name(flow)? {
+                let has_any = states.is_empty() || row.trials > 0 || states.iter().any(has_state);
+                if has_any && let Some(name) = seen.name(flow)? {
                     flows.push((flow, name));
                 }
             }
@@ -404,6 +407,7 @@ struct List<'a> {
     part: Part<ExecutionRow>,
     examined: Examined,
     states: &'a [ExecutionState],
+    is_wanted: &'a dyn Fn(&ExecutionRow) -> bool,
     limit: usize,
 }
 
@@ -435,10 +439,13 @@ impl List<'_> {
             if !self.states.is_empty() && !self.states.iter().any(has_state) {
                 continue;
             }
+            let row = existing(rows, id)?;
+            if !(self.is_wanted)(&row) {
+                continue;
+            }
             if self.part.is_full(self.limit) {
                 return Ok(true);
             }
-            let row = existing(rows, id)?;
             let flow_name = Arc::clone(&flows[at].name);
             self.part.found.push(Listed { id, row, flow_name });
         }

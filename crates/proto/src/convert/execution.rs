@@ -144,6 +144,7 @@ fn attempts(row: &StepRow) -> Vec<v1::Attempt> {
 #[must_use]
 pub fn execution(id: ExecutionId, row: ExecutionRow, sees_data: bool) -> v1::Execution {
     let has_trace = !row.traceparent.is_empty();
+    let data = |text| if sees_data { text } else { String::new() };
     let call = row.parent.as_ref().map(|parent| parent.call);
     let call = call.filter(|call| call.item != tidemill_rows::table::CallId::NOTICE);
     v1::Execution {
@@ -157,11 +158,8 @@ pub fn execution(id: ExecutionId, row: ExecutionRow, sees_data: bool) -> v1::Exe
         state: execution_state(row.state).into(),
         started_at: Some(timestamp(row.started_at)),
         ended_at: row.ended_at.map(timestamp),
-        request_id: if sees_data {
-            row.request_id
-        } else {
-            String::new()
-        },
+        request_id: data(row.request_id),
+        label: data(row.label),
         reason: row.reason,
         steps: row.steps,
         steps_live: row.live,

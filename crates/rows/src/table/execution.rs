@@ -166,6 +166,8 @@ stored! {
         starter: Arc<str> = 29,
         /// The environment in which the execution runs; empty for `default`.
         environment: Arc<str> = 30,
+        /// The result of the flow's `label` for the first message. It is data, like the message.
+        label: String = 31,
         /// The call that has started the execution, if a `subflow` step has.
         parent: Option<Box<super::ParentRow>> = 40,
         /// Number of steps that wait for an answer, after their attempt.

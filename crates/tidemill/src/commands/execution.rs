@@ -134,6 +134,7 @@ fn describe(run: &Run, color: bool) -> String {
     details(
         &[
             ("id", run.id.as_str().into()),
+            ("label", run.label.as_str().into()),
             ("flow", flow.into()),
             ("version", version(run).into()),
             ("trigger", execution_trigger(run.trigger()).into()),

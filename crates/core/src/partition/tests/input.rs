@@ -54,3 +54,11 @@ graph: {nodes: [{id: a, componentId: w, function: f}]}",
     assert_eq!(data["full"], true);
     assert!(data["scheduledTimestamp"].is_string());
 }
+
+#[test]
+fn execution_keeps_the_label_of_its_first_message_and_runs_without_one() {
+    let mut bench = Bench::new();
+    let flow = bench.arm(&format!("label: '{{% id + 1 %}}'\n{}", chain(1)));
+    let runs = [json!({"id": 6}), json!({"id": "x"})].map(|data| bench.start(flow, data));
+    assert_eq!(runs.map(|id| bench.execution(id).label), ["7", ""]);
+}

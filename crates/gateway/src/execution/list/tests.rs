@@ -12,7 +12,7 @@ use tidemill_rows::{
         unsuccessful_key,
     },
 };
-use tidemill_types::{Scope, TenantId, limits::LISTED_ROWS_MAX};
+use tidemill_types::{Scope, TenantId, limits::LISTED_ROWS_MAX, scope::Permissions};
 
 use super::*;
 
@@ -69,6 +69,7 @@ impl Executions {
             state,
             started_at: Timestamp::from_millis(at_ms),
             request_id: format!("r{at_ms}"),
+            label: format!("Order {at_ms}."),
             error_code: error_code.to_owned(),
             failed_node: if error_code.is_empty() { "" } else { "push" }.to_owned(),
             ..ExecutionRow::default()
@@ -310,4 +311,35 @@ fn unknown_state_is_rejected() {
     let error = Filter::check(&wrong, PartitionId(1)).err();
     let error = error.expect("99 is not a state").to_string();
     assert!(error.starts_with("states: 99"), "{error}");
+}
+
+#[test]
+fn label_finds_executions_over_many_pages_but_only_for_callers_who_see_data() {
+    let mut rows = Executions::new(1);
+    let flow = rows.flow(TENANT, 1, None);
+    for at in 1..LISTED_ROWS_MAX as i64 + 200 {
+        match at % 2 {
+            0 => rows.add(TENANT, flow, at, ExecutionState::Succeeded, ""),
+            _ => rows.add(TENANT, flow, at, ExecutionState::Failed, "E"),
+        };
+    }
+    let with = |label: &str, error_code: &str| ListExecutionsRequest {
+        label_contains: label.to_owned(),
+        error_code: error_code.to_owned(),
+        ..request()
+    };
+    let seen = [rows.seen_by(TENANT, "")];
+    assert_eq!(all(&seen, &with("oRDER 12.", "")), (vec![12], 2));
+    assert_eq!(all(&seen, &with("order 12.", "E")).0, [0; 0]);
+    assert_eq!(all(&seen, &with("order 13.", "E")).0, [13]);
+    assert_eq!(all(&seen, &with("777.", "")).0.len(), 10);
+    let viewer = Scope {
+        permissions: Permissions::named("executions.read").expect("a permission"),
+        ..Scope::open()
+    };
+    let hidden = [Scoped::new(rows.rows.clone(), &viewer)];
+    assert_eq!(all(&hidden, &with("order", "")).0, [0; 0]);
+    let filter = Filter::check(&request(), PartitionId(1)).expect("a valid filter");
+    let listed = list(&hidden[0], &filter).expect("no damage").executions;
+    assert_eq!((listed.len(), listed[0].label.as_str()), (7, ""));
 }

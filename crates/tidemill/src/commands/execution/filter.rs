@@ -1,4 +1,4 @@
-//! Options that choose executions by their time and their failure, for `execution list`.
+//! Options that choose executions by their time, their label and their failure, for `execution list`.
 
 use std::time::Duration;
 
@@ -21,6 +21,9 @@ pub struct Filter {
     /// Only executions that failed at this node of their flow.
     #[arg(long, value_name = "NODE")]
     node: Option<String>,
+    /// Only executions whose label contains this text, such as the number of an order.
+    #[arg(long, value_name = "TEXT")]
+    label: Option<String>,
 }
 
 impl Filter {
@@ -31,6 +34,7 @@ impl Filter {
             from: self.since.map(timestamp),
             error_code: self.error.clone().unwrap_or_default(),
             failed_node: self.node.clone().unwrap_or_default(),
+            label_contains: self.label.clone().unwrap_or_default(),
             ..ListExecutionsRequest::default()
         }
     }

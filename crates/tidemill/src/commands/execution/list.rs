@@ -21,6 +21,7 @@ Examples:
   tidemill execution list --failed --since 1h
   tidemill execution list orders --state failed --state timed-out
   tidemill execution list --failed --error HTTP_STATUS --node push
+  tidemill execution list orders --label 48213
   tidemill execution list orders --limit 0 --output json | jq length")]
 pub struct List {
     /// Id or name of the flow; default: all flows.
@@ -105,12 +106,16 @@ impl List {
 }
 
 fn table(executions: &[Execution]) -> Table {
-    let header = [
+    let has_labels = executions.iter().any(|run| !run.label.is_empty());
+    let mut header = vec![
         "ID", "FLOW", "VERSION", "STATE", "STARTED", "TOOK", "STEPS", "REASON",
     ];
+    if has_labels {
+        header.insert(2, "LABEL");
+    }
     let mut table = Table::new(&header, "No executions.");
     for run in executions {
-        table.row(vec![
+        let mut row = vec![
             run.id.as_str().into(),
             run.flow_name.as_str().into(),
             version(run).into(),
@@ -123,7 +128,11 @@ fn table(executions: &[Execution]) -> Table {
                 1 => "waits for an answer".into(),
                 count => format!("waits for {count} answers").into(),
             },
-        ]);
+        ];
+        if has_labels {
+            row.insert(2, run.label.as_str().into());
+        }
+        table.row(row);
     }
     table
 }
