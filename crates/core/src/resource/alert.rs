@@ -69,11 +69,11 @@ impl Resource for Alert {
 
     fn changing(change: &Change<'_, Self>) -> Result<(), DecideError> {
         let environment = change.resources.environment_of(change.name)?;
-        // Otherwise, an alert would start any flow for somebody who may only write flows.
-        if change.after.is_some() && !change.scope.has_in(START, environment) {
+        // `flows.write` counts in all environments. With it alone, somebody could start any flow, or silence production.
+        if !change.scope.has_in(START, environment) {
             return Err(Rejection::PermissionMissing {
                 actor: change.scope.actor.to_string(),
-                what: "let an alert start a flow",
+                what: "change or delete an alert",
                 permission: START,
             }
             .into());

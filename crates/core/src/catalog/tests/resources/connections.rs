@@ -448,6 +448,15 @@ fn alert_needs_the_permission_to_start_flows_and_keeps_its_environment() {
     let refused = bench.send(caller(&["flows.write"]), request("ops", alert()));
     assert!(matches!(refused, Err(Rejection::PermissionMissing { .. })));
     bench.store("ops@later", alert()).expect("created");
+    let request = DeleteResourceRequest {
+        kind: "alert".into(),
+        name: "ops@later".into(),
+        request_id: bench.request(),
+        expected_revision: 0,
+    };
+    let scope = caller(&["flows.write"]);
+    let refused = bench.ask(CatalogCommand::DeleteResource { scope, request });
+    assert!(matches!(refused, Err(Rejection::PermissionMissing { .. })));
     assert_eq!(
         pointers(bench.store("later", Environment::default())),
         ["/name"]
