@@ -155,7 +155,8 @@ fn merge(answers: Vec<Result<ListComponentsResponse, Status>>) -> ListComponents
     }
     // Every node serves the built-in functions, so they are there even if no step waits for them.
     let mut listed = Vec::new();
-    let built_in = Builtin::ALL.iter();
+    let can_run = |one: &&Builtin| tidemill_steps::HAS_CONNECTORS || !one.is_connector();
+    let built_in = Builtin::ALL.iter().filter(can_run);
     for (builtin, function) in
         built_in.flat_map(|one| one.functions().map(move |function| (one, function)))
     {

@@ -13,3 +13,4 @@ pub mod supervisor;
 pub mod work;
 
 pub use node::{Node, PartitionEffects, PeerService};
+pub use tidemill_http_step::HAS_CONNECTORS;
