@@ -93,18 +93,19 @@ flow_partition=$("$bin" flow get demo-orders --output json | field partition)
 leader_of() {
   "$bin" cluster status --output json --timeout 2s | tr '{' '\n' | grep "\"id\": *$1[,}]" | grep '"leader"' | field leader
 }
-leader=$(leader_of "$flow_partition")
 http_port=$((TIDEMILL_CLUSTER_PORT + 30))
 http_ports=("$http_port" "$((http_port + 1000))" "$((http_port + 2000))")
 "$clone/cluster/demo/hooks.sh" demo-hook "$work/hooks.stop" "${http_ports[@]}" > "$work/hooks" 2> "$work/hooks.errors" &
 hooks_pid=$!
 say "meanwhile, webhook requests go to all three nodes, and a schedule fires every second"
-say "partition $flow_partition is led by node $leader"
 "$bin" execution start demo-orders --count "$executions" --rate "$rate" --parallel 1000 --wait --timeout 5m --output json \
   --data '{"n": 7}' > "$work/executions.json" 2> "$work/executions.progress" &
 starter=$!
 half_way() { [ "$(grep -c . "$work/executions.progress")" -gt 0 ] && [ "$(tail -n 1 "$work/executions.progress" | field ended)" -ge $((executions / 2)) ]; }
 await "half of the executions" half_way
+# A new cluster spreads its leaders in its first seconds.
+leader=$(leader_of "$flow_partition")
+say "partition $flow_partition is led by node $leader"
 killed_at=$(date +%s%N)
 "$cluster" kill "$leader" 9
 new_leader() { local now; now=$(leader_of "$flow_partition"); [ -n "$now" ] && [ "$now" != 0 ] && [ "$now" != "$leader" ]; }

@@ -13,7 +13,7 @@ clusterName: ""
 # volume, use ids that were never used before: docs/operations.md, "On Kubernetes".
 nodeIds: [1, 2, 3]
 
-# Number of partitions besides the catalog. You cannot change it later.
+# Number of partitions besides the catalog. You cannot change it later. With 3, each of three nodes leads one.
 partitions: 2
 
 # The Secret with the certificates, the key of the cluster and the token of the first administrator. Default: the name

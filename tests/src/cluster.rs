@@ -161,6 +161,8 @@ impl Cluster {
             name: "test".to_owned(),
             launcher: Launcher::default(),
         }
+        // Most tests look for a leader and then do something to it.
+        .variable("TIDEMILL_CLUSTER_BALANCE_LEADERS", "false")
     }
 
     /// Starts a cluster with default settings, and waits until all nodes are ready.

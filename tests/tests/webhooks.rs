@@ -405,3 +405,47 @@ async fn repeated_request_does_not_run_again_after_its_execution_was_deleted() -
     ensure!(executions(&client).await?.is_empty());
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leaders_spread_at_first_and_after_a_restart_and_disturb_no_caller() -> Result<()> {
+    let builder = Cluster::builder(3).partitions(3);
+    let builder = builder.variable("TIDEMILL_CLUSTER_BALANCE_LEADERS", "true");
+    let mut cluster = builder.start().await?;
+    let client = cluster.client().await?;
+    for name in ["a", "b", "c", "d", "e", "f"] {
+        activate(&client, name, "").await?;
+    }
+    spread(&cluster).await?;
+    cluster.node_mut(3).terminate().await?;
+    cluster.restart(3).await?;
+    let stop = Arc::new(AtomicBool::new(false));
+    let callers = ["a", "b", "c", "d", "e", "f"].map(|name| {
+        let (node, stop) = (cluster.node(1).http.clone(), Arc::clone(&stop));
+        tokio::spawn(async move {
+            while !stop.load(Relaxed) {
+                let answer = send(&node, &format!("POST /hook/{name}"), &[JSON], b"{}").await?;
+                ensure!(answer.status == 200, "{answer:?}");
+                sleep(Duration::from_millis(20)).await;
+            }
+            Ok(())
+        })
+    });
+    spread(&cluster).await?;
+    stop.store(true, Relaxed);
+    for caller in callers {
+        caller.await??;
+    }
+    cluster.verified_journal().await?;
+    Ok(())
+}
+
+/// Waits until each of three nodes leads one partition. A node may have to wait a minute before it repeats a transfer.
+async fn spread(cluster: &Cluster) -> Result<()> {
+    let is_spread = async || {
+        let status = cluster.status_of(1).await.ok()?;
+        let partitions = status.partitions.iter().filter(|found| found.id != 0);
+        let leaders: BTreeSet<u64> = partitions.map(|found| found.leader).collect();
+        leaders.into_iter().eq(1..=3).then_some(())
+    };
+    tidemill_tests::within(WAIT * 4, "each node leads a partition", is_spread).await
+}

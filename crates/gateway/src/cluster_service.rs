@@ -231,6 +231,7 @@ impl Handle for TransferLeadershipRequest {
                 id..=id
             }
         };
+        replica.keep_leaders();
         for partition in partitions.map(PartitionId) {
             let transferred = replica.transfer_leadership(partition, to).await;
             transferred.map_err(change_error)?;

@@ -173,6 +173,8 @@ struct Shared<D: Decider> {
     log: Arc<dyn PartitionLog>,
     leadership: watch::Receiver<Leadership>,
     mailbox: mpsc::Sender<Envelope<D>>,
+    /// Requests to [step aside](PartitionHandle::step_aside), each with the sender for its answer.
+    aside: mpsc::Sender<oneshot::Sender<()>>,
     room: Arc<Semaphore>,
     admission: Arc<Admission>,
     /// Why the partition has stopped on this node, if it has.
@@ -212,12 +214,14 @@ pub fn spawn<D: Supervised>(
     // A leader decides this many commands in about 0.2 s. It would be useless to let callers wait longer.
     let (mailbox, receiver) = mpsc::channel(MAILBOX_COMMANDS_MAX);
     let (fault_sender, fault) = watch::channel(None);
+    let (aside, asked_aside) = mpsc::channel(1);
     let admission = Admission::new();
     let handle = PartitionHandle {
         shared: Arc::new(Shared {
             leadership: log.leadership(),
             log: Arc::clone(&log),
             mailbox,
+            aside,
             room: Arc::new(Semaphore::new(MAILBOX_BYTES_MAX / ROOM_UNIT_BYTES)),
             fault,
             admission: Arc::clone(&admission),
@@ -226,7 +230,7 @@ pub fn spawn<D: Supervised>(
             metrics: Arc::clone(&options.metrics),
         }),
     };
-    let actor = run::Actor::new(log, options, receiver, fault_sender, admission);
+    let actor = run::Actor::new(log, options, receiver, asked_aside, fault_sender, admission);
     (handle, runtime.spawn(actor.run()))
 }
 
@@ -272,6 +276,15 @@ impl<D: Decider> PartitionHandle<D> {
     #[must_use]
     pub fn system(&self) -> SystemRows<'_, D> {
         SystemRows(self)
+    }
+
+    /// Prepares a transfer of the leadership: the actor answers everything in flight, and then decides nothing for a short
+    /// time. So no caller gets an unknown outcome. If this node still leads after that time, it continues.
+    ///
+    /// Returns false if this node has lost the leadership meanwhile. Waits for as long as it does not lead.
+    pub async fn step_aside(&self) -> bool {
+        let (done, answer) = oneshot::channel();
+        self.shared.aside.send(done).await.is_ok() && answer.await.is_ok()
     }
 
     fn check_leader(&self) -> Result<(), AskError> {

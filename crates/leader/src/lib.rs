@@ -6,6 +6,7 @@
 //! This crate must not make decisions that belong to `core`, and must not use openraft or RocksDB directly.
 
 pub mod actor;
+pub mod balance;
 pub mod checks;
 pub mod node;
 pub mod route;

@@ -19,6 +19,7 @@ use tonic::Status;
 
 use crate::{
     Member, ReplicaConfig, StartError,
+    balance::Wishes,
     callers::Callers,
     clock,
     codec::{log_id_to_wire, node_to_wire},
@@ -61,6 +62,7 @@ pub(crate) struct Directory {
     former: RwLock<Former>,
     /// Since when no node of the old cluster has answered this node, which was restored from a backup.
     silent_since: RwLock<Option<Instant>>,
+    pub wishes: Wishes,
 }
 
 fn write<T>(lock: &RwLock<T>) -> std::sync::RwLockWriteGuard<'_, T> {
@@ -98,6 +100,7 @@ impl Directory {
             waits_for: RwLock::default(),
             others: RwLock::default(),
             callers: Arc::default(),
+            wishes: Wishes::default(),
         }
     }
 
@@ -466,6 +469,8 @@ impl Directory {
         let members = stored.membership();
         let nodes = || members.nodes();
         Ok(peer::StatusResponse {
+            offers_to_lead: self.wishes.offers_to_lead.load(Relaxed),
+            leaders_chosen: self.wishes.are_leaders_chosen(),
             node: self.config.node.0,
             directory: self.id.0,
             partitions: nodes()

@@ -24,7 +24,7 @@ pub(crate) async fn at_drain(directory: &Directory, group: &Group) {
     }
 }
 
-async fn transfer(directory: &Directory, group: &Group, to: u64) -> bool {
+pub(crate) async fn transfer(directory: &Directory, group: &Group, to: u64) -> bool {
     let wait: Duration = directory.config().election_max;
     group.raft().trigger().transfer_leader(to).await.is_ok()
         && led_by_another(group, directory.node(), wait).await

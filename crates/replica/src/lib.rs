@@ -13,6 +13,7 @@
 
 mod acknowledged;
 mod adding;
+mod balance;
 mod bootstrap;
 mod callers;
 mod catching_up;

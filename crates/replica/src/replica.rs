@@ -48,7 +48,7 @@ use crate::{
 /// After [`Self::stop`] or [`Self::drain`], the data directory is free as soon as all handles of partitions and of
 /// their states are dropped.
 pub struct Replica {
-    directory: Arc<Directory>,
+    pub(crate) directory: Arc<Directory>,
     address: SocketAddr,
     tasks: Tasks,
     server: Mutex<Option<AbortHandle>>,

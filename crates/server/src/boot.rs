@@ -43,6 +43,7 @@ use tidemill_leader::{
         self, ActorOptions, DiskSpace, EffectSink, PartitionHandle, PartitionLog, ReplicaLog,
         Supervised,
     },
+    balance,
     route::Origin,
 };
 use tidemill_node::{
@@ -272,6 +273,7 @@ pub async fn start_unless(
     ports.push(compare_clocks(&replica, &clock, &metrics, close.clone()));
     ports.extend(certificates.map(|own| own.keep_current(&metrics, close.clone())));
     let own = own_member(&config, &replica, grpc_address, http_address);
+    let is_new = matches!(replica.stored_partitions().await, Ok(0));
     let join = async {
         become_member(&config, &engine, &replica, &own, access).await?;
         await_old_cluster(&replica, access).await;
@@ -345,6 +347,10 @@ pub async fn start_unless(
         clock: clock.reader(),
         shutdown,
     });
+    if node.config.balances_leaders {
+        let balance = balance::run(Arc::clone(&node), is_new);
+        actors.push(spawn_until(finishing.clone(), balance));
+    }
     let node = Arc::new(tidemill_access::Node {
         below: node,
         access: Arc::clone(access),

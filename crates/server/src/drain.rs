@@ -158,6 +158,7 @@ impl Running {
             .set_service_status("", tonic_health::ServingStatus::NotServing)
             .await;
         self.node.finishing.cancel();
+        self.node.replica.offer_to_lead(false);
         let has_others = self.node.replica.members().len() > 1;
         let for_steps = self.node.config.time_for_steps();
         let notice = match has_others {

@@ -69,6 +69,7 @@ async fn three(dirs: &[tempfile::TempDir]) -> Vec<Running> {
             http: free,
             peer: member.peer.parse().expect("an address"),
             partitions: PARTITIONS,
+            balances_leaders: false,
             cluster: ClusterStart::Bootstrap(members.clone()),
             ..Config::dev(dir.path().join("data"))
         })

@@ -14,7 +14,7 @@ use tidemill_types::{
     level::Feature,
     limits::{COMMANDS_PER_TURN_MAX, MAILBOX_COMMANDS_MAX},
 };
-use tokio::time::Instant;
+use tokio::{sync::oneshot, time::Instant};
 
 use super::{
     AskError, Envelope, SharedRows,
@@ -37,6 +37,7 @@ pub(super) const BUSY: Duration = Duration::from_millis(20);
 pub(super) enum Event {
     Lost,
     Stop,
+    StepAside(oneshot::Sender<()>),
     Commands(usize),
     /// The oldest batch is applied, or the oldest barrier has succeeded.
     Succeeded,
@@ -49,8 +50,8 @@ pub(super) struct EpochRun<'a, D: Supervised> {
     io: EpochIo<'a, D>,
     proposer: Proposer<D, Caller<D>, Proposal>,
     incoming: Vec<Envelope<D>>,
-    /// The epoch ends because it has set the partition's time back.
-    time_is_set_back: bool,
+    /// Why the epoch ends once nothing is in flight, unless it is because the actor stops.
+    ends_with: Option<EpochEnd>,
     begun: Instant,
     gauges: LeaderGauges,
     /// Until then, each batch has a single item, because the log has rejected a batch for its size.
@@ -79,7 +80,7 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
                 actor,
             },
             incoming: Vec::with_capacity(COMMANDS_PER_TURN_MAX),
-            time_is_set_back: false,
+            ends_with: None,
             level_due: now,
         }
     }
@@ -96,15 +97,14 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
                 break failure.into();
             }
             if self.io.stopping && self.proposer.is_idle() {
-                break if self.time_is_set_back {
-                    EpochEnd::TimeSetBack
-                } else {
-                    EpochEnd::Stopping
-                };
+                break self.ends_with.take().unwrap_or(EpochEnd::Stopping);
             }
             match self.next_event().await {
                 Event::Lost => break EpochEnd::LostLeadership,
                 Event::Stop => self.io.stopping = true,
+                // The request is from an earlier epoch, and nobody waits for it any more.
+                Event::StepAside(done) if done.is_closed() => {}
+                Event::StepAside(done) => self.end_when_idle(EpochEnd::SteppedAside(done)),
                 Event::Commands(0) => break EpochEnd::Stopping,
                 Event::Commands(_) => self.take_in(),
                 Event::Timer => {}
@@ -200,8 +200,12 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
         tracing::warn!(partition = %self.io.actor.partition, by_ms, "the partition's time is far ahead, because clocks were wrong: it is set back");
         let envelope = Envelope::without_reply(command);
         self.io.handle(envelope, &mut self.proposer.decider, now)?;
-        (self.io.stopping, self.time_is_set_back) = (true, true);
+        self.end_when_idle(EpochEnd::TimeSetBack);
         Ok(())
+    }
+
+    fn end_when_idle(&mut self, end: EpochEnd) {
+        (self.io.stopping, self.ends_with) = (true, Some(end));
     }
 
     fn take_in(&mut self) {
@@ -240,6 +244,7 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
             () = leadership_lost(&mut actor.leadership) => Event::Lost,
             event = outcome => event,
             () = actor.options.stop.cancelled(), if !*stopping => Event::Stop,
+            Some(done) = actor.asked_aside.recv(), if !*stopping => Event::StepAside(done),
             // Take all waiting commands at once, so that the turns include every owner.
             count = actor.mailbox.recv_many(incoming, MAILBOX_COMMANDS_MAX), if can_decide => {
                 let waiting = actor.mailbox.len() as f64;
@@ -290,7 +295,7 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
         let undecided = match &end {
             EpochEnd::LostLeadership => AskError::NotLeader { leader },
             EpochEnd::Damaged(damage) => AskError::Corrupt(damage.to_string()),
-            EpochEnd::Stopping => stopped(),
+            EpochEnd::Stopping | EpochEnd::SteppedAside(_) => stopped(),
             EpochEnd::NotBegun(_)
             | EpochEnd::Failed(_)
             | EpochEnd::Panicked(_)

@@ -5,6 +5,7 @@ use tidemill_core::{
     proposer::{Failure, TICK},
 };
 use tidemill_replica::ProposeError;
+use tokio::sync::oneshot;
 
 use super::panic_history::Panic;
 
@@ -20,6 +21,8 @@ pub(super) enum EpochEnd {
     Stopping,
     /// The partition's time was set back, so the decider must be built again.
     TimeSetBack,
+    /// Nothing is in flight, so the leadership can be transferred. The sender reports this.
+    SteppedAside(oneshot::Sender<()>),
 }
 
 impl From<Failure> for EpochEnd {
@@ -67,6 +70,7 @@ impl EpochEnd {
             Self::Superseded => "another epoch has begun",
             Self::Stopping => "stopping",
             Self::TimeSetBack => "time set back",
+            Self::SteppedAside(_) => "another node is to lead",
         }
     }
 }

@@ -17,7 +17,7 @@ use tidemill_rows::{
 };
 use tidemill_types::PartitionId;
 use tokio::{
-    sync::{mpsc, watch},
+    sync::{mpsc, oneshot, watch},
     time::Instant,
 };
 
@@ -39,6 +39,7 @@ pub(super) struct Actor<D: Supervised> {
     pub(super) options: ActorOptions<D>,
     pub(super) leadership: watch::Receiver<Leadership>,
     pub(super) mailbox: mpsc::Receiver<Envelope<D>>,
+    pub(super) asked_aside: mpsc::Receiver<oneshot::Sender<()>>,
     pub(super) fault: watch::Sender<Option<String>>,
     pub(super) admission: Arc<Admission>,
     pub(super) panics: PanicHistory,
@@ -52,6 +53,8 @@ pub(super) struct Actor<D: Supervised> {
 
 /// Delay before the next attempt to begin an epoch, if this node still leads.
 const EPOCH_RETRY: Duration = Duration::from_millis(100);
+/// How long a leader that has stepped aside waits for the transfer.
+pub(super) const ASIDE: Duration = Duration::from_secs(2);
 /// How long batches have a single item after one was too large for the log.
 const OVERSIZED_PAUSE: Duration = Duration::from_secs(10);
 
@@ -60,6 +63,7 @@ impl<D: Supervised> Actor<D> {
         log: Arc<dyn PartitionLog>,
         options: ActorOptions<D>,
         mailbox: mpsc::Receiver<Envelope<D>>,
+        asked_aside: mpsc::Receiver<oneshot::Sender<()>>,
         fault: watch::Sender<Option<String>>,
         admission: Arc<Admission>,
     ) -> Self {
@@ -71,6 +75,7 @@ impl<D: Supervised> Actor<D> {
             log,
             options,
             mailbox,
+            asked_aside,
             fault,
             admission,
             panics: PanicHistory::default(),
@@ -133,6 +138,11 @@ impl<D: Supervised> Actor<D> {
                 EpochEnd::LostLeadership => return true,
                 EpochEnd::Stopping => return false,
                 EpochEnd::TimeSetBack => {}
+                EpochEnd::SteppedAside(done) => {
+                    if done.send(()).is_ok() {
+                        self.pause(ASIDE).await;
+                    }
+                }
                 EpochEnd::NotBegun(error) => {
                     tracing::debug!(partition = %self.partition, %error, "cannot begin an epoch yet");
                     if let ProposeError::Stopped { reason } = error {

@@ -450,3 +450,27 @@ async fn actor_stops_after_it_has_answered_everything_in_flight() {
         .await
         .expect("the actor does not panic");
 }
+
+#[tokio::test(start_paused = true)]
+async fn leader_steps_aside_when_nothing_is_in_flight_and_continues_if_nobody_takes_over() {
+    let fixture = Fixture::leader();
+    fixture.log.hold();
+    let ask = fixture.ask("a");
+    fixture.log.proposals(1).await;
+    let handle = fixture.handle.clone();
+    let aside = tokio::spawn(async move { handle.step_aside().await });
+    tokio::time::sleep(run::ASIDE * 2).await;
+    assert!(!aside.is_finished());
+    fixture.log.release_all();
+    assert_eq!(ask.await.expect("no panic"), Ok(1));
+    assert!(aside.await.expect("no panic"));
+    assert_eq!(fixture.handle.ask(Add::one("a")).await, Ok(2));
+
+    assert!(fixture.handle.step_aside().await);
+    let ask = fixture.ask("a");
+    tokio::time::sleep(run::ASIDE / 2).await;
+    let leader = Some(NodeId(7));
+    fixture.log.lead(false, leader);
+    let answer = ask.await.expect("no panic");
+    assert_eq!(answer, Err(AskError::NotLeader { leader }));
+}

@@ -130,6 +130,8 @@ options! {
     creates_cluster: bool = Computed(|_| false);
     /// All machines have new addresses: use those in cluster.bootstrap instead of the stored ones.
     cluster_moved: bool = flag(), "cluster.moved" "false";
+    /// Take part in spreading the leaders of partitions over the nodes.
+    balances_leaders: bool = flag(), "cluster.balance_leaders" "true";
     /// Maximum time between two messages from a leader to its followers.
     heartbeat: Duration = duration(0..=u64::MAX), "raft.heartbeat" "75ms";
     /// Minimum time without a message from the leader before a follower starts an election.

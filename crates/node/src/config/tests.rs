@@ -25,7 +25,7 @@ fn documented_file_is_valid_and_shows_the_defaults() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../cluster/node.toml");
     let config = Config::load(Some(&path), &Overrides::default()).expect("cluster/node.toml");
     assert_eq!(config.cluster_name, "orders");
-    assert_eq!(config.partitions, 2);
+    assert_eq!(config.partitions, 3);
     let ClusterStart::Bootstrap(members) = &config.cluster else {
         panic!("expected a bootstrap list");
     };

@@ -1,0 +1,188 @@
+//! Chooses the transfers that spread the leaders of partitions over the nodes.
+//!
+//! All nodes compute the same next transfer, and only the leader of its partition carries it out. So two nodes do not give
+//! their partitions to the same third one, and the node that acts knows how much of the log its successor has. The catalog
+//! does not count, because it has little work.
+
+use std::{
+    cmp::Reverse,
+    collections::BTreeMap,
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use futures::future::join_all;
+use tidemill_proto::peer::v1::StatusResponse;
+use tidemill_types::{NodeId, PartitionId};
+use tokio::time::Instant;
+
+use crate::{
+    Replica,
+    directory::Directory,
+    handover::{ask, transfer},
+    limits::CAUGHT_UP_LAG_MAX,
+};
+
+/// For this time after an operator's transfer, the leaders stay where they are.
+const CHOICE_LASTS: Duration = Duration::from_secs(15 * 60);
+
+/// The part of this node's status that concerns the balance.
+#[derive(Default)]
+pub(crate) struct Wishes {
+    pub offers_to_lead: AtomicBool,
+    chosen_at: Mutex<Option<Instant>>,
+}
+
+impl Wishes {
+    /// Records that an operator has chosen a leader.
+    fn note_choice(&self) {
+        *self
+            .chosen_at
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+
+    pub fn are_leaders_chosen(&self) -> bool {
+        let chosen_at = *self
+            .chosen_at
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        chosen_at.is_some_and(|at| at.elapsed() < CHOICE_LASTS)
+    }
+}
+
+impl Replica {
+    /// Sets whether other nodes may give this one partitions to lead.
+    pub fn offer_to_lead(&self, offers: bool) {
+        self.directory.wishes.offers_to_lead.store(offers, Relaxed);
+    }
+
+    /// Stops the balancing on all nodes for 15 minutes, because an operator chooses the leaders.
+    pub fn keep_leaders(&self) {
+        self.directory.wishes.note_choice();
+    }
+
+    /// Returns the leaders of all partitions except the catalog. `None` if this node does not know one of them.
+    #[must_use]
+    pub fn leaders(&self) -> Option<Vec<(PartitionId, NodeId)>> {
+        let leader = |id| Some((id, self.group(id)?.leadership().borrow().leader?));
+        (1..=self.partitions())
+            .map(PartitionId)
+            .map(leader)
+            .collect()
+    }
+
+    /// Returns a partition that this node should give away now, and the node that should lead it.
+    pub async fn next_transfer(&self) -> Option<(PartitionId, NodeId)> {
+        own_transfer(&self.directory, &self.leaders()?).await
+    }
+
+    /// Transfers a leadership of this node, without asking anybody first. Returns whether another node leads in time.
+    pub async fn give_away(&self, partition: PartitionId, to: NodeId) -> bool {
+        match self.group(partition) {
+            Some(group) => transfer(&self.directory, &group, to.0).await,
+            None => false,
+        }
+    }
+}
+
+async fn own_transfer(
+    directory: &Directory,
+    leaders: &[(PartitionId, NodeId)],
+) -> Option<(PartitionId, NodeId)> {
+    let own = directory.node();
+    let voters = directory.members().into_iter().filter(|node| node.voter);
+    let voters: Vec<NodeId> = voters.map(|node| node.id).collect();
+    // A balanced cluster sends no messages.
+    choose(own, leaders, &voters)?;
+    let statuses = join_all(voters.iter().map(|id| async move {
+        match *id == own {
+            true => directory.status().await.ok(),
+            false => ask(directory, *id).await.ok(),
+        }
+    }));
+    let statuses: Vec<StatusResponse> = statuses.await.into_iter().flatten().collect();
+    if statuses.iter().any(|status| status.leaders_chosen) {
+        return None;
+    }
+    let fit = statuses.iter().filter(|status| {
+        status.offers_to_lead
+            && !status.disk_low
+            && !status.clock_wrong
+            && status.stopped.is_empty()
+    });
+    let fit: Vec<NodeId> = fit.map(|status| NodeId(status.node)).collect();
+    let (partition, to) = choose(own, leaders, &fit)?;
+    // A successor that lacks entries would lose its election, and the partition would have no leader meanwhile.
+    let lags = directory.get(partition)?.stats().lags;
+    let is_near = |(node, lag): &(NodeId, u64)| *node == to && *lag <= CAUGHT_UP_LAG_MAX;
+    lags.iter().any(is_near).then_some((partition, to))
+}
+
+/// Returns a transfer to one of the `fit` nodes, if `own` leads most and at least two more than that node.
+fn choose(
+    own: NodeId,
+    leaders: &[(PartitionId, NodeId)],
+    fit: &[NodeId],
+) -> Option<(PartitionId, NodeId)> {
+    let mut counts = BTreeMap::<NodeId, usize>::new();
+    for (_, node) in leaders {
+        *counts.entry(*node).or_default() += 1;
+    }
+    let count = |node: NodeId| counts.get(&node).copied().unwrap_or(0);
+    let busiest = |led: &&(PartitionId, NodeId)| (count(led.1), Reverse(led.1), led.0);
+    let (partition, from) = *leaders.iter().max_by_key(busiest)?;
+    let to = *fit.iter().min_by_key(|node| (count(**node), **node))?;
+    (from == own && count(from) >= count(to) + 2).then_some((partition, to))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Lets the nodes transfer until none wants to. Returns how many partitions each node leads, and the number of transfers.
+    fn settle(leaders: &[u64], fit: &[u64]) -> ([usize; 4], usize) {
+        let nodes = leaders.iter().copied().map(NodeId);
+        let mut leaders: Vec<_> = (1..).map(PartitionId).zip(nodes).collect();
+        let fit: Vec<NodeId> = fit.iter().copied().map(NodeId).collect();
+        for transfers in 0..100 {
+            let wanted = (1..=4).filter_map(|own| choose(NodeId(own), &leaders, &fit));
+            match wanted.collect::<Vec<_>>()[..] {
+                [] => {
+                    let count = |node| leaders.iter().filter(|led| led.1 == NodeId(node)).count();
+                    return ([1, 2, 3, 4].map(count), transfers);
+                }
+                [(partition, to)] => leaders[usize::from(partition.0) - 1].1 = to,
+                _ => panic!("two nodes transfer at once: {leaders:?}"),
+            }
+        }
+        panic!("the transfers never end");
+    }
+
+    #[test]
+    fn leaders_spread_with_the_fewest_transfers() {
+        assert_eq!(settle(&[1; 3], &[1, 2, 3]), ([1, 1, 1, 0], 2));
+        assert_eq!(settle(&[3; 8], &[1, 2, 3]), ([3, 2, 3, 0], 5));
+        assert_eq!(settle(&[1, 2, 1, 2], &[1, 2, 3, 4]), ([1, 1, 1, 1], 2));
+        assert_eq!(settle(&[2, 2, 1, 3], &[1, 2, 3]), ([1, 2, 1, 0], 0));
+    }
+
+    #[test]
+    fn only_fit_nodes_get_partitions() {
+        assert_eq!(settle(&[1; 6], &[1, 3]), ([3, 0, 3, 0], 3));
+        assert_eq!(settle(&[1; 6], &[]), ([6, 0, 0, 0], 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn choice_of_an_operator_ends_by_itself() {
+        let wishes = Wishes::default();
+        assert!(!wishes.are_leaders_chosen());
+        wishes.note_choice();
+        assert!(wishes.are_leaders_chosen());
+        tokio::time::advance(CHOICE_LASTS).await;
+        assert!(!wishes.are_leaders_chosen());
+    }
+}
