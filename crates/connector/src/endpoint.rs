@@ -3,7 +3,10 @@
 use std::{path::PathBuf, sync::Arc};
 
 use secrecy::SecretString;
-use tidemill_http::{AwsKeys, Client, Url};
+use serde_json::Value;
+use tidemill_http::{AwsKeys, Client, Credentials, Url};
+
+use crate::Fault;
 
 /// A connection with its secrets.
 #[derive(Clone)]
@@ -70,4 +73,48 @@ pub enum Login {
     Key { user: String, key: SecretString },
     /// `awsSigV4`.
     Aws(AwsKeys),
+}
+
+impl Login {
+    /// Replaces the secret with `***` in a fault. Some servers repeat what they reject.
+    #[must_use]
+    pub fn hide(&self, mut fault: Fault) -> Fault {
+        let credentials = match self.clone() {
+            Self::None => return fault,
+            Self::Password { user, password }
+            | Self::Token {
+                user,
+                token: password,
+            }
+            | Self::Key {
+                user,
+                key: password,
+            } => Credentials::Basic { user, password },
+            Self::Aws(keys) => Credentials::Aws(keys),
+        };
+        if let Some(hidden) = credentials.hide(fault.message.as_bytes()) {
+            fault.message = String::from_utf8_lossy(&hidden).into_owned();
+        }
+        if let Some(hidden) = credentials.hide(fault.details.to_string().as_bytes()) {
+            fault.details = serde_json::from_slice(&hidden).unwrap_or(Value::Null);
+        }
+        fault
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn fault_loses_the_secret_that_a_server_has_repeated() {
+        let login = Login::Password {
+            user: "ada".to_owned(),
+            password: "correct horse".into(),
+        };
+        let of = |text: &str| Fault::unknown(text).with_details(json!({ "hint": text }));
+        assert_eq!(login.hide(of("bad correct horse")), of("bad ***"));
+    }
 }

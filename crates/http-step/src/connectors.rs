@@ -43,13 +43,15 @@ impl Connectors {
     pub async fn run(&self, component: Builtin, call: &Call) -> Result<Reply, Fault> {
         use tidemill_connector::Connector as _;
         // Boxed, so that the steps of `http` do not carry the size of these futures.
-        match component {
+        let reply = match component {
             Builtin::Sql => Box::pin(self.sql.run(call)).await,
             Builtin::File => Box::pin(self.files.run(call)).await,
             Builtin::Table => Box::pin(self.table.run(call)).await,
             Builtin::Mail => Box::pin(self.mail.run(call)).await,
             _ => Err(missing(component)),
-        }
+        };
+        let logins = call.endpoint.iter().chain(&call.second);
+        reply.map_err(|fault| logins.fold(fault, |fault, at| at.login.hide(fault)))
     }
 
     async fn test(&self, component: Builtin, endpoint: &Endpoint) -> Result<String, Fault> {
@@ -104,7 +106,7 @@ pub async fn test_connector(
     let component = component_of(&connection.base_url).unwrap_or(Builtin::Http);
     // With connectors of its own, the test needs no socket of the steps, and closes its own.
     match timeout(TEST_MAX, Connectors::default().test(component, &endpoint)).await {
-        Ok(tested) => tested.map_err(|fault| fault.message),
+        Ok(tested) => tested.map_err(|fault| endpoint.login.hide(fault).message),
         Err(_) => Err(format!("no answer after {TEST_MAX:?}")),
     }
 }
