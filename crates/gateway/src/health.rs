@@ -283,7 +283,7 @@ impl Health {
             let gib = |bytes: u64| bytes as f64 / f64::from(1 << 30);
             let [free, size, reserve] = [space.free, space.size, space.reserve].map(gib);
             let text = format!(
-                "the disk is nearly full ({free:.1} of {size:.1} GiB are free, and `storage.reserve` is {reserve:.1} GiB), so the node rejects new work"
+                "the disk is nearly full ({free:.1} of {size:.1} GiB are free, and `storage.reserve` is {reserve:.1} GiB), so the node rejects new work; once the disk is full, the node no longer counts for a majority"
             );
             found.here(Kind::DiskLow, text);
         }

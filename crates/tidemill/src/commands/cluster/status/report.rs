@@ -122,9 +122,12 @@ impl<'a> Report<'a> {
         best.map(|(_, seen)| (seen.leader, seen.term))
     }
 
-    /// Returns the last committed entry of a partition that any node knows of.
+    /// Returns the last committed entry of a partition that any node knows of. After an election, the nodes know only what they
+    /// have applied, until the new leader has committed something.
     fn committed(&self, id: u32) -> u64 {
-        let known = self.replicas(id).map(|(_, seen)| seen.committed_index);
+        let known = self
+            .replicas(id)
+            .map(|(_, seen)| seen.committed_index.max(seen.applied_index));
         known.max().unwrap_or(0)
     }
 
@@ -268,6 +271,18 @@ impl<'a> Report<'a> {
                 ..ClusterProblem::default()
             });
         }
+        let nodes = || self.answers.nodes.values();
+        let newest = nodes().map(|status| status.level_max).max();
+        for status in nodes().filter(|status| Some(status.level_max) < newest) {
+            problems.push(ClusterProblem {
+                name: "older_release".to_owned(),
+                node: status.node_id,
+                text: "it has an older release than others, so the upgrade is not complete"
+                    .to_owned(),
+                remedy: "upgrade it when you no longer want to go back".to_owned(),
+                ..ClusterProblem::default()
+            });
+        }
         problems.sort_by_key(|problem| !problem.urgent);
         problems
     }
@@ -404,190 +419,4 @@ fn disk(status: &GetStatusResponse) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use tidemill_sdk::api::GetStatusResponse as Status;
-
-    use super::*;
-
-    fn member(id: u64, reachable: bool) -> Member {
-        Member {
-            id,
-            voter: true,
-            grpc: format!("host{id}:7450"),
-            reachable,
-            ..Member::default()
-        }
-    }
-
-    fn seen(id: u32, leader: u64, applied: u64, committed: u64) -> PartitionStatus {
-        PartitionStatus {
-            id,
-            leader,
-            term: 7,
-            applied_index: applied,
-            committed_index: committed,
-            ..PartitionStatus::default()
-        }
-    }
-
-    fn of(node: u64, text: &str, remedy: &str) -> ClusterProblem {
-        ClusterProblem {
-            node,
-            text: text.to_owned(),
-            remedy: remedy.to_owned(),
-            ..ClusterProblem::default()
-        }
-    }
-
-    /// Two of three nodes answer. Node 2 leads both partitions, and node 1 is behind.
-    fn answers() -> Vec<Status> {
-        let status = |node_id, partitions, own| Status {
-            cluster: "c".to_owned(),
-            origin: 5,
-            node_id,
-            version: "1.2.3".to_owned(),
-            members: vec![member(1, true), member(2, true), member(3, false)],
-            partitions,
-            disk_free_bytes: 5 << 30,
-            disk_bytes: 10 << 30,
-            problems: vec![
-                own,
-                of(0, "node 3 does not answer the other nodes", "start it"),
-            ],
-            ..Status::default()
-        };
-        let behind = of(1, "partition 1 is behind", "wait");
-        let full = ClusterProblem {
-            urgent: true,
-            ..of(2, "the disk is nearly full", "")
-        };
-        vec![
-            status(1, vec![seen(0, 2, 5, 5), seen(1, 2, 100, 5_100)], behind),
-            status(2, vec![seen(0, 2, 5, 5), seen(1, 2, 5_100, 5_100)], full),
-        ]
-    }
-
-    fn silent() -> BTreeMap<String, String> {
-        [("host3:7450".to_owned(), "refused".to_owned())].into()
-    }
-
-    fn report(answers: &Answers) -> Report<'_> {
-        Report::new(answers, Timestamp(0)).expect("an answer")
-    }
-
-    #[test]
-    fn report_shows_all_nodes_and_leaders() {
-        let answers = Answers::new(answers(), silent());
-        let report = report(&answers);
-        assert_eq!(report.title(), "cluster c: 2 of 3 nodes answer, level 0");
-        assert_eq!(
-            report.nodes().render(false),
-            "\
-NODE  ROLE   STATE        VERSION  DISK FREE        LAG   CLOCK     CERTIFICATE  ADDRESS
-1     voter  answers      1.2.3    5.0 of 10.0 GiB  5000  +0.000 s               host1:7450
-2     voter  answers      1.2.3    5.0 of 10.0 GiB  0     +0.000 s               host2:7450
-3     voter  unreachable                                                         host3:7450
-"
-        );
-        assert_eq!(
-            report.partitions().render(false),
-            "\
-PARTITION    LEADER  TERM  COMMITTED
-0 (catalog)  node 2  7     5
-1            node 2  7     5100
-"
-        );
-        let json = report.json();
-        assert_eq!(json["partitions"][1]["leader"], 2);
-        assert_eq!(json["partitions"][1]["replicas"][0]["lag"], 5_000);
-        assert_eq!(json["members"][2]["reachable"], false);
-        assert_eq!(json["problems"][0]["node"], 2);
-    }
-
-    #[test]
-    fn problems_of_all_nodes_are_listed_once_with_the_urgent_ones_first() {
-        let answers = Answers::new(answers(), silent());
-        let problems = report(&answers).problems();
-        assert_eq!(
-            problems.iter().map(line).collect::<Vec<_>>(),
-            [
-                "node 2: the disk is nearly full",
-                "node 1: partition 1 is behind: wait",
-                "node 3 does not answer the other nodes: start it",
-                "node 3 at host3:7450 does not answer this command: refused",
-            ]
-        );
-    }
-
-    #[test]
-    fn node_that_contradicts_all_others_speaks_only_for_itself() {
-        let mut all = answers();
-        all.push(Status {
-            node_id: 3,
-            problems: vec![of(0, "partition 0 has no leader", "wait")],
-            ..all[0].clone()
-        });
-        for status in &mut all[..2] {
-            status.problems.clear();
-        }
-        let answers = Answers::new(all, BTreeMap::new());
-        let problems = report(&answers).problems();
-        assert_eq!(
-            problems.iter().map(line).collect::<Vec<_>>(),
-            ["node 3: partition 0 has no leader: wait"]
-        );
-    }
-
-    #[test]
-    fn node_that_answers_late_needs_no_replacement() {
-        let mut all = answers();
-        for status in &mut all {
-            let late = of(0, "node 2 does not answer the other nodes", "replace it");
-            status.problems = vec![late];
-        }
-        let answers = Answers::new(all, BTreeMap::new());
-        let problems = report(&answers).problems();
-        assert_eq!(
-            problems.iter().map(line).collect::<Vec<_>>(),
-            [
-                "node 2 answers the other nodes late, or not at all: look at its CPU and disk, and at the network between \
-                 the nodes"
-            ]
-        );
-    }
-
-    #[test]
-    fn node_of_another_cluster_with_the_same_name_is_no_member() {
-        let mut all = answers();
-        all[0].node_id = 3;
-        all.push(Status {
-            cluster: "c".to_owned(),
-            origin: 6,
-            node_id: 1,
-            members: vec![member(1, true)],
-            // It has restored all partitions, and leads them.
-            partitions: vec![seen(0, 1, 9_000, 9_000), seen(1, 1, 9_000, 9_000)],
-            ..Status::default()
-        });
-        let answers = Answers::new(all, BTreeMap::new());
-        let report = report(&answers);
-        let nodes = report.nodes().render(false);
-        assert!(nodes.contains("1     voter  another cluster"), "{nodes}");
-        assert_eq!(report.leader(1), Some((2, 7)));
-    }
-
-    #[test]
-    fn node_that_was_removed_is_shown_as_no_member() {
-        let mut all = answers();
-        let removed = Status {
-            node_id: 4,
-            excluded: "it was removed".to_owned(),
-            ..all[0].clone()
-        };
-        all.push(removed);
-        let answers = Answers::new(all, silent());
-        let nodes = report(&answers).nodes().render(false);
-        assert!(nodes.contains("4     no member  answers"), "{nodes}");
-        assert!(Report::new(&Answers::default(), Timestamp(0)).is_none());
-    }
-}
+mod tests;
