@@ -287,6 +287,16 @@ async fn secret_reaches_its_api_until_it_is_revoked_and_survives_a_new_key() -> 
     // The new key comes first. Then all secrets are encrypted again, and the old key is not needed any more.
     std::fs::write(&file, format!("{}\n{}\n", KEYS[1], KEYS[0]))?;
     for id in 1..=3 {
+        // The leader of the catalog has only the old key, which all nodes have.
+        if id == 3 {
+            let transfer = ["cluster", "transfer", "--to", "3", "--partition", "0"];
+            until("node 3 leads", async || {
+                cli.run(&transfer).await.ok()?.success().ok()
+            })
+            .await?;
+            let early = cli.run(&["secrets", "rotate"]).await?;
+            ensure!(early.stderr.contains("another first key"), "{early}");
+        }
         restart(&mut cluster, id).await?;
     }
     let rotated = cli.json(&["secrets", "rotate"]).await?;

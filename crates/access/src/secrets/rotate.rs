@@ -62,22 +62,25 @@ pub async fn rotate(
     })
 }
 
-/// Rejects the request unless all nodes have this root key. The others could not read any secrets afterwards.
+/// Rejects the request unless this root key is the first one on all nodes. A node without it could not read any secrets
+/// afterwards. If another node has another first key, this one may be the node that lacks the new key: the operator would
+/// then remove the only key that works.
 async fn require_everywhere(node: &Node, id: &str) -> CheckResult<()> {
     let members = node.replica.members().into_iter();
     let answers = members.map(|member| async move {
         let keys = root_keys(node, member.id).await.unwrap_or_default();
-        let has_key = keys.iter().any(|key| key == id);
-        (!has_key).then(|| member.id.to_string())
+        let is_first = keys.first().is_some_and(|key| key == id);
+        (!is_first).then(|| member.id.to_string())
     });
     let without: Vec<String> = join_all(answers).await.into_iter().flatten().collect();
     if without.is_empty() {
         return Ok(());
     }
     let reason = format!(
-        "node {} cannot be reached, or lacks the key {id}, which is the first one on the catalog's leader: add it to \
-         [secrets] on all nodes and restart them before you rotate",
-        without.join(", ")
+        "node {} cannot be reached, or has another first key than node {}, which has {id}: give all nodes the same keys \
+         in [secrets], and restart them before you rotate",
+        without.join(", "),
+        node.replica.node()
     );
     Err(AskError::Rejected(Rejection::NoSecretsKey(reason)))
 }
