@@ -112,7 +112,7 @@ impl RootKeys {
         self.0.iter().map(derive).collect()
     }
 
-    /// Returns the keys that sign the addresses of steps. New addresses get the first one.
+    /// Returns the keys that sign the addresses of steps, in the order of [`Self::ids`].
     pub(super) fn address_keys(&self) -> impl Iterator<Item = hmac::Key> {
         self.0.iter().map(|key| {
             let derived = hmac::sign(&key.peers, b"tidemill addresses of steps");

@@ -38,9 +38,7 @@ impl Call for AnswerStepRequest {
             (Some(number), "") => ChosenStep::Number(number),
             (None, _) => return Err(invalid("step", "is needed with `key`").into()),
             (Some(step), key) => {
-                let checked = node
-                    .secrets
-                    .check_address_key(StepId { execution, step }, key);
+                let checked = node.check_address_key(StepId { execution, step }, key)?;
                 let wrong = || invalid("key", "is not the end of this step's address");
                 ChosenStep::Address {
                     number: step,

@@ -128,11 +128,14 @@ impl Visit {
         signed_in: impl Future<Output = Result<Caller, Status>>,
     ) -> Result<Self, Status> {
         let gateway = rest.callers.gateway.get().ok_or_else(starting)?;
-        let secrets = &gateway.node.secrets;
         let step = execution.parse().ok().zip(step.parse().ok());
+        let wrong = || Status::not_found("this address is incomplete or wrong");
         let step = step.map(|(execution, step)| StepId { execution, step });
-        let step = step.filter(|step| secrets.check_address_key(*step, &key).is_some());
-        let step = step.ok_or_else(|| Status::not_found("this address is incomplete or wrong"))?;
+        let step = step.ok_or_else(wrong)?;
+        gateway
+            .node
+            .check_address_key(step, &key)?
+            .ok_or_else(wrong)?;
         let without_token = |scope| {
             let signed_in = SignedIn::without_token(scope);
             Caller::new(Arc::clone(gateway), Origin::Client, signed_in)
