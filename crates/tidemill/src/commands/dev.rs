@@ -178,7 +178,7 @@ fn greeting(running: &Running) -> String {
             other => format!(" --endpoint {other}"),
         };
         format!(
-            "Open the console and play a sample flow. Its worker runs in another terminal:
+            "Open the console and play a sample flow. To try a worker too, run this in another terminal:
 
     tidemill worker example{endpoint}"
         )

@@ -271,6 +271,19 @@ impl<'a> Report<'a> {
                 ..ClusterProblem::default()
             });
         }
+        for (member, _) in self
+            .members
+            .iter()
+            .filter(|(member, is_member)| *is_member && !member.voter)
+        {
+            problems.push(ClusterProblem {
+                name: "learner".to_owned(),
+                node: member.id,
+                text: "it does not vote yet".to_owned(),
+                remedy: "if `tidemill cluster add` has ended, run it again".to_owned(),
+                ..ClusterProblem::default()
+            });
+        }
         let nodes = || self.answers.nodes.values();
         let newest = nodes().map(|status| status.level_max).max();
         for status in nodes().filter(|status| Some(status.level_max) < newest) {
