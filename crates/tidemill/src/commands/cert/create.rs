@@ -40,6 +40,7 @@ impl Create {
                 "use `tidemill cert node ID` for a new node, and `tidemill cert renew` for old certificates",
             ));
         }
+        let has_key = self.out.join(SECRETS_KEY).exists();
         folder::create(&self.out, &authority)?;
         let mut created = Vec::new();
         for (id, hosts) in hosts(&config) {
@@ -59,6 +60,11 @@ impl Create {
              Keep {} secret and away from the nodes: with it, anyone can create a node.",
             self.out.join(CA_KEY).display()
         ));
+        if !has_key {
+            context.output.note(format!(
+                "{SECRETS_KEY} is new. An existing cluster and its backups need their own: do not replace it."
+            ));
+        }
         Ok(())
     }
 }
