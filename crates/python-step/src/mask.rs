@@ -122,14 +122,19 @@ pub fn escaped(text: &str) -> String {
     quoted[1..quoted.len() - 1].to_owned()
 }
 
-/// Returns a text as it appears in JSON, in URLs and in the headers of HTTP Basic. Errors of HTTP clients contain the URL.
+/// Returns a text as it appears in JSON, in printed objects, in URLs and in the headers of HTTP Basic. Errors of HTTP clients
+/// contain the URL.
 fn encodings(text: &str) -> impl Iterator<Item = String> {
     let in_urls = ["/", ""].map(|kept| url_encoded(text, kept));
     let in_forms = in_urls.clone().map(|text| text.replace("%20", "+"));
     let in_json = [escaped(text), in_ascii(&escaped(text))];
+    // Python's `repr` and Node's `inspect` prefer single quotation marks.
+    let printed = escaped(text).replace("\\\"", "\"");
+    let printed = [printed.replace('\'', "\\'"), printed];
     let in_base64 = (0..3).flat_map(|before| in_base64(text, before));
     in_json
         .into_iter()
+        .chain(printed)
         .chain(in_urls)
         .chain(in_forms)
         .chain(in_base64)
@@ -194,6 +199,13 @@ mod tests {
             assert_eq!(mask.text(text), expected);
         }
         assert_eq!(mask.text(KEY), "***");
+    }
+
+    #[test]
+    fn secrets_are_hidden_in_printed_objects() {
+        let mask = Mask::new([r#"pass"word\1"#, r#"it's "secret""#]);
+        let printed = r#"{'a': 'pass"word\\1', 'b': 'it\'s "secret"'}"#;
+        assert_eq!(mask.text(printed), "{'a': '***', 'b': '***'}");
     }
 
     #[test]
