@@ -81,6 +81,7 @@ const SHARED: &[(&str, &str)] = &[
     ("leader/src/actor.rs", "its large commands"),
     ("leader/src/turns.rs", "lists that a node reads"),
     ("replica/src/network/accept.rs", "connections to a port"),
+    ("http-step/src/memory.rs", "requests of `http` steps"),
     ("http-step/src/plans.rs", "threads for slow expressions"),
     ("steps/src/oauth/renew.rs", "renewals of the tokens"),
     ("steps/src/work/hub.rs", "sessions of workers"),

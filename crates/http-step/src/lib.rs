@@ -8,6 +8,7 @@ mod answer;
 mod completion;
 mod connectors;
 mod errors;
+mod memory;
 mod plans;
 mod rates;
 mod sent;

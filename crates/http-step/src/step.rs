@@ -40,6 +40,7 @@ use crate::{
     answer::{details, response},
     connectors::Connectors,
     errors::{OUTCOME_UNKNOWN, error_row, fatal, unknown_because},
+    memory::{self, Memory, Reserved},
     plans::{Compiled, Plans, Purpose},
     rates::Rates,
     sent::{Sent, protection},
@@ -176,6 +177,7 @@ impl<S: Site> Prepared<S> {
 pub struct Attempts {
     plans: Plans,
     rates: Rates,
+    memory: Memory,
     connectors: Connectors,
 }
 
@@ -184,6 +186,7 @@ impl Default for Attempts {
         Self {
             plans: Plans::new(),
             rates: Rates::default(),
+            memory: Memory::new(),
             connectors: Connectors::default(),
         }
     }
@@ -194,15 +197,23 @@ struct Attempt<'a, S> {
     site: &'a S,
     plans: &'a Plans,
     rates: &'a Rates,
+    memory: &'a Memory,
 }
 
 impl Attempts {
+    const fn at<'a, S>(&'a self, site: &'a S) -> Attempt<'a, S> {
+        Attempt {
+            site,
+            plans: &self.plans,
+            rates: &self.rates,
+            memory: &self.memory,
+        }
+    }
+
     /// Runs one attempt of an `http` step. Also returns the request that this attempt has sent, or an earlier one may have sent.
     pub async fn run(&self, site: &impl Site, step: &mut ServedStep) -> (Ended, Option<Sent>) {
-        let Self { plans, rates, .. } = self;
-        let attempt = Attempt { site, plans, rates };
         let mut sent = None;
-        let ended = attempt.attempt(step, &mut sent).await;
+        let ended = self.at(site).attempt(step, &mut sent).await;
         (ended.unwrap_or_else(Ended::Failed), sent)
     }
 }
@@ -224,7 +235,9 @@ impl<S: Site> Attempt<'_, S> {
         if prepared.is_err() && self.site.gives_back(step).await {
             return Ok(Ended::NotBegun(Duration::ZERO));
         }
-        let mut prepared = prepared?;
+        let Some((mut prepared, _memory)) = prepared? else {
+            return Ok(Ended::NotBegun(memory::PAUSE));
+        };
         let attempt = step.task.attempt;
         let refused = repeat_refused(
             step,
@@ -328,7 +341,11 @@ impl<S: Site> Attempt<'_, S> {
         Ok(true)
     }
 
-    async fn prepare(&self, step: &mut ServedStep) -> Result<Prepared<S>, ErrorRow> {
+    /// Returns `None` if there is no memory for the request now.
+    async fn prepare(
+        &self,
+        step: &mut ServedStep,
+    ) -> Result<Option<(Prepared<S>, Reserved)>, ErrorRow> {
         let compiled = self.plans.compiled(&step.task.fields)?;
         let input = Arc::new(Input::of(step));
         let bytes = input.message.payload_len();
@@ -336,10 +353,15 @@ impl<S: Site> Attempt<'_, S> {
         let call = move |plan: &HttpPlan| plan.call(&of_call.http());
         let turn = (step.tenant(), Purpose::Request);
         let call = self.plans.evaluate(turn, &compiled, bytes, call).await?;
+        let bytes = call.body.as_ref().map_or(0, |body| body.bytes.len());
+        let Some(memory) = self.memory.reserve(step.tenant(), &step.connection, bytes) else {
+            return Ok(None);
+        };
         let method = Method::from_bytes(call.method.as_bytes());
         let is_harmless =
             compiled.plan.is_idempotent() || method.is_ok_and(|method| method.is_idempotent());
         let prepared = self.connect(step, compiled, call, input).await;
+        let prepared = prepared.map(|prepared| Some((prepared, memory)));
         prepared.map_err(|error| {
             // The connection may have changed since an earlier attempt, which may have sent its request. If that
             // request had a key, a later attempt may still repeat it.

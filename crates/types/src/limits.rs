@@ -635,6 +635,8 @@ pub const HTTP_HEADERS_MAX: usize = 64;
 pub const HTTP_HEADER_CHARS_MAX: usize = 8 * 1024;
 /// Maximum size of the body that an `http` step sends.
 pub const HTTP_BODY_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// Maximum estimated memory for the requests of all running `http` steps and connectors of a node or of an agent.
+pub const ATTEMPTS_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// Size of the beginning of a body that an `http` step shows of its last request. The same applies to the URL and to the
 /// answer.
 pub const HTTP_KEPT_BYTES: usize = 4 * 1024;

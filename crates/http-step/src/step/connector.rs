@@ -21,6 +21,7 @@ use crate::{
     ConnectorSite, Reach, ServedStep,
     connectors::{Connectors, endpoint, login},
     fatal,
+    memory::{self, Reserved},
     plans::Purpose,
     sent::{Sent, protection},
 };
@@ -36,6 +37,7 @@ struct Prepared<F> {
     input: Arc<Input>,
     call: Call,
     reach: Reach<F>,
+    memory: Reserved,
 }
 
 impl Attempts {
@@ -49,12 +51,7 @@ impl Attempts {
         let Some(component) = component.filter(|one| one.is_connector()) else {
             return self.run(site, step).await;
         };
-        let Self {
-            plans,
-            rates,
-            connectors,
-        } = self;
-        let attempt = Attempt { site, plans, rates };
+        let (attempt, connectors) = (self.at(site), &self.connectors);
         let mut sent = None;
         let ended = Box::pin(attempt.of_connector(connectors, component, step, &mut sent)).await;
         (ended.unwrap_or_else(Ended::Failed), sent)
@@ -78,12 +75,16 @@ impl<S: ConnectorSite> Attempt<'_, S> {
         if prepared.is_err() && self.site.gives_back(step).await {
             return Ok(not_begun);
         }
-        let Prepared {
+        let Some(Prepared {
             plan,
             input,
             mut call,
             reach,
-        } = prepared?;
+            memory: _memory,
+        }) = prepared?
+        else {
+            return Ok(Ended::NotBegun(memory::PAUSE));
+        };
         let found = reach.found.as_deref();
         let connection = found.map(|found| S::connection(found).0);
         if let Some(pause) = self.turn(step, connection).await {
@@ -171,11 +172,12 @@ impl<S: ConnectorSite> Attempt<'_, S> {
         })
     }
 
+    /// Returns `None` if there is no memory for the attempt now.
     async fn prepare_call(
         &self,
         component: Builtin,
         step: &mut ServedStep,
-    ) -> Result<Prepared<S::Found>, ErrorRow> {
+    ) -> Result<Option<Prepared<S::Found>>, ErrorRow> {
         let input = Arc::new(Input::of(step));
         let (function, fields, of_step) = (
             step.task.function.clone(),
@@ -185,12 +187,16 @@ impl<S: ConnectorSite> Attempt<'_, S> {
         let evaluate = move || {
             let plan = ConnectorPlan::compile(component, &function, &fields)?;
             let fields = plan.fields(&of_step.message, of_step.created_at)?;
-            Ok::<_, ErrorRow>((Arc::new(plan), fields))
+            let bytes = memory::of_connector(component, &fields, &of_step.message);
+            Ok::<_, ErrorRow>((Arc::new(plan), fields, bytes))
         };
-        let (plan, fields) = self
+        let (plan, fields, bytes) = self
             .plans
             .on_thread((step.tenant(), Purpose::Request), evaluate)
             .await?;
+        let Some(memory) = self.memory.reserve(step.tenant(), &step.connection, bytes) else {
+            return Ok(None);
+        };
         let (known, was_lost) = (step.served.protection, step.task.may_have_run);
         let reached = self.endpoints(component, step).await.map_err(|error| {
             // The next attempt of a lost one has no protection that could outlast this error.
@@ -235,12 +241,13 @@ impl<S: ConnectorSite> Attempt<'_, S> {
             bytes_max: settings.message_bytes_max,
             now: settings.now,
         };
-        Ok(Prepared {
+        Ok(Some(Prepared {
             plan,
             input,
             call,
             reach,
-        })
+            memory,
+        }))
     }
 
     /// Finds the connection of a step, and the second one that its fields may name.
