@@ -30,6 +30,15 @@ impl Catalog {
         for permission in ["executions.start", CONTROL] {
             require_in(scope, permission, &found.environment)?;
         }
+        // A single node runs without the conditions and approvals before it. That is as much as changing the flow.
+        if !command.node.is_empty() && !scope.has("flows.write") {
+            return Err(Rejection::PermissionMissing {
+                actor: scope.actor.to_string(),
+                what: "try a single node",
+                permission: "flows.write",
+            }
+            .into());
+        }
         self.require_not_archived(id, row, rows)?;
         let (expected, current) = (command.revision, row.revision);
         if expected != current {

@@ -238,3 +238,26 @@ fn home_partition_learns_of_a_flow_before_its_first_trial() {
     let deletion = bench.rows.get(&flow_deletion_key(flow)).expect("rows");
     assert!(deletion.is_some(), "the home partition has rows to delete");
 }
+
+#[test]
+fn trial_of_one_node_needs_the_permission_to_change_the_flow() {
+    let mut bench = Bench::new();
+    bench.apply(DOCUMENT);
+    let permissions = tidemill_types::Permissions::named("flows.write").expect("a permission");
+    let mut scope = Scope::open();
+    scope.permissions = scope.permissions.without(permissions);
+    let mut try_node = |node: &str| {
+        bench.ask(CatalogCommand::PrepareTrial(PrepareTrial {
+            scope: scope.clone(),
+            flow: "orders".into(),
+            revision: 1,
+            node: node.to_owned(),
+            calls_apis: false,
+        }))
+    };
+    assert!(try_node("").is_ok());
+    assert!(matches!(
+        try_node("a"),
+        Err(Rejection::PermissionMissing { .. })
+    ));
+}

@@ -310,7 +310,7 @@ graph:
     let revision = bench.row().revision;
     let mut prepare = |permissions: &[&str], node: &str, calls_apis| {
         bench.ask(CatalogCommand::PrepareTrial(PrepareTrial {
-            scope: caller(permissions),
+            scope: caller(&[permissions, &["flows.write"]].concat()),
             flow: "orders".into(),
             revision,
             node: node.into(),
