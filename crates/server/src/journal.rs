@@ -147,6 +147,10 @@ impl Keeper<'_> {
                 break;
             };
             check_place(archive, &cut).await?;
+            // Before the first file, only this one tells the archive from the empty folder under a lost mount.
+            if cut.file.is_empty() && !within_time(archive.has(README)).await? {
+                return Err(lacks(README));
+            }
             within_time(archive.write(&file.name, file.content.into())).await?;
             tracing::info!(%partition, file = file.name, "journal records archived");
             let archived = ChangeJournal::Archived {
@@ -290,10 +294,14 @@ async fn check_place(archive: &Archive, cut: &JournalCutRow) -> Result<(), Strin
     if cut.file.is_empty() || within_time(archive.has(&cut.file)).await? {
         return Ok(());
     }
-    Err(format!(
-        "it lacks the file {}, which this cluster has written. All nodes must use the same archive",
-        cut.file
-    ))
+    Err(lacks(&cut.file))
+}
+
+fn lacks(file: &str) -> String {
+    format!(
+        "the journal's archive lacks the file {file}, which this cluster has written. It must be mounted, and all nodes must \
+         use the same archive"
+    )
 }
 
 /// Changes the journal through its leader. If that fails, the next look does it again.
