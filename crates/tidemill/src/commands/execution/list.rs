@@ -124,7 +124,8 @@ fn table(executions: &[Execution]) -> Table {
             took(run.started_at.as_ref(), run.ended_at.as_ref()).into(),
             run.steps.to_string().into(),
             match run.steps_waiting {
-                0 => run.reason.as_str().into(),
+                0 if run.error_code.is_empty() => run.reason.as_str().into(),
+                0 => format!("{}: {} at {}", run.reason, run.error_code, run.failed_node).into(),
                 1 => "waits for an answer".into(),
                 count => format!("waits for {count} answers").into(),
             },

@@ -58,7 +58,8 @@ pub struct Redrive {
     /// With one --step: do not run it again. Without --data, its path ends.
     #[arg(long, requires = "steps", conflicts_with_all = ["failed", "error"])]
     skip: bool,
-    /// Redrive all failed executions that match the other options. Needs --since or --error.
+    /// Redrive all failed executions that match the other options. Needs --since or --error. Leaves out steps
+    /// whose outcome is unknown, unless --error names their code.
     #[arg(long, requires = "limits")]
     failed: bool,
     /// Only steps that died of this error, such as HTTP_STATUS. Does not need --failed.

@@ -1,6 +1,8 @@
 //! Redrives many failed executions: all of their dead steps, or only those that died of one error or at one flow node.
+//!
+//! A step whose outcome is unknown may have taken effect, so it runs again only if the command names its error.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use serde_json::json;
 use tidemill_proto::convert::timestamp;
@@ -14,7 +16,7 @@ use tidemill_sdk::{
 use tidemill_types::{Timestamp, limits::REDRIVE_STEPS_MAX};
 use tokio::task::{JoinError, JoinSet};
 
-use crate::{context::Context, failure::Failure};
+use crate::{context::Context, failure::Failure, table::printable};
 
 /// Maximum number of executions that are redriven at the same time.
 const PARALLEL: usize = 16;
@@ -40,6 +42,10 @@ impl Choice {
         (self.error.is_none() || self.error.as_ref() == code)
             && self.node.as_ref().is_none_or(|node| *node == step.node)
     }
+}
+
+fn is_unknown(code: &str) -> bool {
+    code.ends_with("OUTCOME_UNKNOWN")
 }
 
 /// Searches page by page and redrives what it finds. The search goes from new to old, so it does not return to an
@@ -96,9 +102,11 @@ async fn redrive_each(
 
 /// The outcome for an execution that the search has found.
 enum Redriven {
-    Steps(u32),
-    /// None of its dead steps was chosen.
-    NotChosen,
+    Steps {
+        redriven: u32,
+        /// The error codes of the steps that stay dead because their outcome is unknown.
+        unknown: Vec<String>,
+    },
     /// Somebody else has redriven or deleted it after the search.
     Changed,
 }
@@ -109,15 +117,25 @@ async fn redrive_one(
     execution: Execution,
 ) -> Result<Redriven, Failure> {
     let id = execution.id;
-    let mut steps = Vec::new();
-    if choice.error.is_some() || choice.node.is_some() {
-        steps = match chosen_steps(client, choice, &id).await {
+    let (mut steps, mut unknown) = (Vec::new(), Vec::new());
+    let may_be_unknown = execution.steps_dead > 1 || is_unknown(&execution.error_code);
+    if choice.error.is_some() || choice.node.is_some() || may_be_unknown {
+        let chosen = match chosen_steps(client, choice, &id).await {
             Ok(steps) => steps,
             Err(error) if has_changed(&error) => return Ok(Redriven::Changed),
             Err(error) => return Err(error.into()),
         };
+        for (number, code) in chosen {
+            match choice.error.is_none() && is_unknown(&code) {
+                true => unknown.push(code),
+                false => steps.push(number),
+            }
+        }
         if steps.is_empty() {
-            return Ok(Redriven::NotChosen);
+            return Ok(Redriven::Steps {
+                redriven: 0,
+                unknown,
+            });
         }
         if steps.len() == execution.steps_dead as usize {
             // This means all dead steps. A request can name a limited number of them.
@@ -142,18 +160,21 @@ async fn redrive_one(
         repair: None,
     };
     match client.send(request).await {
-        Ok(answer) => Ok(Redriven::Steps(answer.redriven)),
+        Ok(answer) => Ok(Redriven::Steps {
+            redriven: answer.redriven,
+            unknown,
+        }),
         Err(error) if has_changed(&error) => Ok(Redriven::Changed),
         Err(error) => Err(error.into()),
     }
 }
 
-/// Returns the numbers of the dead steps that are chosen.
+/// Returns the numbers and the error codes of the dead steps that are chosen.
 async fn chosen_steps(
     client: &Client,
     choice: &Choice,
     execution_id: &str,
-) -> Result<Vec<u32>, ClientError> {
+) -> Result<Vec<(u32, String)>, ClientError> {
     let mut found = Pages::new(0);
     while let Some(page) = found.next_page() {
         let request = ListStepsRequest {
@@ -163,8 +184,12 @@ async fn chosen_steps(
             ..ListStepsRequest::default()
         };
         let answer = client.send(request).await?;
-        let steps = answer.steps.iter().filter(|step| choice.has_step(step));
-        found.add(steps.map(|step| step.number).collect(), answer.next_token);
+        let steps = answer
+            .steps
+            .into_iter()
+            .filter(|step| choice.has_step(step));
+        let steps = steps.map(|step| (step.number, step.error.unwrap_or_default().code));
+        found.add(steps.collect(), answer.next_token);
     }
     Ok(found.entries)
 }
@@ -180,28 +205,39 @@ struct Total {
     steps: u64,
     /// Number of executions that had changed after the search.
     skipped: u64,
+    /// Number of steps that stay dead because their outcome is unknown, by error code.
+    unknown: BTreeMap<String, u64>,
 }
 
 impl Total {
     fn add(&mut self, ended: Result<Result<Redriven, Failure>, JoinError>) -> Result<(), Failure> {
         let redriven = ended.map_err(|error| Failure::failed("REDRIVE", error.to_string()))?;
         match redriven? {
-            Redriven::Steps(steps) => {
-                self.executions += 1;
-                self.steps += u64::from(steps);
+            Redriven::Steps { redriven, unknown } => {
+                self.executions += u64::from(redriven > 0);
+                self.steps += u64::from(redriven);
+                for code in unknown {
+                    *self.unknown.entry(code).or_default() += 1;
+                }
             }
-            Redriven::NotChosen => {}
             Redriven::Changed => self.skipped += 1,
         }
         Ok(())
     }
 
     fn show(&self, context: &Context) -> Result<(), Failure> {
-        let value = json!({
+        let mut value = json!({
             "executions": self.executions,
             "redriven": self.steps,
             "skipped": self.skipped,
         });
+        for (code, count) in &self.unknown {
+            value["outcome_unknown"][code] = json!(count);
+            let (steps, code) = (counted(*count, "step"), printable(code));
+            context.output.note(format!(
+                "Left out {steps} that may have taken effect. Ask the other system first, then add --error {code}."
+            ));
+        }
         let (executions, steps) = (
             counted(self.executions, "execution"),
             counted(self.steps, "step"),
