@@ -8,7 +8,7 @@ use tidemill_sdk::api::{ApplyResourceRequest, GetResourceRequest, resource::Spec
 use super::KIND;
 use crate::{context::Context, failure::Failure, table::printable};
 
-/// Disable a connection and delete its secrets. No call uses them any more when this command ends.
+/// Disable a connection and delete its secrets. No attempt that begins after this command uses them.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example:
