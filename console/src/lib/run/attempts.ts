@@ -1,7 +1,7 @@
 // Describes a step in words: its state, and the plan of its attempts.
 
 import { countdown, duration } from './time-words'
-import { type RunStep, type StepState, awaitsAnswer, timeTaken } from './step'
+import { type RunStep, type StepState, awaitsAnswer, sleepAt, timeTaken } from './step'
 
 /** A retry policy with all options set, in milliseconds. */
 export interface RetryPlan {
@@ -59,6 +59,8 @@ export interface StepWords {
 export function stepWords(step: RunStep, state: StepState, now: number, maxAttempts?: number): StepWords {
   const begun = step.attempts.filter((attempt) => attempt.started <= now)
   const number = begun.length > 0 ? begun[begun.length - 1].number : 0
+  // Pauses do not count for the limit of attempts.
+  if (begun.some(({ pause }) => pause)) maxAttempts = undefined
   const facts: string[] = []
   const end = step.ended !== undefined && step.ended <= now ? step.ended : now
   if (begun.length > 0 && state !== 'skipped') facts.push(duration(timeTaken({ ...step, ended: end }, now)))
@@ -86,9 +88,10 @@ function stateWords(step: RunStep, state: StepState, now: number, number: number
     case 'retry_wait': {
       const next = step.attempts.find((attempt) => attempt.started > now)?.started ?? step.due
       const when = next === undefined ? '' : `, next attempt ${countdown(next - now)}`
-      return step.attempts.find((attempt) => attempt.number === number)?.error || step.error
-        ? `Failed${when}`
-        : `Asked to run again${when}`
+      const sleep = sleepAt(step, now)
+      if (sleep) return `Sleeps in “${sleep}”${next === undefined ? '' : `, continues ${countdown(next - now)}`}`
+      const last = step.attempts.find((attempt) => attempt.number === number)
+      return !last?.pause && (last?.error || step.error) ? `Failed${when}` : `Asked to run again${when}`
     }
     case 'succeeded':
       return 'Succeeded'

@@ -85,10 +85,10 @@ function draw(step: RunStep, created: number, pen: Pen, lane: number, scale: Tim
   if (attempts.length === 0) pen.wait(from, step.ended === undefined ? scale.width : placeOf(scale, step.ended), lane)
 }
 
-function colourOf({ ended, error }: Attempt, step: RunStep): Colour {
+function colourOf({ ended, error, pause }: Attempt, step: RunStep): Colour {
   if (ended === undefined) return 'running'
-  if (error !== undefined) return error.code === 'REBOUND' ? 'idle' : 'failed'
-  return step.state === 'cancelled' || step.state === 'skipped' ? 'idle' : 'done'
+  if (error !== undefined) return 'failed'
+  return pause || step.state === 'cancelled' || step.state === 'skipped' ? 'idle' : 'done'
 }
 
 const COLOURS: readonly Colour[] = ['done', 'running', 'failed', 'idle']

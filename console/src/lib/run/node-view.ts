@@ -2,7 +2,7 @@
 
 import type { NodeAt } from './state-at'
 import { type Colour, LOOKS } from '../../ui/state'
-import { type Calls, type StepState, awaitsAnswer, isLive, timeTaken } from './step'
+import { type Calls, type StepState, awaitsAnswer, isLive, sleepAt, timeTaken } from './step'
 import { duration } from './time-words'
 
 /** A part of the bar below a node. */
@@ -88,6 +88,7 @@ export function nodeView(node: NodeAt | undefined, now: number, countsCalls = fa
   }
   const view: NodeView = { state, fact, isFailure, parts: parts(node), words: words(node, state, ended) }
   if (steps > 1) return view
+  if (sleepAt(node.first, now)) return { ...view, fact: 'sleeps', words: 'sleeps' }
   if (awaitsAnswer(node.first, now)) {
     const signal = node.first.wait?.signal
     if (signal) return { ...view, fact: 'needs signal', words: `waits for the signal ${signal}` }

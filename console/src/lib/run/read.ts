@@ -41,6 +41,7 @@ export function runStep(step: Step): RunStep {
     from: step.fromSteps,
     outputs: step.outputs,
     progress: step.progress,
+    checkpoints: step.checkpoints,
     calls: step.calls,
     wait: step.wait && {
       roles: step.wait.roles,
@@ -62,7 +63,10 @@ function builtInAttempts(step: Step, state: StepState, ended: number | undefined
 }
 
 function attempt({ number, worker, startedAt, endedAt, error }: ApiAttempt): Attempt {
-  return { number, worker, started: ms(startedAt) ?? 0, ended: ms(endedAt), error: stepError(error) }
+  const facts = { number, worker, started: ms(startedAt) ?? 0, ended: ms(endedAt) }
+  // `sleep` in `crates/core/src/partition/checkpoints.rs` writes this text.
+  if (error?.code === 'REBOUND') return { ...facts, pause: { sleep: /^sleeps: (.*)/.exec(error.message)?.[1] } }
+  return { ...facts, error: stepError(error) }
 }
 
 function stepError(error: ApiError | undefined): StepError | undefined {

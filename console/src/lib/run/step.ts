@@ -21,6 +21,8 @@ export interface Attempt {
   /** Missing while the attempt runs. */
   ended?: number
   error?: StepError
+  /** The attempt has asked to run again later, which is no failure. `sleep` names the durable sleep, if it was one. */
+  pause?: { sleep?: string }
 }
 
 /** The calls of a `subflow` step, as they are now. */
@@ -68,6 +70,8 @@ export interface RunStep {
   outputs: number
   /** Latest progress text of the worker. */
   progress: string
+  /** Number of durable steps and sleeps that the code has finished. */
+  checkpoints?: number
   calls?: Calls
   wait?: Wait
 }
@@ -94,7 +98,7 @@ export function stepAt(step: RunStep, time: number): StepState | undefined {
   const { ended } = attempts[last]
   if (ended === undefined || time < ended) return 'running'
   // The attempt is over, and the step is not: it waits for an answer, for the next attempt, or for a redrive.
-  if (step.wait && !attempts[last].error) return 'running'
+  if (step.wait && !attempts[last].error && !attempts[last].pause) return 'running'
   return last === attempts.length - 1 && isLive(step.state) ? step.state : 'retry_wait'
 }
 
@@ -103,6 +107,12 @@ export function awaitsAnswer(step: RunStep, time: number): boolean {
   if (!step.wait || stepAt(step, time) !== 'running') return false
   const attempt = step.attempts.findLast(({ started }) => started <= time)
   return !attempt?.worker || (attempt.ended === undefined ? step.wait.until !== undefined : attempt.ended <= time)
+}
+
+/** Returns the name of the durable sleep in which a step is at a time, or `undefined`. */
+export function sleepAt(step: RunStep, time: number): string | undefined {
+  if (stepAt(step, time) !== 'retry_wait') return undefined
+  return step.attempts.findLast(({ started }) => started <= time)?.pause?.sleep
 }
 
 /** Returns the time at which a step first ran, or `undefined` if it never has. */

@@ -9,7 +9,7 @@
   import { stepWords } from '../../lib/run/attempts'
   import { rejection } from '../../lib/run/request'
   import { NOW, type RunStep, firstStart, isLive, stepAt } from '../../lib/run/step'
-  import { duration } from '../../lib/run/time-words'
+  import { counted, duration } from '../../lib/run/time-words'
   import { ms } from '../../lib/time'
   import Copy from '../../ui/Copy.svelte'
   import ErrorNote from '../../ui/ErrorNote.svelte'
@@ -138,6 +138,12 @@
           {#each words.facts as fact (fact)}&nbsp;· {fact}{/each}
         </p>
         {#if step.progress && !isOver}<p class="quiet">{step.progress}</p>{/if}
+        {#if step.checkpoints && (isOver || moment === NOW)}
+          <p class="quiet">
+            {counted(step.checkpoints, 'durable step')} saved, including sleeps.
+            {#if isLive(step.state) || step.state === 'dead'}Later attempts do not repeat saved ones.{/if}
+          </p>
+        {/if}
 
         {#if held.data?.pausedConnection}
           {@const name = held.data.pausedConnection}
@@ -222,6 +228,7 @@
           <ol>
             {#each attempts as attempt (attempt.number)}
               {@const end = Math.min(attempt.ended ?? now, now)}
+              {@const pause = attempt.pause && (attempt.pause.sleep ? `sleeps: ${attempt.pause.sleep}` : 'pauses')}
               <li>
                 <span class="mono">{attempt.number}</span>
                 <span class="track">
@@ -230,14 +237,16 @@
                       ? 'running'
                       : attempt.error
                         ? 'failed'
-                        : 'done'}"
+                        : attempt.pause
+                          ? 'idle'
+                          : 'done'}"
                     style:left="min({span(attempt.started)}, 100% - 9px)"
                     style:right="calc(100% - max({span(end)}, min({span(attempt.started)}, 100% - 9px) + 9px))"
                   ></span>
                 </span>
                 <span class="number">{duration(end - attempt.started)}</span>
-                <code class="one-line" title={attempt.error?.message}>
-                  {attempt.ended !== undefined && attempt.ended <= now ? (attempt.error?.code ?? '') : ''}
+                <code class="one-line" class:pause title={pause ?? attempt.error?.message}>
+                  {attempt.ended !== undefined && attempt.ended <= now ? (pause ?? attempt.error?.code ?? '') : ''}
                 </code>
               </li>
             {/each}
@@ -275,7 +284,7 @@
     {#if step}
       <dl class:wide>
         {#if step.worker}<dt>Worker</dt>
-          <dd class="mono">{step.worker}</dd>{/if}
+          <dd class="mono" title={step.worker}><span class="one-line">{step.worker}</span></dd>{/if}
         {#if waited !== undefined}<dt>Waited</dt>
           <dd class="mono">{duration(waited)}</dd>{/if}
         <dt>Idempotency key</dt>
@@ -378,6 +387,9 @@
     color: var(--failed-ink);
     font-size: 11px;
   }
+  li .pause {
+    color: var(--ink-2);
+  }
   .track {
     position: relative;
     height: 8px;
@@ -394,12 +406,15 @@
   .bar.failed {
     background: var(--failed);
   }
+  .bar.idle {
+    background: var(--idle);
+  }
   .bar.running {
     background: var(--running);
   }
   dl {
     display: grid;
-    grid-template-columns: 110px 1fr;
+    grid-template-columns: 110px minmax(0, 1fr);
     gap: 2px 8px;
     width: 100%;
   }
@@ -418,6 +433,7 @@
     display: flex;
     align-items: center;
     gap: 4px;
+    min-width: 0;
     height: 19px;
   }
 </style>
