@@ -28,3 +28,10 @@ test('only flows with code have the tab', async ({ page }) => {
   await expect(page.getByRole('link', { name: 'Document' })).toBeVisible()
   await expect(page.getByRole('link', { name: 'Code', exact: true })).toBeHidden()
 })
+
+test('phone shows the code as well as its settings', async ({ page }) => {
+  await page.setViewportSize({ width: 390, height: 844 })
+  await page.goto('flows/signup/code?code')
+  await expect(page.getByRole('textbox', { name: 'region', exact: true })).toBeVisible()
+  await expect(page.getByText('def workflow(_request, settings):')).toBeVisible()
+})

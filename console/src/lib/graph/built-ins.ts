@@ -7,6 +7,7 @@ const MAIN_FIELDS = new Map([
   ['file', ['path']],
   ['table', ['path', 'format']],
   ['mail', ['to']],
+  ['python', ['file']],
 ])
 
 /** Returns the values that tell most about a node. */

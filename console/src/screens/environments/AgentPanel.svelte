@@ -119,7 +119,7 @@
               <dd>{one.machine.release}</dd>{/if}
             {#if clock}<dt>Clock</dt>
               <dd>{clock}</dd>{/if}
-            {#if one.runsCode}<dt>Python code</dt>
+            {#if one.runsCode}<dt>Pushed code</dt>
               <dd>Allowed</dd>{/if}
             <dt>Running steps</dt>
             <dd>{one.runningSteps}</dd>

@@ -23,6 +23,7 @@
   import RunLog from './RunLog.svelte'
   import WebhookAddress from './WebhookAddress.svelte'
   import { codeNode, codeOf } from './code'
+  import { languageOf, packagesOf } from './language'
 
   interface Props {
     flow: Flow
@@ -40,6 +41,7 @@
   const content = $derived<unknown>(JSON.parse(document))
   const code = $derived(codeNode(content))
   const numbers = $derived(code?.source.split('\n').map((_, index) => index + 1))
+  const packages = $derived(code ? packagesOf(code.file, code.requirements) : [])
   const hasWebhook = $derived(Boolean(webhookOf(content)))
 
   const settings = load(
@@ -110,6 +112,8 @@
                 <StateIcon state={executionState(one.state)} />
                 <Time at={ms(one.startedAt)} />
                 <span class="quiet">{lengthWords(one)}</span>
+                {#if one.flowVersion === 0}<span class="quiet">trial</span>{/if}
+                <span class="one-line">{one.label}</span>
                 <code>{one.errorCode}</code>
               </button>
               {#if open === one.id}
@@ -129,17 +133,20 @@
     {#if code && numbers}
       <header>
         <h2>{code.file || 'Code'}</h2>
-        <span class="quiet">{flow.latestVersion > 0 ? `version ${flow.latestVersion}` : 'draft'}</span>
+        <span class="quiet">
+          {languageOf(code.file)}, {flow.latestVersion > 0 ? `version ${flow.latestVersion}` : 'draft'}
+        </span>
         <Copy text={code.source} what="the code" />
       </header>
-      <div class="source">
+      <!-- svelte-ignore a11y_no_noninteractive_tabindex -->
+      <div class="source" tabindex="0">
         <pre class="quiet" aria-hidden="true">{numbers.join('\n')}</pre>
         <pre>{code.source}</pre>
       </div>
-      {#if code.requirements}
+      {#if packages.length > 0}
         <details>
           <summary>Packages</summary>
-          <pre>{code.requirements}</pre>
+          <pre>{packages.join('\n')}</pre>
         </details>
       {/if}
     {/if}
@@ -169,6 +176,20 @@
     display: flex;
     flex: 1;
     min-height: 0;
+  }
+  /* A narrow window has the settings below the code. */
+  @media (max-width: 760px) {
+    .code {
+      display: block;
+      overflow: auto;
+    }
+    .code > .left {
+      display: block !important;
+    }
+    .code > :global(aside) {
+      width: auto !important;
+      height: auto;
+    }
   }
   .left {
     flex: 1;

@@ -62,7 +62,7 @@
       {#if view}<StateIcon state={view.state} label="" />{/if}
     </span>
     <span class="function one-line">
-      {#if node.calls}{node.calls}{:else if node.summary && ['http', 'transform'].includes(node.component)}{node.summary}{:else}{node.component}{node.function &&
+      {#if node.calls}{node.calls}{:else if node.summary && ['http', 'transform', 'python'].includes(node.component)}{node.summary}{:else}{node.component}{node.function &&
           `.${node.function}`}
         {node.summary}{/if}
     </span>

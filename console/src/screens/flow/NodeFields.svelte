@@ -8,6 +8,7 @@
   import { getInputs } from './fields/inputs.svelte'
   import TransformFields from './fields/TransformFields.svelte'
   import JsonField from './JsonField.svelte'
+  import { languageOf } from './language'
 
   interface Props {
     /** Such as `transform.jsonata`. */
@@ -31,6 +32,7 @@
   }
   /** The parts of an object are shown while its flag is ticked. */
   function isShown({ path }: Described): boolean {
+    if (path === 'python') return languageOf(String(fields.file)) === 'Python'
     const [parent, part] = path.split('/')
     return !part || isObject(fields[parent]) || !form.some((each) => each.path === parent)
   }
@@ -48,7 +50,7 @@
     if (added.length > 0) others = [...untrack(() => others), ...added]
   })
   const rare = $derived(shown.filter(({ isRare }) => isRare))
-  let isOpen = $state(untrack(() => rare.some(({ path }) => valueAt(path) !== undefined)))
+  let isOpen = $state(untrack(() => rare.some(({ path, kind }) => kind !== 'source' && valueAt(path) !== undefined)))
 </script>
 
 <!-- @component The form of a built-in function. The fields of all others are shown as JSON. -->

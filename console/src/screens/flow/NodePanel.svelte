@@ -17,6 +17,7 @@
   import HttpFields from './fields/HttpFields.svelte'
   import { Inputs, setInputs } from './fields/inputs.svelte'
   import type { Samples } from './fields/samples'
+  import { languageOf } from './language'
   import NodeFields from './NodeFields.svelte'
   import RetryFields from './RetryFields.svelte'
   import WaitFields from './WaitFields.svelte'
@@ -144,7 +145,7 @@
 <Beside {samples} way={samples.into(node)} {node} {onplay}>
   <Panel
     title={node.id || 'Node'}
-    subtitle="{node.component}.{node.function}"
+    subtitle={action === 'python.workflow' ? languageOf(node.summary) : action}
     {onclose}
     width={400}
     readonly={!draft.canWrite}

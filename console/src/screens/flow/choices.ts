@@ -37,6 +37,10 @@ const PATH = '{% path %}'
 const WHOLE = '{% $ %}'
 const COPY = { fields: { path: PATH, to: { path: 'done/{% name %}' } } }
 
+const CODE = 'python.workflow'
+const JAVASCRIPT = 'export default async function (request) {\n  return { hello: request.name ?? "world" }\n}\n'
+const PYTHON = 'def workflow(request):\n    return {"hello": request.get("name", "world")}\n'
+
 const BUILT_IN: Choice[] = [
   plain('http.request', 'HTTP request', 'Call an API', 'get post put patch delete fetch rest url curl send', {}),
   preset(TRANSFORM, 'Filter', 'Keep only the items that meet a condition', 'where if', {
@@ -92,6 +96,14 @@ const BUILT_IN: Choice[] = [
   plain('table.write', 'Write CSV or Excel', 'Turn rows into a file', TABLES, {
     fields: { rows: WHOLE, format: 'csv' },
   }),
+  preset(CODE, 'JavaScript', 'Run your own code, also TypeScript', 'js ts node script function', {
+    id: 'javascript',
+    fields: { file: 'code.js', source: JAVASCRIPT },
+  }),
+  preset(CODE, 'Python', 'Run your own code', 'script function', {
+    id: 'python',
+    fields: { file: 'code.py', source: PYTHON },
+  }),
   plain('respond.reply', 'Answer the webhook', 'With a status and a body', 'response'),
   plain('log.write', 'Log', 'Write a line to the server log', 'print debug', { fields: { message: 'done' } }),
   {
@@ -113,7 +125,7 @@ const BUILT_IN: Choice[] = [
 export function findChoices(wanted: string, functions: ServedFunction[]): Choice[] {
   const served = functions.flatMap(({ component, function: action, builtIn, workers }): Choice[] => {
     const name = `${component}.${action}`
-    if (BUILT_IN.some((each) => each.name === name)) return []
+    if (name === CODE || BUILT_IN.some((each) => each.name === name)) return []
     return [{ title: name, does: '', words: '', result: nodeOf(name), hasNoWorker: !builtIn && workers === 0 }]
   })
   const wordsOf = (text: string) =>
@@ -129,6 +141,12 @@ export function findChoices(wanted: string, functions: ServedFunction[]): Choice
   return found
     .toSorted((one, other) => rank(one) - rank(other))
     .map((each) => {
+      // A cluster runs code only if its operator has switched that on.
+      if (typeof each.result !== 'string' && each.result.componentId === 'python')
+        return {
+          ...each,
+          hasNoWorker: !functions.some(({ component, workers }) => component === 'python' && workers > 0),
+        }
       const method = typed.find((word) => /^(post|put|patch)$/.test(word))?.toUpperCase()
       if (each.name !== 'http.request' || !method) return each
       return { ...each, result: nodeOf(each.name, { id: method.toLowerCase(), fields: { method, body: WHOLE } }) }

@@ -85,11 +85,12 @@
         <Template {...attributes} {label} value={names.form ?? ''} onchange={setNames} />
       {:else if kind === 'template' || kind === 'long'}
         <Template {...attributes} {label} value={text} onchange={setText} rows={kind === 'long' ? 4 : undefined} />
-      {:else if kind === 'code'}
+      {:else if kind === 'code' || kind === 'source'}
         <textarea
           {...attributes}
           class="mono"
-          rows="5"
+          class:source={kind === 'source'}
+          rows={kind === 'source' ? 14 : 5}
           spellcheck="false"
           value={text}
           oninput={(event) => setText(event.currentTarget.value)}></textarea>
@@ -108,6 +109,9 @@
 {#if wrong && ['expression', 'mapped', 'json', 'pairs', 'flag'].includes(kind)}<p>{wrong}</p>{/if}
 
 <style>
+  .source {
+    white-space: pre;
+  }
   .check {
     margin-bottom: 8px;
   }

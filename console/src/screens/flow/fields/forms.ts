@@ -5,8 +5,8 @@ export interface FormField {
   path: string
   label: string
   /**
-   * `template` and `long` may contain `{% … %}`, and `plain` and `code` may not. `mapped` is one expression in braces,
-   * and `expression` one without. `names` is a list with commas, and `pairs` an object.
+   * `template` and `long` may contain `{% … %}`, and `plain`, `code` and `source` may not. `mapped` is one expression in
+   * braces, and `expression` one without. `names` is a list with commas, and `pairs` an object.
    */
   kind: Kind
   hint?: string
@@ -22,6 +22,7 @@ type Kind =
   | 'long'
   | 'plain'
   | 'code'
+  | 'source'
   | 'mapped'
   | 'expression'
   | 'number'
@@ -82,6 +83,14 @@ export const FORMS: Record<string, FormField[]> = {
     ...rare(REPEATS, flag('wait', 'Continue without waiting for the answer', false)),
   ],
   'transform.jsonata': [],
+  'python.workflow': [
+    field('file', 'File', 'plain', 'Its ending decides about the language: .py, .js or .ts'),
+    field('source', 'Code', 'source', 'The next “tidemill code push” replaces it.'),
+    field('timeMs', 'Time limit of a run in ms', 'number', 'By default, 60000'),
+    field('memoryMib', 'Memory in MiB', 'number', 'By default, 512'),
+    field('python', 'Versions of Python', 'plain', 'Such as >=3.11'),
+    ...rare(field('requirements', 'Locked packages', 'source', '“tidemill code push” writes them.')),
+  ],
   'wait.message': [],
   'wait.delay': [
     field('duration', 'Duration', 'plain', 'Such as 30s, 5m or 2d'),
