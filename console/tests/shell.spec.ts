@@ -106,3 +106,9 @@ test('journal is verified in the browser', async ({ page }) => {
   await page.getByRole('button', { name: 'Verify' }).click()
   await expect(page.getByText(/records, from \d+ on, are whole/)).toBeVisible()
 })
+
+test('server without connectors does not offer the sample that needs one', async ({ page }) => {
+  await page.goto('flows?first&demo')
+  await expect(page.getByText('Ask a person for approval')).toBeVisible()
+  await expect(page.getByText('Turn a list into a spreadsheet')).toBeHidden()
+})

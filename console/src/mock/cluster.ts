@@ -44,7 +44,11 @@ export const clusterService: Partial<ServiceImpl<typeof ClusterService>> = {
 }
 
 const SERVED = 'shop.getOrders files.put warehouse.reserve warehouse.backorder crm.upsert leads.score'
-const BUILT_IN = findChoices('', []).flatMap(({ name }) => name ?? [])
+// With `?demo` after the address, the server has no connectors.
+const isDemo = new URLSearchParams(location.search).has('demo')
+const BUILT_IN = findChoices('', []).flatMap(({ name }) =>
+  !name || (isDemo && /^(sql|file|table|mail)\./.test(name)) ? [] : name,
+)
 
 function served(name: string) {
   const [component, action] = name.split('.')

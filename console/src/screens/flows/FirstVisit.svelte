@@ -1,14 +1,16 @@
 <script lang="ts">
   import { session } from '../../api/session.svelte'
-  import { action } from '../../lib/data.svelte'
+  import { action, load } from '../../lib/data.svelte'
+  import Data from '../../ui/Data.svelte'
   import ErrorNote from '../../ui/ErrorNote.svelte'
   import PageHead from '../../ui/PageHead.svelte'
   import { beginTour } from '../flow/tour.svelte'
   import NewFlow from './NewFlow.svelte'
   import { create } from './create'
-  import { SAMPLES } from './samples'
+  import { offeredSamples } from './offered'
 
   let way = $state<'empty' | 'text'>()
+  const samples = load(offeredSamples)
   const creation = action(create)
 
   async function open(document: string) {
@@ -20,25 +22,28 @@
 <div class="page">
   {#if session.can('flows.write')}
     <p class="intro">
-      A flow moves data between applications, step by step. Each of these three works at once, with nothing to install.
+      A flow moves data between applications, step by step. Each of these samples works at once, with nothing to
+      install.
     </p>
-    <ul class="ways">
-      {#each SAMPLES as sample, index (sample.name)}
-        <li>
-          <h2>{sample.title}</h2>
-          <p>{sample.shows}</p>
-          <button
-            type="button"
-            class="button"
-            class:first={index === 0}
-            disabled={creation.running}
-            onclick={() => open(sample.document)}
-          >
-            Open this sample
-          </button>
-        </li>
-      {/each}
-    </ul>
+    <Data from={samples} lines={5}>
+      {#snippet children(offered)}<ul class="ways">
+          {#each offered as sample, index (sample.name)}
+            <li>
+              <h2>{sample.title}</h2>
+              <p>{sample.shows}</p>
+              <button
+                type="button"
+                class="button"
+                class:first={index === 0}
+                disabled={creation.running}
+                onclick={() => open(sample.document)}
+              >
+                Open this sample
+              </button>
+            </li>
+          {/each}
+        </ul>{/snippet}
+    </Data>
     <ErrorNote action={creation} />
     <p class="own">
       Or begin with your own:

@@ -1,11 +1,12 @@
 <script lang="ts">
-  import { action } from '../../lib/data.svelte'
+  import { action, load } from '../../lib/data.svelte'
   import Dialog from '../../ui/Dialog.svelte'
   import ErrorNote from '../../ui/ErrorNote.svelte'
   import Field from '../../ui/Field.svelte'
   import Segments from '../../ui/Segments.svelte'
   import { create } from './create'
-  import { EMPTY, SAMPLES } from './samples'
+  import { offeredSamples } from './offered'
+  import { EMPTY } from './samples'
 
   type Way = 'empty' | 'sample' | 'text'
 
@@ -19,7 +20,7 @@
   let way = $state<Way>(first)
   let name = $state('')
   let text = $state('')
-  let sample = $state(SAMPLES[0].name)
+  let sample = $state('')
 
   const WAYS: { value: Way; label: string }[] = [
     { value: 'empty', label: 'Empty' },
@@ -28,12 +29,13 @@
   ]
 
   const creation = action(create)
-  const shown = $derived(SAMPLES.find((one) => one.name === sample) ?? SAMPLES[0])
-  const isReady = $derived(way === 'text' ? text.trim() !== '' : way === 'sample' || name.trim() !== '')
+  const samples = load(offeredSamples)
+  const shown = $derived(samples.data?.find((one) => one.name === sample) ?? samples.data?.[0])
+  const isReady = $derived(way === 'text' ? text.trim() !== '' : way === 'sample' ? !!shown : name.trim() !== '')
 
   async function submit() {
     if (!isReady) return
-    const document = way === 'text' ? text : way === 'sample' ? shown.document : EMPTY
+    const document = way === 'text' ? text : way === 'sample' && shown ? shown.document : EMPTY
     if (await creation.run(document, name.trim())) onclose()
   }
 </script>
@@ -41,10 +43,10 @@
 <Dialog title="New flow" {onclose} onsubmit={submit} width={560}>
   <div class="way"><Segments label="Begin" options={WAYS} bind:value={way} /></div>
   {#if way === 'sample'}
-    <Field label="Sample" hint={shown.shows}>
+    <Field label="Sample" hint={shown?.shows} wrong={samples.error?.message}>
       {#snippet children(field)}
-        <select {...field} bind:value={sample}>
-          {#each SAMPLES as one (one.name)}<option>{one.name}</option>{/each}
+        <select {...field} value={shown?.name} onchange={(event) => (sample = event.currentTarget.value)}>
+          {#each samples.data ?? [] as one (one.name)}<option>{one.name}</option>{/each}
         </select>
       {/snippet}
     </Field>
@@ -63,7 +65,13 @@
   >
     {#snippet children(field)}
       <!-- svelte-ignore a11y_autofocus -->
-      <input {...field} bind:value={name} autofocus autocomplete="off" placeholder={way === 'sample' ? sample : ''} />
+      <input
+        {...field}
+        bind:value={name}
+        autofocus
+        autocomplete="off"
+        placeholder={way === 'sample' ? shown?.name : ''}
+      />
     {/snippet}
   </Field>
   <ErrorNote action={creation} shown={['/name']} />

@@ -5,6 +5,8 @@ export interface Sample {
   title: string
   /** Describes the sample in a few words. */
   shows: string
+  /** The built-in components that some builds lack, such as that of `make demo`. */
+  needs?: string[]
   document: string
 }
 
@@ -13,8 +15,10 @@ export const SAMPLES: Sample[] = [
     name: 'large-orders',
     title: 'Turn a list into a spreadsheet',
     shows: 'Splits a list of orders, keeps the large ones, and makes an Excel file that you can download.',
+    needs: ['table'],
     document: `name: large-orders
 description: Makes an Excel file of the orders over a limit
+label: "orders over {% limit %}"
 input:
   limit: {type: number, default: 100, description: Smaller orders are left out}
   orders:
@@ -53,6 +57,7 @@ graph:
     shows: 'Passes small refunds at once. Large ones wait up to three days for your answer in a form.',
     document: `name: refund
 description: Refunds over 100 need the approval of a person
+label: "{% amount %} for {% customer %}"
 input:
   customer: {type: string, default: Ada Bauer}
   amount: {type: number, default: 240}
@@ -96,6 +101,7 @@ graph:
     shows: 'A small API: it checks a parcel, and answers with its price. Publish it, and call its address.',
     document: `name: shipping-price
 description: Answers requests with the price of a parcel. Its address is under Settings.
+label: "parcel of {% kilograms %} kg"
 trigger: {webhook: {reply: wait}}
 input:
   kilograms: {type: number, default: 2.5}
