@@ -10,6 +10,7 @@
   import StateIcon from '../../ui/StateIcon.svelte'
   import Time from '../../ui/Time.svelte'
   import { connectionOf } from './form'
+  import { callbackText } from './redirect'
 
   interface Props {
     resource: Resource
@@ -66,6 +67,13 @@
     }
     const { until } = waits
     const timer = setInterval(() => {
+      // The server stores no refusal. Its pages for one say "not authorized".
+      const text = callbackText(page)
+      if (text.includes('not authorized')) {
+        ;[waits, refusal] = [undefined, text]
+        announce(text, { always: true })
+        return page?.close()
+      }
       // A provider can cut the link to its window, which then counts as closed. So the page continues to look.
       if (page?.closed) refusal = 'If the window of the provider has closed or refused, authorize again.'
       if (Date.now() < until) onchange()

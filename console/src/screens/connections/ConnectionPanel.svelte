@@ -13,7 +13,6 @@
   import { ResourceForm } from '../../lib/resource-form.svelte'
   import { href, route } from '../../lib/route.svelte'
   import { ms } from '../../lib/time'
-  import Copy from '../../ui/Copy.svelte'
   import ErrorNote from '../../ui/ErrorNote.svelte'
   import Field from '../../ui/Field.svelte'
   import Icon from '../../ui/Icon.svelte'
@@ -30,7 +29,7 @@
   import { type AuthField, GRANTS, TYPES, fieldsOf } from './auth'
   import { type ConnectionForm, EMPTY, connectionFrom, connectionOf, formOf, isMoved } from './form'
   import { PROVIDERS, providerOf, withProvider } from './providers'
-  import { redirectAddress } from './redirect'
+  import RedirectHint from './RedirectHint.svelte'
   import { SCHEMES, schemeFor, startOf } from './schemes'
 
   interface Props {
@@ -49,7 +48,6 @@
   }
   let { resource, pause, usedBy, preset, oncreate, onchange, onclose }: Props = $props()
 
-  const redirect = $derived(redirectAddress(session.url))
   const users = $derived(usedBy ?? [])
 
   const name = untrack(() => resource?.name ?? '')
@@ -178,7 +176,10 @@
   {/snippet}
 
   {#if preset}
-    <p class="hint">A connection keeps the address and the secret outside of the flow. Other flows can use it too.</p>
+    <p class="hint">
+      {preset.networks ? 'This address is in a private network, which only a connection can allow.' : ''} A connection keeps
+      the address and the secret outside of the flow. Other flows can use it too.
+    </p>
   {/if}
   <ErrorNote action={revoke} />
   <ErrorNote action={remove} />
@@ -302,6 +303,7 @@
           </select>
         {/snippet}
       </Field>
+      <RedirectHint />
     {/if}
     <div class="fields">
       {#each fields as field (field.name)}
@@ -359,12 +361,6 @@
         {/each}
       {/if}
     </div>
-    {#if form.type === 'oauth2' && form.grant === 'authorizationCode'}
-      <p class="hint">
-        Give the provider this redirect address: <code>{redirect}</code>
-        <Copy text={redirect} what="the redirect address" />
-      </p>
-    {/if}
     {#if form.type === 'oauth2'}
       <NameValues
         label="Parameters for the provider"
@@ -395,14 +391,16 @@
     </MoreSettings>
   </fieldset>
 
-  <Preview
-    {form}
-    name={resource?.name}
-    beforeTest={async () => !isChanged || (await submit())}
-    isSaved={!isChanged}
-    {canWrite}
-    onpath={(testPath) => change({ testPath })}
-  />
+  <!-- The result of a test does not hold after a revocation. -->
+  {#key stored.disabled}
+    <Preview
+      {form}
+      name={resource?.name}
+      beforeTest={async () => !isChanged || (await submit())}
+      isSaved={!isChanged}
+      {canWrite}
+      onpath={(testPath) => change({ testPath })}
+    />{/key}
 
   {#snippet footer()}
     <SaveBar {editing} onsave={submit} isNew={!resource} {canWrite}>{@render used()}</SaveBar>

@@ -5,3 +5,16 @@
 export function redirectAddress(url: string): string {
   return `${url.replace(/:\/\/(127\.0\.0\.1|\[::1\]):/, '://localhost:')}/oauth/callback`
 }
+
+/**
+ * Returns the server's text in the window of the provider, once the provider has sent it back. The browser allows this only
+ * if the redirect address has the origin of the console.
+ */
+export function callbackText(page: Window | null): string {
+  try {
+    if (page?.location.pathname !== '/oauth/callback' || page.document.readyState !== 'complete') return ''
+    return page.document.body.textContent?.trim() ?? ''
+  } catch {
+    return ''
+  }
+}
