@@ -14,6 +14,7 @@
   import { counted } from '../../lib/run/time-words'
   import { scheduleOf } from '../../lib/schedule/spec'
   import { moment, ms } from '../../lib/time'
+  import { webhookOf } from '../../lib/trigger'
   import Chip from '../../ui/Chip.svelte'
   import Data from '../../ui/Data.svelte'
   import Empty from '../../ui/Empty.svelte'
@@ -48,7 +49,9 @@
     of: () => name,
   })
 
-  let dialog = $state<'play' | 'play version' | 'publish' | 'schedule' | 'conflict' | 'rename' | 'duplicate'>()
+  let dialog = $state<
+    'play' | 'play version' | 'play next' | 'publish' | 'schedule' | 'conflict' | 'rename' | 'duplicate'
+  >()
 
   // Loads the editing code when somebody begins to edit, or has left something unsaved.
   let tools = $state.raw<typeof import('./editing')>()
@@ -186,6 +189,9 @@
     else void start.run(own, { draft: true })
   }
   const chooseMessage = () => (dialog = playsDraft ? 'play' : 'play version')
+  const canPlayNext = $derived(
+    canPlayDraft && session.can('executions.data', environment) && !scheduleOf(typed) && webhookOf(typed) !== false,
+  )
   const cancel = action((requestId) =>
     executions.cancelExecution({ executionId: played, reason: 'by hand', requestId }),
   )
@@ -239,6 +245,7 @@
             { title: 'Play with another message', run: chooseMessage },
           ]
         : []),
+      ...(canPlayNext ? [{ title: 'Play with the next request', run: () => (dialog = 'play next') }] : []),
       ...(session.can('flows.write') ? [{ title: 'Publish', run: () => (dialog = 'publish') }] : []),
       ...(draft?.canWrite && (editing || tab === 'document' || tab === 'settings')
         ? [
@@ -330,6 +337,9 @@
             <Menu label="More ways to play" look="button first">
               {#snippet button()}<Icon name="down" size={14} />{/snippet}
               <button type="button" onclick={chooseMessage}>With another message …</button>
+              {#if canPlayNext}
+                <button type="button" onclick={() => (dialog = 'play next')}>With the next request …</button>
+              {/if}
               {#if isActive}
                 <button type="button" onclick={() => flow && playOrAsk(flow, false)}>
                   Play version {flow.activeVersion} …
@@ -438,7 +448,21 @@
   </span>
 {/snippet}
 
-{#if flow && dialog?.startsWith('play')}
+{#if flow && dialog === 'play next'}
+  <OnDemand>
+    {#snippet children({ NextRequest })}
+      <NextRequest
+        flow={loaded.data?.flow ?? flow}
+        onclose={() => (dialog = undefined)}
+        onpublish={mayWrite() ? () => (dialog = 'publish') : undefined}
+        onplay={(message) => {
+          dialog = undefined
+          if (flow) void start.run(flow, { draft: true, message })
+        }}
+      />
+    {/snippet}
+  </OnDemand>
+{:else if flow && dialog?.startsWith('play')}
   <OnDemand>
     {#snippet children({ PlayDialog })}
       <PlayDialog
