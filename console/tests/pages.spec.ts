@@ -6,6 +6,7 @@ const FAILED = 'flows/orders-to-crm?execution=exe_01kdp3xv7g0010s2m4q6f2k9qd'
 const PAGES = {
   flows: 'orders-to-crm',
   'flows?first': 'Open this sample',
+  'flows/signup/code?code': 'def workflow',
   'flows?q=nothing': 'Show all',
   'flows/orders-to-crm': 'warehouse.reserve',
   [FAILED]: 'Jonas Abel',
@@ -17,6 +18,7 @@ const PAGES = {
   'flows/lead-intake/settings': '/hook/lead-intake',
   executions: 'Why they failed',
   'executions/exe_01kdp3xv7g0010s2m4q6f2k9qd': 'Jonas Abel',
+  'executions?q=lead%201': 'in the label',
   'executions?q=nothing': 'Last 24 hours',
   connections: 'needs authorization',
   'connections/Shop': 'What a request looks like',

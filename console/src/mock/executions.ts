@@ -88,6 +88,7 @@ export const executionService: Partial<ServiceImpl<typeof ExecutionService>> = {
     const matching = all.filter((one) => {
       if (request.flow && one.flow.name !== request.flow) return false
       if (request.requestId && one.requestId !== request.requestId) return false
+      if (!labelOf(one).includes(request.labelContains.toLowerCase())) return false
       if (one.start < from || one.start >= to) return false
       if (request.states.length === 0 && !request.errorCode && !request.failedNode) return true
       const { state, errorCode, failedNode } = message(one)
@@ -177,6 +178,10 @@ function find(id: string): MockExecution {
   const found = all.find((one) => one.id === id)
   if (!found) throw new ConnectError(`there is no execution ${id}; it may have been deleted`, Code.NotFound)
   return found
+}
+
+function labelOf({ flow, id }: MockExecution): string {
+  return flow.name === 'lead-intake' ? `lead ${parseInt(id.slice(-3), 36)}` : ''
 }
 
 function rank({ state }: Step): number {
@@ -301,6 +306,7 @@ function messageOf(one: MockExecution): Execution {
     startedAt: timestampFromMs(Math.round(one.start)),
     endedAt: isRunning ? undefined : timestampFromMs(Math.round(Math.max(one.start, ...ends))),
     requestId: one.requestId,
+    label: labelOf(one),
     reason: state === ExecutionState.CANCELLED ? 'by hand' : '',
     steps: steps.length,
     stepsLive: live,

@@ -62,7 +62,7 @@
     return [{ id: 'execution', icon: 'executions', title: 'Open this execution', run }]
   }
 
-  /** The text may also be a part of an id, the id of a request, or the code of an error. */
+  /** The text may also be a part of a label or an id, the id of a request, or the code of an error. */
   function inExecutions(text: string): Found[] {
     if (text === '' || byId(text).length > 0 || !session.canSomewhere('executions.read')) return []
     const run = () => route.go('executions', { query: { q: text, environment: route.get('environment') } })
@@ -91,7 +91,7 @@
     bind:value={text}
     oninput={() => (chosen = 0)}
     onkeydown={keydown}
-    placeholder="A flow, an id, a request id, an error’s code, or something to do"
+    placeholder="A flow, a label, an id, an error’s code, or something to do"
     role="combobox"
     aria-label="Find"
     aria-expanded="true"

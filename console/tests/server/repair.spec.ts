@@ -54,6 +54,9 @@ test('failed orders are repaired, and each reaches the shop only after a questio
   await expect(dialog).toContainText('Version 2 runs for real')
   await expect(dialog.getByRole('textbox')).toContainText('101')
   await page.keyboard.press('Escape')
+  await button(page, 'Run again from here').click()
+  await expect(dialog).toContainText('It continues on version 1, without the changes of version 2.')
+  await page.keyboard.press('Escape')
   await page.getByText('Edit', { exact: true }).click()
   await button(page, 'Play').click()
   await expect(dialog.getByLabel('Data')).toHaveValue(/"order": 101/)
@@ -67,6 +70,13 @@ test('failed orders are repaired, and each reaches the shop only after a questio
     await expect(page.getByRole('main').getByText(said, { exact: true })).toBeVisible()
   }
   await expect.poll(() => accepted.toSorted()).toEqual([101, 102])
+  await button(page, 'Run all 2 again').click()
+  await button(page, 'Run 2 executions again').click()
+  await expect(
+    page.getByRole('main').getByText(/^0 executions run again, 2 left out because the message/),
+  ).toBeVisible()
+  await page.getByRole('link', { name: 'orders', exact: true }).first().click()
+  await expect(page.getByText('Its message was started anew with version 2')).toBeVisible()
 
   await deploy('/lost')
   await failed(103)

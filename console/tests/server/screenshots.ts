@@ -101,9 +101,11 @@ async function trade(server: Server, shop: Shop, minute: number): Promise<void> 
   }
   const leads = Array.from({ length: 4 + ((minute * 7) % 9) }, (_, index) => {
     const mail = index === 0 && minute % 4 === 0 ? undefined : `lead-${minute}-${index}@mail.example`
-    return send('lead-intake', { name: `Lead ${index}`, mail })
+    return send('lead-intake', { name: `Lead ${minute * 20 + index}`, mail })
   })
-  const parcels = Array.from({ length: minute % 4 }, (_, index) => send('returns', { parcel: index }))
+  const parcels = Array.from({ length: minute % 4 }, (_, index) =>
+    send('returns', { parcel: 7700 + minute * 4 + index }),
+  )
   // A failed execution ends this command with an error.
   const orders = server.command(['execution', 'start', 'orders-to-crm', '--wait']).catch(() => '')
   await Promise.all([...leads, ...parcels, orders])

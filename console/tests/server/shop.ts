@@ -163,6 +163,7 @@ graph:
     - {source: backorder, target: report}`,
   `name: lead-intake
 description: Takes leads from the website
+label: "{% name %}"
 trigger: {webhook: {reply: wait}}
 graph:
   nodes:
@@ -172,6 +173,7 @@ graph:
   edges: [{source: check, target: push}, {source: push, target: answer}]`,
   `name: returns
 description: Refunds parcels that came back
+label: "parcel {% parcel %}"
 trigger: {webhook: {reply: wait}}
 graph:
   nodes:

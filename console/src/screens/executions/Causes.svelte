@@ -59,7 +59,8 @@
     const text = version
       ? `Version ${version} of ${cause.flowName} runs for real, once with the first message of each. All steps run, also ` +
         'those that had succeeded. The failed executions stay in the list.'
-      : 'Each one continues with its dead steps, with the same input and on its own version of the flow.'
+      : 'Each one continues with its dead steps and the same input, on its own version: later changes of the flow do not ' +
+        'count. Those that were already started anew are left out.'
     const warning = isUnknown(cause.errorCode) ? twiceWarning(cause.failedNode) : undefined
     if (!(await ask({ title: `${verb}?`, text, warning, verb }))) return
     await runAgain.start(chosen, found, version)
@@ -90,6 +91,9 @@
     {#if causes.length > shown.length}
       <button type="button" class="cause" onclick={() => (isOpen = true)}>{causes.length - shown.length} more</button>
     {/if}
+    {#if !current && session.can('executions.control', environment)}<span class="quiet">
+        Choose one to run them again.
+      </span>{/if}
     {#if chosen !== '' && runAgain.cause === chosen}<span role="status">{runAgain.words}</span>{/if}
     {#if current?.state === ExecutionState.FAILED && !runAgain.running}
       {#if session.can('executions.control', environment)}
@@ -110,7 +114,7 @@
     display: flex;
     flex-wrap: wrap;
     align-items: center;
-    gap: 2px 3px;
+    gap: 4px;
     padding: 0 16px 8px;
   }
   h2 {
@@ -122,9 +126,9 @@
     gap: 6px;
     height: 24px;
     padding: 0 5px;
-    border: 0;
+    border: 1px solid var(--line-2);
     border-radius: var(--round);
-    background: none;
+    background: var(--surface);
     color: var(--ink-2);
     font: 12px/19px var(--sans);
     cursor: pointer;

@@ -85,7 +85,7 @@
   }
 
   const redrive = action(async (requestId, only: RunStep | undefined) => {
-    const answer = await control.redrive(requestId, id, only?.number)
+    const answer = execution && (await control.redrive(requestId, execution, only?.number))
     if (!answer) return undefined
     watched.moment = NOW
     again += 1
@@ -107,6 +107,16 @@
     of: () => flowId,
   })
   const version = $derived(flow.data?.activeVersion ?? 0)
+  const isOld = $derived(version > 0 && version !== execution?.flowVersion)
+  // The execution changes with each round of the list, but its copies do not.
+  const failed = $derived(dead > 0 ? id : '')
+  const later = load(
+    async () => {
+      const [one, of] = [failed && untrack(() => execution), flow.data]
+      return one ? control.laterCopy(one, of) : undefined
+    },
+    { of: () => failed },
+  )
   const anew = action(async (requestId) => {
     const started = execution && (await control.startAnew(requestId, execution, version))
     if (!started) return
@@ -161,6 +171,7 @@
           <b>{flowName === '' ? 'Deleted flow' : flowName}</b>
           <span class="verdict {look}">{verdict(execution)}</span>
         </p>
+        {#if execution.label}<p class="one-line" title={execution.label}>{execution.label}</p>{/if}
         <p class="facts one-line">
           <code title={id}>{shortId(id)}</code>
           · {execution.flowVersion === 0 ? 'draft' : `version ${execution.flowVersion}`}
@@ -176,7 +187,13 @@
         {#if !isPast}
           <button type="button" class="button" onclick={cancel.run} disabled={cancel.running}>Cancel</button>
         {:else if dead > 0}
-          <button type="button" class="button first" onclick={() => redrive.run(undefined)} disabled={redrive.running}>
+          <button
+            type="button"
+            class="button"
+            class:first={!isOld}
+            onclick={() => redrive.run(undefined)}
+            disabled={redrive.running}
+          >
             Run {counted(dead, 'dead step')} again
           </button>
         {/if}
@@ -196,6 +213,12 @@
     </header>
   {/if}
   <div class="notes">
+    {#if later.data}
+      <p>
+        Its message was started anew with version {later.data.flowVersion}:
+        <a href={href(`executions/${later.data.id}`, filters)}>{verdict(later.data)}</a>.
+      </p>
+    {/if}
     <ErrorNote action={redrive} />
     <ErrorNote action={cancel} />
     <ErrorNote action={anew} />
@@ -248,7 +271,8 @@
             {#if session.can('executions.control', execution?.environment) && dead > 0}
               <button
                 type="button"
-                class="button first small"
+                class="button small"
+                class:first={!isOld}
                 onclick={() => redrive.run(failed)}
                 disabled={redrive.running}
               >
@@ -256,7 +280,7 @@
               </button>
             {/if}
             {#if version > 0}
-              <button type="button" class="button small" onclick={anew.run} disabled={anew.running}>
+              <button type="button" class="button small" class:first={isOld} onclick={anew.run} disabled={anew.running}>
                 Start anew with version {version}
               </button>
             {/if}
@@ -322,6 +346,9 @@
   }
   .notes {
     padding: 0 16px;
+  }
+  .notes a {
+    text-decoration: underline;
   }
   .timeline {
     display: flex;

@@ -62,7 +62,7 @@
     (signal): Promise<Meaning> => {
       return filters.q === ''
         ? Promise.resolve(EVERYTHING)
-        : understand(filters.q, environment, flow === '' && session.can('flows.read'), signal)
+        : understand(filters.q, environment, flow, flow === '' && session.can('flows.read'), signal)
     },
     { of: () => `${environment} ${filters.q}` },
   )
@@ -86,7 +86,15 @@
     '': sum.running + sum.succeeded + sum.failed + sum.cancelled,
   })
 
-  const query = () => understood.data && queryOf(filters, rangeNow(), understood.data)
+  // People who look for an order seldom know its time. A cause keeps the time, because its buttons count within it.
+  const hasTime = $derived(Boolean(chosen.from || chosen.to || chosen.cause))
+  const meaning = $derived.by((): Meaning | undefined => {
+    const found = understood.data
+    return found?.labelContains && !hasTime
+      ? { ...found, isAnyTime: true, words: `${found.words}, at any time` }
+      : found
+  })
+  const query = () => meaning && queryOf(filters, rangeNow(), meaning)
   const list = listExecutions({ query, key: () => key, open: () => open })
   const shown = $derived(list.rows.shown)
 
@@ -133,7 +141,7 @@
   {#if !flow}<EnvironmentChoice value={environment} />{/if}
   <Search
     label="Search executions"
-    placeholder={flow ? 'Execution, request id or error' : 'Flow, execution, request id or error'}
+    placeholder={flow ? 'Label, id or error' : 'Label, flow, id or error'}
     width="all"
   />
 {/snippet}
@@ -172,14 +180,20 @@
     <p class="note">The bars and numbers begin at {moment(activity.data.since)}: before, there is too much to count.</p>
   {/if}
   <Causes causes={activity.data?.causes ?? []} chosen={filters.cause} {environment} {query} onchange={refresh} />
-  {#if understood.data?.words}<p class="note">{understood.data.words}</p>{/if}
+  {#if meaning?.words}<p class="note">{meaning.words}</p>{/if}
   <ErrorNote error={understood.error} />
 
   <div class="rows" class:old={list.newest.data && list.newest.data.key !== key} bind:this={scroller} onscroll={scroll}>
     <Data from={list.newest} lines={14}>
       {#snippet children(newest)}
         {#if newest && shown.length > 0}
-          <Rows rows={shown} {open} {address} hasDates={Date.now() - range.from > DAY} isOneFlow={flow !== ''} />
+          <Rows
+            rows={shown}
+            {open}
+            {address}
+            hasDates={meaning?.isAnyTime || Date.now() - range.from > DAY}
+            isOneFlow={flow !== ''}
+          />
         {:else if newest?.key === key && list.next === ''}
           <Empty text={empty}>
             <span class="ways">

@@ -43,14 +43,15 @@
   {#snippet row(one: Execution)}
     {@const cause = causeWords(one)}
     <td><StateIcon state={executionState(one.state)} /></td>
-    <td title={cause || one.id}>
+    <td title={[one.label, cause || one.id].filter(Boolean).join(', ')}>
       <a href={address(one.id)} onclick={click}>
-        {isOneFlow ? shortId(one.id) : one.flowName || 'Deleted flow'}
+        {isOneFlow ? one.label || shortId(one.id) : one.flowName || 'Deleted flow'}
       </a>
+      {#if one.label && !isOneFlow}<span class="own">{one.label}</span>{/if}
       {#if cause}<code class="failed">{cause}</code>
       {:else if one.state === ExecutionState.CANCELLED && one.reason}<span class="quiet">{one.reason}</span>
       {:else if waitWords(one)}<span class="live">{waitWords(one)}</span>
-      {:else if !isOneFlow}<code>{shortId(one.id)}</code>{/if}
+      {:else if !isOneFlow && !one.label}<code>{shortId(one.id)}</code>{/if}
     </td>
     <td class="number left"><Time at={ms(one.startedAt)} as={hasDates ? 'moment' : 'clock'} /></td>
     <td class="by">{TRIGGERS[one.trigger]}</td>
@@ -68,6 +69,9 @@
     margin-left: 5px;
     color: var(--ink-3);
     font-size: 11px;
+  }
+  .own {
+    margin-left: 5px;
   }
   .left {
     text-align: left;

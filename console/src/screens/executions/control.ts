@@ -1,12 +1,17 @@
 // Runs an execution again, starts it anew, or cancels it. Each function asks first where harm is possible, and returns
 // `undefined` if the person refuses.
 
-import { executions } from '../../api/client'
-import { ApiError } from '../../api/error'
-import { type Execution, type Step, StepState } from '../../api/generated/tidemill/v1/execution_pb'
+import { executions, flows } from '../../api/client'
+import { ApiError, apiError } from '../../api/error'
+import { type Execution, ExecutionState, type Step, StepState } from '../../api/generated/tidemill/v1/execution_pb'
+import type { Flow } from '../../api/generated/tidemill/v1/flow_pb'
+import { session } from '../../api/session.svelte'
 import { ask } from '../../lib/ask.svelte'
-import { clock, ms } from '../../lib/time'
+import { clock, moment, ms } from '../../lib/time'
 import { firstMessage, shownData } from '../flow/play'
+
+/** Copies of an execution are looked for among this number of the newest versions. */
+const VERSIONS_MAX = 5
 
 /** Returns whether an error means that the other system may have done the work. */
 export function isUnknown(code: string): boolean {
@@ -31,17 +36,62 @@ export function twiceWarning(node: string): string {
   return `Nobody knows whether ${node} has taken effect. Look into the other system first, or it may happen twice.`
 }
 
+/** Returns the flow of an execution, or `undefined` if it is deleted or the person may not read it. */
+export async function flowOf({ flowId }: Execution): Promise<Flow | undefined> {
+  if (!session.can('flows.read')) return undefined
+  try {
+    return (await flows.getFlow({ flow: flowId })).flow
+  } catch (reason) {
+    if (apiError(reason).kind === 'not_found') return undefined
+    throw reason
+  }
+}
+
+/** Returns a later execution that was started anew with the message of this one, unless it was cancelled. */
+export async function laterCopy(execution: Execution, flow: Flow | undefined): Promise<Execution | undefined> {
+  if (!flow || !session.can('executions.data', execution.environment)) return undefined
+  const newest = Array.from({ length: VERSIONS_MAX }, (_, index) => flow.latestVersion - index)
+  const versions = new Set([flow.activeVersion, ...newest.filter((version) => version >= execution.flowVersion)])
+  for (const version of versions) {
+    if (version <= 0) continue
+    const request = { flow: execution.flowId, requestId: anewId(execution, version) }
+    const copy = (await executions.listExecutions(request)).executions.find(({ startedAt, state }) => {
+      return (ms(startedAt) ?? 0) > (ms(execution.startedAt) ?? 0) && state !== ExecutionState.CANCELLED
+    })
+    if (copy) return copy
+  }
+  return undefined
+}
+
+/** Returns a warning if an execution would continue without the changes that somebody has made since. */
+function oldVersionWarning(version: number, active: number): string {
+  if (version === 0) return 'It continues with the draft as it was then. To try your changes, press Play.'
+  if (active === 0 || active === version) return ''
+  return `It continues on version ${version}, without the changes of version ${active}. To use them, start it anew.`
+}
+
 /** Runs one dead step again, or all of them. */
-export async function redrive(requestId: string, executionId: string, only?: number) {
-  const unknown = await unknownStep(executionId, only)
+export async function redrive(requestId: string, execution: Execution, only?: number) {
+  const executionId = execution.id
+  const [unknown, flow] = await Promise.all([unknownStep(executionId, only), flowOf(execution)])
+  const copy = await laterCopy(execution, flow)
+  const warning = [
+    unknown && twiceWarning(unknown.node),
+    copy && `Its message was started anew at ${moment(ms(copy.startedAt) ?? 0)}, so the work may happen twice.`,
+    oldVersionWarning(execution.flowVersion, flow?.activeVersion ?? 0),
+  ]
+    .filter(Boolean)
+    .join(' ')
   if (unknown) {
     const { steps } = await executions.listSteps({ executionId, number: unknown.number, withMessages: true }).catch(
       // The person may not see data.
       () => ({ steps: [] }),
     )
     const sent = steps[0]?.request ?? steps[0]?.input[0]
-    const question = { title: `Run ${unknown.node} again?`, warning: twiceWarning(unknown.node), verb: 'Run it again' }
+    const question = { title: `Run ${unknown.node} again?`, warning, verb: 'Run it again' }
     if (!(await ask({ ...question, data: sent && shownData(sent) }))) return undefined
+  } else if (warning && !(await ask({ title: 'Run it again all the same?', warning, verb: 'Run it again' }))) {
+    return undefined
   }
   return executions.redriveExecution({ executionId, steps: only === undefined ? [] : [only], requestId })
 }

@@ -39,3 +39,10 @@ test('request id finds its execution at any time', () => {
   expect(request).toMatchObject({ requestId: 'r-1' })
   expect(request.from).toBeUndefined()
 })
+
+test('label is found only in the chosen environment', () => {
+  const meaning = { labelContains: '48213', isAnyTime: true, words: '' }
+  const { request } = queryOf({ ...NONE, environment: 'staging' }, range, meaning)
+  expect(request).toMatchObject({ labelContains: '48213', environment: 'staging' })
+  expect(request.from).toBeUndefined()
+})

@@ -14,6 +14,7 @@ export interface Query {
     errorCode?: string
     failedNode?: string
     requestId?: string
+    labelContains?: string
     from?: Timestamp
     to?: Timestamp
   }
@@ -47,9 +48,11 @@ export function queryOf(
     errorCode: failure?.code || meaning.errorCode,
     failedNode: failure?.node,
     requestId: meaning.requestId,
+    labelContains: meaning.labelContains,
   }
+  // A request has started only one execution.
+  if (!meaning.requestId) request.environment = environment
   if (!meaning.isAnyTime) {
-    request.environment = environment
     request.from = timestampFromMs(from)
     if (!isLive) request.to = timestampFromMs(to)
   }

@@ -3,18 +3,19 @@
 import { executions } from '../../api/client'
 import { type ApiError, apiError } from '../../api/error'
 import { type Execution, ExecutionState } from '../../api/generated/tidemill/v1/execution_pb'
+import type { Flow } from '../../api/generated/tidemill/v1/flow_pb'
 import { announce } from '../../lib/announce.svelte'
 import { Action } from '../../lib/data.svelte'
 import { counted } from '../../lib/run/time-words'
 import { firstMessage } from '../flow/play'
-import { anewId, isUnknown, unknownStep } from './control'
+import { anewId, flowOf, isUnknown, laterCopy, unknownStep } from './control'
 import type { Query } from './query'
 
 /** Number of requests at the same time. Browsers open six connections to a server, and the page needs some of them. */
 const PARALLEL = 3
 const PAGE = 200
 
-type Outcome = 'done' | 'skipped' | 'unknown'
+type Outcome = 'done' | 'skipped' | 'unknown' | 'copied'
 
 class RunAgain {
   /** The cause that the failed executions share, as in the address. */
@@ -24,15 +25,18 @@ class RunAgain {
   error = $state.raw<ApiError>()
   /** The version with which the executions start anew. 0 if they continue with their dead steps. */
   #version = $state.raw(0)
-  #counts = $state<Record<Outcome, number>>({ done: 0, skipped: 0, unknown: 0 })
+  #counts = $state<Record<Outcome, number>>({ done: 0, skipped: 0, unknown: 0, copied: 0 })
+  /** The flow of the cause. */
+  #flow: Flow | undefined
 
   /** Says what has happened so far. */
   get words(): string {
-    const { done, skipped, unknown } = this.#counts
+    const { done, skipped, unknown, copied } = this.#counts
     const number = (count: number) => count.toLocaleString('en-US')
     return [
       `${counted(done, 'execution')} ${this.#version ? 'started anew' : 'run again'}${this.running ? ' so far' : ''}`,
       skipped > 0 && `${number(skipped)} ${this.#version ? 'started before, or gone' : 'did not have to'}`,
+      copied > 0 && `${number(copied)} left out because the message was already started anew`,
       unknown > 0 && `${number(unknown)} left out because the outcome of a step is unknown`,
     ]
       .filter(Boolean)
@@ -47,12 +51,13 @@ class RunAgain {
     if (this.running) return
     Object.assign(this, { cause, running: true, error: undefined })
     this.#version = version
-    this.#counts = { done: 0, skipped: 0, unknown: 0 }
+    this.#counts = { done: 0, skipped: 0, unknown: 0, copied: 0 }
     try {
       let token = ''
       do {
         const page = { size: PAGE, token }
         const answer = await executions.listExecutions({ ...request, states: [ExecutionState.FAILED], page })
+        if (token === '' && answer.executions.length > 0) this.#flow = await flowOf(answer.executions[0])
         // The number on the button does not count trials, and their messages may be invented.
         await this.#each(answer.executions.filter((one) => one.flowVersion > 0 && (keep?.(one) ?? true)))
         token = answer.nextToken
@@ -85,6 +90,7 @@ class RunAgain {
     // The question has warned only if this is the error of the first dead step.
     if (one.stepsDead > 1 && !isUnknown(one.errorCode) && (await unknownStep(one.id))) return 'unknown'
     if (!this.#version) {
+      if (await laterCopy(one, this.#flow)) return 'copied'
       await executions.redriveExecution({ executionId: one.id, requestId })
       return 'done'
     }

@@ -142,9 +142,8 @@
         {#each earlier.data ?? [] as execution (execution.id)}
           {@const at = ms(execution.startedAt) ?? 0}
           <option value={execution.id}>
-            {moment(at).includes(',') ? moment(at) : clock(at)}, {LOOKS[executionState(execution.state)].word}, {shortId(
-              execution.id,
-            )}
+            {moment(at).includes(',') ? moment(at) : clock(at)}, {LOOKS[executionState(execution.state)].word}, {execution.label ||
+              shortId(execution.id)}
           </option>
         {/each}
       </select>

@@ -36,6 +36,7 @@
 <header>
   <StateIcon {state} label="" />
   <code title={execution.id}>{shortId(execution.id)}</code>
+  {#if execution.label}<b class="one-line" title={execution.label}>{execution.label}</b>{/if}
   <span class="state">{word[0].toUpperCase()}{word.slice(1)} · {duration(length)}</span>
   <span class="facts one-line" title={utc(started)}>
     {#if execution.parentExecutionId}<Caller {execution} />{:else}{TRIGGERS[execution.trigger]}{/if} at {clock(started)} ·
@@ -53,6 +54,9 @@
     gap: 2px 9px;
     min-height: 39px;
     padding: 4px 16px 4px 12px;
+  }
+  b {
+    max-width: 240px;
   }
   .facts {
     flex: 1 1 60px;

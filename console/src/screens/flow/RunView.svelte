@@ -113,7 +113,7 @@
   // The first page must stay small, so this is loaded when somebody acts.
   const control = () => import('../executions/control')
   const redrive = action(async (requestId, only?: number) => {
-    if (!execution || !(await (await control()).redrive(requestId, execution.id, only))) return
+    if (!execution || !(await (await control()).redrive(requestId, execution, only))) return
     watched.moment = NOW
     onredriven()
   })
@@ -124,6 +124,7 @@
     if (started) route.go(`flows/${encodeURIComponent(flow.name)}`, { query: { execution: started } })
   })
   const canStart = $derived(['executions.start', 'executions.data'].every((one) => session.can(one, environment)))
+  const isOld = $derived(canStart && flow.activeVersion > 0 && flow.activeVersion !== execution?.flowVersion)
 
   // Replay: the marker moves over the axis, so that long waits pass quickly.
   let replaying = $state(false)
@@ -274,7 +275,8 @@
         {#if session.can('executions.control', environment) && dead > 0}
           <button
             type="button"
-            class="button first small"
+            class="button small"
+            class:first={!isOld}
             onclick={() => redrive.run(failed.number)}
             disabled={redrive.running}
           >
@@ -282,7 +284,7 @@
           </button>
         {/if}
         {#if canStart && flow.activeVersion > 0}
-          <button type="button" class="button small" onclick={anew.run} disabled={anew.running}>
+          <button type="button" class="button small" class:first={isOld} onclick={anew.run} disabled={anew.running}>
             Start anew with version {flow.activeVersion}
           </button>
         {/if}

@@ -18,6 +18,7 @@
   import type { Draft } from './draft.svelte'
   import FormEditor from './FormEditor.svelte'
   import JsonField from './JsonField.svelte'
+  import LabelSetting from './LabelSetting.svelte'
   import NameValues from './NameValues.svelte'
   import TurnSettings from './TurnSettings.svelte'
   import WebhookAddress from './WebhookAddress.svelte'
@@ -121,6 +122,13 @@
             oninput={(event) => change(['description'], event.currentTarget.value)}></textarea>
         {/snippet}
       </Field>
+      <LabelSetting
+        {flow}
+        {draft}
+        value={text(document.label)}
+        onchange={(next) => change(['label'], next)}
+        wrong={problem('/label')}
+      />
       <div class="two">
         <Field label="Time limit of an execution" hint="Such as 1h" wrong={problem('/timeout')}>
           {#snippet children(field)}
@@ -144,7 +152,7 @@
         </Field>
       </div>
       <NameValues
-        label="Labels"
+        label="Labels of the flow"
         value={document.labels}
         onchange={(labels) =>
           draft.change(
