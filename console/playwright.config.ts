@@ -33,5 +33,7 @@ export default defineConfig({
   webServer: {
     command: `vite build --mode mock --logLevel warn && vite preview --mode mock --outDir dist-mock --host 127.0.0.1 --port ${PORT} --strictPort`,
     url: `http://127.0.0.1:${PORT}/console/`,
+    // The command builds the console first.
+    timeout: 600_000,
   },
 })

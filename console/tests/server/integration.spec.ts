@@ -80,7 +80,8 @@ test('open orders over 100 are posted to another system, without a line of YAML'
   await add(page, 'filter', 'Filter')
   await input.getByRole('button', { name: 'total 80' }).click()
   await page.getByLabel('Test', { exact: true }).selectOption('is more than')
-  await page.getByPlaceholder('Value', { exact: true }).fill('100')
+  await page.getByPlaceholder('Value', { exact: true }).click()
+  await page.keyboard.type('100')
   await expect(page.getByText('Keeps 2 of 3 items')).toBeVisible()
   await checkAccess(page)
 

@@ -21,7 +21,9 @@ test('each sample does its work at once, and the tour comes once', async ({ page
   const download = page.waitForEvent('download')
   await page.getByRole('button', { name: 'Download' }).click()
   expect((await download).suggestedFilename()).toBe('orders.xlsx')
-  for (const name of ['Next', 'Next', 'Next', 'Done']) await tour.getByRole('button', { name }).press('Enter')
+  await expect(tour).toContainText('2 of 4')
+  await expect(page.getByText('orders over 100')).toBeVisible()
+  for (const name of ['Next', 'Next', 'Done']) await tour.getByRole('button', { name }).press('Enter')
   await expect(tour).toBeHidden()
 
   await server.command(['flow', 'delete', 'large-orders'])

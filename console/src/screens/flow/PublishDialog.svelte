@@ -90,7 +90,7 @@
           they finish on
           {flow.activeVersion}{/if}. New executions run version {next}.
       {:else}
-        The flow is inactive. Its trigger starts with version {next}.
+        The flow becomes active with version {next}. From then on, its schedule or its webhook starts it.
       {/if}
     </p>
   {/if}

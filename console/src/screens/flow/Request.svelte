@@ -21,7 +21,7 @@
 <h3>Request</h3>
 <code>{sent.line}</code>
 <p class="quiet">{sent.end}</p>
-<Messages title={sent.isConnector ? 'Fields' : 'Body'} messages={[message]} none="" file="{name}-request.json" />
+<Messages title={sent.isConnector ? 'Fields' : 'Sent body'} messages={[message]} none="" file="{name}-request.json" />
 {#if answer.length > 0}
   <Messages title="Answer" messages={answer} none="" file="{name}-answer.json" />
 {/if}

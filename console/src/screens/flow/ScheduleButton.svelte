@@ -24,7 +24,7 @@
   {#if running}
     {now}
     {#if running.pausedAt}<span>paused</span>
-    {:else if running.nextAt}<span>next {moment(ms(running.nextAt))}</span>{/if}
+    {:else if running.nextAt}<span>next {moment(ms(running.nextAt))}{now.endsWith(')') ? ', your time' : ''}</span>{/if}
     {#if then !== now}<span class="draft">Draft: {then || 'no schedule'}</span>{/if}
   {:else if then}
     {#if running === null}Not scheduled yet <span class="draft">Draft: {then}</span>{:else}Schedule{/if}

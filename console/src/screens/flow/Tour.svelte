@@ -1,5 +1,6 @@
 <script lang="ts">
   import { onDestroy } from 'svelte'
+  import { route } from '../../lib/route.svelte'
   import Icon from '../../ui/Icon.svelte'
   import { tour } from './tour.svelte'
 
@@ -10,6 +11,10 @@
     'Nothing starts by itself until you press Publish and deploy.',
   ]
   let index = $state(0)
+  const hasPlayed = $derived(route.get('execution') !== '')
+  $effect(() => {
+    if (hasPlayed && index === 0) index = 1
+  })
   const isLast = $derived(index === SENTENCES.length - 1)
   const close = () => (tour.isOpen = false)
   onDestroy(close)

@@ -15,6 +15,7 @@
 
   const all = $derived(hours.reduce((sum, { succeeded, failed, others }) => sum + succeeded + failed + others, 0))
   const failed = $derived(hours.reduce((sum, hour) => sum + hour.failed, 0))
+  const query = $derived({ flow, from: '24h', environment: route.get('environment') })
   const most = $derived(Math.max(1, ...hours.map(({ succeeded, others }) => succeeded + others)))
   const mostFailed = $derived(Math.max(1, ...hours.map((hour) => hour.failed)))
 
@@ -43,14 +44,12 @@
         />
       {/each}
     </svg>
-    <a
-      href={href('executions', { flow, environment: route.get('environment') })}
-      class="mono"
-      title={counted(all, 'execution')}
-    >
+    <a href={href('executions', query)} class="mono" title={counted(all, 'execution')}>
       {all.toLocaleString('en-US')}
     </a>
-    {#if failed > 0}<span class="failed mono">{failed} failed</span>{/if}
+    {#if failed > 0}<a class="failed mono" href={href('executions', { ...query, state: 'failed' })}>
+        ({failed} failed)
+      </a>{/if}
   </span>
 {/if}
 

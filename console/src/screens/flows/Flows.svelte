@@ -86,7 +86,7 @@
     { title: 'Version', width: '110px' },
     { title: 'Starts', width: '210px' },
     { title: 'Next run', width: '130px' },
-    { title: 'Last 24 hours', width: '260px' },
+    { title: 'Last 24 hours', width: '280px' },
   ]
 
   commands(() => (session.can('flows.write') ? [{ title: 'New flow', keys: 'n', run: () => (isNew = true) }] : []))

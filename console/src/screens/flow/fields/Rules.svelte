@@ -19,6 +19,8 @@
   const { rows } = $derived(rules)
   /** The row that gets the next field. */
   let current = 0
+  /** The value that was taken from the message. People who click it want to type another one. */
+  let suggested: string | undefined
 
   function change(index: number, rule: Partial<Rule>, picked?: Picked) {
     onchange({ ...rules, rows: rows.toSpliced(index, 1, { ...(rows[index] ?? BLANK), ...rule }) }, picked)
@@ -33,6 +35,7 @@
     // Many APIs send amounts as texts, and JSONata does not compare those with numbers.
     const isAmount = json.kind === 'string' && /^-?(0|[1-9]\d*)\.\d+$/.test(json.text)
     const value = rows[index]?.value || (json.kind === 'string' && !isAmount ? typedText(json.text) : json.text)
+    if (!rows[index]?.value) suggested = value
     change(index, { field: isAmount ? `$number(${path})` : path, value }, picked)
   }
   const accepts = getInputs().accepts({
@@ -81,6 +84,7 @@
         placeholder="Value"
         disabled={!hasValue(test)}
         value={hasValue(test) ? value : ''}
+        onfocus={(event) => value === suggested && event.currentTarget.select()}
         oninput={(event) => change(index, { value: event.currentTarget.value })}
       />
       <button
