@@ -7,11 +7,10 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import type { Page } from '@playwright/test'
-import { expect, test } from '../page'
 import { small } from './png'
 import { Server } from './servers'
 import { NAMES_OF_FLOWS, SECRETS, Shop } from './shop'
-import { node } from './test'
+import { expect, node, plainTest as test } from './test'
 
 const FOLDER = '../docs/console'
 const BYTES_MAX = 150_000

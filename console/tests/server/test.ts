@@ -16,13 +16,8 @@ interface Fixtures {
   server: Server
 }
 
-export const test = base.extend<Fixtures>({
-  login: [false, { option: true }],
-  server: async ({ login }, use) => {
-    const server = await Server.start(login ? ['--login'] : [])
-    await use(server)
-    await server.stop()
-  },
+/** For tests that start their servers themselves. */
+export const plainTest = base.extend({
   // With `CONSOLE_DIR=dist`, pages use that build instead of the one in the binary, so the binary need not be built again.
   context: async ({ context }, use) => {
     const folder = process.env.CONSOLE_DIR
@@ -39,6 +34,15 @@ export const test = base.extend<Fixtures>({
         })
       })
     await use(context)
+  },
+})
+
+export const test = plainTest.extend<Fixtures>({
+  login: [false, { option: true }],
+  server: async ({ login }, use) => {
+    const server = await Server.start(login ? ['--login'] : [])
+    await use(server)
+    await server.stop()
   },
   // Pages need this address, so they close before the server stops.
   baseURL: async ({ server }, use) => {
