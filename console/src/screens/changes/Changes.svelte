@@ -92,11 +92,22 @@
       {#if before}
         <button type="button" class="button" onclick={more.run} disabled={more.running}>Show older changes</button>
       {/if}
+      <p class="quiet elsewhere">
+        Pauses of schedules, and executions that were run again or cancelled, are in the <a href={href('journal')}>
+          Journal
+        </a>.
+      </p>
     </div>
   {/snippet}
 </Data>
 
 <style>
+  .elsewhere {
+    margin-top: 16px;
+  }
+  .elsewhere a {
+    text-decoration: underline;
+  }
   .page {
     max-width: 900px;
     padding: 0 16px 24px;

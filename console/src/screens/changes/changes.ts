@@ -40,6 +40,8 @@ export function wordsOf({ kind, version, detail }: JournalRecord): string | unde
   const [, thing, verb] = /^(\w+)\.(created|changed|deleted)$/.exec(kind) ?? []
   // Nobody makes keys, and each login makes a session.
   if (!thing || thing === 'seal' || thing === 'session') return undefined
+  // The code itself is a part of the flow.
+  if (thing === 'code') return `${verb === 'deleted' ? verb : 'changed'} the settings of the code ${detail}`
   return `${verb} the ${thing.replaceAll('_', ' ')} ${detail}`
 }
 

@@ -179,6 +179,9 @@
   {#if activity.data && activity.data.since > range.from}
     <p class="note">The bars and numbers begin at {moment(activity.data.since)}: before, there is too much to count.</p>
   {/if}
+  {#if shown.some(({ flowVersion }) => flowVersion === 0)}
+    <p class="note">The bars and numbers leave out trials of a draft.</p>
+  {/if}
   <Causes causes={activity.data?.causes ?? []} chosen={filters.cause} {environment} {query} onchange={refresh} />
   {#if meaning?.words}<p class="note">{meaning.words}</p>{/if}
   <ErrorNote error={understood.error} />

@@ -135,7 +135,7 @@
     const ends = graph.nodes.filter(({ key }) => !graph.edges.some(({ source }) => source === key))
     const last = after ?? (ends.length === 1 ? ends[0].key : undefined)
     const words = isBlank
-      ? 'at the start'
+      ? 'in place of the empty first node'
       : last === undefined
         ? ''
         : on === 'error'

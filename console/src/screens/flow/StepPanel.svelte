@@ -83,10 +83,12 @@
   // The execution changes many times a second while it runs, and its messages may be large.
   const executionId = $derived(execution.id)
 
+  const seesData = $derived(session.can('executions.data', execution.environment))
+
   const messages = load(
     async (signal) => {
       void ended
-      if (number === undefined) return undefined
+      if (number === undefined || !seesData) return undefined
       const request = { executionId, number, withMessages: true, withLogs: true }
       return (await executions.listSteps(request, { signal })).steps[0]
     },
@@ -261,7 +263,9 @@
       {/if}
     </div>
     {#if step && words}
-      {#if messages.error && !messages.data}
+      {#if !seesData}
+        <p class="quiet words">Your roles do not let you see messages, logs and the texts of errors.</p>
+      {:else if messages.error && !messages.data}
         <ErrorNote error={messages.error} />
       {:else if messages.data}
         {@const { input, output } = messages.data}

@@ -110,7 +110,11 @@
         </p>
       {/if}
       {#if tail.lines.length === 0}
-        <Empty text={execution || flow ? 'No record yet. The whole journal is being searched.' : 'No record yet.'} />
+        <Empty
+          text={execution || flow
+            ? 'No record yet. The whole journal is being searched.'
+            : 'No record has arrived yet.'}
+        />
       {:else}
         <Table
           label="Records"

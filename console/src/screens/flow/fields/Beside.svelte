@@ -1,6 +1,7 @@
 <script lang="ts">
   import type { Snippet } from 'svelte'
   import type { Message } from '../../../api/generated/tidemill/v1/common_pb'
+  import { session } from '../../../api/session.svelte'
   import { load } from '../../../lib/data.svelte'
   import type { FlowNode } from '../../../lib/graph/graph'
   import { readJson } from '../../../lib/json/tree'
@@ -86,6 +87,8 @@
         <p class="quiet">{message ? 'The message has no data.' : `No message arrives here. ${found.data.error}`}</p>
       {:else if origin}
         <p class="quiet">Loading …</p>
+      {:else if !session.can('executions.data', samples.draft.flow?.environment)}
+        <p class="quiet">Your roles do not let you see messages.</p>
       {:else if way.toPlay && onplay}
         {@const before = way.toPlay}
         <p class="quiet">No data yet. Play an earlier node to see its fields here.</p>

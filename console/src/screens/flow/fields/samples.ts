@@ -6,6 +6,7 @@ import { create } from '@bufbuild/protobuf'
 import { executions, flows } from '../../../api/client'
 import { type Message, MessageSchema } from '../../../api/generated/tidemill/v1/common_pb'
 import { type Step, StepState } from '../../../api/generated/tidemill/v1/execution_pb'
+import { session } from '../../../api/session.svelte'
 import { reference } from '../../../lib/environment'
 import { type FlowEdge, type FlowNode, isObject, listOf } from '../../../lib/graph/graph'
 import { readJson, writeTree } from '../../../lib/json/tree'
@@ -108,6 +109,7 @@ export class Samples {
   /** Returns the steps of a node in the shown execution, with the first dead one before the others. */
   #steps(node: string, isOutput: boolean): Origin[] {
     void this.watched.round
+    if (!session.can('executions.data', this.draft.flow?.environment)) return []
     const execution = this.watched.execution?.id ?? ''
     const all = this.watched.run.of(node)
     const dead = isOutput ? undefined : all.find(({ state }) => state === 'dead')
