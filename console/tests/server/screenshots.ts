@@ -135,7 +135,7 @@ async function takeAll(page: Page, address: string): Promise<void> {
 
   await page.goto(`${address}connections/CRM`)
   // The fields that matter are above these.
-  await page.getByText('Description, certificates, limits and networks').click()
+  await page.getByText('Description, certificates and limits').click()
   await page.getByRole('button', { name: 'Test', exact: true }).click()
   await expect(page.getByText('the server answered 200')).toBeVisible()
   await take(page, 'connections')

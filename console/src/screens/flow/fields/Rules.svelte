@@ -84,7 +84,10 @@
         placeholder="Value"
         disabled={!hasValue(test)}
         value={hasValue(test) ? value : ''}
-        onfocus={(event) => value === suggested && event.currentTarget.select()}
+        onclick={(event) => {
+          if (value === suggested) event.currentTarget.select()
+          suggested = undefined
+        }}
         oninput={(event) => change(index, { value: event.currentTarget.value })}
       />
       <button
