@@ -84,7 +84,7 @@ test('search takes a flow, a part of an id, an error and a request', async ({ pa
   for (const [text, meaning] of [
     ['returns', 'Executions of returns'],
     ['TIMEOUT', 'Failed with TIMEOUT'],
-    ['6f2k9qd', 'With “6f2k9qd” in the id or the error'],
+    ['6f2k9qd', 'With “6f2k9qd” in the id, the label or the error'],
   ]) {
     await search.fill(text)
     await expect(page.getByText(meaning)).toBeVisible()
