@@ -32,17 +32,10 @@ hash=$(
 )
 built=$cache/console/$hash
 
-# Runs npm with the Node.js in $PATH. The link to npm in the package from PyPI is broken, so find its script.
-run_npm() {
-  local script
-  script=$(dirname "$(command -v node)")/../lib/node_modules/npm/bin/npm-cli.js
-  if [ -f "$script" ]; then node "$script" "$@"; else npm "$@"; fi
-}
-
 # Installs the packages if the list of packages has changed.
 install_packages() {
   if ! cmp -s package-lock.json node_modules/.installed; then
-    run_npm ci --ignore-scripts --no-audit --no-fund --loglevel error >&2 || return 1
+    npm ci --ignore-scripts --no-audit --no-fund --loglevel error >&2 || return 1
     cp package-lock.json node_modules/.installed
   fi
 }
@@ -64,7 +57,7 @@ build() {
       say "the server works without it; run 'make console' later"
       return
     fi
-    run_npm run --silent build >&2
+    npm run --silent build >&2
     # Another build may finish at the same time with the same result.
     mkdir -p "$cache/console"
     copy=$(mktemp -d "$cache/console/new.XXXXXX")
@@ -84,11 +77,11 @@ build() {
 check() {
   local what=$1
   shift
-  if ! prepare || ! run_npm run --silent proto; then
+  if ! prepare || ! npm run --silent proto; then
     say "SKIPPED: the $what of the web console, because Node.js is missing and cannot be fetched"
     return
   fi
-  run_npm run --silent "$@"
+  npm run --silent "$@"
 }
 
 case ${1:-build} in
@@ -96,8 +89,8 @@ case ${1:-build} in
   test) check "tests of functions" test ;;
   pages) check "tests of pages" pages ;;
   server) check "tests with a server" pages:server ;;
-  screenshots) prepare && run_npm run --silent screenshots ;;
+  screenshots) prepare && npm run --silent screenshots ;;
   lint) check lint lint ;;
-  format) prepare && run_npm run --silent format ;;
+  format) prepare && npm run --silent format ;;
   *) say "unknown argument: $1"; exit 2 ;;
 esac

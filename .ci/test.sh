@@ -44,11 +44,9 @@ suite() {
   fi
 }
 
-# The tests of JavaScript need Node.js 20 and npm. The link to npm in the package from PyPI is broken.
+# The tests of JavaScript need Node.js 20 and npm.
 if ! node -e 'process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)' 2> /dev/null || ! command -v npm > /dev/null; then
   node=$(.ci/node.sh)
-  npm=$node/../lib/node_modules/npm/bin/npm-cli.js
-  if [ -O "$npm" ]; then chmod +x "$npm" && ln -sf "$npm" "$node/npm"; fi
   export PATH="$node:$PATH"
 fi
 

@@ -129,25 +129,18 @@ def pip_installs_a_server_with_its_console(release: Path, work: Path) -> None:
 
 
 def npm_installs_a_server_with_its_console(release: Path, work: Path) -> None:
+    os.environ["PATH"] = f"{run(pack.ROOT / '.ci/node.sh').strip()}:{os.environ['PATH']}"
     (work / "package.json").write_text("{}")
     files = [release / f"tidemill-{VERSION}.tgz", release / f"tidemill-linux-{HERE.npm}-{VERSION}.tgz"]
     # Our own packages must come from the files: nothing listens at this address.
     only_files = ["--@tidemill:registry=http://127.0.0.1:1", "--fetch-retries=0"]
-    run(*npm(), "install", "--prefer-offline", "--ignore-scripts", "--no-audit", *only_files, *files, cwd=work)
+    run("npm", "install", "--prefer-offline", "--ignore-scripts", "--no-audit", *only_files, *files, cwd=work)
     manifest = json.loads((work / "node_modules/tidemill/package.json").read_text())
     assert manifest["optionalDependencies"][f"@tidemill/linux-{HERE.npm}"] == VERSION
     imports = "import { Client, Worker } from 'tidemill'; import 'tidemill/testing'"
     run("node", "--input-type=module", "--eval", imports, cwd=work)
     assert has_licences(work / f"node_modules/@tidemill/linux-{HERE.npm}")
     run_flow(work / "node_modules/.bin/tidemill", work)
-
-
-def npm() -> list[str | Path]:
-    """Puts Node.js on the PATH, and returns the command for npm. The link to npm in Node.js from PyPI is broken."""
-    folder = run(pack.ROOT / ".ci/node.sh").strip()
-    os.environ["PATH"] = f"{folder}:{os.environ['PATH']}"
-    script = Path(folder, "../lib/node_modules/npm/bin/npm-cli.js")
-    return ["node", script] if script.is_file() else ["npm"]
 
 
 def archive_has_both_programs_and_suits_the_dockerfile(release: Path, work: Path) -> None:

@@ -12,25 +12,18 @@ set -euo pipefail
 [ -z "${TIDEMILL_BIN:-}" ] || TIDEMILL_BIN=$(realpath "$TIDEMILL_BIN")
 cd "$(dirname "$0")"
 
-# The link to npm in the package from PyPI is broken, so find its script.
-run_npm() {
-  local script
-  script=$(dirname "$(command -v node)")/../lib/node_modules/npm/bin/npm-cli.js
-  if [ -f "$script" ]; then node "$script" "$@"; else npm "$@"; fi
-}
-
 prepare() {
   local node
   node=$(../../.ci/node.sh) || return 1
   export PATH="$node:$PATH"
   if ! cmp -s package-lock.json node_modules/.installed; then
-    run_npm ci --ignore-scripts --no-audit --no-fund --loglevel error >&2 || return 1
+    npm ci --ignore-scripts --no-audit --no-fund --loglevel error >&2 || return 1
     cp package-lock.json node_modules/.installed
   fi
 }
 
 build() {
-  rm -rf dist && run_npm run --silent build
+  rm -rf dist && npm run --silent build
 }
 
 # Each example of the README begins with its file's name. Those without one are not allowed, so that none stays untested.
@@ -59,8 +52,8 @@ run_tests() {
 
 case ${1:-} in
   build) prepare && build ;;
-  lint) prepare && run_npm run --silent lint && build && build_tests ;;
-  format) prepare && run_npm run --silent format ;;
+  lint) prepare && npm run --silent lint && build && build_tests ;;
+  format) prepare && npm run --silent format ;;
   test)
     export TIDEMILL_BIN NO_COLOR=1
     if [ ! -x "${TIDEMILL_BIN:-}" ]; then
