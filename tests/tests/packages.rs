@@ -59,6 +59,8 @@ fn debian_package_has_everything_that_a_node_needs() -> Result<()> {
     let unit = read("usr/lib/systemd/system/tidemill.service")?;
     let start = "ExecStart=/usr/bin/tidemill server --config /etc/tidemill/node.toml\n";
     ensure!(unit.contains(start) && unit.starts_with("[Unit]"), "{unit}");
+    // Node.js would not start.
+    ensure!(!unit.contains("\nMemoryDenyWriteExecute=yes"), "{unit}");
     // systemd also checks that the program exists.
     let program = all.join("usr/bin/tidemill").display().to_string();
     let file = folder.path().join("tidemill.service");
