@@ -152,8 +152,8 @@ class Attempt:
                 parked.cancel()
         if self.function.done() and not self._threads:
             self._has_ended = True
-            endings = (self._forced, self._returned, asyncio.CancelledError())
-            self.link.end(next(ending for ending in endings if ending is not None), bytes(self._log))
+            ending = self._returned if self._forced is None else self._forced
+            self.link.end(asyncio.CancelledError() if ending is None else ending, bytes(self._log))
 
     async def _in_thread(self, function: Callable[[], Any]) -> Any:
         context = contextvars.copy_context()

@@ -27,16 +27,23 @@ _logger = logging.getLogger("tidemill")
 
 _Frame = tuple[dict[str, Any], list[bytes]]
 
+# The head of the usual result: one message with data only, to all targets. Encoding it anew costs a tenth of a task.
+_USUAL_HEAD = b'{"done":{"task":%d,"messages":[{"to":null,"headers":{},"attachments":[]}],"if_unchanged":false}}'
+
 
 def _frame(head: object, parts: Iterable[bytes] = ()) -> bytes:
+    return _joined(_encode_head(head).encode(), *parts)
+
+
+def _joined(*parts: bytes) -> bytes:
     pieces = [b""]
-    for part in (_encode_head(head).encode(), *parts):
+    for part in parts:
         pieces += (_length.pack(len(part)), part)
     pieces[0] = _length.pack(sum(map(len, pieces)))
     return b"".join(pieces)
 
 
-class Host(asyncio.Protocol):
+class Host(asyncio.BufferedProtocol):
     """The connection to one host. The worker's `concurrency` bounds everything that waits here."""
 
     def __init__(self, functions: dict[tuple[str, str], Function], hello: dict[str, object]) -> None:
@@ -45,6 +52,8 @@ class Host(asyncio.Protocol):
         self.attempts: dict[int, Attempt] = {}
         self._functions, self._hello = functions, hello
         self._transport: asyncio.WriteTransport | None = None
+        # With a plain `Protocol`, asyncio would map and unmap this much memory for each read.
+        self._buffer = memoryview(bytearray(256 * 1024))
         self._received = bytearray()
         self._outgoing: list[bytes] = []
         self._calls: dict[int, asyncio.Future[_Frame]] = {}
@@ -58,12 +67,15 @@ class Host(asyncio.Protocol):
         self._transport = None
         self.closed.set()
 
-    def data_received(self, data: bytes) -> None:
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
         received, at = self._received, 0
-        received += data
+        received += self._buffer[:nbytes]
         while at + 4 <= len(received) and (end := at + 4 + _length.unpack_from(received, at)[0]) <= len(received):
-            frame, parts, offset = bytes(received[at + 4 : end]), [], 0
-            while offset < len(frame):
+            frame, parts, offset, size = bytes(received[at + 4 : end]), [], 0, end - at - 4
+            while offset < size:
                 start, offset = offset + 4, offset + 4 + _length.unpack_from(frame, offset)[0]
                 parts.append(frame[start:offset])
             self._handle(_decode_head(parts[0].decode())[0], parts[1:])
@@ -85,9 +97,11 @@ class Host(asyncio.Protocol):
 
     def send(self, frame: bytes) -> None:
         """Queues a frame. All frames of one turn of the loop share a write."""
-        if not self._outgoing:
-            self.loop.call_soon(self._flush)
         self._outgoing.append(frame)
+        if not self.attempts:
+            self._flush()  # No other frame can follow, so another turn would be wasted.
+        elif len(self._outgoing) == 1:
+            self.loop.call_soon(self._flush)
 
     async def call(self, kind: str, head: dict[str, object], *parts: bytes) -> _Frame:
         number = next(self._call_numbers)
@@ -100,7 +114,7 @@ class Host(asyncio.Protocol):
         return found, values
 
     def _flush(self) -> None:
-        if self._transport and not self._transport.is_closing():
+        if self._outgoing and self._transport and not self._transport.is_closing():
             self._transport.write(b"".join(self._outgoing))
         self._outgoing.clear()
 
@@ -159,7 +173,7 @@ class _Link:
             ending = error if isinstance(error, Fatal) else Fatal("INVALID_RESULT", f"it cannot be sent: {error!r}")
             frame = self._last_frame(ending, log)
         self._host.send(frame)
-        if not isinstance(ending, Done | Later) and not attempt.is_lost:
+        if not isinstance(ending, (Done, Later)) and not attempt.is_lost:
             names = [self._head[key] for key in ("id", "component", "function")]
             traceback = None if isinstance(ending, TaskError) else ending
             reason = "" if traceback else f": {ending!s:.500}"
@@ -172,6 +186,10 @@ class _Link:
             return _frame(
                 {"failed": {"task": self._task, "fatal": isinstance(ending, Fatal)}}, [log, *describe(ending)]
             )
+        if len(ending.outputs) == 1 and not ending.if_unchanged:
+            only = ending.outputs[0]
+            if only.to is None and not only.headers and not only.attachments:
+                return _joined(_USUAL_HEAD % self._task, log, ending.state, only.data, only.metadata)
         messages, parts = [], [log, ending.state]
         for output in ending.outputs:
             messages.append({"to": output.to, "headers": output.headers, "attachments": [*output.attachments]})
