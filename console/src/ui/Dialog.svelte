@@ -1,6 +1,7 @@
 <script lang="ts">
   import type { Snippet } from 'svelte'
   import { onMount } from 'svelte'
+  import { noteDialogClosed } from '../lib/double-click'
 
   interface Props {
     title: string
@@ -22,6 +23,7 @@
     const focused = document.activeElement
     dialog.showModal()
     return () => {
+      noteDialogClosed()
       if (focused instanceof HTMLElement) focused.focus()
     }
   })

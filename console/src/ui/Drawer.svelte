@@ -1,5 +1,6 @@
 <script lang="ts">
   import { type Snippet, onMount } from 'svelte'
+  import { noteDialogClosed } from '../lib/double-click'
 
   let { label, children, onclose }: { label: string; children: Snippet; onclose: () => void } = $props()
 
@@ -9,6 +10,7 @@
     dialog.showModal()
     dialog.querySelector('input')?.focus()
     return () => {
+      noteDialogClosed()
       if (focused instanceof HTMLElement) focused.focus()
     }
   })

@@ -99,6 +99,7 @@
             <button
               type="button"
               class="button plain small square"
+              data-removes
               aria-label="Remove {setting.name}"
               onclick={() => change({ settings: settings.toSpliced(index, 1) })}
             >

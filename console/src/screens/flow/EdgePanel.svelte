@@ -111,7 +111,7 @@
     {/if}
     {#snippet footer()}
       <button type="button" class="button" onclick={oninsert}>Add a node here</button>
-      <button type="button" class="button plain remove" onclick={onremove}>
+      <button type="button" class="button plain remove" data-removes onclick={onremove}>
         <Icon name="trash" size={14} /> Remove
       </button>
     {/snippet}

@@ -58,6 +58,7 @@
       <button
         type="button"
         class="button plain small square"
+        data-removes
         aria-label="Remove {name}"
         onclick={() => write(entries.toSpliced(index, 1))}
       >

@@ -86,7 +86,7 @@
   {#if held !== undefined}
     <p class="wrong">
       <span role="status">{mistakeIn(held)} Until then, the draft is not saved.</span>
-      <button type="button" class="button plain small" onclick={discard}>Discard</button>
+      <button type="button" class="button plain small" data-removes onclick={discard}>Discard</button>
     </p>
   {:else if templates}
     <Preview {value} />

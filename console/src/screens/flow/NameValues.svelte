@@ -107,6 +107,7 @@
         <button
           type="button"
           class="button plain small square"
+          data-removes
           aria-label="Remove {row.name || 'the row'}"
           onclick={() => write(rows.toSpliced(index, 1))}
         >

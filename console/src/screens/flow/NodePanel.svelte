@@ -309,7 +309,7 @@
       {#if onplay}<button type="button" class="button" onclick={() => onplay(node, inputs.message)}>
           Play only this node
         </button>{/if}
-      <button type="button" class="button plain remove" onclick={onremove}>
+      <button type="button" class="button plain remove" data-removes onclick={onremove}>
         <Icon name="trash" size={14} /> Remove
       </button>
     {/snippet}

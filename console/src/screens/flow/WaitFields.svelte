@@ -123,6 +123,7 @@
                 <button
                   type="button"
                   class="button small"
+                  data-removes
                   aria-label="Remove the role {name}"
                   onclick={() => change('from', from.length === 1 ? undefined : from.toSpliced(index, 1))}
                 >

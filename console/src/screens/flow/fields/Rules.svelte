@@ -93,6 +93,7 @@
       <button
         type="button"
         class="button plain small square"
+        data-removes
         aria-label="Remove the condition{number}"
         onclick={() => onchange({ ...rules, rows: rows.toSpliced(index, 1) })}
       >
