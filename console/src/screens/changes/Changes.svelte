@@ -13,14 +13,16 @@
   import PageHead from '../../ui/PageHead.svelte'
   import Search from '../../ui/Search.svelte'
   import { type Found, newestRecords } from './catalog'
-  import { changesOf, dayOf, wordsOf } from './changes'
+  import { changesOf, dayOf, endOf, wordsOf } from './changes'
 
   /** Number of records that one search looks for. */
   const ENOUGH = 200
   const FLOW_PAGES_MAX = 10
 
-  const isChange = (record: JournalRecord) => wordsOf(record) !== undefined
-  const newest = load((signal) => newestRecords(isChange, ENOUGH, { signal }))
+  const until = $derived(route.get('until'))
+  const isChangeBefore = (end: number) => (record: JournalRecord) =>
+    Number(record.atUs / 1000n) < end && wordsOf(record) !== undefined
+  const newest = load((signal) => newestRecords(isChangeBefore(endOf(until)), ENOUGH, { signal }), { of: () => until })
   let older = $state.raw<Found[]>([])
   $effect(() => {
     void newest.data
@@ -29,7 +31,10 @@
   const parts = $derived(newest.data ? [newest.data, ...older] : [])
   const before = $derived(parts.at(-1)?.before ?? 0n)
   const more = action(async () => {
-    older = [...older, await newestRecords(isChange, ENOUGH, { before })]
+    const first = newest.data
+    const found = await newestRecords(isChangeBefore(endOf(until)), ENOUGH, { before })
+    // Somebody may have chosen another day meanwhile.
+    if (first === newest.data) older = [...older, found]
   })
 
   /** The names of the flows by their ids in all environments. */
@@ -59,7 +64,16 @@
 </script>
 
 <PageHead title="Changes">
-  {#snippet facts()}<Search label="Search changes" placeholder="Person, flow or connection" />{/snippet}
+  {#snippet facts()}<Search label="Search changes" placeholder="Person, flow or connection" />
+    <label class="check">
+      Up to the day
+      <input
+        type="date"
+        value={until}
+        onchange={(event) => route.set({ until: event.currentTarget.value }, { replace: true })}
+      />
+    </label>
+  {/snippet}
 </PageHead>
 <Data from={newest}>
   {#snippet children()}
@@ -72,7 +86,7 @@
             {@const address = `flows/${encodeURIComponent(name ?? '')}`}
             <li>
               <time class="mono quiet" title={utc(at)}>{clock(at).slice(0, 5)}</time>
-              <b class="one-line" title={person}>{person}</b>
+              <b>{person}</b>
               <span>
                 {#if name}<a href={href(address)}>{name}</a>:{:else if flow}<code title={flow}>
                     {shortId(flow)}
@@ -86,7 +100,11 @@
           {/each}
         </ul>
       {:else}
-        <Empty text="No change {wanted ? 'matches' : 'is recorded'}{before ? ' in the newest records' : ''}." />
+        <Empty
+          text="No change {wanted ? 'matches' : 'is recorded'}{until && ' up to this day'}{before
+            ? ' in the newest records'
+            : ''}."
+        />
       {/each}
       <ErrorNote action={more} />
       {#if before}
@@ -128,6 +146,7 @@
   }
   b {
     width: 130px;
+    overflow-wrap: anywhere;
   }
   span {
     flex: 1 1 240px;

@@ -40,6 +40,9 @@ export function wordsOf({ kind, version, detail }: JournalRecord): string | unde
   const [, thing, verb] = /^(\w+)\.(created|changed|deleted)$/.exec(kind) ?? []
   // Nobody makes keys, and each login makes a session.
   if (!thing || thing === 'seal' || thing === 'session') return undefined
+  // The name stays in the words, because anybody could give such a name to another token.
+  if (thing === 'token' && /^login-[\da-f]{24}$/.test(detail) && verb !== 'changed')
+    return `${verb === 'created' ? 'logged in' : 'ended a login'} (token ${detail})`
   // The code itself is a part of the flow.
   if (thing === 'code') return `${verb === 'deleted' ? verb : 'changed'} the settings of the code ${detail}`
   return `${verb} the ${thing.replaceAll('_', ' ')} ${detail}`
@@ -72,4 +75,10 @@ const DAY = new Intl.DateTimeFormat('en-GB', { dateStyle: 'full' })
 
 export function dayOf(at: number): string {
   return DAY.format(at)
+}
+
+/** Returns the end of a day such as `2026-03-24` in the browser's time zone. Any other text has no end. */
+export function endOf(day: string): number {
+  const date = new Date(`${day}T00:00`)
+  return date.setDate(date.getDate() + 1) || Infinity
 }
