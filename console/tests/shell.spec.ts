@@ -112,3 +112,25 @@ test('server without connectors does not offer the sample that needs one', async
   await expect(page.getByText('Ask a person for approval')).toBeVisible()
   await expect(page.getByText('Turn a list into a spreadsheet')).toBeHidden()
 })
+
+test('changes begin at the chosen day', async ({ page }) => {
+  await page.goto('changes')
+  await expect(page.getByText('published version 7').first()).toBeVisible()
+  await page.getByLabel('Up to the day').fill('2001-01-01')
+  await expect(page.getByText('No change is recorded up to this day')).toBeVisible()
+  await page.getByLabel('Up to the day').fill('2999-01-01')
+  await expect(page.getByText('published version 7').first()).toBeVisible()
+})
+
+test('list of flows counts them, and shows only those with failures on request', async ({ page }) => {
+  await page.goto('flows')
+  await expect(page.getByText('7 flows')).toBeVisible()
+  const failures = page.getByRole('link', { name: /\d failed/ })
+  await expect(failures.first()).toBeVisible()
+  const failing = await failures.count()
+  expect(failing).toBeLessThan(7)
+  await page.getByRole('button', { name: 'With failures' }).click()
+  await expect(page.getByText(new RegExp(`^${failing} flows?$`))).toBeVisible()
+  await expect(page.locator('tbody tr')).toHaveCount(failing)
+  await expect(failures).toHaveCount(failing)
+})

@@ -21,19 +21,20 @@
   import Day from './Day.svelte'
   import FirstVisit from './FirstVisit.svelte'
   import NewFlow from './NewFlow.svelte'
-  import { matches } from './search'
+  import { byName, matches } from './search'
   import { STATUS, lastDay } from './status'
 
   const REFRESH = 5000
   /** Nobody reads more rows than this. The search finds all others. */
   const PAGE = 200
-  /** Number of flows whose descriptions and labels are searched. */
+  /** Number of flows whose descriptions, labels and failures are searched. */
   const SEARCHED_MAX = 1000
   const ZONE = Intl.DateTimeFormat().resolvedOptions().timeZone
 
   const search = $derived(route.get('q'))
   const status = $derived(STATUS.find(({ name }) => name === route.get('status')))
   const environment = $derived(environments.chosen)
+  const failing = $derived(route.get('failing') !== '' && session.can('executions.read', environment))
   let isNew = $state(false)
 
   const list = load(
@@ -42,28 +43,17 @@
       const ask = (size: number, nameContains = '') =>
         flows.listFlows({ ...filter, nameContains, page: { size } }, { signal })
       if (text === '') {
-        const answer = await ask(PAGE)
+        const answer = await ask(failing ? SEARCHED_MAX : PAGE)
         return { flows: answer.flows, hasMore: answer.nextToken !== '', isPartial: false }
       }
       // The server searches only names.
       const first = await ask(SEARCHED_MAX)
       const named = first.nextToken === '' ? undefined : await ask(PAGE, text)
       const all = [...(named?.flows ?? []), ...first.flows.filter((flow) => matches(flow, text))]
-      const found = [...new Map(all.map((flow) => [flow.name, flow])).values()]
-      return { flows: found.slice(0, PAGE), hasMore: found.length > PAGE || !!named?.nextToken, isPartial: !!named }
+      const unique = [...new Map(all.map((flow) => [flow.name, flow])).values()]
+      return { flows: unique, hasMore: !!named?.nextToken, isPartial: !!named }
     },
     { every: REFRESH, of: () => environment },
-  )
-
-  // The schedules of the flows on the page. `ids` changes only when another flow appears or disappears.
-  const ids = $derived(list.data?.flows.map(({ id }) => id).join(' ') ?? '')
-  const due = load(
-    async (signal) => {
-      const flowIds = ids.split(' ').filter(Boolean)
-      const found = flowIds.length > 0 ? (await schedules.listSchedules({ flowIds }, { signal })).schedules : []
-      return new Map(found.map((one) => [one.flowId, one]))
-    },
-    { every: 15_000 },
   )
 
   const day = load(
@@ -78,6 +68,21 @@
       return lastDay(answer.flows, to)
     },
     { every: 30_000, of: () => environment },
+  )
+
+  const hasFailed = ({ id }: Flow) => day.data?.get(id)?.some(({ failed }) => failed > 0)
+  const found = $derived(byName(list.data?.flows.filter((flow) => !failing || hasFailed(flow)) ?? []))
+  const shown = $derived(found.slice(0, PAGE))
+
+  // The schedules of the flows on the page. `ids` changes only when another flow appears or disappears.
+  const ids = $derived(shown.map(({ id }) => id).join(' '))
+  const due = load(
+    async (signal) => {
+      const flowIds = ids.split(' ').filter(Boolean)
+      const found = flowIds.length > 0 ? (await schedules.listSchedules({ flowIds }, { signal })).schedules : []
+      return new Map(found.map((one) => [one.flowId, one]))
+    },
+    { every: 15_000 },
   )
 
   const COLUMNS: Column[] = [
@@ -113,6 +118,18 @@
           {label}
         </Chip>
       {/each}
+      {#if session.can('executions.read', environment)}
+        <Chip
+          chosen={failing}
+          title="In the last 24 hours"
+          onclick={() => route.set({ failing: failing ? undefined : 1 })}
+        >
+          With failures
+        </Chip>
+      {/if}
+      {#if found.length > 0}<span class="quiet">
+          {list.data?.hasMore ? 'At least ' : ''}{counted(found.length, 'flow')}
+        </span>{/if}
     {/snippet}
     {#snippet actions()}
       {#if session.can('flows.write')}
@@ -121,16 +138,28 @@
     {/snippet}
   </PageHead>
   <Data from={list}>
-    {#snippet children({ flows, hasMore, isPartial })}
-      {#if flows.length === 0}
-        <Empty text={search ? `No flow matches “${search}”.` : `No flow is ${status?.label.toLowerCase()}.`}>
-          <button type="button" class="button" onclick={() => route.set({ q: undefined, status: undefined })}>
+    {#snippet children({ hasMore, isPartial })}
+      {#if failing && !day.data}
+        <Data from={day}>{#snippet children()}{/snippet}</Data>
+      {:else if found.length === 0}
+        <Empty
+          text={failing
+            ? 'None of these flows has failed in the last 24 hours.'
+            : search
+              ? `No flow matches “${search}”.`
+              : `No flow is ${status?.label.toLowerCase()}.`}
+        >
+          <button
+            type="button"
+            class="button"
+            onclick={() => route.set({ q: undefined, status: undefined, failing: undefined })}
+          >
             Show all
           </button>
         </Empty>
       {:else}
         <div class="table">
-          <Table label="Flows" columns={COLUMNS} rows={flows} key={({ name }) => name} main>
+          <Table label="Flows" columns={COLUMNS} rows={shown} key={({ name }) => name} main>
             {#snippet row(flow: Flow)}
               {@const look = STATUS.find(({ status }) => status === flow.status)}
               {@const schedule = due.data?.get(flow.id)}
@@ -163,9 +192,9 @@
             {/snippet}
           </Table>
         </div>
-        {#if hasMore}
-          <p class="more quiet">These are the first {counted(PAGE, 'flow')}. Search for the others.</p>
-        {/if}
+      {/if}
+      {#if hasMore || found.length > PAGE}
+        <p class="more quiet">There are too many flows for this list. Search for the others.</p>
       {/if}
       {#if isPartial}
         <p class="more quiet">

@@ -11,3 +11,10 @@ export function matches(
     .split(/\s+/)
     .every((word) => all.includes(word))
 }
+
+const NATURAL = new Intl.Collator('en', { numeric: true })
+
+/** Sorts by name as people do: without regard to case, and `flow-2` before `flow-19`. */
+export function byName<T extends { name: string }>(flows: T[]): T[] {
+  return flows.toSorted((a, b) => NATURAL.compare(a.name, b.name))
+}
