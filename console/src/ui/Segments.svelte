@@ -53,6 +53,13 @@
     background: var(--tide-soft);
     font-weight: 600;
   }
+  label:has(:disabled) {
+    color: var(--ink-3);
+    pointer-events: none;
+  }
+  .chosen:has(:disabled) {
+    background: var(--idle-soft);
+  }
   label:has(:focus-visible) {
     z-index: 1;
     outline: 2px solid var(--tide);

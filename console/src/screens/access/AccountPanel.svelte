@@ -178,6 +178,8 @@
         Send this link to {name}. It works once, within an hour. <Copy text={link} label="Copy the link" />
         <code>{link}</code>
       </p>
+    {:else if isUser}
+      <p class="note quiet">A new user has no password until you send them this link.</p>
     {/if}
     <ErrorNote action={invite} />
     <ErrorNote action={remove} />

@@ -29,7 +29,7 @@
     d={line.path}
     marker-end={line.back ? 'url(#up)' : undefined}
   />
-  {#if label || count || picture.editing}
+  {#if label || count || (picture.editing && !picture.readonly)}
     <EdgeLabel x={line.label.x} y={line.label.y} transparent>
       {#if picture.editing && label}
         <button

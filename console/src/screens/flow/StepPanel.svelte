@@ -178,7 +178,7 @@
         {#if error && state !== 'succeeded'}
           <div class="error">
             <code>{error.code}</code>
-            <p>{error.message}</p>
+            {#if seesData}<p>{error.message}</p>{/if}
             {#if answer}<pre>{answer}</pre>{/if}
             {#if error.details}
               <details>
