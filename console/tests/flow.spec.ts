@@ -153,6 +153,33 @@ test('double click on Remove removes one node, and Undo brings it back', async (
   await expect(node(page, 'greet')).toBeVisible()
 })
 
+test('click that was meant for a drawer does not remove the node below it', async ({ page }) => {
+  await page.goto('flows/orders-to-crm?view=edit&node=push')
+  const remove = page.getByRole('button', { name: 'Remove', exact: true })
+  const below = await remove.elementHandle()
+  await page.getByRole('button', { name: 'New connection' }).click()
+  // An event has the time of its creation, so a slow machine does not delay this click.
+  const late = await page.evaluateHandle(() => new MouseEvent('click', { detail: 1, bubbles: true, cancelable: true }))
+  await page.getByRole('dialog').getByRole('button', { name: 'Close' }).click()
+  await expect(page.getByRole('dialog')).toBeHidden()
+  expect(await below?.evaluate((button, click) => button.dispatchEvent(click), late), 'delivered').toBe(false)
+  await expect(node(page, 'push')).toBeVisible()
+  await expect(async () => {
+    await remove.click()
+    expect(await page.getByRole('button', { name: 'Undo' }).count()).toBe(1)
+  }).toPass()
+})
+
+test('low window with an open node scrolls as one page', async ({ page }) => {
+  await page.setViewportSize({ width: 700, height: 425 })
+  await page.goto(`${FAILED}&view=edit&node=price`)
+  await expect(page.getByText('514.62').first()).toBeVisible()
+  const scrolling = await page
+    .locator('main, main .messages, main aside > .content')
+    .evaluateAll((boxes) => boxes.filter((box) => box.scrollHeight > box.clientHeight).map(({ tagName }) => tagName))
+  expect(scrolling).toEqual(['MAIN'])
+})
+
 test('editor opens at the node that has failed, and the tabs keep its execution', async ({ page }) => {
   await page.goto(`${FAILED}&step=18`)
   await expect(page.getByText('Jonas Abel')).toBeVisible()

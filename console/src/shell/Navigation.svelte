@@ -20,7 +20,11 @@
   const trouble = $derived(status.data?.problems.slice(0, 1).map(line)[0])
 
   const places = $derived(PLACES.filter(({ needs }) => session.canSomewhere(needs)))
-  const lost = $derived(connection.lostAt === undefined ? '' : duration(Math.max(1000, now() - connection.lostAt)))
+  const lost = $derived(
+    connection.lostAt === undefined
+      ? ''
+      : duration(Math.max(1, Math.floor((now() - connection.lostAt) / 1000)) * 1000).replace(/\.0+ /, ' '),
+  )
 
   const THEMES: { theme: Theme; label: string }[] = [
     { theme: 'system', label: 'Like the system' },

@@ -1,5 +1,6 @@
 <script lang="ts" generics="T">
   import type { Snippet } from 'svelte'
+  import { connection } from '../api/connection.svelte'
   import type { Loaded } from '../lib/data.svelte'
   import { duration } from '../lib/run/time-words'
   import { now } from '../lib/time'
@@ -23,7 +24,8 @@
 Shows data that `load` has fetched: grey lines before there is any, and old data with its age when it cannot be renewed.
 -->
 {#if from.data !== undefined}
-  {#if from.error}
+  <!-- The shell already says that the server does not answer, and since when. -->
+  {#if from.error && !(from.error.isPassing && connection.lostAt)}
     <p class="old" role="status">
       This is {age} old. {from.error.message}
       {from.error.isPassing ? 'Trying again.' : ''}

@@ -74,7 +74,7 @@
         {/if}
       </header>
       {#if json && hasParts}
-        <p class="quiet">
+        <p class="quiet" hidden={!samples.draft.canWrite}>
           {#if inputs.target}Click a field to put it into <b>{inputs.target.label()}</b>, or drag it.
           {:else}Drag a field to where you need it, or click there first and then on the field.{/if}
         </p>
@@ -194,6 +194,18 @@
     .pair > .messages {
       display: block !important;
       border-left: 0;
+    }
+  }
+  /* A low window has no room for two parts that scroll, so only the page does. */
+  @media (max-width: 760px) and (max-height: 560px) {
+    :global(main > .flow:has(.pair)) {
+      height: auto;
+    }
+    .pair > .messages,
+    .pair > :global(aside),
+    .pair > :global(aside > .content) {
+      flex: none;
+      max-height: none;
     }
   }
 </style>
