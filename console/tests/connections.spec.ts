@@ -62,6 +62,7 @@ test('connection in use cannot be removed, but revoked', async ({ page }) => {
   await page.getByRole('button', { name: /^Revoke:/ }).click()
   await page.getByRole('dialog').getByRole('button', { name: 'Revoke' }).click()
   await expect(page.getByText('Disabled: steps that use it fail.')).toBeVisible()
+  await expect(page.getByRole('row', { name: /Shop/ })).toContainText('revoked')
 })
 
 test('user gets a role and a link', async ({ page }) => {

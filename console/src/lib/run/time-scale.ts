@@ -164,13 +164,15 @@ function ticks(pieces: Piece[], start: number, perMs: number): Tick[] {
   return found
 }
 
-/** Returns a time after the start: `200 ms`, `1.5 s`, `1:05`, `3:20:00`. */
-function tickWords(time: number): string {
+/** Returns a time after the start: `200 ms`, `1.5 s`, `1:05`, `1:05.2`, `3:20:00`. */
+export function tickWords(time: number): string {
   if (time > 0 && time < SECOND) return `${time} ms`
   if (time < 60 * SECOND) return `${time / SECOND} s`
   const seconds = Math.floor(time / SECOND)
   const two = (value: number) => String(value).padStart(2, '0')
   const [hours, minutes] = [Math.floor(seconds / 3600), Math.floor(seconds / 60) % 60]
   if (hours >= 48) return `${Math.floor(hours / 24)} d ${hours % 24} h`
-  return hours > 0 ? `${hours}:${two(minutes)}:${two(seconds % 60)}` : `${minutes}:${two(seconds % 60)}`
+  // Behind a gap, ticks can be less than a second apart.
+  const rest = two(seconds % 60) + String((time % SECOND) / SECOND).slice(1)
+  return hours > 0 ? `${hours}:${two(minutes)}:${rest}` : `${minutes}:${rest}`
 }

@@ -3,7 +3,7 @@ import { barsOf } from './bars'
 import { Drawing } from './drawing'
 import { Run } from './run'
 import type { RunStep } from './step'
-import { placeOf, roomFor, timeAt, timeScale } from './time-scale'
+import { placeOf, roomFor, timeAt, timeScale, tickWords } from './time-scale'
 
 function step(number: number, created: number, ended?: number): RunStep {
   const attempts = [{ number: 1, worker: '', started: created, ended }]
@@ -110,4 +110,8 @@ it('draws a long line over several frames, and ends with its newest steps', () =
   for (let frames = 0; drawing.isLate && frames < 100; frames += 1) bars = frame(newest)
   clock.mockRestore()
   expect(bars).toEqual(barsOf(newest, scale, undefined, true))
+})
+
+it('ticks within one second have different labels', () => {
+  expect([132_000, 132_500, 3_600_020].map(tickWords)).toEqual(['2:12', '2:12.5', '1:00:00.02'])
 })

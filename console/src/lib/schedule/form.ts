@@ -190,3 +190,9 @@ function daysText(days: number[]): string {
   const sorted = [...days].sort((a, b) => a - b)
   return sorted.length > 2 && isRun(sorted) ? `${sorted[0]}-${sorted[sorted.length - 1]}` : sorted.join(',')
 }
+
+/** Returns the time zone of a city, such as `Europe/Berlin` for `berlin`. Any other text stays as it is. */
+export function zoneOf(text: string, zones: string[]): string {
+  const city = `/${text.trim().replaceAll(' ', '_').toLowerCase()}`
+  return zones.find((zone) => `/${zone.toLowerCase()}`.endsWith(city)) ?? text
+}

@@ -1,6 +1,6 @@
 import { describe, expect, it } from 'vitest'
 import { clockChange } from './clock-change'
-import { type Repeat, formProblem, readForm, repeated, writeForm } from './form'
+import { type Repeat, formProblem, readForm, repeated, writeForm, zoneOf } from './form'
 import { type ScheduleSpec, firesIn, scheduleOf } from './spec'
 import { ordinal, scheduleWords } from './words'
 
@@ -134,4 +134,10 @@ it('begins each way to repeat with what people mean by it', () => {
     return ways.map((way) => writeForm(Object.assign(form, repeated(form, way)), undefined, 'UTC')?.cron)
   }
   expect(crons('hourly', 'weekly', 'cron', 'minutes')).toEqual(['0 * * * *', '0 8 * * 1', '0 8 * * 1', '*/15 * * * *'])
+})
+
+it('finds the time zone of a city', () => {
+  const zones = ['America/New_York', 'Europe/Berlin']
+  const found = ['berlin', 'New York', 'York', ''].map((text) => zoneOf(text, zones))
+  expect(found).toEqual(['Europe/Berlin', 'America/New_York', 'York', ''])
 })

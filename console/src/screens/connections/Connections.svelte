@@ -57,7 +57,9 @@
   /** Returns the sign of a connection, and why it does not work. */
   function look(resource: Resource): { state: 'succeeded' | 'dead' | 'skipped'; problem: string } {
     const connection = connectionOf(resource)
-    if (connection?.disabled) return { state: 'skipped', problem: 'disabled' }
+    // Revoking disables a connection and deletes its secrets.
+    const isRevoked = resource.sealed.length === 0 && (connection?.auth?.type || 'none') !== 'none'
+    if (connection?.disabled) return { state: 'skipped', problem: isRevoked ? 'revoked' : 'disabled' }
     const needs = connection?.status?.state === 'needsAuthorization'
     if (needs) return { state: 'dead', problem: 'needs authorization' }
     return pauseOf(resource) ? { state: 'skipped', problem: 'paused' } : { state: 'succeeded', problem: '' }

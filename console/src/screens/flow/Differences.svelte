@@ -5,6 +5,9 @@
 
   const SHOWN = 200
   const SIGNS = { added: '+', removed: '−', changed: '~' }
+
+  /** Returns JSON as it is, but a text without its escapes: expressions are full of quotes. */
+  const readable = (json: string) => (json.startsWith('"') ? `“${JSON.parse(json)}”` : json)
 </script>
 
 <!-- @component Lists the differences between two versions. -->
@@ -19,8 +22,8 @@
         {#each members as { path, before, after } (path)}
           <p class="mono">
             {#if path}<span class="path">{path}</span>{/if}
-            {#if before}<del>{before}</del>{/if}
-            {#if after}<ins>{after}</ins>{/if}
+            {#if before}<del>{readable(before)}</del>{/if}
+            {#if after}<ins>{readable(after)}</ins>{/if}
           </p>
         {/each}
       </div>
@@ -56,6 +59,10 @@
   .path {
     margin-right: 6px;
     color: var(--ink-2);
+  }
+  del,
+  ins {
+    white-space: pre-wrap;
   }
   del {
     color: var(--ink-3);

@@ -6,7 +6,7 @@
   import { removeValue, setValue } from '../../lib/document/edit'
   import { plainName } from '../../lib/environment'
   import { clockChange } from '../../lib/schedule/clock-change'
-  import { EVERY_DAY, WEEKDAYS, formProblem, readForm, repeated, writeForm } from '../../lib/schedule/form'
+  import { EVERY_DAY, WEEKDAYS, formProblem, readForm, repeated, writeForm, zoneOf } from '../../lib/schedule/form'
   import { scheduleOf } from '../../lib/schedule/spec'
   import { ordinal } from '../../lib/schedule/words'
   import { fieldTime, ms } from '../../lib/time'
@@ -215,6 +215,7 @@
               {...field}
               list="zones"
               bind:value={form.timezone}
+              onchange={() => (form.timezone = zoneOf(form.timezone, zones))}
               onfocus={(event) => event.currentTarget.select()}
             />
             <datalist id="zones">
