@@ -50,6 +50,8 @@ struct State<K: Ord + Clone> {
     waiting: BTreeSet<K>,
     /// The next value of [`Party::turn`].
     next: u64,
+    /// The number of shares that are granted, but have not reached their callers yet.
+    on_way: usize,
 }
 
 struct Party<K: Ord + Clone> {
@@ -88,6 +90,7 @@ impl<K: Ord + Clone> Shares<K> {
             parties: BTreeMap::new(),
             waiting: BTreeSet::new(),
             next: 0,
+            on_way: 0,
         };
         Self {
             state: Arc::new(Mutex::new(state)),
@@ -117,7 +120,17 @@ impl<K: Ord + Clone> Shares<K> {
     /// Takes several places at once if the party may have them now. See [`take_many`](Self::take_many).
     #[must_use]
     pub fn try_take_many(&self, party: K, places: usize) -> Option<Share<K>> {
-        self.request(party, places).answer.try_recv().ok()
+        let mut waiting = self.request(party, places);
+        loop {
+            if let Ok(share) = waiting.answer.try_recv() {
+                return Some(share);
+            }
+            // Another thread may have granted this request a moment ago, and is about to send the share.
+            if self.lock().on_way == 0 {
+                return waiting.answer.try_recv().ok();
+            }
+            std::thread::yield_now();
+        }
     }
 
     fn request(&self, party: K, places: usize) -> Waiting<'_, K> {
@@ -149,11 +162,9 @@ impl<K: Ord + Clone> Shares<K> {
 
     /// Gives free places to waiting parties.
     fn serve(&self) {
-        loop {
-            let mut state = self.lock();
-            let Some((party, request)) = state.next_request() else {
-                return;
-            };
+        let mut state = self.lock();
+        while let Some((party, request)) = state.next_request() {
+            state.on_way += 1;
             drop(state);
             let share = Share {
                 shares: self.clone(),
@@ -162,6 +173,8 @@ impl<K: Ord + Clone> Shares<K> {
             };
             // If the caller has gone, this drops the share, which returns the places. That needs the lock.
             drop(request.caller.send(share));
+            state = self.lock();
+            state.on_way -= 1;
         }
     }
 

@@ -160,3 +160,18 @@ proptest! {
         prop_assert!(state.parties.is_empty());
     }
 }
+
+#[test]
+fn free_places_are_never_refused_because_another_thread_takes_some_too() {
+    let shares = Shares::new(1_000);
+    std::thread::scope(|threads| {
+        for party in 0..8 {
+            let shares = &shares;
+            threads.spawn(move || {
+                for _ in 0..20_000 {
+                    assert!(shares.try_take(party).is_some());
+                }
+            });
+        }
+    });
+}
