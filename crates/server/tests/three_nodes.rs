@@ -239,8 +239,6 @@ async fn wait(channel: Channel, execution_id: String) -> ExecutionState {
                     return answer.execution.expect("an execution").state();
                 }
             }
-            // A busy machine may be overloaded.
-            Err(status) if status.code() == Code::ResourceExhausted => {}
             Err(status) => assert_eq!(status.code(), Code::Unavailable, "{status:?}"),
         }
     }
