@@ -11,6 +11,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, ensure};
+use rustix::process::Signal;
 use serde_json::json;
 use tidemill_proto::json::from_json;
 use tidemill_sdk::{
@@ -18,7 +19,7 @@ use tidemill_sdk::{
     api::{ApplyResourceRequest, ExecutionState, ListStepsRequest},
 };
 use tidemill_tests::{Api, Cluster, Reaction, within};
-use tokio::task::JoinSet;
+use tokio::{sync::watch, task::JoinSet};
 
 /// Much longer than a lease.
 const PATIENCE: Duration = Duration::from_secs(90);
@@ -36,26 +37,32 @@ struct Payments {
     payers: JoinSet<Result<Vec<(u64, String)>>>,
 }
 
+/// Starts the flows `pay-0`, `pay-1` and so on.
+async fn start_flows(client: &Client, api: &Api, flows: usize) -> Result<()> {
+    let connection = json!({ "baseUrl": api.url, "networks": ["127.0.0.0/8"] });
+    let resource = from_json(&json!({ "name": "bank", "connection": connection }));
+    let request = ApplyResourceRequest {
+        resource: Some(resource.ok().context("a connection")?),
+        ..ApplyResourceRequest::default()
+    };
+    client.send(request).await?;
+    for flow in 0..flows {
+        let node = "{id: a, componentId: http, function: request, connection: bank, timeout: 5m, \
+                    fields: {method: POST, path: '/{% n %}'}}";
+        let document = format!("name: pay-{flow}\ngraph: {{nodes: [{node}]}}");
+        client.apply_and_start(&document).await?;
+    }
+    Ok(())
+}
+
 impl Payments {
     async fn start(cluster: &Cluster) -> Result<Self> {
         let answer = |_, _: &_| Reaction::Late(Duration::from_millis(100), json!({}));
         let api = Api::start(answer).await?;
         let client = cluster.client().await?;
-        let connection = json!({ "baseUrl": api.url, "networks": ["127.0.0.0/8"] });
-        let resource = from_json(&json!({ "name": "bank", "connection": connection }));
-        let request = ApplyResourceRequest {
-            resource: Some(resource.ok().context("a connection")?),
-            ..ApplyResourceRequest::default()
-        };
-        client.send(request).await?;
+        start_flows(&client, &api, FLOWS).await?;
         let (is_over, numbers) = (Arc::<AtomicBool>::default(), Arc::<AtomicU64>::default());
         let mut payers = JoinSet::new();
-        for flow in 0..FLOWS {
-            let node = "{id: a, componentId: http, function: request, connection: bank, \
-                        fields: {method: POST, path: '/{% n %}'}}";
-            let document = format!("name: pay-{flow}\ngraph: {{nodes: [{node}]}}");
-            client.apply_and_start(&document).await?;
-        }
         for flow in (0..FLOWS).cycle().take(FLOWS * PAYERS_PER_FLOW) {
             let client = client.clone();
             let (is_over, numbers) = (Arc::clone(&is_over), Arc::clone(&numbers));
@@ -184,4 +191,42 @@ async fn killed_leader_makes_no_step_of_another_node_unknown() -> Result<()> {
         cluster.restart(1).await?;
     }
     payments.check(Some("node-1")).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nodes_that_stop_together_store_the_answer_that_one_of_them_waits_for() -> Result<()> {
+    let (release, released) = watch::channel(false);
+    let api = Api::start(move |_, _: &_| Reaction::When(released.clone(), json!({}))).await?;
+    let builder = Cluster::builder(3).variable("TIDEMILL_DRAIN_NOTICE", "5s");
+    let mut cluster = builder
+        .settings("[drain]\ndeadline = \"2m\"")
+        .start()
+        .await?;
+    let client = cluster.client().await?;
+    start_flows(&client, &api, 1).await?;
+    let execution = client.start("pay-0", &json!({"n": 1})).await?.execution_id;
+    within(PATIENCE, "the request", async || api.received().pop()).await?;
+    for id in 1..=3 {
+        cluster.node(id).signal(Signal::TERM)?;
+    }
+    within(PATIENCE, "two nodes wait for the third", async || {
+        let waits = |id: &u64| cluster.node(*id).log_text().contains("still need this one");
+        ((1..=3).filter(waits).count() >= 2).then_some(())
+    })
+    .await?;
+    release.send_replace(true);
+    for id in 1..=3 {
+        ensure!(cluster.node_mut(id).await_end(PATIENCE).await?.success());
+    }
+    for id in 1..=3 {
+        cluster.node_mut(id).launch()?;
+    }
+    for id in 1..=3 {
+        cluster.node_mut(id).await_ready().await?;
+    }
+    let ended = cluster.client().await?.wait(&execution, PATIENCE).await?;
+    let state = ended.execution.unwrap_or_default().state();
+    ensure!(state == ExecutionState::Succeeded, "{state:?}");
+    ensure!(api.received().len() == 1);
+    Ok(())
 }

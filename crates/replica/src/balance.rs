@@ -9,7 +9,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -29,10 +29,11 @@ use crate::{
 /// For this time after an operator's transfer, the leaders stay where they are.
 const CHOICE_LASTS: Duration = Duration::from_secs(15 * 60);
 
-/// The part of this node's status that concerns the balance.
+/// The part of this node's status that the layers above set.
 #[derive(Default)]
 pub(crate) struct Wishes {
     pub offers_to_lead: AtomicBool,
+    pub stopping: AtomicU32,
     chosen_at: Mutex<Option<Instant>>,
 }
 

@@ -471,6 +471,7 @@ impl Directory {
         Ok(peer::StatusResponse {
             offers_to_lead: self.wishes.offers_to_lead.load(Relaxed),
             leaders_chosen: self.wishes.are_leaders_chosen(),
+            stopping: self.wishes.stopping.load(Relaxed),
             node: self.config.node.0,
             directory: self.id.0,
             partitions: nodes()

@@ -51,6 +51,7 @@ mod snapshot;
 mod space;
 mod standing;
 mod stats;
+mod stopping;
 #[cfg(test)]
 mod storage_suite;
 mod strays;
@@ -74,3 +75,4 @@ pub use replica::Replica;
 pub use restored::remember_former_members;
 pub use standing::{KEEP_ONE_CLUSTER, NO_DATA};
 pub use stats::{GroupStats, PeerStats, ReplicaStats, Stall};
+pub use stopping::Stopping;

@@ -8,6 +8,8 @@
 //! forwards requests to the new leaders, as any node does. Only then do streams end and ask their clients to connect to
 //! another node, and the ports close after the pending requests.
 //!
+//! Nodes that stop at the same time wait for each other after both stages, so that they keep their majority.
+//!
 //! A node without others cannot transfer anything. Its actors work until all pending requests have their answers, and new
 //! HTTP requests get 503.
 
@@ -17,9 +19,10 @@ use futures::future::{join, join_all};
 use rustix::process::{Signal as ProcessSignal, getpid, kill_process};
 use tidemill_access as access;
 use tidemill_node::{build_id::commit, config::Config, telemetry};
+use tidemill_replica::Stopping;
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -27,6 +30,8 @@ use crate::boot::{Running, start_unless};
 
 /// How long pending requests may take after the streams have been asked to end.
 const REQUESTS_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the node waits for other nodes that stop too, while their leaders answer what they have accepted.
+const OTHERS_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// `128 + SIGTERM`, the exit code of a killed process. It means that the drain did not finish.
 const EXIT_CUT_SHORT: i32 = 143;
 
@@ -159,6 +164,7 @@ impl Running {
             .await;
         self.node.finishing.cancel();
         self.node.replica.offer_to_lead(false);
+        self.node.replica.set_stopping(Stopping::Steps);
         let has_others = self.node.replica.members().len() > 1;
         let for_steps = self.node.config.time_for_steps();
         let notice = match has_others {
@@ -171,18 +177,23 @@ impl Running {
             notice_s = notice.as_secs_f64(),
             "running steps end, and load balancers notice that the node stops"
         );
+        let steps_end = Instant::now() + for_steps;
         let workers = join(&mut self.http_steps, self.supervisor.stop());
-        let (ended, ()) = join(timeout(for_steps, workers), sleep(notice)).await;
+        let (ended, ()) = join(timeout_at(steps_end, workers), sleep(notice)).await;
         if ended.is_err() {
             tracing::warn!(
                 "steps still run although most of the time of `[drain] deadline` is over; they are given up"
             );
         }
         if has_others {
+            let replica = &self.node.replica;
+            // After these times, the others give up too.
+            let _ = timeout_at(steps_end, replica.stop_together(Stopping::Answers)).await;
             // Until the others have taken over, callers wait for a leader.
             self.resign.cancel();
             join_all(&mut self.deciders).await;
-            self.node.replica.transfer_all().await;
+            let others = timeout(OTHERS_ANSWER_TIMEOUT, replica.stop_together(Stopping::Done));
+            let _ = join(replica.transfer_all(), others).await;
         }
         self.monitor.shutdown.cancel();
         self.close.cancel();
