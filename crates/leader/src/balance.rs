@@ -1,4 +1,4 @@
-//! Gives partitions to other nodes while this one leads too many. The replica chooses them.
+//! Gives partitions to other nodes: while this one leads too many, and when an operator asks. The replica chooses them.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -40,11 +40,34 @@ pub async fn run(node: Arc<Node>, is_new: bool) {
     }
 }
 
-async fn transfer(node: &Node, partition: PartitionId, to: NodeId) {
-    let Some(actor) = node.partition(partition) else {
-        return;
+/// Lets the leaders of this node answer everything in flight before an operator moves them. A leader that takes too long is
+/// moved all the same, because that may be the reason for the transfer.
+pub fn prepare_transfers(node: &Arc<Node>) {
+    // The replica must not keep the node alive that owns it.
+    let weak = Arc::downgrade(node);
+    node.replica.before_transfers(Box::new(move |partition| {
+        let node = weak.upgrade();
+        Box::pin(async move {
+            if let Some(node) = node {
+                step_aside(&node, partition).await;
+            }
+        })
+    }));
+}
+
+/// Returns whether the leader of a partition has answered everything in flight in time.
+async fn step_aside(node: &Node, partition: PartitionId) -> bool {
+    let aside = async {
+        match node.partition(partition) {
+            Some(actor) => actor.step_aside().await,
+            None => node.catalog.step_aside().await,
+        }
     };
-    if timeout(STEP_ASIDE_TIMEOUT, actor.step_aside()).await != Ok(true) {
+    timeout(STEP_ASIDE_TIMEOUT, aside).await == Ok(true)
+}
+
+async fn transfer(node: &Node, partition: PartitionId, to: NodeId) {
+    if !step_aside(node, partition).await {
         return;
     }
     match node.replica.give_away(partition, to).await {

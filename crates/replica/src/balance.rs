@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use crate::{
     Replica,
     directory::Directory,
-    handover::{ask, transfer},
+    handover::{ask, can_lead, transfer},
     limits::CAUGHT_UP_LAG_MAX,
 };
 
@@ -110,10 +110,7 @@ async fn own_transfer(
         return None;
     }
     let fit = statuses.iter().filter(|status| {
-        status.offers_to_lead
-            && !status.disk_low
-            && !status.clock_wrong
-            && status.stopped.is_empty()
+        status.offers_to_lead && leaders.iter().all(|(id, _)| can_lead(status, *id))
     });
     let fit: Vec<NodeId> = fit.map(|status| NodeId(status.node)).collect();
     let (partition, to) = choose(own, leaders, &fit)?;

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     path::Path,
     sync::{
-        Arc, PoisonError, RwLock,
+        Arc, OnceLock, PoisonError, RwLock,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Instant,
@@ -24,6 +24,7 @@ use crate::{
     clock,
     codec::{log_id_to_wire, node_to_wire},
     group::{Group, StoppedGroup},
+    handover::Preparation,
     limits::MEMBER_CALL_TIMEOUT,
     network::{Network, Peers},
     others::Others,
@@ -63,6 +64,7 @@ pub(crate) struct Directory {
     /// Since when no node of the old cluster has answered this node, which was restored from a backup.
     silent_since: RwLock<Option<Instant>>,
     pub wishes: Wishes,
+    pub before_transfers: OnceLock<Preparation>,
 }
 
 fn write<T>(lock: &RwLock<T>) -> std::sync::RwLockWriteGuard<'_, T> {
@@ -101,6 +103,7 @@ impl Directory {
             others: RwLock::default(),
             callers: Arc::default(),
             wishes: Wishes::default(),
+            before_transfers: OnceLock::new(),
         }
     }
 

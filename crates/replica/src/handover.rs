@@ -2,16 +2,29 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::future::BoxFuture;
 use tidemill_proto::peer::v1::{StatusRequest, StatusResponse};
-use tidemill_types::NodeId;
+use tidemill_types::{NodeId, PartitionId};
 use tonic::{Request, Status};
 
 use crate::{
+    Replica,
     directory::Directory,
     group::Group,
     members::{led_by_another, successors},
     space::INTERVAL,
 };
+
+/// See [`Replica::before_transfers`].
+pub(crate) type Preparation = Box<dyn Fn(PartitionId) -> BoxFuture<'static, ()> + Send + Sync>;
+
+impl Replica {
+    /// Sets what this node awaits before it gives a partition away at the request of an operator. It must end within a few
+    /// seconds. Only the first call counts.
+    pub fn before_transfers(&self, prepare: Preparation) {
+        self.directory.before_transfers.get_or_init(|| prepare);
+    }
+}
 
 /// If this node leads the partition, transfers the leadership to the voter that has most of the log.
 pub(crate) async fn at_drain(directory: &Directory, group: &Group) {
@@ -61,10 +74,12 @@ pub(crate) async fn while_unfit(directory: Arc<Directory>) {
 
 async fn is_fit(directory: &Directory, node: u64, group: &Group) -> bool {
     let status = ask(directory, NodeId(node)).await;
-    let stopped = u32::from(group.id().0);
-    status.is_ok_and(|status| {
-        !status.disk_low && !status.clock_wrong && !status.stopped.contains(&stopped)
-    })
+    status.is_ok_and(|status| can_lead(&status, group.id()))
+}
+
+/// Returns whether the node with this status is fit to lead a partition.
+pub(crate) fn can_lead(status: &StatusResponse, partition: PartitionId) -> bool {
+    !status.disk_low && !status.clock_wrong && !status.stopped.contains(&partition.0.into())
 }
 
 /// Asks another member for its status.

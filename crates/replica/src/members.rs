@@ -28,6 +28,11 @@ pub(crate) async fn change_here(
     group: &Group,
     change: Change,
 ) -> Result<Changed, Status> {
+    let leads = group.leadership().borrow().is_self;
+    let gives_away = leads && matches!(change, Change::TransferTo(to) if to != directory.node().0);
+    if let Some(prepare) = directory.before_transfers.get().filter(|_| gives_away) {
+        prepare(group.id()).await;
+    }
     let check = |others| check_rest(directory, group.id(), others);
     change::change(group, change, check).await
 }

@@ -347,6 +347,7 @@ pub async fn start_unless(
         clock: clock.reader(),
         shutdown,
     });
+    balance::prepare_transfers(&node);
     if node.config.balances_leaders {
         let balance = balance::run(Arc::clone(&node), is_new);
         actors.push(spawn_until(finishing.clone(), balance));
