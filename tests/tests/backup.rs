@@ -308,3 +308,32 @@ async fn damaged_or_incomplete_backup_is_rejected() -> Result<()> {
     );
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_warns_only_if_the_node_lacks_the_key_for_the_secrets() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().display().to_string();
+    let with_key = |pair: &str| {
+        Cluster::builder(1).settings(&format!("[secrets]\nkey = \"{}\"", pair.repeat(32)))
+    };
+    let cluster = with_key("ab").start().await?;
+    let (cli, own) = (cluster.cli(), cluster.node(1).config.display().to_string());
+    until("the cluster uses its key", async || {
+        let check = ["server", "--config", &own, "--check-config"];
+        let run = cli.run(&check).await.ok()?.success().ok()?;
+        (!run.to_string().contains("Not checked")).then_some(())
+    })
+    .await?;
+    cli.json(&["backup", "create", &place]).await?;
+    for (key, warns) in [("ab", false), ("cd", true)] {
+        let new = with_key(key).name("restored").prepare()?;
+        let config = new.node(1).config.display().to_string();
+        let restore = ["backup", "restore", &place, "--config", &config];
+        let run = cli.run(&restore).await?.success()?;
+        ensure!(
+            run.stderr.contains("unable to read secrets") == warns,
+            "{run}"
+        );
+    }
+    Ok(())
+}

@@ -28,6 +28,14 @@ pub async fn check_files(config: &Config) -> anyhow::Result<Option<String>> {
     config.check_partitions(StoreIdentity::partitions(&config.data_dir))?;
     Certificates::load(config).await?;
     gateway::oidc::prepare(config).await?;
+    check_secrets_key(config).await
+}
+
+/// Checks that the configuration has the key for the secrets in the data directory. Returns a sentence if that is unknown.
+///
+/// # Errors
+/// The keys cannot be read, or the needed one is missing.
+pub async fn check_secrets_key(config: &Config) -> anyhow::Result<Option<String>> {
     let keys = RootKeys::load(config.secrets.as_ref(), &config.data_dir).await?;
     check_keys(&keys.ids(), &config.data_dir)
 }

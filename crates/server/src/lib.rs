@@ -7,7 +7,7 @@ pub mod drain;
 mod journal;
 
 pub use boot::Running;
-pub use check::check_files;
+pub use check::{check_files, check_secrets_key};
 pub use drain::run;
 pub use tidemill_node::{Config, ConfigError, OpenPort, Overrides, set_commit};
 pub use tidemill_steps::Node;

@@ -12,10 +12,10 @@ use tidemill_replica::{Member, remember_former_members, restore_partition};
 use tidemill_rows::{
     Mutation, Stored as _,
     key::{self, Table},
-    table::{ScheduleControlRow, ScheduleRow, schedule_control_key},
+    table::{ScheduleControlRow, ScheduleRow, SealsRow, schedule_control_key, seals_key},
 };
 use tidemill_store::{FORMAT, StateStore, StoreIdentity, StoreOptions, UnfinishedDirectory};
-use tidemill_types::{FlowId, PartitionId, level::Levels};
+use tidemill_types::{FlowId, PartitionId, TenantId, level::Levels};
 use tokio::task::spawn_blocking;
 
 use crate::boot::copied::cancel_at_start;
@@ -167,6 +167,13 @@ impl Restoration {
                 pause_schedules(&store.state(partition)?, partition)?;
             }
         }
+        let catalog = store.state(PartitionId::CATALOG)?;
+        if let Some(seals) = catalog.get(&seals_key(TenantId::DEFAULT))?
+            && let Some(newest) = SealsRow::from_bytes(seals)?.seals.pop()
+        {
+            StoreIdentity::note_key(store.dir(), &newest.root)?;
+        }
+        drop(catalog);
         if self.cancels_running {
             cancel_at_start(store.dir())?;
         }

@@ -100,6 +100,11 @@ impl Restore {
              docs/operations.md, \"Restore a backup\", has the details.",
             config.node_id, backup.taken_at
         ));
+        // No error: if the key is lost, the rest of the data is still worth having.
+        if let Err(error) = tidemill_server::check_secrets_key(&config).await {
+            let warning = format!("Warning: the node will be unable to read secrets. {error:#}");
+            context.output.note(warning);
+        }
         Ok(())
     }
 }
