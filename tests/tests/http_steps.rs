@@ -217,6 +217,17 @@ async fn request_is_not_repeated_when_its_answer_is_lost() -> Result<()> {
     ensure!(code == "HTTP_OUTCOME_UNKNOWN", "{code}: {message}");
     ensure!(message.contains("may have taken effect"), "{message}");
     ensure!(api.received().len() == 1, "{:?}", api.received());
+
+    // A redrive of everything that has failed leaves it out too, unless it names the error.
+    let cli = cluster.cli();
+    let all = ["execution", "redrive", "--failed", "--since", "1h"];
+    let total = cli.json(&all).await?;
+    ensure!(
+        total["redriven"] == 0 && total["outcome_unknown"][&code] == 1,
+        "{total}"
+    );
+    let total = cli.json(&[&all[..], &["--error", &code]].concat()).await?;
+    ensure!(total["redriven"] == 1, "{total}");
     Ok(())
 }
 

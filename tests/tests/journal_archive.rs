@@ -175,3 +175,35 @@ async fn cluster_works_while_its_archive_cannot_be_written() -> Result<()> {
     })
     .await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nothing_is_archived_into_the_empty_folder_under_a_lost_mount() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let (archive, mounted) = (folder.path().join("archive"), folder.path().join("mounted"));
+    fs::create_dir(&archive)?;
+    let cluster = Cluster::builder(1)
+        .variable(FILE_RECORDS.0, FILE_RECORDS.1)
+        .settings(&format!(
+            "[journal]\narchive = {archive:?}\nkeep = \"48KiB\"\n"
+        ))
+        .start()
+        .await?;
+    within(ARCHIVED_WITHIN, "the node uses the archive", async || {
+        archive.join("journal/README.txt").exists().then_some(())
+    })
+    .await?;
+    fs::rename(&archive, &mounted)?;
+    fs::create_dir(&archive)?;
+    let load = Load::start(&cluster, STARTERS).await?;
+    within(ARCHIVED_WITHIN, "the status names the mount", async || {
+        let problems = cluster.status_of(1).await.ok()?.problems;
+        let mut texts = problems.iter().map(|problem| &problem.text);
+        texts
+            .any(|text| text.contains("must be mounted"))
+            .then_some(())
+    })
+    .await?;
+    load.finish(&cluster).await?;
+    ensure!(fs::read_dir(&archive)?.next().is_none());
+    Ok(())
+}
