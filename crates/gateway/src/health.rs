@@ -78,7 +78,8 @@ kinds! {
     PartitionStopped "partition_stopped" true true "replace the node (docs/operations.md, \"A damaged store\")";
     NoLeader "no_leader" true true "start them, or repair the network";
     Electing "electing" false true "an election takes a few seconds, so look again";
-    OldCopy "old_copy" true true "replace that node (docs/operations.md, \"Replace a node\")";
+    OldCopy "old_copy" true true
+        "start all nodes; if the problem stays, replace that node (docs/operations.md, \"Replace a node\")";
     ElectionsFail "elections_fail" true true
         "a machine is overloaded, or the times in `[raft]` are too short for it (docs/operations.md, \"If elections fail\")";
     Stalled "stalled" true true "remove the reason; if it names none, transfer the leaders with `tidemill cluster transfer`";

@@ -51,7 +51,9 @@ pub use self::{
 #[derive(Clone, Debug, PartialEq, Error)]
 pub enum AskError {
     /// This node does not lead the partition.
-    #[error("this node does not lead the partition")]
+    #[error(
+        "the partition has no leader that answers this node; nothing has happened, so repeat the request"
+    )]
     NotLeader {
         /// The leader, if it is known.
         leader: Option<NodeId>,
