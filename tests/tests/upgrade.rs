@@ -64,6 +64,12 @@ async fn nodes_can_go_back_until_all_have_the_new_release() -> Result<()> {
     })
     .await?;
     ensure!(level(&cluster, 1).await? == OLD);
+    until("the status names only node 3 as older", async || {
+        let mut problems = cluster.status_of(1).await.ok()?.problems;
+        problems.retain(|problem| problem.name == "older_release");
+        (problems.len() == 1 && problems[0].text.starts_with("node 3 ")).then_some(())
+    })
+    .await?;
 
     install(&mut cluster, 1, OLD).await?;
     cluster.node_mut(1).await_ready().await?;

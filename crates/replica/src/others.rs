@@ -40,6 +40,8 @@ pub struct Others {
     pub differences: Vec<String>,
     /// Why members reject this node, by their ids. For example, they have lost their data.
     pub rejections: BTreeMap<NodeId, String>,
+    /// The members whose release knows fewer levels than that of this node.
+    pub older: Vec<NodeId>,
 }
 
 /// Asks again and again. Runs until it is dropped.
@@ -86,7 +88,7 @@ pub(crate) async fn ask_all(directory: &Directory) {
     });
     let (of_members, of_further) = tokio::join!(join_all(of_members), join_all(of_further));
     let mut strangers: Vec<_> = of_further.into_iter().flatten().collect();
-    let mut rejections = BTreeMap::new();
+    let (mut rejections, mut older) = (BTreeMap::new(), Vec::new());
     let mut settings = BTreeMap::from([(own, directory.settings())]);
     for (member, answer) in of_members {
         if let Some(stranger) = stranger(directory, &member.peer, &answer) {
@@ -94,7 +96,12 @@ pub(crate) async fn ask_all(directory: &Directory) {
             continue;
         }
         match answer {
-            Ok(status) => drop(settings.insert(member.id, status.settings)),
+            Ok(status) => {
+                if status.level_max < directory.config().levels.max {
+                    older.push(member.id);
+                }
+                settings.insert(member.id, status.settings);
+            }
             Err(status) if status.code() == Code::PermissionDenied => {
                 rejections.insert(member.id, status.message().to_owned());
             }
@@ -113,6 +120,7 @@ pub(crate) async fn ask_all(directory: &Directory) {
         callers: directory.callers().sentences(cluster, &known),
         differences: settings::differences(&settings),
         rejections,
+        older,
     });
 }
 

@@ -271,31 +271,6 @@ impl<'a> Report<'a> {
                 ..ClusterProblem::default()
             });
         }
-        for (member, _) in self
-            .members
-            .iter()
-            .filter(|(member, is_member)| *is_member && !member.voter)
-        {
-            problems.push(ClusterProblem {
-                name: "learner".to_owned(),
-                node: member.id,
-                text: "it does not vote yet".to_owned(),
-                remedy: "if `tidemill cluster add` has ended, run it again".to_owned(),
-                ..ClusterProblem::default()
-            });
-        }
-        let nodes = || self.answers.nodes.values();
-        let newest = nodes().map(|status| status.level_max).max();
-        for status in nodes().filter(|status| Some(status.level_max) < newest) {
-            problems.push(ClusterProblem {
-                name: "older_release".to_owned(),
-                node: status.node_id,
-                text: "it has an older release than others, so the upgrade is not complete"
-                    .to_owned(),
-                remedy: "upgrade it when you no longer want to go back".to_owned(),
-                ..ClusterProblem::default()
-            });
-        }
         problems.sort_by_key(|problem| !problem.urgent);
         problems
     }

@@ -187,27 +187,11 @@ fn node_that_was_removed_is_shown_as_no_member() {
 }
 
 #[test]
-fn node_with_an_older_release_is_named_and_an_election_hides_no_commits() {
+fn election_hides_no_commits() {
     let mut statuses = answers();
-    statuses[1].level_max = 19;
     for status in &mut statuses {
         status.partitions[1].committed_index = 0;
     }
     let answers = Answers::new(statuses, silent());
-    let mut problems = report(&answers).problems();
-    problems.retain(|problem| problem.name == "older_release");
-    assert_eq!((problems.len(), problems[0].node), (1, 1));
     assert_eq!(report(&answers).committed(1), 5_100);
-}
-
-#[test]
-fn learner_gets_the_advice_to_add_it_again() {
-    let mut statuses = answers();
-    for status in &mut statuses {
-        status.members[2].voter = false;
-    }
-    let answers = Answers::new(statuses, silent());
-    let problems = report(&answers).problems();
-    let advice = "node 3: it does not vote yet: if `tidemill cluster add` has ended, run it again";
-    assert_eq!(problems.last().map(line).as_deref(), Some(advice));
 }
