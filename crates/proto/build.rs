@@ -1,7 +1,10 @@
 //! Compiles `/proto` with protox, so that the build needs no protoc. The public messages are in the crate `api`; here
 //! are the services and the messages between nodes.
 
-use std::path::{Path, PathBuf};
+use std::{
+    fmt::Write as _,
+    path::{Path, PathBuf},
+};
 
 /// The package of the public API.
 const PUBLIC: &str = "tidemill.v1";
@@ -39,6 +42,34 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     for file in peer.file.iter_mut().filter(|file| file.package() == PUBLIC) {
         file.service.clear();
     }
+    // `unary.rs` serves the services without streams.
+    let (mut impls, mut paths) = (String::new(), Vec::new());
+    for file in &mut peer.file {
+        let package = file.package().to_owned();
+        let all = std::mem::take(&mut file.service).into_iter();
+        let (with_streams, unary): (Vec<_>, Vec<_>) = all.partition(|service| {
+            let mut methods = service.method.iter();
+            methods.any(|method| method.client_streaming() || method.server_streaming())
+        });
+        file.service = with_streams;
+        for service in unary {
+            for method in &service.method {
+                let path = format!("/{package}.{}/{}", service.name(), method.name());
+                let [request, answer] = [method.input_type(), method.output_type()]
+                    .map(|name| name.replacen(".tidemill", "crate", 1).replace('.', "::"));
+                writeln!(
+                    impls,
+                    "impl Unary for {request} {{ type Answer = {answer}; const PATH: &'static str = {path:?}; }}"
+                )?;
+                paths.push(path);
+            }
+        }
+    }
+    writeln!(
+        impls,
+        "/// The paths of all such methods between nodes.\npub const PEER_PATHS: &[&str] = &{paths:?};"
+    )?;
+    std::fs::write(out.join("peer_methods.rs"), impls)?;
     services().compile_fds(peer)?;
     services().build_server(false).compile_fds(public.clone())?;
     for file in &mut public.file {

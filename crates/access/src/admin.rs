@@ -19,7 +19,7 @@ use std::{
 use anyhow::{Context as _, anyhow, ensure};
 use serde::{Deserialize, Serialize};
 use tidemill_core::command::{CatalogCommand, RecoverAdmin};
-use tidemill_leader::{checks::CheckResult, route::CallKind};
+use tidemill_leader::{checks::CheckResult, peer::PeerCall};
 use tidemill_node::clock;
 use tidemill_proto::{
     convert,
@@ -27,7 +27,7 @@ use tidemill_proto::{
     v1::Token,
 };
 use tidemill_types::{
-    TenantId,
+    Scope, TenantId,
     token::{TokenKind, TokenText, is_well_formed},
 };
 use tokio::{
@@ -40,7 +40,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic_types::StatusExt as _;
 
-use crate::{Lifetime, Node, TokenHash, catch_up, enforce_everywhere, invitation_url, peer_client};
+use crate::{Lifetime, Node, TokenHash, catch_up, enforce_everywhere, invitation_url};
 
 /// Name of the socket in the data directory.
 pub const SOCKET: &str = "admin.sock";
@@ -185,7 +185,7 @@ pub fn serve(node: &Arc<Node>, stop: CancellationToken) -> JoinHandle<()> {
     })
 }
 
-async fn serve_socket(node: &Node) {
+async fn serve_socket(node: &Arc<Node>) {
     let folder = &node.config.data_dir;
     let opened = create_key(folder).and_then(|key| Ok((listen(folder)?, key)));
     let (listener, key) = match opened {
@@ -220,7 +220,7 @@ fn listen(data_dir: &Path) -> anyhow::Result<UnixListener> {
     Ok(listener)
 }
 
-async fn answer(node: &Node, mut stream: UnixStream, key: &str) -> anyhow::Result<()> {
+async fn answer(node: &Arc<Node>, mut stream: UnixStream, key: &str) -> anyhow::Result<()> {
     // For a moment after its creation, the socket's file may allow others to connect.
     let user = stream.peer_cred()?.uid();
     let own = rustix::process::geteuid().as_raw();
@@ -278,7 +278,7 @@ fn described(status: &Status) -> String {
 
 /// Creates the first administrator with the token in `access.first_admin_token_file`. The file is not read if there is
 /// an administrator already.
-async fn create_first(node: &Node) {
+async fn create_first(node: &Arc<Node>) {
     while !catch_up(node).await {
         sleep(RETRY).await;
     }
@@ -315,7 +315,7 @@ async fn create_first(node: &Node) {
         ..recover_request(tenant, FIRST_ADMIN.into(), text, lasting_token(), by)
     };
     loop {
-        match ask_leader(node, &request).await {
+        match request.ask_catalog(node).await {
             Ok(RecoverAdminResponse { changed: true }) => {
                 tracing::info!(user = FIRST_ADMIN, "created the first administrator");
                 return;
@@ -365,7 +365,7 @@ fn recover_request(
 /// Creates or resets an administrator of a tenant, and returns the new token. With `invite`, this is an invitation.
 /// Works on every node. `by` is the actor in the journal.
 pub async fn recover_anywhere(
-    node: &Node,
+    node: &Arc<Node>,
     tenant: String,
     name: String,
     by: String,
@@ -382,42 +382,27 @@ pub async fn recover_anywhere(
         (new_token(), lasting_token())
     };
     let request = recover_request(tenant, name, text.expose(), token, by);
-    ask_leader(node, &request).await?;
+    request.ask_catalog(node).await?;
     Ok(text)
 }
 
-/// Sends the request to the leader of the catalog.
-async fn ask_leader(
-    node: &Node,
-    request: &RecoverAdminRequest,
-) -> Result<RecoverAdminResponse, Status> {
-    let local = |_| recover(node, request.clone());
-    let remote = |channel| async move {
-        let mut leader = peer_client(channel);
-        let answer = leader.recover_admin(request.clone()).await;
-        answer.map(tonic::Response::into_inner)
-    };
-    node.on_catalog(CallKind::Write, local, remote).await
-}
-
-/// Creates or resets an administrator. Works only on the leader of the catalog.
-pub async fn recover(
-    node: &Node,
-    request: RecoverAdminRequest,
-) -> CheckResult<RecoverAdminResponse> {
-    let command = CatalogCommand::RecoverAdmin(RecoverAdmin {
-        tenant: request.tenant,
-        name: request.name,
-        token: request.token.unwrap_or_default(),
-        only_new: request.only_new,
-        by: request.by,
-        request_id: request.request_id,
-    });
-    let reply = node.catalog.ask(command).await?;
-    enforce_everywhere(node).await;
-    Ok(RecoverAdminResponse {
-        changed: reply.changed,
-    })
+impl PeerCall<Node> for RecoverAdminRequest {
+    /// Creates or resets an administrator.
+    async fn serve(self, node: &Arc<Node>, _: Option<&Scope>) -> CheckResult<RecoverAdminResponse> {
+        let command = CatalogCommand::RecoverAdmin(RecoverAdmin {
+            tenant: self.tenant,
+            name: self.name,
+            token: self.token.unwrap_or_default(),
+            only_new: self.only_new,
+            by: self.by,
+            request_id: self.request_id,
+        });
+        let reply = node.catalog.ask(command).await?;
+        enforce_everywhere(node).await;
+        Ok(RecoverAdminResponse {
+            changed: reply.changed,
+        })
+    }
 }
 
 #[cfg(test)]

@@ -1,24 +1,23 @@
 //! The machines of agents: finds them by their tokens, and lets the leader of the catalog change them.
 
+use std::sync::Arc;
+
 use axum::http::HeaderMap;
 use bytes::Bytes;
 use tidemill_core::command::{AgentChange, CatalogCommand, ChangeAgent};
 use tidemill_leader::{
     checks::{CheckResult, invalid},
-    route::CallKind,
+    peer::{PeerCall, required},
 };
 use tidemill_proto::{
     peer::v1::{ChangeAgentRequest, ChangeAgentResponse, change_agent_request::Change},
     v1::Agent,
 };
 use tidemill_types::{Scope, TenantId};
-use tonic::{Response, Status};
+use tonic::Status;
 
 pub use crate::table::{KnownMachine, machine_scope};
-use crate::{
-    Access, Credential, Node, Refusal, SignedIn, TokenHash, enforce_everywhere, peer_client, rows,
-    with_scope,
-};
+use crate::{Access, Credential, Node, Refusal, SignedIn, TokenHash, enforce_everywhere, rows};
 
 impl Access {
     /// Finds the machine that has sent a request. Machines need their tokens also where other callers need none.
@@ -90,41 +89,35 @@ pub fn stored(node: &Node, tenant: TenantId, name: &str) -> CheckResult<Agent> {
 
 /// Changes an agent. Works on every node.
 pub async fn change(
-    node: &Node,
+    node: &Arc<Node>,
     scope: &Scope,
     agent: &str,
     request_id: &str,
     change: Change,
 ) -> Result<ChangeAgentResponse, Status> {
-    let request = &ChangeAgentRequest {
+    let request = ChangeAgentRequest {
         agent: agent.to_owned(),
         request_id: request_id.to_owned(),
         change: Some(change),
     };
-    let local = |_| decide(node, scope.clone(), request.clone());
-    let remote = |channel| async move {
-        let mut leader = peer_client(channel);
-        let answer = leader
-            .change_agent(with_scope(scope, request.clone()))
-            .await;
-        answer.map(Response::into_inner)
-    };
-    node.on_catalog(CallKind::Write, local, remote).await
+    request.ask_leader(node, &node.catalog, Some(scope)).await
 }
 
-/// Does the same, but works only on the leader of the catalog.
-pub(super) async fn decide(
-    node: &Node,
-    scope: Scope,
-    request: ChangeAgentRequest,
-) -> CheckResult<ChangeAgentResponse> {
-    let ChangeAgentRequest {
-        agent,
-        request_id,
-        change,
-    } = request;
-    let change =
-        match change.ok_or_else(|| invalid("change", "is unknown to the leader of the catalog"))? {
+impl PeerCall<Node> for ChangeAgentRequest {
+    async fn serve(
+        self,
+        node: &Arc<Node>,
+        client: Option<&Scope>,
+    ) -> CheckResult<ChangeAgentResponse> {
+        let scope = required(client)?;
+        let ChangeAgentRequest {
+            agent,
+            request_id,
+            change,
+        } = self;
+        let change = match change
+            .ok_or_else(|| invalid("change", "is unknown to the leader of the catalog"))?
+        {
             Change::Invite(hash) => AgentChange::Invite(hash),
             Change::Join(join) => AgentChange::Join {
                 invitation: join.invitation,
@@ -148,21 +141,22 @@ pub(super) async fn decide(
                 next: renew.next,
             },
         };
-    let tenant = scope.tenant;
-    let command = ChangeAgent {
-        scope,
-        agent: agent.clone(),
-        request_id,
-        change,
-    };
-    let changed = node
-        .catalog
-        .ask(CatalogCommand::ChangeAgent(command))
-        .await?
-        .changed;
-    enforce_everywhere(node).await;
-    Ok(ChangeAgentResponse {
-        changed,
-        agent: Some(stored(node, tenant, &agent)?),
-    })
+        let tenant = scope.tenant;
+        let command = ChangeAgent {
+            scope,
+            agent: agent.clone(),
+            request_id,
+            change,
+        };
+        let changed = node
+            .catalog
+            .ask(CatalogCommand::ChangeAgent(command))
+            .await?
+            .changed;
+        enforce_everywhere(node).await;
+        Ok(ChangeAgentResponse {
+            changed,
+            agent: Some(stored(node, tenant, &agent)?),
+        })
+    }
 }

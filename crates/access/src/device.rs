@@ -6,7 +6,7 @@
 
 use std::{
     net::IpAddr,
-    sync::{Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
@@ -15,7 +15,7 @@ use tidemill_core::command::{AnswerLogin, CatalogCommand};
 use tidemill_leader::{
     actor::AskError,
     checks::{CheckResult, invalid},
-    route::CallKind,
+    peer::PeerCall,
     rows::{damaged, prefix_range, scan, stored},
 };
 use tidemill_node::clock;
@@ -35,11 +35,11 @@ use tidemill_types::{
     limits::{LOGINS_BEGUN_PER_ADDRESS_MAX, PENDING_LOGIN_MS_MAX, PENDING_LOGINS_MAX},
 };
 use tokio::time::Instant;
-use tonic::{Response, Status};
+use tonic::Status;
 
 use super::{
     log_in::{Lifetime, later, new_name, refused},
-    peers::{client, enforce_everywhere},
+    peers::enforce_everywhere,
     rows::applied,
     sign_in::Access,
     table::TokenHash,
@@ -218,7 +218,7 @@ pub fn find_login(
 /// Confirms or rejects a login. Works on every node. `login` is the name of the token with which the person has logged
 /// in.
 pub async fn answer_login(
-    node: &Node,
+    node: &Arc<Node>,
     person: &Scope,
     login: &str,
     token_hash: Hash,
@@ -227,7 +227,7 @@ pub async fn answer_login(
     let Some(user) = person.actor.strip_prefix("user:") else {
         return Err(invalid("user", "only people can confirm a login").into());
     };
-    let request = &AnswerLoginRequest {
+    let request = AnswerLoginRequest {
         token_hash: token_hash.0.to_vec().into(),
         tenant: person.tenant.0,
         user: user.to_owned(),
@@ -237,42 +237,34 @@ pub async fn answer_login(
         token: Some(Lifetime::COMMAND_LINE.token()),
         login: login.to_owned(),
     };
-    let local = |_| answer(node, request.clone());
-    let remote = |channel| async move {
-        let mut leader = client(channel);
-        let answer = leader.answer_login(request.clone()).await;
-        answer.map(Response::into_inner)
-    };
-    node.on_catalog(CallKind::Write, local, remote).await?;
+    request.ask_catalog(node).await?;
     Ok(())
 }
 
-/// Does the same. Works only on the leader of the catalog.
-pub(super) async fn answer(
-    node: &Node,
-    request: AnswerLoginRequest,
-) -> CheckResult<AnswerLoginResponse> {
-    let token_hash = request.token_hash.as_ref().try_into().map(Hash);
-    let token_hash = token_hash.map_err(|_| invalid("token_hash", "must have 32 bytes"))?;
-    let command = CatalogCommand::AnswerLogin(AnswerLogin {
-        scope: Scope {
-            tenant: TenantId(request.tenant),
-            actor: format!("user:{}", request.user).into(),
-            permissions: Permissions::from_bits(request.permissions),
-            ..Scope::open()
-        },
-        token_hash,
-        confirmed: request.confirmed,
-        token_name: request.token_name,
-        token: Token {
-            owner: Some(Owner::User(request.user)),
-            ..request.token.unwrap_or_default()
-        },
-        login: request.login,
-    });
-    node.catalog.ask(command).await?;
-    enforce_everywhere(node).await;
-    Ok(AnswerLoginResponse {})
+impl PeerCall<Node> for AnswerLoginRequest {
+    async fn serve(self, node: &Arc<Node>, _: Option<&Scope>) -> CheckResult<AnswerLoginResponse> {
+        let token_hash = self.token_hash.as_ref().try_into().map(Hash);
+        let token_hash = token_hash.map_err(|_| invalid("token_hash", "must have 32 bytes"))?;
+        let command = CatalogCommand::AnswerLogin(AnswerLogin {
+            scope: Scope {
+                tenant: TenantId(self.tenant),
+                actor: format!("user:{}", self.user).into(),
+                permissions: Permissions::from_bits(self.permissions),
+                ..Scope::open()
+            },
+            token_hash,
+            confirmed: self.confirmed,
+            token_name: self.token_name,
+            token: Token {
+                owner: Some(Owner::User(self.user)),
+                ..self.token.unwrap_or_default()
+            },
+            login: self.login,
+        });
+        node.catalog.ask(command).await?;
+        enforce_everywhere(node).await;
+        Ok(AnswerLoginResponse {})
+    }
 }
 
 #[cfg(test)]

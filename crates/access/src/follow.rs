@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use tidemill_core::Rows;
-use tidemill_leader::route::CallKind;
+use tidemill_leader::peer::PeerCall as _;
 use tidemill_proto::peer::v1::GetAccessRevisionRequest;
 use tidemill_types::PartitionId;
 use tokio::{
@@ -13,7 +13,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{expiry, last_use, peers::client, rows};
+use super::{expiry, last_use, rows};
 use crate::{Access, Node};
 
 /// A node rejects all tokens if it has had no leader of the catalog for this time. Other nodes may have revoked a token
@@ -90,7 +90,7 @@ fn stop_checking(node: &Node, error: &dyn std::fmt::Display) {
 }
 
 /// Lets the node check tokens while it has a leader of the catalog, and serves the requests with unknown tokens.
-async fn stay_current(node: &Node) {
+async fn stay_current(node: &Arc<Node>) {
     loop {
         // The node has just started, or has missed an unknown number of changes.
         while !catch_up(node).await {
@@ -140,25 +140,14 @@ async fn catalog_lost(node: &Node) {
 
 /// Waits until this node enforces all changes that the catalog had committed before the call. Returns false if that
 /// takes too long, or if the catalog has stopped on this node.
-pub async fn catch_up(node: &Node) -> bool {
+pub async fn catch_up(node: &Arc<Node>) -> bool {
     if node.catalog.fault().is_some() {
         return false;
     }
     let catch_up = async {
-        let revision = newest_revision(node).await?;
-        node.access.enforces(revision).await;
+        let newest = GetAccessRevisionRequest {}.ask_catalog(node).await.ok()?;
+        node.access.enforces(newest.revision).await;
         Some(())
     };
     matches!(timeout(CATCH_UP_MAX, catch_up).await, Ok(Some(())))
-}
-
-/// Asks the leader of the catalog for the number of the last change. Returns `None` if it cannot be reached.
-async fn newest_revision(node: &Node) -> Option<u64> {
-    let remote = |channel| async move {
-        let mut leader = client(channel);
-        let answer = leader.get_access_revision(GetAccessRevisionRequest {});
-        answer.await.map(|answer| answer.into_inner().revision)
-    };
-    let newest = node.on_catalog(CallKind::Read, rows::committed_revision, remote);
-    newest.await.ok()
 }

@@ -1,26 +1,24 @@
 //! Tells the catalog when tokens were last used. Each node sends one report in a while for all tokens together: a write
 //! for each request would cost more than the request.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use tidemill_core::command::{CatalogCommand, TokenUse};
-use tidemill_leader::{checks::CheckResult, route::CallKind};
+use tidemill_leader::{checks::CheckResult, peer::PeerCall};
 use tidemill_proto::{
     convert,
     peer::v1::{ReportTokensRequest, ReportTokensResponse, UsedToken},
 };
-use tidemill_types::TenantId;
+use tidemill_types::{Scope, TenantId};
 use tokio::time::sleep;
-use tonic::Response;
 
-use super::peers::client;
 use crate::Node;
 
 /// Time between two reports.
 const REPORTED_EVERY: Duration = Duration::from_secs(5 * 60);
 
 /// Reports the last use of tokens on this node, again and again.
-pub(super) async fn report(node: &Node) {
+pub(super) async fn report(node: &Arc<Node>) {
     loop {
         sleep(REPORTED_EVERY).await;
         let tokens = node.access.table().unreported();
@@ -32,38 +30,30 @@ pub(super) async fn report(node: &Node) {
             name,
             at: Some(convert::timestamp(at)),
         };
-        let request = &ReportTokensRequest {
+        let request = ReportTokensRequest {
             tokens: tokens.into_iter().map(used).collect(),
         };
-        let local = |_| store(node, request.clone());
-        let remote = |channel| async move {
-            let mut leader = client(channel);
-            let answer = leader.report_tokens(request.clone()).await;
-            answer.map(Response::into_inner)
-        };
-        let stored = node.on_catalog(CallKind::Write, local, remote);
-        if let Err(error) = stored.await {
+        if let Err(error) = request.ask_catalog(node).await {
             // The next report contains these tokens too.
             tracing::debug!(%error, "the last use of tokens is not stored yet");
         }
     }
 }
 
-/// Stores a report. Works only on the leader of the catalog.
-pub(super) async fn store(
-    node: &Node,
-    request: ReportTokensRequest,
-) -> CheckResult<ReportTokensResponse> {
-    let used = |token: UsedToken| TokenUse {
-        tenant: TenantId(token.tenant),
-        name: token.name,
-        at: token
-            .at
-            .as_ref()
-            .map(convert::timestamp_from)
-            .unwrap_or_default(),
-    };
-    let uses = request.tokens.into_iter().map(used).collect();
-    node.catalog.ask(CatalogCommand::TokensUsed(uses)).await?;
-    Ok(ReportTokensResponse {})
+impl PeerCall<Node> for ReportTokensRequest {
+    /// Stores a report.
+    async fn serve(self, node: &Arc<Node>, _: Option<&Scope>) -> CheckResult<ReportTokensResponse> {
+        let used = |token: UsedToken| TokenUse {
+            tenant: TenantId(token.tenant),
+            name: token.name,
+            at: token
+                .at
+                .as_ref()
+                .map(convert::timestamp_from)
+                .unwrap_or_default(),
+        };
+        let uses = self.tokens.into_iter().map(used).collect();
+        node.catalog.ask(CatalogCommand::TokensUsed(uses)).await?;
+        Ok(ReportTokensResponse {})
+    }
 }

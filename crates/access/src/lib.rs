@@ -27,25 +27,21 @@ mod stream;
 mod table;
 mod trusted;
 
-use std::sync::Arc;
-
-use axum::http::HeaderMap;
 use tidemill_leader::status::{DOMAIN, grpc_code};
 use tidemill_types::{
-    ErrorClass, Permissions, Scope, TenantId,
+    ErrorClass, Permissions, Scope,
     agent::{MACHINE_PERMISSION, agent_of_account},
 };
-use tonic::{Request, Status, metadata::MetadataValue};
+use tonic::Status;
 use tonic_types::{ErrorDetails, StatusExt as _};
 
 pub use self::{
-    admit::admit,
     device::{answer_login, find_login, login_state, new_code, shown as shown_code, stranger},
     follow::{catch_up, follow, read_accounts},
     log_in::{LOGIN_MS, Lifetime, log_in, new_name as new_login_name},
-    node::{Node, PeerService},
+    node::Node,
     password::check_password,
-    peers::{client as peer_client, enforce_everywhere, tenant_of_flow},
+    peers::{enforce_everywhere, tenant_of_flow},
     proxies::Proxies,
     refusal::Refusal,
     session::{
@@ -55,83 +51,6 @@ pub use self::{
     stream::until_revoked,
     table::TokenHash,
 };
-
-/// Metadata of a forwarded call: the scope of the client, as [`with_scope`] writes it.
-const SCOPE: &str = "tidemill-scope";
-/// The first part of that text. Another format gets another number.
-const SCOPE_FORMAT: &str = "1";
-
-/// Metadata of a forwarded call whose client has grants for some environments: `staging=1c,default=8`.
-const ENVIRONMENTS: &str = "tidemill-environments";
-
-/// Returns a request for another node that contains the scope of the client.
-pub fn with_scope<M>(scope: &Scope, message: M) -> Request<M> {
-    let Scope {
-        tenant,
-        actor,
-        permissions,
-        environments,
-        // The other node finds it again from the method.
-        needed: _,
-        withheld: _,
-    } = scope;
-    let text = format!("{SCOPE_FORMAT} {tenant} {:x} {actor}", permissions.bits());
-    let value = MetadataValue::try_from(text.as_bytes());
-    let mut request = Request::new(message);
-    let metadata = request.metadata_mut();
-    metadata.insert(SCOPE, value.expect("an actor has no control characters"));
-    if let Some(environments) = environments {
-        let parts = environments
-            .iter()
-            .map(|(name, permissions)| format!("{name}={:x}", permissions.bits()));
-        let value = MetadataValue::try_from(parts.collect::<Vec<_>>().join(","));
-        metadata.insert(
-            ENVIRONMENTS,
-            value.expect("names of environments are ASCII"),
-        );
-    }
-    request
-}
-
-/// Returns the scope of a call that another node has forwarded. Rejects calls without one.
-pub fn forwarded_scope(headers: &HeaderMap) -> Result<Scope, Status> {
-    let read = || {
-        let text = str::from_utf8(headers.get(SCOPE)?.as_bytes()).ok()?;
-        let text = text.strip_prefix(SCOPE_FORMAT)?.strip_prefix(' ')?;
-        let (tenant, text) = text.split_once(' ')?;
-        let (permissions, actor) = text.split_once(' ')?;
-        let permissions = u64::from_str_radix(permissions, 16).ok()?;
-        let of_environment = |part: &str| {
-            let (name, bits) = part.split_once('=')?;
-            Some((
-                name.to_owned(),
-                Permissions::from_bits(u64::from_str_radix(bits, 16).ok()?),
-            ))
-        };
-        let environments = match headers.get(ENVIRONMENTS) {
-            Some(text) => Some(Arc::new(
-                text.to_str()
-                    .ok()?
-                    .split(',')
-                    .map(of_environment)
-                    .collect::<Option<_>>()?,
-            )),
-            None => None,
-        };
-        Some(Scope {
-            tenant: TenantId(tenant.parse().ok()?),
-            actor: actor.into(),
-            permissions: Permissions::from_bits(permissions),
-            environments,
-            needed: Permissions::default(),
-            withheld: Permissions::default(),
-        })
-    };
-    read().ok_or_else(|| {
-        let message = format!("metadata {SCOPE} is missing or has an unknown format");
-        Status::new(grpc_code(ErrorClass::NotSignedIn), message)
-    })
-}
 
 /// Checks that the caller has a permission in at least one environment. Something else must check the environment that the
 /// request concerns: `Scope::needed` does it for all flows and executions in the partitions.
@@ -233,7 +152,8 @@ fn in_words(path: &str) -> String {
 mod tests {
     use tidemill_api::METHODS;
     use tidemill_core::Rejection;
-    use tidemill_leader::actor::AskError;
+    use tidemill_leader::{actor::AskError, peer::with_scope};
+    use tidemill_types::TenantId;
     use tonic::Code;
 
     use super::*;
@@ -244,31 +164,6 @@ mod tests {
             actor: "service:ü 1".into(),
             permissions: Permissions::named(permission).expect("a permission"),
             ..Scope::open()
-        }
-    }
-
-    #[test]
-    fn forwarded_call_keeps_its_scope() {
-        let control = Permissions::named("flows.control").expect("a permission");
-        let environments = ["", "staging"].map(|name| (name.to_owned(), control));
-        let limited = Scope {
-            environments: Some(Arc::new(environments.into())),
-            ..scope("flows.read")
-        };
-        for scope in [Scope::open(), scope("flows.read"), limited] {
-            let headers = with_scope(&scope, ()).into_parts().0.into_headers();
-            assert_eq!(forwarded_scope(&headers).expect("a scope"), scope);
-        }
-    }
-
-    #[test]
-    fn forwarded_call_without_valid_scope_is_rejected() {
-        let mut headers = HeaderMap::new();
-        let error = forwarded_scope(&headers).expect_err("no scope");
-        assert_eq!(error.code(), Code::Unauthenticated);
-        for wrong in ["", "1", "1 0", "1 0 1", "1 x 1 a", "1 0 x a", "2 0 1 a"] {
-            headers.insert(SCOPE, wrong.parse().expect("ASCII"));
-            assert!(forwarded_scope(&headers).is_err(), "{wrong}");
         }
     }
 

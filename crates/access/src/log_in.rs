@@ -14,7 +14,7 @@ use tidemill_core::{command::CatalogCommand, resource::password_limit};
 use tidemill_leader::{
     actor::AskError,
     checks::CheckResult,
-    route::CallKind,
+    peer::PeerCall,
     status::{DOMAIN, grpc_code},
 };
 use tidemill_node::clock;
@@ -29,10 +29,10 @@ use tidemill_types::{
     token::{TokenKind, TokenText},
 };
 use tokio::time::{Instant, sleep};
-use tonic::{Response, Status};
+use tonic::Status;
 use tonic_types::{ErrorDetails, StatusExt as _};
 
-use super::{peers::client, rows::committed_user, table::TokenHash};
+use super::{rows::committed_user, table::TokenHash};
 use crate::Node;
 
 /// How long the login of a program lasts if it sends no request, in milliseconds.
@@ -107,20 +107,14 @@ pub async fn log_in(
         last_four: text.last_four().to_owned(),
         ..lifetime.token()
     };
-    let request = &LogInRequest {
+    let request = LogInRequest {
         user,
         password,
         address: network(address).to_string(),
         token_name: token_name.clone(),
         token: Some(token),
     };
-    let local = |_| check(node, request.clone());
-    let remote = |channel| async move {
-        let mut leader = client(channel);
-        let answer = leader.log_in(request.clone()).await;
-        answer.map(Response::into_inner)
-    };
-    let answer = node.on_catalog(CallKind::Write, local, remote).await?;
+    let answer = request.ask_catalog(node).await?;
     let wait = Duration::from_millis(answer.retry_after_ms);
     if answer.accepted {
         Ok((token_name, text))
@@ -151,96 +145,98 @@ pub(super) fn later(wait: Duration, reason: &str) -> Status {
     Status::with_error_details(grpc_code(ErrorClass::Overloaded), message, details)
 }
 
-/// Checks a password and creates the token. Works only on the leader of the catalog.
-pub(super) async fn check(node: &Arc<Node>, request: LogInRequest) -> CheckResult<LogInResponse> {
-    let LogInRequest {
-        user,
-        password,
-        address,
-        token_name,
-        token,
-    } = request;
-    let (tenant, user) = {
-        let table = node.access.table();
-        let (tenant, user) = table.tenant_and_user(&user);
-        (tenant, user.to_owned())
-    };
-    let guesses = &node.access.guesses;
-    let account = format!("{tenant} {}", user.to_lowercase());
-    let guesser = guesses.guesser(&account, &address);
-    let too_early = || {
-        let wait = guesses.wait(guesser, Instant::now())?;
-        let wait = wait.as_millis().try_into().unwrap_or(u64::MAX);
-        Some(LogInResponse {
-            retry_after_ms: wait.max(1),
+impl PeerCall<Node> for LogInRequest {
+    /// Checks a password and creates the token.
+    async fn serve(self, node: &Arc<Node>, _: Option<&Scope>) -> CheckResult<LogInResponse> {
+        let LogInRequest {
+            user,
+            password,
+            address,
+            token_name,
+            token,
+        } = self;
+        let (tenant, user) = {
+            let table = node.access.table();
+            let (tenant, user) = table.tenant_and_user(&user);
+            (tenant, user.to_owned())
+        };
+        let guesses = &node.access.guesses;
+        let account = format!("{tenant} {}", user.to_lowercase());
+        let guesser = guesses.guesser(&account, &address);
+        let too_early = || {
+            let wait = guesses.wait(guesser, Instant::now())?;
+            let wait = wait.as_millis().try_into().unwrap_or(u64::MAX);
+            Some(LogInResponse {
+                retry_after_ms: wait.max(1),
+                ..LogInResponse::default()
+            })
+        };
+        // An attempt that comes too early must not take the turn of another one.
+        if let Some(refused) = too_early() {
+            return Ok(refused);
+        }
+        // Strangers cannot take the turns of people who have logged in before.
+        let hashing = &node.access.hashing;
+        let turn = if guesses.knows(guesser) {
+            hashing.turn_of(account).await
+        } else {
+            hashing.turn_at(&address).await
+        };
+        let turn = match turn {
+            Err(AskError::Overloaded { retry_after_ms }) => {
+                return Ok(LogInResponse {
+                    retry_after_ms,
+                    busy: true,
+                    ..LogInResponse::default()
+                });
+            }
+            turn => turn?,
+        };
+        // Many attempts at once would all have been in time.
+        if let Some(refused) = too_early() {
+            return Ok(refused);
+        }
+        let found = committed_user(&node.catalog, tenant, &user).await?;
+        let is_known = found.is_some();
+        let (user, account) = found.unwrap_or_default();
+        let hash = account.password_hash.clone();
+        let is_right = turn.matches(password, hash.clone()).await? && !account.disabled;
+        guesses.note(guesser, is_right, Instant::now());
+        if !is_right {
+            if is_known {
+                record(node, (tenant, user));
+            }
+            return Ok(LogInResponse::default());
+        }
+        let scope = Scope {
+            tenant,
+            actor: format!("user:{user}").into(),
+            ..Scope::open()
+        };
+        let token = Token {
+            owner: Some(Owner::User(user.clone())),
+            permissions: password_limit(&account, tenant),
+            ..token.unwrap_or_default()
+        };
+        let request = ApplyResourceRequest {
+            resource: Some(Resource {
+                name: token_name.clone(),
+                spec: Some(token.into()),
+                ..Resource::default()
+            }),
+            request_id: token_name,
+            create_only: true,
+            expected_revision: 0,
+        };
+        let command = CatalogCommand::ApplyResource { scope, request };
+        node.catalog.ask(command).await?;
+        // If the password has just changed, the old one must not give a token any more. Nobody gets the text of this one.
+        let now = committed_user(&node.catalog, tenant, &user).await?;
+        Ok(LogInResponse {
+            accepted: now.is_some_and(|(_, account)| account.password_hash == hash),
             ..LogInResponse::default()
         })
-    };
-    // An attempt that comes too early must not take the turn of another one.
-    if let Some(refused) = too_early() {
-        return Ok(refused);
     }
-    // Strangers cannot take the turns of people who have logged in before.
-    let hashing = &node.access.hashing;
-    let turn = if guesses.knows(guesser) {
-        hashing.turn_of(account).await
-    } else {
-        hashing.turn_at(&address).await
-    };
-    let turn = match turn {
-        Err(AskError::Overloaded { retry_after_ms }) => {
-            return Ok(LogInResponse {
-                retry_after_ms,
-                busy: true,
-                ..LogInResponse::default()
-            });
-        }
-        turn => turn?,
-    };
-    // Many attempts at once would all have been in time.
-    if let Some(refused) = too_early() {
-        return Ok(refused);
-    }
-    let found = committed_user(&node.catalog, tenant, &user).await?;
-    let is_known = found.is_some();
-    let (user, account) = found.unwrap_or_default();
-    let hash = account.password_hash.clone();
-    let is_right = turn.matches(password, hash.clone()).await? && !account.disabled;
-    guesses.note(guesser, is_right, Instant::now());
-    if !is_right {
-        if is_known {
-            record(node, (tenant, user));
-        }
-        return Ok(LogInResponse::default());
-    }
-    let scope = Scope {
-        tenant,
-        actor: format!("user:{user}").into(),
-        ..Scope::open()
-    };
-    let token = Token {
-        owner: Some(Owner::User(user.clone())),
-        permissions: password_limit(&account, tenant),
-        ..token.unwrap_or_default()
-    };
-    let request = ApplyResourceRequest {
-        resource: Some(Resource {
-            name: token_name.clone(),
-            spec: Some(token.into()),
-            ..Resource::default()
-        }),
-        request_id: token_name,
-        create_only: true,
-        expected_revision: 0,
-    };
-    let command = CatalogCommand::ApplyResource { scope, request };
-    node.catalog.ask(command).await?;
-    // If the password has just changed, the old one must not give a token any more. Nobody gets the text of this one.
-    let now = committed_user(&node.catalog, tenant, &user).await?;
-    Ok(LogInResponse {
-        accepted: now.is_some_and(|(_, account)| account.password_hash == hash),
-        ..LogInResponse::default()
-    })
 }
 
 /// Counts a failed login for the journal.

@@ -22,8 +22,8 @@ impl Deref for Node {
     }
 }
 
-/// Answers the calls of other nodes about access and secrets.
-#[derive(Clone)]
-pub struct PeerService {
-    pub node: Arc<Node>,
+impl AsRef<tidemill_leader::Node> for Node {
+    fn as_ref(&self) -> &tidemill_leader::Node {
+        self
+    }
 }

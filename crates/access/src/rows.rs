@@ -28,23 +28,17 @@ pub(super) fn applied(catalog: &PartitionHandle<Catalog>) -> PartitionReader {
     catalog.system().stale()
 }
 
-/// Returns the number of the last change that the catalog has committed. Works only on its leader.
-pub(super) async fn committed_revision(catalog: PartitionHandle<Catalog>) -> Result<u64, AskError> {
-    revision(&catalog.system().read().await?)
+/// Returns the rows that the catalog has committed. Works only on its leader.
+pub(super) async fn committed(
+    catalog: &PartitionHandle<Catalog>,
+) -> Result<PartitionReader, AskError> {
+    catalog.system().read().await
 }
 
 /// Returns the tenant of a flow, or `None` if there is no such flow.
 pub(super) fn tenant_of(rows: &dyn Rows, flow: FlowId) -> Result<Option<TenantId>, AskError> {
     let row: Option<DeploymentRow> = stored(rows, &deployment_key(flow))?;
     Ok(row.map(|row| row.tenant))
-}
-
-/// Returns the same from the rows that the catalog has committed. Works only on its leader.
-pub(super) async fn committed_tenant_of(
-    catalog: PartitionHandle<Catalog>,
-    flow: FlowId,
-) -> Result<Option<TenantId>, AskError> {
-    tenant_of(&catalog.system().read().await?, flow)
 }
 
 /// Finds a user by name, from the rows that the catalog has committed. Also returns the exact name: if there is no user

@@ -169,7 +169,7 @@ impl Node {
     /// Encrypts all secrets in a request to apply a resource. The same secret for the same place gives the same text,
     /// so that a repeated request is recognised.
     pub async fn seal_secrets(
-        &self,
+        self: &Arc<Self>,
         tenant: TenantId,
         resource: &mut Resource,
     ) -> Result<(), Status> {
@@ -206,7 +206,7 @@ impl Node {
     }
 
     /// Returns the newest seal of a tenant. Creates the first one if there is none.
-    async fn newest_seal(&self, tenant: TenantId) -> Result<OpenSeal, Status> {
+    async fn newest_seal(self: &Arc<Self>, tenant: TenantId) -> Result<OpenSeal, Status> {
         let root = self.secrets.roots.first().ok_or_else(no_key)?;
         let candidate = root.new_seal(tenant, 1);
         let seal = peers::newest_seal(self, tenant, candidate).await?;

@@ -21,6 +21,7 @@ use std::{
 use arc_swap::ArcSwap;
 use axum::http::HeaderMap;
 use tidemill_leader::actor::AskError;
+use tidemill_leader::peer::SCOPE;
 use tidemill_node::clock;
 use tidemill_types::{Permissions, Scope, Timestamp, agent::MACHINE_PERMISSION};
 use tokio::{
@@ -30,7 +31,7 @@ use tokio::{
 use tonic::Status;
 
 use super::{
-    Refusal, SCOPE, check, check_somewhere,
+    Refusal, check, check_somewhere,
     device::BegunLogins,
     guesses::Guesses,
     log_in::FailedLogins,

@@ -4,7 +4,6 @@
 //! is slow, the node waits. It keeps the copy until the stream ends.
 
 mod copy;
-mod peers;
 
 use std::{collections::HashMap, io, path::Path, pin::Pin, time::Duration};
 
@@ -21,7 +20,6 @@ use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::{Request, Response, Status, Streaming};
 
 use self::copy::{CopiedPartition, copy_all};
-pub(super) use self::peers::CopyPeers;
 use super::{Caller, parts};
 
 /// Size of the parts of a file.

@@ -8,12 +8,13 @@ use std::{
     sync::Arc,
 };
 
-use tidemill_access::{self as access, Access, Credential, SignedIn, with_scope};
+use tidemill_access::{self as access, Access, Credential, SignedIn};
 use tidemill_api::Method;
 use tidemill_core::Decider;
 use tidemill_leader::{
     actor::{PartitionHandle, Supervised},
     checks::{CheckResult, Checks},
+    peer::with_scope,
     route::{CallKind, Origin},
     scoped::Scoped,
     turns::{Party, party},

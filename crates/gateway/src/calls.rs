@@ -17,9 +17,9 @@ use std::{
 };
 
 use axum::http::{Request, Response};
-use tidemill_access::{self as access, Access, Refusal, SignedIn, forwarded_scope, until_revoked};
+use tidemill_access::{self as access, Access, Refusal, SignedIn, until_revoked};
 use tidemill_api::{METHODS, Method as _};
-use tidemill_leader::route::Origin;
+use tidemill_leader::{peer::forwarded_scope, route::Origin};
 use tidemill_node::request::Observer;
 use tidemill_proto::{unary, v1::GetStatusRequest};
 use tidemill_types::agent::MACHINE_PERMISSION;

@@ -4,7 +4,7 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use tidemill_access::Access;
-use tidemill_leader::{checks::invalid, status::DOMAIN};
+use tidemill_leader::{checks::invalid, peer::send, status::DOMAIN};
 use tidemill_node::{build_id::commit, metrics::Metrics};
 use tidemill_proto::{
     convert::timestamp,
@@ -16,7 +16,6 @@ use tidemill_proto::{
     },
 };
 use tidemill_replica::{ChangeError, GroupStats, Member, Replica};
-use tidemill_steps::work::control_client;
 use tidemill_types::{NodeId, PartitionId, Timestamp};
 use tonic::{Code, Status};
 use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
@@ -203,8 +202,8 @@ async fn finish_steps(replica: &Replica, node: NodeId) -> Result<(), ChangeError
         wait_ms: u32::try_from(FINISH_WAIT.as_millis()).unwrap_or(u32::MAX),
     });
     request.set_timeout(FINISH_WAIT * 2);
-    match control_client(channel).finish_steps(request).await {
-        Ok(answer) if !answer.get_ref().finished => Err(ChangeError::Unavailable(format!(
+    match send(channel, request).await {
+        Ok(answer) if !answer.finished => Err(ChangeError::Unavailable(format!(
             "node {node} has not finished its running steps: repeat the command, or stop the node first"
         ))),
         // A node that cannot answer runs no steps whose outcome could be saved.

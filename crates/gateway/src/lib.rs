@@ -44,18 +44,12 @@ use axum::{
 };
 use tidemill_access::{Access, Cookies, Refusal, SignedIn, require_own_page};
 use tidemill_leader::{
+    peer::PeerCalls,
     route::Origin,
     turns::{Party, Turns, places},
 };
 use tidemill_proto::{
-    peer::v1::{
-        agent_peer_service_server::AgentPeerServiceServer,
-        catalog_access_service_server::CatalogAccessServiceServer,
-        copy_service_server::CopyServiceServer,
-        partition_control_service_server::PartitionControlServiceServer,
-        partition_work_service_server::PartitionWorkServiceServer,
-        secrets_service_server::SecretsServiceServer, tokens_service_server::TokensServiceServer,
-    },
+    peer::v1::{self as peer, partition_work_service_server::PartitionWorkServiceServer},
     v1::{
         ListCheckpointsRequest, SaveCheckpointRequest, agent_service_server::AgentServiceServer,
         backup_service_server::BackupServiceServer,
@@ -269,26 +263,53 @@ fn forwarded_calls(calls: Calls, gateway: &Arc<GatewayState>) -> Calls {
 
 /// Creates the services for other nodes: forwarded calls of clients, and the internal services that only nodes use.
 pub fn peer_routes(gateway: &Arc<GatewayState>, access: &Arc<Access>) -> Routes {
-    let calls = Arc::new(forwarded_calls(Calls::new(Origin::Peer, access), gateway));
-    let forwarded = Router::new().fallback(move |request: Request| {
+    let forwarded = forwarded_calls(Calls::new(Origin::Peer, access), gateway);
+    let calls = Arc::new((peer_calls(&gateway.node), forwarded));
+    let router = Router::new().fallback(move |request: Request| {
         let calls = Arc::clone(&calls);
-        async move { calls.answer(request.map(Body::new)).await }
+        async move {
+            let (internal, forwarded) = &*calls;
+            match internal.get(request.uri().path()) {
+                Some(handler) => handler(request.map(Body::new)).await,
+                None => forwarded.answer(request.map(Body::new)).await,
+            }
+        }
     });
-    let below = tidemill_access::PeerService {
-        node: Arc::clone(&gateway.node.below),
-    };
-    let peers = PeerService {
-        node: Arc::clone(&gateway.node),
-    };
-    let copies = backup::CopyPeers(Arc::clone(&gateway.node));
-    let work = PartitionWorkServiceServer::new(peers.clone());
-    let control = PartitionControlServiceServer::new(peers.clone());
-    Routes::from(forwarded)
-        .add_service(CatalogAccessServiceServer::new(below.clone()))
-        .add_service(SecretsServiceServer::new(below))
-        .add_service(AgentPeerServiceServer::new(peers.clone()))
-        .add_service(TokensServiceServer::new(peers))
-        .add_service(CopyServiceServer::new(copies))
-        .add_service(work.max_decoding_message_size(WORK_MESSAGE_BYTES_MAX))
-        .add_service(control.max_decoding_message_size(WORK_MESSAGE_BYTES_MAX))
+    let node = Arc::clone(&gateway.node);
+    let work = PartitionWorkServiceServer::new(PeerService { node });
+    Routes::from(router).add_service(work.max_decoding_message_size(WORK_MESSAGE_BYTES_MAX))
+}
+
+/// Lists the calls that only nodes make.
+fn peer_calls(node: &Arc<Node>) -> PeerCalls {
+    let calls = PeerCalls::default()
+        .with::<peer::GetAccessRevisionRequest, _>(&node.below)
+        .with::<peer::EnforceAccessRequest, _>(&node.below)
+        .with::<peer::RecoverAdminRequest, _>(&node.below)
+        .with::<peer::LogInRequest, _>(&node.below)
+        .with::<peer::AnswerLoginRequest, _>(&node.below)
+        .with::<peer::ReportTokensRequest, _>(&node.below)
+        .with::<peer::ChangeAgentRequest, _>(&node.below)
+        .with::<peer::AdmitPersonRequest, _>(&node.below)
+        .with::<peer::GetFlowTenantRequest, _>(&node.below)
+        .with::<peer::GetSealRequest, _>(&node.below)
+        .with::<peer::GetRootKeysRequest, _>(&node.below)
+        .with::<peer::ArmRequest, _>(node)
+        .with::<peer::DisarmRequest, _>(node)
+        .with::<peer::ForgetRequest, _>(node)
+        .with::<peer::ChangeOwnersRequest, _>(node)
+        .with::<peer::StartTrialRequest, _>(node)
+        .with::<peer::DeliverCallsRequest, _>(node)
+        .with::<peer::FinishStepsRequest, _>(node)
+        .with::<peer::GetTokensRequest, _>(node)
+        .with::<peer::StoreTokensRequest, _>(node)
+        .with::<peer::FinishAuthorizationRequest, _>(node)
+        .with::<peer::GetPresenceRequest, _>(node)
+        .with::<peer::FindMachinesRequest, _>(node)
+        .with::<peer::SendRequestRequest, _>(node)
+        .with::<peer::GetPositionRequest, _>(node)
+        .with::<peer::BeginHoldRequest, _>(node)
+        .with::<peer::EndHoldRequest, _>(node);
+    debug_assert_eq!(calls.missing(), None, "add this method to the list");
+    calls
 }

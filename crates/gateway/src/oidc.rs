@@ -33,7 +33,8 @@ use axum::{
     routing::get,
 };
 use serde::Deserialize;
-use tidemill_access::{Cookie, admit};
+use tidemill_access::Cookie;
+use tidemill_leader::peer::PeerCall as _;
 use tidemill_node::{
     clock,
     config::{Config, SingleSignOn},
@@ -324,7 +325,7 @@ impl SignOn {
             display_name,
             request_id: format!("login-{:032x}", rand::random::<u128>()),
         };
-        let admitted = admit(&gateway.node, &request).await?;
+        let admitted = request.ask_catalog(&gateway.node.below).await?;
         if admitted.disabled {
             return Err(Failure::Disabled);
         }

@@ -9,6 +9,7 @@ pub mod actor;
 pub mod balance;
 pub mod checks;
 pub mod node;
+pub mod peer;
 pub mod route;
 pub mod rows;
 pub mod scoped;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tidemill_core::{Catalog, Decider};
+use tidemill_core::Decider;
 use tidemill_node::request::ANSWERED_BY;
 use tidemill_replica::PeerChannel;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -55,23 +55,6 @@ impl LostReply {
 }
 
 impl Node {
-    /// Runs a call on the leader of the catalog. See [`on_leader`](Self::on_leader).
-    pub async fn on_catalog<T, L, LF, R, RF>(
-        &self,
-        kind: CallKind,
-        local: L,
-        remote: R,
-    ) -> Result<T, Status>
-    where
-        L: Fn(PartitionHandle<Catalog>) -> LF,
-        LF: Future<Output = Result<T, AskError>>,
-        R: Fn(PeerChannel) -> RF,
-        RF: Future<Output = Result<T, Status>>,
-    {
-        self.on_leader(Origin::Client, kind, &self.catalog, local, remote)
-            .await
-    }
-
     /// Runs a call on the partition's leader: `local` if this node is the leader, or else `remote` with a connection
     /// to the leader. After a change of leader, the call runs again, so a write must contain its request id.
     pub async fn on_leader<D, T, L, LF, R, RF>(

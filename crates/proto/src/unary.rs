@@ -1,4 +1,4 @@
-//! Calls with one request and one answer. All methods share this code, because a request knows its [`Method`].
+//! Calls with one request and one answer. All methods share this code, because a request knows its method.
 
 use tidemill_api::Method;
 use tonic::{
@@ -10,6 +10,21 @@ use tonic::{
 };
 use tonic_prost::ProstCodec;
 
+/// The request of a public [`Method`], or of a method between nodes whose service has no streams.
+pub trait Unary: prost::Message + Default + Clone + 'static {
+    /// The message that answers the request.
+    type Answer: prost::Message + Default + 'static;
+    /// The path of its requests, such as `/tidemill.v1.FlowService/GetFlow`.
+    const PATH: &'static str;
+}
+
+impl<M: Method> Unary for M {
+    type Answer = <M as Method>::Answer;
+    const PATH: &'static str = <M as Method>::PATH;
+}
+
+include!(concat!(env!("OUT_DIR"), "/peer_methods.rs"));
+
 /// Sends a request and returns the answer.
 ///
 /// # Errors
@@ -20,7 +35,7 @@ pub async fn send<M, T>(
     answer_bytes_max: usize,
 ) -> Result<Response<M::Answer>, Status>
 where
-    M: Method,
+    M: Unary,
     T: GrpcService<Body>,
     T::ResponseBody: Send + 'static,
     <T::ResponseBody as codegen::Body>::Error: Into<StdError>,
@@ -41,7 +56,7 @@ pub async fn serve<M, A, F>(
     answer: A,
 ) -> http::Response<Body>
 where
-    M: Method,
+    M: Unary,
     A: FnMut(Request<M>) -> F,
     F: Future<Output = Result<Response<M::Answer>, Status>>,
 {

@@ -14,20 +14,16 @@ use std::{
     time::Duration,
 };
 
-use tidemill_core::{
-    Partition,
-    command::{ArmFlow, CatalogCommand, DisarmFlow, PartitionCommand},
-};
+use tidemill_core::command::CatalogCommand;
 use tidemill_leader::{
-    actor::{AskError, PartitionHandle},
-    route::{CallKind, Origin},
+    actor::AskError,
+    peer::PeerCall,
     rows::{get, stored},
     status::code_of,
 };
 use tidemill_proto::peer::v1::{
     self, ArmRequest, ChangeOwnersRequest, DisarmRequest, ForgetRequest,
 };
-use tidemill_replica::PeerChannel;
 use tidemill_rows::table::{
     DeploymentRow, FlowDeletionRow, FlowOwners, FlowRow, FlowStatus, FlowVersionRow,
     deployment_key, flow_deletion_key, flow_key, flow_version_key, owners_change_key,
@@ -41,7 +37,7 @@ use tonic::{Code, Status};
 
 pub use self::hold::HOLD_MAX;
 pub use self::sink::CatalogSink;
-use crate::{Node, work::control_client};
+use crate::Node;
 
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
@@ -215,7 +211,7 @@ async fn update_home(node: Arc<Node>, flow: FlowId, before: Option<Retry>) -> Op
 
 /// Makes one attempt. Returns `None` when nothing is left to do, or else the delay before the next attempt.
 async fn attempt(
-    node: &Node,
+    node: &Arc<Node>,
     flow: FlowId,
     not_served_since: &mut Option<(u64, Instant)>,
 ) -> Result<Option<Duration>, AskError> {
@@ -302,7 +298,7 @@ async fn attempt(
 }
 
 async fn arm(
-    node: &Node,
+    node: &Arc<Node>,
     flow: FlowId,
     row: FlowRow,
     deployment: &DeploymentRow,
@@ -310,9 +306,9 @@ async fn arm(
 ) -> HomeAnswer {
     let request = ArmRequest {
         flow_id: flow.to_string(),
-        name: row.name.clone(),
+        name: row.name,
         version: deployment.version,
-        document: version.document.clone(),
+        document: version.document,
         content_hash: bytes::Bytes::copy_from_slice(&version.content_hash.0),
         activation: deployment.activation,
         without_workers: deployment.without_workers,
@@ -321,54 +317,29 @@ async fn arm(
         started_by: deployment.started_by.to_string(),
         environment: deployment.environment.to_string(),
     };
-    let command = PartitionCommand::Arm(ArmFlow {
-        flow,
-        tenant: row.tenant,
-        name: row.name,
-        version: deployment.version,
-        document: version.document,
-        content_hash: version.content_hash,
-        activation: deployment.activation,
-        without_workers: deployment.without_workers,
-        owners: row.owners,
-        started_by: deployment.started_by.clone(),
-        environment: deployment.environment.clone(),
-    });
-    change_home(node, flow, command, |channel| {
-        let request = request.clone();
-        async move { control_client(channel).arm(request).await.map(|_| ()) }
-    })
-    .await
+    change_home(node, flow, request).await
 }
 
-async fn disarm(node: &Node, flow: FlowId, row: FlowRow, deployment: &DeploymentRow) -> HomeAnswer {
+async fn disarm(
+    node: &Arc<Node>,
+    flow: FlowId,
+    row: FlowRow,
+    deployment: &DeploymentRow,
+) -> HomeAnswer {
     let request = DisarmRequest {
         flow_id: flow.to_string(),
         activation: deployment.activation,
         cancel_running: deployment.cancel_running,
         tenant: row.tenant.0,
-        name: row.name.clone(),
+        name: row.name,
         owners: Some(message(&row.owners)),
         environment: deployment.environment.to_string(),
     };
-    let command = PartitionCommand::Disarm(DisarmFlow {
-        flow,
-        tenant: row.tenant,
-        activation: deployment.activation,
-        cancel_running: deployment.cancel_running,
-        name: row.name,
-        owners: row.owners,
-        environment: deployment.environment.clone(),
-    });
-    change_home(node, flow, command, |channel| {
-        let request = request.clone();
-        async move { control_client(channel).disarm(request).await.map(|_| ()) }
-    })
-    .await
+    change_home(node, flow, request).await
 }
 
 async fn change_owners(
-    node: &Node,
+    node: &Arc<Node>,
     flow: FlowId,
     row: FlowRow,
     deployment: &DeploymentRow,
@@ -377,24 +348,10 @@ async fn change_owners(
         flow_id: flow.to_string(),
         owners: Some(message(&row.owners)),
         tenant: row.tenant.0,
-        name: row.name.clone(),
+        name: row.name,
         environment: deployment.environment.to_string(),
     };
-    let command = PartitionCommand::ChangeOwners {
-        environment: deployment.environment.clone(),
-        flow,
-        tenant: row.tenant,
-        name: row.name,
-        owners: row.owners,
-    };
-    change_home(node, flow, command, |channel| {
-        let request = request.clone();
-        async move {
-            let mut home = control_client(channel);
-            home.change_owners(request).await.map(|_| ())
-        }
-    })
-    .await
+    change_home(node, flow, request).await
 }
 
 fn message(owners: &FlowOwners) -> v1::FlowOwners {
@@ -405,30 +362,16 @@ fn message(owners: &FlowOwners) -> v1::FlowOwners {
     }
 }
 
-async fn forget(node: &Node, flow: FlowId, tenant: TenantId) -> HomeAnswer {
+async fn forget(node: &Arc<Node>, flow: FlowId, tenant: TenantId) -> HomeAnswer {
     let request = ForgetRequest {
         flow_id: flow.to_string(),
         tenant: tenant.0,
     };
-    let command = PartitionCommand::Forget { flow, tenant };
-    change_home(node, flow, command, |channel| {
-        let request = request.clone();
-        async move { control_client(channel).forget(request).await.map(|_| ()) }
-    })
-    .await
+    change_home(node, flow, request).await
 }
 
-/// Sends the command to the leader of the flow's home partition: directly if this node is the leader, or else with
-/// `remote`.
-async fn change_home<F>(
-    node: &Node,
-    flow: FlowId,
-    command: PartitionCommand,
-    remote: impl Fn(PeerChannel) -> F,
-) -> HomeAnswer
-where
-    F: Future<Output = Result<(), Status>>,
-{
+/// Sends a change to the leader of the flow's home partition.
+async fn change_home(node: &Arc<Node>, flow: FlowId, request: impl PeerCall<Node>) -> HomeAnswer {
     let Some(home) = node.partition(flow.partition()) else {
         return HomeAnswer::Retry(format!("partition {} is not open", flow.partition()));
     };
@@ -437,14 +380,7 @@ where
     if !leadership.is_self && leadership.leader.is_none() {
         return HomeAnswer::Retry(format!("partition {} has no leader", flow.partition()));
     }
-    let local = |home: PartitionHandle<Partition>| {
-        let command = command.clone();
-        async move { home.ask(command).await.map(|_| ()) }
-    };
-    let answer = node
-        .on_leader(Origin::Client, CallKind::Write, home, local, remote)
-        .await;
-    home_answer(answer)
+    home_answer(request.ask_leader(node, home, None).await.map(drop))
 }
 
 fn home_answer(answer: Result<(), Status>) -> HomeAnswer {

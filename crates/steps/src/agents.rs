@@ -12,25 +12,22 @@ use tidemill_core::{
     command::{PartitionCommand, PartitionReply},
 };
 use tidemill_leader::{
-    actor::PartitionHandle,
-    checks::{CheckResult, invalid},
-    route::{CallKind, Origin},
+    actor::PartitionHandle, checks::CheckResult, peer::PeerCall, route::CallKind,
 };
 use tidemill_proto::{
     peer::v1::{
         AgentPresence, FindMachinesRequest, FindMachinesResponse, GetPresenceRequest,
-        GetPresenceResponse, SendRequestRequest, agent_peer_service_client::AgentPeerServiceClient,
-        agent_peer_service_server::AgentPeerService,
+        GetPresenceResponse, SendRequestRequest,
     },
     v1::{AgentAnswer, AgentConnection, Connection, ConnectionAuth},
 };
-use tidemill_types::{PartitionId, TenantId};
+use tidemill_types::{Scope, TenantId};
 use tokio::time::sleep;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 pub(crate) use self::relay::{Asked, relays};
 pub use self::relay::{Machines, Relay, ask_machine};
-use crate::{Node, PeerService};
+use crate::Node;
 
 /// Code of steps that cannot use their connection, because it has an agent.
 pub(crate) const AT_AGENT: &str = "CONNECTION_AT_AGENT";
@@ -91,7 +88,7 @@ pub(crate) async fn send_routes(node: &Node) {
 }
 
 /// Counts the absent agents of all tenants while this node leads the first partition. Runs until it is dropped.
-pub(crate) async fn count_absent(node: &Node) {
+pub(crate) async fn count_absent(node: &Arc<Node>) {
     let partition = &node.partitions[0];
     loop {
         sleep(COUNT_EVERY).await;
@@ -160,88 +157,57 @@ pub(crate) fn for_machine(name: &str, found: &Credentials) -> AgentConnection {
 
 /// Asks the leader of a partition what it knows of these agents. Returns one answer for each.
 pub async fn presence(
-    node: &Node,
+    node: &Arc<Node>,
     partition: &PartitionHandle<Partition>,
     tenant: TenantId,
     agents: &[String],
 ) -> Result<Vec<AgentPresence>, Status> {
-    let request = &GetPresenceRequest {
+    let request = GetPresenceRequest {
         partition: partition.partition().0.into(),
         tenant: tenant.0,
         agents: agents.to_vec(),
     };
-    let local = |partition| own_presence(partition, request.clone());
-    let remote = |channel| async move {
-        let mut leader = AgentPeerServiceClient::new(channel);
-        let answer = leader.get_presence(request.clone()).await;
-        answer.map(|answer| answer.into_inner().agents)
-    };
-    node.on_leader(Origin::Client, CallKind::Read, partition, local, remote)
-        .await
+    Ok(request.ask_leader(node, partition, None).await?.agents)
 }
 
-async fn own_presence(
-    partition: PartitionHandle<Partition>,
-    request: GetPresenceRequest,
-) -> CheckResult<Vec<AgentPresence>> {
-    let command = PartitionCommand::ListAgents {
-        tenant: TenantId(request.tenant),
-        names: request.agents,
-    };
-    let PartitionReply::Agents(agents) = partition.ask(command).await? else {
-        unreachable!("unexpected reply to a list of agents");
-    };
-    let agents = agents.into_iter().map(|agent| AgentPresence {
-        connected: agent.connected,
-        with_code: agent.with_code,
-        running: agent
-            .running
-            .into_iter()
-            .map(|(id, steps)| (id, steps as u64))
-            .collect(),
-        waiting: agent.waiting as u64,
-    });
-    Ok(agents.collect())
+impl PeerCall<Node> for GetPresenceRequest {
+    const KIND: CallKind = CallKind::Read;
+
+    async fn serve(self, node: &Arc<Node>, _: Option<&Scope>) -> CheckResult<GetPresenceResponse> {
+        let partition = node.named_partition(self.partition)?;
+        let command = PartitionCommand::ListAgents {
+            tenant: TenantId(self.tenant),
+            names: self.agents,
+        };
+        let PartitionReply::Agents(agents) = partition.ask(command).await? else {
+            unreachable!("unexpected reply to a list of agents");
+        };
+        let agents = agents.into_iter().map(|agent| AgentPresence {
+            connected: agent.connected,
+            with_code: agent.with_code,
+            running: agent
+                .running
+                .into_iter()
+                .map(|(id, steps)| (id, steps as u64))
+                .collect(),
+            waiting: agent.waiting as u64,
+        });
+        let agents = agents.collect();
+        Ok(GetPresenceResponse { agents })
+    }
 }
 
-#[tonic::async_trait]
-impl AgentPeerService for PeerService {
-    async fn get_presence(
-        &self,
-        request: Request<GetPresenceRequest>,
-    ) -> Result<Response<GetPresenceResponse>, Status> {
-        let request = request.into_inner();
-        let id = u16::try_from(request.partition).ok().map(PartitionId);
-        let partition = id.and_then(|id| self.node.partition(id));
-        let partition = partition.ok_or_else(|| invalid("partition", "does not exist"))?;
-        let agents = own_presence(partition.clone(), request).await?;
-        Ok(Response::new(GetPresenceResponse { agents }))
+impl PeerCall<Node> for FindMachinesRequest {
+    async fn serve(self, node: &Arc<Node>, _: Option<&Scope>) -> CheckResult<FindMachinesResponse> {
+        let (tenant, mut machines) = (TenantId(self.tenant), self.machines);
+        machines.retain(|id| node.machines.get(tenant, *id).is_some());
+        Ok(FindMachinesResponse { machines })
     }
+}
 
-    async fn find_machines(
-        &self,
-        request: Request<FindMachinesRequest>,
-    ) -> Result<Response<FindMachinesResponse>, Status> {
-        let FindMachinesRequest {
-            tenant,
-            mut machines,
-        } = request.into_inner();
-        machines.retain(|id| self.node.machines.get(TenantId(tenant), *id).is_some());
-        Ok(Response::new(FindMachinesResponse { machines }))
-    }
-
-    async fn send_request(
-        &self,
-        request: Request<SendRequestRequest>,
-    ) -> Result<Response<AgentAnswer>, Status> {
-        let SendRequestRequest {
-            tenant,
-            machine,
-            request,
-        } = request.into_inner();
-        let stream = self.node.machines.get(TenantId(tenant), machine);
-        Ok(Response::new(
-            relay::ask(stream.as_ref(), request.unwrap_or_default()).await,
-        ))
+impl PeerCall<Node> for SendRequestRequest {
+    async fn serve(self, node: &Arc<Node>, _: Option<&Scope>) -> CheckResult<AgentAnswer> {
+        let stream = node.machines.get(TenantId(self.tenant), self.machine);
+        Ok(relay::ask(stream.as_ref(), self.request.unwrap_or_default()).await)
     }
 }

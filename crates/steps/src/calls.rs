@@ -11,12 +11,12 @@ use std::{
 
 use tidemill_core::command::PartitionCommand;
 use tidemill_leader::{
-    actor::AskError,
-    route::{self, Origin},
+    checks::{CheckResult, invalid},
+    peer::PeerCall,
+    route::CallKind,
     scoped::Scoped,
 };
-use tidemill_proto::peer::v1::DeliverCallsRequest;
-use tidemill_replica::PeerChannel;
+use tidemill_proto::peer::v1::{DeliverCallsRequest, DeliverCallsResponse};
 use tidemill_rows::{Stored as _, table::CallMessage};
 use tidemill_types::{PartitionId, Scope};
 use tokio::{
@@ -25,7 +25,7 @@ use tokio::{
 };
 use tonic::Status;
 
-use crate::{Node, work::control_client};
+use crate::Node;
 
 /// A packet ends with the message that makes it larger than this.
 const PACKET_BYTES: usize = 256 * 1024;
@@ -109,53 +109,52 @@ async fn run(node: Arc<Node>, to: PartitionId) {
 
 /// Brings messages to the leader of their partition. Returns the answers of the catalog.
 async fn deliver(
-    node: &Node,
+    node: &Arc<Node>,
     to: PartitionId,
     packet: &[CallMessage],
 ) -> Result<Vec<CallMessage>, Status> {
-    let remote = |channel: PeerChannel| async move {
-        let request = DeliverCallsRequest {
-            partition: to.0.into(),
-            messages: packet.iter().map(CallMessage::to_bytes).collect(),
-        };
-        let answer = control_client(channel).deliver_calls(request).await?;
-        decode(answer.into_inner().answers)
+    let request = DeliverCallsRequest {
+        partition: to.0.into(),
+        messages: packet.iter().map(CallMessage::to_bytes).collect(),
     };
-    // An unknown outcome is as good as any other failure.
-    let (origin, kind) = (Origin::Client, route::CallKind::Read);
-    match node.partition(to) {
-        Some(partition) => {
-            let local = |_| receive(node, to, packet);
-            node.on_leader(origin, kind, partition, local, remote).await
+    let answer = match node.partition(to) {
+        Some(partition) => request.ask_leader(node, partition, None).await,
+        None => request.ask_catalog(node).await,
+    };
+    Ok(decode(answer?.answers)?)
+}
+
+impl PeerCall<Node> for DeliverCallsRequest {
+    /// An unknown outcome is as good as any other failure.
+    const KIND: CallKind = CallKind::Read;
+
+    async fn serve(self, node: &Arc<Node>, _: Option<&Scope>) -> CheckResult<DeliverCallsResponse> {
+        let packet = decode(self.messages)?;
+        let mut answers = Vec::new();
+        if self.partition == u32::from(PartitionId::CATALOG.0) {
+            answers = find_flows(node, &packet).await?;
+        } else {
+            // These partitions send their answers as requests of their own.
+            let partition = node.named_partition(self.partition)?;
+            for message in packet {
+                partition
+                    .tell(PartitionCommand::Call(Box::new(message)))
+                    .await?;
+            }
         }
-        None => {
-            node.on_catalog(kind, |_| receive(node, to, packet), remote)
-                .await
-        }
+        let answers = answers.iter().map(CallMessage::to_bytes).collect();
+        Ok(DeliverCallsResponse { answers })
     }
 }
 
-/// Reads the messages of another node.
-pub(crate) fn decode(messages: Vec<bytes::Bytes>) -> Result<Vec<CallMessage>, Status> {
+fn decode(messages: Vec<bytes::Bytes>) -> CheckResult<Vec<CallMessage>> {
     let messages = messages.into_iter().map(CallMessage::from_bytes);
     let messages: Result<_, _> = messages.collect();
-    messages.map_err(|error| Status::invalid_argument(format!("messages: {error}")))
+    messages.map_err(|error| invalid("messages", error.to_string()))
 }
 
-/// Passes messages to a partition that this node leads. Returns the answers of the catalog; the other partitions send
-/// their own.
-pub(crate) async fn receive(
-    node: &Node,
-    to: PartitionId,
-    packet: &[CallMessage],
-) -> Result<Vec<CallMessage>, AskError> {
-    if let Some(partition) = node.partition(to) {
-        for message in packet {
-            let command = PartitionCommand::Call(Box::new(message.clone()));
-            partition.tell(command).await?;
-        }
-        return Ok(Vec::new());
-    }
+/// Answers the messages that ask for a flow by its name. Works only on the leader of the catalog.
+async fn find_flows(node: &Node, packet: &[CallMessage]) -> CheckResult<Vec<CallMessage>> {
     let catalog = node.catalog.system();
     // A flow that was started a moment ago must be found.
     catalog.read().await?;

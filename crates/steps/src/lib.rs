@@ -5,6 +5,7 @@
 pub mod activator;
 pub mod agents;
 pub mod calls;
+mod copies;
 pub mod http_steps;
 pub mod node;
 pub mod oauth;

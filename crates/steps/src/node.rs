@@ -35,7 +35,13 @@ impl Deref for Node {
     }
 }
 
-/// Answers the calls of other nodes about tokens, steps and copies.
+impl AsRef<tidemill_leader::Node> for Node {
+    fn as_ref(&self) -> &tidemill_leader::Node {
+        self
+    }
+}
+
+/// Serves the streams of steps that other nodes attach.
 #[derive(Clone)]
 pub struct PeerService {
     pub node: Arc<Node>,

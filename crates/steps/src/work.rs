@@ -39,7 +39,6 @@ pub use self::sink::PartitionSink;
 pub use self::{
     agent::AgentStream,
     changes::Changes,
-    control::{control_client, start_trial},
     ends::ExpectedEnd,
     inside::{Inside, Received},
     stream::{WorkerGateway, Working},

@@ -1,6 +1,8 @@
 //! `RotateSecrets`: replaces the seals that another root key than the first one protects, and encrypts all secrets
 //! again.
 
+use std::sync::Arc;
+
 use futures::future::join_all;
 use secrecy::ExposeSecret as _;
 use tidemill_api::{Kind as _, v1::Resource, with_message};
@@ -27,7 +29,7 @@ const UNREADABLE_MAX: usize = 20;
 ///
 /// Does not encrypt the tokens of connections again. The caller must do that next.
 pub async fn rotate(
-    node: &Node,
+    node: &Arc<Node>,
     lists: &Turns,
     scope: &Scope,
 ) -> CheckResult<RotateSecretsResponse> {
@@ -65,7 +67,7 @@ pub async fn rotate(
 /// Rejects the request unless this root key is the first one on all nodes. A node without it could not read any secrets
 /// afterwards. If another node has another first key, this one may be the node that lacks the new key: the operator would
 /// then remove the only key that works.
-async fn require_everywhere(node: &Node, id: &str) -> CheckResult<()> {
+async fn require_everywhere(node: &Arc<Node>, id: &str) -> CheckResult<()> {
     let members = node.replica.members().into_iter();
     let answers = members.map(|member| async move {
         let keys = root_keys(node, member.id).await.unwrap_or_default();

@@ -1,5 +1,7 @@
 //! Encrypts and decrypts single texts that are no fields of a resource: the tokens of connections.
 
+use std::sync::Arc;
+
 use secrecy::SecretString;
 use tidemill_leader::checks::CheckResult;
 use tonic::Status;
@@ -9,7 +11,7 @@ use crate::Node;
 
 impl Node {
     /// Encrypts a text with the newest seal of its tenant. Works on every node.
-    pub async fn seal(&self, place: Place<'_>, clear: &str) -> Result<String, Status> {
+    pub async fn seal(self: &Arc<Self>, place: Place<'_>, clear: &str) -> Result<String, Status> {
         let seal = self.newest_seal(place.tenant).await?;
         Ok(seal.encrypt(place, clear))
     }

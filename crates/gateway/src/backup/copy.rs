@@ -5,19 +5,23 @@
 //! catalog arms and disarms no flow. So no flow is active in the catalog and unknown in its home partition, or the
 //! other way round.
 
+use std::sync::Arc;
+
 use futures::future::try_join_all;
-use tidemill_core::Decider;
-use tidemill_leader::actor::{AskError, PartitionHandle};
-use tidemill_proto::v1::Head;
+use tidemill_leader::{
+    actor::{AskError, PartitionHandle, Supervised},
+    peer::PeerCall as _,
+};
+use tidemill_proto::{
+    peer::v1::{BeginHoldRequest, EndHoldRequest, GetPositionRequest},
+    v1::Head,
+};
 use tidemill_replica::{Group, StateCopy};
 use tidemill_steps::{Node, activator::HOLD_MAX};
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::{
-    backup::peers::{begin_hold, end_hold, position},
-    journal_head,
-};
+use crate::journal_head;
 
 /// Number of partitions that are copied at the same time. Each copy flushes the partition's memory to the disk.
 const AT_ONCE: usize = 4;
@@ -32,13 +36,14 @@ pub struct CopiedPartition {
 }
 
 /// Copies all partitions. The catalog comes last, so that it knows everything that the other copies refer to.
-pub async fn copy_all(node: &Node) -> Result<Vec<CopiedPartition>, Status> {
+pub async fn copy_all(node: &Arc<Node>) -> Result<Vec<CopiedPartition>, Status> {
     for _ in 0..ATTEMPTS {
-        let hold = begin_hold(node).await?;
+        // During the hold, the catalog neither arms nor disarms flows.
+        let hold = BeginHoldRequest {}.ask_catalog(node).await?.hold;
         let copies = timeout(HOLD_MAX, copy_partitions(node)).await;
-        let was_held = end_hold(node, hold).await;
+        let ended = EndHoldRequest { hold }.ask_catalog(node).await;
         match copies {
-            Ok(Ok(copies)) if matches!(was_held, Ok(true)) => return Ok(copies),
+            Ok(Ok(copies)) if ended.is_ok_and(|ended| ended.held) => return Ok(copies),
             Ok(Err(error)) => return Err(error),
             // The catalog has a new leader, or the disk is slow.
             Ok(Ok(_)) | Err(_) => {}
@@ -49,7 +54,7 @@ pub async fn copy_all(node: &Node) -> Result<Vec<CopiedPartition>, Status> {
     Err(unavailable(why.into()).into())
 }
 
-async fn copy_partitions(node: &Node) -> Result<Vec<CopiedPartition>, Status> {
+async fn copy_partitions(node: &Arc<Node>) -> Result<Vec<CopiedPartition>, Status> {
     let others = node.partitions.iter();
     let others = others.map(|partition| caught_up(node, partition));
     let others = try_join_all(others).await?;
@@ -66,12 +71,15 @@ async fn copy_partitions(node: &Node) -> Result<Vec<CopiedPartition>, Status> {
 }
 
 /// Waits until this node has applied everything that a partition had acknowledged before the call.
-async fn caught_up<D: Decider>(
-    node: &Node,
+async fn caught_up<D: Supervised>(
+    node: &Arc<Node>,
     partition: &PartitionHandle<D>,
 ) -> Result<Group, Status> {
-    let index = position(node, partition).await?;
     let id = partition.partition();
+    let position = GetPositionRequest {
+        partition: id.0.into(),
+    };
+    let index = position.ask_leader(node, partition, None).await?.index;
     let stopped = || {
         unavailable(format!(
             "partition {id} has stopped on this node: use another --endpoint"

@@ -5,16 +5,16 @@
 //! partition.
 
 use bytes::Bytes;
-use tidemill_access::with_scope;
 use tidemill_core::{
-    Catalog, Partition, Rejection,
+    Catalog, Rejection,
     command::{CatalogCommand, PrepareTrial},
 };
 use tidemill_flow as flow;
 use tidemill_leader::{
-    actor::{AskError, PartitionHandle},
+    actor::AskError,
     checks::{CheckResult, Checks, FlowRef, invalid},
-    route::{CallKind, Origin},
+    peer::PeerCall as _,
+    route::Origin,
     rows::damaged,
 };
 use tidemill_proto::{
@@ -22,9 +22,8 @@ use tidemill_proto::{
     v1::{Flow, StartTrialRequest, StartTrialResponse},
 };
 use tidemill_rows::table::Message;
-use tidemill_steps::work::{control_client, start_trial};
 use tidemill_types::{FlowId, limits::FLOW_NODE_ID_CHARS_MAX};
-use tonic::{Response, Status};
+use tonic::Status;
 
 use super::start::check_request_id;
 use crate::{Call, Caller, Found, Leader, flow::home_knows_owners, parts};
@@ -121,19 +120,7 @@ pub async fn start_at_home(
         let not_found = Rejection::FlowNotFound(request.flow_id);
         return Err(AskError::Rejected(not_found).into());
     };
-    let local = |home: PartitionHandle<Partition>| {
-        let (scope, request) = (caller.scope.clone(), request.clone());
-        async move { start_trial(&home, scope, id, request).await }
-    };
-    let remote = |channel| {
-        let request = with_scope(&caller.scope, request.clone());
-        async move {
-            let mut home = control_client(channel);
-            home.start_trial(request).await.map(Response::into_inner)
-        }
-    };
-    node.on_leader(caller.origin, CallKind::Write, home, local, remote)
-        .await
+    request.ask_leader(node, home, Some(&caller.scope)).await
 }
 
 /// Returns the document that the trial runs: the draft, or only one of its nodes.

@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use tidemill_access::with_scope;
 use tidemill_core::{Partition, Rows};
+use tidemill_leader::peer::with_scope;
 use tidemill_leader::{
     actor::{AskError, PartitionHandle},
     checks::{CheckResult, Checks},

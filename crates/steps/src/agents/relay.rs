@@ -13,10 +13,9 @@ use futures::future::join_all;
 use tidemill_access::{agents::stored, secrets::Credentials};
 use tidemill_http::{Answer, Credentials as Authentication, Failure, Request, Stage};
 use tidemill_http_step::wire;
+use tidemill_leader::peer::send;
 use tidemill_proto::{
-    peer::v1::{
-        FindMachinesRequest, SendRequestRequest, agent_peer_service_client::AgentPeerServiceClient,
-    },
+    peer::v1::{FindMachinesRequest, SendRequestRequest},
     v1::{AgentAnswer, AgentConnection, AgentRequest},
 };
 use tidemill_replica::PeerChannel;
@@ -81,14 +80,13 @@ impl Way {
                 machine,
             } => {
                 let wait = Duration::from_millis(sent.timeout_ms) + 2 * WAY_MAX;
-                let mut peer = AgentPeerServiceClient::new(channel.clone());
                 let sent = SendRequestRequest {
                     tenant: tenant.0,
                     machine: *machine,
                     request: Some(sent),
                 };
-                match timeout(wait, peer.send_request(sent)).await {
-                    Ok(Ok(answer)) => answer.into_inner(),
+                match timeout(wait, send(channel.clone(), tonic::Request::new(sent))).await {
+                    Ok(Ok(answer)) => answer,
                     _ => failed(
                         Stage::Sent,
                         "the node of the agent's machine has not answered",
@@ -228,9 +226,9 @@ async fn ways(node: &Node, tenant: TenantId, machines: &[u64]) -> Vec<Way> {
         members.filter(|member| member.id != node.replica.node() && !request.machines.is_empty());
     let asked = others.map(|member| async move {
         let channel = node.replica.peer_channel(member.id)?;
-        let mut peer = AgentPeerServiceClient::new(channel.clone());
-        let answer = timeout(FIND_MAX, peer.find_machines(request.clone())).await;
-        Some((channel, answer.ok()?.ok()?.into_inner().machines))
+        let answer = send(channel.clone(), tonic::Request::new(request.clone()));
+        let answer = timeout(FIND_MAX, answer).await.ok()?.ok()?;
+        Some((channel, answer.machines))
     });
     let at_others: Vec<_> = join_all(asked).await.into_iter().flatten().collect();
     let way = |machine: u64| {

@@ -9,29 +9,20 @@ use tidemill_core::{
 };
 use tidemill_leader::{
     checks::{CheckResult, invalid},
+    peer::PeerCall,
     route::CallKind,
     rows::damaged,
 };
 use tidemill_proto::peer::v1::{
     FinishAuthorizationRequest, FinishAuthorizationResponse, GetTokensRequest, GetTokensResponse,
-    StoreTokensRequest, StoreTokensResponse, tokens_service_client::TokensServiceClient,
-    tokens_service_server::TokensService,
+    StoreTokensRequest, StoreTokensResponse,
 };
-use tidemill_replica::PeerChannel;
 use tidemill_rows::{Hash, Stored as _, table::ConnectionTokenRow};
-use tidemill_types::TenantId;
-use tonic::{Request, Response, Status};
+use tidemill_types::{Scope, TenantId};
+use tonic::Status;
 
 use super::{ConnectionId, authorize, renew, rows};
-use crate::{Node, PeerService};
-
-/// The leader's answer to new tokens.
-pub(super) struct Stored {
-    /// False if they may still be needed.
-    pub is_settled: bool,
-    /// True if the connection has them now.
-    pub changed: bool,
-}
+use crate::Node;
 
 /// Returns the tokens of a connection, and whether a call may use them. The leader renews them first if that is
 /// necessary. `refused` is the number of the tokens that the API has refused, or 0.
@@ -40,19 +31,26 @@ pub(super) async fn newest(
     id: &ConnectionId,
     refused: u64,
 ) -> Result<(Option<ConnectionTokenRow>, bool), Status> {
-    let local = |_| renew::newest(node, id, refused);
-    let remote = |channel| async move {
-        let request = GetTokensRequest {
-            tenant: id.tenant.0,
-            connection: id.name.clone(),
-            refused,
-        };
-        let answer = client(channel).get_tokens(request).await?.into_inner();
-        let row = answer.row.map(ConnectionTokenRow::from_bytes).transpose();
-        Ok::<_, Status>((row.map_err(damaged)?, answer.usable))
+    let request = GetTokensRequest {
+        tenant: id.tenant.0,
+        connection: id.name.clone(),
+        refused,
     };
-    // A repeated request does no harm.
-    node.on_catalog(CallKind::Read, local, remote).await
+    let answer = request.ask_catalog(node).await?;
+    let row = answer.row.map(ConnectionTokenRow::from_bytes).transpose();
+    Ok((row.map_err(damaged)?, answer.usable))
+}
+
+impl PeerCall<Node> for GetTokensRequest {
+    /// A repeated request does no harm.
+    const KIND: CallKind = CallKind::Read;
+
+    async fn serve(self, node: &Arc<Node>, _: Option<&Scope>) -> CheckResult<GetTokensResponse> {
+        let id = id(self.tenant, self.connection);
+        let (row, usable) = renew::newest(node, &id, self.refused).await?;
+        let row = row.map(|row| row.to_bytes());
+        Ok(GetTokensResponse { row, usable })
+    }
 }
 
 /// Stores tokens from a provider, on whichever node leads the catalog.
@@ -60,19 +58,20 @@ pub(super) async fn store(
     node: &Arc<Node>,
     id: &ConnectionId,
     change: TokenChange,
-) -> Result<Stored, Status> {
-    let change = &change;
-    let local = |_| decided(node, id, change.clone());
-    let remote = |channel| async move {
-        let request = message(id, change.clone());
-        let answer = client(channel).store_tokens(request).await?.into_inner();
-        Ok::<_, Status>(Stored {
-            is_settled: answer.settled,
-            changed: answer.changed,
-        })
-    };
-    // The number of the tokens makes a repeated request harmless.
-    node.on_catalog(CallKind::Read, local, remote).await
+) -> Result<StoreTokensResponse, Status> {
+    message(id, change).ask_catalog(node).await
+}
+
+impl PeerCall<Node> for StoreTokensRequest {
+    /// The number of the tokens makes a repeated request harmless.
+    const KIND: CallKind = CallKind::Read;
+
+    async fn serve(self, node: &Arc<Node>, _: Option<&Scope>) -> CheckResult<StoreTokensResponse> {
+        let (id, change) = change(self);
+        let changed = renew::ask(node, &id, change.clone()).await?.changed;
+        let settled = is_settled(&change, changed, rows::applied(node, &id)?.as_ref());
+        Ok(StoreTokensResponse { settled, changed })
+    }
 }
 
 /// Completes an authorization on the leader. Returns why it has failed, or an empty text.
@@ -82,28 +81,27 @@ pub async fn finish_authorization(
     state: Hash,
     code: &str,
 ) -> Result<String, Status> {
-    let local = |_| authorize::finish(node, id, state, code.to_owned());
-    let remote = |channel| async move {
-        let request = FinishAuthorizationRequest {
-            tenant: id.tenant.0,
-            connection: id.name.clone(),
-            state: Bytes::copy_from_slice(&state.0),
-            code: code.to_owned(),
-        };
-        let answer = client(channel).finish_authorization(request).await?;
-        Ok::<_, Status>(answer.into_inner().problem)
+    let request = FinishAuthorizationRequest {
+        tenant: id.tenant.0,
+        connection: id.name.clone(),
+        state: Bytes::copy_from_slice(&state.0),
+        code: code.to_owned(),
     };
-    node.on_catalog(CallKind::Write, local, remote).await
+    Ok(request.ask_catalog(node).await?.problem)
 }
 
-/// Decides a change on this node, which must lead the catalog.
-async fn decided(node: &Node, id: &ConnectionId, change: TokenChange) -> CheckResult<Stored> {
-    let reply = renew::ask(node, id, change.clone()).await?;
-    let row = rows::applied(node, id)?;
-    Ok(Stored {
-        is_settled: is_settled(&change, reply.changed, row.as_ref()),
-        changed: reply.changed,
-    })
+impl PeerCall<Node> for FinishAuthorizationRequest {
+    async fn serve(
+        self,
+        node: &Arc<Node>,
+        _: Option<&Scope>,
+    ) -> CheckResult<FinishAuthorizationResponse> {
+        let state = <[u8; 32]>::try_from(self.state.as_ref());
+        let state = state.map_err(|_| invalid("state", "must be a hash"))?;
+        let id = id(self.tenant, self.connection);
+        let problem = authorize::finish(node, &id, Hash(state), self.code).await?;
+        Ok(FinishAuthorizationResponse { problem })
+    }
 }
 
 fn message(id: &ConnectionId, change: TokenChange) -> StoreTokensRequest {
@@ -156,54 +154,4 @@ fn change(request: StoreTokensRequest) -> (ConnectionId, TokenChange) {
 fn id(tenant: u32, name: String) -> ConnectionId {
     let tenant = TenantId(tenant);
     ConnectionId { tenant, name }
-}
-
-fn client(channel: PeerChannel) -> TokensServiceClient<PeerChannel> {
-    TokensServiceClient::new(channel)
-}
-
-#[tonic::async_trait]
-impl TokensService for PeerService {
-    async fn get_tokens(
-        &self,
-        request: Request<GetTokensRequest>,
-    ) -> Result<Response<GetTokensResponse>, Status> {
-        let GetTokensRequest {
-            tenant,
-            connection,
-            refused,
-        } = request.into_inner();
-        let (row, usable) = renew::newest(&self.node, &id(tenant, connection), refused).await?;
-        let row = row.map(|row| row.to_bytes());
-        Ok(Response::new(GetTokensResponse { row, usable }))
-    }
-
-    async fn store_tokens(
-        &self,
-        request: Request<StoreTokensRequest>,
-    ) -> Result<Response<StoreTokensResponse>, Status> {
-        let (id, change) = change(request.into_inner());
-        let stored = decided(&self.node, &id, change).await?;
-        Ok(Response::new(StoreTokensResponse {
-            settled: stored.is_settled,
-            changed: stored.changed,
-        }))
-    }
-
-    async fn finish_authorization(
-        &self,
-        request: Request<FinishAuthorizationRequest>,
-    ) -> Result<Response<FinishAuthorizationResponse>, Status> {
-        let FinishAuthorizationRequest {
-            tenant,
-            connection,
-            state,
-            code,
-        } = request.into_inner();
-        let state = <[u8; 32]>::try_from(state.as_ref());
-        let state = state.map_err(|_| Status::from(invalid("state", "must be a hash")))?;
-        let id = id(tenant, connection);
-        let problem = authorize::finish(&self.node, &id, Hash(state), code).await?;
-        Ok(Response::new(FinishAuthorizationResponse { problem }))
-    }
 }

@@ -18,6 +18,7 @@ use tidemill_core::{
     renewal::{ProviderAnswer, Renewal, RenewalStep, Usable, usable},
 };
 use tidemill_leader::{actor::AskError, checks::CheckResult};
+use tidemill_proto::peer::v1::StoreTokensResponse;
 use tidemill_rows::table::ConnectionTokenRow;
 use tidemill_types::{
     TenantId,
@@ -299,8 +300,8 @@ pub(super) async fn keep(
     while begun.elapsed() < KEPT_MAX {
         let offered = timeout(OFFER_MAX, offer(node, id, &change, &text, sent)).await;
         match offered {
-            Ok(Ok(peers::Stored {
-                is_settled: true,
+            Ok(Ok(StoreTokensResponse {
+                settled: true,
                 changed,
             })) => return changed,
             Ok(Ok(_)) | Err(_) => {}
@@ -322,7 +323,7 @@ async fn offer(
     change: &TokenChange,
     text: &Zeroizing<String>,
     sent: Instant,
-) -> Result<peers::Stored, Status> {
+) -> Result<StoreTokensResponse, Status> {
     // Each time anew, because the seal may have been replaced.
     let sealed = node.seal(id.tokens(), text).await?;
     let age_ms = u64::try_from(sent.elapsed().as_millis()).unwrap_or(u64::MAX);

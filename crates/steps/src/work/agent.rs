@@ -190,7 +190,7 @@ fn task_id(field: &str, text: &str) -> Result<TaskId, AskError> {
 
 /// Lets the catalog number the process of a machine. Rejects it while another process has a stream.
 async fn admit(
-    node: &Node,
+    node: &Arc<Node>,
     machine: &KnownMachine,
     token: &Bytes,
     mut hello: MachineHello,

@@ -1,0 +1,57 @@
+//! Answers a node that copies all partitions for a backup: how far their logs are, and that no flow starts or stops meanwhile.
+
+use std::sync::Arc;
+
+use tidemill_leader::{actor::AskError, checks::CheckResult, peer::PeerCall, route::CallKind};
+use tidemill_proto::peer::v1::{
+    BeginHoldRequest, BeginHoldResponse, EndHoldRequest, EndHoldResponse, GetPositionRequest,
+    GetPositionResponse,
+};
+use tidemill_types::{PartitionId, Scope};
+
+use crate::Node;
+
+impl PeerCall<Node> for GetPositionRequest {
+    const KIND: CallKind = CallKind::Read;
+
+    async fn serve(self, node: &Arc<Node>, _: Option<&Scope>) -> CheckResult<GetPositionResponse> {
+        let index = if self.partition == u32::from(PartitionId::CATALOG.0) {
+            node.catalog.position().await?
+        } else {
+            node.named_partition(self.partition)?.position().await?
+        };
+        Ok(GetPositionResponse { index })
+    }
+}
+
+impl PeerCall<Node> for BeginHoldRequest {
+    const KIND: CallKind = CallKind::Read;
+
+    async fn serve(self, node: &Arc<Node>, _: Option<&Scope>) -> CheckResult<BeginHoldResponse> {
+        let term = node.catalog.leadership().borrow().term;
+        let hold = &node.effects.catalog.hold;
+        let number = hold.begin(term).await.ok_or_else(|| {
+            AskError::Unavailable("another backup or the start of a flow takes too long".into())
+        })?;
+        // The hold of a former leader would prevent nothing.
+        if let Err(error) = node.catalog.position().await {
+            hold.end(number);
+            return Err(error);
+        }
+        Ok(BeginHoldResponse { hold: number })
+    }
+}
+
+impl PeerCall<Node> for EndHoldRequest {
+    const KIND: CallKind = CallKind::Read;
+
+    async fn serve(self, node: &Arc<Node>, _: Option<&Scope>) -> CheckResult<EndHoldResponse> {
+        // First confirm that this node still leads, then end the hold. Each term has only one leader, so in the same term,
+        // no other node has armed a flow since the hold began.
+        let leads = node.catalog.position().await;
+        let term = node.catalog.leadership().borrow().term;
+        let held = node.effects.catalog.hold.end(self.hold) == Some(term);
+        leads?;
+        Ok(EndHoldResponse { held })
+    }
+}
