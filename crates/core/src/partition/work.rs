@@ -45,6 +45,7 @@ mod function;
 mod gate;
 mod grant;
 mod instance;
+mod large;
 mod late;
 mod open;
 mod pace;
@@ -70,6 +71,8 @@ struct Session {
     held: u32,
     shared: SharedPlaces,
     bytes_max: u64,
+    /// See [`large::SPARE_BYTES`]. 0 for the workers of users and for agents.
+    spare_bytes: u64,
     held_bytes: u64,
     instance: u64,
     number: u64,
@@ -293,7 +296,8 @@ impl Work {
         if let Some(row) = lease.row.queue {
             if is_built_in(&row.component) {
                 let queue = Function::of(&row);
-                self.paces.ended_for(&queue, &lease.row.account);
+                self.paces
+                    .ended_for(&queue, &lease.row.account, lease.bytes);
                 self.open.open_crowded();
                 self.open_again(queue);
             }
@@ -323,7 +327,7 @@ impl Work {
             session.held = session.held.saturating_sub(1);
             session.held_bytes = session.held_bytes.saturating_sub(lease.bytes);
         }
-        self.return_share(key, &lease.row);
+        self.return_share(key, &lease.row, lease.bytes);
         self.update_free(key);
     }
 
@@ -364,10 +368,11 @@ impl Work {
         self.instances.add_lease(row.instance, step);
         self.tokens.add(row.token);
         if let Some(queue) = row.queue.as_ref().filter(|row| is_built_in(&row.component)) {
-            self.paces.started_for(Function::of(queue), &row.account);
+            self.paces
+                .started_for(Function::of(queue), &row.account, bytes);
         }
         if let Some(key) = session {
-            self.take_share(key, &row);
+            self.take_share(key, &row, bytes);
         }
         self.leases.insert(
             step,
@@ -489,6 +494,7 @@ impl Work {
                 )
             })
             .collect();
+        let serves_all = of_machine.is_none() && (of_nodes || serves.iter().any(is_shared));
         let serves = of_machine.unwrap_or(serves);
         for function in &serves {
             self.agents.note_change(function, now);
@@ -506,6 +512,7 @@ impl Work {
             held: 0,
             shared: SharedPlaces::default(),
             bytes_max: update.bytes_max,
+            spare_bytes: if serves_all { large::SPARE_BYTES } else { 0 },
             held_bytes: 0,
             instance: update.instance,
             number: update.number,

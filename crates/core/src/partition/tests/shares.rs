@@ -140,3 +140,62 @@ fn trial_uses_the_share_of_the_account_that_tries() {
     // The worker divides its disk between these accounts.
     assert_eq!(*bench.grants[0].account, *"user:eve");
 }
+
+/// Returns a session with many places, and bytes for 10 of the messages that [`large`] returns.
+fn with_few_bytes(tenant: TenantId, component: &str) -> PartitionCommand {
+    PartitionCommand::Session(SessionUpdate {
+        tenant,
+        serves: vec![(component.into(), "".into())],
+        bytes_max: 1_000_000,
+        ..new_session(1, 1, 1_000)
+    })
+}
+
+fn large() -> Value {
+    json!("x".repeat(99_000))
+}
+
+fn request(connection: &str) -> String {
+    format!(
+        "{{name: {connection}, graph: {{nodes: [{{id: a, componentId: http, function: request, \
+         connection: {connection}, fields: {{path: /}}}}]}}}}"
+    )
+}
+
+#[test]
+fn slow_steps_with_large_messages_leave_bytes_for_others() {
+    let mut code = Bench::new();
+    code.send(with_few_bytes(TenantId::DEFAULT, "python"));
+    let of_code = [code.code(), code.code()];
+    let mut calls = Bench::new();
+    calls.send(with_few_bytes(TenantId::ALL, "http"));
+    let of_calls = ["slow", "other"].map(|connection| calls.arm(&request(connection)));
+    for (mut bench, [slow, other], share) in [(code, of_code, 8), (calls, of_calls, 6)] {
+        for _ in 0..20 {
+            bench.start(slow, large());
+        }
+        assert_eq!(bench.running(), vec![slow; share]);
+        bench.start(other, large());
+        assert_eq!(bench.running()[share..], [other]);
+        while !bench.grants.is_empty() {
+            let task = bench.take().task;
+            bench.succeed(task, &[]);
+        }
+        assert_eq!(bench.partition.work.backlog().steps, 0);
+    }
+}
+
+#[test]
+fn tenant_that_has_all_bytes_of_the_nodes_stops_no_other_tenant() {
+    let mut bench = Bench::new();
+    bench.send(with_few_bytes(TenantId::ALL, "http"));
+    for number in 0..30 {
+        let flow = bench.arm(&request(&format!("api-{number}")));
+        bench.start(flow, json!("x".repeat(250_000)));
+    }
+    assert_eq!(bench.grants.len(), 4, "these have more than all bytes");
+    bench.scope.tenant = TenantId(7);
+    let other = bench.arm(&request("shop"));
+    bench.start_many(other, 3);
+    assert_eq!(bench.running()[4..], [other; 3]);
+}

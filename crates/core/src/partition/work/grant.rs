@@ -18,7 +18,7 @@ use tidemill_types::{
     limits::{JOIN_BYTES_MAX, LEASE_MS_MIN},
 };
 
-use super::{Function, Work, lease_deadline, minus_millis, owner, shares::is_shared};
+use super::{Function, Session, Work, lease_deadline, minus_millis, owner, shares::is_shared};
 use crate::{
     Culprit, HeldSteps, Turns,
     command::{PartitionEffect, ServedTask, SessionKey, TaskGrant},
@@ -86,22 +86,28 @@ impl Work {
 
     /// Returns true if a step of this queue can be leased now.
     pub(super) fn can_lease(&self, queue: &Function, now: Timestamp) -> bool {
-        self.has_free_session(queue)
-            && (!queue.is_built_in() || self.paces.admits(queue, self.free_places(queue), now))
+        self.has_free_session(queue) && (!queue.is_built_in() || self.is_within_share(queue, now))
     }
 
-    /// Returns how many more steps the sessions of a component accept.
-    fn free_places(&self, function: &Function) -> usize {
-        if self.is_for_agent(function) {
+    /// Returns true if a queue of a built-in component may have more of its workers.
+    fn is_within_share(&self, queue: &Function, now: Timestamp) -> bool {
+        if self.is_for_agent(queue) {
             // All connections of an agent belong to one tenant, and take turns.
-            return usize::MAX;
+            return self.paces.admits(queue, usize::MAX, now);
         }
-        let sessions = self.served_by.get(&function.whole_component());
-        let sessions = sessions.into_iter().flatten();
-        let sessions = sessions.filter_map(|key| self.sessions.get(key));
-        sessions
-            .map(|session| session.limit.saturating_sub(session.held) as usize)
-            .sum()
+        let keys = self.served_by.get(&queue.whole_component());
+        let sessions = || {
+            keys.into_iter()
+                .flatten()
+                .filter_map(|key| self.sessions.get(key))
+        };
+        let places = sessions().map(|session| session.limit.saturating_sub(session.held) as usize);
+        let bytes = || {
+            sessions()
+                .map(Session::free_bytes)
+                .fold(0, u64::saturating_add)
+        };
+        self.paces.admits(queue, places.sum(), now) && self.paces.admits_bytes(queue, bytes)
     }
 
     /// Looks at an expired lease again after its usual time.

@@ -16,7 +16,8 @@ use tidemill_types::{TenantId, Timestamp, agent::agent_of_account};
 
 use super::{
     Function,
-    shares::{give_back, tenant_may_have},
+    large::LargeTasks,
+    shares::{HELD_BY_TENANT_PER_FREE, give_back, tenant_may_have},
 };
 
 /// Number of steps that must end without a pause before one more step may run at the same time.
@@ -42,6 +43,8 @@ pub(super) struct Paces {
     of: BTreeMap<Function, Pace>,
     /// The number of running steps of each tenant. Contains no zeros.
     by_tenant: BTreeMap<TenantId, usize>,
+    bytes_by_queue: LargeTasks<Function>,
+    bytes_by_tenant: LargeTasks<TenantId>,
     /// When the next pause ends.
     resume_at: Option<Timestamp>,
 }
@@ -75,20 +78,35 @@ impl Paces {
 
     /// Counts a step that a worker with this account has leased. The steps at agents use no places of the nodes, so they do
     /// not count for their tenant.
-    pub fn started_for(&mut self, queue: Function, account: &str) {
-        let tenant = queue.tenant;
+    pub fn started_for(&mut self, queue: Function, account: &str, bytes: u64) {
+        let (tenant, is_at_agent) = (queue.tenant, agent_of_account(account).is_some());
+        if !is_at_agent {
+            self.bytes_by_queue.take(&queue, bytes);
+            self.bytes_by_tenant.take(&tenant, bytes);
+        }
         self.started(queue);
-        if agent_of_account(account).is_some() {
+        if is_at_agent {
             give_back(self.by_tenant.entry(tenant));
         }
     }
 
     /// Reverses [`started_for`](Self::started_for).
-    pub fn ended_for(&mut self, queue: &Function, account: &str) {
+    pub fn ended_for(&mut self, queue: &Function, account: &str, bytes: u64) {
         if agent_of_account(account).is_some() {
             *self.by_tenant.entry(queue.tenant).or_default() += 1;
+        } else {
+            self.bytes_by_queue.give_back(queue, bytes);
+            self.bytes_by_tenant.give_back(&queue.tenant, bytes);
         }
         self.ended(queue);
+    }
+
+    /// Returns whether the large tasks of a connection and of its tenant leave enough of the workers' bytes free.
+    pub fn admits_bytes(&self, queue: &Function, free: impl Fn() -> u64) -> bool {
+        self.bytes_by_queue.admit(queue, 1, &free)
+            && self
+                .bytes_by_tenant
+                .admit(&queue.tenant, HELD_BY_TENANT_PER_FREE, &free)
     }
 
     /// Starts no steps of the connection until this time, and fewer at once after it.

@@ -24,14 +24,14 @@ use tidemill_types::{
     sharing::{HELD_PER_FREE, may_have},
 };
 
-use super::{Function, Session, Work, owner};
+use super::{Function, Session, Work, large::LargeTasks, owner};
 use crate::{HeldSteps, command::SessionKey};
 
 /// How many times the number of free places all flows of an account may hold: seven eighths of all places, while nobody
 /// else needs any.
 const HELD_BY_ACCOUNT_PER_FREE: usize = 7;
 /// The same for all accounts or connections of a tenant, which can create as many as it likes.
-const HELD_BY_TENANT_PER_FREE: usize = 15;
+pub(super) const HELD_BY_TENANT_PER_FREE: usize = 15;
 
 /// Returns whether a tenant that holds `held` places may get one of the `free` ones. It may take the last one if there are
 /// few: a cluster with a single tenant could never use that place otherwise.
@@ -45,6 +45,9 @@ pub(super) struct SharedPlaces {
     by_flow: BTreeMap<FlowId, usize>,
     by_account: BTreeMap<Arc<str>, usize>,
     by_tenant: BTreeMap<TenantId, usize>,
+    bytes_by_flow: LargeTasks<FlowId>,
+    bytes_by_account: LargeTasks<Arc<str>>,
+    bytes_by_tenant: LargeTasks<TenantId>,
 }
 
 impl SharedPlaces {
@@ -61,15 +64,32 @@ impl SharedPlaces {
             && tenant_may_have(by_tenant, free)
     }
 
-    fn take(&mut self, row: &QueueRow) {
+    /// Returns true if the flow of this step may get some of the free bytes.
+    fn admit_bytes(&self, row: &QueueRow, free: u64) -> bool {
+        self.bytes_by_flow.admit(&row.flow, HELD_PER_FREE, || free)
+            && self
+                .bytes_by_account
+                .admit(&row.account, HELD_BY_ACCOUNT_PER_FREE, || free)
+            && self
+                .bytes_by_tenant
+                .admit(&row.tenant, HELD_BY_TENANT_PER_FREE, || free)
+    }
+
+    fn take(&mut self, row: &QueueRow, bytes: u64) {
+        self.bytes_by_flow.take(&row.flow, bytes);
+        self.bytes_by_tenant.take(&row.tenant, bytes);
         *self.by_flow.entry(row.flow).or_default() += 1;
         *self.by_tenant.entry(row.tenant).or_default() += 1;
         if !row.account.is_empty() {
             *self.by_account.entry(row.account.clone()).or_default() += 1;
+            self.bytes_by_account.take(&row.account, bytes);
         }
     }
 
-    fn give_back(&mut self, row: &QueueRow) {
+    fn give_back(&mut self, row: &QueueRow, bytes: u64) {
+        self.bytes_by_flow.give_back(&row.flow, bytes);
+        self.bytes_by_account.give_back(&row.account, bytes);
+        self.bytes_by_tenant.give_back(&row.tenant, bytes);
         give_back(self.by_flow.entry(row.flow));
         give_back(self.by_tenant.entry(row.tenant));
         give_back(self.by_account.entry(row.account.clone()));
@@ -95,7 +115,7 @@ impl Session {
     /// Returns true if the step may run at this worker, which can accept one.
     fn has_place_for(&self, row: &QueueRow) -> bool {
         let free = self.limit.saturating_sub(self.held);
-        self.shared.admit(row, free as usize)
+        self.shared.admit(row, free as usize) && self.shared.admit_bytes(row, self.free_bytes())
     }
 }
 
@@ -132,26 +152,26 @@ impl Work {
     }
 
     /// Counts a task of a shared function for its flow and its account.
-    pub(super) fn take_share(&mut self, key: SessionKey, lease: &LeaseRow) {
+    pub(super) fn take_share(&mut self, key: SessionKey, lease: &LeaseRow, bytes: u64) {
         if let Some(row) = lease
             .queue
             .as_ref()
             .filter(|row| is_shared(&Function::of(row)))
             && let Some(session) = self.sessions.get_mut(&key)
         {
-            session.shared.take(row);
+            session.shared.take(row, bytes);
         }
     }
 
     /// Stops counting such a task. The place may be free for a flow that had to wait.
-    pub(super) fn return_share(&mut self, key: SessionKey, lease: &LeaseRow) {
+    pub(super) fn return_share(&mut self, key: SessionKey, lease: &LeaseRow, bytes: u64) {
         let Some(row) = &lease.queue else { return };
         let queue = Function::of(row);
         if !is_shared(&queue) {
             return;
         }
         if let Some(session) = self.sessions.get_mut(&key) {
-            session.shared.give_back(row);
+            session.shared.give_back(row, bytes);
         }
         // Steps in several queues may wait for a share of this worker.
         self.open_queues_of(key);

@@ -25,8 +25,17 @@ impl Window {
 impl Session {
     /// Returns true if the session can accept another task.
     pub(super) fn can_accept(&self) -> bool {
-        // Gateways of older releases set no size limit. `bytes_max` is then 0.
-        self.held < self.limit && (self.bytes_max == 0 || self.held_bytes < self.bytes_max)
+        let has_spare = self.held_bytes < self.bytes_max.saturating_add(self.spare_bytes);
+        self.held < self.limit && (self.bytes_max == 0 || has_spare)
+    }
+
+    /// Returns the bytes that are left of the session's limit.
+    pub(super) fn free_bytes(&self) -> u64 {
+        match self.bytes_max {
+            // Gateways of older releases set no size limit.
+            0 => u64::MAX,
+            max => max.saturating_sub(self.held_bytes),
+        }
     }
 
     /// Returns true for a worker inside a node, which serves all tenants.
