@@ -24,6 +24,7 @@ use tidemill_flow::Builtin;
 use tidemill_http_step::{Attempts, Ended, ServedStep, completion};
 use tidemill_node::clock;
 use tidemill_proto::v1::CompletionStatus;
+use tidemill_types::error::is_outcome_unknown;
 use tidemill_types::{TaskId, TenantId, limits::LEASE_MS_DEFAULT};
 use tokio::{
     sync::{Notify, Semaphore, mpsc},
@@ -322,7 +323,7 @@ impl HttpSteps {
     fn observe(&self, step: &ServedStep, ended: &Ended) {
         let outcome = match ended {
             Ended::Succeeded { .. } => "succeeded",
-            Ended::Failed(error) if error.code.ends_with("OUTCOME_UNKNOWN") => {
+            Ended::Failed(error) if is_outcome_unknown(&error.code) => {
                 tracing::warn!(
                     tenant = step.served.tenant,
                     flow_id = step.task.flow_id,

@@ -1,5 +1,11 @@
 //! The classes of all errors.
 
+/// Returns whether a step that has failed with this code may have taken effect, such as `HTTP_OUTCOME_UNKNOWN`.
+#[must_use]
+pub fn is_outcome_unknown(code: &str) -> bool {
+    code.ends_with("OUTCOME_UNKNOWN")
+}
+
 /// The class of an error: it decides what the caller should do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ErrorClass {

@@ -17,7 +17,7 @@ export interface FailedItem {
 
 /** Returns the failed items that an error lists. */
 export function failedItems(error: StepError | undefined): FailedItem[] {
-  if (error?.code !== 'SUBFLOW_ITEMS_FAILED') return []
+  if (!error?.code.startsWith('SUBFLOW_ITEMS_')) return []
   let details: unknown
   try {
     details = JSON.parse(error.details)

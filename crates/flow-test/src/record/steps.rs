@@ -94,7 +94,9 @@ pub(super) fn call(node: &PlanNode, step: &Step) -> Result<Option<Value>, String
     if let Some(error) = failure(step) {
         let cause = &data(&error.details)["cause"]["code"];
         return match error.code.as_str() {
-            "SUBFLOW_FAILED" if cause.is_string() => Ok(Some(json!({ "error": cause }))),
+            "SUBFLOW_FAILED" | "SUBFLOW_OUTCOME_UNKNOWN" if cause.is_string() => {
+                Ok(Some(json!({ "error": cause })))
+            }
             _ => Err(not_stored(error)),
         };
     }

@@ -95,6 +95,8 @@ stored! {
         result_bytes: u64 = 14,
         /// Without `each`: the called execution, as soon as it is known.
         execution: Option<ExecutionId> = 15,
+        /// Number of failed items, of all rounds, that may have taken effect.
+        unknown: u32 = 16,
     }
 }
 

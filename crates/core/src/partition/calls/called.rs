@@ -14,7 +14,9 @@ use tidemill_rows::{
         return_key,
     },
 };
-use tidemill_types::{ExecutionId, FlowId, Scope, limits::MESSAGE_HEAD_BYTES_MAX};
+use tidemill_types::{
+    ExecutionId, FlowId, Scope, error::is_outcome_unknown, limits::MESSAGE_HEAD_BYTES_MAX,
+};
 
 use super::{caller::TIMED_OUT, each::of_data, fuel_of_rows, outbox::Item, route_of_result};
 use crate::{
@@ -349,17 +351,19 @@ impl Partition {
             ExecutionState::Cancelled => ("SUBFLOW_CANCELLED", "was cancelled".to_owned()),
             ExecutionState::TimedOut => (TIMED_OUT, "has exceeded its timeout".to_owned()),
             ExecutionState::Failed => {
-                let dead = execution
-                    .steps
-                    .values()
-                    .find(|step| step.state == StepState::Dead);
-                let cause = dead.and_then(|step| step.error.as_ref());
-                let cause = cause.map_or("", |cause| &cause.message);
+                let dead = execution.steps.values();
+                let dead = dead.filter(|step| step.state == StepState::Dead);
+                let mut errors = dead.filter_map(|step| step.error.as_ref());
+                let cause = errors.clone().next().map_or("", |cause| &cause.message);
                 let (node, code) = (&row.failed_node, &row.error_code);
-                (
-                    "SUBFLOW_FAILED",
-                    format!("has failed at `{node}` with {code}: {cause}"),
-                )
+                let what = format!("has failed at `{node}` with {code}: {cause}");
+                // A redrive of the caller repeats all of these steps.
+                match is_outcome_unknown(code)
+                    || errors.any(|error| is_outcome_unknown(&error.code))
+                {
+                    true => ("SUBFLOW_OUTCOME_UNKNOWN", what),
+                    false => ("SUBFLOW_FAILED", what),
+                }
             }
         };
         let details = json!({

@@ -15,6 +15,7 @@ use tidemill_rows::{
 };
 use tidemill_types::{
     ExecutionId, StepId,
+    error::is_outcome_unknown,
     limits::{ATTEMPT_MESSAGE_BYTES_MAX, COMPLETION_BYTES_MAX, EACH_ITEMS_MAX},
 };
 
@@ -102,6 +103,9 @@ impl Partition {
         rows: &dyn Rows,
     ) -> Result<(), Damage> {
         let (id, is_success) = (call.step_id(), end.is_ok());
+        let is_unknown = end
+            .as_ref()
+            .is_err_and(|reason| is_outcome_unknown(&reason.code));
         let calls = self.calls(id);
         if calls.open == 0 {
             // A former leader reads the calls that its successor has opened.
@@ -126,6 +130,7 @@ impl Partition {
                 calls.result_bytes += bytes as u64;
             } else {
                 calls.failed += 1;
+                calls.unknown += u32::from(is_unknown);
             }
         });
         Ok(())
@@ -192,8 +197,10 @@ impl Partition {
         if failures.len() != again as usize {
             return Err(Damage::Missing(format!("a failed item of {id}")));
         }
-        let mut retry_from = None;
+        let (mut retry_from, mut unknown) = (None, 0);
         for (number, failure) in failures {
+            let reason: Value = serde_json::from_slice(&failure.data).unwrap_or_default();
+            unknown += u32::from(reason["code"].as_str().is_some_and(is_outcome_unknown));
             self.writes.delete(message_key(id.execution, number));
             self.executions[id.execution].resize(failure.to_bytes().len(), 0);
             self.open_call(id, number - first);
@@ -205,6 +212,8 @@ impl Partition {
         self.change_calls(id, |calls| {
             calls.open += again + new.len() as u32;
             calls.to_retry -= again;
+            // A leader of an older release has not counted them.
+            calls.unknown = calls.unknown.saturating_sub(unknown);
             calls.retry_from = retry_from.unwrap_or(calls.retry_from);
             calls.next = new.end;
         });
@@ -241,6 +250,10 @@ impl Partition {
     ) -> Result<ErrorRow, Damage> {
         let calls = self.calls(id);
         let (total, succeeded) = (calls.total, calls.succeeded);
+        let code = match calls.unknown {
+            0 => "SUBFLOW_ITEMS_FAILED",
+            _ => "SUBFLOW_ITEMS_OUTCOME_UNKNOWN",
+        };
         let (failed, first) = (calls.failed + calls.to_retry, first_failure(calls));
         let failures = self.messages_between(id, first..first + total, FAILURES_LISTED, rows)?;
         let parse = |(_, failure): (u32, Message)| serde_json::from_slice(&failure.data).ok();
@@ -257,7 +270,7 @@ impl Partition {
         });
         Ok(ErrorRow {
             details: details.to_string().into(),
-            ..error("SUBFLOW_ITEMS_FAILED", reason, true)
+            ..error(code, reason, true)
         })
     }
 

@@ -149,6 +149,38 @@ fn failure_stops_the_list_and_a_redrive_repeats_only_what_has_failed() {
 }
 
 #[test]
+fn callers_report_an_unknown_outcome_until_the_step_has_run_again() {
+    for (fields, data, [unknown, known]) in [
+        (
+            "flow: child",
+            json!({}),
+            ["SUBFLOW_OUTCOME_UNKNOWN", "SUBFLOW_FAILED"],
+        ),
+        (
+            EACH,
+            items(1),
+            ["SUBFLOW_ITEMS_OUTCOME_UNKNOWN", "SUBFLOW_ITEMS_FAILED"],
+        ),
+    ] {
+        let mut pair = Pair::new(&calling(fields, ""), CHILD);
+        let id = pair.start(data);
+        let error = ErrorRow {
+            code: "HTTP_OUTCOME_UNKNOWN".into(),
+            fatal: true,
+            ..ErrorRow::default()
+        };
+        let task = pair.called.take().task;
+        pair.called.complete(task, Outcome::Failure(error));
+        pair.exchange();
+        assert_eq!(pair.error(id).code, unknown);
+        pair.redrive(id);
+        pair.exchange();
+        pair.fail();
+        assert_eq!(pair.error(id).code, known);
+    }
+}
+
+#[test]
 fn allowed_failures_are_in_the_results() {
     for (allowed, is_enough) in [("1", true), ("25%", true), ("24%", false)] {
         let fields = format!("{EACH}, {OUTPUT}, maxFailures: {allowed}");

@@ -13,7 +13,7 @@ use tidemill_sdk::{
         RedriveExecutionRequest, Step, StepState,
     },
 };
-use tidemill_types::{Timestamp, limits::REDRIVE_STEPS_MAX};
+use tidemill_types::{Timestamp, error::is_outcome_unknown, limits::REDRIVE_STEPS_MAX};
 use tokio::task::{JoinError, JoinSet};
 
 use crate::{context::Context, failure::Failure, table::printable};
@@ -42,10 +42,6 @@ impl Choice {
         (self.error.is_none() || self.error.as_ref() == code)
             && self.node.as_ref().is_none_or(|node| *node == step.node)
     }
-}
-
-fn is_unknown(code: &str) -> bool {
-    code.ends_with("OUTCOME_UNKNOWN")
 }
 
 /// Searches page by page and redrives what it finds. The search goes from new to old, so it does not return to an
@@ -118,7 +114,7 @@ async fn redrive_one(
 ) -> Result<Redriven, Failure> {
     let id = execution.id;
     let (mut steps, mut unknown) = (Vec::new(), Vec::new());
-    let may_be_unknown = execution.steps_dead > 1 || is_unknown(&execution.error_code);
+    let may_be_unknown = execution.steps_dead > 1 || is_outcome_unknown(&execution.error_code);
     if choice.error.is_some() || choice.node.is_some() || may_be_unknown {
         let chosen = match chosen_steps(client, choice, &id).await {
             Ok(steps) => steps,
@@ -126,7 +122,7 @@ async fn redrive_one(
             Err(error) => return Err(error.into()),
         };
         for (number, code) in chosen {
-            match choice.error.is_none() && is_unknown(&code) {
+            match choice.error.is_none() && is_outcome_unknown(&code) {
                 true => unknown.push(code),
                 false => steps.push(number),
             }
