@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use tidemill_rows::table::{AlertRow, CauseRow};
+use tidemill_types::error::is_outcome_unknown;
 
 use super::watch::{Notice, OTHER, SILENT, State};
 
@@ -39,6 +40,12 @@ pub(super) fn message(notice: &Notice, alert: &AlertRow, flow: &str, console: &s
     if let (Some(id), Some(redrive)) = (&execution, &redrive) {
         lines.push(format!("Failed executions since {since}: {count}"));
         lines.push(format!("The first one: {}", link.as_ref().unwrap_or(id)));
+        if is_outcome_unknown(code) {
+            lines.push(
+                "The step may have taken effect. Ask the other system before you run it again."
+                    .to_owned(),
+            );
+        }
         lines.push(format!("To run it again: {redrive}"));
     }
     json!({

@@ -119,6 +119,16 @@ impl Watched {
 }
 
 #[test]
+fn notice_warns_before_the_command_that_repeats_an_unknown_outcome() {
+    for (code, warns) in [("HTTP_OUTCOME_UNKNOWN", true), ("DOWN", false)] {
+        let mut watched = Watched::new(Alert::default());
+        watched.run(watched.orders, code);
+        let text = watched.notices(0)[0]["text"].to_string();
+        assert_eq!(text.contains("may have taken effect"), warns, "{text}");
+    }
+}
+
+#[test]
 fn thousand_failures_with_one_cause_make_one_notice_and_one_when_it_is_over() {
     let mut watched = Watched::new(Alert::default());
     let first = watched.run(watched.orders, "DOWN");
