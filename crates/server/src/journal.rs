@@ -134,6 +134,10 @@ impl Keeper<'_> {
     ) -> Result<(), String> {
         if !self.has_readme {
             if !within_time(archive.has(README)).await? {
+                // After a restart, only the files of the partitions tell a new archive from a lost mount.
+                for id in 0..=self.node.partition_count() {
+                    check_place(archive, &self.cut(PartitionId(id))?).await?;
+                }
                 let readme = include_str!("journal/readme.txt").into();
                 within_time(archive.write(README, readme)).await?;
             }
