@@ -30,8 +30,8 @@ use tidemill_api::{
 use tidemill_flow::{Problem, code};
 use tidemill_rows::{RowError, table::ResourceId};
 use tidemill_types::limits::{
-    RESOURCE_LABEL_KEY_CHARS_MAX, RESOURCE_LABEL_VALUE_CHARS_MAX, RESOURCE_LABELS_MAX,
-    RESOURCE_NAME_CHARS_MAX, RESOURCE_TEXT_CHARS_MAX,
+    DOCUMENT_REGEX_BYTES_MAX, RESOURCE_LABEL_KEY_CHARS_MAX, RESOURCE_LABEL_VALUE_CHARS_MAX,
+    RESOURCE_LABELS_MAX, RESOURCE_NAME_CHARS_MAX, RESOURCE_TEXT_CHARS_MAX,
 };
 
 pub use self::{
@@ -295,7 +295,8 @@ pub fn validate(resource: &v1::Resource) -> Vec<Problem> {
                 );
                 problems.error("/name", code::CONFLICT, message);
             }
-            with_message!(spec, message => message.validate(&mut problems));
+            let validate = || with_message!(spec, message => message.validate(&mut problems));
+            tidemill_flow::with_regex_budget(DOCUMENT_REGEX_BYTES_MAX, validate);
         }
     }
     problems.0

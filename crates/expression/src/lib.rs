@@ -41,6 +41,7 @@ use evaluator::PANICKED;
 pub use functions::names as function_names;
 pub use limits::Limits;
 pub use number::{lost_integer, text_of_number};
+pub use pattern::with_regex_budget;
 pub use template::{Part, Template};
 
 /// A parsed expression. It is cheap to clone and can be shared between threads.

@@ -6,11 +6,14 @@
 //! The choice between the two depends only on the pattern and is made when the source is parsed, so the same search
 //! always costs the same fuel.
 
+mod budget;
+
 use regex_automata::dfa::{Automaton, StartKind, dense, onepass};
 use regex_automata::nfa::thompson::{self, NFA, WhichCaptures, pikevm::PikeVM};
 use regex_automata::util::{captures::Captures, syntax};
 use regex_automata::{Anchored, Input, MatchKind};
 
+pub use self::budget::with_regex_budget;
 use crate::error::{EvaluateError, ParseError};
 use crate::limits::{REGEX_BYTES_MAX, REGEX_BYTES_TOTAL_MAX};
 
@@ -22,6 +25,9 @@ const STATES_PER_FUEL: usize = 4;
 const SCAN_BYTES: usize = 1024;
 /// Assumed size of a character class that compiles slowly, in bytes. Each one can take a few milliseconds.
 const SLOW_CLASS_BYTES: usize = 64 * 1024;
+
+/// Stands for the time that even the smallest pattern takes to compile, in the budget of many sources.
+const PATTERN_BYTES: usize = 2 * 1024;
 
 type Pay<'p> = dyn FnMut(u64) -> Result<(), EvaluateError> + 'p;
 type Dfa = dense::DFA<Vec<u32>>;
@@ -55,7 +61,16 @@ impl Pattern {
             let message = format!("TX0005: the regular expression is not supported: {reason}");
             ParseError::new(position, message)
         };
+        let spend_of_all = |bytes: usize| {
+            budget::spend(bytes).map_err(|max| {
+                reject(format!(
+                    "those of the whole document weigh more than {max} bytes once compiled: use fewer or simpler ones"
+                ))
+            })
+        };
+        spend_of_all(PATTERN_BYTES)?;
         let mut spend = |bytes: usize| {
+            spend_of_all(bytes)?;
             *bytes_left = bytes_left.checked_sub(bytes).ok_or_else(|| {
                 reject(format!(
                     "all of them together weigh more than {REGEX_BYTES_TOTAL_MAX} bytes once compiled"
@@ -72,7 +87,11 @@ impl Pattern {
             .nest_limit(64);
         let tree =
             syntax::parse_with(&translated, &syntax).map_err(|error| reject(error.to_string()))?;
-        let too_large = || reject("it is too large once compiled".to_owned());
+        // The attempt has taken time too.
+        let too_large = || {
+            let error = spend_of_all(REGEX_BYTES_MAX).err();
+            error.unwrap_or_else(|| reject("it is too large once compiled".to_owned()))
+        };
         let compile = |config: thompson::Config| {
             thompson::Compiler::new()
                 .configure(config.nfa_size_limit(Some(REGEX_BYTES_MAX)))

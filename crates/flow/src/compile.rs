@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chrono::DateTime;
 use serde_json::{Map, Value};
-use tidemill_expression::Expression;
+use tidemill_expression::{Expression, with_regex_budget};
 use tidemill_types::flow::{Edge, FlowDocument, FlowDuration, FlowNode, Join, Retry};
 use tidemill_types::limits::{CONNECTOR_TIMEOUT_MS_DEFAULT, HTTP_TIMEOUT_MS_DEFAULT};
 use tidemill_types::schedule::ScheduleSpec;
@@ -21,17 +21,25 @@ use super::problem::{Problem, code};
 use super::python;
 use super::read::fields::Reader;
 use super::respond::Respond;
-use super::validate::validate;
+use super::validate::problems_of;
 use super::wait_for::WaitFor;
 use crate::schedule::{self, Schedule, ScheduleError};
 
 /// Compiles a document. If an error [prevents](Problem::prevents_compiling) that, returns all of its problems,
 /// including warnings.
 pub fn compile(doc: &FlowDocument) -> Result<Plan, Vec<Problem>> {
-    let problems = validate(doc);
+    let problems = problems_of(doc);
     if problems.iter().any(Problem::prevents_compiling) {
         return Err(problems);
     }
+    let (plan, regex_bytes) = with_regex_budget(usize::MAX, || plan_of(doc));
+    Ok(Plan {
+        regex_bytes,
+        ..plan?
+    })
+}
+
+fn plan_of(doc: &FlowDocument) -> Result<Plan, Vec<Problem>> {
     let schedule = schedule_of(doc)?;
     let node_by_id: BTreeMap<Arc<str>, NodeIndex> = doc
         .graph
@@ -63,6 +71,7 @@ pub fn compile(doc: &FlowDocument) -> Result<Plan, Vec<Problem>> {
         input: input.map(|input| Form::of_input(&mut Reader::default(), input)),
         schedule,
         newest_part: crate::newest_part(doc),
+        regex_bytes: 0,
         node_by_id,
     })
 }

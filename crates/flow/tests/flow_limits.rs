@@ -151,6 +151,33 @@ fn retries_loops_and_durations_are_limited() {
 }
 
 #[test]
+fn regular_expressions_of_a_flow_are_limited_together() {
+    let flow = |pattern: &str, nodes: usize| {
+        let url = format!("https://a.example/{{% $contains(a, {pattern}) %}}");
+        let node = |id| json!({"id": format!("n{id}"), "componentId": "http", "function": "request", "fields": {"url": url}});
+        let edge = |id| json!({"source": "n0", "target": format!("n{id}"), "config": {"condition": format!("$contains(a, {pattern})")}});
+        let (edges, nodes): (Value, Value) = (
+            (1..nodes).map(edge).collect(),
+            (0..nodes).map(node).collect(),
+        );
+        json!({"graph": {"nodes": nodes, "edges": edges}})
+    };
+    assert_eq!(problems(&flow(r"/^[\w.+-]+@[\w-]+\.[a-z]{2,}$/i", 50)), []);
+    assert_eq!(problems(&flow("/[^a]{99}/i", 2)), []);
+    let heavy = flow("/[^a]{99}/i", 12);
+    let found = problems(&heavy);
+    assert!(
+        found
+            .iter()
+            .any(|problem| problem.message.contains("of the whole document")),
+        "{found:?}"
+    );
+    // It may have been stored before the limit existed.
+    let plan = flow::compile(&flow::parse_value(&heavy).expect("a document"));
+    assert!(plan.expect("a plan").regex_bytes > DOCUMENT_REGEX_BYTES_MAX / 4);
+}
+
+#[test]
 fn expression_size_is_limited() {
     // A number with many zeros is long, but exceeds no other limit of expressions.
     let expression = |bytes: usize| format!("1.{}", "0".repeat(bytes - 2));

@@ -11,12 +11,12 @@ use std::{
 };
 
 use bytes::Bytes;
-use tidemill_flow::HttpPlan;
+use tidemill_flow::{HttpPlan, with_regex_budget};
 use tidemill_rows::table::ErrorRow;
 use tidemill_shares::Shares;
 use tidemill_types::{
     TenantId,
-    limits::{HTTP_PLAN_BYTES_MAX, HTTP_PLANS_KEPT_MAX},
+    limits::{HTTP_PLAN_BYTES_MAX, HTTP_PLANS_KEPT_MAX, PLANS_CACHED_BYTES_MAX},
 };
 use tokio::{task::spawn_blocking, time::Instant};
 
@@ -29,6 +29,7 @@ const LONG: Duration = Duration::from_millis(1);
 /// The compiled fields of one or more nodes with the same content.
 pub(super) struct Compiled {
     pub plan: HttpPlan,
+    regex_bytes: usize,
     takes_long: AtomicBool,
 }
 
@@ -71,18 +72,27 @@ impl Plans {
     }
 
     /// Returns the compiled form of a node's `fields`.
-    pub fn compiled(&self, fields: &Bytes) -> Result<Arc<Compiled>, ErrorRow> {
+    pub async fn compiled(
+        &self,
+        tenant: TenantId,
+        fields: &Bytes,
+    ) -> Result<Arc<Compiled>, ErrorRow> {
         let lock = || self.kept.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = lock().get(fields) {
             return Ok(Arc::clone(known));
         }
+        let text = fields.clone();
+        let compile = move || with_regex_budget(usize::MAX, || HttpPlan::compile(&text));
+        let (plan, regex_bytes) = self.on_thread((tenant, Purpose::Request), compile).await;
         let compiled = Arc::new(Compiled {
-            plan: HttpPlan::compile(fields)?,
+            plan: plan?,
+            regex_bytes,
             takes_long: AtomicBool::new(false),
         });
         if fields.len() <= HTTP_PLAN_BYTES_MAX {
             let mut kept = lock();
-            if kept.len() >= HTTP_PLANS_KEPT_MAX {
+            let kept_bytes: usize = kept.values().map(|one| one.regex_bytes).sum();
+            if kept.len() >= HTTP_PLANS_KEPT_MAX || kept_bytes > PLANS_CACHED_BYTES_MAX {
                 kept.clear();
             }
             // A copy, because the fields are a part of a larger message that would stay in memory.
@@ -140,33 +150,41 @@ mod tests {
         Bytes::from(format!(r#"{{"url": "https://example.com/{number}"}}"#))
     }
 
-    #[test]
-    fn number_of_kept_plans_is_limited() {
+    #[tokio::test]
+    async fn number_of_kept_plans_is_limited() {
         let plans = Plans::new();
-        let compile = |number| plans.compiled(&fields(number)).expect("valid fields");
-        let first = compile(0);
-        assert!(Arc::ptr_eq(&first, &compile(0)));
+        let compile = async |number| {
+            plans
+                .compiled(OWN.0, &fields(number))
+                .await
+                .expect("valid fields")
+        };
+        let first = compile(0).await;
+        assert!(Arc::ptr_eq(&first, &compile(0).await));
         for number in 1..=HTTP_PLANS_KEPT_MAX {
-            compile(number);
+            compile(number).await;
         }
         let kept = plans.kept.lock().expect("not poisoned").len();
         assert!(kept <= HTTP_PLANS_KEPT_MAX);
-        assert!(!Arc::ptr_eq(&first, &compile(0)));
+        assert!(!Arc::ptr_eq(&first, &compile(0).await));
     }
 
-    #[test]
-    fn large_plans_are_not_kept() {
+    #[tokio::test]
+    async fn large_plans_are_not_kept() {
         let plans = Plans::new();
         let spaces = " ".repeat(HTTP_PLAN_BYTES_MAX);
         let large = Bytes::from([&fields(0)[..], spaces.as_bytes()].concat());
-        assert!(plans.compiled(&large).is_ok());
+        assert!(plans.compiled(OWN.0, &large).await.is_ok());
         assert!(plans.kept.lock().expect("not poisoned").is_empty());
     }
 
     #[tokio::test]
     async fn expressions_use_another_thread_while_they_are_slow() {
         let plans = Plans::new();
-        let compiled = plans.compiled(&fields(0)).expect("valid fields");
+        let compiled = plans
+            .compiled(OWN.0, &fields(0))
+            .await
+            .expect("valid fields");
         let thread = || std::thread::current().id();
         let own = thread();
         let evaluate = async |bytes| {
@@ -190,7 +208,10 @@ mod tests {
     #[tokio::test]
     async fn slow_expressions_delay_no_other_tenant_and_no_answer() {
         let plans = Plans::new();
-        let compiled = plans.compiled(&fields(0)).expect("valid fields");
+        let compiled = plans
+            .compiled(OWN.0, &fields(0))
+            .await
+            .expect("valid fields");
         let large = SMALL_BYTES + 1;
         // These end when their senders are dropped.
         let (ends, slow): (Vec<_>, Vec<_>) = (0..500)

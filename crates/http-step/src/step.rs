@@ -346,7 +346,10 @@ impl<S: Site> Attempt<'_, S> {
         &self,
         step: &mut ServedStep,
     ) -> Result<Option<(Prepared<S>, Reserved)>, ErrorRow> {
-        let compiled = self.plans.compiled(&step.task.fields)?;
+        let compiled = self
+            .plans
+            .compiled(TenantId(step.served.tenant), &step.task.fields)
+            .await?;
         let input = Arc::new(Input::of(step));
         let bytes = input.message.payload_len();
         let of_call = Arc::clone(&input);
