@@ -234,7 +234,8 @@ impl Backups {
         for Found { name, backup } in self.list().await? {
             // Without its manifest, it is not known which files the backup needs.
             let backup = backup?;
-            let is_own = backup.cluster == cluster;
+            // A backup from the future has a wrong date, and must not push out the real newest ones.
+            let is_own = backup.cluster == cluster && backup.taken_at <= now;
             if is_own && kept >= count {
                 self.storage.delete(&manifest(&name)).await?;
                 deleted.push(name);

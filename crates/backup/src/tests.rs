@@ -200,6 +200,8 @@ async fn old_backups_are_deleted_with_the_files_that_only_they_need() {
         let listed = backups.list().await.expect("a list");
         let none = backups.keep("other", 0, LATER).await;
         assert_eq!(none, Ok(Vec::new()), "another cluster");
+        let none = backups.keep("orders", 2, Timestamp(2 * SECOND)).await;
+        assert_eq!(none, Ok(Vec::new()), "one is from the future");
         let deleted = backups.keep("orders", 2, LATER).await.expect("deleted");
         assert_eq!(deleted, [listed[2].name.clone()]);
         let left = backups.list().await.expect("a list");

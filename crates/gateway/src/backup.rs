@@ -121,6 +121,7 @@ fn start(node: &Node) -> BackupStart {
         format: FORMAT,
         partitions: node.partition_count().into(),
         level: node.replica.level(),
+        now: Some(tidemill_proto::convert::timestamp((node.clock)())),
     }
 }
 

@@ -1,13 +1,15 @@
 //! `tidemill backup …`
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use clap::{Args, Subcommand};
 use tidemill_backup::{Backup as Stored, BackupError, Backups};
+use tidemill_node::clock;
 use tidemill_server::{
     Config,
     backup::{Needs, Restoration},
 };
+use tidemill_types::Timestamp;
 
 use crate::{context::Context, failure::Failure};
 
@@ -17,6 +19,9 @@ mod list;
 mod prune;
 mod restore;
 mod verify;
+
+/// The clocks of two machines may differ by this.
+const AHEAD_MS_MAX: u64 = 60 * 60 * 1_000;
 
 #[derive(Debug, Subcommand)]
 pub enum Backup {
@@ -63,14 +68,41 @@ struct Chosen {
     location: Location,
     /// Name of the backup; default: the newest one.
     backup: Option<String>,
+    /// Take the newest backup of this cluster. Necessary if the location has backups of several.
+    #[arg(long, value_name = "NAME", conflicts_with = "backup")]
+    of_cluster: Option<String>,
 }
 
 impl Chosen {
     async fn find(&self) -> Result<(Backups, Stored), Failure> {
         let backups = self.location.open()?;
-        let backup = backups.find(self.backup.as_deref()).await?;
+        let mut backup = backups.find(self.backup.as_deref()).await?;
+        if self.backup.is_none() {
+            let all = backups.list().await?.into_iter();
+            let all = all.filter_map(|found| found.backup.ok()).collect();
+            backup = newest(all, self.of_cluster.as_deref(), clock::now())?;
+        }
         Ok((backups, backup))
     }
+}
+
+/// Returns the first backup of a cluster, unless people may mean another one.
+fn newest(mut all: Vec<Stored>, cluster: Option<&str>, now: Timestamp) -> Result<Stored, Failure> {
+    let clusters: BTreeSet<String> = all.iter().map(|backup| backup.cluster.clone()).collect();
+    all.retain(|backup| cluster.map_or(clusters.len() == 1, |name| name == backup.cluster));
+    let Some(newest) = all.into_iter().next() else {
+        let text = format!("the location has backups of the clusters {clusters:?}");
+        return Err(Failure::usage(text).hint("choose one of them with --of-cluster"));
+    };
+    if newest.taken_at > now.plus_millis(AHEAD_MS_MAX) {
+        let text = format!(
+            "the backup {} is dated in the future, so it may not be the newest",
+            newest.name
+        );
+        let hint = "check the clock, and name a backup; `tidemill backup list LOCATION` shows all";
+        return Err(Failure::usage(text).hint(hint));
+    }
+    Ok(newest)
 }
 
 /// Fills the data folder of a new node with a backup.
@@ -134,6 +166,34 @@ fn seconds(time: Duration) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn newest_backup_is_not_guessed_among_clusters_or_wrong_dates() {
+        let backup = |cluster: &str, day: i64| Stored {
+            name: format!("{cluster}-{day}"),
+            cluster: cluster.to_owned(),
+            taken_at: Timestamp(day * 86_400_000_000),
+            ..Stored::default()
+        };
+        let today = backup("", 5).taken_at;
+        let chosen =
+            |all: &[Stored], cluster| Some(newest(all.to_vec(), cluster, today).ok()?.name);
+        let both = [
+            backup("staging", 5),
+            backup("orders", 4),
+            backup("orders", 3),
+        ];
+        assert_eq!(chosen(&both[1..], None).as_deref(), Some("orders-4"));
+        assert_eq!(chosen(&both, Some("orders")).as_deref(), Some("orders-4"));
+        assert_eq!(
+            [chosen(&both, None), chosen(&both, Some("other"))],
+            [None, None]
+        );
+        assert_eq!(
+            chosen(&[backup("orders", 6), backup("orders", 5)], None),
+            None
+        );
+    }
 
     #[test]
     fn sizes_have_the_largest_fitting_unit() {

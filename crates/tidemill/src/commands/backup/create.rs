@@ -7,6 +7,7 @@ use clap::Args;
 use serde_json::json;
 use tidemill_backup::{Backup, FileCopy, NewBackup, PartitionCopy, Upload};
 use tidemill_node::clock;
+use tidemill_proto::convert::timestamp_from;
 use tidemill_sdk::{
     BackupReader, ClientError, ErrorKind,
     api::{BackupFileId, BackupPartition, BackupStart, read_backup_response::Part},
@@ -76,8 +77,9 @@ impl Create {
             ),
         )?;
         if let Some(keep) = self.keep {
-            let now = clock::now();
-            let deleted = backups.keep(&backup.cluster, keep.into(), now).await;
+            let deleted = backups
+                .keep(&backup.cluster, keep.into(), backup.taken_at)
+                .await;
             if deleted.is_err() {
                 let note = "The new backup is complete, but old ones cannot be deleted:";
                 context.output.note(note);
@@ -130,7 +132,7 @@ struct NodeCopy {
 impl NodeCopy {
     /// Lets a node copy everything. Returns the copy with its description.
     async fn begin(context: &Context) -> Result<(Self, Backup), Failure> {
-        let taken_at = clock::now();
+        let asked_at = clock::now();
         let mut copy = Self {
             reader: context.client().await?.read_backup().await?,
             partitions: 0,
@@ -141,7 +143,8 @@ impl NodeCopy {
         };
         copy.partitions = start.partitions;
         let backup = Backup {
-            taken_at,
+            // The time decides which backup is the newest, so the clock of this machine must not count.
+            taken_at: start.now.as_ref().map_or(asked_at, timestamp_from),
             ..described(start)
         };
         Ok((copy, backup))
