@@ -19,7 +19,7 @@ use tidemill_node::{
     tls::{Summary, WARNING_DAYS},
 };
 use tidemill_proto::v1::ClusterProblem;
-use tidemill_replica::{Group, GroupStats, KEEP_ONE_CLUSTER, Member, Replica, ReplicaStats};
+use tidemill_replica::{Group, GroupStats, KEEP_ONE_CLUSTER, Replica, ReplicaStats};
 use tidemill_rows::{
     Stored as _,
     key::{self, Table},
@@ -92,7 +92,7 @@ kinds! {
     NodeUnreachable "node_unreachable" false false
         "start it, or repair the network; if its data is lost, replace it (docs/operations.md, \"Replace a node\")";
     NodeRejects "node_rejects" false false "";
-    Learner "learner" false false "if `tidemill cluster add` has ended, run it again";
+    ChangeUnfinished "change_unfinished" false false "";
     OlderRelease "older_release" false false "upgrade it when you no longer want to go back";
     CertificateEnds "certificate_ends" false false "run `tidemill cert renew`, and copy the new files to the nodes";
     CertificateUnused "certificate_unused" false false "correct the files: the node cannot start again with them";
@@ -270,7 +270,9 @@ impl Health {
             );
             found.everywhere(Kind::OlderRelease, text);
         }
-        add_learners(found, &self.replica.members());
+        for text in self.replica.unfinished_changes() {
+            found.everywhere(Kind::ChangeUnfinished, text);
+        }
         for (node, ahead_us) in self.replica.far_clocks() {
             let side = if ahead_us > 0 { "ahead of" } else { "behind" };
             #[allow(clippy::cast_precision_loss)] // shown in minutes
@@ -369,15 +371,6 @@ fn duration(seconds: f64) -> String {
         seconds - seconds % 60
     };
     FlowDuration::from_ms(shown * 1_000).to_string()
-}
-
-fn add_learners(found: &mut Found, members: &[Member]) {
-    for member in members.iter().filter(|member| !member.voter) {
-        found.everywhere(
-            Kind::Learner,
-            format!("node {} does not vote yet", member.id),
-        );
-    }
 }
 
 fn add_fault(found: &mut Found, id: PartitionId, fault: Option<String>) {
@@ -486,22 +479,6 @@ mod tests {
     use tidemill_types::ExecutionId;
 
     use super::*;
-
-    #[test]
-    fn learner_gets_the_advice_to_add_it_again() {
-        let member = |id| Member {
-            id: NodeId(id),
-            voter: id < 3,
-            ..Member::default()
-        };
-        let mut found = Found {
-            node: 1,
-            problems: Vec::new(),
-        };
-        add_learners(&mut found, &[1, 2, 3].map(member));
-        let advice = "node 3 does not vote yet: if `tidemill cluster add` has ended, run it again";
-        assert!(found.problems.iter().map(sentence).eq([advice]));
-    }
 
     #[test]
     fn wrong_clock_is_reported_once_with_its_cause() {

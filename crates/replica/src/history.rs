@@ -66,8 +66,8 @@ pub(crate) fn mark(journal: JournalHead) -> u64 {
     u64::from_be_bytes(first.try_into().expect("8 bytes"))
 }
 
-const REMEDY: &str = "the data on this node is of another history: restore all directories of one backup, or \
-                      replace this node (docs/operations.md)";
+const REMEDY: &str = "the data on this node is of another history: replace this node, or if most nodes have old copies, \
+                      see \"Start from copies of disks\" in docs/operations.md";
 
 /// Returns the text for a batch that does not continue the journal of this replica.
 pub(crate) fn journals_differ(own: JournalHead, leaders: JournalHead) -> String {
@@ -86,7 +86,8 @@ pub(crate) fn journals_differ_at(applied: u64) -> String {
 pub(crate) fn forgotten(member: u64, acknowledged: u64, last: u64) -> String {
     format!(
         "node {member} has acknowledged entry {acknowledged}, but its log ends with entry {last}, so its data directory \
-         is an old copy; restore all directories of one backup, or replace the node: {}",
+         is an old copy; if most nodes have one, see \"Start from copies of disks\" in docs/operations.md, or else \
+         replace the node: {}",
         standing::replacement(member)
     )
 }

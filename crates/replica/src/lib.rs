@@ -56,6 +56,7 @@ mod stopping;
 mod storage_suite;
 mod strays;
 mod tasks;
+mod unfinished;
 mod words;
 
 pub use clock::OthersClock;
