@@ -23,6 +23,8 @@ use super::{
     tools::{Sync, Write},
 };
 
+/// For this time after its disk has space again, a node may still end, as docs/operations.md says.
+const AFTER_FULL_DISK: Duration = Duration::from_secs(20);
 /// Number of log lines that are shown if a node has ended by itself.
 const LOG_LINES_SHOWN: usize = 8;
 /// Part of the message that a node logs before it ends because RocksDB did not recover from a full disk.
@@ -55,7 +57,7 @@ pub struct Faults {
     rotating: Option<JoinHandle<()>>,
     /// Number of nodes that continued during a fault that should have stopped them, by fault.
     pub continued: BTreeMap<&'static str, u64>,
-    /// Number of nodes that were restarted because RocksDB did not recover from a full disk.
+    /// Number of nodes that were restarted because they had ended after a full disk.
     pub stuck: u64,
     /// Number of snapshots that nodes have installed, according to their metrics.
     pub snapshots_installed: u64,
@@ -154,13 +156,11 @@ impl Faults {
                 member.should_run = false;
                 continue;
             }
+            let freed_at = member.freed_at.take();
+            let was_full = freed_at.is_some_and(|at| at.elapsed() < AFTER_FULL_DISK);
             let text = member.node.log_text();
-            if text
-                .lines()
-                .rev()
-                .take(LOG_LINES_SHOWN)
-                .any(|line| line.contains(STUCK))
-            {
+            let mut last = text.lines().rev().take(LOG_LINES_SHOWN);
+            if (was_full && status.code() == Some(70)) || last.any(|line| line.contains(STUCK)) {
                 // Restart the node, like a process supervisor would.
                 member.launch()?;
                 self.stuck += 1;
@@ -372,6 +372,7 @@ impl Faults {
                     disk.free()?;
                 }
                 member.may_end = false;
+                member.freed_at = Some(Instant::now());
                 member.launch()?;
             }
             Fault::SlowDisk(n, _) => {

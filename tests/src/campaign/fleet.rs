@@ -11,6 +11,7 @@ use std::{
 use anyhow::{Context as _, Result};
 use rustix::process::Signal;
 use tidemill_sdk::{Client, api::GetStatusRequest};
+use tokio::time::Instant;
 
 use super::{
     Campaign,
@@ -108,6 +109,8 @@ pub struct Member {
     pub should_run: bool,
     /// True if the current fault may end the process.
     pub may_end: bool,
+    /// When the disk got space again after it was full.
+    pub freed_at: Option<Instant>,
     /// True if the node has the old release.
     pub is_old: bool,
 }
@@ -247,6 +250,7 @@ impl Fleet {
             is_paused: false,
             should_run: false,
             may_end: false,
+            freed_at: None,
             is_old: self.old.is_some(),
         })
     }
