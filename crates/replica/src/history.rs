@@ -30,7 +30,8 @@ pub(crate) struct Report {
     pub journal: u64,
     /// How much of the log the members have acknowledged, as far as the leader knows.
     pub acknowledged: Indexes,
-    /// The entries that the message itself names: the one before its own entries, and the last committed one.
+    /// The entries that the message itself names: the one before its own entries, the first of each term among these,
+    /// and the last committed one.
     pub named: Vec<LogId>,
     /// Random number of the leader's process. 0 if not reported.
     pub process: u64,

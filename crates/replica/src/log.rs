@@ -196,7 +196,7 @@ impl RaftLogReader<Types> for Log {
         let vote = self.store.read_vote().map_err(io_error)?;
         let vote = vote.map(|v| codec::decode_vote(&v)).transpose()?;
         if let Some(vote) = &vote {
-            self.shared.set_voted_term(vote.leader_id.term);
+            self.shared.set_vote(vote);
         }
         Ok(vote)
     }
@@ -242,7 +242,7 @@ impl RaftLogStorage<Types> for Log {
     }
 
     async fn save_vote(&mut self, vote: &VoteOf<Types>) -> Result<(), io::Error> {
-        self.shared.set_voted_term(vote.leader_id.term);
+        self.shared.set_vote(vote);
         let bytes = codec::encode_vote(vote);
         Self::synced(|done| self.store.save_vote(bytes, done)).await
     }

@@ -72,6 +72,8 @@ pub(crate) struct Shared {
     appended: AtomicU64,
     /// Highest term of all votes that were written to the log.
     voted_term: AtomicU64,
+    /// The last of these votes that named a leader.
+    voted_leader: Mutex<Option<Vote>>,
     /// Wakes replication sessions in the order in which they began to wait. The simulation depends on this order, and
     /// `watch` does not guarantee one.
     progress: Notify,
@@ -128,6 +130,7 @@ impl Shared {
             copies: Mutex::default(),
             appended: AtomicU64::new(0),
             voted_term: AtomicU64::new(0),
+            voted_leader: Mutex::default(),
             progress: Notify::new(),
             durable: Mutex::new(None),
             heard: Mutex::new(None),
@@ -237,8 +240,11 @@ impl Shared {
         self.appended.load(Relaxed).max(self.applied_index())
     }
 
-    pub fn set_voted_term(&self, term: u64) {
-        self.voted_term.fetch_max(term, Relaxed);
+    pub fn set_vote(&self, vote: &Vote) {
+        self.voted_term.fetch_max(vote.leader_id.term, Relaxed);
+        if vote.committed {
+            *lock(&self.voted_leader) = Some(*vote);
+        }
     }
 
     /// Returns what a leader on this node reports to its followers.
@@ -263,6 +269,11 @@ impl Shared {
         // The log of a former leader may well be shorter, so its messages do not count.
         if !leader.committed || leader.leader_id.term < self.voted_term.load(Relaxed) {
             return None;
+        }
+        // This also works if this node was the leader of that term itself.
+        let is_other = |own: Vote| own.leader_id.term == leader.leader_id.term && own != *leader;
+        if lock(&self.voted_leader).is_some_and(is_other) {
+            return Some(history::led_twice(leader.leader_id.term));
         }
         if let Some(why) = self.led_by_another(leader.leader_id.term, report.process) {
             return Some(why);
@@ -519,7 +530,7 @@ mod tests {
     /// Returns the shared state of a replica that has applied entry 1,000 of term 5.
     fn replica() -> Shared {
         let shared = Shared::new(PartitionId(1), u64::MAX);
-        shared.set_voted_term(5);
+        shared.set_vote(&Vote::new(5, 1));
         shared.set_appended(1_000);
         shared.set_applied(Some(log_id(5, 1_000)), head(7));
         shared
@@ -583,6 +594,10 @@ mod tests {
         let restarted = replica();
         restarted.recover_led(led);
         assert!(contradiction(&restarted, 6, &report(79)).is_some());
+        let former_leader = replica();
+        former_leader.set_vote(&Vote::new_committed(5, NODE));
+        assert!(contradiction(&former_leader, 5, &report(77)).is_some());
+        assert_eq!(contradiction(&former_leader, 6, &report(77)), None);
     }
 
     #[test]
@@ -614,7 +629,7 @@ mod tests {
             assert_eq!(contradiction(&shared, 6, &ends_with(last)), None);
         }
         // This is a former leader. Its successor has committed an entry of an earlier term.
-        shared.set_voted_term(7);
+        shared.set_vote(&Vote::new(7, 1));
         assert_eq!(contradiction(&shared, 6, &ends_with(700)), None);
     }
 

@@ -43,6 +43,14 @@ pub(super) fn append_to_wire(
 
 /// Returns what the leader reports about its data in an append request.
 pub(super) fn report_from_wire(request: &peer::AppendRequest) -> Report {
+    // The other entries of a term cannot contradict the applied ones if its first one does not.
+    let terms = request.entries.chunk_by(|one, next| one.term == next.term);
+    let firsts = terms.map(|entries| {
+        Some(peer::LogId {
+            term: entries[0].term,
+            index: entries[0].index,
+        })
+    });
     Report {
         last: request.last,
         applied: request.applied,
@@ -50,6 +58,7 @@ pub(super) fn report_from_wire(request: &peer::AppendRequest) -> Report {
         acknowledged: acknowledged_from_wire(&request.acknowledged),
         named: [request.prev, request.commit]
             .into_iter()
+            .chain(firsts)
             .flatten()
             .map(log_id_from_wire)
             .collect(),
