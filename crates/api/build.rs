@@ -120,7 +120,7 @@ fn methods(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
             let (flow, environment) = (text_field("flow"), text_field("environment"));
             writeln!(
                 impls,
-                "impl Method for v1::{} {{\n    type Answer = v1::{};\n    const NAME: &'static str = {:?};\n    \
+                "impl Method for v1::{} {{\n    type Answer = v1::{};\n    const RPC: &'static str = {:?};\n    \
                  const PATH: &'static str = {path:?};\n    const PERMISSION: &'static str = {permission:?};\n    \
                  const IS_WRITE: bool = {is_write};\n    fn request_id_mut(&mut self) -> Option<&mut String> {{ {id} }}\n    \
                  fn flow_mut(&mut self) -> Option<&mut String> {{ {flow} }}\n    \

@@ -61,6 +61,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
                     impls,
                     "impl Unary for {request} {{ type Answer = {answer}; const PATH: &'static str = {path:?}; }}"
                 )?;
+                let name = request.rsplit("::").next();
+                writeln!(
+                    impls,
+                    "impl prost::Name for {request} {{ const NAME: &'static str = {:?}; const PACKAGE: &'static str = {package:?}; }}",
+                    name.unwrap_or_default()
+                )?;
                 paths.push(path);
             }
         }
@@ -85,6 +91,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let folder = out.join("servers");
     std::fs::create_dir_all(&folder)?;
     let servers = services().build_client(false).out_dir(folder);
+    let servers = servers.codec_path("crate::codec::LimitedCodec");
     servers.compile_fds(public)?;
     Ok(())
 }

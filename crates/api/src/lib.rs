@@ -50,11 +50,11 @@ pub trait Kind:
 pub type Secret<'a> = (String, &'a mut Option<String>);
 
 /// The request of a method with one request and one answer. The build implements this for all of them.
-pub trait Method: prost::Message + Default + Clone + 'static {
+pub trait Method: prost::Name + Default + Clone + 'static {
     /// The message that answers the request.
     type Answer: prost::Message + Default + 'static;
     /// The method's name, such as `GetFlow`.
-    const NAME: &'static str;
+    const RPC: &'static str;
     /// The path of its requests, such as `/tidemill.v1.FlowService/GetFlow`.
     const PATH: &'static str;
     /// The permission that a caller needs, such as `flows.read`. `none` if it needs none.

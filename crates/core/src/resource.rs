@@ -30,8 +30,9 @@ use tidemill_api::{
 use tidemill_flow::{Problem, code};
 use tidemill_rows::{RowError, table::ResourceId};
 use tidemill_types::limits::{
-    DOCUMENT_REGEX_BYTES_MAX, RESOURCE_LABEL_KEY_CHARS_MAX, RESOURCE_LABEL_VALUE_CHARS_MAX,
-    RESOURCE_LABELS_MAX, RESOURCE_NAME_CHARS_MAX, RESOURCE_TEXT_CHARS_MAX,
+    DOCUMENT_REGEX_BYTES_MAX, FLOW_PROBLEMS_MAX, RESOURCE_LABEL_KEY_CHARS_MAX,
+    RESOURCE_LABEL_VALUE_CHARS_MAX, RESOURCE_LABELS_MAX, RESOURCE_NAME_CHARS_MAX,
+    RESOURCE_TEXT_CHARS_MAX,
 };
 
 pub use self::{
@@ -120,7 +121,10 @@ impl Problems {
         code: &'static str,
         message: impl Into<String>,
     ) {
-        self.0.push(Problem::error(pointer, code, message));
+        // A list can have hundreds of thousands of wrong items.
+        if self.0.len() < FLOW_PROBLEMS_MAX {
+            self.0.push(Problem::error(pointer, code, message));
+        }
     }
 
     /// Checks the length of a text that is only for people.

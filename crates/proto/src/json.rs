@@ -23,7 +23,7 @@ pub struct JsonError {
     pub reason: String,
 }
 
-fn descriptor<M: Name>() -> MessageDescriptor {
+pub(crate) fn descriptor<M: Name>() -> MessageDescriptor {
     let descriptor = DESCRIPTORS.get_message_by_name(&M::full_name());
     descriptor.expect("the descriptors contain every message")
 }

@@ -39,6 +39,7 @@ impl std::fmt::Debug for peer::v1::FinishAuthorizationRequest {
     }
 }
 
+mod codec;
 pub mod convert;
 pub mod json;
 pub mod unary;

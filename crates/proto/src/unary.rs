@@ -10,8 +10,10 @@ use tonic::{
 };
 use tonic_prost::ProstCodec;
 
+use crate::codec::LimitedCodec;
+
 /// The request of a public [`Method`], or of a method between nodes whose service has no streams.
-pub trait Unary: prost::Message + Default + Clone + 'static {
+pub trait Unary: prost::Name + Default + Clone + 'static {
     /// The message that answers the request.
     type Answer: prost::Message + Default + 'static;
     /// The path of its requests, such as `/tidemill.v1.FlowService/GetFlow`.
@@ -60,7 +62,7 @@ where
     A: FnMut(Request<M>) -> F,
     F: Future<Output = Result<Response<M::Answer>, Status>>,
 {
-    let codec = ProstCodec::<M::Answer, M>::default();
+    let codec = LimitedCodec::<M::Answer, M>::default();
     let mut server = server::Grpc::new(codec).max_decoding_message_size(request_bytes_max);
     server.unary(Answering(answer), request).await
 }

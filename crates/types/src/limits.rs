@@ -323,6 +323,8 @@ pub const STARTS_UNDER_WAY_MAX: usize = 4_096;
 pub const STARTS_UNDER_WAY_BYTES: usize = 8 * 1024 * 1024;
 /// A response on a stream of starts accepts no further result when it has reached this size.
 pub const STARTS_ANSWER_BYTES: usize = 1024 * 1024;
+/// Maximum number of items in all lists and maps of one gRPC request, or of one message on a stream of requests.
+pub const GRPC_REQUEST_ITEMS_MAX: usize = 500_000;
 /// Maximum size of one message on a worker's stream. A completion may contain several flow messages.
 pub const WORK_MESSAGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Maximum size of a response that a node accepts from another node.

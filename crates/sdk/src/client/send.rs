@@ -123,7 +123,7 @@ impl Client {
                     return Ok(response.into_inner());
                 }
                 Ok(Err(status)) => read_status(&status, &node.address),
-                Err(_) => (Reached::Perhaps, timed_out(M::NAME, &node.address)),
+                Err(_) => (Reached::Perhaps, timed_out(M::RPC, &node.address)),
             };
             perhaps_done |= reached == Reached::Perhaps || error.kind == ErrorKind::Unknown;
             let Some(pause) = retries.pause_after(&error) else {
@@ -159,7 +159,7 @@ impl Client {
                 };
                 return Err(outcome(error, M::IS_WRITE, perhaps_done));
             }
-            tracing::debug!(rpc = M::NAME, endpoint = %node.address, error = %error, "retrying call");
+            tracing::debug!(rpc = M::RPC, endpoint = %node.address, error = %error, "retrying call");
             match reached {
                 Reached::Answered => answered = Some((error, unreachable_in_a_row)),
                 Reached::Perhaps => answered = None,

@@ -291,7 +291,7 @@ impl TaskContext {
                     // Somebody has deleted the execution.
                     ErrorKind::NotFound => return Err(self.give_up()),
                     _ => {
-                        tracing::warn!(%error, rpc = M::NAME, "a durable step waits for the server")
+                        tracing::warn!(%error, rpc = M::RPC, "a durable step waits for the server")
                     }
                 }
                 tokio::time::sleep(backoff.next()).await;

@@ -1,0 +1,143 @@
+//! Decodes requests, unless they have too many items. An empty item has two bytes on the wire and hundreds in memory, so
+//! the size of a request does not limit its memory.
+
+use std::marker::PhantomData;
+
+use bytes::Buf as _;
+use prost::{
+    Message, Name,
+    encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field},
+};
+use prost_reflect::{Kind, MessageDescriptor};
+use tidemill_types::limits::GRPC_REQUEST_ITEMS_MAX;
+use tonic::{
+    Status,
+    codec::{BufferSettings, Codec, DecodeBuf, Decoder},
+};
+use tonic_prost::{ProstCodec, ProstEncoder};
+
+use crate::json::descriptor;
+
+/// prost rejects deeper messages.
+const DEPTH_MAX: usize = 100;
+
+/// Encodes answers of type `A`, and decodes requests of type `R`.
+pub(crate) struct LimitedCodec<A, R>(PhantomData<(A, R)>);
+
+impl<A, R> Default for LimitedCodec<A, R> {
+    fn default() -> Self {
+        Self(PhantomData)
+    }
+}
+
+impl<A: Message + 'static, R: Name + Default + 'static> Codec for LimitedCodec<A, R> {
+    type Encode = A;
+    type Decode = R;
+    type Encoder = ProstEncoder<A>;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self::Encoder {
+        ProstCodec::<A, R>::raw_encoder(BufferSettings::default())
+    }
+
+    fn decoder(&mut self) -> Self {
+        Self::default()
+    }
+}
+
+impl<A, R: Name + Default> Decoder for LimitedCodec<A, R> {
+    type Item = R;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<R>, Status> {
+        let bytes = buffer.copy_to_bytes(buffer.remaining());
+        check::<R>(&bytes)?;
+        // The specification of gRPC demands this code.
+        let request = R::decode(bytes).map_err(|error| Status::internal(error.to_string()));
+        request.map(Some)
+    }
+}
+
+fn check<R: Name>(bytes: &[u8]) -> Result<(), Status> {
+    if bytes.len() <= 2 * GRPC_REQUEST_ITEMS_MAX {
+        return Ok(());
+    }
+    let mut items = 0;
+    // If the request is malformed, prost stops at the same place and says why.
+    let _ = count(&descriptor::<R>(), bytes, DEPTH_MAX, &mut items);
+    if items <= GRPC_REQUEST_ITEMS_MAX {
+        return Ok(());
+    }
+    Err(Status::invalid_argument(format!(
+        "the lists and maps of a request may have {GRPC_REQUEST_ITEMS_MAX} items in all: send several smaller requests"
+    )))
+}
+
+/// Adds the texts, bytes and messages in all lists and maps to `items`. Returns `None` if it has stopped early.
+fn count(
+    message: &MessageDescriptor,
+    mut bytes: &[u8],
+    depth: usize,
+    items: &mut usize,
+) -> Option<()> {
+    while !bytes.is_empty() {
+        let (number, wire_type) = decode_key(&mut bytes).ok()?;
+        let field = message.get_field(number);
+        let Some(field) = field.filter(|_| wire_type == WireType::LengthDelimited) else {
+            skip_field(wire_type, number, &mut bytes, DecodeContext::default()).ok()?;
+            continue;
+        };
+        let length = usize::try_from(decode_varint(&mut bytes).ok()?).ok()?;
+        let value;
+        (value, bytes) = bytes.split_at_checked(length)?;
+        *items += usize::from(field.is_list() || field.is_map());
+        if *items > GRPC_REQUEST_ITEMS_MAX {
+            return None;
+        }
+        if let Kind::Message(inner) = field.kind() {
+            count(&inner, value, depth.checked_sub(1)?, items)?;
+        }
+    }
+    Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::v1::{
+        ApplyResourceRequest, Message as FlowMessage, Resource, Role, StartExecutionRequest,
+    };
+
+    #[test]
+    fn request_with_too_many_items_is_rejected_before_it_is_decoded() {
+        let of_role = |items| {
+            let role = Role {
+                permissions: vec![String::new(); items],
+                ..Role::default()
+            };
+            let resource = Resource {
+                spec: Some(role.into()),
+                ..Resource::default()
+            };
+            let request = ApplyResourceRequest {
+                resource: Some(resource),
+                ..ApplyResourceRequest::default()
+            };
+            check::<ApplyResourceRequest>(&request.encode_to_vec())
+        };
+        assert!(of_role(GRPC_REQUEST_ITEMS_MAX).is_ok());
+        let error = of_role(GRPC_REQUEST_ITEMS_MAX + 1).expect_err("too many");
+        assert_eq!(error.code(), tonic::Code::InvalidArgument);
+        // Data that only looks like items does not count.
+        let data = [0x0a, 0].repeat(2 * GRPC_REQUEST_ITEMS_MAX).into();
+        let message = Some(FlowMessage {
+            data,
+            ..FlowMessage::default()
+        });
+        let request = StartExecutionRequest {
+            message,
+            ..StartExecutionRequest::default()
+        };
+        assert!(check::<StartExecutionRequest>(&request.encode_to_vec()).is_ok());
+    }
+}
