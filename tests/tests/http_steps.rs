@@ -555,3 +555,23 @@ async fn worker_gets_the_connection_of_its_node() -> Result<()> {
     running.await??;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn error_of_fail_when_hides_the_secret_that_the_api_repeats() -> Result<()> {
+    let api = Api::start(|_, _| Reaction::ok(json!({ "wrong": "s3cret-token" }))).await?;
+    let key = format!("[secrets]\nkey = \"{}\"", "ab".repeat(32));
+    let cluster = Cluster::builder(1).settings(&key).start().await?;
+    let client = cluster.client().await?;
+    let auth = json!({ "auth": { "type": "token", "token": "s3cret-token" } });
+    connect(&client, &api.url, auth).await?;
+    let flow = one_request("look", "path: /a, failWhen: '{% true %}'");
+    client.apply_and_start(&flow).await?;
+    let ran = run(&client, "look", json!({})).await?;
+    let error = steps(&client, &ran.execution_id).await?.remove(0).error;
+    let error = format!("{error:?}");
+    ensure!(
+        error.contains("***") && !error.contains("s3cret"),
+        "{error}"
+    );
+    Ok(())
+}

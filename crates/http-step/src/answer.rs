@@ -32,8 +32,8 @@ pub(super) fn response(answer: &Answer, bytes_max: usize) -> Message {
 }
 
 /// Returns the details of an error, with the body of the answer if it fits.
-pub(super) fn details(status: u16, response: &Message) -> Bytes {
-    let body: Value = serde_json::from_slice(&response.data).unwrap_or_default();
+pub(super) fn details(status: u16, body: &[u8]) -> Bytes {
+    let body: Value = serde_json::from_slice(body).unwrap_or_default();
     let all = json!({ "status": status, "body": body }).to_string();
     Bytes::from(if all.len() <= ERROR_DETAILS_BYTES_MAX {
         all

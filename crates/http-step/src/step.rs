@@ -563,8 +563,9 @@ impl<S: Site> Attempt<'_, S> {
         }
         if result.is_failure {
             let message = format!("{}: `failWhen` is true for the answer", request.name());
+            let hidden = authentication.hide(&response.data).map(Bytes::from);
             return Err(ErrorRow {
-                details: details(status, &response),
+                details: details(status, hidden.as_ref().unwrap_or(&response.data)),
                 ..fatal("HTTP_FAIL_WHEN", message)
             });
         }
