@@ -33,7 +33,7 @@ use tidemill_types::{
         HTTP_TIMEOUT_MS_DEFAULT, IDEMPOTENCY_TIME_MS_DEFAULT, REBOUND_DELAY_MS_MAX, REBOUNDS_MAX,
     },
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep_until};
 
 use crate::{
     ServedStep, Site, Transport as _,
@@ -216,6 +216,15 @@ impl Attempts {
         let ended = self.at(site).attempt(step, &mut sent).await;
         (ended.unwrap_or_else(Ended::Failed), sent)
     }
+}
+
+/// Sleeps. Returns false if that took much longer: the process was frozen, so the lease of its step may have ended, and
+/// somebody may have sent the request again.
+async fn sleeps_punctually(time: Duration) -> bool {
+    const LATE: Duration = Duration::from_secs(5);
+    let due = Instant::now() + time;
+    sleep_until(due).await;
+    due.elapsed() < LATE
 }
 
 impl<S: Site> Attempt<'_, S> {
@@ -474,9 +483,12 @@ impl<S: Site> Attempt<'_, S> {
             Ok(Duration::ZERO) => None,
             Err(wait) => Some(wait),
             Ok(wait) => {
-                tokio::select! {
-                    () = sleep(wait) => {}
-                    () = self.site.finishing().cancelled() => return Some(Duration::ZERO),
+                let is_punctual = self
+                    .site
+                    .finishing()
+                    .run_until_cancelled(sleeps_punctually(wait));
+                if is_punctual.await != Some(true) {
+                    return Some(Duration::ZERO);
                 }
                 // The API may have asked for a pause in the meantime.
                 let left = self.rates.pause_left(tenant, name, Instant::now());

@@ -129,3 +129,15 @@ fn request_that_has_succeeded_is_not_sent_again() {
     assert_eq!(refused(Method::POST, "X-Key", served(), sent), None);
     assert_eq!(refused(Method::POST, "X-Key", served(), later), answered);
 }
+
+#[tokio::test(start_paused = true)]
+async fn step_notices_that_its_process_was_frozen_while_it_waited() {
+    let time = Duration::from_secs(2);
+    assert!(sleeps_punctually(time).await);
+    let frozen = tokio::time::advance(Duration::from_secs(60));
+    assert!(
+        !futures::future::join(sleeps_punctually(time), frozen)
+            .await
+            .0
+    );
+}
