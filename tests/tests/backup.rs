@@ -142,8 +142,8 @@ async fn restored_cluster_continues_with_everything_that_was_acknowledged() -> R
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn copy_beside_its_cluster_cancels_what_runs_there() -> Result<()> {
-    const NAP: &str = "name: nap\ngraph:\n  nodes: [{id: a, componentId: wait, function: delay, fields: {duration: 1h}}]\n  edges: []\n";
+async fn copy_beside_its_cluster_does_nothing_by_itself() -> Result<()> {
+    const NAP: &str = "name: nap\ntrigger: {schedule: {cron: '0 0 1 1 *', overlap: skip}}\ngraph:\n  nodes: [{id: a, componentId: wait, function: delay, fields: {duration: 1h}}]\n  edges: []\n";
     let folder = tempfile::tempdir()?;
     let place = folder.path().display().to_string();
     let old = Cluster::start(1).await?;
@@ -154,18 +154,25 @@ async fn copy_beside_its_cluster_cancels_what_runs_there() -> Result<()> {
         ..StartExecutionRequest::default()
     };
     let execution = client.start_execution(start).await?.execution_id;
+    let alert = folder.path().join("alert.yaml");
+    fs::write(&alert, "name: tell\nalert: {silent: 1m, start: notify}\n")?;
+    let apply = ["apply", "-f", &alert.display().to_string()];
+    old.cli().run(&apply).await?.success()?;
+    // Its second occurrence waits for the end of the first one, which the copy cancels.
+    let range = ["--from=2020-01-01T00:00:00Z", "--to=2022-01-01T00:00:00Z"];
+    let backfill = [&["schedule", "backfill", "nap"][..], &range].concat();
+    old.cli().run(&backfill).await?.success()?;
+    let place = format!("{place}/backups");
     old.cli().json(&["backup", "create", &place]).await?;
+
+    let config = old.node(1).config.display().to_string();
+    let restore = ["backup", "restore", &place, "--config", &config, "--copy"];
+    let error = old.cli().run(&restore).await?.stderr;
+    ensure!(error.contains("a copy needs another name"), "{error}");
 
     let mut copy = Cluster::builder(1).name("copy").prepare()?;
     let config = copy.node(1).config.display().to_string();
-    let restore = [
-        "backup",
-        "restore",
-        &place,
-        "--config",
-        &config,
-        "--cancel-running",
-    ];
+    let restore = ["backup", "restore", &place, "--config", &config, "--copy"];
     copy.cli().run(&restore).await?.success()?;
     copy.restart(1).await?;
     let waited = copy.client().await?.wait(&execution, END_TIMEOUT).await?;
@@ -177,6 +184,13 @@ async fn copy_beside_its_cluster_cancels_what_runs_there() -> Result<()> {
     );
     let original = client.wait(&execution, Duration::ZERO).await?;
     ensure!(!original.ended, "{original:?}");
+    for (cluster, backfill, has_alert) in [(&old, "running", true), (&copy, "stopped", false)] {
+        let schedule = cluster.cli().json(&["schedule", "get", "nap"]).await?;
+        let shown = schedule.to_string().to_lowercase();
+        ensure!(shown.contains(&format!("{backfill}\"")), "{schedule}");
+        let alerts = cluster.cli().json(&["get", "alert"]).await?.to_string();
+        ensure!(alerts.contains("notify") == has_alert, "{alerts}");
+    }
     // The next start cancels nothing.
     until("the copy is ready for steps", async || {
         let file = copy.node(1).data_dir.join("CANCEL_RUNNING");

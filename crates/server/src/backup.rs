@@ -4,6 +4,7 @@
 //! gives the reasons.
 
 mod drill;
+mod quiet;
 mod restore;
 
 pub use self::{

@@ -43,6 +43,12 @@ impl JournalOptions {
         archive().write(f, &journal.archive, &["journal.archive"])?;
         size(0..=u64::MAX).write(f, &journal.keep_bytes, &["journal.keep"])
     }
+
+    /// Returns whether the node writes old records to a folder or a bucket.
+    #[must_use]
+    pub fn has_archive(&self) -> bool {
+        matches!(self.archive, JournalArchive::At(_))
+    }
 }
 
 fn archive() -> Single<JournalArchive> {

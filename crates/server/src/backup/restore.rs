@@ -3,25 +3,18 @@
 use std::path::PathBuf;
 
 use anyhow::{Context as _, bail, ensure};
-use tidemill_leader::rows::prefix_range;
-use tidemill_node::{
-    clock,
-    config::{ClusterStart, Config},
-};
+use tidemill_node::config::{ClusterStart, Config};
 use tidemill_replica::{Member, remember_former_members, restore_partition};
 use tidemill_rows::{
-    Mutation, Stored as _,
-    key::{self, Table},
-    table::{ScheduleControlRow, ScheduleRow, SealsRow, schedule_control_key, seals_key},
+    Stored as _,
+    table::{SealsRow, seals_key},
 };
-use tidemill_store::{FORMAT, StateStore, StoreIdentity, StoreOptions, UnfinishedDirectory};
-use tidemill_types::{FlowId, PartitionId, TenantId, level::Levels};
+use tidemill_store::{FORMAT, StoreIdentity, StoreOptions, UnfinishedDirectory};
+use tidemill_types::{PartitionId, TenantId, level::Levels};
 use tokio::task::spawn_blocking;
 
+use super::quiet;
 use crate::boot::copied::cancel_at_start;
-
-/// The reason of the pause, as people see it in the list of schedules.
-const PAUSED: &str = "restored from a backup";
 
 /// The requirements of a backup for the node that restores it.
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +39,7 @@ pub struct Restoration {
     partitions: u16,
     pauses_schedules: bool,
     cancels_running: bool,
+    is_copy: bool,
     awaits_old_cluster: bool,
     old_cluster_ended: bool,
 }
@@ -95,6 +89,7 @@ impl Restoration {
             partitions: u16::try_from(partitions).context("the backup has too many partitions")?,
             pauses_schedules: false,
             cancels_running: false,
+            is_copy: false,
             awaits_old_cluster: false,
             old_cluster_ended: false,
         })
@@ -128,12 +123,22 @@ impl Restoration {
         }
     }
 
-    /// Cancels all running executions in the copy, so that it does not do the work of the old cluster a second time.
+    /// Cancels all running executions and backfills in the copy, so that it does not do the work of the old cluster a second time.
     #[must_use]
     pub fn cancel_running(self) -> Self {
         Self {
             cancels_running: true,
             ..self
+        }
+    }
+
+    /// Lets the new cluster do nothing by itself, so that it can run beside the old one. Besides schedules, executions and
+    /// backfills, this concerns alerts and the tokens of connections.
+    #[must_use]
+    pub fn copy(self) -> Self {
+        Self {
+            is_copy: true,
+            ..self.pause_schedules().cancel_running()
         }
     }
 
@@ -163,9 +168,18 @@ impl Restoration {
             if partition.is_catalog() && self.awaits_old_cluster {
                 remember_former_members(store.dir(), &former, self.old_cluster_ended)?;
             }
+            let state = store.state(partition)?;
             if self.pauses_schedules {
-                pause_schedules(&store.state(partition)?, partition)?;
+                quiet::pause_schedules(&state, partition)?;
             }
+            if self.cancels_running {
+                quiet::stop_backfills(&state, partition)?;
+            }
+            if self.is_copy {
+                quiet::delete_alerts(&state, partition)?;
+                quiet::forget_tokens(&state, partition)?;
+            }
+            state.flush()?;
         }
         let catalog = store.state(PartitionId::CATALOG)?;
         if let Some(seals) = catalog.get(&seals_key(TenantId::DEFAULT))?
@@ -181,43 +195,6 @@ impl Restoration {
         self.directory.finish()?;
         Ok(())
     }
-}
-
-/// Pauses the schedules of a partition, like the leader would do it. `tidemill schedule resume` continues them.
-fn pause_schedules(state: &StateStore, partition: PartitionId) -> anyhow::Result<()> {
-    let now = clock::now();
-    let (from, to) = prefix_range(&key::prefix(partition, Table::Schedule));
-    let mut changes = Vec::new();
-    for (key, value) in state.scan(&from, &to, usize::MAX, false)? {
-        let flow = key.get(key.len().saturating_sub(16)..);
-        let flow = flow.and_then(|id| id.try_into().ok()).map(FlowId);
-        let flow = flow.context("the key of a schedule is damaged")?;
-        let control = schedule_control_key(flow);
-        let known = state.get(&control)?.map(ScheduleControlRow::from_bytes);
-        let known = known.transpose()?.unwrap_or_default();
-        if known.paused_at.is_some() {
-            continue;
-        }
-        let row = ScheduleRow {
-            paused_at: Some(now),
-            ..ScheduleRow::from_bytes(value)?
-        };
-        let known = ScheduleControlRow {
-            paused_at: Some(now),
-            reason: PAUSED.to_owned(),
-            ..known
-        };
-        changes.push(Mutation::Put {
-            key,
-            value: row.to_bytes(),
-        });
-        changes.push(Mutation::Put {
-            key: control,
-            value: known.to_bytes(),
-        });
-    }
-    state.write(&changes)?;
-    Ok(state.flush()?)
 }
 
 /// Returns the node as the first member of its new cluster.
@@ -238,9 +215,7 @@ fn member(config: &Config) -> Member {
 
 #[cfg(test)]
 mod tests {
-    use tidemill_rows::{Key, table::schedule_key};
-    use tidemill_store::NodeStore;
-    use tidemill_types::{NodeId, Timestamp};
+    use tidemill_types::NodeId;
 
     use super::*;
 
@@ -255,51 +230,6 @@ mod tests {
         };
         config.cluster = ClusterStart::Bootstrap(vec![listed(2), listed(1)]);
         assert_eq!(member(&config), listed(1));
-    }
-
-    #[test]
-    fn schedules_of_a_copy_can_be_paused() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let identity = StoreIdentity::new("c", NodeId(1));
-        let options = StoreOptions {
-            reserve_bytes: 0,
-            ..StoreOptions::default()
-        };
-        let store = NodeStore::open(folder.path(), &identity, options).expect("a new store");
-        let partition = PartitionId(1);
-        let state = store.state(partition).expect("an empty state");
-        let flow = |number| FlowId::new(1, partition, number);
-        let earlier = Some(Timestamp(5));
-        let put = |key, value| Mutation::Put { key, value };
-        let row = |paused_at| {
-            let row = ScheduleRow {
-                fired: 7,
-                paused_at,
-                ..ScheduleRow::default()
-            };
-            row.to_bytes()
-        };
-        let paused = ScheduleControlRow {
-            paused_at: earlier,
-            reason: "holidays".to_owned(),
-            ..ScheduleControlRow::default()
-        };
-        let rows = [
-            put(schedule_key(flow(1)), row(None)),
-            put(schedule_key(flow(2)), row(earlier)),
-            put(schedule_control_key(flow(2)), paused.to_bytes()),
-        ];
-        state.write(&rows).expect("written");
-        pause_schedules(&state, partition).expect("paused");
-
-        let read = |key: Key| state.get(&key).expect("read").expect("a row");
-        for (number, reason) in [(1, PAUSED), (2, "holidays")] {
-            let row = ScheduleRow::from_bytes(read(schedule_key(flow(number)))).expect("a row");
-            let control = read(schedule_control_key(flow(number)));
-            let control = ScheduleControlRow::from_bytes(control).expect("a row");
-            assert_eq!((row.fired, control.reason.as_str()), (7, reason));
-            assert!(row.paused_at.is_some() && row.paused_at == control.paused_at);
-        }
     }
 
     #[test]

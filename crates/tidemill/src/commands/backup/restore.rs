@@ -28,9 +28,13 @@ pub struct Restore {
     /// `tidemill schedule resume`.
     #[arg(long)]
     pause_schedules: bool,
-    /// Cancel all running executions before they go on. For a copy beside the old cluster, which does their work.
+    /// Cancel all running executions and backfills before they go on.
     #[arg(long)]
     cancel_running: bool,
+    /// Make a copy that does nothing by itself, to run beside the old cluster: also pause schedules, cancel what runs, delete
+    /// alerts, and remove the OAuth tokens of connections. Needs another `cluster_name`, and no archive of the journal.
+    #[arg(long, conflicts_with = "old_cluster_ended")]
+    copy: bool,
     /// The old cluster has ended for certain. The node then begins at once, and not after 5 minutes without an answer from
     /// the old nodes.
     #[arg(long)]
@@ -44,12 +48,18 @@ impl Restore {
         let config = Config::load(self.config.as_deref(), &self.overrides.resolve())
             .map_err(|error| Failure::failed("CONFIG", error.to_string()))?;
         let (backups, backup) = self.chosen.find().await?;
+        if self.copy {
+            check_copy(&config, &backup.cluster)?;
+        }
         let adapt = |mut restoration: Restoration| {
             if self.pause_schedules {
                 restoration = restoration.pause_schedules();
             }
             if self.cancel_running {
                 restoration = restoration.cancel_running();
+            }
+            if self.copy {
+                restoration = restoration.copy();
             }
             if self.old_cluster_ended {
                 restoration = restoration.old_cluster_ended();
@@ -72,7 +82,7 @@ impl Restore {
                 size(backup.bytes())
             ),
         )?;
-        let schedules = if self.pause_schedules {
+        let schedules = if self.pause_schedules || self.copy {
             "All schedules are paused."
         } else {
             "Schedules make up for what they missed, as their catchUp says; --pause-schedules prevents that."
@@ -82,14 +92,16 @@ impl Restore {
         } else if *cluster == backup.cluster {
             "It begins its work when no node of the old cluster has answered for 5 minutes, because both would do the same \
              work. --old-cluster-ended avoids the wait."
+        } else if self.copy {
+            "It has no alerts, and its connections have no OAuth tokens. What you start in it calls the real systems."
         } else {
-            "It has another name than the old cluster, so it begins its work at once, also if the old one still runs. Then give \
-             it another [journal] archive."
+            "It has another name than the old cluster, so it begins its work at once. If the old one still runs, restore with \
+             --copy instead."
         };
-        let steps = if self.cancel_running {
-            "It cancels all executions that ran during the backup."
+        let steps = if self.cancel_running || self.copy {
+            "It cancels all executions and backfills that ran during the backup."
         } else {
-            "Steps that ran after the backup run again. For a copy beside the old cluster, use --cancel-running."
+            "Steps that ran after the backup run again; --cancel-running prevents that."
         };
         context.output.note(format!(
             "Start node {} now. It continues as the cluster {cluster:?} with the data of {}:\n\
@@ -107,4 +119,16 @@ impl Restore {
         }
         Ok(())
     }
+}
+
+/// Checks that a copy with this configuration leaves the old cluster alone.
+fn check_copy(config: &Config, old_cluster: &str) -> Result<(), Failure> {
+    let problem = if config.cluster_name == old_cluster {
+        format!("cluster_name: a copy needs another name than the old cluster, {old_cluster:?}")
+    } else if config.journal.has_archive() {
+        "journal.archive: a copy must begin without one, or it could write into the archive of the old cluster".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(Failure::failed("CONFIG", problem))
 }

@@ -1,0 +1,209 @@
+//! Changes restored rows before the node starts, so that the new cluster does not act by itself.
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use tidemill_leader::rows::prefix_range;
+use tidemill_node::clock;
+use tidemill_proto::v1::{Alert, resource::Spec};
+use tidemill_rows::{
+    Key, Mutation, Stored as _,
+    key::{self, Table},
+    table::{
+        BackfillRow, BackfillState, CallId, CallMessage, ConnectionTokenRow, ScheduleControlRow,
+        ScheduleRow, reference_of_key, resource_of_key, schedule_control_key,
+        tracked_revisions_key,
+    },
+};
+use tidemill_store::StateStore;
+use tidemill_types::{FlowId, PartitionId};
+
+/// The reason of the pause, as people see it in the list of schedules.
+const PAUSED: &str = "restored from a backup";
+/// Why a connection has no tokens, as people see it in the errors of its steps.
+const FORGOTTEN: &str = "this cluster is a copy, and its tokens belong to the old cluster";
+
+/// Pauses the schedules of a partition, like the leader would do it. `tidemill schedule resume` continues them.
+pub(super) fn pause_schedules(state: &StateStore, partition: PartitionId) -> anyhow::Result<()> {
+    let now = clock::now();
+    let mut changes = Vec::new();
+    for (key, value) in rows(state, partition, Table::Schedule)? {
+        let flow = key.get(key.len().saturating_sub(16)..);
+        let flow = flow.and_then(|id| id.try_into().ok()).map(FlowId);
+        let flow = flow.context("the key of a schedule is damaged")?;
+        let control = schedule_control_key(flow);
+        let known = state.get(&control)?.map(ScheduleControlRow::from_bytes);
+        let known = known.transpose()?.unwrap_or_default();
+        if known.paused_at.is_some() {
+            continue;
+        }
+        let row = ScheduleRow {
+            paused_at: Some(now),
+            ..ScheduleRow::from_bytes(value)?
+        };
+        let known = ScheduleControlRow {
+            paused_at: Some(now),
+            reason: PAUSED.to_owned(),
+            ..known
+        };
+        changes.push(Mutation::Put {
+            key,
+            value: row.to_bytes(),
+        });
+        changes.push(Mutation::Put {
+            key: control,
+            value: known.to_bytes(),
+        });
+    }
+    Ok(state.write(&changes)?)
+}
+
+/// Stops the running backfills of a partition. A pause of their schedule would not hold them.
+pub(super) fn stop_backfills(state: &StateStore, partition: PartitionId) -> anyhow::Result<()> {
+    let mut changes = Vec::new();
+    for (key, value) in rows(state, partition, Table::Backfill)? {
+        let mut backfill = BackfillRow::from_bytes(value)?;
+        if backfill.state == BackfillState::Running {
+            backfill.state = BackfillState::Stopped;
+            let value = backfill.to_bytes();
+            changes.push(Mutation::Put { key, value });
+        }
+    }
+    Ok(state.write(&changes)?)
+}
+
+/// Deletes all alerts and the notices that wait. In a copy all flows fall silent, and that must wake nobody.
+pub(super) fn delete_alerts(state: &StateStore, partition: PartitionId) -> anyhow::Result<()> {
+    let kind = Spec::from(Alert::default()).kind().number;
+    let keys = |table| {
+        anyhow::Ok(
+            rows(state, partition, table)?
+                .into_iter()
+                .map(|(key, _)| key),
+        )
+    };
+    let is_alert = |key: &Key| resource_of_key(key).is_some_and(|(_, id)| id.kind == kind);
+    let is_of_alert =
+        |key: &Key| reference_of_key(key).is_some_and(|found| found.user.kind == kind);
+    let mut deleted: Vec<Key> = keys(Table::Alert)?.collect();
+    deleted.extend(keys(Table::Resource)?.filter(is_alert));
+    deleted.extend(keys(Table::Reference)?.filter(is_of_alert));
+    for (key, value) in rows(state, partition, Table::Return)? {
+        if CallMessage::from_bytes(value)?.parent.call.item == CallId::NOTICE {
+            deleted.push(key);
+        }
+    }
+    if partition.is_catalog() {
+        // The catalog then measures the resources of each tenant again.
+        deleted.push(tracked_revisions_key());
+    }
+    let changes: Vec<_> = deleted
+        .into_iter()
+        .map(|key| Mutation::Delete { key })
+        .collect();
+    Ok(state.write(&changes)?)
+}
+
+/// Removes the tokens that connections have got from their providers. Many accept a refresh token only once, so a renewal
+/// would take the connection away from the old cluster.
+pub(super) fn forget_tokens(state: &StateStore, partition: PartitionId) -> anyhow::Result<()> {
+    let mut changes = Vec::new();
+    for (key, value) in rows(state, partition, Table::ConnectionToken)? {
+        let row = ConnectionTokenRow {
+            generation: ConnectionTokenRow::from_bytes(value)?.generation,
+            needs_authorization: true,
+            problem: FORGOTTEN.to_owned(),
+            ..ConnectionTokenRow::default()
+        };
+        let value = row.to_bytes();
+        changes.push(Mutation::Put { key, value });
+    }
+    Ok(state.write(&changes)?)
+}
+
+fn rows(
+    state: &StateStore,
+    partition: PartitionId,
+    table: Table,
+) -> anyhow::Result<Vec<(Key, Bytes)>> {
+    let (from, to) = prefix_range(&key::prefix(partition, table));
+    Ok(state.scan(&from, &to, usize::MAX, false)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use tidemill_rows::table::{connection_token_key, schedule_key};
+    use tidemill_store::{NodeStore, StoreIdentity, StoreOptions};
+    use tidemill_types::{NodeId, TenantId, Timestamp};
+
+    use super::*;
+
+    fn store(folder: &tempfile::TempDir) -> NodeStore {
+        let options = StoreOptions {
+            reserve_bytes: 0,
+            ..StoreOptions::default()
+        };
+        let identity = StoreIdentity::new("c", NodeId(1));
+        NodeStore::open(folder.path(), &identity, options).expect("a new store")
+    }
+
+    #[test]
+    fn schedules_of_a_copy_can_be_paused() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let store = store(&folder);
+        let partition = PartitionId(1);
+        let state = store.state(partition).expect("an empty state");
+        let flow = |number| FlowId::new(1, partition, number);
+        let earlier = Some(Timestamp(5));
+        let put = |key, value| Mutation::Put { key, value };
+        let row = |paused_at| {
+            let row = ScheduleRow {
+                fired: 7,
+                paused_at,
+                ..ScheduleRow::default()
+            };
+            row.to_bytes()
+        };
+        let paused = ScheduleControlRow {
+            paused_at: earlier,
+            reason: "holidays".to_owned(),
+            ..ScheduleControlRow::default()
+        };
+        let rows = [
+            put(schedule_key(flow(1)), row(None)),
+            put(schedule_key(flow(2)), row(earlier)),
+            put(schedule_control_key(flow(2)), paused.to_bytes()),
+        ];
+        state.write(&rows).expect("written");
+        pause_schedules(&state, partition).expect("paused");
+
+        let read = |key: Key| state.get(&key).expect("read").expect("a row");
+        for (number, reason) in [(1, PAUSED), (2, "holidays")] {
+            let row = ScheduleRow::from_bytes(read(schedule_key(flow(number)))).expect("a row");
+            let control = read(schedule_control_key(flow(number)));
+            let control = ScheduleControlRow::from_bytes(control).expect("a row");
+            assert_eq!((row.fired, control.reason.as_str()), (7, reason));
+            assert!(row.paused_at.is_some() && row.paused_at == control.paused_at);
+        }
+    }
+
+    #[test]
+    fn copy_has_no_token_that_it_could_renew() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let store = store(&folder);
+        let state = store.state(PartitionId::CATALOG).expect("an empty state");
+        let key = connection_token_key(TenantId(3), "crm");
+        let row = ConnectionTokenRow {
+            tokens: "sealed".to_owned(),
+            ..ConnectionTokenRow::default()
+        };
+        let put = Mutation::Put {
+            key: key.clone(),
+            value: row.to_bytes(),
+        };
+        state.write(&[put]).expect("written");
+        forget_tokens(&state, PartitionId::CATALOG).expect("forgotten");
+        let row = state.get(&key).expect("read").expect("a row");
+        let row = ConnectionTokenRow::from_bytes(row).expect("a row");
+        assert!(row.tokens.is_empty() && row.needs_authorization, "{row:?}");
+    }
+}
