@@ -13,7 +13,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{expiry, last_use, rows};
+use super::{expiry, last_use, rows, table::Table};
 use crate::{Access, Node};
 
 /// A node rejects all tokens if it has had no leader of the catalog for this time. Other nodes may have revoked a token
@@ -40,7 +40,7 @@ pub fn follow(node: &Arc<Node>, stop: CancellationToken) -> JoinHandle<()> {
     })
 }
 
-/// Reads the accounts, roles and tokens again after each change.
+/// Reads the accounts, roles and tokens of a tenant again after each change.
 async fn replace_table(node: &Node) {
     let Some(group) = node.replica.group(PartitionId::CATALOG) else {
         // The catalog could not be opened, which `/ready` reports. This node therefore never catches up.
@@ -56,7 +56,8 @@ async fn replace_table(node: &Node) {
             Ok(newest) if newest == revision => {}
             Ok(_) => {
                 // Reading thousands of rows would block the other tasks of this thread.
-                let table = spawn_blocking(move || rows::table(&catalog)).await;
+                let before = node.access.table();
+                let table = spawn_blocking(move || rows::table(&catalog, &before)).await;
                 match table {
                     Ok(Ok(table)) => {
                         revision = table.revision;
@@ -76,7 +77,7 @@ async fn replace_table(node: &Node) {
 
 /// Reads the accounts of a node that does not work yet, so that operators can sign in to see what it waits for.
 pub async fn read_accounts(access: &Access, catalog: Arc<dyn Rows + Send + Sync>) {
-    match spawn_blocking(move || rows::table(&*catalog)).await {
+    match spawn_blocking(move || rows::table(&*catalog, &Table::default())).await {
         Ok(Ok(table)) => access.replace(table),
         Ok(Err(error)) => tracing::warn!(%error, "the accounts cannot be read"),
         Err(error) => tracing::warn!(%error, "the accounts cannot be read"),

@@ -1,9 +1,9 @@
 //! Reads what concerns all tenants from the rows of the catalog: roles, accounts and tokens, and the tenants of flows.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use tidemill_api::{
-    Kind as _,
+    Kind as _, KindInfo,
     v1::{self, resource::Spec},
 };
 use tidemill_core::{Catalog, Rows, resource};
@@ -13,10 +13,12 @@ use tidemill_leader::{
     scoped::Scoped,
 };
 use tidemill_rows::{
+    Stored as _,
     key::{self, TENANT_PREFIX_LEN, Table as RowTable},
     table::{
-        DeploymentRow, ResourceId, access_revision_key, deployment_key, reference_of_key,
-        references_prefix, resource_key, resource_of_key, resources_prefix,
+        AlertRow, DeploymentRow, ResourceId, TenantResourcesRow, TrackedRevisionsRow,
+        access_revision_key, deployment_key, reference_of_key, references_prefix, resource_key,
+        resource_of_key, resources_prefix, tenant_resources_prefix, tracked_revisions_key,
     },
 };
 use tidemill_types::{FlowId, PartitionId, Scope, TenantId, environment};
@@ -118,49 +120,91 @@ pub(super) fn revision(rows: &dyn Rows) -> Result<u64, AskError> {
     Ok(u64::from_be_bytes(bytes))
 }
 
-/// Reads the table of all tenants.
-pub(super) fn table(rows: &dyn Rows) -> Result<Table, AskError> {
-    let (mut resources, mut for_leaders) = (Vec::new(), Vec::new());
-    let kinds = [
+/// Returns the table for these rows. Takes the tenants that have not changed from an older table.
+pub(super) fn table(rows: &dyn Rows, before: &Table) -> Result<Table, AskError> {
+    let revision = revision(rows)?;
+    let (mut table, tenants) = match changed_tenants(rows, before.revision, revision)? {
+        Some(changed) => {
+            let mut table = before.clone();
+            table.retain(|tenant| !changed.contains(&tenant));
+            (table, changed)
+        }
+        None => (Table::default(), all_tenants(rows)?),
+    };
+    let mut alerts = table.alerts.to_vec();
+    for tenant in tenants {
+        read_tenant(rows, tenant, &mut table, &mut alerts)?;
+    }
+    (table.revision, table.alerts) = (revision, alerts.into());
+    Ok(table)
+}
+
+/// Returns the tenants whose resources have changed between two revisions. Returns `None` if that is not known, because a
+/// leader with an older release has made some of the changes.
+fn changed_tenants(
+    rows: &dyn Rows,
+    known: u64,
+    newest: u64,
+) -> Result<Option<BTreeSet<TenantId>>, AskError> {
+    let tracked: Option<TrackedRevisionsRow> = stored(rows, &tracked_revisions_key())?;
+    if !tracked.is_some_and(|row| row.until == newest && (row.after..=newest).contains(&known)) {
+        return Ok(None);
+    }
+    let mut changed = BTreeSet::new();
+    let (from, to) = prefix_range(&tenant_resources_prefix());
+    for (key, value) in scan(rows, &from, &to, usize::MAX, false)? {
+        if TenantResourcesRow::from_bytes(value)
+            .map_err(damaged)?
+            .revision
+            > known
+        {
+            changed.extend(key.last_chunk().map(|id| TenantId(u32::from_be_bytes(*id))));
+        }
+    }
+    Ok(Some(changed))
+}
+
+/// Returns the tenants that have resources.
+fn all_tenants(rows: &dyn Rows) -> Result<BTreeSet<TenantId>, AskError> {
+    let mut tenants = BTreeSet::new();
+    let (mut from, to) = prefix_range(&key::prefix(PartitionId::CATALOG, RowTable::Resource));
+    while let Some((first, _)) = scan(rows, &from, &to, 1, false)?.pop() {
+        let (tenant, _) =
+            resource_of_key(&first).ok_or_else(|| damaged("a resource has no valid key"))?;
+        tenants.insert(tenant);
+        (_, from) = prefix_range(&first[..TENANT_PREFIX_LEN]);
+    }
+    Ok(tenants)
+}
+
+fn read_tenant(
+    rows: &dyn Rows,
+    tenant: TenantId,
+    table: &mut Table,
+    alerts: &mut Vec<AlertRow>,
+) -> Result<(), AskError> {
+    // Read the kinds one by one, because other kinds may be large.
+    let read = |kinds: &[KindInfo]| -> Result<Vec<v1::Resource>, AskError> {
+        let mut resources = Vec::new();
+        for kind in kinds {
+            let (from, to) = prefix_range(&resources_prefix(tenant, kind.number));
+            for (_, value) in scan(rows, &from, &to, usize::MAX, false)? {
+                resources.push(resource::from_row(value).map_err(damaged)?);
+            }
+        }
+        Ok(resources)
+    };
+    let of_access = [
         v1::Role::INFO,
         v1::User::INFO,
         v1::ServiceAccount::INFO,
         v1::Token::INFO,
         v1::Tenant::INFO,
     ];
-    let all = key::prefix(PartitionId::CATALOG, RowTable::Resource);
-    let (mut from, to) = prefix_range(&all);
-    // Read the kinds of each tenant one by one, because other kinds may be large.
-    while let Some((first, _)) = scan(rows, &from, &to, 1, false)?.pop() {
-        let (tenant, _) =
-            resource_of_key(&first).ok_or_else(|| damaged("a resource has no valid key"))?;
-        for kind in &kinds {
-            let (from, to) = prefix_range(&resources_prefix(tenant, kind.number));
-            for (_, value) in scan(rows, &from, &to, usize::MAX, false)? {
-                resources.push((tenant, resource::from_row(value).map_err(damaged)?));
-            }
-        }
-        for kind in [v1::Agent::INFO, v1::Pause::INFO, v1::Alert::INFO] {
-            let (from, to) = prefix_range(&resources_prefix(tenant, kind.number));
-            for (_, value) in scan(rows, &from, &to, usize::MAX, false)? {
-                for_leaders.push((tenant, resource::from_row(value).map_err(damaged)?));
-            }
-        }
-        (_, from) = prefix_range(&first[..TENANT_PREFIX_LEN]);
-    }
-    let mut table = Table::new(revision(rows)?, resources);
-    let mut alerts = Vec::new();
-    for (
-        tenant,
-        v1::Resource {
-            name,
-            spec,
-            updated_by,
-            ..
-        },
-    ) in for_leaders
-    {
-        match spec {
+    table.add(tenant, read(&of_access)?);
+    for found in read(&[v1::Agent::INFO, v1::Pause::INFO, v1::Alert::INFO])? {
+        let name = found.name;
+        match found.spec {
             Some(Spec::Agent(agent)) => {
                 let connections = connections_of(rows, tenant, &name)?;
                 table.agents.add(tenant, &name, &agent, connections);
@@ -170,19 +214,13 @@ pub(super) fn table(rows: &dyn Rows) -> Result<Table, AskError> {
                 pauses.insert((tenant, name.into()), resource::paused_until(&pause));
             }
             Some(Spec::Alert(alert)) => {
-                let environment = environment_of(rows, tenant, &name)?;
-                alerts.push(resource::alert_row(
-                    tenant,
-                    [&name, environment],
-                    &updated_by,
-                    alert,
-                ));
+                let names = [&name, environment_of(rows, tenant, &name)?];
+                alerts.push(resource::alert_row(tenant, names, &found.updated_by, alert));
             }
             _ => {}
         }
     }
-    table.alerts = alerts.into();
-    Ok(table)
+    Ok(())
 }
 
 /// Returns the environment at the end of a name. Empty if no environment has that name.
@@ -234,16 +272,19 @@ mod tests {
     use prost::Message as _;
     use tidemill_api::v1::token::Owner;
     use tidemill_core::memory::MemoryRows;
-    use tidemill_rows::Mutation;
+    use tidemill_rows::{Mutation, table::tenant_resources_key};
     use tidemill_types::Timestamp;
 
     use super::*;
     use crate::table::TokenHash;
 
     #[test]
-    fn table_contains_the_accounts_of_all_tenants() {
+    fn table_has_all_tenants_and_reads_only_changed_ones_again() {
         let mut rows = MemoryRows::default();
-        assert_eq!(table(&rows).map(|table| table.revision), Ok(0));
+        assert_eq!(
+            table(&rows, &Table::default()).map(|table| table.revision),
+            Ok(0)
+        );
         let mut put = |key, value| rows.apply(&[Mutation::Put { key, value }]);
         let tenants = [0, 7, u32::MAX].map(TenantId);
         for tenant in tenants {
@@ -271,12 +312,50 @@ mod tests {
         }
         let revision = Bytes::copy_from_slice(&3_u64.to_be_bytes());
         put(access_revision_key(), revision);
-        let table = table(&rows).unwrap_or_default();
+        let table = table(&rows, &Table::default()).unwrap_or_default();
         assert_eq!(table.revision, 3);
         for tenant in tenants {
             let token = TokenHash::of(&tenant.to_string());
             let known = table.token(&token, Timestamp::default());
             assert_eq!(known.map(|known| known.scope.tenant), Ok(tenant));
+        }
+
+        // All tokens disappear from the rows. That shows which tenants are read again.
+        let token = ResourceId {
+            kind: v1::Token::INFO.number,
+            name: "ada".into(),
+        };
+        let put = |key, value| Mutation::Put { key, value };
+        rows.apply(&tenants.map(|tenant| Mutation::Delete {
+            key: resource_key(tenant, &token),
+        }));
+        let changed = |revision| TenantResourcesRow { revision, bytes: 0 }.to_bytes();
+        rows.apply(&[
+            put(
+                access_revision_key(),
+                Bytes::copy_from_slice(&5_u64.to_be_bytes()),
+            ),
+            put(tenant_resources_key(tenants[0]), changed(3)),
+            put(tenant_resources_key(tenants[1]), changed(4)),
+        ]);
+        // An older leader has made the last change, or one after the table was read.
+        for (after, until, kept) in [
+            (3, 5, [true, false, true]),
+            (3, 4, [false; 3]),
+            (4, 5, [false; 3]),
+        ] {
+            let tracked = TrackedRevisionsRow { after, until };
+            rows.apply(&[put(tracked_revisions_key(), tracked.to_bytes())]);
+            let next = super::table(&rows, &table).unwrap_or_default();
+            let works = |tenant: TenantId| {
+                let token = TokenHash::of(&tenant.to_string());
+                next.token(&token, Timestamp::default()).is_ok()
+            };
+            assert_eq!(
+                (next.revision, tenants.map(works)),
+                (5, kept),
+                "{tracked:?}"
+            );
         }
     }
 }

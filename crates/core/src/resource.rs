@@ -68,9 +68,6 @@ pub trait Resource: Kind {
     /// True if a resource of this kind is a part of the one that it refers to, and is deleted with it. Otherwise, it
     /// protects those that it refers to from being deleted.
     const IS_PART: bool = false;
-    /// True if every node must know a change at once, as access control needs it. A change is then answered when all
-    /// nodes enforce it.
-    const IS_ACCESS: bool = false;
     /// True if each environment has resources of its own, with names such as `crm@staging`.
     const IN_ENVIRONMENT: bool = false;
 
@@ -196,8 +193,6 @@ pub struct Declared {
     pub write: &'static str,
     /// Whether they are deleted with the resource that they refer to.
     pub is_part: bool,
-    /// Whether every node must know a change at once.
-    pub is_access: bool,
     /// Whether each environment has its own.
     pub in_environment: bool,
 }
@@ -210,7 +205,6 @@ pub fn declared(kind: &Spec) -> Declared {
             read: T::READ,
             write: T::WRITE,
             is_part: T::IS_PART,
-            is_access: T::IS_ACCESS,
             in_environment: T::IN_ENVIRONMENT,
         }
     }

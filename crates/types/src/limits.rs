@@ -150,6 +150,9 @@ pub const FLOW_OWNERS_MAX: usize = 32;
 pub const PRIVATE_FLOWS_MAX: usize = 1_000;
 /// Maximum number of resources that are deleted together: an account with all the tokens that it can have.
 pub const RESOURCES_DELETED_MAX: usize = 1 + ACCOUNT_TOKENS_MAX + 3 * TEMPORARY_TOKENS_MAX;
+/// Maximum size of all resources of a tenant, such as accounts, tokens and connections: about 40,000 small ones. Logins and
+/// changes of existing resources may use as much again.
+pub const TENANT_RESOURCE_BYTES_MAX: u64 = 32 * 1024 * 1024;
 /// Maximum number of tokens of one account. Logins still get one.
 pub const ACCOUNT_TOKENS_MAX: usize = 1_000;
 /// Maximum number of temporary tokens that one account has from its logins, from its limited logins, and from other

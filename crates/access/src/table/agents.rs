@@ -27,7 +27,7 @@ pub struct KnownMachine {
 }
 
 /// The agents in a [`Table`](super::Table).
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Agents {
     pub(crate) machines: HashMap<TokenHash, KnownMachine>,
     /// The tenant and the agent of each invitation, also of those that no longer work.
@@ -37,6 +37,13 @@ pub struct Agents {
 }
 
 impl Agents {
+    pub(super) fn retain(&mut self, keeps: impl Fn(TenantId) -> bool) {
+        self.machines
+            .retain(|_, machine| keeps(machine.scope.tenant));
+        self.invitations.retain(|_, (tenant, _)| keeps(*tenant));
+        Arc::make_mut(&mut self.routes).retain(keeps);
+    }
+
     /// Adds an agent with the names of the connections that use it.
     pub(crate) fn add(
         &mut self,

@@ -65,6 +65,7 @@ impl TokenHash {
 }
 
 /// A token of an existing account.
+#[derive(Clone)]
 pub struct KnownToken {
     /// The tenant, the account and the permissions of a request with this token.
     pub scope: Scope,

@@ -10,6 +10,7 @@ mod password;
 mod recover_admin;
 mod seal;
 mod tenant;
+mod tracking;
 
 use std::collections::BTreeSet;
 
@@ -25,7 +26,7 @@ use tidemill_flow::{Problem, code};
 use tidemill_rows::{
     Key,
     journal::{NewRecord, payload_hash},
-    table::{FLOW_KIND, ReferenceId, ResourceId, access_revision_key, reference_key, resource_key},
+    table::{FLOW_KIND, ReferenceId, ResourceId, reference_key, resource_key},
 };
 use tidemill_types::{Scope, environment, limits::RESOURCES_DELETED_MAX};
 
@@ -87,6 +88,7 @@ impl Catalog {
         let (before, mut after) =
             check_apply(scope, resources, asked, expected_revision, create_only)?;
         let changed = before.as_ref() != Some(&after);
+        self.check_room(scope.tenant, before.as_ref(), &after, rows)?;
         if before.is_none() {
             self.number_tenant(&mut after, rows)?;
             self.number_changes(&mut after);
@@ -146,10 +148,7 @@ impl Catalog {
             .and_then(identify)
             .expect("a checked resource has a spec");
         let kind = spec.kind().name;
-        if resource::declared(spec).is_access {
-            // Tells all nodes to read the accounts, roles and tokens again.
-            self.count(access_revision_key(), rows)?;
-        }
+        self.track_change(scope.tenant, [before, after.as_ref()], rows)?;
         let resources = Resources::new(scope.tenant, &self.writes, rows);
         let environment =
             Some(environment_of(resources, spec, &id.name)?).filter(|name| !name.is_empty());
@@ -197,16 +196,18 @@ impl Catalog {
         Ok(())
     }
 
-    /// Adds 1 to the number in a row, and returns it. A missing row counts as 0.
-    fn count(&mut self, key: Key, rows: &dyn Rows) -> Result<u64, Damage> {
-        let last = match self.writes.get(rows, &key)?.as_deref() {
-            None => 0,
-            Some(value) => value
-                .try_into()
-                .map(u64::from_be_bytes)
-                .map_err(|_| Damage::Missing(format!("the number in row {key:?}")))?,
+    /// Returns the number in a row. A missing row counts as 0.
+    fn number(&self, key: &Key, rows: &dyn Rows) -> Result<u64, Damage> {
+        let Some(value) = self.writes.get(rows, key)? else {
+            return Ok(0);
         };
-        let next = last + 1;
+        let number = value.as_ref().try_into().map(u64::from_be_bytes);
+        number.map_err(|_| Damage::Missing(format!("the number in row {key:?}")))
+    }
+
+    /// Adds 1 to the number in a row, and returns it.
+    fn count(&mut self, key: Key, rows: &dyn Rows) -> Result<u64, Damage> {
+        let next = self.number(&key, rows)? + 1;
         self.writes
             .put(key, Bytes::copy_from_slice(&next.to_be_bytes()));
         Ok(next)

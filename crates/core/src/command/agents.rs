@@ -102,6 +102,13 @@ impl AgentRoutes {
         self.agents.entry(tenant).or_default().insert(name, agent);
     }
 
+    /// Removes the agents and pauses of some tenants.
+    pub fn retain(&mut self, keeps: impl Fn(TenantId) -> bool) {
+        self.agents.retain(|tenant, _| keeps(*tenant));
+        self.by_connection.retain(|tenant, _| keeps(*tenant));
+        self.pauses.retain(|(tenant, _), _| keeps(*tenant));
+    }
+
     /// Returns the name of the agent that sends the requests of a connection. Returns `None` if the nodes send them.
     #[must_use]
     pub fn agent_of(&self, tenant: TenantId, connection: &str) -> Option<&str> {

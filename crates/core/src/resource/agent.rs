@@ -11,7 +11,6 @@ use crate::{DecideError, Rejection};
 
 impl Resource for Agent {
     const READ: &'static str = "flows.read";
-    const IS_ACCESS: bool = true;
 
     fn copy_server_fields(&mut self, from: &Self) {
         self.machines.clone_from(&from.machines);

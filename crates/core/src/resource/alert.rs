@@ -23,7 +23,6 @@ const CALM_MS_DEFAULT: u64 = 5 * 60 * 1_000;
 impl Resource for Alert {
     const READ: &'static str = "flows.read";
     const WRITE: &'static str = "flows.write";
-    const IS_ACCESS: bool = true;
     const IN_ENVIRONMENT: bool = true;
 
     fn validate(&self, problems: &mut Problems) {

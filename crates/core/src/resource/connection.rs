@@ -78,8 +78,6 @@ const KEY_WORDS: [&str; 15] = [
 impl Resource for Connection {
     const READ: &'static str = "connections.use";
     const WRITE: &'static str = "connections.write";
-    // When the change of a connection is answered, no node uses the old secrets any more.
-    const IS_ACCESS: bool = true;
     const IN_ENVIRONMENT: bool = true;
 
     fn copy_server_fields(&mut self, from: &Self) {

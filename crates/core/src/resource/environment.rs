@@ -18,8 +18,6 @@ const NAMES_PER_SCAN: usize = 256;
 
 impl Resource for Environment {
     const READ: &'static str = "flows.read";
-    // When the creation is answered, all nodes accept the workers of the environment.
-    const IS_ACCESS: bool = true;
 
     fn built_in() -> Vec<(&'static str, Self)> {
         let description = "Flows run here unless you name another environment.".to_owned();

@@ -11,7 +11,6 @@ use crate::{DecideError, Rejection};
 impl Resource for Pause {
     const READ: &'static str = "flows.read";
     const WRITE: &'static str = "flows.control";
-    const IS_ACCESS: bool = true;
     const IN_ENVIRONMENT: bool = true;
 
     fn validate(&self, problems: &mut Problems) {

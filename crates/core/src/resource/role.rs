@@ -78,8 +78,6 @@ const BUILT_IN: &[(&str, &str, &[&str])] = &[
 ];
 
 impl Resource for Role {
-    const IS_ACCESS: bool = true;
-
     fn built_in() -> Vec<(&'static str, Self)> {
         let role = |description: &str, permissions: Vec<&str>| Self {
             description: description.to_owned(),

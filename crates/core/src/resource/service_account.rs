@@ -11,8 +11,6 @@ use super::{Change, Problems, Reference, Resource, Resources, account_name, gran
 use crate::{DecideError, Rejection};
 
 impl Resource for ServiceAccount {
-    const IS_ACCESS: bool = true;
-
     fn validate(&self, problems: &mut Problems) {
         problems.text("/serviceAccount/description", &self.description);
         grant::validate("/serviceAccount/grants", &self.grants, problems);

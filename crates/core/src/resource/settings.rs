@@ -24,8 +24,6 @@ pub(crate) const SET_AGAIN: u64 = u64::MAX;
 impl Resource for CodeSettings {
     const READ: &'static str = "flows.read";
     const WRITE: &'static str = "flows.write";
-    // When a change is answered, no run gets the old settings any more.
-    const IS_ACCESS: bool = true;
     const IN_ENVIRONMENT: bool = true;
 
     fn copy_server_fields(&mut self, from: &Self) {

@@ -20,7 +20,6 @@ const NAMED_MAX: usize = 3;
 impl Resource for Tenant {
     const READ: &'static str = "tenants.read";
     const WRITE: &'static str = "tenants.write";
-    const IS_ACCESS: bool = true;
 
     fn built_in() -> Vec<(&'static str, Self)> {
         let description = "Its administrators also manage the cluster and the other tenants.";

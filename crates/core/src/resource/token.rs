@@ -20,7 +20,6 @@ const SECONDS_MAX: i64 = 253_402_300_799;
 
 impl Resource for Token {
     const IS_PART: bool = true;
-    const IS_ACCESS: bool = true;
 
     fn copy_server_fields(&mut self, from: &Self) {
         self.hash = from.hash.clone();

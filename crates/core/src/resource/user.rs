@@ -18,8 +18,6 @@ use crate::{DecideError, Rejection, write_buffer::Damage};
 const IDENTITY: u16 = 0;
 
 impl Resource for User {
-    const IS_ACCESS: bool = true;
-
     fn copy_server_fields(&mut self, from: &Self) {
         self.password_hash = from.password_hash.clone();
         self.password_permissions

@@ -6,7 +6,10 @@
 
 use tidemill_types::{PartitionId, TenantId};
 
-use crate::key::{self, Key, KeyWriter, PREFIX_LEN, TENANT_PREFIX_LEN, Table};
+use crate::{
+    key::{self, Key, KeyWriter, PREFIX_LEN, TENANT_PREFIX_LEN, Table},
+    wire::stored,
+};
 
 /// Identifies a resource among those of its tenant.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -115,6 +118,51 @@ pub fn reference_of_key(key: &[u8]) -> Option<ReferenceId> {
 #[must_use]
 pub fn access_revision_key() -> Key {
     key::start(PartitionId::CATALOG, Table::AccessRevision).freeze()
+}
+
+stored! {
+    /// The range of access revisions whose changes are all in the [`TenantResourcesRow`]s. Older releases do not write these
+    /// rows, so the range begins again after such a leader has changed something.
+    pub struct TrackedRevisionsRow {
+        /// The last revision before the range.
+        after: u64 = 1,
+        /// The last revision in the range.
+        until: u64 = 2,
+    }
+}
+
+stored! {
+    /// The last change of a tenant's resources, and their size.
+    pub struct TenantResourcesRow {
+        /// The access revision of the change.
+        revision: u64 = 1,
+        /// The size that counts for the tenant's limit. Valid only if `revision` is in the [`TrackedRevisionsRow`].
+        bytes: u64 = 2,
+    }
+}
+
+/// Returns the key of the [`TrackedRevisionsRow`].
+#[must_use]
+pub fn tracked_revisions_key() -> Key {
+    let mut key = KeyWriter::after(access_revision_key());
+    key.put_u8(0);
+    key.freeze()
+}
+
+/// Returns the common prefix of the keys of all [`TenantResourcesRow`]s. The number of the tenant follows it.
+#[must_use]
+pub fn tenant_resources_prefix() -> Key {
+    let mut key = KeyWriter::after(access_revision_key());
+    key.put_u8(1);
+    key.freeze()
+}
+
+/// Returns the key of a [`TenantResourcesRow`].
+#[must_use]
+pub fn tenant_resources_key(tenant: TenantId) -> Key {
+    let mut key = KeyWriter::after(tenant_resources_prefix());
+    key.put_u32(tenant.0);
+    key.freeze()
 }
 
 /// Returns the key of the only row with the number of the newest tenant, which may be deleted. The value is a number (8

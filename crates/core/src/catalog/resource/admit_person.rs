@@ -49,6 +49,7 @@ impl Catalog {
             ..CatalogReply::default()
         };
         if reply.changed {
+            self.check_room(scope.tenant, before.as_ref(), &after, rows)?;
             let request_id = &command.request_id;
             self.write_resource(&scope, request_id, before.as_ref(), Some(after), rows)?;
         }

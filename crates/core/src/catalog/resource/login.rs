@@ -3,14 +3,18 @@
 //! A command line has its token from the start. The catalog knows only the hash, and creates the token when the person
 //! has confirmed the login. So no secret has to travel to the command line afterwards.
 
-use std::{cmp::Reverse, collections::BTreeMap, net::IpAddr};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 use prost::Message as _;
 use tidemill_api::v1::{Resource, Token, resource::Spec};
 use tidemill_rows::{
     Hash, Key, Stored as _,
     key::{self, Table},
-    table::{PendingLoginRow, access_revision_key, pending_login_key, resource_key},
+    table::{PendingLoginRow, pending_login_key, resource_key},
 };
 use tidemill_types::{
     PartitionId, Permissions, Scope,
@@ -55,7 +59,7 @@ impl Catalog {
         };
         self.writes.put(key, login.to_bytes());
         // The command line and the browser may ask any node, so the answer must wait until all know the login.
-        self.count(access_revision_key(), rows)?;
+        self.next_revision(rows)?;
         Ok(CatalogReply {
             created: true,
             changed: true,
@@ -164,6 +168,7 @@ impl Catalog {
         };
         let resources = Resources::new(scope.tenant, &self.writes, rows);
         let (_, created) = check_apply(scope, resources, asked, 0, true)?;
+        self.check_room(scope.tenant, None, &created, rows)?;
         self.end_old_tokens(scope, &created, name, rows)?;
         self.write_resource(scope, name, None, Some(created), rows)?;
         Ok(())
@@ -175,7 +180,7 @@ impl Catalog {
         uses: Vec<TokenUse>,
         rows: &dyn Rows,
     ) -> Result<CatalogReply, DecideError> {
-        let mut changed = false;
+        let mut changed = BTreeSet::new();
         for TokenUse { tenant, name, at } in uses {
             let id = id::<Token>(&name);
             // The clock of the reporting node may be ahead.
@@ -193,13 +198,13 @@ impl Catalog {
                 token.last_used_at = Some(at);
                 let value = resource.encode_to_vec().into();
                 self.writes.put(resource_key(tenant, &id), value);
-                changed = true;
+                changed.insert(tenant);
             }
         }
-        if changed {
-            self.count(access_revision_key(), rows)?;
+        for tenant in &changed {
+            self.track_change(*tenant, [None, None], rows)?;
         }
-        Ok(CatalogReply::changed(changed))
+        Ok(CatalogReply::changed(!changed.is_empty()))
     }
 }
 

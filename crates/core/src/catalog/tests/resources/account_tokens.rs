@@ -199,6 +199,62 @@ fn changes_of_accounts_and_roles_are_counted_for_access_control() {
 }
 
 #[test]
+fn resources_of_a_tenant_are_limited_together() {
+    let mut bench = Bench::new();
+    let large = || ServiceAccount {
+        components: vec!["\u{1f30a}".repeat(128); 1_000],
+        ..ServiceAccount::default()
+    };
+    let fill = |bench: &mut Bench, prefix: &str, account: ServiceAccount| {
+        let mut answers = (0..2_000).map(|n| bench.store(&format!("{prefix}{n}"), account.clone()));
+        let is_full = |answer| matches!(answer, Err(Rejection::LimitReached { .. }));
+        answers.position(is_full).expect("there is a limit") as u64
+    };
+    bench.store("ada", user(&[])).expect("created");
+    let count = fill(&mut bench, "large", large());
+    assert_eq!(count, TENANT_RESOURCE_BYTES_MAX / 580_000);
+    assert!(fill(&mut bench, "small", service(&[])) > 0);
+
+    // A full tenant can still log in and disable accounts, and others notice nothing.
+    let login = Token {
+        temporary: true,
+        ..token("ada")
+    };
+    assert!(bench.store("lasting", token("ada")).is_err());
+    bench.store("login", login).expect("created");
+    let disabled = ServiceAccount {
+        disabled: true,
+        ..large()
+    };
+    bench.store("large0", disabled).expect("changed");
+    let other = Scope {
+        tenant: TenantId(1),
+        ..Scope::open()
+    };
+    bench
+        .send(other, request("large", large()))
+        .expect("created");
+    for name in ["large0", "large1"] {
+        bench.remove("service_account", name).expect("deleted");
+    }
+    assert_eq!(fill(&mut bench, "again", large()), 1);
+
+    // An older leader deletes an account without counting its size.
+    let id = crate::resource::id::<ServiceAccount>("large2");
+    bench.rows.apply(&[
+        tidemill_rows::Mutation::Delete {
+            key: tidemill_rows::table::resource_key(TenantId::DEFAULT, &id),
+        },
+        tidemill_rows::Mutation::Put {
+            key: access_revision_key(),
+            value: 1_000_000_u64.to_be_bytes().to_vec().into(),
+        },
+    ]);
+    bench.fail_over();
+    assert_eq!(fill(&mut bench, "later", large()), 1);
+}
+
+#[test]
 fn account_is_deleted_with_all_the_tokens_that_it_can_have() {
     let mut bench = Bench::new();
     bench.store("ada", user(&[])).expect("created");
