@@ -17,11 +17,12 @@ use tidemill_rows::{
         JournalCutRow, KeptSignalsRow, LeaseRow, LoopCount, Message, NodeStateRow, OccurrenceRow,
         ParentRow, PendingLoginRow, PlanVersionRow, QuarantineRow, QueueRow, QueuedOccurrence,
         RedriveRow, RenewalRow, RequestRow, ScheduleControlRow, ScheduleRequest, ScheduleRow, Seal,
-        SealsRow, SignalPlace, SignalRow, StepRow, TakenBack, TimeSetBackRow, TurnRow,
-        UnsuccessfulRow, WatchRow, catalog_request_expiry_key, catalog_request_expiry_of_key,
-        execution_of_key, flow_of_key, join_of_key, occurrence_of_key, private_flow_key,
-        private_flow_of_key, reference_key, reference_of_key, resource_key, resource_of_key,
-        step_key, step_of_key, timer_key, timer_of_key, version_of_key,
+        SealsRow, SignalPlace, SignalRow, StepRow, TakenBack, TenantResourcesRow, TimeSetBackRow,
+        TrackedRevisionsRow, TurnRow, UnsuccessfulRow, WatchRow, catalog_request_expiry_key,
+        catalog_request_expiry_of_key, execution_of_key, flow_of_key, join_of_key,
+        occurrence_of_key, private_flow_key, private_flow_of_key, reference_key, reference_of_key,
+        resource_key, resource_of_key, step_key, step_of_key, timer_key, timer_of_key,
+        version_of_key,
     },
 };
 
@@ -58,6 +59,7 @@ pub const ROWS: &[(&str, Read)] = rows!(
     SignalRow KeptSignalsRow SignalPlace
     AlertsRevisionRow AlertRow CauseRow WatchRow
     CheckpointsRow
+    TrackedRevisionsRow TenantResourcesRow
 );
 
 /// The input is a byte for the type, then the data. Accepts data that can be decoded.
