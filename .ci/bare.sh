@@ -28,7 +28,7 @@ export TIDEMILL_NO_NEXTEST=${TIDEMILL_NO_NEXTEST-1}
 
 if [ ! -d "$debian" ]; then
   rm -rf "$debian.new"
-  debootstrap --variant=minbase --include=ca-certificates,g++,git,sudo bookworm "$debian.new"
+  debootstrap --variant=minbase --include=ca-certificates,g++,git,make,sudo bookworm "$debian.new"
   mv "$debian.new" "$debian"
 fi
 
