@@ -17,6 +17,9 @@ const NOT_LEADER: &str = "not_leader";
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 /// Delay before a retry if there are too many pending steps. Workers need some time to complete them.
 const BACKLOG_RETRY_AFTER: Duration = Duration::from_secs(1);
+/// Maximum size of the problems in a status. They travel in a header, as Base64, and Python's gRPC accepts only 8 KiB of headers
+/// for certain.
+const VIOLATIONS_BYTES_MAX: usize = 5 * 1024;
 
 /// Converts an error to a status with details.
 pub fn status(error: AskError) -> Status {
@@ -43,16 +46,11 @@ pub fn status(error: AskError) -> Status {
                     details.add_bad_request_violation(field, reason);
                 }
                 Rejection::InvalidDocument(problems) => {
-                    let violations: Vec<FieldViolation> = problems
-                        .into_iter()
-                        .map(|problem| FieldViolation {
-                            field: problem.pointer,
-                            description: problem.message,
-                            reason: problem.code.to_owned(),
-                            localized_message: None,
-                        })
-                        .collect();
-                    details.set_bad_request(violations);
+                    let all = problems.into_iter().map(|problem| FieldViolation {
+                        reason: problem.code.to_owned(),
+                        ..FieldViolation::new(problem.pointer, problem.message)
+                    });
+                    details.set_bad_request(that_fit(all));
                 }
                 Rejection::FlowBusy { .. } | Rejection::SealReplaced => {
                     details.set_retry_info(Some(RETRY_AFTER));
@@ -113,6 +111,27 @@ pub fn status(error: AskError) -> Status {
     Status::with_error_details(code, message, details)
 }
 
+/// Returns the problems that fit into a status. If some are left out, the last one says how many.
+fn that_fit(all: impl ExactSizeIterator<Item = FieldViolation>) -> Vec<FieldViolation> {
+    let count = all.len();
+    let (mut shown, mut bytes) = (Vec::new(), 0);
+    for violation in all {
+        // Tags and lengths need up to 12 bytes.
+        bytes += violation.field.len() + violation.description.len() + violation.reason.len() + 12;
+        if bytes > VIOLATIONS_BYTES_MAX && !shown.is_empty() {
+            let more = count - shown.len();
+            let text = format!("{more} more problem(s) are not shown: correct these first");
+            shown.push(FieldViolation {
+                reason: "limit".to_owned(),
+                ..FieldViolation::new("", text)
+            });
+            break;
+        }
+        shown.push(violation);
+    }
+    shown
+}
+
 impl From<AskError> for Status {
     fn from(error: AskError) -> Self {
         status(error)
@@ -161,7 +180,7 @@ pub fn is_not_leader(status: &Status) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use tidemill_flow::{Problem, Severity};
+    use tidemill_flow::{Problem, Severity, code};
     use tidemill_rows::table::{ExecutionState, FlowStatus};
     use tidemill_types::{ExecutionId, FlowId, NodeId};
 
@@ -169,6 +188,21 @@ mod tests {
 
     fn rejected(rejection: Rejection) -> AskError {
         AskError::Rejected(rejection)
+    }
+
+    #[test]
+    fn status_with_many_problems_fits_into_the_headers_of_every_client() {
+        let problem = |n| Problem::error(format!("/graph/nodes/{n}"), code::MISSING, "needs an id");
+        let problems = (0..1_000).map(problem).collect();
+        let status = status(rejected(Rejection::InvalidDocument(problems)));
+        assert!(status.details().len() * 4 / 3 < 7_500);
+        let details = status.get_details_bad_request().expect("details");
+        let (last, shown) = details.field_violations.split_last().expect("problems");
+        let more = format!("{} more", 1_000 - shown.len());
+        assert!(
+            shown.len() > 50 && last.description.starts_with(&more),
+            "{last:?}"
+        );
     }
 
     #[test]
