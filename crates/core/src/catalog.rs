@@ -17,6 +17,7 @@ mod patch;
 mod publish;
 mod push;
 mod resource;
+mod room;
 mod settings;
 mod tokens;
 mod trial;

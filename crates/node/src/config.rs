@@ -407,6 +407,7 @@ impl Config {
     #[must_use]
     pub fn catalog(&self) -> CatalogConfig {
         CatalogConfig {
+            flow_bytes_max: self.flow_bytes_max,
             journal_salts: SaltSeed(rand::random()),
             build: crate::build_id::build_id().to_owned(),
             ..CatalogConfig::default()

@@ -15,7 +15,9 @@ use tidemill_rows::{
 };
 use tidemill_types::{FlowId, Scope, Timestamp, environment::qualified, flow::FlowDocument};
 
-use super::{Catalog, FlowIn, fingerprint, owners::meaning, resource::check_revision};
+use super::{
+    Catalog, FlowIn, fingerprint, owners::meaning, resource::check_revision, room::BYTES_OF_ROWS,
+};
 use crate::{
     DecideError, Rejection,
     command::{ApplyFlow, CatalogEffect, CatalogReply},
@@ -102,11 +104,11 @@ impl Catalog {
         (owners, are_named): (FlowOwners, bool),
         request_id: &str,
         rows: &dyn Rows,
-    ) -> Result<(), Damage> {
+    ) -> Result<(), DecideError> {
         let now = self.writes.now();
         let Scope { tenant, actor, .. } = scope;
         let is_owner = owners.accounts.iter().any(|owner| **owner == **actor);
-        let row = FlowRow {
+        let mut row = FlowRow {
             tenant: *tenant,
             name: draft.name,
             revision: 1,
@@ -121,7 +123,10 @@ impl Catalog {
             } else {
                 String::new()
             },
+            bytes: 0,
         };
+        let size = BYTES_OF_ROWS + draft.json.len() + draft.source.len();
+        self.resize_flow(&mut row, [0, size], rows)?;
         let deployment = DeploymentRow {
             flow: id,
             tenant: *tenant,
@@ -158,7 +163,7 @@ impl Catalog {
         if are_named {
             self.record_owners(scope, id, &row.owners, request_id);
         }
-        self.add_uses(id, rows)
+        Ok(self.add_uses(id, rows)?)
     }
 
     /// Returns the rejection of a name that this flow has. Identifies the flow only if the caller sees it.
@@ -221,6 +226,11 @@ impl Catalog {
             known.as_ref() == Some(&source)
         };
         let changed = !is_same || !keeps_source;
+        if changed {
+            let known = known.map_or(0, |known| known.len());
+            let kept = if keeps_source { known } else { source.len() };
+            self.resize_flow(&mut row, [old.len() + known, json.len() + kept], rows)?;
+        }
         if !keeps_source {
             if source.is_empty() {
                 self.writes.delete(source_key);
@@ -287,12 +297,14 @@ impl Catalog {
             deployments.push((*id, self.deployment_to_delete(scope, &found, *id, rows)?));
         }
         self.delete_settings(scope, &found, request_id, rows)?;
+        let of_others = self.size_of_other_flows(&found.row, rows)?;
         self.update_all_uses(&ids, rows, |catalog| {
             for (id, deployment) in &deployments {
                 catalog.delete_deployment(scope, &found.row.name, *id, deployment, request_id);
             }
             if is_whole {
                 catalog.delete_flow(id, &found.row);
+                catalog.put_size_of_flows(&found.row, of_others);
             } else {
                 let mut row = found.row.clone();
                 row.deployments.retain(|other| !ids.contains(&other.id));

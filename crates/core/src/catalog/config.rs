@@ -11,6 +11,8 @@ pub struct CatalogConfig {
     pub start_deadline_ms: u64,
     /// How long the catalog remembers a request id, in milliseconds.
     pub request_retention_ms: u64,
+    /// Maximum size of all drafts and versions of one tenant, in bytes.
+    pub flow_bytes_max: u64,
     /// Limits of one batch. The fuel limit has no effect, because the catalog evaluates no expressions.
     pub batch: BatchLimits,
     /// A secret of this process, from which the salts of journal records are derived.
@@ -25,6 +27,7 @@ impl Default for CatalogConfig {
         Self {
             start_deadline_ms: 30_000,
             request_retention_ms: DAY_MS,
+            flow_bytes_max: 2 << 30,
             batch: BatchLimits::default(),
             journal_salts: SaltSeed::default(),
             build: String::new(),

@@ -9,7 +9,7 @@ use tidemill_rows::{
 };
 use tidemill_types::{FlowId, Scope, flow::FlowDocument};
 
-use super::{Catalog, fingerprint, resource::check_revision};
+use super::{Catalog, fingerprint, resource::check_revision, room::BYTES_OF_ROWS};
 use crate::{
     DecideError, Rejection,
     command::CatalogReply,
@@ -65,6 +65,9 @@ impl Catalog {
                 );
             }
             None => {
+                let source = self.writes.get(rows, &flow_source_key(id, 0))?;
+                let size = BYTES_OF_ROWS + draft.len() + source.as_ref().map_or(0, Bytes::len);
+                self.resize_flow(&mut row, [0, size], rows)?;
                 row.latest_version += 1;
                 row.updated_at = self.writes.now();
                 let version = FlowVersionRow {
@@ -74,7 +77,7 @@ impl Catalog {
                 };
                 self.writes
                     .put(flow_version_key(id, row.latest_version), version.to_bytes());
-                if let Some(source) = self.writes.get(rows, &flow_source_key(id, 0))? {
+                if let Some(source) = source {
                     self.writes
                         .put(flow_source_key(id, row.latest_version), source);
                 }

@@ -197,7 +197,7 @@ impl Catalog {
     }
 
     /// Returns the number in a row. A missing row counts as 0.
-    fn number(&self, key: &Key, rows: &dyn Rows) -> Result<u64, Damage> {
+    pub(super) fn number(&self, key: &Key, rows: &dyn Rows) -> Result<u64, Damage> {
         let Some(value) = self.writes.get(rows, key)? else {
             return Ok(0);
         };

@@ -84,7 +84,7 @@ pub(super) const LISTS: &[&str] = &[
 pub(super) const MEMBER_KEYS: &[&str] = &["id", "peer", "grpc", "http"];
 
 /// The options whose values must be the same on all nodes: the leader of a partition uses its own, and the leaders move.
-const OF_CLUSTER: [&str; 12] = [
+const OF_CLUSTER: [&str; 13] = [
     "access.required",
     "raft.heartbeat",
     "raft.election_min",
@@ -94,6 +94,7 @@ const OF_CLUSTER: [&str; 12] = [
     "limits.message",
     "limits.retention",
     "limits.ledger_retention",
+    "limits.flows",
     "limits.flow_backlog",
     "limits.backlog",
     "limits.http_pause",

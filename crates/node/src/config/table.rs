@@ -162,6 +162,8 @@ options! {
     /// How long the ledgers of schedules keep an occurrence. The journal keeps its record.
     ledger_retention: Duration = duration(0..=FLOW_DURATION_MS_MAX),
         "limits.ledger_retention" "400d";
+    /// Maximum size of the flows of one tenant, with all their versions.
+    flow_bytes_max: u64 = size(1024..=u64::MAX), "limits.flows" "2GiB";
     /// Maximum number of pending steps of one flow in a partition. At this number, new starts of the flow are rejected.
     flow_backlog: usize = number(1..=BACKLOG_MAX), "limits.flow_backlog" "100000";
     /// The same limit for all flows of a partition together. Above half of it, the flows share the other half equally.

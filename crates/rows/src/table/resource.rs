@@ -165,6 +165,16 @@ pub fn tenant_resources_key(tenant: TenantId) -> Key {
     key.freeze()
 }
 
+/// Returns the key of the row that adds up [`FlowRow::bytes`](super::FlowRow::bytes) for a tenant. The value is a number (8
+/// bytes, big-endian).
+#[must_use]
+pub fn tenant_flow_bytes_key(tenant: TenantId) -> Key {
+    let mut key = KeyWriter::after(access_revision_key());
+    key.put_u8(2);
+    key.put_u32(tenant.0);
+    key.freeze()
+}
+
 /// Returns the key of the only row with the number of the newest tenant, which may be deleted. The value is a number (8
 /// bytes, big-endian).
 #[must_use]

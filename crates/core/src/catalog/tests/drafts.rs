@@ -1,6 +1,6 @@
 //! Tests of drafts: what a change writes, and how the catalog answers repeated changes.
 
-use tidemill_rows::table::{flow_deletion_key, flow_source_key};
+use tidemill_rows::table::{flow_deletion_key, flow_source_key, tenant_flow_bytes_key};
 
 use super::*;
 use crate::command::{PatchFlow, PrepareTrial};
@@ -260,4 +260,41 @@ fn trial_of_one_node_needs_the_permission_to_change_the_flow() {
         try_node("a"),
         Err(Rejection::PermissionMissing { .. })
     ));
+}
+
+#[test]
+fn flows_of_a_tenant_are_limited_together() {
+    let mut bench = Bench::new();
+    bench.catalog.config.flow_bytes_max = 400_000;
+    let mut apply = |name: &str, text: &str| {
+        let document = DOCUMENT.replace("orders", &format!("{name}\ndescription: x{text}"));
+        let request_id = bench.request();
+        bench.apply_as(&document, 0, &request_id)?;
+        let request_id = bench.request();
+        bench.ask(CatalogCommand::Publish {
+            scope: Scope::open(),
+            flow: name.into(),
+            expected_revision: 0,
+            request_id,
+        })
+    };
+    let is_full = |reply| matches!(reply, Err(Rejection::LimitReached { limit: 400_000, .. }));
+    apply("small", "1").expect("room");
+    let versions = (0..1_000).position(|n| is_full(apply("orders", &format!("{n:0>400}"))));
+    assert!(versions.is_some_and(|n| n > 300), "{versions:?}");
+    apply("small", "2").expect("a small flow can still be mended");
+    apply("small", "3").expect("also a second time");
+    assert!(is_full(apply("new", "")));
+
+    for flow in ["orders", "small"] {
+        let request_id = bench.request();
+        let delete = CatalogCommand::Delete {
+            scope: Scope::open(),
+            flow: flow.into(),
+            request_id,
+        };
+        bench.ask(delete).expect("deleted");
+    }
+    let key = tenant_flow_bytes_key(TenantId::DEFAULT);
+    assert_eq!(bench.catalog.number(&key, &bench.rows).ok(), Some(0));
 }
