@@ -14,6 +14,7 @@ use tonic::Status;
 
 use super::rows;
 use crate::Node;
+use crate::rows::committed;
 
 /// Maximum time for the answer of another node.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
@@ -34,7 +35,7 @@ pub(super) async fn newest_seal(
 impl PeerCall<Node> for GetSealRequest {
     async fn serve(self, node: &Arc<Node>, _: Option<&Scope>) -> CheckResult<GetSealResponse> {
         let (catalog, tenant) = (&node.catalog, TenantId(self.tenant));
-        let mut seals = rows::seals(&rows::committed(catalog).await?, tenant)?.seals;
+        let mut seals = rows::seals(&committed(catalog).await?, tenant)?.seals;
         if seals.is_empty() {
             let seal = seal(self.candidate);
             catalog

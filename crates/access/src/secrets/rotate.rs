@@ -19,6 +19,7 @@ use tidemill_types::{Scope, TenantId};
 
 use super::{Place, no_key, peers::root_keys, rows};
 use crate::Node;
+use crate::rows::committed;
 
 /// Number of resources that one call encrypts again. It then takes far less time than a client waits.
 const RESOURCES_AT_ONCE: usize = 200;
@@ -35,7 +36,7 @@ pub async fn rotate(
 ) -> CheckResult<RotateSecretsResponse> {
     let root = node.secrets.roots.first().ok_or_else(no_key)?;
     require_everywhere(node, &root.id).await?;
-    let rows = rows::committed(&node.catalog).await?;
+    let rows = committed(&node.catalog).await?;
     for (tenant, seals) in rows::all_seals(&rows)? {
         let newest = newest(&seals)?;
         if newest.root != root.id {
@@ -45,7 +46,7 @@ pub async fn rotate(
         }
     }
     // From here on, the catalog rejects secrets with older seals.
-    let rows = rows::committed(&node.catalog).await?;
+    let rows = committed(&node.catalog).await?;
     let find = || find(node, &rows);
     let (old, unreadable) = lists.run(scope, find).await?;
     let is_done = old.is_empty();

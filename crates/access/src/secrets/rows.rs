@@ -23,11 +23,6 @@ pub(super) fn applied(catalog: &PartitionHandle<Catalog>) -> PartitionReader {
     catalog.system().stale()
 }
 
-/// Returns the rows that the catalog has committed. Works only on its leader.
-pub(super) async fn committed(catalog: &PartitionHandle<Catalog>) -> CheckResult<PartitionReader> {
-    catalog.system().read().await
-}
-
 /// Returns the seals of a tenant.
 pub(super) fn seals(rows: &dyn Rows, tenant: TenantId) -> CheckResult<SealsRow> {
     Ok(stored(rows, &seals_key(tenant))?.unwrap_or_default())
