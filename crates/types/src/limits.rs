@@ -292,7 +292,7 @@ pub const LEASE_MS_DEFAULT: u32 = 30_000;
 /// Maximum number of tasks that one worker may hold.
 pub const WORKER_CREDITS_MAX: u32 = 10_000;
 /// Maximum total size of the tasks that one worker may hold. Each partition has an equal share, and may exceed it
-/// by one task. At the workers of nodes and for pushed code, whoever holds no large task gets 20 MiB more.
+/// by one task. At the workers of nodes and for pushed code, an owner without a large task gets 20 MiB more.
 pub const WORKER_TASKS_BYTES_MAX: u64 = 128 * 1024 * 1024;
 /// Maximum total size of the tasks that one `PollTasks` returns, because the response is one message. Each
 /// partition has an equal share, and may exceed it by one task.

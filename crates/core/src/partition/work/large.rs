@@ -1,9 +1,9 @@
 //! Divides the bytes of the workers that serve everybody: those inside the nodes, and those for pushed code.
 //!
 //! A few slow steps with large messages would otherwise use up the bytes of a worker, although it has free places. So
-//! whoever holds large tasks gets another step only if enough bytes are still free. The size of a task is known only after
+//! an owner with large tasks gets another step only if enough bytes are still free. The size of a task is known only after
 //! it is leased, so one task may take all that was left. These workers therefore have [`SPARE_BYTES`] beyond their limit,
-//! which only those can use who hold no large task.
+//! which only owners without a large task can use.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
