@@ -46,6 +46,7 @@ mod gate;
 mod grant;
 mod instance;
 mod large;
+mod last_served;
 mod late;
 mod open;
 mod pace;
@@ -53,10 +54,6 @@ mod shares;
 mod tokens;
 mod waits;
 mod window;
-
-/// How long a function counts as served after its last worker has left.
-/// Without this time, a rolling restart of the workers could make the start of a flow fail.
-const SERVED_FOR_MS: u64 = 60_000;
 
 /// The pending steps of one function. Flows take turns.
 type Queue = Turns<FlowId, (StepId, QueueRow)>;
@@ -135,7 +132,7 @@ pub(super) struct Work {
     /// An empty function name stands for all functions of the component.
     served_by: BTreeMap<Function, VecDeque<SessionKey>>,
     /// When a function lost its last session.
-    last_served: BTreeMap<Function, Timestamp>,
+    last_served: last_served::LastServed,
     gates: BTreeMap<(ExecutionId, u32), Gate>,
     /// The function whose step was leased last. The next search begins after it.
     last_function: Option<Function>,
@@ -546,13 +543,10 @@ impl Work {
                 sessions.retain(|session| !keys.contains(session));
                 if sessions.is_empty() {
                     self.served_by.remove(&function);
-                    self.last_served.insert(function, self.now);
+                    self.last_served.note(function, self.now);
                 }
             }
         }
-        let now = self.now;
-        self.last_served
-            .retain(|_, at| now.millis_since(*at) <= SERVED_FOR_MS);
     }
 }
 

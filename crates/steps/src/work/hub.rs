@@ -30,6 +30,9 @@ use tokio::sync::watch;
 use super::{credits::Changes, linger, link::Link, session::Session};
 use crate::Node;
 
+/// A session with more functions counts as several, because this node and each leader keep their names in memory.
+const FUNCTIONS_OF_SESSION: usize = 16;
+
 /// The part of this node that serves workers.
 pub struct Hub {
     links: Vec<Arc<Link>>,
@@ -102,7 +105,8 @@ impl Hub {
         bytes_max: u64,
     ) -> Result<Arc<Session>, AskError> {
         const RETRY_AFTER_MS: u64 = 1_000;
-        let place = self.places.try_take(party(scope));
+        let places = hello.serves.len().div_ceil(FUNCTIONS_OF_SESSION).max(1);
+        let place = self.places.try_take_many(party(scope), places);
         let place = place.ok_or(AskError::Overloaded {
             retry_after_ms: RETRY_AFTER_MS,
         })?;
@@ -253,6 +257,8 @@ impl Hub {
 
 #[cfg(test)]
 mod tests {
+    use tidemill_proto::v1::ComponentFunction;
+
     use super::*;
 
     #[test]
@@ -279,5 +285,17 @@ mod tests {
         };
         let of_other = hub.open((&other, 0), Hello::default(), 0);
         assert!(of_other.is_ok(), "accounts share the places");
+
+        sessions
+            .iter()
+            .skip(1)
+            .for_each(|session| hub.close(session));
+        let large = Hello {
+            serves: vec![ComponentFunction::default(); 1_000],
+            ..Hello::default()
+        };
+        let open = || hub.open((&other, 0), large.clone(), 0).ok();
+        let opened = std::iter::from_fn(open).count();
+        assert!((100..200).contains(&opened), "{opened}");
     }
 }

@@ -10,7 +10,7 @@ use tidemill_types::{
     limits::{FUNCTIONS_LISTED_MAX, WORKERS_LISTED_MAX},
 };
 
-use super::{Function, Name, SERVED_FOR_MS, Work};
+use super::{Function, Name, Work};
 use crate::{
     command::{Components, ConnectedWorker, ServedFunction},
     owners::Owned as _,
@@ -57,12 +57,12 @@ impl Partition {
 }
 
 impl Work {
-    /// Returns true if a worker of the tenant serves the function or did so recently, see [`SERVED_FOR_MS`].
+    /// Returns true if a worker of the tenant serves the function or did so recently.
     pub fn is_served(&self, function: &Function) -> bool {
         function.served_as().any(|key| {
-            let (sessions, left_at) = (self.served_by.get(&key), self.last_served.get(&key));
+            let sessions = self.served_by.get(&key);
             sessions.is_some_and(|sessions| !sessions.is_empty())
-                || left_at.is_some_and(|at| self.now.millis_since(*at) <= SERVED_FOR_MS)
+                || self.last_served.contains(&key, self.now)
         })
     }
 
