@@ -166,12 +166,15 @@ fn is_secret_header(name: &str, signature: Option<&WebhookSignature>) -> bool {
 
 /// Returns whether a browser could send this text as the origin of a page.
 fn is_origin(text: &str) -> bool {
+    /// A host name has at most 253 bytes (RFC 1035), and a port needs 6. Nodes keep the origins of many flows in memory.
+    const SITE_BYTES_MAX: usize = 259;
     let site = ["https://", "http://"]
         .iter()
         .find_map(|scheme| text.strip_prefix(scheme));
     let is_site = |site: &str| {
         let has_host = !site.is_empty() && !site.starts_with(':');
         has_host
+            && site.len() <= SITE_BYTES_MAX
             && site
                 .bytes()
                 .all(|byte| is_token(byte) || b"[]:".contains(&byte))
