@@ -9,6 +9,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use serde::Serialize;
+use serde_json::Value;
 
 /// The body of an answer.
 pub(crate) struct Json<T>(pub T);
@@ -19,5 +20,42 @@ impl<T: Serialize> IntoResponse for Json<T> {
             Ok(body) => ([(CONTENT_TYPE, "application/json")], body).into_response(),
             Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()).into_response(),
         }
+    }
+}
+
+/// Returns about how many values a JSON text has, without the memory that they need. An empty list or object counts twice.
+pub(crate) fn count_values(json: &[u8]) -> usize {
+    let (mut count, mut in_text, mut is_escaped) = (1, false, false);
+    for byte in json {
+        match byte {
+            _ if is_escaped => is_escaped = false,
+            b'\\' => is_escaped = true,
+            b'"' => in_text = !in_text,
+            b',' | b'[' | b'{' if !in_text => count += 1,
+            _ => {}
+        }
+    }
+    count
+}
+
+/// The body of an answer with a list: `{"data": [...], "meta": ...}`. Keeps its items as text, which needs up to 36 times less
+/// memory than their values.
+pub(crate) struct JsonList(String);
+
+impl JsonList {
+    pub fn new() -> Self {
+        Self(r#"{"data":["#.to_owned())
+    }
+
+    pub fn push(&mut self, item: &Value) {
+        if !self.0.ends_with('[') {
+            self.0.push(',');
+        }
+        self.0 += &item.to_string();
+    }
+
+    pub fn finish(mut self, meta: &Value) -> Response {
+        self.0.extend([r#"],"meta":"#, &meta.to_string(), "}"]);
+        ([(CONTENT_TYPE, "application/json")], self.0).into_response()
     }
 }

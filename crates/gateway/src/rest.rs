@@ -26,7 +26,7 @@ use axum::{
     Router,
     body::Body,
     extract::{FromRequestParts, Request, State},
-    http::{HeaderMap, header, request::Parts},
+    http::{HeaderMap, StatusCode, header, request::Parts},
     middleware::{self, Next},
     response::{IntoResponse as _, Response},
     routing::{get, patch, post},
@@ -36,7 +36,9 @@ use tidemill_access as access;
 use tidemill_api::Method;
 use tidemill_leader::turns::{Party, places};
 use tidemill_shares::Shares;
-use tidemill_types::limits::{LOGIN_BYTES_MAX, REST_BODY_BYTES_MAX, REST_REQUESTS_MAX};
+use tidemill_types::limits::{
+    LOGIN_BYTES_MAX, REST_BODY_BYTES_MAX, REST_BODY_VALUES_MAX, REST_REQUESTS_MAX,
+};
 use tokio::time::timeout;
 
 pub(super) use self::{
@@ -166,6 +168,11 @@ async fn json(
     time_max: Duration,
 ) -> Result<Value, HttpError> {
     let bytes = json_bytes(headers, body, bytes_max, time_max).await?;
+    if crate::json::count_values(&bytes) > REST_BODY_VALUES_MAX {
+        let text =
+            format!("the body has more than {REST_BODY_VALUES_MAX} JSON values: send less at once");
+        return Err(HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, text));
+    }
     serde_json::from_slice(&bytes)
         .map_err(|error| HttpError::bad(format!("the body is not JSON: {error}")))
 }

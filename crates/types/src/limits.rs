@@ -765,6 +765,8 @@ pub const LOGIN_BYTES_MAX: usize = 16 * 1024;
 pub const BROWSER_CALLS_MAX: usize = 512;
 /// Maximum size of the body of a REST request.
 pub const REST_BODY_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Maximum number of JSON values in the body of a REST request. Each needs about 100 bytes of memory.
+pub const REST_BODY_VALUES_MAX: usize = 100_000;
 /// Maximum number of flows that a REST list may match. The server sorts and counts all of them.
 pub const REST_FLOWS_LISTED_MAX: usize = 100_000;
 /// Maximum number of executions of a flow that REST lists and counts. These are the newest ones.

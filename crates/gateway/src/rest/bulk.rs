@@ -16,12 +16,12 @@ use super::{
     flows::{change_one, create_one},
     owners, part_id, request_id, shape,
 };
-use crate::{Caller, json::Json};
+use crate::{Caller, json::JsonList};
 
 /// The results for the flows of a request, in the same order.
 struct Results {
     tenant: String,
-    shown: Vec<Value>,
+    shown: JsonList,
     /// Total size of the documents.
     bytes: usize,
 }
@@ -35,13 +35,13 @@ impl Results {
         }
         Ok(Self {
             tenant: owners::tenant(caller),
-            shown: Vec::with_capacity(count),
+            shown: JsonList::new(),
             bytes: 0,
         })
     }
 
     fn add(&mut self, result: Result<Flow, HttpError>) {
-        self.shown.push(match result {
+        self.shown.push(&match result {
             Ok(flow) => {
                 self.bytes += flow.document.len();
                 shape::flow(&flow, &self.tenant)
@@ -51,7 +51,7 @@ impl Results {
     }
 
     fn into_response(self, status: StatusCode) -> Response {
-        (status, Json(json!({ "data": self.shown, "meta": {} }))).into_response()
+        (status, self.shown.finish(&json!({}))).into_response()
     }
 }
 

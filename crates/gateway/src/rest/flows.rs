@@ -25,7 +25,11 @@ use super::{
     request_id,
     shape::{self, TEMPLATE},
 };
-use crate::{Caller, answer, json::Json, parts};
+use crate::{
+    Caller, answer,
+    json::{Json, JsonList},
+    parts,
+};
 
 /// Number of flows that one list reads at the same time.
 const READ_AT_ONCE: usize = 16;
@@ -54,12 +58,12 @@ pub(super) async fn list(caller: Caller, RawQuery(query): RawQuery) -> Answer {
         .map(|id| async move { get_flow(caller, &id, NONE_FOUND).await });
     let mut documents = stream::iter(reads).buffered(READ_AT_ONCE);
     let tenant = owners::tenant(caller);
-    let (mut data, mut bytes) = (Vec::new(), 0);
+    let (mut data, mut bytes) = (JsonList::new(), 0);
     while let Some(flow) = documents.next().await {
         match flow {
             Ok(flow) => {
                 bytes += flow.document.len();
-                data.push(shape::flow(&flow, &tenant));
+                data.push(&shape::flow(&flow, &tenant));
             }
             // The flow was deleted after the list was read.
             Err(http_error) if http_error.status() == StatusCode::NOT_FOUND => {}
@@ -71,8 +75,7 @@ pub(super) async fn list(caller: Caller, RawQuery(query): RawQuery) -> Answer {
             )));
         }
     }
-    let meta = page.meta(found.len());
-    Ok(Json(json!({ "data": data, "meta": meta })).into_response())
+    Ok(data.finish(&page.meta(found.len())))
 }
 
 /// `POST /flows`: creates one flow or a list of flows.

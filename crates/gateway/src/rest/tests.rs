@@ -135,3 +135,16 @@ fn account_with_slow_rest_requests_leaves_places_for_others() {
     assert_eq!(held.len(), REST_REQUESTS_MAX / 16 * 9);
     assert!(take("user:bob").is_some());
 }
+
+#[tokio::test]
+async fn body_with_too_many_values_is_not_parsed() {
+    let kind = "application/json".parse().expect("a header");
+    let headers = HeaderMap::from_iter([(header::CONTENT_TYPE, kind)]);
+    // Commas and quotes in a text do not count.
+    let list = |values: usize| format!(r#"[{}"\",[{{"]"#, "0,".repeat(values - 2));
+    let most = body(&headers, list(REST_BODY_VALUES_MAX).into()).await;
+    assert!(most.is_ok());
+    let over = body(&headers, list(REST_BODY_VALUES_MAX + 1).into()).await;
+    let status = over.err().map(|error| error.status());
+    assert_eq!(status, Some(StatusCode::PAYLOAD_TOO_LARGE));
+}
