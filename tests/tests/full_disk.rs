@@ -7,7 +7,7 @@ use std::{sync::Mutex, time::Duration};
 use anyhow::{Context as _, Result, ensure};
 use tidemill_sdk::{
     ErrorKind,
-    api::{GetStatusRequest, Message, StartExecutionRequest},
+    api::{ApplyFlowRequest, GetStatusRequest, Message, StartExecutionRequest, StartTrialRequest},
 };
 use tidemill_tests::{Cluster, Load, Tmpfs, http, until};
 
@@ -166,15 +166,10 @@ async fn mounted_disk_that_one_flow_fills_serves_all_others() -> Result<()> {
         client.apply_and_start(&flow).await?;
     }
     let start = |flow: &str, bytes: usize, seed: u64| {
-        // Letters that cannot be compressed.
-        let random = std::iter::successors(Some(seed + 1), |x| Some(x * 48_271 % 0x7fff_ffff));
-        let letters = random
-            .take(bytes)
-            .map(|x| char::from(b'a' + (x % 26) as u8));
         client.start_execution(StartExecutionRequest {
             flow: flow.into(),
             message: Some(Message {
-                data: format!("\"{}\"", letters.collect::<String>()).into(),
+                data: format!("\"{}\"", letters(bytes, seed)).into(),
                 ..Message::default()
             }),
             ..StartExecutionRequest::default()
@@ -210,6 +205,57 @@ async fn mounted_disk_that_one_flow_fills_serves_all_others() -> Result<()> {
     })
     .await?;
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mounted_disk_that_the_drafts_of_trials_fill_serves_all_others() -> Result<()> {
+    let disk = Tmpfs::mount(768 << 20)?;
+    let cluster = Cluster::builder(1)
+        .settings("[storage]\nreserve = \"64MiB\"\n")
+        .data_root(1, disk.path())
+        .start()
+        .await?;
+    let client = tidemill_sdk::Client::builder([cluster.node(1).endpoint()])
+        .retry(false)
+        .connect()
+        .await?;
+    for (name, bytes) in [("large", 512 << 10), ("small", 1)] {
+        let fields = format!("{{text: {}}}", letters(bytes, 1));
+        let node = format!("{{id: a, componentId: w, function: f, fields: {fields}}}");
+        let flow = format!("{{name: {name}, graph: {{nodes: [{node}]}}}}");
+        client
+            .send(ApplyFlowRequest {
+                document: flow,
+                ..ApplyFlowRequest::default()
+            })
+            .await?;
+    }
+    let try_out = |flow: &str| {
+        client.send(StartTrialRequest {
+            flow: flow.into(),
+            ..StartTrialRequest::default()
+        })
+    };
+    let rejected = loop {
+        if let Err(rejected) = try_out("large").await {
+            break rejected;
+        }
+    };
+    ensure!(
+        rejected.message.contains("this flow stores more"),
+        "{rejected:?}"
+    );
+    try_out("small").await?;
+    Ok(())
+}
+
+/// Returns letters that cannot be compressed.
+fn letters(count: usize, seed: u64) -> String {
+    let random = std::iter::successors(Some(seed + 1), |x| Some(x * 48_271 % 0x7fff_ffff));
+    random
+        .take(count)
+        .map(|x| char::from(b'a' + (x % 26) as u8))
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

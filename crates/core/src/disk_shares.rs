@@ -10,18 +10,30 @@ use std::{
 };
 
 use tidemill_rows::{
-    Stored as _,
-    table::{DiskUseRow, disk_use_of_key, disk_use_prefix},
+    Key, Stored as _,
+    key::{self, Table, after_prefix},
+    table::{
+        ArmedFlowRow, DiskUseRow, disk_use_of_key, disk_use_prefix, flow_of_key,
+        node_states_prefix, occurrences_prefix, plan_versions_prefix,
+    },
 };
 use tidemill_types::{FlowId, PartitionId, TenantId};
 
 use crate::{Damage, Owner, Rows, write_buffer};
 
-/// How many bytes the executions of each tenant and each flow store.
+/// The rows that a flow has besides its executions.
+const LASTING: [fn(FlowId) -> Key; 3] =
+    [node_states_prefix, plan_versions_prefix, occurrences_prefix];
+/// Number of flows whose lasting rows are measured together first. Most flows have nearly none.
+const FLOWS_AT_ONCE: usize = 256;
+/// If these flows have less, they do not count.
+const BYTES_IGNORED: u64 = 1 << 20;
+
+/// How many bytes each tenant and each flow store.
 #[derive(Debug, Default)]
 pub struct DiskUse(BTreeMap<TenantId, TenantUse>);
 
-/// How many bytes the executions of a tenant store.
+/// How many bytes a tenant stores.
 #[derive(Debug, Default)]
 struct TenantUse {
     bytes: u64,
@@ -37,13 +49,48 @@ impl DiskUse {
         visit_sizes(partition, rows, |owner, bytes| self.add(owner, bytes))
     }
 
+    /// Adds what the flows of one partition store besides their executions: the states of their nodes, their plans, also those
+    /// of trials, and the ledgers of their schedules. `size_of` estimates the size of a range of keys.
+    ///
+    /// # Errors
+    /// [`Damage`] if the rows cannot be read.
+    pub fn add_lasting(
+        &mut self,
+        partition: PartitionId,
+        rows: &dyn Rows,
+        size_of: impl Fn(&[u8], &[u8]) -> u64,
+    ) -> Result<(), Damage> {
+        let between = |first, last| -> u64 {
+            let sizes = LASTING.map(|prefix| size_of(&prefix(first), &after_prefix(&prefix(last))));
+            sizes.iter().sum()
+        };
+        let mut owners = Vec::new();
+        let armed = key::prefix(partition, Table::ArmedFlow);
+        write_buffer::visit(rows, &armed, |key, value| {
+            if let (Some(flow), Ok(ArmedFlowRow { tenant, .. })) =
+                (flow_of_key(key), ArmedFlowRow::from_bytes(value))
+            {
+                owners.push(Owner { tenant, flow });
+            }
+            Ok::<_, Damage>(true)
+        })?;
+        for owners in owners.chunks(FLOWS_AT_ONCE) {
+            if between(owners[0].flow, owners[owners.len() - 1].flow) >= BYTES_IGNORED {
+                for owner in owners {
+                    self.add(*owner, between(owner.flow, owner.flow));
+                }
+            }
+        }
+        Ok(())
+    }
+
     fn add(&mut self, owner: Owner, bytes: u64) {
         let tenant = self.0.entry(owner.tenant).or_default();
         tenant.bytes += bytes;
         *tenant.flows.entry(owner.flow).or_default() += bytes;
     }
 
-    /// Returns how many bytes all executions store.
+    /// Returns how many bytes all flows store.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.0.values().map(|tenant| tenant.bytes).sum()

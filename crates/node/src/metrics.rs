@@ -249,7 +249,7 @@ impl Metrics {
             failures: FlowFailures::declare(&mut r),
             stored: r.gauges(
                 "tidemill_flow_stored_bytes",
-                "Approximate size of the stored executions of the flows that store the most. Each node has the same data.",
+                "Approximate size of the stored executions of the flows that store the most. While disk space is scarce, also of their node states, plans and ledgers.",
                 failures::LABELS,
             ),
             schedules_late: r.histogram(

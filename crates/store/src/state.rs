@@ -236,13 +236,20 @@ impl StateStore {
         Ok(())
     }
 
-    /// Frees the space of deleted messages now. Without this call, that may take hours. Waits for the disk.
+    /// Estimates the size of a range of keys in one table. Leaves out rows that are not flushed yet, and includes deleted
+    /// ones until their space is freed.
+    #[must_use]
+    pub fn size_of(&self, from: &[u8], to: &[u8]) -> u64 {
+        self.current().size_of(from, to)
+    }
+
+    /// Frees the space of deleted messages, plans and node states now. Without this call, that may take hours. Waits for the disk.
     ///
     /// # Errors
     /// The same as [`Self::flush`].
-    pub fn free_messages(&self) -> Result<(), StoreError> {
+    pub fn free_deleted(&self) -> Result<(), StoreError> {
         self.shared.stop.check()?;
-        let freed = self.current().free_messages();
+        let freed = self.current().free_deleted();
         freed.map_err(|error| self.stop_unless_full(error))
     }
 

@@ -29,6 +29,9 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const LOOK_INTERVAL: Duration = Duration::from_secs(60);
 /// The same while space is scarce.
 const SCARCE_LOOK_INTERVAL: Duration = Duration::from_secs(5);
+/// Time after which the space of deleted rows is freed again while it is scarce. Deleted plans, node states and ledgers count
+/// for their flow until then.
+const FREE_INTERVAL: Duration = Duration::from_secs(300);
 /// Everybody may store this part of the reserve. Whoever stores less is not the cause of a full disk.
 const SHARE_MIN_DIVISOR: u64 = 4;
 
@@ -64,6 +67,8 @@ struct Watch {
     looked_at: Option<Instant>,
     /// The most that the executions have stored since the space of deleted ones was freed.
     stored_max: u64,
+    /// When that was.
+    freed_at: Instant,
     /// Frees the space of deleted executions.
     freeing: Option<JoinHandle<()>>,
 }
@@ -82,6 +87,7 @@ pub(super) fn watch_space(
         waits: Waits::Nobody,
         looked_at: None,
         stored_max: 0,
+        freed_at: Instant::now(),
         freeing: None,
     };
     let watch = async move {
@@ -126,7 +132,8 @@ impl Watch {
     /// Finds out who stores how much, and who must wait because of that.
     async fn look(&mut self, space: Space) {
         let replica = Arc::clone(&self.replica);
-        let look = move || (disk_use(&replica), has_tenants(&replica));
+        let is_scarce = self.waits > Waits::Nobody;
+        let look = move || (disk_use(&replica, is_scarce), has_tenants(&replica));
         let Ok((stored, has_tenants)) = tokio::task::spawn_blocking(look).await else {
             return;
         };
@@ -149,7 +156,9 @@ impl Watch {
             .as_ref()
             .is_some_and(|task| !task.is_finished());
         let deleted = self.stored_max - stored.bytes();
-        if self.waits > Waits::Nobody && deleted > share_min && !is_freeing {
+        let is_due = deleted > share_min || self.freed_at.elapsed() >= FREE_INTERVAL;
+        if is_scarce && is_due && !is_freeing {
+            self.freed_at = Instant::now();
             self.stored_max = stored.bytes();
             let replica = Arc::clone(&self.replica);
             // This may take minutes, and the free space must be watched meanwhile.
@@ -158,12 +167,17 @@ impl Watch {
     }
 }
 
-/// Returns how much the executions of all partitions store.
-fn disk_use(replica: &Replica) -> DiskUse {
+/// Returns how much the flows of all partitions store. Unless space is scarce, only their executions count: that is cheaper.
+fn disk_use(replica: &Replica, is_scarce: bool) -> DiskUse {
     let mut stored = DiskUse::default();
-    for log in replica.groups().into_iter().map(ReplicaLog::new) {
-        if let Err(error) = stored.add_partition(log.id(), &*log.snapshot()) {
-            tracing::warn!(partition = %log.id(), %error, "cannot read how much the executions store");
+    for group in replica.groups() {
+        let (id, rows) = (group.id(), ReplicaLog::new(group.clone()).snapshot());
+        let mut added = stored.add_partition(id, &*rows);
+        if is_scarce && added.is_ok() {
+            added = stored.add_lasting(id, &*rows, |from, to| group.state().size_of(from, to));
+        }
+        if let Err(error) = added {
+            tracing::warn!(partition = %id, %error, "cannot read how much the flows store");
         }
     }
     stored
@@ -181,7 +195,7 @@ fn has_tenants(replica: &Replica) -> bool {
 /// Frees the space of deleted executions.
 fn free_space(replica: &Replica) {
     for group in replica.groups() {
-        if let Err(error) = group.state().free_messages() {
+        if let Err(error) = group.state().free_deleted() {
             tracing::warn!(partition = %group.id(), %error, "cannot free the space of deleted executions");
         }
     }

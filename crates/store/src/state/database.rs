@@ -363,15 +363,26 @@ impl StateDatabase {
             .map_err(self.failed("flush"))
     }
 
-    /// Frees the space of deleted messages. RocksDB does this by itself only when enough other messages are written.
-    pub fn free_messages(&self) -> Result<(), StoreError> {
+    /// Estimates the size of a range of keys in the files. Both keys must belong to the same table.
+    pub fn size_of(&self, from: &[u8], to: &[u8]) -> u64 {
+        let family = self.family(self.families.of(from));
+        let range = [rocksdb::Range::new(from, to)];
+        self.db()
+            .get_approximate_sizes_cf(family, &range)
+            .iter()
+            .sum()
+    }
+
+    /// Frees the space of deleted rows that may be large. RocksDB does this by itself only when enough other rows are written.
+    pub fn free_deleted(&self) -> Result<(), StoreError> {
         self.flush()?;
         let files = self.db().live_files();
         for file in files.map_err(self.failed("list the files"))? {
-            if file.column_family_name == Family::Messages.name() && file.num_deletions > 0 {
-                let messages = self.family(Family::Messages);
+            let mut families = [Family::Messages, Family::Others].into_iter();
+            let family = families.find(|family| file.column_family_name == family.name());
+            if let Some(family) = family.filter(|_| file.num_deletions > 0) {
                 self.db()
-                    .compact_range_cf(messages, file.start_key, file.end_key);
+                    .compact_range_cf(self.family(family), file.start_key, file.end_key);
             }
         }
         Ok(())

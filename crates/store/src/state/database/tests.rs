@@ -204,7 +204,7 @@ fn space_of_deleted_messages_is_freed_on_request() {
     let range = [Mutation::DeleteRange { from, to }];
     database.write(&range, Stall::Wait).expect("deleted");
     assert!(database.sizes().0 > 90 * BYTES as u64);
-    database.free_messages().expect("freed");
+    database.free_deleted().expect("freed");
     let left = database.sizes().0;
     assert!(left < 20 * BYTES as u64, "{left}");
     assert_eq!(in_family(&database, Family::Messages), 12);
