@@ -142,7 +142,8 @@ impl Disk {
     pub fn free(&self) -> Result<()> {
         match fs::remove_file(self.mounted_at.join(FILLER)) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.into()),
-            _ => Ok(()),
+            // Otherwise, a power cut would bring the file back.
+            _ => Ok(File::open(&self.mounted_at)?.sync_all()?),
         }
     }
 }
