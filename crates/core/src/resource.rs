@@ -30,9 +30,8 @@ use tidemill_api::{
 use tidemill_flow::{Problem, code};
 use tidemill_rows::{RowError, table::ResourceId};
 use tidemill_types::limits::{
-    DOCUMENT_REGEX_BYTES_MAX, FLOW_PROBLEMS_MAX, RESOURCE_LABEL_KEY_CHARS_MAX,
-    RESOURCE_LABEL_VALUE_CHARS_MAX, RESOURCE_LABELS_MAX, RESOURCE_NAME_CHARS_MAX,
-    RESOURCE_TEXT_CHARS_MAX,
+    FLOW_PROBLEMS_MAX, RESOURCE_LABEL_KEY_CHARS_MAX, RESOURCE_LABEL_VALUE_CHARS_MAX,
+    RESOURCE_LABELS_MAX, RESOURCE_NAME_CHARS_MAX, RESOURCE_TEXT_CHARS_MAX,
 };
 
 pub use self::{
@@ -294,7 +293,7 @@ pub fn validate(resource: &v1::Resource) -> Vec<Problem> {
                 problems.error("/name", code::CONFLICT, message);
             }
             let validate = || with_message!(spec, message => message.validate(&mut problems));
-            tidemill_flow::with_regex_budget(DOCUMENT_REGEX_BYTES_MAX, validate);
+            tidemill_flow::with_budget(tidemill_flow::DOCUMENT_BUDGET, validate);
         }
     }
     problems.0

@@ -17,6 +17,7 @@
 //! ```
 
 mod ast;
+mod budget;
 mod error;
 mod evaluator;
 mod functions;
@@ -36,12 +37,12 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
+pub use budget::{Budget, with_budget};
 pub use error::{EvaluateError, ParseError};
 use evaluator::PANICKED;
 pub use functions::names as function_names;
 pub use limits::Limits;
 pub use number::{lost_integer, text_of_number};
-pub use pattern::with_regex_budget;
 pub use template::{Part, Template};
 
 /// A parsed expression. It is cheap to clone and can be shared between threads.

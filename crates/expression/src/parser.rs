@@ -174,6 +174,13 @@ impl Parser {
     /// Reads the next token. `infix` means that an operand has just ended, so `/` is a division.
     fn advance(&mut self, infix: bool) -> Result<()> {
         (self.token, self.position) = self.tokenizer.next(infix)?;
+        crate::budget::spend_token().map_err(|max| {
+            let message = format!(
+                "TX0001: the expressions of the whole document have more than {max} names, values and operators: use fewer or \
+                 shorter ones"
+            );
+            ParseError::new(self.position, message)
+        })?;
         if let Token::Operator(operator @ ("!" | "~")) = self.token {
             let message = format!("S0204: unknown operator `{operator}`");
             return Err(ParseError::new(self.position, message));

@@ -6,14 +6,11 @@
 //! The choice between the two depends only on the pattern and is made when the source is parsed, so the same search
 //! always costs the same fuel.
 
-mod budget;
-
 use regex_automata::dfa::{Automaton, StartKind, dense, onepass};
 use regex_automata::nfa::thompson::{self, NFA, WhichCaptures, pikevm::PikeVM};
 use regex_automata::util::{captures::Captures, syntax};
 use regex_automata::{Anchored, Input, MatchKind};
 
-pub use self::budget::with_regex_budget;
 use crate::error::{EvaluateError, ParseError};
 use crate::limits::{REGEX_BYTES_MAX, REGEX_BYTES_TOTAL_MAX};
 
@@ -62,7 +59,7 @@ impl Pattern {
             ParseError::new(position, message)
         };
         let spend_of_all = |bytes: usize| {
-            budget::spend(bytes).map_err(|max| {
+            crate::budget::spend_regex(bytes).map_err(|max| {
                 reject(format!(
                     "those of the whole document weigh more than {max} bytes once compiled: use fewer or simpler ones"
                 ))

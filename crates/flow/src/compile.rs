@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use chrono::DateTime;
 use serde_json::{Map, Value};
-use tidemill_expression::{Expression, with_regex_budget};
+use tidemill_expression::{Budget, Expression, with_budget};
 use tidemill_types::flow::{Edge, FlowDocument, FlowDuration, FlowNode, Join, Retry};
 use tidemill_types::limits::{CONNECTOR_TIMEOUT_MS_DEFAULT, HTTP_TIMEOUT_MS_DEFAULT};
 use tidemill_types::schedule::ScheduleSpec;
@@ -32,9 +32,9 @@ pub fn compile(doc: &FlowDocument) -> Result<Plan, Vec<Problem>> {
     if problems.iter().any(Problem::prevents_compiling) {
         return Err(problems);
     }
-    let (plan, regex_bytes) = with_regex_budget(usize::MAX, || plan_of(doc));
+    let (plan, expression_bytes) = with_budget(Budget::UNLIMITED, || plan_of(doc));
     Ok(Plan {
-        regex_bytes,
+        expression_bytes,
         ..plan?
     })
 }
@@ -71,7 +71,7 @@ fn plan_of(doc: &FlowDocument) -> Result<Plan, Vec<Problem>> {
         input: input.map(|input| Form::of_input(&mut Reader::default(), input)),
         schedule,
         newest_part: crate::newest_part(doc),
-        regex_bytes: 0,
+        expression_bytes: 0,
         node_by_id,
     })
 }

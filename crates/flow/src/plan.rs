@@ -70,8 +70,8 @@ pub struct Plan {
     pub webhook: Option<WebhookTrigger>,
     /// The part of the document that needs the highest level of the cluster.
     pub newest_part: Option<crate::NewPart>,
-    /// Approximate memory of the compiled regular expressions. It can be a thousand times the size of the document.
-    pub regex_bytes: usize,
+    /// Approximate memory of the parsed expressions. It can be a thousand times the size of the document.
+    pub expression_bytes: usize,
     pub(super) node_by_id: BTreeMap<Arc<str>, NodeIndex>,
 }
 

@@ -12,14 +12,14 @@ mod webhook;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 
-use tidemill_expression::{Expression, with_regex_budget};
+use tidemill_expression::{Budget, Expression, with_budget};
 use tidemill_types::flow::{Edge, FlowDocument, FlowDuration, FlowNode, Retry};
 use tidemill_types::limits::{
-    DOCUMENT_REGEX_BYTES_MAX, FLOW_DESCRIPTION_CHARS_MAX, FLOW_DOCUMENT_BYTES_MAX,
-    FLOW_DURATION_MS_MAX, FLOW_EDGES_MAX, FLOW_EXPRESSION_BYTES_MAX, FLOW_LABEL_KEY_CHARS_MAX,
-    FLOW_LABEL_VALUE_CHARS_MAX, FLOW_LABELS_MAX, FLOW_NAME_CHARS_MAX, FLOW_NODE_CONCURRENCY_MAX,
-    FLOW_NODE_ID_CHARS_MAX, FLOW_NODE_ITERATIONS_MAX, FLOW_NODES_MAX, FLOW_REFERENCE_CHARS_MAX,
-    RETRY_ATTEMPTS_MAX, RETRY_DELAY_MS_MAX, RETRY_MULTIPLIER_MAX,
+    DOCUMENT_REGEX_BYTES_MAX, DOCUMENT_TOKENS_MAX, FLOW_DESCRIPTION_CHARS_MAX,
+    FLOW_DOCUMENT_BYTES_MAX, FLOW_DURATION_MS_MAX, FLOW_EDGES_MAX, FLOW_EXPRESSION_BYTES_MAX,
+    FLOW_LABEL_KEY_CHARS_MAX, FLOW_LABEL_VALUE_CHARS_MAX, FLOW_LABELS_MAX, FLOW_NAME_CHARS_MAX,
+    FLOW_NODE_CONCURRENCY_MAX, FLOW_NODE_ID_CHARS_MAX, FLOW_NODE_ITERATIONS_MAX, FLOW_NODES_MAX,
+    FLOW_REFERENCE_CHARS_MAX, RETRY_ATTEMPTS_MAX, RETRY_DELAY_MS_MAX, RETRY_MULTIPLIER_MAX,
 };
 use tidemill_types::{FlowId, short_id};
 
@@ -30,9 +30,15 @@ use super::plan::RetryPolicy;
 use super::problem::{Problem, at_most, child, code};
 use super::python;
 
+/// The limits for all expressions of a flow or a connection together.
+pub const DOCUMENT_BUDGET: Budget = Budget {
+    regex_bytes: DOCUMENT_REGEX_BYTES_MAX,
+    tokens: DOCUMENT_TOKENS_MAX,
+};
+
 /// Returns all problems of a document. It can be compiled if none of them is an error.
 pub fn validate(doc: &FlowDocument) -> Vec<Problem> {
-    with_regex_budget(DOCUMENT_REGEX_BYTES_MAX, || problems_of(doc)).0
+    with_budget(DOCUMENT_BUDGET, || problems_of(doc)).0
 }
 
 /// Does the same without the limit for all regular expressions. Flows that were stored before it existed must still run.

@@ -174,7 +174,24 @@ fn regular_expressions_of_a_flow_are_limited_together() {
     );
     // It may have been stored before the limit existed.
     let plan = flow::compile(&flow::parse_value(&heavy).expect("a document"));
-    assert!(plan.expect("a plan").regex_bytes > DOCUMENT_REGEX_BYTES_MAX / 4);
+    assert!(plan.expect("a plan").expression_bytes > DOCUMENT_REGEX_BYTES_MAX / 4);
+}
+
+#[test]
+fn syntax_trees_of_a_flow_are_limited_together() {
+    let flow = |nodes: usize| {
+        let fields = json!({"expression": format!("[{}a]", "a,".repeat(DOCUMENT_TOKENS_MAX / 10))});
+        let node = |id| json!({"id": format!("n{id}"), "componentId": "transform", "function": "jsonata", "fields": fields});
+        json!({"multiRoot": true, "graph": {"nodes": (0..nodes).map(node).collect::<Value>()}})
+    };
+    let is_rejected = |nodes| {
+        problems(&flow(nodes))
+            .iter()
+            .any(|problem| problem.message.contains("of the whole document"))
+    };
+    assert_eq!([4, 6].map(is_rejected), [false, true]);
+    let plan = flow::compile(&flow::parse_value(&flow(6)).expect("a document"));
+    assert!(plan.expect("a plan").expression_bytes > 100 * DOCUMENT_TOKENS_MAX);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use tidemill_flow::{HttpPlan, with_regex_budget};
+use tidemill_flow::{Budget, HttpPlan, with_budget};
 use tidemill_rows::table::ErrorRow;
 use tidemill_shares::Shares;
 use tidemill_types::{
@@ -29,7 +29,7 @@ const LONG: Duration = Duration::from_millis(1);
 /// The compiled fields of one or more nodes with the same content.
 pub(super) struct Compiled {
     pub plan: HttpPlan,
-    regex_bytes: usize,
+    expression_bytes: usize,
     takes_long: AtomicBool,
 }
 
@@ -82,16 +82,16 @@ impl Plans {
             return Ok(Arc::clone(known));
         }
         let text = fields.clone();
-        let compile = move || with_regex_budget(usize::MAX, || HttpPlan::compile(&text));
-        let (plan, regex_bytes) = self.on_thread((tenant, Purpose::Request), compile).await;
+        let compile = move || with_budget(Budget::UNLIMITED, || HttpPlan::compile(&text));
+        let (plan, expression_bytes) = self.on_thread((tenant, Purpose::Request), compile).await;
         let compiled = Arc::new(Compiled {
             plan: plan?,
-            regex_bytes,
+            expression_bytes,
             takes_long: AtomicBool::new(false),
         });
         if fields.len() <= HTTP_PLAN_BYTES_MAX {
             let mut kept = lock();
-            let kept_bytes: usize = kept.values().map(|one| one.regex_bytes).sum();
+            let kept_bytes: usize = kept.values().map(|one| one.expression_bytes).sum();
             if kept.len() >= HTTP_PLANS_KEPT_MAX || kept_bytes > PLANS_CACHED_BYTES_MAX {
                 kept.clear();
             }

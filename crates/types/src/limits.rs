@@ -62,6 +62,8 @@ pub const FLOW_EXPRESSION_BYTES_MAX: usize = 64 * 1024;
 /// Maximum size of all regular expressions of a flow or a connection, once they are compiled. A simple one has a few
 /// kilobytes.
 pub const DOCUMENT_REGEX_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Maximum number of names, values, operators and brackets in all expressions of a flow or a connection.
+pub const DOCUMENT_TOKENS_MAX: usize = 100_000;
 /// Maximum number of attempts of a step, including the first one.
 pub const RETRY_ATTEMPTS_MAX: u32 = 1_000;
 /// Maximum delay between two attempts: 7 days.

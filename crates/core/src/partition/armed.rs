@@ -145,7 +145,7 @@ impl Partition {
             version,
             reason,
         })?;
-        self.spend(fuel_of_bytes(row.document.len() + plan.regex_bytes));
+        self.spend(fuel_of_bytes(row.document.len() + plan.expression_bytes));
         Ok(self.plans.insert(id, version, plan, row.document.len()))
     }
 

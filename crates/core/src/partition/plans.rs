@@ -37,7 +37,7 @@ impl Plans {
 
     /// Adds a plan. `bytes` is the size of its document.
     pub fn insert(&mut self, flow: FlowId, version: u32, plan: Plan, bytes: usize) -> Arc<Plan> {
-        let bytes = bytes + plan.regex_bytes;
+        let bytes = bytes + plan.expression_bytes;
         self.remove(flow, version);
         while self.cached.len() >= PLANS_CACHED_MAX || self.bytes + bytes > PLANS_CACHED_BYTES_MAX {
             let Some((_, &(flow, version))) = self.order.first_key_value() else {

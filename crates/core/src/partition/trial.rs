@@ -66,7 +66,7 @@ impl Partition {
         self.spend(fuel_of_bytes(document.len()));
         let plan = compile(&document, &flow.row.environment)
             .map_err(|reason| Rejection::invalid("document", reason))?;
-        self.spend(fuel_of_bytes(plan.regex_bytes));
+        self.spend(fuel_of_bytes(plan.expression_bytes));
         let tenant = start.scope.tenant;
         self.check_served(tenant, &flow.row.environment, &plan, true)?;
         let mut row = flow.row;
