@@ -631,6 +631,9 @@ impl Partition {
             {
                 self.skip_notification(id, Some(gone));
             }
+            if self.plans.take_overflow() {
+                self.release_holders_of_plans();
+            }
         }
     }
 

@@ -439,8 +439,8 @@ pub const START_REQUEST_KEPT_MS: u64 = 24 * 60 * 60 * 1_000;
 pub const TIMERS_LOADED_MAX: usize = 10_000;
 /// Maximum number of compiled plans in memory.
 pub const PLANS_CACHED_MAX: usize = 10_000;
-/// Maximum total size of the documents whose plans are in memory. The plans need several times as much.
-pub const PLANS_CACHED_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Maximum memory of the plans that a leader has cached, by estimate. Running executions may keep as much again.
+pub const PLANS_CACHED_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// Number of counts of executions that a partition's leader keeps in memory. There is one for each flow and minute.
 pub const ACTIVITY_COUNTS_CACHED_MAX: usize = 10_000;
 /// Maximum number of flow names that a node keeps in memory.

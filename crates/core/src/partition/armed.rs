@@ -146,7 +146,7 @@ impl Partition {
             reason,
         })?;
         self.spend(fuel_of_bytes(row.document.len() + plan.expression_bytes));
-        Ok(self.plans.insert(id, version, plan, row.document.len()))
+        Ok(self.plans.insert(id, version, plan, &row.document))
     }
 
     pub(super) fn arm(
@@ -199,8 +199,9 @@ impl Partition {
             self.settle_schedule(id, rows)?;
             self.disarm_schedule(id, REPLACED, rows)?;
         }
-        let bytes = command.document.len();
-        let plan = self.plans.insert(id, command.version, plan, bytes);
+        let plan = self
+            .plans
+            .insert(id, command.version, plan, &command.document);
         if let Some(schedule) = &plan.schedule
             && !is_same_schedule
         {

@@ -8,18 +8,23 @@ use tidemill_types::{
     limits::{PLANS_CACHED_BYTES_MAX, PLANS_CACHED_MAX},
 };
 
+use super::Partition;
+
+/// Approximate memory of a JSON value, besides its text.
+const VALUE_BYTES: usize = 100;
+
 /// A flow and one of its versions.
 type Version = (FlowId, u32);
 
 #[derive(Debug)]
 struct Cached {
     plan: Arc<Plan>,
-    /// Size of the document. The plan needs several times this memory.
+    /// Approximate memory of the plan.
     bytes: usize,
     number: u64,
 }
 
-/// Compiled plans. If there are too many, or if their documents are too large together, the oldest ones are removed.
+/// Compiled plans. If there are too many, or if they are too large together, the oldest ones are removed.
 #[derive(Debug, Default)]
 pub(super) struct Plans {
     cached: BTreeMap<Version, Cached>,
@@ -27,6 +32,8 @@ pub(super) struct Plans {
     order: BTreeMap<u64, Version>,
     last_number: u64,
     bytes: usize,
+    /// Memory of the removed plans that executions still used, since these were last released.
+    held_bytes: usize,
 }
 
 impl Plans {
@@ -35,9 +42,15 @@ impl Plans {
         Some(Arc::clone(&cached.plan))
     }
 
-    /// Adds a plan. `bytes` is the size of its document.
-    pub fn insert(&mut self, flow: FlowId, version: u32, plan: Plan, bytes: usize) -> Arc<Plan> {
-        let bytes = bytes + plan.expression_bytes;
+    /// Adds the plan of this document.
+    pub fn insert(&mut self, flow: FlowId, version: u32, plan: Plan, document: &[u8]) -> Arc<Plan> {
+        // A plan has the fields of its nodes as text and as values. To count commas in texts too does no harm.
+        let values = document.iter().filter(|byte| b",[{".contains(byte)).count();
+        let upstream = plan.nodes.iter().map(|node| size_of_val(&*node.upstream));
+        let bytes = 2 * document.len()
+            + values * VALUE_BYTES
+            + plan.expression_bytes
+            + upstream.sum::<usize>();
         self.remove(flow, version);
         while self.cached.len() >= PLANS_CACHED_MAX || self.bytes + bytes > PLANS_CACHED_BYTES_MAX {
             let Some((_, &(flow, version))) = self.order.first_key_value() else {
@@ -62,7 +75,19 @@ impl Plans {
         if let Some(gone) = self.cached.remove(&(flow, version)) {
             self.order.remove(&gone.number);
             self.bytes -= gone.bytes;
+            if Arc::strong_count(&gone.plan) > 1 {
+                self.held_bytes += gone.bytes;
+            }
         }
+    }
+
+    /// Returns true if executions may keep too many removed plans in memory. The caller must then release these executions.
+    pub fn take_overflow(&mut self) -> bool {
+        let is_over = self.held_bytes > PLANS_CACHED_BYTES_MAX;
+        if is_over {
+            self.held_bytes = 0;
+        }
+        is_over
     }
 
     /// Removes the plans of all versions of a flow.
@@ -80,6 +105,21 @@ impl Plans {
     }
 }
 
+impl Partition {
+    /// Removes the executions from memory whose plans are no longer cached. Each trial has a plan of its own, so they could keep
+    /// thousands of them.
+    pub(super) fn release_holders_of_plans(&mut self) {
+        let holders = self.executions.iter().filter(|(_, execution)| {
+            let cached = self.plans.get(execution.row.flow, execution.row.version);
+            !cached.is_some_and(|cached| Arc::ptr_eq(&cached, &execution.plan))
+        });
+        for id in holders.map(|(id, _)| *id).collect::<Vec<_>>() {
+            let gone = self.executions.remove(&id);
+            self.skip_notification(id, gone);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use tidemill_types::{PartitionId, limits::FLOW_DOCUMENT_BYTES_MAX};
@@ -94,18 +134,19 @@ mod tests {
 
     #[test]
     fn oldest_plans_are_removed_when_their_documents_are_too_large() {
-        const MOST: usize = PLANS_CACHED_BYTES_MAX / FLOW_DOCUMENT_BYTES_MAX;
+        const MOST: usize = PLANS_CACHED_BYTES_MAX / (2 * FLOW_DOCUMENT_BYTES_MAX);
+        let document = vec![b' '; FLOW_DOCUMENT_BYTES_MAX - 100];
         let flow = |number| FlowId::new(0, PartitionId(1), number);
         let mut plans = Plans::default();
         for number in 0..=MOST as u64 {
-            plans.insert(flow(number), 1, plan(), FLOW_DOCUMENT_BYTES_MAX);
+            plans.insert(flow(number), 1, plan(), &document);
         }
         assert_eq!(plans.len(), MOST);
         assert!(plans.get(flow(0), 1).is_none());
         assert!(plans.get(flow(1), 1).is_some());
         // A plan that is compiled again is the newest one.
-        plans.insert(flow(1), 1, plan(), FLOW_DOCUMENT_BYTES_MAX);
-        plans.insert(flow(0), 1, plan(), FLOW_DOCUMENT_BYTES_MAX);
+        plans.insert(flow(1), 1, plan(), &document);
+        plans.insert(flow(0), 1, plan(), &document);
         assert!(plans.get(flow(2), 1).is_none());
         assert!(plans.get(flow(1), 1).is_some());
         for number in 0..=MOST as u64 {

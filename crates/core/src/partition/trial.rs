@@ -72,7 +72,7 @@ impl Partition {
         let mut row = flow.row;
         row.trials += 1;
         let version = FIRST_TRIAL_VERSION + row.trials;
-        self.plans.insert(id, version, plan, document.len());
+        self.plans.insert(id, version, plan, &document);
         let (scope, request_id) = (start.scope.clone(), start.request_id.clone());
         let environment = row.environment.clone();
         let reply = self.start_version(start, (version, environment), identity, rows)?;

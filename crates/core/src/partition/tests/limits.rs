@@ -5,8 +5,8 @@ use tidemill_rows::journal::kind;
 use tidemill_types::limits::{
     BATCH_ROWS_MAX, ERROR_CODE_BYTES_MAX, ERROR_DETAILS_BYTES_MAX, ERROR_MESSAGE_BYTES_MAX,
     EXECUTION_DETAILS_BYTES_MAX, EXECUTION_STEPS_MAX, EXECUTIONS_HYDRATED_MAX,
-    NODES_WITHOUT_STATE_MAX, PLANS_CACHED_MAX, REBOUND_DELAY_MS_MAX, STEP_FAN_OUT_MAX,
-    TIMERS_LOADED_MAX,
+    NODES_WITHOUT_STATE_MAX, PLANS_CACHED_BYTES_MAX, PLANS_CACHED_MAX, REBOUND_DELAY_MS_MAX,
+    STEP_FAN_OUT_MAX, TIMERS_LOADED_MAX,
 };
 
 use super::*;
@@ -301,6 +301,22 @@ fn stateless_node_cache_is_bounded() {
 /// Returns the number of flows and the number of plans in memory.
 fn in_memory(bench: &Bench) -> (usize, usize) {
     (bench.partition.flows.len(), bench.partition.plans.len())
+}
+
+#[test]
+fn running_executions_keep_few_of_the_plans_that_the_cache_has_removed() {
+    const COMMAS: usize = 200_000;
+    let fields = format!("{{text: '{}'}}", ",".repeat(COMMAS));
+    let node = format!("{{id: a, componentId: w, function: f, fields: {fields}}}");
+    let document = format!("name: w\ngraph: {{nodes: [{node}]}}\n");
+    let cached = PLANS_CACHED_BYTES_MAX / (100 * COMMAS);
+    let mut bench = Bench::with_worker(0);
+    for _ in 0..4 * cached {
+        let flow = bench.arm(&document);
+        bench.start(flow, json!(1));
+    }
+    let in_memory = bench.partition.executions.len();
+    assert!((1..=2 * cached + 1).contains(&in_memory), "{in_memory}");
 }
 
 #[test]
