@@ -69,6 +69,11 @@ async fn archive_and_nodes_have_all_records_although_leaders_are_killed() -> Res
     let joined = format!("partition {home}: the archive has the records 1 to ");
     ensure!(verified.stderr.contains(&joined), "{}", verified.stderr);
 
+    // The nodes must not remove the only sound copy of these records.
+    let first = files(&archive, home)?;
+    fs::write(&first[0], "")?;
+    fs::remove_file(&first[1])?;
+
     // From now on, the nodes keep few records.
     for node in 1..=3 {
         let keep = Some("48KiB");

@@ -146,7 +146,7 @@ impl Keeper<'_> {
         let partition = leader.partition();
         let mut cut = self.cut(partition)?;
         for _ in 0..FILES_AT_ONCE {
-            let next = block_in_place(|| self.next_file(partition, &cut));
+            let next = block_in_place(|| self.next_file(partition, end_of_archive(&cut)));
             let Some(file) = next.map_err(text)? else {
                 break;
             };
@@ -214,6 +214,11 @@ impl Keeper<'_> {
             };
         }
         while to > cut.removed {
+            let to = match archive {
+                Some(_) if cut.archived <= cut.removed => break,
+                Some(archive) => self.confirm_oldest_file(partition, archive, &cut).await?,
+                None => to,
+            };
             change(leader, ChangeJournal::Remove { to, unarchived }).await;
             let after = self.cut(partition)?;
             if after.removed == cut.removed {
@@ -232,16 +237,46 @@ impl Keeper<'_> {
         Ok(())
     }
 
+    /// Makes sure that the archive has the file with the oldest records of the nodes, and returns the number of its last
+    /// record. It may have been written months ago, and the nodes have the only other copy.
+    async fn confirm_oldest_file(
+        &self,
+        partition: PartitionId,
+        archive: &Archive,
+        cut: &JournalCutRow,
+    ) -> Result<u64, String> {
+        let file = block_in_place(|| self.next_file(partition, cut.before())).map_err(text)?;
+        if let Some(file) = &file {
+            let stored = within_time(archive.read(&file.name, file.content.len())).await;
+            if stored.is_ok_and(|stored| stored.as_ref() == Some(&file.content)) {
+                return Ok(file.last.seq);
+            }
+        }
+        // Older releases have removed a part of a file. Such a file cannot be made again.
+        let names = within_time(archive.names()).await?;
+        let ranges = names
+            .iter()
+            .filter_map(|name| file::records_of(partition, name));
+        let mut begun = ranges.filter(|records| records.contains(&cut.removed));
+        if let Some(records) = begun.find(|records| *records.end() > cut.removed) {
+            return Ok(*records.end());
+        }
+        let file = file.ok_or_else(|| lacks(&format!("with record {}", cut.removed + 1)))?;
+        within_time(archive.write(&file.name, file.content.into())).await?;
+        tracing::warn!(%partition, file = file.name, "a file of the journal's archive was damaged or missing, and is written again");
+        Ok(file.last.seq)
+    }
+
     fn next_file(
         &self,
         partition: PartitionId,
-        cut: &JournalCutRow,
+        before: JournalHead,
     ) -> Result<Option<file::File>, AskError> {
         let node = self.node;
         let Some(rows) = journal_rows(node, partition) else {
             return Ok(None);
         };
-        let (before, head) = (end_of_archive(cut), journal_head(node, partition)?.seq);
+        let head = journal_head(node, partition)?.seq;
         let cluster = &node.config.cluster_name;
         file::next(
             cluster,

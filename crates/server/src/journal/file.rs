@@ -3,7 +3,7 @@
 //! The records alone decide where a file ends, and its name contains the hash of its last record. So when two leaders
 //! archive the same records, they write the same file, and no file ever replaces another one with other records.
 
-use std::io::Write as _;
+use std::{io::Write as _, ops::RangeInclusive};
 
 use data_encoding::{BASE64, HEXLOWER};
 use flate2::{Compression, write::GzEncoder};
@@ -132,6 +132,12 @@ pub(super) fn next(
     }))
 }
 
+/// Returns the numbers of the records in a file, from its name. Returns `None` if it is no file of this partition.
+pub(super) fn records_of(partition: PartitionId, name: &str) -> Option<RangeInclusive<u64>> {
+    let mut parts = name.strip_prefix(&format!("{partition}/"))?.split('-');
+    Some(parts.next()?.parse().ok()?..=parts.next()?.parse().ok()?)
+}
+
 fn line<'a>(record: &'a JournalRecord, entry: &JournalEntry) -> Line<'a> {
     Line {
         partition: record.partition,
@@ -255,6 +261,7 @@ mod tests {
         let hash = &hex(early.last.hash)[..16];
         let name = format!("1/000000000001-000000000002-1970-01-02-{hash}.jsonl.gz");
         assert_eq!(early.name, name);
+        assert_eq!(records_of(PARTITION, &name), Some(1..=2));
         let mut text = String::new();
         MultiGzDecoder::new(&*early.content)
             .read_to_string(&mut text)
