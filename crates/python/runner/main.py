@@ -79,6 +79,7 @@ def main():
     # their stacks would still count as memory of each run.
     for name in ("OPENBLAS_NUM_THREADS", "OMP_NUM_THREADS", "MKL_NUM_THREADS"):
         os.environ.setdefault(name, "1")
+    mmap.mmap = SharedMemoryMap
     if confines:
         provide_multiprocessing()
     for name in filter(None, modules.split(",")):

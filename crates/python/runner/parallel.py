@@ -1,4 +1,4 @@
-"""Lets `multiprocessing` work without /dev/shm and Unix sockets, which the sandbox refuses."""
+"""Lets `multiprocessing` work without /dev/shm, shared anonymous memory and Unix sockets, which the sandbox refuses."""
 
 import errno
 import mmap
@@ -11,6 +11,28 @@ SEMAPHORE_BYTES = 64
 SEMAPHORES_BYTES = 64 * 1024
 # Lets the C library replace what is at an address. The module `mmap` does not name this flag.
 MAP_FIXED = 0x10
+
+
+class SharedMemoryMap(mmap.mmap):
+    """Does the same as `mmap.mmap`, but keeps shared anonymous memory in a file, where the host can count it."""
+
+    def __new__(cls, fileno, length, flags=mmap.MAP_SHARED, *rest, **named):
+        try:
+            return super().__new__(cls, fileno, length, flags, *rest, **named)
+        except PermissionError:
+            if fileno != -1:
+                raise
+        with nameless_file(length) as file:
+            return super().__new__(cls, file.fileno(), length, flags & ~mmap.MAP_ANONYMOUS, *rest, **named)
+
+
+def nameless_file(length):
+    """Opens a new file in the folder of the run. It has this many zeros, and is gone when it is closed."""
+    path = shared_file(os.urandom(8).hex())
+    file = open(path, "xb+", buffering=0)
+    os.unlink(path)
+    file.truncate(length)
+    return file
 
 
 class Semaphores:
@@ -29,7 +51,7 @@ class Semaphores:
             # The process that has forked this one may use the rest.
             self.process, self.free = os.getpid(), []
         if not self.free:
-            memory = mmap.mmap(-1, SEMAPHORES_BYTES)
+            memory = SharedMemoryMap(-1, SEMAPHORES_BYTES)
             self.memory.append(memory)
             begin = address_of(memory)
             self.free = list(range(begin, begin + SEMAPHORES_BYTES, SEMAPHORE_BYTES))
@@ -41,14 +63,16 @@ class Semaphores:
     def separate(self):
         """Copies the semaphores that were created when the file was loaded. Otherwise, a run that was killed while it had
         a lock would block all later ones."""
-        protection, flags = mmap.PROT_READ | mmap.PROT_WRITE, mmap.MAP_SHARED | mmap.MAP_ANONYMOUS | MAP_FIXED
+        protection, flags = mmap.PROT_READ | mmap.PROT_WRITE, mmap.MAP_SHARED | MAP_FIXED
         replace = LIBC.mmap
         replace.restype = ctypes.c_void_p
         for memory in self.memory:
             content, address = memory[:], address_of(memory)
             size = ctypes.c_size_t(len(content))
-            if replace(ctypes.c_void_p(address), size, protection, flags, -1, ctypes.c_long(0)) != address:
-                raise OSError(ctypes.get_errno(), "cannot copy semaphores")
+            with nameless_file(len(content)) as file:
+                mapped = replace(ctypes.c_void_p(address), size, protection, flags, file.fileno(), ctypes.c_long(0))
+                if mapped != address:
+                    raise OSError(ctypes.get_errno(), "cannot copy semaphores")
             memory[:] = content
 
 
@@ -82,7 +106,7 @@ def provide_multiprocessing():
 
 def shared_file(name):
     """Returns the file in the folder of the run that replaces one in /dev/shm."""
-    return os.path.join(os.environ["TMPDIR"], "shared-" + name.strip("/"))
+    return os.path.join(os.environ.get("TMPDIR", "."), "shared-" + name.strip("/"))
 
 
 def separate_multiprocessing():

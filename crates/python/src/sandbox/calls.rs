@@ -234,6 +234,9 @@ fn forbidden(and_signals: bool) -> Result<Rules, BackendError> {
     let commands = FILE_COMMANDS.map(i32::cast_unsigned);
     forbid(libc::SYS_fcntl, others(1, &commands)?);
     forbid(libc::SYS_ioctl, others(1, &DEVICE_COMMANDS)?);
+    // Such memory stays in use after its pages have left the process, and then nobody can count it (`parallel.py`).
+    let uncounted = (libc::MAP_SHARED | libc::MAP_ANONYMOUS).cast_unsigned();
+    forbid(libc::SYS_mmap, SeccompRule::new(vec![has(3, uncounted)?])?);
     for flag in CLONE_FLAGS {
         let flag = has(0, flag.cast_unsigned())?;
         forbid(libc::SYS_clone, SeccompRule::new(vec![flag])?);

@@ -102,6 +102,16 @@ async fn processes_share_the_memory_of_their_run() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn shared_memory_counts_after_it_has_left_the_process() {
+    let attack = "    import mmap\n    part = 16 << 20\n    shared = mmap.mmap(-1, 70 * part)\n    \
+                  for at in range(0, len(shared), part):\n        \
+                  shared[at:at + part:4096] = b'x' * (part // 4096)\n        \
+                  shared.madvise(mmap.MADV_DONTNEED, at, part)\n    time.sleep(1000)";
+    let reason = "wrote more than 1024 MiB to the disk";
+    assert_ended(attack, "PYTHON_LIMIT", reason).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn endless_output_is_ended() {
     let attack = "    while True: print('x' * 65535)";
     let reason = "printed more than 256 MiB";
