@@ -15,6 +15,8 @@ mod manual;
 mod missed;
 mod trim;
 
+pub(super) use self::firing::missed_request;
+
 use std::sync::Arc;
 
 use tidemill_flow::{

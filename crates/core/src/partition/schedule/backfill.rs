@@ -290,6 +290,7 @@ impl Partition {
                     outcome: OccurrenceOutcome::Fired,
                     reason: "",
                     actor: &backfill.actor,
+                    is_missed: backfill.only_missed,
                 };
                 if let Some(execution) = self.fire_occurrence(flow, version, firing, rows)? {
                     backfill.started += 1;

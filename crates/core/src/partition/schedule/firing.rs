@@ -7,12 +7,12 @@ use tidemill_rows::{
     Hash, Key, Stored,
     journal::{NewRecord, kind},
     table::{
-        ExecutionState, ExecutionTrigger, Message, OccurrenceKind, OccurrenceOutcome,
+        ExecutionRow, ExecutionState, ExecutionTrigger, Message, OccurrenceKind, OccurrenceOutcome,
         OccurrenceRow, QueuedOccurrence, ScheduleRow, backfill_occurrence_key,
         manual_occurrence_key, occurrence_key, schedule_key,
     },
 };
-use tidemill_types::{ExecutionId, FlowId, Timestamp, schedule::OverlapPolicy};
+use tidemill_types::{ExecutionId, FlowId, Timestamp, level::Feature, schedule::OverlapPolicy};
 
 use super::{Armed, Named, PAUSED};
 use crate::{
@@ -25,6 +25,19 @@ use crate::{
     write_buffer::{Damage, Rows},
 };
 
+/// Ends the request id of an execution that makes up for a missed occurrence.
+const MISSED: &str = "/missed";
+
+/// Returns the request id of the regular occurrence that an execution makes up for. After a restore, that occurrence may have
+/// run in the old cluster, so both need the same idempotency keys.
+pub(in crate::partition) fn missed_request(execution: &ExecutionRow) -> Option<String> {
+    if execution.trigger != ExecutionTrigger::Backfill {
+        return None;
+    }
+    let (_, occurrence) = execution.request_id.strip_suffix(MISSED)?.split_once('/')?;
+    Some(format!("{}/{occurrence}", ExecutionTrigger::Schedule))
+}
+
 /// An occurrence that starts an execution.
 pub(super) struct Firing<'a> {
     pub named: Named,
@@ -34,6 +47,8 @@ pub(super) struct Firing<'a> {
     pub reason: &'a str,
     /// The caller that requested the occurrence, or [`SYSTEM`].
     pub actor: &'a str,
+    /// Whether a backfill makes up for the regular occurrence, instead of running it a second time.
+    pub is_missed: bool,
 }
 
 /// The outcome of an occurrence, for its ledger row and its journal record.
@@ -107,6 +122,7 @@ impl Partition {
             outcome,
             reason,
             actor: SYSTEM,
+            is_missed: false,
         };
         self.fire_now(flow, version, row, firing, rows)
     }
@@ -141,6 +157,7 @@ impl Partition {
             outcome,
             reason,
             actor,
+            is_missed,
         } = firing;
         let data = json!({
             "scheduledTimestamp": named.at.to_string(),
@@ -172,6 +189,8 @@ impl Partition {
         let key = self
             .key_of(&plan, &message)
             .unwrap_or(Some(Hash::default()));
+        let has_regular_keys = is_missed && self.level >= Feature::MissedKeys.level();
+        let end = if has_regular_keys { MISSED } else { "" };
         let begin = Begin {
             plan,
             tenant: self.tenant_of(flow, rows)?,
@@ -180,7 +199,7 @@ impl Partition {
             flow,
             version,
             message,
-            request_id: format!("{trigger}/{flow}/{}/{}", named.at, named.nominal),
+            request_id: format!("{trigger}/{flow}/{}/{}{end}", named.at, named.nominal),
             request_key: None,
             fingerprint: Hash(digest),
             webhook: None,
@@ -262,6 +281,7 @@ impl Partition {
                 outcome: OccurrenceOutcome::Late,
                 reason: "waited for the previous execution (overlap: queueOne)",
                 actor: SYSTEM,
+                is_missed: false,
             };
             self.fire_now(flow, armed.row.version, &mut row, firing, rows)?;
         }

@@ -2,7 +2,7 @@
 
 use tidemill_rows::{
     journal::kind,
-    table::{RequestRow, start_request_key},
+    table::{RequestRow, ScheduleChange, start_request_key},
 };
 
 use super::{scheduling::every_second, *};
@@ -69,6 +69,34 @@ fn run_after_a_restore_sends_the_same_idempotency_keys() {
     assert_eq!(run(&mut bench, json!(1), "tuesday"), first);
     // An API must not take another request for a repeated one.
     assert_ne!(run(&mut bench, json!(2), "monday")[0], first[0]);
+}
+
+#[test]
+fn backfill_of_missed_occurrences_has_the_keys_that_they_had_before_a_restore() {
+    let mut bench = Bench::with_worker(100);
+    let flow = bench.arm(&every_second(""));
+    let running = bench.rows.clone();
+    bench.change(flow, ScheduleChange::Pause, "p1");
+    let paused = bench.rows.clone();
+    bench.restore(&running);
+    bench.advance(1_000);
+    let first = bench.keys();
+    assert_eq!(first.len(), 1);
+    bench.advance(500);
+    let mut backfill = |only_missed| {
+        bench.restore(&paused);
+        let mut command = bench.backfill_command(flow, (1, 2), "b1");
+        (command.to, command.only_missed) = (command.from.plus_millis(1), only_missed);
+        bench.backfilled(command);
+        bench.advance(0);
+        bench.keys()
+    };
+    assert_eq!(backfill(true), first);
+    let again = backfill(false);
+    assert!(
+        again.len() == 1 && again != first,
+        "people ask for a second run"
+    );
 }
 
 #[test]

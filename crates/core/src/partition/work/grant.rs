@@ -205,7 +205,11 @@ pub(in crate::partition) fn key_of_step(execution: &ExecutionRow, number: u32) -
     match execution.parent.as_ref().and_then(|parent| parent.key_seed) {
         Some(seed) => add_part(&mut digest, &seed.0),
         None if execution.starter.is_empty() => {
-            add_part(&mut digest, execution.request_id.as_bytes())
+            let missed = crate::partition::schedule::missed_request(execution);
+            add_part(
+                &mut digest,
+                missed.as_ref().unwrap_or(&execution.request_id).as_bytes(),
+            );
         }
         // Another account may use the same request id for work of its own.
         None => add_part(
