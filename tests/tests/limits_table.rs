@@ -52,6 +52,11 @@ const SEMAPHORES: &[(&str, &str)] = &[
 const SHARED: &[(&str, &str)] = &[
     ("access/src/password.rs", "passwords of strangers"),
     ("access/src/password.rs", "passwords of people"),
+    (
+        "gateway/src/calls/anonymous.rs",
+        "gRPC calls without a valid token",
+    ),
+    ("gateway/src/calls/incoming.rs", "gRPC calls whose request"),
     ("gateway/src/calls/incoming.rs", "large messages"),
     ("gateway/src/http/grpc_web.rs", "calls of the console"),
     ("gateway/src/lib.rs", "lists that a node reads"),

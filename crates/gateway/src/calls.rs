@@ -4,13 +4,13 @@
 //! boxed futures for each request, and twice that if routers are nested. The paths of gRPC are constant, so a map is
 //! enough.
 
+mod anonymous;
 mod incoming;
 
 use std::{
     collections::HashMap,
     convert::Infallible,
     future::ready,
-    net::SocketAddr,
     pin::Pin,
     sync::{Arc, OnceLock},
     task::{Context, Poll},
@@ -19,14 +19,14 @@ use std::{
 use axum::http::{Request, Response};
 use tidemill_access::{self as access, Access, Refusal, SignedIn, until_revoked};
 use tidemill_api::{METHODS, Method as _};
-use tidemill_leader::{peer::forwarded_scope, route::Origin};
+use tidemill_leader::{actor::AskError, peer::forwarded_scope, route::Origin};
 use tidemill_node::request::Observer;
 use tidemill_proto::{unary, v1::GetStatusRequest};
 use tidemill_types::agent::MACHINE_PERMISSION;
 use tonic::{Status, body::Body, codegen::Service};
 
-use self::incoming::Incoming;
 pub use self::incoming::Memory;
+use self::{anonymous::Anonymous, incoming::Incoming};
 use crate::{Caller, Handle, answer, execution::data_or, late::starting, serve::Streams};
 
 /// The permission of methods that need no token.
@@ -43,6 +43,7 @@ pub struct Calls {
     origin: Origin,
     access: Arc<Access>,
     incoming: Incoming,
+    anonymous: Anonymous,
     handlers: HashMap<&'static str, Handler>,
 }
 
@@ -53,6 +54,7 @@ impl Calls {
             origin,
             access: Arc::clone(access),
             incoming: Incoming::default(),
+            anonymous: Anonymous::default(),
             handlers: HashMap::new(),
         }
     }
@@ -61,7 +63,11 @@ impl Calls {
     pub fn unary<M: Handle>(self, gateway: &M::Gateway) -> Self {
         let incoming = self.incoming.clone();
         self.add(M::PATH, M::PERMISSION, gateway, move |caller, request| {
-            let request = incoming.limit(&caller, request, false);
+            let request = match M::PERMISSION {
+                // These have places of their own, so that they take none from accounts.
+                FOR_EVERYBODY => request,
+                _ => incoming.limit(&caller, request, false),
+            };
             Box::pin(async move {
                 let caller = &caller;
                 let handler = |request: tonic::Request<M>| async move {
@@ -122,7 +128,11 @@ impl Calls {
             + 'static,
         S::Future: Send + 'static,
     {
-        let handler = move |request| -> Answer { Box::pin(service.clone().call(request)) };
+        let (access, anonymous) = (Arc::clone(&self.access), self.anonymous.clone());
+        let handler = move |request| {
+            let place = anonymous.admit(&access, &request);
+            anonymous::call_with(place, || Box::pin(service.clone().call(request)))
+        };
         self.handlers.insert(path, Box::new(handler));
         self
     }
@@ -138,6 +148,7 @@ impl Calls {
         let is_monitoring = path == GetStatusRequest::PATH;
         let (origin, access) = (self.origin, Arc::clone(&self.access));
         let (gateway, serve) = (gateway.clone(), Arc::new(serve));
+        let anonymous = self.anonymous.clone();
         let handler = move |mut request: Request<Body>| -> Answer {
             let gateway = gateway.clone();
             if permission == MACHINE_PERMISSION {
@@ -151,13 +162,10 @@ impl Calls {
             }
             let signed_in = match origin {
                 Origin::Client if permission == FOR_EVERYBODY => {
-                    let address = request.extensions().get::<SocketAddr>();
-                    let address = address.map(|peer| {
-                        // A load balancer may forward gRPC too.
-                        access.proxies.caller(peer.ip(), request.headers())
-                    });
-                    let scope = access::stranger(address);
-                    Ok(SignedIn::without_token(scope))
+                    let scope = access::stranger(anonymous::address_of(&access, &request));
+                    let caller = Caller::new(gateway, origin, SignedIn::without_token(scope));
+                    let place = anonymous.admit(&access, &request);
+                    return anonymous::call_with(place, || serve(caller, request));
                 }
                 Origin::Client => access.sign_in(request.headers_mut()),
                 Origin::Peer => match forwarded_scope(request.headers()) {
@@ -171,6 +179,9 @@ impl Calls {
                     if refusal == Refusal::Unknown
                         || (is_monitoring && refusal == Refusal::Behind) =>
                 {
+                    let Some(place) = anonymous.admit(&access, &request) else {
+                        return rejected(overloaded());
+                    };
                     let (access, serve) = (Arc::clone(&access), Arc::clone(&serve));
                     Box::pin(async move {
                         let headers = request.headers_mut();
@@ -179,6 +190,7 @@ impl Calls {
                         } else {
                             access.sign_in_new(headers).await
                         };
+                        drop(place);
                         match signed_in {
                             Ok(signed_in) => {
                                 serve(Caller::new(gateway, origin, signed_in), request).await
@@ -198,6 +210,11 @@ impl Calls {
     pub async fn answer(&self, request: Request<Body>) -> Response<Body> {
         serve(self.handlers.get(request.uri().path()), request).await
     }
+}
+
+fn overloaded() -> Status {
+    let retry_after_ms = 1_000;
+    AskError::Overloaded { retry_after_ms }.into()
 }
 
 fn rejected(status: Status) -> Answer {

@@ -3,7 +3,8 @@
 //! A message is complete in memory before anybody looks at it, and may have many megabytes. So a client must wait before it
 //! sends a large one if its account or its tenant already uses much of the memory. HTTP/2 tells it to wait.
 //!
-//! Small messages do not count. There may be many of them, but each connection has a limit for what nobody has read yet.
+//! Small messages do not count with their size. But a client need never finish one, so the number of requests that have not
+//! arrived is limited too.
 
 use std::{
     pin::Pin,
@@ -34,16 +35,24 @@ const LARGE_BYTES: usize = 64 * 1024;
 const UNIT_BYTES: usize = 1024;
 /// Maximum time until a large message has arrived. Otherwise, a client could send one byte now and then forever.
 const ARRIVAL_MAX: Duration = Duration::from_secs(5 * 60);
+/// Maximum number of requests for whose message a node waits.
+const ARRIVING_MAX: usize = 16_384;
 /// Before each message, gRPC sends whether it is compressed (one byte) and its length (4 bytes).
 const HEAD_BYTES: usize = 5;
 
 /// The memory of a node for large messages. Tenants share it, and then their accounts.
 #[derive(Clone)]
-pub(super) struct Incoming(Shares<Party>);
+pub(super) struct Incoming {
+    memory: Shares<Party>,
+    arriving: Shares<Party>,
+}
 
 impl Default for Incoming {
     fn default() -> Self {
-        Self(places(GRPC_LARGE_MESSAGES_BYTES_MAX / UNIT_BYTES))
+        Self {
+            memory: places(GRPC_LARGE_MESSAGES_BYTES_MAX / UNIT_BYTES),
+            arriving: places(ARRIVING_MAX),
+        }
     }
 }
 
@@ -82,7 +91,8 @@ impl Incoming {
         request.map(|body| {
             Body::new(Limited {
                 body,
-                places: self.0.clone(),
+                places: self.clone(),
+                arrival: Arrival::Begins,
                 party: party(&caller.scope),
                 memory: caller.memory.clone(),
                 is_stream,
@@ -96,12 +106,23 @@ impl Incoming {
 /// A body that waits for memory before it receives the rest of a large message.
 struct Limited {
     body: Body,
-    places: Shares<Party>,
+    places: Incoming,
+    arrival: Arrival,
     party: Party,
     memory: Memory,
     is_stream: bool,
     messages: Messages,
     large: Option<Large>,
+}
+
+/// How far a request has arrived. Of a stream, only the first message counts.
+enum Arrival {
+    Begins,
+    /// The node has had to wait for it.
+    Waits {
+        _place: Share<Party>,
+    },
+    Complete,
 }
 
 /// A large message that has not arrived completely.
@@ -154,34 +175,62 @@ impl HttpBody for Limited {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let this = self.get_mut();
-        if let Some(large) = &mut this.large {
+        let next = this.next_frame(context);
+        let is_between = this.messages.missing == 0 && this.messages.head.is_empty();
+        match &next {
+            Poll::Pending if matches!(this.arrival, Arrival::Begins) => {
+                let Some(place) = this.places.arriving.try_take(this.party.clone()) else {
+                    return Poll::Ready(Some(Err(super::overloaded())));
+                };
+                this.arrival = Arrival::Waits { _place: place };
+            }
+            Poll::Ready(Some(_)) if this.is_stream && is_between => {
+                this.arrival = Arrival::Complete
+            }
+            Poll::Ready(None) => this.arrival = Arrival::Complete,
+            _ => {}
+        }
+        next
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+}
+
+impl Limited {
+    fn next_frame(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        if let Some(large) = &mut self.large {
             if large.late.as_mut().poll(context).is_ready() {
                 let error = "a message did not arrive in time: nothing of it has happened";
                 return Poll::Ready(Some(Err(Status::deadline_exceeded(error))));
             }
             if let Some(waits) = &mut large.waits {
                 // The reader has finished with the message before this one.
-                this.memory.release();
+                self.memory.release();
                 let share = ready!(waits.as_mut().poll(context));
-                this.memory.set(Some(share));
+                self.memory.set(Some(share));
                 large.waits = None;
             }
-        } else if this.is_stream {
+        } else if self.is_stream {
             // The reader has asked for the next message.
-            this.memory.release();
+            self.memory.release();
         }
-        let frame = ready!(Pin::new(&mut this.body).poll_frame(context));
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
         if let Some(Ok(frame)) = &frame
             && let Some(part) = frame.data_ref()
         {
-            let begun = this.messages.read(part);
-            if begun.is_some() || this.messages.missing == 0 {
-                this.large = None;
+            let begun = self.messages.read(part);
+            if begun.is_some() || self.messages.missing == 0 {
+                self.large = None;
             }
             if let Some(bytes) = begun.filter(|bytes| *bytes > LARGE_BYTES) {
-                let (places, party) = (this.places.clone(), this.party.clone());
+                let (places, party) = (self.places.memory.clone(), self.party.clone());
                 let units = bytes.div_ceil(UNIT_BYTES);
-                this.large = Some(Large {
+                self.large = Some(Large {
                     waits: Some(Box::pin(
                         async move { places.take_many(party, units).await },
                     )),
@@ -190,10 +239,6 @@ impl HttpBody for Limited {
             }
         }
         Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
     }
 }
 
@@ -261,6 +306,21 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn account_with_unfinished_requests_leaves_places_for_others() {
+        let incoming = Incoming::default();
+        let wait = |name: &str| {
+            let mut body = limited(&incoming, &caller(name), vec![beginning(100)], false);
+            assert!(arrives(&mut body));
+            let next = std::future::poll_fn(|context| Pin::new(&mut body).poll_frame(context));
+            let waits = tokio::task::unconstrained(next).now_or_never().is_none();
+            waits.then_some(body)
+        };
+        let held: Vec<_> = std::iter::from_fn(|| wait("service:eve")).collect();
+        assert_eq!(held.len(), ARRIVING_MAX / 16 * 9);
+        assert!(wait("service:other").is_some());
+    }
+
+    #[tokio::test]
     async fn message_uses_memory_until_nobody_needs_it() {
         let incoming = Incoming::default();
         let (length, eve) = (MIB, caller("service:eve"));
@@ -269,7 +329,7 @@ mod tests {
         let is_free = || {
             let all = GRPC_LARGE_MESSAGES_BYTES_MAX / UNIT_BYTES;
             let other = party(&caller("service:other").scope);
-            incoming.0.try_take_many(other, all).is_some()
+            incoming.memory.try_take_many(other, all).is_some()
         };
         for is_stream in [true, false] {
             let mut body = limited(&incoming, &eve, parts(), is_stream);
