@@ -173,7 +173,7 @@ pub(super) fn restrict(and_signals: bool) -> Result<(), String> {
     let fails = |error: i32| SeccompAction::Errno(error.unsigned_abs());
     let install = || {
         let allow = || SeccompAction::Allow;
-        answer(all(allowed::WITHOUT_EFFECT), fails(0), allow())?;
+        answer(without_effect()?, fails(0), allow())?;
         answer(all(allowed::UNSUPPORTED), fails(libc::EOPNOTSUPP), allow())?;
         answer(forbidden(and_signals)?, fails(libc::EPERM), allow())?;
         // The last one, because it also forbids to install filters. It allows the calls that the others answer, because the
@@ -196,6 +196,27 @@ fn answer(
 
 fn all(calls: &[c_long]) -> Rules {
     calls.iter().map(|&call| (call, Vec::new())).collect()
+}
+
+/// Returns the rules for calls that succeed and do nothing.
+fn without_effect() -> Result<Rules, BackendError> {
+    let is = |argument, value: i32| {
+        SeccompCondition::new(
+            argument,
+            Dword,
+            SeccompCmpOp::Eq,
+            value.cast_unsigned().into(),
+        )
+    };
+    // The memory of a run does not include the buffers of its sockets, so they keep their small default size.
+    let buffers = [libc::SO_SNDBUF, libc::SO_RCVBUF]
+        .map(|option| SeccompRule::new(vec![is(1, libc::SOL_SOCKET)?, is(2, option)?]));
+    let mut rules = all(allowed::WITHOUT_EFFECT);
+    rules.insert(
+        libc::SYS_setsockopt,
+        buffers.into_iter().collect::<Result<_, _>>()?,
+    );
+    Ok(rules)
 }
 
 /// Returns the rules for allowed calls with arguments that are not allowed.

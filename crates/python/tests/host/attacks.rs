@@ -12,7 +12,10 @@ const MEMORY_MIB: u64 = 256;
 /// Lets a function `attack` run within a run, and when another file is loaded. Checks that both are killed for this reason,
 /// that others do not notice it, and that nothing is left.
 async fn assert_ended(attack: &str, expected: &str, reason: &str) {
-    let workshop = Workshop::new();
+    assert_ended_in(Workshop::new(), attack, expected, reason).await;
+}
+
+async fn assert_ended_in(workshop: Workshop, attack: &str, expected: &str, reason: &str) {
     let folder = fs::canonicalize(workshop.environment.folder.join("..")).expect("a folder");
     let file = format!(
         "import os, subprocess, sys, threading, time\n\
@@ -103,12 +106,27 @@ async fn processes_share_the_memory_of_their_run() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shared_memory_counts_after_it_has_left_the_process() {
-    let attack = "    import mmap\n    part = 16 << 20\n    shared = mmap.mmap(-1, 70 * part)\n    \
-                  for at in range(0, len(shared), part):\n        \
-                  shared[at:at + part:4096] = b'x' * (part // 4096)\n        \
-                  shared.madvise(mmap.MADV_DONTNEED, at, part)\n    time.sleep(1000)";
+    let attack = "    import mmap\n    kept = [mmap.mmap(-1, 16 << 20) for _ in range(70)]\n    \
+                  for shared in kept:\n        shared[::4096] = b'x' * 4096\n        \
+                  shared.madvise(mmap.MADV_DONTNEED)\n    time.sleep(1000)";
     let reason = "wrote more than 1024 MiB to the disk";
-    assert_ended(attack, "PYTHON_LIMIT", reason).await;
+    assert_ended_in(Workshop::confined(), attack, "PYTHON_LIMIT", reason).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn buffers_of_sockets_cannot_be_enlarged() {
+    // It goes on to the endless output only if the size has not changed.
+    let attack = "    import socket\n    one, _ = socket.socketpair()\n    \
+                  option = socket.SOL_SOCKET, socket.SO_SNDBUF\n    size = one.getsockopt(*option)\n    \
+                  one.setsockopt(*option, 4 * size)\n    assert one.getsockopt(*option) == size\n    \
+                  while True: print('x' * 65535)";
+    assert_ended_in(
+        Workshop::confined(),
+        attack,
+        "PYTHON_LIMIT",
+        "printed more than",
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
