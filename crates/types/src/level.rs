@@ -56,8 +56,9 @@ pub enum Feature {
     Languages = 18,
     /// Flows give their executions labels. An older node would reject such a flow, and an older leader would drop the labels.
     Labels = 19,
-    /// A backfill of missed occurrences has their idempotency keys. An older leader would repeat its steps with other keys.
-    MissedKeys = 20,
+    /// Idempotency keys do not depend on the order in which branches end, and a backfill of missed occurrences has their keys.
+    /// An older leader would repeat such steps with other keys.
+    StableKeys = 20,
 }
 
 impl Feature {
@@ -81,7 +82,7 @@ impl Levels {
     /// The levels that this release knows. Level 0 is a cluster without any [`Feature`].
     pub const KNOWN: Self = Self {
         min: 0,
-        max: Feature::MissedKeys.level(),
+        max: Feature::StableKeys.level(),
     };
 
     /// Returns why a node with these levels cannot work in a cluster of this level, and what to do. Returns `None` if

@@ -377,6 +377,7 @@ fn step_row() -> StepRow {
             message: 1,
             from_step: 2,
             edge: 3,
+            path: 0,
         }],
         outputs: 2,
         ..StepRow::default()

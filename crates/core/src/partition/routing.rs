@@ -5,10 +5,11 @@ use tidemill_expression::{Expression, Limits};
 use tidemill_flow::{EdgeIndex, Join, MessageVariables, NodeIndex, On};
 use tidemill_rows::{
     Stored,
-    table::{ErrorRow, InputRow, Message, join_key},
+    table::{ErrorRow, InputRow, Message, StepRow, join_key},
 };
 use tidemill_types::{
     ExecutionId, StepId, Timestamp,
+    level::Feature,
     limits::{EXECUTION_STEPS_MAX, ROUTING_FUEL_MAX, STEP_FAN_OUT_MAX},
 };
 
@@ -113,14 +114,25 @@ impl Partition {
     /// Sends stored messages along their edges. Each message creates a step or is added to a join.
     pub(super) fn deliver(&mut self, from: StepId, first_message: u32, routes: &[Vec<EdgeIndex>]) {
         let id = from.execution;
-        for (message, edges) in (first_message..).zip(routes) {
+        if routes.iter().all(Vec::is_empty) {
+            return;
+        }
+        let has_paths = self.level >= Feature::StableKeys.level();
+        let (_, step) = self.executions.step(from);
+        let (before, first) = (path_of(step).unwrap_or(from.step.into()), step.delivered);
+        if has_paths {
+            self.change_step(from, |step| step.delivered += routes.len() as u32);
+        }
+        for ((message, edges), ordinal) in (first_message..).zip(routes).zip(first..) {
             for edge in edges {
+                let path = mix(mix(mix(before) ^ u64::from(ordinal)) ^ u64::from(edge.0));
                 let execution = &mut self.executions[id];
                 let target = execution.plan.edges[edge.index()].target;
                 let input = InputRow {
                     message,
                     from_step: from.step + 1,
                     edge: edge.0 + 1,
+                    path: if has_paths { path.max(1) } else { 0 },
                 };
                 if execution.plan.nodes[target.index()].join == Join::All {
                     let arrivals = execution.joins.entry(target.0).or_default();
@@ -204,6 +216,25 @@ impl Partition {
             self.writes.delete(join_key(id, node, arrival as u32));
         }
     }
+}
+
+/// Returns a hash of the ways on which the inputs of a step have come. No other step of the execution has the same. Returns
+/// `None` for the first steps, whose numbers never differ, and for steps from before level 20.
+pub(super) fn path_of(step: &StepRow) -> Option<u64> {
+    let mut paths = step.inputs.iter().map(|input| input.path);
+    // A sum, because messages arrive at a join in any order.
+    let sum = paths.try_fold(0_u64, |sum, path| {
+        (path != 0).then(|| sum.wrapping_add(path))
+    });
+    sum.filter(|_| !step.inputs.is_empty())
+}
+
+/// The function of `SplitMix64` (Steele, Lea and Flood, 2014). It must never change, because idempotency keys follow from it.
+const fn mix(value: u64) -> u64 {
+    let value = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    let value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let value = (value ^ (value >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    value ^ (value >> 31)
 }
 
 /// Parses the data of a message. If the data is not JSON, the step fails.

@@ -352,12 +352,7 @@ impl Partition {
     pub(super) fn add_roots(&mut self, id: ExecutionId) {
         let plan = Arc::clone(&self.executions[id].plan);
         for root in &plan.roots {
-            let input = InputRow {
-                message: 0,
-                from_step: 0,
-                edge: 0,
-            };
-            self.add_step(id, *root, vec![input]);
+            self.add_step(id, *root, vec![InputRow::default()]);
         }
         self.settle(id);
     }

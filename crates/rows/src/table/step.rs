@@ -57,6 +57,9 @@ stored! {
         from_step: u32 = 2,
         /// Index of the edge that the message followed, plus 1; 0 for the first message of the execution.
         edge: u32 = 3,
+        /// A hash of the message's way through the graph. Unlike the numbers, it does not depend on the order in which steps
+        /// end. 0 for the first message, and below level 20.
+        path: u64 = 4,
     }
 }
 
@@ -184,6 +187,8 @@ stored! {
         replaced_input: Option<u32> = 50,
         /// The results of its durable steps in code. `None` for most steps.
         checkpoints: Option<super::CheckpointsRow> = 55,
+        /// Number of messages that the step has sent along edges, with all its pages and errors. 0 below level 20.
+        delivered: u32 = 56,
     }
 }
 

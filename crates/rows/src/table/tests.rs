@@ -14,7 +14,8 @@ fn round_trip<T: Stored + PartialEq + std::fmt::Debug>(row: &T) {
 }
 
 fn input() -> impl Strategy<Value = InputRow> {
-    any::<(u32, u32, u32)>().prop_map(|(message, from_step, edge)| InputRow {
+    any::<(u32, u32, u32, u64)>().prop_map(|(message, from_step, edge, path)| InputRow {
+        path,
         message,
         from_step,
         edge,
@@ -57,6 +58,7 @@ proptest! {
             calls: None,
             signal: times.1.map(|_| Box::default()),
             replaced_input: times.1.map(|_| numbers[2]),
+            delivered: numbers[5],
             checkpoints: times.1.map(|_| CheckpointsRow { index: numbers[0], count: numbers[1], bytes: numbers[2] }),
             protection: u64::from(numbers[3]),
             unsettled_since: times.2.map(Timestamp),

@@ -305,7 +305,8 @@ impl Partition {
             .as_ref()
             .is_some_and(|parent| parent.is_of_notice);
         if self.level >= Feature::Data.level() {
-            let seed = key_of_step(execution, id.step).chain_update(call.item.to_be_bytes());
+            let (_, step) = self.executions.step(id);
+            let seed = key_of_step(execution, id.step, step).chain_update(call.item.to_be_bytes());
             message.parent.key_seed = Some(Hash(seed.finalize().into()));
         }
         message.parent.wants_output = subflow.wants_output();

@@ -189,7 +189,7 @@ impl Partition {
         let key = self
             .key_of(&plan, &message)
             .unwrap_or(Some(Hash::default()));
-        let has_regular_keys = is_missed && self.level >= Feature::MissedKeys.level();
+        let has_regular_keys = is_missed && self.level >= Feature::StableKeys.level();
         let end = if has_regular_keys { MISSED } else { "" };
         let begin = Begin {
             plan,

@@ -1,5 +1,7 @@
 //! Tests of what stays the same when something runs again: after the restore of a backup, or because a caller repeats it.
 
+use std::collections::BTreeSet;
+
 use tidemill_rows::{
     journal::kind,
     table::{RequestRow, ScheduleChange, start_request_key},
@@ -72,11 +74,43 @@ fn run_after_a_restore_sends_the_same_idempotency_keys() {
 }
 
 #[test]
+fn keys_do_not_depend_on_which_branch_ends_first_and_are_never_shared() {
+    let node = |id| format!("{{id: {id}, componentId: w, function: f}}");
+    let nodes = ["a", "b", "c", "d"].map(node).join(", ");
+    let edges = "{source: a, target: c}, {source: b, target: c}, {source: c, target: d}";
+    let mut bench = Bench::with_worker(100);
+    let flow = bench.arm(&format!(
+        "name: f\nmultiRoot: true\ngraph: {{nodes: [{nodes}], edges: [{edges}]}}"
+    ));
+    let backup = bench.rows.clone();
+    let mut run = |is_reversed: bool| {
+        bench.restore(&backup);
+        let start = bench.start_command(flow, json!(1), "order-1");
+        bench.send(start);
+        let mut roots = [bench.take(), bench.take()];
+        if is_reversed {
+            roots.reverse();
+        }
+        for root in roots {
+            // Equal messages are different work.
+            let data = json!(&*root.node);
+            bench.succeed(root.task, &[data.clone(), data]);
+        }
+        bench.keys().into_iter().collect::<BTreeSet<_>>()
+    };
+    let first = run(false);
+    assert_eq!(first.len(), 8);
+    assert_eq!(run(true), first);
+}
+
+#[test]
 fn backfill_of_missed_occurrences_has_the_keys_that_they_had_before_a_restore() {
     let mut bench = Bench::with_worker(100);
     let flow = bench.arm(&every_second(""));
     let running = bench.rows.clone();
-    bench.change(flow, ScheduleChange::Pause, "p1");
+    bench
+        .change(flow, ScheduleChange::Pause, "p1")
+        .expect("paused");
     let paused = bench.rows.clone();
     bench.restore(&running);
     bench.advance(1_000);

@@ -181,7 +181,7 @@ fn idempotency_key(
     node: &str,
     inputs: &[(Message, Arc<str>)],
 ) -> String {
-    let mut digest = key_of_step(execution, number);
+    let mut digest = key_of_step(execution, number, step);
     let mut add = |part: &[u8]| add_part(&mut digest, part);
     add(node.as_bytes());
     add(&step.place);
@@ -197,11 +197,19 @@ fn idempotency_key(
 }
 
 /// Returns a hash of the step with this number that is the same after a restore.
-pub(in crate::partition) fn key_of_step(execution: &ExecutionRow, number: u32) -> Sha256 {
+pub(in crate::partition) fn key_of_step(
+    execution: &ExecutionRow,
+    number: u32,
+    step: &StepRow,
+) -> Sha256 {
     let mut digest = Sha256::new()
         .chain_update(execution.flow.0)
-        .chain_update(execution.version.to_be_bytes())
-        .chain_update(number.to_be_bytes());
+        .chain_update(execution.version.to_be_bytes());
+    match crate::partition::routing::path_of(step) {
+        // The number depends on which branch ends first. No step has the highest one.
+        Some(path) => digest.update([&u32::MAX.to_be_bytes()[..], &path.to_be_bytes()].concat()),
+        None => digest.update(number.to_be_bytes()),
+    }
     match execution.parent.as_ref().and_then(|parent| parent.key_seed) {
         Some(seed) => add_part(&mut digest, &seed.0),
         None if execution.starter.is_empty() => {
