@@ -19,7 +19,10 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 use axum::{
     Router,
     extract::{Path, Request, State, rejection::PathRejection},
-    http::{HeaderMap, HeaderValue, Method, header::AUTHORIZATION},
+    http::{
+        HeaderMap, HeaderValue, Method,
+        header::{AUTHORIZATION, CONTENT_ENCODING},
+    },
     response::Response,
     routing::any,
 };
@@ -54,6 +57,8 @@ use self::{
 };
 use super::{Caller, HttpCallers, answer, call::stale, strangers::caller_of};
 
+/// Larger or compressed bodies wait for a turn on another thread. To convert one may take so long that all ports would stall.
+const CONVERTED_AT_ONCE_BYTES: usize = 64 * 1024;
 /// Maximum duration of a start. Waiting for a leader takes only about as long as an election.
 /// If a start takes longer than this, the partition cannot commit.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -332,7 +337,26 @@ impl Webhooks {
             webhook::verify(signature, &secret, &request, (node.clock)())
                 .map_err(|error| HttpError::forbidden(&error))?;
         }
-        let message = webhook::message(&request, trigger, bytes_max)?;
+        let convert = || webhook::message(&request, trigger, bytes_max);
+        let message = if request.body.len() <= CONVERTED_AT_ONCE_BYTES
+            && !parts.headers.contains_key(CONTENT_ENCODING)
+        {
+            convert()?
+        } else {
+            // All strangers of a tenant have the same scope, so their flows take turns.
+            let of_flow = Scope {
+                actor: found.flow.to_string().into(),
+                ..caller.scope.clone()
+            };
+            let turn = caller.gateway.computing.run(&of_flow, || Ok(convert()));
+            let busy = |_| {
+                HttpError::overloaded(
+                    "bodies",
+                    "too many large or compressed requests are being read",
+                )
+            };
+            turn.await.map_err(busy)??
+        };
         body.reserve(message.payload_len(), &self.permits)?;
         let request_id = request_id(&request, trigger)?;
         // Count the request last. Otherwise, anyone could use up the rate limit with invalid requests.
