@@ -112,7 +112,7 @@ impl Chain {
                     .to_owned(),
             ));
         }
-        if decoded.at_us < self.at_us {
+        if decoded.at_us < self.at_us && decoded.kind != "partition.time_set_back" {
             return Err(broken(
                 "the record is older than the previous one".to_owned(),
             ));
@@ -136,6 +136,8 @@ impl Chain {
         }
         self.seq += 1;
         self.hash = computed;
+        // The unknown record may have set the time back.
+        self.at_us = 0;
         Ok(())
     }
 }
@@ -207,6 +209,18 @@ mod tests {
             .expect("valid");
         chain.append(&entries[2].0, &entries[2].1).expect("valid");
         assert_eq!(Ok(chain), verify(1, &entries));
+    }
+
+    #[test]
+    fn time_goes_back_only_in_the_record_that_says_so() {
+        for (kind, is_valid) in [("partition.time_set_back", true), ("step.started", false)] {
+            let mut entries = sample(1, 2);
+            let mut record = JournalRecord::decode(&*entries[1].0).expect("a record");
+            (record.at_us, record.kind) = (1, kind.to_owned());
+            let record = record.encode_to_vec();
+            entries[1] = (record.clone(), next_hash(&entries[0].1, &record));
+            assert_eq!(verify(1, &entries).is_ok(), is_valid, "{kind}");
+        }
     }
 
     #[test]
