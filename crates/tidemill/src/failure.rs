@@ -131,6 +131,10 @@ impl Failure {
         if applies { failure.hint(hint) } else { failure }
     }
 
+    pub fn code(&self) -> &str {
+        &self.code
+    }
+
     pub fn message(&self) -> &str {
         &self.message
     }

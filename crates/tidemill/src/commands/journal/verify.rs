@@ -23,6 +23,8 @@ use crate::{
 
 /// The argument that selects the cluster instead of a file.
 const LIVE: &str = "live";
+/// The code of a chain that is damaged.
+const BROKEN: &str = "BROKEN";
 
 /// Verify that the journal is complete, in order and unchanged: on every node of the cluster and in its archive, or in files.
 #[derive(Args, Debug)]
@@ -98,7 +100,7 @@ impl Verify {
             let seq = common.entry(head.partition).or_insert(head.seq);
             *seq = head.seq.min(*seq);
         }
-        let chains = walk_all(context, &nodes, &common, &mut problems).await?;
+        let chains = walk_all(context, &mut nodes, &common, &mut problems).await?;
         for (partition, seq) in &common {
             let mut hashes: BTreeMap<[u8; 32], Vec<u64>> = BTreeMap::new();
             for ((node, _), chain) in chains
@@ -161,41 +163,82 @@ async fn heads(context: &Context, address: &str) -> Result<BTreeMap<u32, Head>, 
         .collect())
 }
 
-/// Verifies every chain of every node concurrently.
+/// Verifies every chain of every node concurrently. Afterwards, the heads of `nodes` have the cuts at which the chains begin.
 async fn walk_all(
     context: &Context,
-    nodes: &[Node],
+    nodes: &mut [Node],
     common: &BTreeMap<u32, u64>,
     problems: &mut Vec<Problem>,
 ) -> Result<BTreeMap<(u64, u32), Chain>, Failure> {
     let mut walks = JoinSet::new();
-    for node in nodes {
+    for (at, node) in nodes.iter().enumerate() {
         let client = context.client_of(&node.address).await?;
         for (&partition, &seq) in common {
             if !node.heads.contains_key(&partition) {
                 problems.push(problem(node.id, &format!("has no partition {partition}")));
                 continue;
             }
-            let (client, id) = (client.clone(), node.id);
+            let client = client.clone();
             let cut = node.heads.get(&partition).and_then(|head| head.cut.clone());
-            let cut = cut.unwrap_or_default();
-            walks.spawn(async move { (id, partition, walk(&client, partition, &cut, seq).await) });
+            walks.spawn(async move {
+                let client = &client;
+                let walk = |cut| async move { walk(client, partition, &cut, seq).await };
+                let cut_now = || present_cut(client, partition);
+                let walked = behind_cut(cut.unwrap_or_default(), walk, cut_now).await;
+                (at, partition, walked)
+            });
         }
     }
     let mut chains = BTreeMap::new();
     while let Some(walk) = walks.join_next().await {
-        let (node, partition, chain) = walk.map_err(|error| {
+        let (at, partition, walked) = walk.map_err(|error| {
             Failure::failed("WALK", format!("a verification task failed: {error}"))
         })?;
-        match chain {
-            Ok(chain) => {
-                chains.insert((node, partition), chain);
+        let node = &mut nodes[at];
+        match walked {
+            Ok((chain, cut)) => {
+                chains.insert((node.id, partition), chain);
+                let head = node.heads.entry(partition);
+                head.and_modify(|head| head.cut = Some(cut));
             }
-            Err(failure) => problems.push(problem(node, failure.message())),
+            Err(failure) => problems.push(problem(node.id, failure.message())),
         }
     }
     problems.sort_by(|a, b| a.file.cmp(&b.file));
     Ok(chains)
+}
+
+/// Reads the records after a cut. If the node removes some of them before they are read, this begins again at its new cut.
+/// Also returns the cut that was used: the archive must have all records before it.
+async fn behind_cut<T, Read, Cut>(
+    mut cut: JournalCut,
+    read: impl Fn(JournalCut) -> Read,
+    cut_now: impl Fn() -> Cut,
+) -> Result<(T, JournalCut), Failure>
+where
+    Read: Future<Output = Result<T, Failure>>,
+    Cut: Future<Output = Option<JournalCut>>,
+{
+    loop {
+        let failure = match read(cut.clone()).await {
+            Ok(read) => return Ok((read, cut)),
+            Err(failure) => failure,
+        };
+        // Damage stays a finding, also if the node has removed the damaged record since.
+        if failure.code() == BROKEN {
+            return Err(failure);
+        }
+        match cut_now().await {
+            Some(now) if now.removed_seq > cut.removed_seq => cut = now,
+            _ => return Err(failure),
+        }
+    }
+}
+
+async fn present_cut(client: &Client, partition: u32) -> Option<JournalCut> {
+    let heads = client.send(GetHeadsRequest {}).await.ok()?.heads;
+    let mut heads = heads.into_iter();
+    heads.find(|head| head.partition == partition)?.cut
 }
 
 /// Verifies one chain from the first record that the node has to record `seq`. If the last record of the archive is
@@ -226,7 +269,7 @@ async fn walk(
             } else {
                 chain.append(&entry.record, &entry.hash).map(drop)
             };
-            appended.map_err(|broken| Failure::failed("BROKEN", broken.to_string()))?;
+            appended.map_err(|broken| Failure::failed(BROKEN, broken.to_string()))?;
             differs |= chain.seq() == archived.0 && chain.end() != archived;
         }
     }
@@ -235,14 +278,14 @@ async fn walk(
             "partition {partition} has another record {} than the archive",
             archived.0
         );
-        return Err(Failure::failed("BROKEN", message));
+        return Err(Failure::failed(BROKEN, message));
     }
     if chain.seq() != seq {
         let message = format!(
             "partition {partition} ends at record {}, expected {seq}",
             chain.seq()
         );
-        return Err(Failure::failed("BROKEN", message));
+        return Err(Failure::failed(BROKEN, message));
     }
     Ok(chain)
 }
@@ -319,4 +362,35 @@ fn show(
         output.note(Style::Green.paint(&text, output.color));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cut(removed_seq: u64) -> JournalCut {
+        JournalCut {
+            removed_seq,
+            ..JournalCut::default()
+        }
+    }
+
+    /// Reads after record 100 from a node whose cut is `now`. All reads before record 300 fail with `code`.
+    async fn begins_at(code: &'static str, now: u64) -> Option<u64> {
+        let read = |cut: JournalCut| async move {
+            match cut.removed_seq {
+                ..300 => Err(Failure::failed(code, "")),
+                _ => Ok(()),
+            }
+        };
+        let read = behind_cut(cut(100), read, || async move { Some(cut(now)) }).await;
+        read.ok().map(|((), cut)| cut.removed_seq)
+    }
+
+    #[tokio::test]
+    async fn records_that_are_removed_during_the_verification_are_left_to_the_archive() {
+        assert_eq!(begins_at("INVALID_ARGUMENT", 300).await, Some(300));
+        assert_eq!(begins_at("UNAVAILABLE", 100).await, None);
+        assert_eq!(begins_at(BROKEN, 300).await, None);
+    }
 }
