@@ -92,6 +92,9 @@ pub enum PartitionCommand {
         gateway: u64,
         /// Maximum total size in bytes of all tasks since the stream began, counted like [`TaskGrant::bytes`].
         room: u64,
+        /// The bytes that the workers of each tenant have read since the previous command. `None` if the gateway has an
+        /// older release.
+        read: Option<Vec<(TenantId, u64)>>,
     },
     /// Ends all sessions of a gateway's stream, because the stream has ended.
     GatewayGone {
@@ -464,6 +467,8 @@ pub struct TaskGrant {
     pub idempotency_key: String,
     /// Session of the worker that receives the task.
     pub session: SessionKey,
+    /// Tenant of that worker. The workers inside the nodes have [`TenantId::ALL`].
+    pub worker_tenant: TenantId,
     /// Name of the component to run.
     pub component: Arc<str>,
     /// Name of the component's function.

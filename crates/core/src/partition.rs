@@ -508,8 +508,12 @@ impl Partition {
                 self.update_session(update);
                 Ok(PartitionReply::Nothing)
             }
-            PartitionCommand::GatewayRoom { gateway, room } => {
-                self.work.set_gateway_room(gateway, room);
+            PartitionCommand::GatewayRoom {
+                gateway,
+                room,
+                read,
+            } => {
+                self.work.set_gateway_room(gateway, room, read);
                 Ok(PartitionReply::Nothing)
             }
             PartitionCommand::GatewayGone { gateway } => {

@@ -300,7 +300,7 @@ pub const WORKER_TASKS_BYTES_MAX: u64 = 128 * 1024 * 1024;
 /// partition has an equal share, and may exceed it by one task.
 pub const POLL_TASKS_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// Maximum total size of the tasks that wait in one gateway until its workers read them. Each partition has an
-/// equal share, and may exceed it by one task.
+/// equal share, and each tenant may exceed it by one task.
 pub const GATEWAY_TASKS_BYTES_MAX: u64 = 512 * 1024 * 1024;
 /// Maximum length of a worker's name.
 pub const WORKER_NAME_CHARS_MAX: usize = 128;

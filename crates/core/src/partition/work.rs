@@ -60,6 +60,7 @@ type Queue = Turns<FlowId, (StepId, QueueRow)>;
 
 #[derive(Debug)]
 struct Session {
+    tenant: TenantId,
     worker: Arc<str>,
     account: Arc<str>,
     serves: Vec<Function>,
@@ -331,7 +332,8 @@ impl Work {
     /// Adds a session to `free` or removes it, depending on whether it can accept another task.
     fn update_free(&mut self, key: SessionKey) {
         let session = self.sessions.get(&key);
-        if session.is_some_and(Session::can_accept) && self.gateway_has_room(key.gateway) {
+        let session = session.filter(|session| session.can_accept());
+        if session.is_some_and(|session| self.gateway_has_room(key.gateway, session.tenant)) {
             if self.free.insert(key) {
                 self.open_queues_of(key);
             }
@@ -501,6 +503,7 @@ impl Work {
                 .push_back(update.key);
         }
         let session = Session {
+            tenant: update.tenant,
             worker: update.worker,
             account: update.account,
             serves,

@@ -160,7 +160,17 @@ impl Attached {
         // Gateways of older versions set no limit.
         if request.room > 0 {
             let (gateway, room) = (self.gateway, request.room);
-            let command = PartitionCommand::GatewayRoom { gateway, room };
+            let read = request.read.map(|read| {
+                let by_tenant = read.bytes.into_iter();
+                by_tenant
+                    .map(|(tenant, bytes)| (TenantId(tenant), bytes))
+                    .collect()
+            });
+            let command = PartitionCommand::GatewayRoom {
+                gateway,
+                room,
+                read,
+            };
             self.partition.tell(command).await?;
         }
         for session in request.sessions {

@@ -106,7 +106,8 @@ mod tests {
     async fn tasks_are_on_their_way_until_their_message_is_written() {
         let window = Window::new(100, Arc::default());
         let (sender, mut delivery) = Delivery::new();
-        assert!(sender.try_send(Ok(((), vec![window.arrive(60)]))).is_ok());
+        let task = window.arrive(tidemill_types::TenantId::DEFAULT, 60);
+        assert!(sender.try_send(Ok(((), vec![task]))).is_ok());
         assert!(delivery.next().await.is_some());
         assert!(window.is_pressed(), "the client may not have read it");
         drop(sender);

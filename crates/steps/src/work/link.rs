@@ -338,11 +338,11 @@ impl Link {
     ) -> Result<(mpsc::Sender<AttachRequest>, Responses), Status> {
         let (requests, to_send) = mpsc::channel(QUEUE);
         let window = Window::new(self.window_bytes, Arc::clone(&self.news));
-        let first = AttachRequest {
+        let mut first = AttachRequest {
             partition: self.partition.0.into(),
-            room: window.room(),
             ..AttachRequest::default()
         };
+        window.report(&mut first);
         {
             // Send all sessions again. The tasks that a session holds are read when it is sent. This is complete,
             // because the previous stream has ended and no more tasks of a former leader can arrive.
@@ -394,7 +394,7 @@ impl Link {
         let state = &mut *state;
         let mut request = AttachRequest::default();
         if state.window.has_news() {
-            request.room = state.window.room();
+            state.window.report(&mut request);
         }
         let mut batch = Batch::default();
         let gone = |id| PeerSession {
@@ -504,9 +504,10 @@ impl Link {
                 bytes,
                 connection,
                 served,
+                worker_tenant,
             } in response.tasks
             {
-                let on_way = window.arrive(bytes);
+                let on_way = window.arrive(TenantId(worker_tenant), bytes);
                 // If the session has ended, its last description frees the lease, or the lease will expire.
                 if let (Some(session), Some(task)) = (self.session(session), task) {
                     let received = ReceivedTask {

@@ -40,6 +40,7 @@ pub(super) fn session_task(node: &crate::Node, mut grant: TaskGrant) -> SessionT
     let address = since.and_then(|since| node.answer_url(grant.task.step, since));
     SessionTask {
         session: grant.session.session,
+        worker_tenant: grant.worker_tenant.0,
         bytes: grant.bytes,
         connection: grant.connection.to_string(),
         served,

@@ -66,6 +66,7 @@ fn full_gateway_does_not_block_other_gateways() {
     let room = |gateway, bytes: usize| PartitionCommand::GatewayRoom {
         gateway,
         room: bytes as u64,
+        read: None,
     };
     bench.send(room(1, 2 * MESSAGE_BYTES));
     bench.worker_of(1, 1, 0);
@@ -81,4 +82,24 @@ fn full_gateway_does_not_block_other_gateways() {
     bench.worker_of(2, 1, 0);
     assert_eq!(bench.grants.len(), 4);
     assert_eq!(bench.grants[3].session.gateway, 2);
+}
+
+#[test]
+fn all_workers_of_a_tenant_wait_until_they_have_read_their_share() {
+    let mut bench = Bench::new();
+    let room = |room, read| PartitionCommand::GatewayRoom {
+        gateway: 1,
+        room,
+        read: Some(vec![(TenantId::DEFAULT, read)]),
+    };
+    const SIZE: u64 = 4 * MESSAGE_BYTES as u64;
+    bench.send(room(SIZE, 0));
+    for session in 1..=5 {
+        bench.worker_of(1, session, 0);
+    }
+    bench.start_large(5);
+    assert_eq!(bench.grants.len(), 2);
+    let read = bench.grants[0].bytes;
+    bench.send(room(SIZE + read, read));
+    assert_eq!(bench.grants.len(), 3);
 }

@@ -294,7 +294,7 @@ impl Partition {
             return Ok(());
         };
         let (worker, account) = (session.worker.clone(), session.account.clone());
-        let lease_ms = session.lease_ms;
+        let (lease_ms, worker_tenant) = (session.lease_ms, session.tenant);
         let (instance, number) = (session.instance, session.number);
         let (token, is_restorable) = (session.token, session.may_be_late);
         self.change_step(id, |step| {
@@ -356,6 +356,7 @@ impl Partition {
             task: TaskId { step: id, attempt },
             idempotency_key,
             session: key,
+            worker_tenant,
             component: node.component.clone(),
             function: node.function.clone(),
             flow: execution.row.flow,
@@ -391,7 +392,7 @@ impl Partition {
         self.writes.delete(queue_key(id));
         self.writes.put_fresh(lease_key(id), row.to_bytes());
         self.work.add_lease(id, row, Some(key), bytes, now);
-        self.work.count_task(key, bytes);
+        self.work.count_task(key, worker_tenant, bytes);
         self.record_step(
             id,
             NewRecord {

@@ -23,7 +23,7 @@ fn task(id: &str) -> ReceivedTask {
         connection: String::new(),
         served: None,
         bytes: 10,
-        on_way: Window::new(1_000, Arc::default()).arrive(10),
+        on_way: Window::new(1_000, Arc::default()).arrive(TenantId::DEFAULT, 10),
     }
 }
 
