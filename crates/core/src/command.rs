@@ -533,6 +533,9 @@ pub struct ServedTask {
     pub protection: u64,
     /// See [`StepRow::unsettled_since`](tidemill_rows::table::StepRow::unsettled_since).
     pub unsettled_since: Option<Timestamp>,
+    /// For `http` steps: like [`TaskGrant::idempotency_key`], but without the input of the step. Empty in steps that began
+    /// before [`Feature::StableKeys`](tidemill_types::level::Feature::StableKeys).
+    pub key_seed: Bytes,
 }
 
 /// What a partition's actor does when the batch is applied.

@@ -70,9 +70,14 @@ impl Sent {
             headers: shown_headers(request, connection, authentication),
             body: shown,
             facts,
-            protection: connection.map_or(0, protection),
+            protection: 0,
             needs_key: false,
         }
+    }
+
+    /// Sets what makes it harmless to repeat the request.
+    pub(crate) fn protected_by(self, protection: u64) -> Self {
+        Self { protection, ..self }
     }
 
     /// Describes the attempt of a connector: its function, its address, and the beginning of its evaluated fields.

@@ -8,6 +8,7 @@
 // Long because: it is one attempt, from its request to its messages, and all of its parts share what happened so far.
 
 mod connector;
+mod key;
 #[cfg(test)]
 mod tests;
 
@@ -43,7 +44,7 @@ use crate::{
     memory::{self, Memory, Reserved},
     plans::{Compiled, Plans, Purpose},
     rates::Rates,
-    sent::{Sent, protection},
+    sent::Sent,
     site::url,
 };
 
@@ -163,13 +164,10 @@ impl<S: Site> Prepared<S> {
         found.is_none_or(|found| S::connection(found).1 <= created_at)
     }
 
-    fn shown(&self, attempt: u32) -> Sent {
-        Sent::new(
-            &self.request,
-            self.connection(),
-            &self.authentication,
-            attempt,
-        )
+    fn shown(&self, step: &ServedStep) -> Sent {
+        let (connection, attempt) = (self.connection(), step.task.attempt);
+        let sent = Sent::new(&self.request, connection, &self.authentication, attempt);
+        sent.protected_by(connection.map_or(0, |connection| key::protection(step, connection)))
     }
 }
 
@@ -247,7 +245,6 @@ impl<S: Site> Attempt<'_, S> {
         let Some((mut prepared, _memory)) = prepared? else {
             return Ok(Ended::NotBegun(memory::PAUSE));
         };
-        let attempt = step.task.attempt;
         let refused = repeat_refused(
             step,
             &prepared.request,
@@ -259,7 +256,7 @@ impl<S: Site> Attempt<'_, S> {
             // The execution already shows the request of an earlier attempt, unless the attempt was lost with its node.
             // That attempt sent the same request, if the connection has not changed since then.
             if step.task.may_have_run && prepared.is_unchanged(step) {
-                *sent = Some(prepared.shown(attempt));
+                *sent = Some(prepared.shown(step));
             }
             return Err(error);
         }
@@ -273,7 +270,7 @@ impl<S: Site> Attempt<'_, S> {
         {
             return Ok(Ended::NotBegun(Duration::ZERO));
         }
-        let sent = sent.insert(prepared.shown(attempt));
+        let sent = sent.insert(prepared.shown(step));
         let mut outcome = self.send(&prepared, sent).await?;
         // The API has refused the request, so it had no effect and may be sent again.
         if matches!(outcome, Some(Outcome::Expired(_))) {
@@ -398,8 +395,17 @@ impl<S: Site> Attempt<'_, S> {
     ) -> Result<Prepared<S>, ErrorRow> {
         let reach = self.site.reach(step).await?;
         let connection = reach.found.as_deref().map(|found| S::connection(found).0);
+        let header = connection.map_or("", |found| found.idempotency_header.as_str());
+        let mut idempotency = None;
+        if !header.is_empty() {
+            let key = key::of_request(self.plans, step, &compiled, &call, &input).await;
+            idempotency = Some((header.to_owned(), key));
+        }
         Ok(Prepared {
-            request: self.request(step, &compiled.plan, call, &input, connection)?,
+            request: Request {
+                idempotency,
+                ..self.request(step, &compiled.plan, call, &input, connection)?
+            },
             client: reach.client,
             authentication: reach.token.authentication,
             token: reach.token.number,
@@ -439,7 +445,6 @@ impl<S: Site> Attempt<'_, S> {
         };
         let of_connection = connection.into_iter().flat_map(|found| &found.headers);
         let of_connection = of_connection.map(|(name, value)| (name.clone(), value.clone()));
-        let key = connection.map_or("", |found| found.idempotency_header.as_str());
         let timeout_ms = match step.served.timeout_ms {
             0 => HTTP_TIMEOUT_MS_DEFAULT,
             ms => ms,
@@ -456,8 +461,7 @@ impl<S: Site> Attempt<'_, S> {
                 content_type: body.content_type,
                 bytes: body.bytes,
             }),
-            idempotency: (!key.is_empty())
-                .then(|| (key.to_owned(), step.task.idempotency_key.clone())),
+            idempotency: None,
             is_idempotent: plan.is_idempotent(),
             rules: Rules {
                 retry_on: plan.retry_on().to_vec(),
@@ -646,9 +650,11 @@ fn repeat_refused(
             "the API may have forgotten its idempotency key: `idempotencyTime` of the connection is {time}"
         )));
     }
-    let is_protected = known == 0 || connection.map(protection) == Some(known);
-    (!is_protected).then(|| {
-        unknown_because("`baseUrl` or `idempotencyHeader` of the connection has changed since then")
+    let protection = connection.map(|connection| key::protection(step, connection));
+    (known != 0 && protection != Some(known)).then(|| {
+        unknown_because(
+            "`baseUrl`, `agent` or `idempotencyHeader` of the connection has changed since then",
+        )
     })
 }
 

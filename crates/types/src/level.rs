@@ -57,7 +57,7 @@ pub enum Feature {
     /// Flows give their executions labels. An older node would reject such a flow, and an older leader would drop the labels.
     Labels = 19,
     /// Idempotency keys do not depend on the order in which branches end, and a backfill of missed occurrences has their keys.
-    /// An older leader would repeat such steps with other keys.
+    /// The keys of `http` steps follow from their requests. An older node would repeat such steps with other keys.
     StableKeys = 20,
 }
 

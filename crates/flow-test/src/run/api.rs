@@ -103,6 +103,7 @@ fn step(grant: &TaskGrant) -> ServedStep {
             is_joined: grant.is_joined,
             protection: served.protection,
             unsettled_since_us: served.unsettled_since.map_or(0, |since| since.0),
+            key_seed: served.key_seed,
         },
     }
 }

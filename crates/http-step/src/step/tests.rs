@@ -2,6 +2,7 @@ use tidemill_proto::peer::v1::ServedTask;
 use tidemill_types::{ExecutionId, StepId, TaskId};
 
 use super::*;
+use crate::sent::protection;
 
 #[test]
 fn message_shows_where_a_base_url_has_a_path_but_not_the_path() {
@@ -106,6 +107,12 @@ fn key_protects_a_request_only_as_long_as_its_api_remembers_it() {
     assert_eq!(refused(Method::PUT, KEY, served(known(KEY)), later), None);
     // The attempt was lost, so nobody has stored what protected its request.
     assert_eq!(refused(Method::POST, KEY, served(0), later), unknown);
+    // An agent has sent the request, and a node would send it with another key.
+    let at_node = ServedTask {
+        key_seed: "seed".into(),
+        ..served(known(KEY))
+    };
+    assert_eq!(refused(Method::POST, KEY, at_node, day), unknown);
     // A person has decided about the last request.
     let decided = ServedTask::default();
     assert_eq!(refused(Method::POST, KEY, decided, later), None);

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use data_encoding::HEXLOWER;
 use sha2::{Digest, Sha256};
-use tidemill_flow::{Join, On};
+use tidemill_flow::{Builtin, Join, On};
 use tidemill_rows::{
     Stored,
     journal::{NewRecord, kind},
@@ -26,6 +27,7 @@ use crate::{
         Partition, SYSTEM,
         budget::fuel_of_bytes,
         builtin::join_too_large,
+        routing::path_of,
         steps::{connection_of, error},
     },
     write_buffer::{Damage, Rows},
@@ -173,18 +175,9 @@ impl Work {
 /// It follows from the request or occurrence that started the execution, and from the input of the step. So a run that is
 /// repeated after the restore of a backup has the same keys again. A step with another input gets another key, because
 /// its request must not be taken for a repeated one. Headers and metadata do not count: they differ when a webhook is sent
-/// again.
-fn idempotency_key(
-    execution: &ExecutionRow,
-    number: u32,
-    step: &StepRow,
-    node: &str,
-    inputs: &[(Message, Arc<str>)],
-) -> String {
-    let mut digest = key_of_step(execution, number, step);
+/// again. `digest` is from [`key_without_input`].
+fn idempotency_key(mut digest: Sha256, inputs: &[(Message, Arc<str>)]) -> String {
     let mut add = |part: &[u8]| add_part(&mut digest, part);
-    add(node.as_bytes());
-    add(&step.place);
     for (message, _) in inputs {
         add(&message.data);
         for (name, attachment) in &message.attachments {
@@ -196,6 +189,13 @@ fn idempotency_key(
     format!("key_{}", HEXLOWER.encode(&digest[..16]))
 }
 
+fn key_without_input(execution: &ExecutionRow, number: u32, step: &StepRow, node: &str) -> Sha256 {
+    let mut digest = key_of_step(execution, number, step);
+    add_part(&mut digest, node.as_bytes());
+    add_part(&mut digest, &step.place);
+    digest
+}
+
 /// Returns a hash of the step with this number that is the same after a restore.
 pub(in crate::partition) fn key_of_step(
     execution: &ExecutionRow,
@@ -205,7 +205,7 @@ pub(in crate::partition) fn key_of_step(
     let mut digest = Sha256::new()
         .chain_update(execution.flow.0)
         .chain_update(execution.version.to_be_bytes());
-    match crate::partition::routing::path_of(step) {
+    match path_of(step) {
         // The number depends on which branch ends first. No step has the highest one.
         Some(path) => digest.update([&u32::MAX.to_be_bytes()[..], &path.to_be_bytes()].concat()),
         None => digest.update(number.to_be_bytes()),
@@ -347,8 +347,14 @@ impl Partition {
             + node.node_settings_json.len()
             + node_state.len();
         let bytes = bytes as u64;
+        let mut key_seed = Bytes::new();
         let idempotency_key = if execution.row.keys_follow_request {
-            idempotency_key(&execution.row, id.step, step, &node.id, &inputs)
+            let digest = key_without_input(&execution.row, id.step, step, &node.id);
+            // A step has a path only if all nodes know the seed, so all of its attempts get one.
+            if node.builtin == Some(Builtin::Http) && path_of(step).is_some() {
+                key_seed = Bytes::copy_from_slice(&digest.clone().finalize());
+            }
+            idempotency_key(digest, &inputs)
         } else {
             id.to_string()
         };
@@ -386,6 +392,7 @@ impl Partition {
                 place: step.place.clone(),
                 protection: step.protection,
                 unsettled_since: step.unsettled_since,
+                key_seed,
             }),
             bytes,
         };

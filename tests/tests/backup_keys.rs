@@ -1,0 +1,93 @@
+//! Restores a backup, and looks at the idempotency keys of the requests that are sent again.
+
+use std::{
+    sync::atomic::{AtomicU32, Ordering::Relaxed},
+    time::Duration,
+};
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+use tidemill_sdk::{
+    MessageJson as _,
+    api::{ExecutionState, Message, StartExecutionRequest},
+};
+use tidemill_tests::{Api, Cluster, Reaction};
+
+/// Each lookup has another answer. The requests after it use different parts of it.
+const FILE: &str = r#"
+{name: shop, baseUrl: "URL", networks: [127.0.0.0/8], idempotencyHeader: key}
+---
+name: pay
+graph:
+  nodes:
+    - {id: wrap, componentId: transform, function: jsonata, fields: {expression: $}}
+    - {id: lookup, componentId: http, function: request, connection: shop, fields: {path: /lookup}}
+    - {id: same, componentId: http, function: request, connection: shop,
+       fields: {method: POST, path: /same, body: "{% amount %}"}}
+    - {id: other, componentId: http, function: request, connection: shop,
+       fields: {method: POST, path: /other, body: "{% number %}"}}
+    - {id: timed, componentId: http, function: request, connection: shop,
+       fields: {method: POST, path: /timed, body: "{% $now() %}"}}
+  edges:
+    - {source: wrap, target: lookup}
+    - {source: wrap, target: timed}
+    - {source: lookup, target: same}
+    - {source: lookup, target: other}
+"#;
+
+async fn pay(cluster: &Cluster) -> Result<()> {
+    let request = StartExecutionRequest {
+        flow: "pay".into(),
+        message: Some(Message::from_json(&json!({}))),
+        request_id: "order-1".into(),
+        ..StartExecutionRequest::default()
+    };
+    let client = cluster.client().await?;
+    let ran = client.run(request, Duration::from_secs(60)).await?;
+    let execution = ran.execution.unwrap_or_default();
+    ensure!(
+        execution.state() == ExecutionState::Succeeded,
+        "{execution:?}"
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn same_request_has_the_same_key_although_a_lookup_had_another_answer() -> Result<()> {
+    let number = AtomicU32::new(0);
+    let api = Api::start(move |_, _| {
+        Reaction::ok(json!({ "amount": 5, "number": number.fetch_add(1, Relaxed) }))
+    })
+    .await?;
+    let folder = tempfile::tempdir()?;
+    let [file, place] =
+        ["pay.yaml", "backups"].map(|name| folder.path().join(name).display().to_string());
+    std::fs::write(&file, FILE.replace("URL", &api.url))?;
+    let old = Cluster::builder(1).partitions(1).start().await?;
+    old.cli()
+        .run(&["apply", "-f", &file, "--start"])
+        .await?
+        .success()?;
+    old.cli().json(&["backup", "create", &place]).await?;
+    pay(&old).await?;
+    drop(old);
+
+    let mut new = Cluster::builder(1)
+        .partitions(1)
+        .name("restored")
+        .prepare()?;
+    let config = new.node(1).config.display().to_string();
+    let restore = ["backup", "restore", &place, "--config", &config];
+    new.cli().run(&restore).await?.success()?;
+    new.restart(1).await?;
+    pay(&new).await?;
+
+    let received = api.received();
+    for (path, is_same) in [("/same", true), ("/other", false), ("/timed", true)] {
+        let requests = received.iter().filter(|request| request.path == path);
+        let keys: Vec<_> = requests.map(|request| &request.headers["key"]).collect();
+        ensure!(keys.len() == 2, "{path}: {keys:?}");
+        ensure!((keys[0] == keys[1]) == is_same, "{path}: {keys:?}");
+    }
+    Ok(())
+}
