@@ -29,6 +29,12 @@ pub fn open_current(
     file::create_dir(dir)?;
     let current = current_number(dir)?;
     let number = current.unwrap_or_default();
+    if current.is_none() && has_tables(dir)? {
+        return Err(StoreError::corrupt(format!(
+            "{} is missing, although the partition has data there",
+            dir.join(POINTER).display()
+        )));
+    }
     remove_others(dir, current)?;
     let database = StateDatabase::open(
         group,
@@ -81,10 +87,7 @@ fn fill(files: &CheckpointFiles, from: &Path, to: &Path) -> Result<(), StoreErro
         let (source, target) = (from.join(&listed.name), to.join(&listed.name));
         // Table files never change, so the checkpoint and the new state can share them. RocksDB appends to the other
         // files, so they are copied.
-        let is_table = Path::new(&listed.name)
-            .extension()
-            .is_some_and(|extension| extension == "sst");
-        if !is_table || fs::hard_link(&source, &target).is_err() {
+        if !is_table(&source) || fs::hard_link(&source, &target).is_err() {
             fs::copy(&source, &target)
                 .map_err(|error| StoreError::path("copy to", &target, &error))?;
         }
@@ -121,6 +124,25 @@ fn current_number(dir: &Path) -> Result<Option<u64>, StoreError> {
 
 fn path_of(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number:08}"))
+}
+
+fn is_table(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "sst")
+}
+
+/// Returns true if a state below `dir` has stored rows. A first start that was interrupted leaves none.
+fn has_tables(dir: &Path) -> Result<bool, StoreError> {
+    let failed = |error: io::Error| StoreError::path("read", dir, &error);
+    for state in fs::read_dir(dir).map_err(failed)? {
+        let state = state.map_err(failed)?.path();
+        if state.is_dir() {
+            let mut files = fs::read_dir(state).map_err(failed)?.flatten();
+            if files.any(|file| is_table(&file.path())) {
+                return Ok(true);
+            }
+        }
+    }
+    Ok(false)
 }
 
 /// Removes the directories of interrupted installs and of replaced states.
@@ -189,6 +211,10 @@ mod tests {
     use crate::{StateStore, stats::Counters, stop::FailStop};
 
     fn open(dir: &Path) -> StateStore {
+        try_open(dir).expect("open")
+    }
+
+    fn try_open(dir: &Path) -> Result<StateStore, StoreError> {
         let options = StoreOptions::default();
         let memory = SharedMemory::new(&options).expect("memory");
         StateStore::open(
@@ -199,13 +225,30 @@ mod tests {
             Arc::new(FailStop::new(None)),
             Arc::new(Counters::default()),
         )
-        .expect("open")
     }
 
     fn write(state: &StateStore, value: &'static [u8]) {
         let (key, value) = (Key::from(b"key"), Bytes::from_static(value));
         state.write(&[Mutation::Put { key, value }]).expect("write");
         state.flush().expect("flush");
+    }
+
+    #[test]
+    fn state_without_its_pointer_is_damaged_and_stays() {
+        let dir = tempfile::tempdir().expect("dir");
+        let pointer = dir.path().join(POINTER);
+        drop(open(dir.path()));
+        // Like a crash during the first start.
+        fs::remove_file(&pointer).expect("remove");
+        write(&open(dir.path()), b"kept");
+
+        let name = fs::read(&pointer).expect("read");
+        fs::remove_file(&pointer).expect("remove");
+        let error = try_open(dir.path()).err().expect("damaged");
+        assert!(error.to_string().contains(POINTER), "{error}");
+        fs::write(&pointer, name).expect("write");
+        let kept = open(dir.path()).get(b"key");
+        assert_eq!(kept, Ok(Some(Bytes::from_static(b"kept"))));
     }
 
     #[test]
