@@ -4,7 +4,7 @@
 use std::{fs, path::Path, process::Command, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
-use tidemill_sdk::api::{GetHeadsRequest, JournalCut};
+use tidemill_sdk::api::{GetHeadsRequest, JournalCut, TransferLeadershipRequest};
 use tidemill_tests::{Cluster, Load, until, within, workspace::root};
 
 const STARTERS: usize = 4;
@@ -18,6 +18,13 @@ async fn cut(cluster: &Cluster, node: u64, partition: u32) -> Option<JournalCut>
     let heads = client.send(GetHeadsRequest {}).await.ok()?.heads;
     let mut heads = heads.into_iter();
     heads.find(|head| head.partition == partition)?.cut
+}
+
+/// Returns whether the status of a node names a problem with this text.
+async fn has_problem(cluster: &Cluster, node: u64, text: &str) -> Option<()> {
+    let problems = cluster.status_of(node).await.ok()?.problems;
+    let mut texts = problems.iter().map(|problem| &problem.text);
+    texts.any(|found| found.contains(text)).then_some(())
 }
 
 /// Returns the archived files of a partition, in order.
@@ -201,14 +208,44 @@ async fn nothing_is_archived_into_the_empty_folder_under_a_lost_mount() -> Resul
     fs::create_dir(&archive)?;
     let load = Load::start(&cluster, STARTERS).await?;
     within(ARCHIVED_WITHIN, "the status names the mount", async || {
-        let problems = cluster.status_of(1).await.ok()?.problems;
-        let mut texts = problems.iter().map(|problem| &problem.text);
-        texts
-            .any(|text| text.contains("must be mounted"))
-            .then_some(())
+        has_problem(&cluster, 1, "must be mounted").await
     })
     .await?;
     load.finish(&cluster).await?;
     ensure!(fs::read_dir(&archive)?.next().is_none());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_without_an_archive_removes_nothing_while_another_one_has_one() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let mut cluster = Cluster::builder(3)
+        .variable(FILE_RECORDS.0, FILE_RECORDS.1)
+        .settings("[journal]\narchive = \"none\"\nkeep = \"48KiB\"\n")
+        .start()
+        .await?;
+    let other = cluster.node_mut(3);
+    other.set_variable("TIDEMILL_JOURNAL_ARCHIVE", folder.path().to_str());
+    other.terminate().await?;
+    cluster.restart(3).await?;
+    for node in [1, 2] {
+        until("the node knows the difference", async || {
+            has_problem(&cluster, node, "journal.archive is").await
+        })
+        .await?;
+    }
+    let load = Load::start(&cluster, STARTERS).await?;
+    let (client, home) = (cluster.client().await?, load.home());
+    within(ARCHIVED_WITHIN, "node 1 keeps the records", async || {
+        let transfer = TransferLeadershipRequest {
+            partition: Some(home),
+            to: 1,
+        };
+        client.send(transfer).await.ok()?;
+        has_problem(&cluster, 1, "keeps its old records").await
+    })
+    .await?;
+    let cut = cut(&cluster, 1, home).await.unwrap_or_default();
+    ensure!(cut.lost_seq == 0, "{cut:?}");
     Ok(())
 }

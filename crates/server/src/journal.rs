@@ -196,6 +196,14 @@ impl Keeper<'_> {
         if to <= cut.removed + kept / REMOVED_TOGETHER {
             return Ok(());
         }
+        // A wrong file on one node must not destroy records that the others would archive.
+        let differences = node.replica.others().differences;
+        let is_disputed = |text: &String| text.starts_with("journal.archive ");
+        if archive.is_none() && differences.iter().any(is_disputed) {
+            return Err(format!(
+                "the journal of partition {partition} keeps its old records, until all nodes have the same `journal.archive`"
+            ));
+        }
         let mut unarchived = true;
         if let Some(archive) = archive {
             check_place(archive, &cut).await?;
