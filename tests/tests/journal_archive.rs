@@ -249,3 +249,49 @@ async fn node_without_an_archive_removes_nothing_while_another_one_has_one() -> 
     ensure!(cut.lost_seq == 0, "{cut:?}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_archive_begins_when_the_operator_accepts_the_loss_of_the_old_one() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let archive = folder.path().join("archive");
+    let mut cluster = Cluster::builder(1)
+        .variable(FILE_RECORDS.0, FILE_RECORDS.1)
+        .settings(&format!(
+            "[journal]\narchive = {archive:?}\nkeep = \"48KiB\"\n"
+        ))
+        .start()
+        .await?;
+    let load = Load::start(&cluster, STARTERS).await?;
+    let home = load.home();
+    within(ARCHIVED_WITHIN, "the node removes records", async || {
+        (cut(&cluster, 1, home).await?.removed_seq > 0).then_some(())
+    })
+    .await?;
+    cluster.node_mut(1).terminate().await?;
+    fs::remove_dir_all(&archive)?;
+
+    let restart = async |cluster: &mut Cluster, day| {
+        let node = cluster.node_mut(1);
+        node.set_variable("TIDEMILL_JOURNAL_LOST_UNTIL", Some(day));
+        cluster.restart(1).await
+    };
+    restart(&mut cluster, "2020-01-01").await?;
+    until("newer files are still missed", async || {
+        has_problem(&cluster, 1, "journal.lost_until").await
+    })
+    .await?;
+    cluster.node_mut(1).terminate().await?;
+    restart(&mut cluster, "2999-01-01").await?;
+    within(ARCHIVED_WITHIN, "the new archive has records", async || {
+        let cut = cut(&cluster, 1, home).await?;
+        (cut.lost_seq > 0 && cut.archived_seq > cut.lost_seq).then_some(())
+    })
+    .await?;
+    let verified = cluster.cli().run(&["journal", "verify"]).await?.success()?;
+    ensure!(
+        verified.stderr.contains("archive is lost"),
+        "{}",
+        verified.stderr
+    );
+    Ok(())
+}

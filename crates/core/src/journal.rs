@@ -4,7 +4,7 @@
 //! and in a row. Replicas therefore remove the same records, and the chain continues over the cut.
 
 use tidemill_rows::{
-    Stored as _,
+    Hash, Stored as _,
     journal::{JournalEntry, JournalHead, JournalRecord, NewRecord, journal_key, kind},
     table::{JournalCutRow, journal_cut_key},
 };
@@ -23,6 +23,11 @@ pub enum ChangeJournal {
         /// The last record in the archive.
         last: JournalHead,
         /// Name of the file with that record.
+        file: String,
+    },
+    /// The archive is lost. The next one begins with the oldest record that the nodes have.
+    ArchiveLost {
+        /// Name of the last file in the lost archive.
         file: String,
     },
     /// Removes old records. One command removes at most [`JOURNAL_FILE_RECORDS_MAX`]. The last record always stays.
@@ -44,6 +49,9 @@ pub(crate) fn change(
     let cut: JournalCutRow = writes.read(rows, &key)?.unwrap_or_default();
     let changed = match change {
         ChangeJournal::Archived { last, file } => archived(writes, cut, last, file, rows)?,
+        ChangeJournal::ArchiveLost { file } => {
+            (file == cut.file).then(|| archive_lost(writes, cut))
+        }
         ChangeJournal::Remove { to, unarchived } => remove(writes, cut, to, unarchived, rows)?,
     };
     if let Some(cut) = changed {
@@ -76,6 +84,22 @@ fn archived(
         file,
         ..cut
     }))
+}
+
+fn archive_lost(writes: &mut WriteBuffer, cut: JournalCutRow) -> JournalCutRow {
+    writes.record(&NewRecord {
+        number: cut.removed,
+        payload_hash: Some(cut.removed_hash),
+        detail: &cut.file,
+        ..NewRecord::of(kind::JOURNAL_ARCHIVE_LOST, SYSTEM)
+    });
+    JournalCutRow {
+        lost: cut.removed,
+        archived: 0,
+        archived_hash: Hash::default(),
+        file: String::new(),
+        ..cut
+    }
 }
 
 fn remove(
@@ -132,7 +156,7 @@ fn read(writes: &WriteBuffer, seq: u64, rows: &dyn Rows) -> Result<Option<Journa
 #[cfg(test)]
 mod tests {
     use tidemill_rows::{
-        Batch, Epoch, Hash,
+        Batch, Epoch,
         journal::{SaltSeed, chain},
         key::{self, Table, after_prefix},
     };
@@ -236,6 +260,23 @@ mod tests {
         let journal = bench.journal(&cut);
         let detail = &journal.last().expect("records").detail;
         assert_eq!(detail, "no archive has the records 4 to 6");
+    }
+
+    #[test]
+    fn lost_archive_is_recorded_once_and_the_next_one_begins_at_the_cut() {
+        let mut bench = Bench::new(10);
+        let file = bench.archived(8).file;
+        bench.remove(4, false);
+        let cut = bench.change(ChangeJournal::ArchiveLost { file: file.clone() });
+        assert_eq!((cut.removed, cut.lost, cut.archived), (4, 4, 0));
+        let journal = bench.journal(&cut);
+        let last = journal.last().expect("records");
+        assert_eq!(
+            (last.kind.as_str(), last.number),
+            ("journal.archive_lost", 4)
+        );
+        let cut = bench.archived(6);
+        assert_eq!(bench.change(ChangeJournal::ArchiveLost { file }), cut);
     }
 
     #[test]

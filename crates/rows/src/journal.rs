@@ -216,6 +216,8 @@ pub mod kind {
     /// A file with the records up to number `number` is in the archive. `payload_hash` is the hash of the chain after
     /// that record, `detail` the name of the file.
     pub const JOURNAL_ARCHIVED: &str = "journal.archived";
+    /// The archive is lost, and a new one begins after record `number`. `detail` is the name of the last file that was lost.
+    pub const JOURNAL_ARCHIVE_LOST: &str = "journal.archive_lost";
     /// The nodes removed their records up to number `number`. `payload_hash` is the hash of the chain after that record.
     /// `detail` says which of the records no archive has.
     pub const JOURNAL_REMOVED: &str = "journal.removed";

@@ -132,18 +132,26 @@ impl Keeper<'_> {
         leader: &PartitionHandle<D>,
         archive: &Archive,
     ) -> Result<(), String> {
+        let partition = leader.partition();
+        let cut = self.cut(partition)?;
+        if self.may_be_lost(&cut) && !within_time(archive.has(&cut.file)).await? {
+            tracing::warn!(%partition, file = cut.file, "the journal's archive is lost, and a new one begins");
+            change(leader, ChangeJournal::ArchiveLost { file: cut.file }).await;
+        }
         if !self.has_readme {
             if !within_time(archive.has(README)).await? {
                 // After a restart, only the files of the partitions tell a new archive from a lost mount.
                 for id in 0..=self.node.partition_count() {
-                    check_place(archive, &self.cut(PartitionId(id))?).await?;
+                    let cut = self.cut(PartitionId(id))?;
+                    if !self.may_be_lost(&cut) {
+                        check_place(archive, &cut).await?;
+                    }
                 }
                 let readme = include_str!("journal/readme.txt").into();
                 within_time(archive.write(README, readme)).await?;
             }
             self.has_readme = true;
         }
-        let partition = leader.partition();
         let mut cut = self.cut(partition)?;
         for _ in 0..FILES_AT_ONCE {
             let next = block_in_place(|| self.next_file(partition, end_of_archive(&cut)));
@@ -170,6 +178,12 @@ impl Keeper<'_> {
             cut = after;
         }
         Ok(())
+    }
+
+    /// Returns true if the operator has accepted the loss of the last file in the archive.
+    fn may_be_lost(&self, cut: &JournalCutRow) -> bool {
+        let lost_until = self.node.config.journal.lost_until.as_str();
+        file::day_of(&cut.file).is_some_and(|day| day <= lost_until)
     }
 
     /// Removes the oldest records if the journal is too large.
@@ -347,7 +361,7 @@ async fn check_place(archive: &Archive, cut: &JournalCutRow) -> Result<(), Strin
 fn lacks(file: &str) -> String {
     format!(
         "the journal's archive lacks the file {file}, which this cluster has written. It must be mounted, and all nodes must \
-         use the same archive"
+         use the same archive. If it is lost for good, set `journal.lost_until`"
     )
 }
 

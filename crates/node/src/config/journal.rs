@@ -17,6 +17,8 @@ pub struct JournalOptions {
     pub archive: JournalArchive,
     /// Number of bytes of the newest records that stay on the nodes.
     pub keep_bytes: u64,
+    /// Files of the archive up to this day, such as `2027-01-31`, are lost for good. Empty if none are.
+    pub lost_until: String,
 }
 
 /// Where old records of the journal go.
@@ -35,13 +37,15 @@ impl JournalOptions {
         Some(Self {
             archive: archive().read(r, &["journal.archive"])?,
             keep_bytes: size(0..=u64::MAX).read(r, &["journal.keep"])?,
+            lost_until: day().read(r, &["journal.lost_until"])?,
         })
     }
 
     /// Writes the section in the format of the file.
     pub(super) fn write(f: &mut fmt::Formatter<'_>, journal: &Self) -> fmt::Result {
         archive().write(f, &journal.archive, &["journal.archive"])?;
-        size(0..=u64::MAX).write(f, &journal.keep_bytes, &["journal.keep"])
+        size(0..=u64::MAX).write(f, &journal.keep_bytes, &["journal.keep"])?;
+        day().write(f, &journal.lost_until, &["journal.lost_until"])
     }
 
     /// Returns whether the node writes old records to a folder or a bucket.
@@ -67,6 +71,17 @@ fn archive() -> Single<JournalArchive> {
         JournalArchive::None => format!("{NONE:?}"),
         JournalArchive::At(place) => format!("{place:?}"),
     })
+}
+
+fn day() -> Single<String> {
+    let parse = |text: &str| {
+        let form = text.replace(|c: char| c.is_ascii_digit(), "0");
+        match form.as_str() {
+            "" | "0000-00-00" => Ok(text.to_owned()),
+            _ => Err("not a day, such as 2027-01-31".into()),
+        }
+    };
+    Single::new(parse, |day| format!("{day:?}"))
 }
 
 fn is_bucket(place: &str) -> bool {
@@ -110,6 +125,7 @@ mod tests {
             ("archive = \"journal\"", "a folder that begins with /"),
             ("archive = \"s3://\"", "s3://BUCKET/FOLDER"),
             ("keep = \"10\"", "not a size"),
+            ("lost_until = \"yes\"", "not a day"),
         ] {
             let error = parse(line).expect_err(line);
             assert!(error.contains(problem), "{error}");

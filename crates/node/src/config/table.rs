@@ -154,7 +154,8 @@ options! {
     /// Where old records of the journal go, and how many stay on the nodes.
     journal: JournalOptions = Several(JournalOptions::read, JournalOptions::write),
         "journal.archive" "" "Where old records of the journal go before the nodes remove them: a folder that all nodes share, s3://BUCKET/FOLDER, or none.",
-        "journal.keep" "10GiB" "Size of the newest records that stay on the nodes, but at most a quarter of the disk.";
+        "journal.keep" "10GiB" "Size of the newest records that stay on the nodes, but at most a quarter of the disk.",
+        "journal.lost_until" "" "A day, such as 2027-01-31: the files of the archive up to this day are lost for good, so the nodes begin a new one.";
     /// Maximum size of a message. Must be the same on all nodes.
     message_bytes_max: usize = size(1024..=MESSAGE_BYTES_MAX), "limits.message" "4MiB";
     /// How long finished executions are kept, unless the flow sets its own retention.

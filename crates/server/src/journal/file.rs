@@ -132,6 +132,11 @@ pub(super) fn next(
     }))
 }
 
+/// Returns the day of the records in a file, such as `2027-01-31`, from its name.
+pub(super) fn day_of(name: &str) -> Option<&str> {
+    name.splitn(3, '-').nth(2)?.get(..10)
+}
+
 /// Returns the numbers of the records in a file, from its name. Returns `None` if it is no file of this partition.
 pub(super) fn records_of(partition: PartitionId, name: &str) -> Option<RangeInclusive<u64>> {
     let mut parts = name.strip_prefix(&format!("{partition}/"))?.split('-');

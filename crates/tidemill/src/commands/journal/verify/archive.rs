@@ -29,8 +29,8 @@ pub async fn verify(
     for (partition, cut) in &cuts {
         if cut.lost_seq > 0 {
             notes.push(format!(
-                "partition {partition}: records up to {} were removed without an archive. Its records `journal.removed` name \
-                 them",
+                "partition {partition}: records up to {} were removed without an archive, or their archive is lost. Its \
+                 records `journal.removed` and `journal.archive_lost` name them",
                 cut.lost_seq
             ));
         }
