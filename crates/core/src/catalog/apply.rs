@@ -126,7 +126,7 @@ impl Catalog {
             bytes: 0,
         };
         let size = BYTES_OF_ROWS + draft.json.len() + draft.source.len();
-        self.resize_flow(&mut row, [0, size], rows)?;
+        self.resize_flow(&mut row, [0, size], true, rows)?;
         let deployment = DeploymentRow {
             flow: id,
             tenant: *tenant,
@@ -229,7 +229,12 @@ impl Catalog {
         if changed {
             let known = known.map_or(0, |known| known.len());
             let kept = if keeps_source { known } else { source.len() };
-            self.resize_flow(&mut row, [old.len() + known, json.len() + kept], rows)?;
+            self.resize_flow(
+                &mut row,
+                [old.len() + known, json.len() + kept],
+                false,
+                rows,
+            )?;
         }
         if !keeps_source {
             if source.is_empty() {

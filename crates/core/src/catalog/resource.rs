@@ -208,9 +208,18 @@ impl Catalog {
     /// Adds 1 to the number in a row, and returns it.
     fn count(&mut self, key: Key, rows: &dyn Rows) -> Result<u64, Damage> {
         let next = self.number(&key, rows)? + 1;
-        self.writes
-            .put(key, Bytes::copy_from_slice(&next.to_be_bytes()));
+        self.put_number(key, next);
         Ok(next)
+    }
+
+    /// Stores a number for [`number`](Self::number).
+    pub(super) fn put_number(&mut self, key: Key, number: u64) {
+        match number {
+            0 => self.writes.delete(key),
+            _ => self
+                .writes
+                .put(key, Bytes::copy_from_slice(&number.to_be_bytes())),
+        }
     }
 }
 

@@ -1,7 +1,6 @@
 //! Limits the size of a tenant's flows. Unlike executions, drafts and versions stay until somebody deletes their flow. So
 //! without a limit, one tenant could fill the disks of all nodes for good.
 
-use bytes::Bytes;
 use tidemill_rows::table::{FlowRow, tenant_flow_bytes_key};
 
 use super::Catalog;
@@ -10,7 +9,7 @@ use crate::{
     write_buffer::{Damage, Rows},
 };
 
-/// What a draft or a version counts besides its texts, for the rows around it.
+/// The size that is added to the texts of a draft or a version, for the rows around it.
 pub(super) const BYTES_OF_ROWS: usize = 512;
 /// A flow with less than this part of the limit is not the cause of a full tenant.
 const SMALL_DIVISOR: u64 = 100;
@@ -23,12 +22,12 @@ impl Catalog {
         &mut self,
         row: &mut FlowRow,
         [before, after]: [usize; 2],
+        is_new: bool,
         rows: &dyn Rows,
     ) -> Result<(), DecideError> {
         let bytes = row.bytes.saturating_sub(before as u64) + after as u64;
         let of_others = self.size_of_other_flows(row, rows)?;
         let limit = self.config.flow_bytes_max;
-        let is_new = row.bytes == 0 && row.created_at == self.writes.now();
         let room = match !is_new && bytes < limit / SMALL_DIVISOR {
             true => limit.saturating_mul(2),
             false => limit,
@@ -54,12 +53,6 @@ impl Catalog {
     }
 
     pub(super) fn put_size_of_flows(&mut self, row: &FlowRow, bytes: u64) {
-        let key = tenant_flow_bytes_key(row.tenant);
-        match bytes {
-            0 => self.writes.delete(key),
-            _ => self
-                .writes
-                .put(key, Bytes::copy_from_slice(&bytes.to_be_bytes())),
-        }
+        self.put_number(tenant_flow_bytes_key(row.tenant), bytes);
     }
 }
