@@ -23,7 +23,7 @@ impl Budget {
 }
 
 thread_local! {
-    /// What is used, and its maximum. `None` outside of [`with_budget`].
+    /// The used part of the budget, and the whole budget. `None` outside of [`with_budget`].
     static BUDGET: Cell<Option<(Budget, Budget)>> = const { Cell::new(None) };
 }
 

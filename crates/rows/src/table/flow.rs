@@ -48,7 +48,7 @@ stored! {
         creator: String = 9,
         /// The deployments in other environments than `default`, sorted by environment.
         deployments: Vec<DeployedIn> = 10,
-        /// What its draft and versions count for the limit of its tenant. Older releases have counted nothing.
+        /// Size of its draft and versions, for the limit of its tenant. Older releases have counted nothing.
         bytes: u64 = 11,
     }
 }
