@@ -88,11 +88,27 @@ impl Call {
 pub struct Reply {
     /// Expressions read it as `$response.body`.
     pub body: Value,
+    /// The body as JSON text, instead of `body`. Use it for JSON from other systems: its values can need 65 times the memory
+    /// of the text, and many replies may wait for a thread at once.
+    pub text: Option<String>,
     pub attachments: BTreeMap<String, Bytes>,
     /// Set if there are more pages. The step stores it with the messages of this page, and calls again.
     pub next: Option<Value>,
     /// Set if the place of `new` has moved. It is stored in the same batch as the messages, for all later executions.
     pub place: Option<Value>,
+}
+
+impl Reply {
+    /// Returns the reply with its `text` in `body`.
+    ///
+    /// # Errors
+    /// The text is nested too deeply, or has a number that is out of range.
+    pub fn parsed(mut self) -> Result<Self, serde_json::Error> {
+        if let Some(text) = self.text.take() {
+            self.body = serde_json::from_str(&text)?;
+        }
+        Ok(self)
+    }
 }
 
 impl From<Value> for Reply {

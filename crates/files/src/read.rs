@@ -1,7 +1,7 @@
 //! The function `read`.
 
 use encoding_rs::{Encoding, UTF_8};
-use serde::Deserialize;
+use serde::{Deserialize, de::IgnoredAny};
 use serde_json::Value;
 use tidemill_connector::{Call, Fault, Reply};
 
@@ -63,14 +63,22 @@ pub async fn read(pool: &Pool, call: &Call) -> Result<Reply, Fault> {
 
     blocking(move || {
         let mut reply = Reply::from(state.describe(&path));
-        let mut attached = 0;
-        if form == Form::Attachment {
-            attached = bytes.len();
+        let mut text = reply.body.to_string();
+        let size = if form == Form::Attachment {
+            let size = text.len() + bytes.len();
             reply.attachments.insert("payload".to_owned(), bytes);
+            size
         } else {
-            reply.body["content"] = content(&path, &bytes, form, encoding)?;
-        }
-        if reply.body.to_string().len() + attached > bytes_max {
+            // The content becomes the last member of the object.
+            text.pop();
+            text.extend([
+                ",\"content\":",
+                &content(&path, &bytes, form, encoding)?,
+                "}",
+            ]);
+            reply.text.insert(text).len()
+        };
+        if size > bytes_max {
             return Err(too_large(&path, state.size, bytes_max));
         }
         Ok(reply)
@@ -78,12 +86,13 @@ pub async fn read(pool: &Pool, call: &Call) -> Result<Reply, Fault> {
     .await
 }
 
+/// Returns the content of a file as JSON.
 fn content(
     path: &str,
     bytes: &[u8],
     form: Form,
     encoding: &'static Encoding,
-) -> Result<Value, Fault> {
+) -> Result<String, Fault> {
     let unreadable = |reason| {
         faults::failed(
             "FILE_UNREADABLE",
@@ -99,9 +108,11 @@ fn content(
         )));
     }
     if form == Form::Json {
-        return serde_json::from_str(&text).map_err(|error| unreadable(format!("JSON: {error}")));
+        let checked = serde_json::from_str::<IgnoredAny>(&text);
+        checked.map_err(|error| unreadable(format!("JSON: {error}")))?;
+        return Ok(text.into_owned());
     }
-    Ok(Value::String(text.into_owned()))
+    Ok(Value::from(text).to_string())
 }
 
 fn too_large(path: &str, size: u64, bytes_max: usize) -> Fault {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::json;
 use tidemill_connector::{Call, Endpoint, Fault, Pieces, Reply};
 use tidemill_shares::Shares;
 use tidemill_types::{
@@ -155,7 +155,8 @@ impl<P: Pieces> Files<P> {
         });
         Ok(Reply {
             next: next.map(|next| json!(next)),
-            ..Reply::from(Value::Array(rows))
+            text: Some(rows),
+            ..Reply::default()
         })
     }
 

@@ -62,7 +62,8 @@ impl Rig {
     }
 
     async fn run(&self, function: &str, fields: Value) -> Result<Reply, Fault> {
-        self.files.run(&self.call(function, fields)).await
+        let reply = self.files.run(&self.call(function, fields)).await?;
+        Ok(reply.parsed().unwrap())
     }
 
     async fn ok(&self, function: &str, fields: Value) -> Value {

@@ -302,19 +302,25 @@ impl<S: ConnectorSite> Attempt<'_, S> {
         step: &ServedStep,
         plan: Arc<ConnectorPlan>,
         input: Arc<Input>,
-        reply: Reply,
+        mut reply: Reply,
     ) -> Result<Ended, ErrorRow> {
-        let Reply {
-            body,
-            attachments,
-            next,
-            place,
-        } = reply;
+        let (next, place) = (reply.next.take(), reply.place.take());
         let state = plan.keeps_place().then(|| NodeState {
             revision: Bytes::copy_from_slice(&Sha256::digest(&step.task.node_state)),
             next: place.map(|place| place.to_string().into()),
         });
-        let evaluate = move || plan.messages((&input.message, input.created_at), body, attachments);
+        let evaluate = move || {
+            let reply = reply.parsed().map_err(|error| {
+                let reason =
+                    format!("the step has done its work, but its result cannot be read: {error}");
+                fatal(RESULT_INVALID, reason)
+            })?;
+            plan.messages(
+                (&input.message, input.created_at),
+                reply.body,
+                reply.attachments,
+            )
+        };
         let messages = self
             .plans
             .on_thread((step.tenant(), Purpose::Answer), evaluate)

@@ -59,7 +59,9 @@ pub struct Page {
     stage: Stage,
     /// The names in the header.
     names: HashSet<String>,
-    rows: Vec<Value>,
+    /// A JSON list without its end.
+    rows: String,
+    count: usize,
     bytes_left: usize,
 }
 
@@ -89,7 +91,8 @@ impl Page {
             names: position.header.iter().cloned().collect(),
             position,
             stage: Stage::Rows,
-            rows: Vec::new(),
+            rows: "[".to_owned(),
+            count: 0,
             // The list needs one byte, and each row one more than its own.
             bytes_left: bytes_max.saturating_sub(1),
         }
@@ -105,9 +108,10 @@ impl Page {
         matches!(self.stage, Stage::Full)
     }
 
-    pub fn finish(self) -> (Vec<Value>, Option<Position>) {
+    /// Returns the rows as JSON, and where the next page begins.
+    pub fn finish(self) -> (String, Option<Position>) {
         let is_full = self.is_full();
-        (self.rows, is_full.then_some(self.position))
+        (self.rows + "]", is_full.then_some(self.position))
     }
 
     /// Reads from bytes that begin at [`Self::offset`], and returns how many it has used.
@@ -263,7 +267,7 @@ impl Page {
                 }
             }
         }
-        if self.rows.len() == CONNECTOR_PAGE_ITEMS_MAX {
+        if self.count == CONNECTOR_PAGE_ITEMS_MAX {
             self.stage = Stage::Full;
             return Ok(());
         }
@@ -343,7 +347,7 @@ impl Page {
         if json.trim().is_empty() {
             return Ok(());
         }
-        if self.rows.len() == CONNECTOR_PAGE_ITEMS_MAX {
+        if self.count == CONNECTOR_PAGE_ITEMS_MAX {
             self.stage = Stage::Full;
             return Ok(());
         }
@@ -372,11 +376,14 @@ impl Page {
     }
 
     fn add(&mut self, line: u64, row: Map<String, Value>) -> Result<(), Fault> {
-        let bytes = serde_json::to_vec(&row).map_err(faults::damaged)?.len() + 1;
+        let row = serde_json::to_string(&row).map_err(faults::damaged)?;
+        let bytes = row.len() + 1;
         if bytes <= self.bytes_left {
             self.bytes_left -= bytes;
-            self.rows.push(Value::Object(row));
-        } else if self.rows.is_empty() {
+            self.rows
+                .extend([if self.count > 0 { "," } else { "" }, &row]);
+            self.count += 1;
+        } else if self.count == 0 {
             return Err(at(
                 faults::too_large("the row is larger than a message may be"),
                 line,

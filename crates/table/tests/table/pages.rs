@@ -29,7 +29,7 @@ async fn page_of_a_large_file_fetches_only_its_own_piece() {
     let table = Table::new(Arc::clone(&store));
     let mut call = file_call("a.csv", json!({})).await;
     for first in ["0", "1000", "2000"] {
-        let reply = table.run(&call).await.unwrap();
+        let reply = table.run(&call).await.unwrap().parsed().unwrap();
         assert_eq!(
             reply.body.as_array().unwrap().len(),
             CONNECTOR_PAGE_ITEMS_MAX
@@ -157,6 +157,7 @@ async fn read_anywhere(
     let mut rows = Vec::new();
     loop {
         let reply = Table::new(Arc::clone(&store)).run(&call).await.unwrap();
+        let reply = reply.parsed().unwrap();
         assert!(reply.body.to_string().len() <= bytes_max);
         rows.extend_from_slice(reply.body.as_array().unwrap());
         call.page = reply.next;
@@ -219,4 +220,13 @@ proptest! {
         let result = Builder::new_current_thread().enable_all().build().unwrap().block_on(reading);
         prop_assert!(!result.is_err_and(|fault| fault.message.contains("crashed")));
     }
+}
+
+#[tokio::test]
+async fn page_stays_text_until_its_step_has_a_thread() {
+    let table = Table::new(Store::new("{\"a\": [{}]}\n{\"a\": 2}\n", usize::MAX));
+    let call = file_call("a.jsonl", json!({})).await;
+    let reply = table.run(&call).await.unwrap();
+    assert_eq!(reply.text.as_deref(), Some(r#"[{"a":[{}]},{"a":2}]"#));
+    assert!(reply.body.is_null());
 }

@@ -90,14 +90,15 @@ pub async fn file_call(path: &str, mut fields: Value) -> Call {
 }
 
 pub async fn run(call: &Call) -> Result<Reply, Fault> {
-    Table::new(Store::new("", 1)).run(call).await
+    let reply = Table::new(Store::new("", 1)).run(call).await?;
+    Ok(reply.parsed().unwrap())
 }
 
 /// Returns the rows of all pages.
 pub async fn all_pages(table: &Table<Store>, mut call: Call) -> Result<Value, Fault> {
     let mut rows = Vec::new();
     loop {
-        let reply = table.run(&call).await?;
+        let reply = table.run(&call).await?.parsed().unwrap();
         rows.extend_from_slice(reply.body.as_array().unwrap());
         call.page = reply.next;
         if call.page.is_none() {
