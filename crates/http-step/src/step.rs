@@ -301,9 +301,10 @@ impl<S: Site> Attempt<'_, S> {
                     reason: problem.message,
                 })
             }
-            Some(
-                Outcome::Expired(problem) | Outcome::Failed(problem) | Outcome::Unknown(problem),
-            ) => Err(error_row(problem, true)),
+            Some(Outcome::Expired(problem) | Outcome::Failed(problem)) => {
+                Err(failed(step, &prepared.request, problem))
+            }
+            Some(Outcome::Unknown(problem)) => Err(error_row(problem, true)),
         }
     }
 
@@ -656,6 +657,27 @@ fn repeat_refused(
             "`baseUrl`, `agent` or `idempotencyHeader` of the connection has changed since then",
         )
     })
+}
+
+/// Returns the error of a request that has failed for good. An earlier attempt may still have taken effect, unless the API
+/// has judged the request itself: it rejects credentials or a path before it looks at the idempotency key.
+fn failed(step: &ServedStep, request: &Request, mut problem: Problem) -> ErrorRow {
+    const OF_REQUEST: [u16; 3] = [400, 402, 422];
+    let is_in_doubt = match step.served.protection {
+        0 => step.task.may_have_run,
+        known => known != REQUEST_SUCCEEDED,
+    };
+    let is_judged = OF_REQUEST
+        .iter()
+        .any(|status| problem.details["status"] == *status);
+    if is_in_doubt && !is_judged && !request.is_harmless() {
+        problem.code = OUTCOME_UNKNOWN;
+        problem.message.insert_str(
+            0,
+            "the request of an earlier attempt may have taken effect. Its repetition failed: ",
+        );
+    }
+    error_row(problem, true)
 }
 
 /// Returns the error of a step whose request has succeeded already, although the step has failed after it.

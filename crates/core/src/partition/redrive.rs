@@ -7,7 +7,7 @@ use tidemill_rows::{
     journal::{NewRecord, kind},
     table::{ExecutionState, REQUEST_SUCCEEDED, RedriveRow, StepState, Timer, TimerKind},
 };
-use tidemill_types::{ExecutionId, StepId, limits::REDRIVE_STEPS_MAX};
+use tidemill_types::{ExecutionId, StepId, error::is_outcome_unknown, limits::REDRIVE_STEPS_MAX};
 
 use super::{
     Partition, activity::Counted, armed::ArmedFlow, budget::fuel_of_rows, cancel::fingerprint,
@@ -192,8 +192,9 @@ impl Partition {
                 if has_succeeded {
                     step.protection = REQUEST_SUCCEEDED;
                     step.note_unsettled();
-                } else if error.is_some() {
-                    // A final error has told the person that the last request may have taken effect. Other errors have not.
+                } else if error.is_some_and(|error| is_outcome_unknown(&error.code)) {
+                    // The person has read that a request may have taken effect. Other errors, such as a 401 to a retry, say
+                    // nothing about earlier attempts.
                     step.protection = 0;
                     step.unsettled_since = None;
                 }

@@ -57,6 +57,23 @@ async fn request_is_not_repeated_when_the_api_has_forgotten_its_key() {
 }
 
 #[tokio::test]
+async fn failed_retry_settles_an_earlier_request_only_if_the_api_has_judged_it() {
+    let connection = "---\n{name: api, baseUrl: {env: URL}, idempotencyHeader: key}";
+    for (method, first, status, error) in [
+        ("POST", "failure: noAnswer", 401, "HTTP_OUTCOME_UNKNOWN"),
+        ("POST", "status: 504", 404, "HTTP_OUTCOME_UNKNOWN"),
+        ("POST", "failure: noAnswer", 402, "HTTP_STATUS"),
+        ("POST", "failure: notConnected", 404, "HTTP_STATUS"),
+        ("GET", "failure: noAnswer", 404, "HTTP_STATUS"),
+    ] {
+        let test = format!(
+            "nodes: {{a: [{{{first}}}, {{status: {status}}}]}}, expect: {{error: {error}}}"
+        );
+        passes(&(request(&format!("method: {method}")) + connection), &test).await;
+    }
+}
+
+#[tokio::test]
 async fn request_shows_its_query_its_headers_and_its_body() {
     let flow = request("method: POST, query: {n: 1, tag: [a, b]}, headers: {x-a: b}, form: {c: d}");
     let sent = "query: {n: 1, tag: [a, b]}, headers: {x-a: b}, body: {c: d}";

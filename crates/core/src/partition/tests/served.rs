@@ -363,8 +363,19 @@ fn step_remembers_what_protected_its_first_request_until_a_person_knows_its_fate
     bench.redrive(id, "one");
     let grant = bench.take();
     assert_eq!(grant.served.expect("a task for a node").protection, 7);
+    // Nor does a final rejection, which may come before the API has looked at the key.
     bench.fail_after(grant.task, json!(1), 0, true);
     bench.redrive(id, "two");
+    let grant = bench.take();
+    let served = grant.served.expect("a task for a node");
+    assert!(served.protection == 7 && served.unsettled_since.is_some());
+    let unknown = ErrorRow {
+        code: "HTTP_OUTCOME_UNKNOWN".into(),
+        fatal: true,
+        ..ErrorRow::default()
+    };
+    bench.complete(grant.task, Outcome::Failure(unknown));
+    bench.redrive(id, "three");
     let grant = bench.take();
     assert_eq!(grant.served.expect("a task for a node").protection, 0);
 }
