@@ -6,7 +6,7 @@ use tidemill_types::limits::SQL_ROWS_MAX;
 
 use crate::{
     dialect::Dialect,
-    fault,
+    fault, large,
     pool::{Lease, Pool},
     rows::Rows,
     session::{Access, Bound, Session},
@@ -180,10 +180,15 @@ impl<'a> Table<'a> {
             .run(&[select], &mut rows)
             .await
             .map_err(|fault| self.unusable(fault))?;
-        let result = rows
-            .list
-            .first()
-            .and_then(|row| serde_json::from_str(row["result"].as_str()?).ok());
+        let (row, bytes_max) = (rows.list.pop().unwrap_or_default(), self.call.bytes_max);
+        let bytes = row["result"].as_str().map_or(0, str::len);
+        let parse = move || serde_json::from_str(row["result"].as_str()?).ok();
+        let result = match bytes {
+            _ if bytes > bytes_max => None,
+            // An element has at least one byte.
+            ..=large::ELEMENTS => parse(),
+            _ => large::convert(parse).await?,
+        };
         result.ok_or_else(|| {
             Fault::unknown(format!(
                 "{} has a row for this step, but not its result",

@@ -10,6 +10,7 @@ mod change;
 mod dialect;
 mod execute;
 mod fault;
+mod large;
 mod mysql;
 mod new;
 mod pool;
@@ -41,20 +42,24 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Default)]
 pub struct Sql {
     pool: Pool,
+    large: large::Places,
 }
 
 impl Connector for Sql {
     async fn run(&self, call: &Call) -> Result<Reply, Fault> {
         let dialect = Dialect::of(call.endpoint()?)?;
-        match call.function.as_str() {
-            "query" => query::run(&self.pool, call, dialect).await,
-            "execute" => execute::run(&self.pool, call, dialect).await,
-            "write" => write::run(&self.pool, call, dialect).await,
-            _ => Err(Fault::field(
-                "function",
-                "must be `query`, `execute` or `write`",
-            )),
-        }
+        let attempt = async {
+            match call.function.as_str() {
+                "query" => query::run(&self.pool, call, dialect).await,
+                "execute" => execute::run(&self.pool, call, dialect).await,
+                "write" => write::run(&self.pool, call, dialect).await,
+                _ => Err(Fault::field(
+                    "function",
+                    "must be `query`, `execute` or `write`",
+                )),
+            }
+        };
+        self.large.attempt(call.tenant, attempt).await
     }
 
     async fn test(&self, endpoint: &Endpoint) -> Result<String, Fault> {

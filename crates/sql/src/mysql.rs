@@ -210,7 +210,8 @@ impl MySql {
             if packet[0] == 0xfe {
                 return Ok((count, Reader(&packet[1..]).little(2)?));
             }
-            rows.push(&columns, &values::row(&packet, &columns, &formats)?)?;
+            let cells = values::row(&packet, &columns, &formats)?;
+            rows.push(&columns, &cells).await?;
             count += 1;
         }
     }

@@ -172,7 +172,7 @@ impl Postgres {
                             }
                         });
                     }
-                    rows.push(&description.columns, &cells)?;
+                    rows.push(&description.columns, &cells).await?;
                 }
                 (b'C', Some(_)) => {
                     let text = body.text();

@@ -7,7 +7,7 @@ use tidemill_connector::Fault;
 use tidemill_types::limits::{SQL_COLUMN_NAMES_BYTES_MAX, SQL_ELEMENTS_MAX, SQL_ROWS_MAX};
 
 use crate::{
-    fault,
+    fault, large,
     value::{Column, Decimals, Kind},
 };
 
@@ -57,13 +57,13 @@ impl Rows {
         }
     }
 
-    pub fn push(&mut self, columns: &[Column], cells: &[Cell<'_>]) -> Result<(), Fault> {
+    pub async fn push(&mut self, columns: &[Column], cells: &[Cell<'_>]) -> Result<(), Fault> {
         let is_full = self
             .page
             .as_ref()
             .is_some_and(|page| page.is_cut || self.list.len() == page.rows_max);
         // A row is measured before it is converted, because its values can need many times the memory of its text.
-        let mut bytes = self.bytes;
+        let (mut bytes, elements_before) = (self.bytes, self.elements);
         for (column, cell) in columns.iter().zip(cells) {
             let text = cell.as_deref().unwrap_or_default();
             bytes += text.len() / if column.kind == Kind::Bytes { 2 } else { 1 };
@@ -73,19 +73,16 @@ impl Rows {
         if is_full || is_large || self.list.len() == SQL_ROWS_MAX {
             return self.overflow();
         }
-        let mut row = Map::new();
-        for (column, cell) in columns.iter().zip(cells) {
-            let value = cell
-                .as_ref()
-                .map(|text| column.json(text, self.decimals))
-                .transpose()?;
-            row.insert(column.name.clone(), value.into());
-        }
-        if row.len() < columns.len() {
-            return Err(duplicate(columns));
-        }
-        let row = Value::Object(row);
-        self.bytes += row.to_string().len() + usize::from(!self.list.is_empty());
+        let decimals = self.decimals;
+        let (row, bytes) = if self.elements > large::ELEMENTS.max(elements_before) {
+            let owned = |cell: &Cell<'_>| cell.as_deref().map(|text| Cow::Owned(text.to_owned()));
+            let cells: Vec<Cell<'static>> = cells.iter().map(owned).collect();
+            let columns = columns.to_vec();
+            large::convert(move || row(&columns, &cells, decimals)).await??
+        } else {
+            row(columns, cells, decimals)?
+        };
+        self.bytes += bytes + usize::from(!self.list.is_empty());
         if self.bytes > self.bytes_max {
             return self.overflow();
         }
@@ -121,6 +118,25 @@ impl Rows {
             ))),
         }
     }
+}
+
+/// Returns a row as JSON, and its size as text.
+fn row(
+    columns: &[Column],
+    cells: &[Cell<'_>],
+    decimals: Decimals,
+) -> Result<(Value, usize), Fault> {
+    let mut row = Map::new();
+    for (column, cell) in columns.iter().zip(cells) {
+        let value = cell.as_ref().map(|text| column.json(text, decimals));
+        row.insert(column.name.clone(), value.transpose()?.into());
+    }
+    if row.len() < columns.len() {
+        return Err(duplicate(columns));
+    }
+    let row = Value::Object(row);
+    let bytes = row.to_string().len();
+    Ok((row, bytes))
 }
 
 /// Returns at least the number of elements and fields in an array or a JSON document.
@@ -181,7 +197,7 @@ fn duplicate(columns: &[Column]) -> Fault {
 mod tests {
     use super::*;
 
-    fn push(rows: &mut Rows, kind: Kind, is_list: bool, text: &str) -> Result<(), Fault> {
+    async fn push(rows: &mut Rows, kind: Kind, is_list: bool, text: &str) -> Result<(), Fault> {
         let name = "a".to_owned();
         rows.push(
             &[Column {
@@ -191,22 +207,31 @@ mod tests {
             }],
             &[Some(text.into())],
         )
+        .await
     }
 
-    #[test]
-    fn result_with_too_many_elements_is_rejected() {
+    #[tokio::test]
+    async fn result_with_too_many_elements_is_rejected() {
         let nulls = vec!["null"; SQL_ELEMENTS_MAX].join(",");
         let mut rows = Rows::new(Decimals::Number, usize::MAX);
-        push(&mut rows, Kind::Json, false, &format!("[{nulls}]")).unwrap();
-        push(&mut rows, Kind::Json, false, r#""\",[{""#).unwrap();
-        let fault = push(&mut rows, Kind::Integer, true, "{1}").unwrap_err();
+        push(&mut rows, Kind::Json, false, &format!("[{nulls}]"))
+            .await
+            .unwrap();
+        push(&mut rows, Kind::Json, false, r#""\",[{""#)
+            .await
+            .unwrap();
+        let fault = push(&mut rows, Kind::Integer, true, "{1}")
+            .await
+            .unwrap_err();
         assert!(fault.message.contains("elements"), "{fault:?}");
     }
 
-    #[test]
-    fn large_cell_is_rejected_before_it_is_parsed() {
+    #[tokio::test]
+    async fn large_cell_is_rejected_before_it_is_parsed() {
         let mut rows = Rows::new(Decimals::Number, 100);
-        let fault = push(&mut rows, Kind::Json, false, &"x".repeat(150)).unwrap_err();
+        let fault = push(&mut rows, Kind::Json, false, &"x".repeat(150))
+            .await
+            .unwrap_err();
         assert_eq!(fault.code, "SQL_TOO_LARGE");
         push(
             &mut rows,
@@ -214,6 +239,7 @@ mod tests {
             false,
             &format!("\\x{}", "00".repeat(60)),
         )
+        .await
         .unwrap();
     }
 }

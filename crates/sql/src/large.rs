@@ -1,0 +1,91 @@
+//! Lets few steps at once work on results with many values in arrays or JSON.
+//!
+//! Such values need up to 400 bytes each, and converting them would stall an async thread. Any statement can return them,
+//! because the server may be hostile. So the turn belongs to the whole attempt, and not to one of its statements.
+
+use std::sync::Arc;
+
+use tidemill_connector::Fault;
+use tidemill_shares::{Share, Shares};
+use tidemill_types::TenantId;
+use tokio::{sync::OnceCell, task::spawn_blocking};
+
+use crate::fault;
+
+/// A result with more elements needs a turn.
+pub const ELEMENTS: usize = 10_000;
+const PLACES: usize = 6;
+
+tokio::task_local!(static TURN: Arc<Turn>);
+
+/// The places for large results. Tenants share them.
+pub struct Places(Shares<TenantId>);
+
+struct Turn {
+    places: Shares<TenantId>,
+    tenant: TenantId,
+    place: OnceCell<Share<TenantId>>,
+}
+
+impl Default for Places {
+    fn default() -> Self {
+        Self(Shares::new(PLACES))
+    }
+}
+
+impl Places {
+    /// Runs an attempt. It has a place from its first call of [`convert`] until it ends.
+    pub async fn attempt<T>(&self, tenant: TenantId, attempt: impl Future<Output = T>) -> T {
+        let turn = Turn {
+            places: self.0.clone(),
+            tenant,
+            place: OnceCell::new(),
+        };
+        TURN.scope(Arc::new(turn), attempt).await
+    }
+}
+
+/// Waits for the turn of the present attempt, if there is one, and runs `work` on a thread of its own.
+pub async fn convert<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Fault> {
+    let turn = TURN.try_with(Arc::clone).ok();
+    if let Some(turn) = &turn {
+        turn.place
+            .get_or_init(|| turn.places.take(turn.tenant))
+            .await;
+    }
+    let converted = spawn_blocking(move || {
+        // The thread goes on after a timeout, so it keeps the place.
+        let _turn = turn;
+        work()
+    });
+    let crashed = |_| fault::protocol("a value cannot be converted");
+    converted.await.map_err(crashed)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn tenant_with_many_large_results_leaves_turns_for_others() {
+        let (places, greedy) = (Places::default(), TenantId(1));
+        // Their servers never send the rest.
+        let stalled = || async {
+            convert(|| ()).await.unwrap();
+            pending::<()>().await;
+        };
+        let attempts = (0..2 * PLACES).map(|_| Box::pin(places.attempt(greedy, stalled())));
+        let mut attempts: Vec<_> = attempts.collect();
+        for attempt in &mut attempts {
+            assert!(attempt.now_or_never().is_none());
+        }
+        assert!(places.0.try_take(greedy).is_none());
+        assert_eq!(places.attempt(TenantId(2), convert(|| 7)).await.unwrap(), 7);
+    }
+}
