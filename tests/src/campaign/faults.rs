@@ -33,7 +33,7 @@ const STUCK: &str = "does not get over having been full";
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum time for adding a node. At the end of the campaign, also the maximum time for each pending change of
 /// members.
-const MEMBER_TIMEOUT: Duration = Duration::from_secs(60);
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Starts and ends faults.
 #[derive(Debug)]

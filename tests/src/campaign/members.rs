@@ -10,7 +10,7 @@ use tidemill_sdk::{
 use tokio::time::sleep;
 
 use super::security::Credentials;
-use crate::Node;
+use crate::{Node, load::may_be_repeated};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Pause before another attempt to change the members.
@@ -47,7 +47,11 @@ pub async fn add(client: &Client, member: &Member) -> bool {
 pub async fn remove_until_gone(client: Client, id: u64) {
     loop {
         let gone = async {
-            let _ = client.send(RemoveMemberRequest { id }).await;
+            // The status alone is not enough: it may come from a node that has not heard of the new member yet.
+            let removed = client.send(RemoveMemberRequest { id }).await;
+            if removed.is_err_and(|error| may_be_repeated(&error)) {
+                return None;
+            }
             let status = client.send(GetStatusRequest {}).await.ok()?;
             let is_there = status.members.iter().any(|member| member.id == id);
             // A node that is not yet a member does not know the members.
