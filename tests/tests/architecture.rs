@@ -255,9 +255,11 @@ const FORBIDDEN: &[(&str, &[&str])] = &[
 
 /// Vendor libraries, each with the crate that uses it for all others.
 const HOMES: &[(&str, &str)] = &[
+    ("hyper-rustls", "http"),
     ("object_store", "backup"),
     ("openraft", "replica"),
-    ("reqwest", "http"),
+    // Asks the provider of single sign-on. An operator has chosen it, so the rules of `http` for addresses do not apply.
+    ("reqwest", "gateway"),
     ("rocksdb", "store"),
 ];
 
@@ -265,8 +267,6 @@ const HOMES: &[(&str, &str)] = &[
 const GUESTS: &[(&str, &str)] = &[
     // Compiles the files of `replica` again.
     ("simulation", "openraft"),
-    // Asks the provider of single sign-on. An operator has chosen it, so the rules of `http` for addresses do not apply.
-    ("gateway", "reqwest"),
     // Reaches the buckets of users, with the client of `http`. `backup` reaches only the operator's bucket.
     ("files", "object_store"),
 ];

@@ -9,26 +9,20 @@ mod tests;
 use std::{
     collections::HashMap,
     sync::{Arc, Mutex, PoisonError, RwLock},
-    time::Duration,
 };
 
-use reqwest::{ClientBuilder, Proxy, redirect::Policy};
 use rustls::ClientConfig;
-use tidemill_types::limits::{
-    HTTP_ANSWER_HEADERS_BYTES_MAX, HTTP_CLIENTS_MAX, HTTP_CONNECT_MS_MAX, HTTP_IDLE_MS_MAX,
-    HTTP_IDLE_PER_HOST_MAX,
-};
+use tidemill_types::limits::HTTP_CLIENTS_MAX;
 use tokio::sync::OnceCell;
 use url::Url;
 
 use crate::{
     Problem,
     address::{Forbidden, Guard, Network},
-    failure,
-    progress::Watch,
     resolver::{Lookups, Resolver},
     room::Room,
     tls::{Tls, Trust},
+    transport::Transport,
 };
 
 /// How requests of a connection reach their servers.
@@ -161,11 +155,7 @@ impl Kept {
 pub struct Client {
     /// The name of the connection among those of all tenants.
     pub(crate) id: String,
-    /// For requests that may be repeated. It keeps connections open.
-    pub(crate) pooled: reqwest::Client,
-    /// For all others. It opens a connection for each request: a server may close an idle connection just when a
-    /// request is on its way, and nobody could tell whether it arrived.
-    pub(crate) fresh: reqwest::Client,
+    pub(crate) transport: Transport,
     pub(crate) guard: Guard,
     pub(crate) lookups: Lookups,
     pub(crate) tls: Tls,
@@ -191,42 +181,14 @@ impl Client {
         let tls_config = shared.trust.config(&tls)?;
         let mut guard = Guard::new(networks, Arc::clone(&shared.forbidden));
         guard.is_exclusive = only_networks;
-        let builder = || -> reqwest::Result<ClientBuilder> {
-            let builder = reqwest::Client::builder()
-                .user_agent(shared.user_agent.as_str())
-                .tls_backend_preconfigured(tls_config.clone())
-                .dns_resolver(Resolver {
-                    guard: guard.clone(),
-                    lookups: shared.lookups.clone(),
-                })
-                .connector_layer(Watch)
-                .connect_timeout(Duration::from_millis(HTTP_CONNECT_MS_MAX))
-                .http2_max_header_list_size(HTTP_ANSWER_HEADERS_BYTES_MAX)
-                // Redirects of this library would send the body and secret headers to other hosts.
-                .redirect(Policy::none())
-                .referer(false)
-                // See `decompression.rs`.
-                .no_gzip();
-            Ok(match &proxy {
-                // Without this, variables of the environment could choose a proxy.
-                None => builder.no_proxy(),
-                Some(proxy) => builder.proxy(Proxy::all(proxy.clone())?),
-            })
+        let resolver = Resolver {
+            guard: guard.clone(),
+            lookups: shared.lookups.clone(),
         };
-        let build = || -> reqwest::Result<(reqwest::Client, reqwest::Client)> {
-            let pooled = builder()?
-                .pool_max_idle_per_host(HTTP_IDLE_PER_HOST_MAX)
-                .pool_idle_timeout(Duration::from_millis(HTTP_IDLE_MS_MAX));
-            let fresh = builder()?
-                .pool_max_idle_per_host(0)
-                .retry(reqwest::retry::never());
-            Ok((pooled.build()?, fresh.build()?))
-        };
-        let (pooled, fresh) = build().map_err(|error| failure::reason(&error))?;
+        let transport = Transport::new(resolver, &tls_config, proxy.as_ref(), &shared.user_agent)?;
         Ok(Self {
             id,
-            pooled,
-            fresh,
+            transport,
             guard,
             lookups: shared.lookups.clone(),
             tls,

@@ -4,9 +4,11 @@ use std::{borrow::Cow, sync::Arc};
 
 use bytes::{Bytes, BytesMut};
 use http::{
-    HeaderMap, HeaderValue, Method, Uri,
+    HeaderMap, HeaderValue, Method, Response, Uri,
     header::{ACCEPT_ENCODING, CONTENT_LENGTH},
 };
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
 use tidemill_types::{
     credential::is_credential_header,
     limits::{
@@ -216,7 +218,7 @@ impl Client {
         headers: &HeaderMap,
         credentials: Option<&Credentials>,
         deadline: Instant,
-    ) -> Result<reqwest::Response, Failure> {
+    ) -> Result<Response<Incoming>, Failure> {
         let refused = |error: AddressError| Failure::new(Stage::Address, error.to_string());
         self.guard.check_url(url).map_err(refused)?;
         let peer = self.proxy.as_ref().unwrap_or(url);
@@ -236,28 +238,24 @@ impl Client {
             headers.insert(CONTENT_LENGTH, HeaderValue::from_static("0"));
         }
         // Some URLs are valid for browsers, but not for HTTP.
-        if url.as_str().parse::<Uri>().is_err() {
+        let Ok(uri) = url.as_str().parse::<Uri>() else {
             let reason = "its URL is too long or has characters that HTTP does not allow";
             return Err(Failure::new(Stage::Request, reason));
-        }
-        let mut message = reqwest::Request::new(request.method.clone(), url);
+        };
+        let mut message = http::Request::new(body.unwrap_or_default());
+        *message.method_mut() = request.method.clone();
+        *message.uri_mut() = uri;
         *message.headers_mut() = headers;
-        *message.body_mut() = body.map(reqwest::Body::from);
 
         let is_repeatable = request.is_repeatable();
-        let client = if is_repeatable {
-            &self.pooled
-        } else {
-            &self.fresh
-        };
         let progress = Progress::new(peer.port_or_known_default().unwrap_or_default());
-        let sending = progress.watch(client.execute(message));
+        let sending = progress.watch(self.transport.send(message, is_repeatable));
         let done = timeout_at(deadline, sending).await;
         // An idle connection takes a request without telling the progress.
         let may_be_sent = is_repeatable || progress.is_connected();
         match done {
             Ok(Ok(response)) => Ok(response),
-            Ok(Err(error)) => Err(Failure::without_answer(&error, may_be_sent)),
+            Ok(Err(error)) => Err(Failure::without_answer(&*error, may_be_sent)),
             Err(_) if may_be_sent => Err(Failure::timed_out(Stage::Sent, request.timeout)),
             Err(_) => Err(Failure::timed_out(Stage::Connect, request.timeout)),
         }
@@ -267,7 +265,7 @@ impl Client {
     async fn read(
         &self,
         mut answer: Answer,
-        mut response: reqwest::Response,
+        mut response: Response<Incoming>,
         request: &Request,
         api: &str,
         deadline: Instant,
@@ -286,7 +284,7 @@ impl Client {
         };
         let mut body = BytesMut::new();
         let failure = loop {
-            match timeout_at(deadline, response.chunk()).await {
+            match timeout_at(deadline, chunk(response.body_mut())).await {
                 Ok(Ok(None)) => {
                     let body = body.split().freeze();
                     match decompressed(&mut answer.headers, body, bytes_max).await {
@@ -348,6 +346,13 @@ struct Sending<'a> {
     fetches_answer: bool,
     /// The status with which the server has redirected a `POST` to its answer. The `POST` has taken effect then.
     effect: Option<u16>,
+}
+
+/// Returns the next part of a body, or `None` at its end.
+pub(crate) async fn chunk(body: &mut Incoming) -> Result<Option<Bytes>, hyper::Error> {
+    let frame = body.frame().await.transpose()?;
+    // Trailers have no data.
+    Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
 }
 
 /// Returns the headers that fit the limit, and whether some did not.

@@ -2,10 +2,13 @@
 
 use std::{error::Error, io, time::Duration};
 
+use hyper_util::client::legacy;
 use rustls::{AlertDescription, InvalidMessage};
 use thiserror::Error;
 
 use crate::{address::AddressError, resolver::NameError};
+
+type Cause = dyn Error + 'static;
 
 /// How far a failed request came.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,18 +61,17 @@ impl Failure {
     }
 
     /// Explains an error that came instead of an answer. `may_be_sent` is true if a connection was open.
-    pub(crate) fn without_answer(error: &reqwest::Error, may_be_sent: bool) -> Self {
+    pub(crate) fn without_answer(error: &Cause, may_be_sent: bool) -> Self {
+        let is_unconnected = !may_be_sent || find(error).is_some_and(legacy::Error::is_connect);
         let stage = if find::<AddressError>(error).is_some() {
             Stage::Address
         } else if find::<NameError>(error).is_some() {
             Stage::Name
         } else if find::<rustls::Error>(error).is_some_and(is_about_certificates) {
             Stage::Certificate
-        } else if (!may_be_sent || error.is_connect())
-            && find::<io::Error>(error).is_some_and(is_about_this_machine)
-        {
+        } else if is_unconnected && find::<io::Error>(error).is_some_and(is_about_this_machine) {
             Stage::Busy
-        } else if !may_be_sent || error.is_connect() || was_never_begun(error) {
+        } else if is_unconnected || was_never_begun(error) {
             Stage::Connect
         } else {
             Stage::Sent
@@ -78,7 +80,7 @@ impl Failure {
     }
 
     /// Explains an error in the body of an answer.
-    pub(crate) fn in_body(error: &reqwest::Error, status: u16) -> Self {
+    pub(crate) fn in_body(error: &Cause, status: u16) -> Self {
         Self::new(Stage::Body { status }, reason(error))
     }
 
@@ -104,7 +106,7 @@ fn is_about_this_machine(error: &io::Error) -> bool {
 }
 
 /// Returns true if the connection was closed before it took the request.
-fn was_never_begun(error: &reqwest::Error) -> bool {
+fn was_never_begun(error: &Cause) -> bool {
     find::<hyper::Error>(error).is_some_and(|error| error.is_canceled() || error.is_closed())
 }
 
@@ -132,7 +134,7 @@ fn is_about_certificates(error: &rustls::Error) -> bool {
 }
 
 /// Returns the innermost cause. The texts around it only say that a request failed, and may contain the URL.
-pub(crate) fn reason(error: &reqwest::Error) -> String {
+fn reason(error: &Cause) -> String {
     // The first bytes of an answer without TLS. The text of rustls speaks of a corrupt message.
     let no_tls = rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType);
     if find::<rustls::Error>(error) == Some(&no_tls) {
@@ -143,19 +145,19 @@ pub(crate) fn reason(error: &reqwest::Error) -> String {
     last.map_or_else(|| "the request failed".to_owned(), ToString::to_string)
 }
 
-fn find<E: Error + 'static>(error: &reqwest::Error) -> Option<&E> {
+pub(crate) fn find<E: Error + 'static>(error: &Cause) -> Option<&E> {
     causes(error).find_map(|cause| cause.downcast_ref())
 }
 
-/// Returns the causes of an error, the outermost first. `io::Error` names the cause of its content as its own, so its
+/// Returns an error and its causes, the outermost first. `io::Error` names the cause of its content as its own, so its
 /// content needs a look of its own.
-fn causes(error: &reqwest::Error) -> impl Iterator<Item = &(dyn Error + 'static)> {
-    std::iter::successors(error.source(), |&cause| {
+fn causes(error: &Cause) -> impl Iterator<Item = &Cause> {
+    std::iter::successors(Some(error), |&cause| {
         let content = cause
             .downcast_ref::<io::Error>()
             .and_then(io::Error::get_ref);
         match content {
-            Some(content) => Some(content as &(dyn Error + 'static)),
+            Some(content) => Some(content as &Cause),
             None => cause.source(),
         }
     })
@@ -170,12 +172,13 @@ mod tests {
     #[tokio::test]
     async fn machine_without_a_free_port_is_busy() {
         // This machine does not have the address, so the system answers as if all ports were in use.
-        let client = reqwest::Client::builder()
-            .no_proxy()
-            .local_address(IpAddr::from([192, 0, 2, 1]))
-            .build()
-            .expect("a client");
-        let sent = client.get("http://127.0.0.1:1").send().await;
+        let mut connector = legacy::connect::HttpConnector::new();
+        connector.set_local_address(Some(IpAddr::from([192, 0, 2, 1])));
+        let client = legacy::Client::builder(hyper_util::rt::TokioExecutor::new());
+        let client = client.build::<_, String>(connector);
+        let sent = client
+            .get(http::Uri::from_static("http://127.0.0.1:1"))
+            .await;
         let error = sent.expect_err("no connection");
         assert_eq!(Failure::without_answer(&error, false).stage, Stage::Busy);
     }

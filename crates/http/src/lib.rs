@@ -15,6 +15,7 @@ mod failure;
 mod jwt;
 pub mod location;
 mod outcome;
+mod paced;
 mod problem;
 mod progress;
 mod redirect;
@@ -25,6 +26,7 @@ mod room;
 mod signed;
 mod socket;
 mod tls;
+mod transport;
 
 pub use http::{HeaderMap, Method};
 pub use url::Url;

@@ -1,19 +1,12 @@
 //! Knows how far a request has come when it fails.
 //!
 //! The HTTP client reports a timeout in the same way whether it was still connecting or had already sent the request.
-//! The difference decides whether the request may be repeated, so this module watches the connector.
+//! The difference decides whether the request may be repeated, so the connector reports to this module.
 
-use std::{
-    pin::Pin,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    task::{Context, Poll},
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
 };
-
-use tower_layer::Layer;
-use tower_service::Service;
 
 tokio::task_local! {
     /// The request that this task sends. The client connects in the same task.
@@ -40,6 +33,11 @@ impl Progress {
         CURRENT.scope(Arc::clone(self), sending).await
     }
 
+    /// Notes that a connection is open.
+    pub fn connected(&self) {
+        self.is_connected.store(true, Ordering::Relaxed);
+    }
+
     /// Returns true if a connection was opened for this request, TLS included. The request may then have been sent.
     pub fn is_connected(&self) -> bool {
         self.is_connected.load(Ordering::Relaxed)
@@ -51,51 +49,7 @@ pub(crate) fn port() -> Option<u16> {
     CURRENT.try_with(|progress| progress.port).ok()
 }
 
-/// Reports opened connections to the [`Progress`] of their request.
-#[derive(Clone)]
-pub(crate) struct Watch;
-
-/// A connector that reports its connections.
-#[derive(Clone)]
-pub(crate) struct Watched<S> {
-    connector: S,
-}
-
-impl<S> Layer<S> for Watch {
-    type Service = Watched<S>;
-
-    fn layer(&self, connector: S) -> Watched<S> {
-        Watched { connector }
-    }
-}
-
-type Connecting<C, E> = Pin<Box<dyn Future<Output = Result<C, E>> + Send>>;
-
-impl<S, R> Service<R> for Watched<S>
-where
-    S: Service<R> + 'static,
-    S::Future: Send + 'static,
-    S::Response: 'static,
-    S::Error: 'static,
-    R: 'static,
-{
-    type Response = S::Response;
-    type Error = S::Error;
-    type Future = Connecting<S::Response, S::Error>;
-
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.connector.poll_ready(context)
-    }
-
-    fn call(&mut self, target: R) -> Self::Future {
-        let connecting = self.connector.call(target);
-        let progress = CURRENT.try_with(Arc::clone).ok();
-        Box::pin(async move {
-            let connection = connecting.await?;
-            if let Some(progress) = progress {
-                progress.is_connected.store(true, Ordering::Relaxed);
-            }
-            Ok(connection)
-        })
-    }
+/// Returns the progress of the request that this task sends.
+pub(crate) fn current() -> Option<Arc<Progress>> {
+    CURRENT.try_with(Arc::clone).ok()
 }

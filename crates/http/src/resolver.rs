@@ -12,16 +12,22 @@ use std::{
     net::SocketAddr,
     pin::{Pin, pin},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    task::{Context, Poll},
     time::Duration,
 };
 
-use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+use hyper_util::client::legacy::connect::dns::Name;
 use thiserror::Error;
 use tidemill_shares::Shares;
 use tidemill_types::limits::{HTTP_ADDRESSES_MAX, HTTP_LOOKUP_MS_MAX, HTTP_LOOKUPS_MAX};
 use tokio::{sync::watch, time::timeout};
+use tower_service::Service;
 
-use crate::{address::Guard, progress};
+use crate::{
+    address::Guard,
+    progress,
+    transport::{BoxError, Pending},
+};
 
 /// A name has no address, or none in time.
 #[derive(Debug, Error)]
@@ -147,13 +153,22 @@ fn domain(host: &str) -> String {
 }
 
 /// The resolver of one client.
+#[derive(Clone)]
 pub(crate) struct Resolver {
     pub guard: Guard,
     pub lookups: Lookups,
 }
 
-impl Resolve for Resolver {
-    fn resolve(&self, name: Name) -> Resolving {
+impl Service<Name> for Resolver {
+    type Response = std::vec::IntoIter<SocketAddr>;
+    type Error = BoxError;
+    type Future = Pending<Self::Response>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, name: Name) -> Self::Future {
         let host = name.as_str().to_owned();
         let (guard, lookups) = (self.guard.clone(), self.lookups.clone());
         let port = progress::port();
@@ -163,7 +178,7 @@ impl Resolve for Resolver {
             let reachable = guard
                 .reachable(addresses.to_vec(), port)
                 .map_err(|error| error.of_name(&host))?;
-            Ok(Box::new(reachable.into_iter()) as Addrs)
+            Ok(reachable.into_iter())
         })
     }
 }

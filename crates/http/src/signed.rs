@@ -1,13 +1,15 @@
 //! Sends requests that another library has built and signed, with the same rules for addresses and certificates.
 
-use std::error::Error;
-
 use bytes::Bytes;
-use http::header::HOST;
+use http::{Uri, header::HOST};
+use http_body_util::BodyExt as _;
 use hyper::body::Body;
 use url::Url;
 
-use crate::{Client, Failure, Stage, address::AddressError, progress::Progress};
+use crate::{
+    Client, Failure, Stage, address::AddressError, exchange::chunk, progress::Progress,
+    transport::BoxError,
+};
 
 impl Client {
     /// Sends a request as it is, and returns the answer, whatever its status is. It follows no redirect.
@@ -23,7 +25,7 @@ impl Client {
     ) -> Result<http::Response<Bytes>, Failure>
     where
         B: Body<Data = Bytes> + Send + Sync + 'static,
-        B::Error: Into<Box<dyn Error + Send + Sync>>,
+        B::Error: Into<BoxError>,
     {
         let (mut head, body) = request.into_parts();
         let url = Url::parse(&head.uri.to_string());
@@ -36,17 +38,25 @@ impl Client {
 
         // The client names the host itself, in the way of the negotiated version of HTTP.
         head.headers.remove(HOST);
-        let mut message = reqwest::Request::new(head.method, url);
-        *message.headers_mut() = head.headers;
-        *message.body_mut() = Some(reqwest::Body::wrap(body));
-        let sent = progress.watch(self.pooled.execute(message)).await;
-        let mut response = sent.map_err(|error| Failure::without_answer(&error, true))?;
+        let invalid = |error: BoxError| Failure::new(Stage::Request, error.to_string());
+        // The address that was checked is the one that is used.
+        head.uri = url
+            .as_str()
+            .parse::<Uri>()
+            .map_err(|error| invalid(error.into()))?;
+        let body = body
+            .collect()
+            .await
+            .map_err(|error| invalid(error.into()))?;
+        let message = http::Request::from_parts(head, body.to_bytes());
+        let sent = progress.watch(self.transport.send(message, true)).await;
+        let mut response = sent.map_err(|error| Failure::without_answer(&*error, true))?;
 
         let status = response.status().as_u16();
-        let broken = |error| Failure::in_body(&error, status);
-        let announced = usize::try_from(response.content_length().unwrap_or_default());
+        let broken = |error: hyper::Error| Failure::in_body(&error, status);
+        let announced = usize::try_from(response.body().size_hint().lower());
         let mut body = Vec::with_capacity(announced.unwrap_or_default().min(bytes_max));
-        while let Some(chunk) = response.chunk().await.map_err(broken)? {
+        while let Some(chunk) = chunk(response.body_mut()).await.map_err(broken)? {
             if chunk.len() > bytes_max - body.len() {
                 let reason = format!("its answer has more than {bytes_max} bytes");
                 return Err(Failure::new(Stage::TooLarge { status }, reason));

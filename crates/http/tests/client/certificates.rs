@@ -11,6 +11,10 @@ use rustls::{
 };
 use secrecy::SecretString;
 use tidemill_http::{Clients, Credentials, Target, Tls};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional},
+    net::{TcpListener, TcpStream},
+};
 use tokio_rustls::TlsAcceptor;
 
 use crate::{
@@ -50,6 +54,18 @@ impl Authority {
 
     /// Starts a server with a certificate for `name`. It may require certificates of this authority from its clients.
     async fn server(&self, name: &str, requires_certificate: bool) -> Server {
+        let config = Arc::new(self.config(name, requires_certificate));
+        Server::start_tls(TlsAcceptor::from(config), [answer(200, &[], "")]).await
+    }
+
+    fn trusted(&self) -> Tls {
+        Tls {
+            ca: self.pem.clone(),
+            ..Tls::default()
+        }
+    }
+
+    fn config(&self, name: &str, requires_certificate: bool) -> ServerConfig {
         let provider = Arc::new(aws_lc_rs::default_provider());
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
@@ -67,11 +83,10 @@ impl Authority {
         let (certificate, key) = self.issue(name);
         let chain = vec![CertificateDer::from_pem_slice(certificate.as_bytes()).expect("PEM")];
         let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).expect("PEM");
-        let config = builder
+        builder
             .with_client_cert_verifier(callers)
             .with_single_cert(chain, key)
-            .expect("the key fits");
-        Server::start_tls(TlsAcceptor::from(Arc::new(config)), [answer(200, &[], "")]).await
+            .expect("the key fits")
     }
 }
 
@@ -161,4 +176,77 @@ async fn message_about_an_unknown_authority_names_the_setting() {
     let request = get(&server.https_url("/orders"));
     let message = problem(client.send(&request, &Credentials::None).await).message;
     assert!(message.contains("`tls.ca`"), "{message}");
+}
+
+#[tokio::test]
+async fn proxy_gets_its_login_and_opens_a_tunnel_to_the_server() {
+    let own = Authority::new();
+    let server = own.server("api.example", false).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let (proxy, address) = (listener.local_addr().expect("an address"), server.address);
+    let asked = tokio::spawn(async move {
+        let (mut client, _) = listener.accept().await.expect("a client");
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") {
+            head.push(client.read_u8().await.expect("a byte"));
+        }
+        client
+            .write_all(b"HTTP/1.1 200 OK\r\n\r\n")
+            .await
+            .expect("sent");
+        let mut server = TcpStream::connect(address).await.expect("a socket");
+        let _ = copy_bidirectional(&mut client, &mut server).await;
+        String::from_utf8(head).expect("a text")
+    });
+    let target = Target {
+        networks: vec!["127.0.0.1".parse().expect("a network")],
+        tls: own.trusted(),
+        proxy: Some(format!("http://ada:s%40me@{proxy}").parse().expect("a URL")),
+        ..Target::default()
+    };
+    let client = Clients::new("test").client("a", 1, || target).await;
+    let request = post("https://api.example/orders");
+    let outcome = client
+        .expect("a client")
+        .send(&request, &Credentials::None)
+        .await;
+    assert_eq!(summary(&outcome).0, "answered");
+    let (asked, seen) = (asked.await.expect("the proxy"), &server.requests()[0]);
+    assert!(asked.starts_with("CONNECT api.example:443 "), "{asked}");
+    assert!(asked.contains("Basic YWRhOnNAbWU="), "{asked}");
+    assert!(
+        seen.starts_with("POST /orders ") && !seen.contains("Basic"),
+        "{seen}"
+    );
+}
+
+#[tokio::test]
+async fn request_that_an_http2_server_has_not_begun_is_repeated_at_once_if_that_is_harmless() {
+    let own = Authority::new();
+    let mut config = own.config("127.0.0.1", false);
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    let acceptor = TlsAcceptor::from(Arc::new(config));
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let url = format!("https://{}/", listener.local_addr().expect("an address"));
+    // Each connection refuses its first request.
+    let serve = |stream: tokio_rustls::server::TlsStream<TcpStream>| async move {
+        let mut connection = h2::server::handshake(stream).await.ok()?;
+        let (_, mut first) = connection.accept().await?.ok()?;
+        first.send_reset(h2::Reason::REFUSED_STREAM);
+        while let Some(Ok((_, mut next))) = connection.accept().await {
+            next.send_response(http::Response::new(()), true).ok()?;
+        }
+        Some(())
+    };
+    tokio::spawn(async move {
+        while let Ok((socket, _)) = listener.accept().await {
+            let stream = acceptor.accept(socket).await.expect("TLS");
+            tokio::spawn(serve(stream));
+        }
+    });
+    let client = client_with(own.trusted()).await;
+    let outcome = client.send(&get(&url), &Credentials::None).await;
+    assert_eq!(summary(&outcome).0, "answered");
+    let outcome = client.send(&post(&url), &Credentials::None).await;
+    assert_ne!(summary(&outcome).0, "answered");
 }

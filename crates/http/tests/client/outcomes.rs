@@ -265,3 +265,16 @@ async fn only_repeatable_requests_use_idle_connections() {
         settle().await;
     }
 }
+
+#[tokio::test]
+async fn interim_answers_are_skipped_but_not_without_end() {
+    let interim = |count| b"HTTP/1.1 100 Continue\r\n\r\n".repeat(count);
+    let whole = [interim(1_000), b"HTTP/1.1 204 No Content\r\n\r\n".to_vec()].concat();
+    for outcome in both(Then::Answer(whole)).await {
+        assert_eq!(summary(&outcome).0, "answered");
+    }
+    let [repeatable, other] = both(Then::Answer(interim(1_001))).await;
+    assert_eq!(summary(&repeatable), ("retry", "HTTP_NO_ANSWER"));
+    assert_eq!(summary(&other), ("unknown", "HTTP_OUTCOME_UNKNOWN"));
+    assert!(problem(other).message.contains("interim answers"));
+}
