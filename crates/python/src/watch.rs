@@ -50,7 +50,7 @@ pub(crate) use self::{
 };
 use self::{
     disk::Used,
-    machine::{Machine, Seen, has_hidden_child, memory, open_files, written},
+    machine::{Machine, Seen, has_hidden_child, memory, open_files, page_tables, written},
     priority::Busy,
     rest::Work,
 };
@@ -381,7 +381,7 @@ impl Entry {
         }
         let resident = members.iter().map(|id| machine.seen[id].resident);
         self.peak.fetch_max(resident.max().unwrap_or(0), Relaxed);
-        let limit = (memory_mib + SPARE_MIB) * MIB;
+        let limit = ((memory_mib + SPARE_MIB) * MIB).saturating_sub(sum(&page_tables));
         // The exact number is expensive, and never larger than this one.
         if sum(&|id| machine.seen[&id].resident) > limit
             && sum(&|id| memory(id).unwrap_or(machine.seen[&id].resident)) > limit

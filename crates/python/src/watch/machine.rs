@@ -360,12 +360,21 @@ pub(super) fn open_files(id: u32) -> u64 {
 /// Returns how many bytes of memory a process uses. Of what several processes share, each one has a part.
 pub(super) fn memory(id: u32) -> Option<u64> {
     let text = fs::read_to_string(format!("/proc/{id}/smaps_rollup")).ok()?;
-    let of = |name: &str| {
-        let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
-        rest.split_whitespace().next()?.parse::<u64>().ok()
-    };
     // Files that are mapped do not count: the kernel can drop them.
-    Some((of("Pss_Anon:")? + of("Pss_Shmem:")?) * 1024)
+    Some(size(&text, "Pss_Anon:")? + size(&text, "Pss_Shmem:")?)
+}
+
+/// Returns how many bytes the kernel needs to map the memory of a process. Reading one byte in every 2 MiB costs 4 KiB each
+/// time, although the process gets no memory.
+pub(super) fn page_tables(id: u32) -> u64 {
+    let text = fs::read_to_string(format!("/proc/{id}/status")).unwrap_or_default();
+    size(&text, "VmPTE:").unwrap_or_default()
+}
+
+/// Returns the bytes in a line such as `VmPTE:   48 kB`.
+fn size(text: &str, name: &str) -> Option<u64> {
+    let rest = text.lines().find_map(|line| line.strip_prefix(name))?;
+    Some(rest.split_whitespace().next()?.parse::<u64>().ok()? * 1024)
 }
 
 /// Returns how many bytes a process, and its children that have ended, have written to disks and not deleted at once.

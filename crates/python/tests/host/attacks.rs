@@ -105,6 +105,15 @@ async fn processes_share_the_memory_of_their_run() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn page_tables_count_as_memory() {
+    // Without huge pages, so that each byte needs a table on any machine.
+    let attack = "    import mmap\n    \
+                  wide = mmap.mmap(-1, 100_000 << 21, mmap.MAP_PRIVATE, mmap.PROT_READ)\n    \
+                  wide.madvise(mmap.MADV_NOHUGEPAGE)\n    wide[::1 << 21]\n    time.sleep(1000)";
+    assert_ended(attack, "PYTHON_MEMORY", "more than 256 MiB of memory").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn shared_memory_counts_after_it_has_left_the_process() {
     let attack = "    import mmap\n    kept = [mmap.mmap(-1, 16 << 20) for _ in range(70)]\n    \
                   for shared in kept:\n        shared[::4096] = b'x' * 4096\n        \
