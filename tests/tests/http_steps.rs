@@ -5,12 +5,13 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use tidemill_proto::json::from_json;
+use tidemill_proto::{json::from_json, v1::connection_service_client::ConnectionServiceClient};
 use tidemill_sdk::{
     Client, MessageJson as _, Outcome, TaskContext, Worker,
     api::{
         ApplyResourceRequest, ExecutionState, ListStepsRequest, Message, RedriveExecutionRequest,
         StartExecutionRequest, StartExecutionResponse, StartTrialRequest, Step, StepState,
+        TestConnectionRequest,
     },
 };
 use tidemill_tests::{Api, Cluster, Reaction, http::get, until};
@@ -257,6 +258,26 @@ async fn request_with_an_idempotency_key_is_repeated_unchanged() -> Result<()> {
         }),
         "{received:?}"
     );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tests_of_a_server_that_does_not_answer_are_limited() -> Result<()> {
+    let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+    let cluster = Cluster::start(1).await?;
+    let url = format!("http://{}", silent.local_addr()?);
+    connect(&cluster.client().await?, &url, json!({})).await?;
+    // Without the SDK, which would try again.
+    let endpoint = format!("http://{}", cluster.node(1).grpc);
+    let client = ConnectionServiceClient::connect(endpoint).await?;
+    let mut tests = tokio::task::JoinSet::new();
+    for _ in 0..65 {
+        let (mut client, name) = (client.clone(), "shop".to_owned());
+        tests.spawn(async move { client.test_connection(TestConnectionRequest { name }).await });
+    }
+    let first = tests.join_next().await.context("a test")??;
+    let code = first.as_ref().err().map(tonic::Status::code);
+    ensure!(code == Some(tonic::Code::ResourceExhausted), "{first:?}");
     Ok(())
 }
 

@@ -62,6 +62,7 @@ const SHARED: &[(&str, &str)] = &[
     ("gateway/src/lib.rs", "lists that a node reads"),
     ("gateway/src/lib.rs", "expressions, documents and schedules"),
     ("gateway/src/lib.rs", "calls that wait for executions"),
+    ("gateway/src/lib.rs", "tests of connections"),
     (
         "gateway/src/oauth.rs",
         "browsers that authorize a connection",
@@ -83,6 +84,7 @@ const SHARED: &[(&str, &str)] = &[
     ),
     ("http/src/resolver.rs", "names of hosts"),
     ("http/src/room.rs", "large answers of APIs"),
+    ("http/src/room.rs", "connections to APIs that stay open"),
     ("leader/src/actor.rs", "its large commands"),
     ("leader/src/turns.rs", "lists that a node reads"),
     ("replica/src/network/accept.rs", "connections to a port"),

@@ -9,6 +9,7 @@ use tidemill_leader::{
     actor::AskError,
     checks::{CheckResult, invalid},
     scoped::Scoped,
+    turns::party,
 };
 use tidemill_proto::v1::{
     AuthorizeConnectionRequest, AuthorizeConnectionResponse, Connection, RotateSecretsRequest,
@@ -25,6 +26,9 @@ use super::{
     call::{Call, Caller, Found, Handle, Leader, stale},
 };
 
+/// Maximum number of tests of connections that a node runs at once.
+pub(super) const TESTS_MAX: usize = 64;
+
 /// Checks that the caller has a permission in the environment of a connection.
 fn check_environment(rows: &Scoped, permission: &'static str, connection: &str) -> CheckResult<()> {
     require_in(rows.scope(), permission, rows.environment_of(connection)?)
@@ -38,6 +42,10 @@ impl Handle for TestConnectionRequest {
     async fn handle(self, caller: &Caller) -> Result<TestConnectionResponse, Status> {
         let rows = stale(&caller.gateway.node.catalog, &caller.scope);
         check_environment(&rows, Self::PERMISSION, &self.name)?;
+        let place = caller.gateway.testing.try_take(party(&caller.scope));
+        let _place = place.ok_or(AskError::Overloaded {
+            retry_after_ms: 1_000,
+        })?;
         let tested = test_connection(&caller.gateway.node, caller.scope.tenant, &self.name).await;
         Ok(tested.map_err(|error| invalid("name", error.message))?)
     }

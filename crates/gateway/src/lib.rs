@@ -85,6 +85,8 @@ pub struct GatewayState {
     pub computing: Turns,
     /// Places for calls that wait for a change.
     pub waiting: Shares<Party>,
+    /// Places for tests of connections, which hold a socket each.
+    testing: Shares<Party>,
     /// Locked while this node copies its partitions for a backup.
     backup: tokio::sync::Mutex<()>,
 }
@@ -100,6 +102,7 @@ impl GatewayState {
             lists: Turns::new(LISTS_READ_AT_ONCE_MAX),
             computing: Turns::new(COMPUTED_AT_ONCE_MAX),
             waiting: places(WAITING_CALLS_MAX),
+            testing: places(connection::TESTS_MAX),
             backup: tokio::sync::Mutex::default(),
         })
     }

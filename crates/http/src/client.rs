@@ -185,7 +185,15 @@ impl Client {
             guard: guard.clone(),
             lookups: shared.lookups.clone(),
         };
-        let transport = Transport::new(resolver, &tls_config, proxy.as_ref(), &shared.user_agent)?;
+        let (room, party) = (Arc::clone(&shared.room), id.clone());
+        let keep = Arc::new(move || room.keep(&party));
+        let transport = Transport::new(
+            resolver,
+            &tls_config,
+            proxy.as_ref(),
+            &shared.user_agent,
+            keep,
+        )?;
         Ok(Self {
             id,
             transport,

@@ -7,6 +7,7 @@ use std::{
 };
 
 use hyper_util::client::legacy::connect::{Connected, Connection};
+use tidemill_shares::Share;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::TcpStream,
@@ -18,15 +19,18 @@ const TURN_BYTES: usize = 32 * 1024;
 pub(crate) struct Paced {
     socket: TcpStream,
     is_proxy: bool,
+    /// Without a place, the connection is closed after its request.
+    place: Option<Share<String>>,
     /// Bytes that may be read in this turn.
     left: usize,
 }
 
 impl Paced {
-    pub fn new(socket: TcpStream, is_proxy: bool) -> Self {
+    pub fn new(socket: TcpStream, is_proxy: bool, place: Option<Share<String>>) -> Self {
         Self {
             socket,
             is_proxy,
+            place,
             left: TURN_BYTES,
         }
     }
@@ -34,7 +38,11 @@ impl Paced {
 
 impl Connection for Paced {
     fn connected(&self) -> Connected {
-        self.socket.connected().proxy(self.is_proxy)
+        let connected = self.socket.connected().proxy(self.is_proxy);
+        if self.place.is_none() {
+            connected.poison();
+        }
+        connected
     }
 }
 
@@ -105,7 +113,7 @@ mod tests {
     async fn reader_waits_after_its_turn_although_more_has_arrived() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let socket = TcpStream::connect(listener.local_addr().expect("an address")).await;
-        let mut paced = Paced::new(socket.expect("a socket"), false);
+        let mut paced = Paced::new(socket.expect("a socket"), false, None);
         let (mut sender, _) = listener.accept().await.expect("a socket");
         tokio::spawn(async move { sender.write_all(&[7; TURN_BYTES + 1]).await });
         paced

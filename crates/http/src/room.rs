@@ -1,8 +1,10 @@
-//! The memory of this node for large answers.
+//! The memory of this node for large answers, and its files for idle connections.
 //!
 //! Tenants share it, and then the APIs that a tenant calls, so that slow ones cannot take all of it. A request that must not
 //! be repeated gets its place before it is sent, if the last answer of the API was large: without a place, its answer would
 //! be lost.
+//!
+//! Connections that stay open after their request need places too, because the node has a limited number of open files.
 
 use std::{
     collections::HashSet,
@@ -13,6 +15,9 @@ use std::{
 use tidemill_shares::{Share, Shares};
 use tidemill_types::limits::{HTTP_CLIENTS_MAX, HTTP_LARGE_ANSWERS_MAX};
 use tokio::time::{Instant, timeout_at};
+
+/// Maximum number of connections that may stay open after their request.
+const KEPT_MAX: usize = 1_024;
 
 /// A place for one large answer. Dropping it frees the memory for others.
 pub(crate) struct Place {
@@ -28,6 +33,7 @@ impl fmt::Debug for Place {
 /// The places for large answers. All clients share them.
 pub(crate) struct Room {
     places: Shares<String>,
+    kept: Shares<String>,
     /// The APIs whose last answer was large.
     large: Mutex<HashSet<String>>,
 }
@@ -36,6 +42,7 @@ impl Room {
     pub fn new() -> Self {
         Self {
             places: Shares::grouped(HTTP_LARGE_ANSWERS_MAX, |api| tenant_of(api)),
+            kept: Shares::grouped(KEPT_MAX, |client| tenant_of(client)),
             large: Mutex::default(),
         }
     }
@@ -45,6 +52,11 @@ impl Room {
         let share = self.places.take(api.to_owned());
         let share = timeout_at(deadline, share).await.ok()?;
         Some(Place { _share: share })
+    }
+
+    /// Returns a place for a connection of this client, if it may stay open.
+    pub fn keep(&self, client: &str) -> Option<Share<String>> {
+        self.kept.try_take(client.to_owned())
     }
 
     /// Returns true if the last answer of the API was large.
@@ -75,4 +87,18 @@ impl Room {
 /// [`Clients::client`]: crate::Clients::client
 fn tenant_of(api: &str) -> String {
     api.split(['/', ' ']).next().unwrap_or_default().to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tenant_with_many_open_connections_leaves_places_for_others() {
+        let room = Room::new();
+        let kept = (0..KEPT_MAX).filter_map(|number| room.keep(&format!("1/{number}")));
+        let kept: Vec<_> = kept.collect();
+        assert!((KEPT_MAX / 2..KEPT_MAX).contains(&kept.len()));
+        assert!(room.keep("1/other").is_none() && room.keep("2/shop").is_some());
+    }
 }

@@ -35,6 +35,7 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
 };
 use rustls::ClientConfig;
+use tidemill_shares::Share;
 use tidemill_types::limits::{
     HTTP_ANSWER_HEADERS_BYTES_MAX, HTTP_CONNECT_MS_MAX, HTTP_IDLE_MS_MAX, HTTP_IDLE_PER_HOST_MAX,
 };
@@ -54,6 +55,8 @@ const UNBEGUN_MAX: u32 = 2;
 
 pub(crate) type BoxError = Box<dyn Error + Send + Sync>;
 pub(crate) type Pending<T> = Pin<Box<dyn Future<Output = Result<T, BoxError>> + Send>>;
+/// Returns a place for a connection that may stay open.
+pub(crate) type Keep = Arc<dyn Fn() -> Option<Share<String>> + Send + Sync>;
 type Pool = legacy::Client<Connector, Full<Bytes>>;
 
 /// The connections of one client.
@@ -75,6 +78,7 @@ impl Transport {
         tls: &ClientConfig,
         proxy: Option<&Url>,
         user_agent: &str,
+        keep: Keep,
     ) -> Result<Self, String> {
         let user_agent = HeaderValue::from_str(user_agent).map_err(|error| error.to_string())?;
         let proxy = proxy.map(|url| Proxy::new(url, tls, &user_agent));
@@ -88,18 +92,20 @@ impl Transport {
             tls: Arc::new(tls.clone()),
             proxy: proxy.map(Arc::new),
         };
-        let pool = |idle_max| {
+        let pool = |idle_max, keep| {
+            let mut connector = connector.clone();
+            connector.tcp.keep = keep;
             legacy::Client::builder(TokioExecutor::new())
                 .timer(TokioTimer::new())
                 .pool_timer(TokioTimer::new())
                 .pool_idle_timeout(Duration::from_millis(HTTP_IDLE_MS_MAX))
                 .pool_max_idle_per_host(idle_max)
                 .http2_max_header_list_size(HTTP_ANSWER_HEADERS_BYTES_MAX)
-                .build(connector.clone())
+                .build(connector)
         };
         Ok(Self {
-            pooled: pool(HTTP_IDLE_PER_HOST_MAX),
-            fresh: pool(0),
+            pooled: pool(HTTP_IDLE_PER_HOST_MAX, Some(keep)),
+            fresh: pool(0, None),
             user_agent,
             proxy_login,
         })
@@ -257,6 +263,7 @@ struct Tcp {
     connector: HttpConnector<Resolver>,
     /// Requests go to a proxy as they are, so they must have the whole URL.
     is_proxy: bool,
+    keep: Option<Keep>,
 }
 
 impl Tcp {
@@ -274,6 +281,7 @@ impl Tcp {
         Self {
             connector,
             is_proxy: false,
+            keep: None,
         }
     }
 }
@@ -289,9 +297,11 @@ impl Service<Uri> for Tcp {
 
     fn call(&mut self, address: Uri) -> Self::Future {
         let (connecting, is_proxy) = (self.connector.call(address), self.is_proxy);
+        let keep = self.keep.clone();
         Box::pin(async move {
             let socket = connecting.await?.into_inner();
-            Ok(TokioIo::new(Paced::new(socket, is_proxy)))
+            let place = keep.and_then(|keep| keep());
+            Ok(TokioIo::new(Paced::new(socket, is_proxy, place)))
         })
     }
 }
