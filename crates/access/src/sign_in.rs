@@ -423,6 +423,11 @@ impl Access {
         let _ = enforced.wait_for(|enforced| *enforced >= revision).await;
     }
 
+    /// Returns false while this node may have missed changes of the catalog.
+    pub fn is_current(&self) -> bool {
+        self.is_current.load(Relaxed)
+    }
+
     /// Sets whether this node can check tokens. Returns whether clients notice the change.
     pub(super) fn set_current(&self, is_current: bool) -> bool {
         let was_current = self.is_current.swap(is_current, Relaxed);

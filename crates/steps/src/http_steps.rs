@@ -29,7 +29,7 @@ use tidemill_types::{TaskId, TenantId, limits::LEASE_MS_DEFAULT};
 use tokio::{
     sync::{Notify, Semaphore, mpsc},
     task::{AbortHandle, JoinHandle, JoinSet},
-    time::{Instant, interval, sleep, sleep_until},
+    time::{Instant, interval, sleep, sleep_until, timeout},
 };
 
 pub use self::{
@@ -47,6 +47,11 @@ use crate::{
 const RENEW_EVERY: Duration = Duration::from_millis(LEASE_MS_DEFAULT as u64 / 3);
 /// Pause before a completion is sent again, because the partition's leader has changed.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// How long a step waits for this node to catch up with the catalog, and how often it looks.
+const CATCH_UP_WAIT: Duration = Duration::from_secs(2);
+const CATCH_UP_LOOK: Duration = Duration::from_millis(20);
+/// How long a leader holds back the steps of a connection whose pause only this node knows.
+const PAUSED_FOR: Duration = Duration::from_secs(1);
 /// Number of answers to the completion of one step that may wait. A completion is sent again only after its answer.
 const ANSWERS: usize = 1;
 
@@ -56,6 +61,8 @@ pub struct HttpSteps {
     attempts: Attempts,
     /// Notified when this node lacks the key for the secrets of a step.
     keyless: Notify,
+    /// Notified when this node gives back a step, because it may have missed a change of its connection.
+    behind: Notify,
     /// Number of nodes of the cluster. Each one has an equal share of the rate limits.
     nodes: AtomicU32,
     /// One permit for each step that may run. Further steps wait here, and their leases are renewed.
@@ -80,6 +87,7 @@ pub fn start(gateway: &Arc<WorkerGateway>) -> JoinHandle<()> {
             node: Arc::clone(gateway.node()),
             attempts: Attempts::default(),
             keyless: Notify::new(),
+            behind: Notify::new(),
             nodes: AtomicU32::new(1),
             places: Semaphore::new(gateway.node().config.http_calls as usize),
         });
@@ -128,6 +136,8 @@ enum Intake<'a> {
     Open,
     /// The node lacks the key for the secrets of steps. It tries again at this time.
     Keyless(Instant),
+    /// The node gets no changes of the catalog.
+    Behind,
     /// The node leaves, but steps may still be on their way to it until this future ends.
     Closing(BoxFuture<'a, ()>),
     /// The node leaves, and no further step arrives.
@@ -139,6 +149,7 @@ impl Intake<'_> {
     async fn ends(&mut self, node: &Node) {
         match self {
             Self::Keyless(until) => sleep_until(*until).await,
+            Self::Behind => caught_up(node).await,
             Self::Closing(all_arrived) => all_arrived.await,
             // The removal has failed.
             Self::Closed if !node.finishing.is_cancelled() => node.pause.over().await,
@@ -166,7 +177,7 @@ impl Worker {
         let mut is_stopping = false;
         loop {
             let is_closed = matches!(intake, Intake::Closed);
-            let may_close = matches!(intake, Intake::Open | Intake::Keyless(_));
+            let may_close = matches!(intake, Intake::Open | Intake::Keyless(_) | Intake::Behind);
             if is_closed && self.running.is_empty() && !inside.has_steps() {
                 if is_stopping {
                     inside.give_back_rest();
@@ -184,6 +195,11 @@ impl Worker {
                     inside.accept(0);
                     intake = Intake::Keyless(Instant::now() + KEYLESS_FOR);
                 }
+                () = self.steps.behind.notified(), if matches!(intake, Intake::Open) => {
+                    tracing::warn!("other nodes run the http steps now, because this one gets no changes of connections");
+                    inside.accept(0);
+                    intake = Intake::Behind;
+                }
                 () = leaves(&node), if may_close => {
                     if !node.finishing.is_cancelled() {
                         tracing::info!("the node takes no http steps for a while, because somebody removes it from the cluster");
@@ -200,7 +216,7 @@ impl Worker {
                 }
                 () = intake.ends(&node) => intake = match intake {
                     Intake::Closing(_) => Intake::Closed,
-                    Intake::Open | Intake::Keyless(_) | Intake::Closed => self.open(),
+                    Intake::Open | Intake::Keyless(_) | Intake::Behind | Intake::Closed => self.open(),
                 },
             }
         }
@@ -286,6 +302,12 @@ async fn leaves(node: &Node) {
     }
 }
 
+async fn caught_up(node: &Node) {
+    while !node.access.is_current() {
+        sleep(CATCH_UP_LOOK).await;
+    }
+}
+
 /// Runs a step, and sends its completion until the partition's leader has answered.
 async fn run(
     inside: Arc<Inside>,
@@ -299,12 +321,14 @@ async fn run(
         place = steps.places.acquire() => place.ok(),
     };
     let (ended, sent) = match place {
-        Some(_place) => {
-            let ended = AssertUnwindSafe(steps.attempts.run_any(&*steps, &mut step))
-                .catch_unwind()
-                .await;
-            ended.unwrap_or_else(|_| (Ended::panicked(), None))
-        }
+        Some(_place) => match steps.must_wait(&step).await {
+            Some(pause) => (Ended::NotBegun(pause), None),
+            None => {
+                let ended = AssertUnwindSafe(steps.attempts.run_any(&*steps, &mut step));
+                let ended = ended.catch_unwind().await;
+                ended.unwrap_or_else(|_| (Ended::panicked(), None))
+            }
+        },
         None => (Ended::NotBegun(Duration::ZERO), None),
     };
     steps.observe(&step, &ended);
@@ -319,6 +343,21 @@ async fn run(
 }
 
 impl HttpSteps {
+    /// Returns a pause if the step must go back to its leader, because somebody has paused its connection, or may have revoked
+    /// it. A node that is cut off from the leader of the catalog can still lead its partitions, and run steps.
+    async fn must_wait(&self, step: &ServedStep) -> Option<Duration> {
+        if step.connection.is_empty() {
+            return None;
+        }
+        if timeout(CATCH_UP_WAIT, caught_up(&self.node)).await.is_err() {
+            self.behind.notify_one();
+            return Some(Duration::ZERO);
+        }
+        let routes = &self.node.access.table().agents.routes;
+        let is_paused = routes.is_paused(step.tenant(), &step.connection, (self.node.clock)());
+        is_paused.then_some(PAUSED_FOR)
+    }
+
     /// Counts an attempt. Logs those that need a person.
     fn observe(&self, step: &ServedStep, ended: &Ended) {
         let outcome = match ended {
