@@ -76,12 +76,12 @@ kinds! {
     NoCluster "no_cluster" true true "";
     OtherCluster "other_cluster" true false KEEP_ONE_CLUSTER;
     PartitionStopped "partition_stopped" true true "replace the node (docs/operations.md, \"A damaged store\")";
-    NoLeader "no_leader" true true "start them, or repair the network";
+    NoLeader "no_leader" true true "start them, or repair the network; if they run, a machine may be overloaded";
     Electing "electing" false true "an election takes a few seconds, so look again";
     OldCopy "old_copy" true true
         "start all nodes; if the problem stays, replace that node (docs/operations.md, \"Replace a node\")";
     ElectionsFail "elections_fail" true true
-        "a machine is overloaded, or the times in `[raft]` are too short for it (docs/operations.md, \"If elections fail\")";
+        "the way between two nodes is cut, a machine is overloaded, or the times in `[raft]` are too short for it (docs/operations.md, \"If elections fail\")";
     Stalled "stalled" true true "remove the reason; if it names none, transfer the leaders with `tidemill cluster transfer`";
     Behind "behind" false true "wait; if the distance grows, check the disk and the network of the node";
     ClockWrong "clock_wrong" false true "correct the clock (docs/operations.md, \"Clocks\")";
