@@ -150,8 +150,13 @@ impl fmt::Display for Problem {
 }
 
 /// Appends a part to a JSON pointer, escaped as RFC 6901 requires.
+///
+/// Each problem has a copy of its pointer. So a part ends after 256 characters, and a pointer of 1 KiB gets no more parts.
 pub fn child(pointer: &str, part: impl fmt::Display) -> String {
-    let part = part.to_string();
+    if pointer.len() >= 1024 {
+        return pointer.to_owned();
+    }
+    let part = format!("{part:.256}");
     if part.contains(['~', '/']) {
         format!("{pointer}/{}", part.replace('~', "~0").replace('/', "~1"))
     } else {

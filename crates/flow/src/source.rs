@@ -13,7 +13,7 @@ use serde_json::{Map, Number, Value};
 use tidemill_expression::lost_integer;
 use tidemill_types::limits::{
     FLOW_DOCUMENT_BYTES_MAX, FLOW_DOCUMENT_DEPTH_MAX, FLOW_DOCUMENT_VALUES_MAX,
-    FLOW_DOCUMENTS_PER_TEXT_MAX,
+    FLOW_DOCUMENTS_PER_TEXT_MAX, FLOW_PROBLEMS_MAX,
 };
 
 use super::problem::{Problem, child, code};
@@ -290,7 +290,9 @@ impl Budget {
                 }
                 let message = "`<<` takes over the keys of a mapping, or of a list of mappings";
                 let problem = Problem::error(self.pointer(), code::WRONG_TYPE, message);
-                self.problems.push(problem);
+                if self.problems.len() <= FLOW_PROBLEMS_MAX {
+                    self.problems.push(problem);
+                }
                 return;
             };
             for (key, value) in entries {
@@ -403,7 +405,7 @@ impl<'de> Visitor<'de> for Seed<'_> {
                 merged = Some(entries.next_value_seed(Seed(budget))?);
                 continue;
             }
-            if map.contains_key(&key) {
+            if map.contains_key(&key) && budget.problems.len() <= FLOW_PROBLEMS_MAX {
                 let message = format!("the key `{key}` is here twice");
                 let problem = Problem::error(budget.pointer(), code::DUPLICATE_KEY, message);
                 budget.problems.push(problem);

@@ -300,6 +300,21 @@ fn number_of_documents_in_a_text_is_limited() {
 }
 
 #[test]
+fn problems_below_a_long_key_do_not_repeat_all_of_it() {
+    let key = "k".repeat(500_000);
+    let twice = format!(
+        r#"{{"graph": {{"{key}": {{{}"a": 1}}}}}}"#,
+        r#""a": 1, "#.repeat(2_000)
+    );
+    let wrong: serde_json::Map<_, _> = (0..2_000).map(|n| (format!("a{n}"), json!(1))).collect();
+    let wrong = with("/input", json!({key: wrong}));
+    for found in [flow::parse(&twice).expect_err("rejected"), problems(&wrong)] {
+        let bytes: usize = found.iter().map(|problem| problem.to_string().len()).sum();
+        assert!(!found.is_empty() && bytes < 2_000_000, "{bytes}");
+    }
+}
+
+#[test]
 fn number_of_reported_problems_is_limited() {
     let keys: serde_json::Map<_, _> = (0..FLOW_PROBLEMS_MAX + 5)
         .map(|n| (format!("key{n}"), json!(1)))

@@ -63,6 +63,17 @@ fn check_size(bytes: usize) -> Result<(), Invalid> {
     Ok(())
 }
 
+/// Checks the size of a request before more is added. A list repeats its name for each item, so a small message could
+/// otherwise become terabytes.
+pub(super) fn check_growth(bytes: usize) -> Result<(), Invalid> {
+    if bytes > HTTP_BODY_BYTES_MAX {
+        return Err(Invalid::new(format!(
+            "the request would have more than {HTTP_BODY_BYTES_MAX} bytes, which is the limit"
+        )));
+    }
+    Ok(())
+}
+
 fn body_of(content_type: &str, bytes: impl Into<Bytes>) -> HttpBody {
     HttpBody {
         content_type: content_type.to_owned(),
@@ -160,6 +171,7 @@ fn multipart(members: &[(String, Value)], scope: &Scope<'_>) -> Result<HttpBody,
         );
         match Part::of(value).map_err(|error| error.below(name))? {
             Part::Texts(texts) => {
+                check_growth(disposition.len().saturating_mul(texts.len()))?;
                 let texts = texts.into_iter();
                 parts.extend(texts.map(|text| format!("{disposition}\r\n\r\n{text}").into_bytes()));
             }

@@ -196,12 +196,7 @@ fn change(call: &mut HttpCall, next: &Value) -> Result<(), Invalid> {
         let changed: Result<(), Invalid> = match (key.as_str(), value) {
             ("query", Value::Object(members)) => {
                 call.query.retain(|(known, _)| !members.contains_key(known));
-                members.iter().try_for_each(|(name, value)| {
-                    let values = texts(value).map_err(|error| error.below(name))?;
-                    let values = values.into_iter().map(|text| (name.clone(), text));
-                    call.query.extend(values);
-                    Ok(())
-                })
+                pairs_of(members.iter()).map(|pairs| call.query.extend(pairs))
             }
             ("headers", Value::Object(members)) => members.iter().try_for_each(|(name, value)| {
                 let header = header(name, value).map_err(|error| error.below(name))?;
@@ -232,10 +227,24 @@ pub(super) fn pairs(
     field: &Field,
     scope: &mut Scope<'_>,
 ) -> Result<Vec<(String, String)>, Invalid> {
-    let mut pairs = Vec::new();
-    for (name, value) in field.members(scope)? {
-        let values = texts(&value).map_err(|error| error.below(&name))?;
-        pairs.extend(values.into_iter().map(|text| (name.clone(), text)));
+    pairs_of(
+        field
+            .members(scope)?
+            .iter()
+            .map(|(name, value)| (name, value)),
+    )
+}
+
+fn pairs_of<'v>(
+    members: impl Iterator<Item = (&'v String, &'v Value)>,
+) -> Result<Vec<(String, String)>, Invalid> {
+    let (mut pairs, mut bytes) = (Vec::new(), 0);
+    for (name, value) in members {
+        for text in texts(value).map_err(|error| error.below(name))? {
+            bytes += name.len() + text.len();
+            body::check_growth(bytes)?;
+            pairs.push((name.clone(), text));
+        }
     }
     Ok(pairs)
 }

@@ -328,6 +328,25 @@ fn request_can_use_the_whole_message() {
 }
 
 #[test]
+fn long_name_of_a_long_list_is_rejected_before_it_is_repeated() {
+    // 100 GB, if each item gets the name.
+    let data = json!({"r": {"x".repeat(1_000_000): vec![1; 100_000]}});
+    for (key, value) in [
+        ("query", "r"),
+        ("form", "r"),
+        ("multipart", "r"),
+        ("xml", "$"),
+    ] {
+        let fields = json!({"method": "POST", key: format!("{{% {value} %}}")});
+        let error = call(fields, &data).expect_err(key);
+        assert!(
+            error.contains("would have more than") && error.len() < 1_000,
+            "{key}"
+        );
+    }
+}
+
+#[test]
 fn size_of_each_part_of_a_request_is_limited() {
     let text = |length: usize| json!("x".repeat(length));
     let many = |count: usize| -> Value {

@@ -4,6 +4,7 @@
 use serde_json::{Map, Value};
 use tidemill_types::limits::WEBHOOK_DEPTH_MAX;
 
+use super::body::check_growth;
 use super::scope::{Invalid, text_of};
 
 const ATTRIBUTES: &str = "_attr";
@@ -32,6 +33,7 @@ fn write_element(xml: &mut String, name: &str, value: &Value, depth: usize) -> R
             "deeper than {WEBHOOK_DEPTH_MAX} levels"
         )));
     }
+    check_growth(xml.len())?;
     match value {
         Value::Array(items) => {
             for (at, item) in items.iter().enumerate() {
