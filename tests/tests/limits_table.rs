@@ -63,6 +63,7 @@ const SHARED: &[(&str, &str)] = &[
     ("gateway/src/lib.rs", "expressions, documents and schedules"),
     ("gateway/src/lib.rs", "calls that wait for executions"),
     ("gateway/src/lib.rs", "tests of connections"),
+    ("gateway/src/lib.rs", "pushes of code"),
     (
         "gateway/src/oauth.rs",
         "browsers that authorize a connection",

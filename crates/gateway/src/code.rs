@@ -27,6 +27,7 @@ use tidemill_leader::{
     route::{CallKind, Origin},
     rows::damaged,
     status::start_rejected,
+    turns::party,
 };
 use tidemill_node::clock;
 use tidemill_types::{
@@ -44,6 +45,9 @@ use crate::{
     resource::require_settings,
 };
 
+/// Maximum number of pushes that a node serves at once.
+pub(super) const PUSHES_MAX: usize = 128;
+
 impl Handle for PushCodeRequest {
     type Gateway = Arc<GatewayState>;
     const BYTES_MAX: usize = SMALL_REQUEST_BYTES_MAX;
@@ -56,6 +60,10 @@ impl Handle for PushCodeRequest {
         if caller.origin == Origin::Peer {
             return ask_catalog(caller, &self).await;
         }
+        let place = caller.gateway.pushing.try_take(party(&caller.scope));
+        let _place = place.ok_or(AskError::Overloaded {
+            retry_after_ms: 1_000,
+        })?;
         require_settings(&caller.gateway.node)?;
         if self.connection.is_some() {
             crate::agent::require(&caller.gateway.node, Feature::CodeAtAgents)?;

@@ -87,6 +87,8 @@ pub struct GatewayState {
     pub waiting: Shares<Party>,
     /// Places for tests of connections, which hold a socket each.
     testing: Shares<Party>,
+    /// Places for pushes of code, which keep their file while workers install its packages.
+    pushing: Shares<Party>,
     /// Locked while this node copies its partitions for a backup.
     backup: tokio::sync::Mutex<()>,
 }
@@ -103,6 +105,7 @@ impl GatewayState {
             computing: Turns::new(COMPUTED_AT_ONCE_MAX),
             waiting: places(WAITING_CALLS_MAX),
             testing: places(connection::TESTS_MAX),
+            pushing: places(code::PUSHES_MAX),
             backup: tokio::sync::Mutex::default(),
         })
     }
