@@ -18,6 +18,9 @@ use tidemill_types::limits::FILE_PART_BYTES_MAX;
 
 use crate::faults;
 
+/// Maximum number of tags in an answer that the library parses on an async thread. A page of 1,000 files has under 100,000.
+const TAGS_MAX: usize = 200_000;
+
 #[derive(Clone)]
 pub struct Transport {
     client: Arc<Client>,
@@ -39,12 +42,21 @@ impl Transport {
     }
 
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, Refusal> {
+        let query = request.uri().query().unwrap_or_default();
+        let is_parsed = request.method() != "GET"
+            || query.contains("list-type=")
+            || query.contains("comp=list");
         let answer = self
             .client
             .send_signed(request, FILE_PART_BYTES_MAX)
             .await
             .map_err(unanswered)?;
         if answer.status().is_success() {
+            let mut tags = answer.body().iter().filter(|byte| **byte == b'<');
+            if is_parsed && tags.nth(TAGS_MAX).is_some() {
+                let reason = format!("its answer has more than {TAGS_MAX} tags");
+                return Err(faults::store(Verdict::Failed, reason).into());
+            }
             return Ok(answer.map(Into::into));
         }
         let status = answer.status().as_u16();

@@ -179,6 +179,14 @@ async fn refusal_of_a_bucket_shows_no_token() {
 }
 
 #[tokio::test]
+async fn list_with_too_many_tags_is_not_parsed() {
+    let (port, _) = serve(|_| format!("200 OK\r\n\r\n{}", "<a/>".repeat(200_001))).await;
+    let rig = connect(URLS[0], port).await;
+    let fault = rig.run("list", json!({})).await.unwrap_err();
+    assert!(fault.message.contains("200000 tags"), "{fault:?}");
+}
+
+#[tokio::test]
 async fn huge_answer_of_a_bucket_is_rejected() {
     let (port, _) =
         serve(|_| format!("200 OK\r\n\r\n{}", " ".repeat(FILE_PART_BYTES_MAX + 1))).await;
