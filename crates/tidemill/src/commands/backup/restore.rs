@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use serde_json::json;
 use tidemill_server::{Config, backup::Restoration};
+use tidemill_types::level::Feature;
 
 use super::{Chosen, fill_data_dir, size};
 use crate::{commands::server::Overrides, context::Context, failure::Failure};
@@ -108,10 +109,18 @@ impl Restore {
              - {old}\n\
              - {schedules}\n\
              - {steps}\n\
+             - An API recognises a repeated request only within the idempotencyTime of its connection, by default 24 hours.\n\
              - Tokens, passwords and accounts that were revoked after the backup work again: revoke them again.\n\
              docs/operations.md, \"Restore a backup\", has the details.",
             config.node_id, backup.taken_at
         ));
+        if backup.level < Feature::StableKeys.level() {
+            context.output.note(
+                "Warning: an older release has made this backup, and it made idempotency keys in another way. Requests that it \
+                 sent after the backup are repeated with other keys. To avoid that, restore with that release, and upgrade when \
+                 the repeated work has ended.",
+            );
+        }
         // No error: if the key is lost, the rest of the data is still worth having.
         if let Err(error) = tidemill_server::check_secrets_key(&config).await {
             let warning = format!("Warning: the node will be unable to read secrets. {error:#}");
