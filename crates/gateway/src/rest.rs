@@ -20,7 +20,7 @@ mod switch;
 #[cfg(test)]
 mod tests;
 
-use std::{fmt::Display, sync::Arc, time::Duration};
+use std::{cell::RefCell, fmt::Display, sync::Arc, time::Duration};
 
 use axum::{
     Router,
@@ -35,7 +35,7 @@ use serde_json::Value;
 use tidemill_access as access;
 use tidemill_api::Method;
 use tidemill_leader::turns::{Party, places};
-use tidemill_shares::Shares;
+use tidemill_shares::{Share, Shares};
 use tidemill_types::limits::{
     LOGIN_BYTES_MAX, REST_BODY_BYTES_MAX, REST_BODY_VALUES_MAX, REST_REQUESTS_MAX,
 };
@@ -117,10 +117,44 @@ async fn guard(State(rest): State<Arc<Rest>>, request: Request, next: Next) -> R
         };
     }
     let party = party_of(account.as_ref(), &request);
-    let Some(_place) = rest.places.try_take(party) else {
+    let Some(places) = Places::take(&rest.places, party) else {
         return HttpError::overloaded().into_response();
     };
-    next.run(request).await
+    PLACES.scope(places, next.run(request)).await
+}
+
+tokio::task_local! {
+    /// The places of the request that this task serves. Only its handler reads the body, and learns how many it needs.
+    static PLACES: Places;
+}
+
+struct Places {
+    all: Shares<Party>,
+    party: Party,
+    held: RefCell<Share<Party>>,
+}
+
+impl Places {
+    /// A body needs another place for so many JSON values. An object with one member needs about 700 bytes.
+    const VALUES: usize = 5_000;
+
+    fn take(all: &Shares<Party>, party: Party) -> Option<Self> {
+        Some(Self {
+            held: RefCell::new(all.try_take(party.clone())?),
+            all: all.clone(),
+            party,
+        })
+    }
+
+    /// Takes the places for a body. Returns false if the account may not have so many now.
+    fn add_values(&self, values: usize) -> bool {
+        let count = values / Self::VALUES;
+        count == 0 || {
+            let more = self.all.try_take_many(self.party.clone(), count);
+            more.map(|more| self.held.borrow_mut().merge(more))
+                .is_some()
+        }
+    }
 }
 
 impl Rest {
@@ -168,10 +202,15 @@ async fn json(
     time_max: Duration,
 ) -> Result<Value, HttpError> {
     let bytes = json_bytes(headers, body, bytes_max, time_max).await?;
-    if crate::json::count_values(&bytes) > REST_BODY_VALUES_MAX {
+    let values = crate::json::count_values(&bytes);
+    if values > REST_BODY_VALUES_MAX {
         let text =
             format!("the body has more than {REST_BODY_VALUES_MAX} JSON values: send less at once");
         return Err(HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, text));
+    }
+    // Strangers have no such places, and send only small bodies.
+    if PLACES.try_with(|places| places.add_values(values)) == Ok(false) {
+        return Err(HttpError::overloaded());
     }
     serde_json::from_slice(&bytes)
         .map_err(|error| HttpError::bad(format!("the body is not JSON: {error}")))

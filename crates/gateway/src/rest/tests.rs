@@ -148,3 +148,26 @@ async fn body_with_too_many_values_is_not_parsed() {
     let status = over.err().map(|error| error.status());
     assert_eq!(status, Some(StatusCode::PAYLOAD_TOO_LARGE));
 }
+
+#[tokio::test]
+async fn body_with_many_values_needs_many_places() {
+    let kind = "application/json".parse().expect("a header");
+    let headers = HeaderMap::from_iter([(header::CONTENT_TYPE, kind)]);
+    let all = places(REST_REQUESTS_MAX);
+    let take = |name: &str| Places::take(&all, (TenantId::DEFAULT, name.into())).expect("a place");
+    let status = async |name| {
+        let large = format!("[{}0]", "0,".repeat(REST_BODY_VALUES_MAX - 2));
+        let read = PLACES.scope(take(name), body(&headers, large.into())).await;
+        read.err().map(|error| error.status())
+    };
+    let held = [(); 3].map(|()| take("user:eve"));
+    assert!(
+        held.iter()
+            .all(|places| places.add_values(REST_BODY_VALUES_MAX))
+    );
+    assert_eq!(
+        status("user:eve").await,
+        Some(StatusCode::TOO_MANY_REQUESTS)
+    );
+    assert_eq!(status("user:bob").await, None);
+}
