@@ -50,7 +50,9 @@ pub(crate) use self::{
 };
 use self::{
     disk::Used,
-    machine::{Machine, Seen, has_hidden_child, memory, open_files, page_tables, written},
+    machine::{
+        Machine, Seen, has_hidden_child, memory, open_files, page_tables, shown_by, written,
+    },
     priority::Busy,
     rest::Work,
 };
@@ -328,7 +330,9 @@ impl Entry {
             // Something has survived.
             return Some(excess.clone());
         }
-        let sum = |of: &dyn Fn(u32) -> u64| members.iter().map(|id| of(*id)).sum::<u64>();
+        let shown = members.iter().map(|id| shown_by(*id, &machine.seen[id]));
+        let shown: Vec<(u32, u64)> = shown.collect();
+        let sum = |of: &dyn Fn(u32) -> u64| shown.iter().map(|(id, _)| of(*id)).sum::<u64>();
         let excess = |message: String| {
             Some(Excess {
                 is_memory: false,
@@ -367,7 +371,7 @@ impl Entry {
         // A process that starts others holds a few descriptors for each one.
         let children = self.process.get().and_then(|id| machine.children.get(id));
         let of_children = 4 * children.copied().unwrap_or_default();
-        let opened: Vec<u64> = members.iter().map(|id| open_files(*id)).collect();
+        let opened: Vec<u64> = shown.iter().map(|(id, _)| open_files(*id)).collect();
         if opened.iter().sum::<u64>() > files + of_children {
             return excess(format!("had more than {files} open files at once"));
         }
@@ -379,13 +383,14 @@ impl Entry {
                 "had more than {process_files} open files at once in a process"
             ));
         }
-        let resident = members.iter().map(|id| machine.seen[id].resident);
-        self.peak.fetch_max(resident.max().unwrap_or(0), Relaxed);
+        let resident = || shown.iter().map(|(_, resident)| *resident);
+        self.peak.fetch_max(resident().max().unwrap_or(0), Relaxed);
         let limit = ((memory_mib + SPARE_MIB) * MIB).saturating_sub(sum(&page_tables));
         // The exact number is expensive, and never larger than this one.
-        if sum(&|id| machine.seen[&id].resident) > limit
-            && sum(&|id| memory(id).unwrap_or(machine.seen[&id].resident)) > limit
-        {
+        let exact = shown
+            .iter()
+            .map(|(id, resident)| memory(*id).unwrap_or(*resident));
+        if resident().sum::<u64>() > limit && exact.sum::<u64>() > limit {
             return Some(Excess {
                 is_memory: true,
                 message: format!(

@@ -248,6 +248,17 @@ pub(super) fn threads(id: u32) -> Vec<(u32, Seen)> {
     in_folder(&format!("/proc/{id}/task")).collect()
 }
 
+/// Returns the id under which the kernel shows what a process uses, and its bytes in memory. If its first thread has ended, only
+/// the others show that.
+pub(super) fn shown_by(id: u32, seen: &Seen) -> (u32, u64) {
+    let others = (seen.state == 'Z' && !seen.has_ended()).then(|| threads(id));
+    let largest = others
+        .into_iter()
+        .flatten()
+        .max_by_key(|(_, thread)| thread.resident);
+    largest.map_or((id, seen.resident), |(id, thread)| (id, thread.resident))
+}
+
 fn in_folder(path: &str) -> impl Iterator<Item = (u32, Seen)> + use<> {
     let names = fs::read_dir(path).into_iter().flatten().flatten();
     let ids = names.filter_map(|name| name.file_name().to_str()?.parse().ok());

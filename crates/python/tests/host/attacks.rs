@@ -105,6 +105,19 @@ async fn processes_share_the_memory_of_their_run() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn memory_counts_after_the_first_thread_of_a_process_has_ended() {
+    let attack = "    import ctypes\n    \
+                  def fill():\n        \
+                      time.sleep(0.5)\n        \
+                      filled = b'x' * (150 << 20)\n        time.sleep(1000)\n    \
+                  for _ in range(3):\n        if os.fork() == 0:\n            \
+                      threading.Thread(target=fill).start()\n            \
+                      ctypes.CDLL(None).syscall(EXIT, 0)\n    time.sleep(1000)";
+    let attack = attack.replace("EXIT", &libc::SYS_exit.to_string());
+    assert_ended(&attack, "PYTHON_MEMORY", "more than 256 MiB of memory").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn page_tables_count_as_memory() {
     // Without huge pages, so that each byte needs a table on any machine.
     let attack = "    import mmap\n    \
