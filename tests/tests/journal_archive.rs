@@ -5,7 +5,7 @@ use std::{fs, path::Path, process::Command, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use tidemill_sdk::api::{GetHeadsRequest, JournalCut, TransferLeadershipRequest};
-use tidemill_tests::{Cluster, Load, until, within, workspace::root};
+use tidemill_tests::{Cluster, Load, http, until, within, workspace::root};
 
 const STARTERS: usize = 4;
 /// Makes small files, so that a short load fills many.
@@ -200,8 +200,12 @@ async fn nothing_is_archived_into_the_empty_folder_under_a_lost_mount() -> Resul
         ))
         .start()
         .await?;
+    // The node measures a journal only after it has written and read its first file. So the journal needs some records.
+    let flow = "{name: a, graph: {nodes: [{id: a, componentId: c, function: f}], edges: []}}";
+    cluster.client().await?.apply_and_start(flow).await?;
     within(ARCHIVED_WITHIN, "the node uses the archive", async || {
-        archive.join("journal/README.txt").exists().then_some(())
+        let metrics = http::metrics(&cluster.node(1).http).await.ok()?;
+        (*metrics.get("tidemill_journal_size_bytes")? > 0.0).then_some(())
     })
     .await?;
     fs::rename(&archive, &mounted)?;
