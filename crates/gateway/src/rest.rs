@@ -135,7 +135,7 @@ struct Places {
 }
 
 impl Places {
-    /// A body needs another place for so many JSON values. An object with one member needs about 700 bytes.
+    /// Number of JSON values in a body that count as one more request. An object with one member needs about 700 bytes.
     const VALUES: usize = 5_000;
 
     fn take(all: &Shares<Party>, party: Party) -> Option<Self> {
@@ -146,7 +146,7 @@ impl Places {
         })
     }
 
-    /// Takes the places for a body. Returns false if the account may not have so many now.
+    /// Takes more places for a body with this number of values. Returns false if that exceeds the share of the account.
     fn add_values(&self, values: usize) -> bool {
         let count = values / Self::VALUES;
         count == 0 || {
