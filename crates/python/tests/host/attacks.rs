@@ -8,6 +8,8 @@ use super::*;
 
 /// Few enough that a test of a broken limit does not harm the machine.
 const MEMORY_MIB: u64 = 256;
+/// For attacks on other limits, which must not reach this one first: 512 processes need about 300 MiB.
+const AMPLE_MEMORY_MIB: u64 = 2048;
 
 /// Lets a function `attack` run within a run, and when another file is loaded. Checks that both are killed for this reason,
 /// that others do not notice it, and that nothing is left.
@@ -22,9 +24,13 @@ async fn assert_ended_in(workshop: Workshop, attack: &str, expected: &str, reaso
          def attack():\n{attack}\n\
          def workflow(settings):\n    if settings: attack()\n    return 'fine'\n"
     );
+    let memory_mib = match expected {
+        "PYTHON_MEMORY" => MEMORY_MIB,
+        _ => AMPLE_MEMORY_MIB,
+    };
     let run = code(&file);
     let mut call = request(Value::Null);
-    call.memory_mib = MEMORY_MIB;
+    call.memory_mib = memory_mib;
     call.settings.insert("attacks".into(), true.into());
     let report = workshop.call(&run, call).await;
     let (failure, message) = failure(&report);
@@ -34,7 +40,7 @@ async fn assert_ended_in(workshop: Workshop, attack: &str, expected: &str, reaso
     assert_eq!(data(&workshop.run(&run, Value::Null).await), "fine");
 
     let load = code(&format!("{file}attack()\n"));
-    let loaded = workshop.host.load(&workshop.environment, &load, MEMORY_MIB);
+    let loaded = workshop.host.load(&workshop.environment, &load, memory_mib);
     let failure = loaded.await.expect_err("it attacks when it is loaded");
     assert_eq!(failure.code, "PYTHON_LOAD", "{}", failure.message);
     assert!(failure.message.contains(reason), "{}", failure.message);
