@@ -12,6 +12,7 @@ mod credentials;
 mod decompression;
 mod exchange;
 mod failure;
+mod frames;
 mod jwt;
 pub mod location;
 mod outcome;

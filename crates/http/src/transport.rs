@@ -43,12 +43,12 @@ use tokio::{sync::Notify, time::timeout};
 use tower_service::Service;
 use url::Url;
 
-use crate::{paced::Paced, progress, resolver::Resolver};
+use crate::{frames::Counted, paced::Paced, progress, resolver::Resolver};
 
 const CONNECT_MAX: Duration = Duration::from_millis(HTTP_CONNECT_MS_MAX);
 /// Time between two probes of a silent connection. It ends after twice this time without a sign of the server's machine.
 const KEEPALIVE: Duration = Duration::from_secs(15);
-/// Maximum number of interim answers (1xx) to one request. A server may send `102 Processing` every few seconds.
+/// Maximum number of interim answers (1xx) to one request by HTTP/1.1. A server may send `102 Processing` every few seconds.
 const INTERIM_MAX: u32 = 1_000;
 /// How often a repeatable request is sent again at once if the server has not begun it.
 const UNBEGUN_MAX: u32 = 2;
@@ -235,9 +235,9 @@ impl Connector {
 }
 
 impl Service<Uri> for Connector {
-    type Response = Stream;
+    type Response = TokioIo<Counted<Stream>>;
     type Error = BoxError;
-    type Future = Pending<Stream>;
+    type Future = Pending<Self::Response>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
         Poll::Ready(Ok(()))
@@ -252,7 +252,7 @@ impl Service<Uri> for Connector {
             if let Some(progress) = progress {
                 progress.connected();
             }
-            Ok(stream)
+            Ok(TokioIo::new(Counted::new(stream)))
         })
     }
 }

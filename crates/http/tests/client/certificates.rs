@@ -10,7 +10,7 @@ use rustls::{
     server::WebPkiClientVerifier,
 };
 use secrecy::SecretString;
-use tidemill_http::{Clients, Credentials, Target, Tls};
+use tidemill_http::{Client, Clients, Credentials, Target, Tls};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional},
     net::{TcpListener, TcpStream},
@@ -220,16 +220,57 @@ async fn proxy_gets_its_login_and_opens_a_tunnel_to_the_server() {
     );
 }
 
-#[tokio::test]
-async fn request_that_an_http2_server_has_not_begun_is_repeated_at_once_if_that_is_harmless() {
+type Accepted = tokio_rustls::server::TlsStream<TcpStream>;
+
+/// Starts a server that agrees to HTTP/2, and returns its address and a client that trusts it.
+async fn http2_server<F>(serve: fn(Accepted) -> F) -> (String, Client)
+where
+    F: Future<Output = Option<()>> + Send + 'static,
+{
     let own = Authority::new();
     let mut config = own.config("127.0.0.1", false);
     config.alpn_protocols = vec![b"h2".to_vec()];
     let acceptor = TlsAcceptor::from(Arc::new(config));
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let url = format!("https://{}/", listener.local_addr().expect("an address"));
+    tokio::spawn(async move {
+        while let Ok((socket, _)) = listener.accept().await {
+            let stream = acceptor.accept(socket).await.expect("TLS");
+            tokio::spawn(serve(stream));
+        }
+    });
+    (url, client_with(own.trusted()).await)
+}
+
+#[tokio::test]
+async fn http2_server_cannot_send_interim_answers_without_end() {
+    let serve = |stream| async move {
+        let mut connection = h2::server::handshake(stream).await.ok()?;
+        while let Some(Ok((request, mut answer))) = connection.accept().await {
+            for _ in 0..request.uri().query()?.parse().ok()? {
+                let hints = http::Response::builder().status(103).body(()).ok()?;
+                answer.send_informational(hints).ok()?;
+            }
+            answer.send_response(http::Response::new(()), true).ok()?;
+        }
+        Some(())
+    };
+    let (url, client) = http2_server(serve).await;
+    for _ in 0..3 {
+        let many = get(&format!("{url}?900"));
+        let outcome = client.send(&many, &Credentials::None).await;
+        assert_eq!(summary(&outcome).0, "answered");
+    }
+    let too_many = post(&format!("{url}?2000"));
+    let outcome = client.send(&too_many, &Credentials::None).await;
+    assert_eq!(summary(&outcome), ("unknown", "HTTP_OUTCOME_UNKNOWN"));
+    assert!(problem(outcome).message.contains("interim answers"));
+}
+
+#[tokio::test]
+async fn request_that_an_http2_server_has_not_begun_is_repeated_at_once_if_that_is_harmless() {
     // Each connection refuses its first request.
-    let serve = |stream: tokio_rustls::server::TlsStream<TcpStream>| async move {
+    let serve = |stream| async move {
         let mut connection = h2::server::handshake(stream).await.ok()?;
         let (_, mut first) = connection.accept().await?.ok()?;
         first.send_reset(h2::Reason::REFUSED_STREAM);
@@ -238,13 +279,7 @@ async fn request_that_an_http2_server_has_not_begun_is_repeated_at_once_if_that_
         }
         Some(())
     };
-    tokio::spawn(async move {
-        while let Ok((socket, _)) = listener.accept().await {
-            let stream = acceptor.accept(socket).await.expect("TLS");
-            tokio::spawn(serve(stream));
-        }
-    });
-    let client = client_with(own.trusted()).await;
+    let (url, client) = http2_server(serve).await;
     let outcome = client.send(&get(&url), &Credentials::None).await;
     assert_eq!(summary(&outcome).0, "answered");
     let outcome = client.send(&post(&url), &Credentials::None).await;
