@@ -5,8 +5,9 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Result, ensure};
-use serde_json::json;
+use anyhow::{Context as _, Result, ensure};
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 use tidemill_sdk::{
     MessageJson as _,
     api::{ExecutionState, Message, StartExecutionRequest},
@@ -88,6 +89,39 @@ async fn same_request_has_the_same_key_although_a_lookup_had_another_answer() ->
         let keys: Vec<_> = requests.map(|request| &request.headers["key"]).collect();
         ensure!(keys.len() == 2, "{path}: {keys:?}");
         ensure!((keys[0] == keys[1]) == is_same, "{path}: {keys:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backup_with_other_keys_is_restored_only_after_a_decision() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().display().to_string();
+    let old = Cluster::builder(1).partitions(1).start().await?;
+    old.cli().json(&["backup", "create", &place]).await?;
+    drop(old);
+    let manifest = std::fs::read_dir(folder.path().join("backups"))?.next();
+    let manifest = manifest.context("a manifest")??.path();
+    let text = std::fs::read_to_string(&manifest)?;
+    let mut backup: Value = serde_json::from_str(text.lines().next().context("a line")?)?;
+    backup["level"] = json!(19);
+    let sum = Sha256::digest(backup.to_string());
+    std::fs::write(manifest, format!("{backup}\nsha256 {sum:x}\n"))?;
+
+    for decision in [
+        &["--accept-duplicates"][..],
+        &["--cancel-running", "--pause-schedules"],
+    ] {
+        let new = Cluster::builder(1).partitions(1).prepare()?;
+        let config = new.node(1).config.display().to_string();
+        let restore = ["backup", "restore", &place, "--config", &config];
+        let half = [&restore[..], &["--cancel-running"]].concat();
+        let refused = new.cli().run(&half).await?;
+        let error = &refused.stderr;
+        ensure!(error.contains("add --accept-duplicates"), "{error}");
+        // This needs an empty folder, so the refusal has left nothing behind.
+        let decided = [&restore[..], decision].concat();
+        new.cli().run(&decided).await?.success()?;
     }
     Ok(())
 }

@@ -4,8 +4,10 @@ use std::path::PathBuf;
 
 use clap::Args;
 use serde_json::json;
+use tidemill_backup::Backup;
+use tidemill_node::clock;
 use tidemill_server::{Config, backup::Restoration};
-use tidemill_types::level::Feature;
+use tidemill_types::{Timestamp, level::Feature, limits::IDEMPOTENCY_TIME_MS_DEFAULT};
 
 use super::{Chosen, fill_data_dir, size};
 use crate::{commands::server::Overrides, context::Context, failure::Failure};
@@ -32,6 +34,10 @@ pub struct Restore {
     /// Cancel all running executions and backfills before they go on.
     #[arg(long)]
     cancel_running: bool,
+    /// Go on although APIs may not recognise repeated requests, and may carry them out twice. Necessary for a backup that is
+    /// older than 24 hours or has other idempotency keys, unless you pause schedules and cancel what runs.
+    #[arg(long)]
+    accept_duplicates: bool,
     /// Make a copy that does nothing by itself, to run beside the old cluster: also pause schedules, cancel what runs, delete
     /// alerts, and remove the OAuth tokens of connections. Needs another `cluster_name`, and no archive of the journal.
     #[arg(long, conflicts_with = "old_cluster_ended")]
@@ -51,6 +57,17 @@ impl Restore {
         let (backups, backup) = self.chosen.find().await?;
         if self.copy {
             check_copy(&config, &backup.cluster)?;
+        }
+        let repeats_work = !(self.copy || self.pause_schedules && self.cancel_running);
+        let doubt = why_keys_may_fail(&backup, clock::now());
+        if let Some(doubt) = &doubt
+            && repeats_work
+            && !self.accept_duplicates
+        {
+            let problem = format!("APIs may carry out repeated requests twice: {doubt}");
+            return Err(Failure::failed("RESTORE", problem).hint(
+                "add --cancel-running --pause-schedules, and compare with the APIs by hand; or add --accept-duplicates",
+            ));
         }
         let adapt = |mut restoration: Restoration| {
             if self.pause_schedules {
@@ -114,12 +131,9 @@ impl Restore {
              docs/operations.md, \"Restore a backup\", has the details.",
             config.node_id, backup.taken_at
         ));
-        if backup.level < Feature::StableKeys.level() {
-            context.output.note(
-                "Warning: an older release has made this backup, and it made idempotency keys in another way. Requests that it \
-                 sent after the backup are repeated with other keys. To avoid that, restore with that release, and upgrade when \
-                 the repeated work has ended.",
-            );
+        if let Some(doubt) = doubt.filter(|_| !self.copy) {
+            let warning = format!("Warning: APIs may not recognise repeated requests: {doubt}.");
+            context.output.note(warning);
         }
         // No error: if the key is lost, the rest of the data is still worth having.
         if let Err(error) = tidemill_server::check_secrets_key(&config).await {
@@ -128,6 +142,24 @@ impl Restore {
         }
         Ok(())
     }
+}
+
+/// Returns why idempotency keys may not protect the work that is repeated after the restore of this backup.
+fn why_keys_may_fail(backup: &Backup, now: Timestamp) -> Option<String> {
+    let stable = Feature::StableKeys.level();
+    if backup.level < stable {
+        return Some(format!(
+            "the backup has level {}, and level {stable} has changed the idempotency keys. Work before the upgrade gets its keys \
+             again only with the release that made the backup, and work after it only with this one",
+            backup.level
+        ));
+    }
+    (backup.taken_at.plus_millis(IDEMPOTENCY_TIME_MS_DEFAULT) < now).then(|| {
+        format!(
+            "the backup is from {}, and many APIs forget idempotency keys after 24 hours",
+            backup.taken_at
+        )
+    })
 }
 
 /// Checks that a copy with this configuration leaves the old cluster alone.
@@ -140,4 +172,24 @@ fn check_copy(config: &Config, old_cluster: &str) -> Result<(), Failure> {
         return Ok(());
     };
     Err(Failure::failed("CONFIG", problem))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_protect_only_recent_backups_with_stable_keys() {
+        let why = |level, age_ms| {
+            let backup = Backup {
+                level,
+                ..Backup::default()
+            };
+            why_keys_may_fail(&backup, backup.taken_at.plus_millis(age_ms))
+        };
+        let (stable, day) = (Feature::StableKeys.level(), IDEMPOTENCY_TIME_MS_DEFAULT);
+        assert_eq!(why(stable, day), None);
+        assert!(why(stable, day + 1).is_some_and(|why| why.contains("24 hours")));
+        assert!(why(stable - 1, 0).is_some_and(|why| why.contains("level 19")));
+    }
 }
