@@ -425,8 +425,14 @@ impl Shared {
     /// This does not stop the replica. The candidate may be the one with a wrong history, and only a leader speaks for
     /// the majority.
     pub fn allows_vote(&self, node: u64, acknowledged: u64, candidate: u64, last: u64) -> bool {
+        let of_candidate = self.acknowledged.by(candidate);
+        // After a cut of the network, a request may arrive after newer acknowledgements of its sender. If there is a
+        // leader, it finds out whether the copy is really old.
+        if of_candidate > last && !self.is_leaderless.load(Relaxed) {
+            return false;
+        }
         self.is_complete(node, acknowledged, self.last_index())
-            && self.is_complete(candidate, self.acknowledged.by(candidate), last)
+            && self.is_complete(candidate, of_candidate, last)
     }
 
     /// Returns whether a member's log still has everything that the member has acknowledged.
@@ -688,7 +694,9 @@ mod tests {
         let shared = replica();
         shared.acknowledged.learn(&Indexes::from([(3, 900)]));
         assert!(shared.allows_vote(NODE, 1_000, 3, 900));
-        assert_eq!(shared.outdated(), None);
+        assert!(!shared.allows_vote(NODE, 0, 3, 899));
+        assert_eq!(shared.outdated(), None, "the request may be late");
+        shared.is_leaderless.store(true, Relaxed);
         for (acknowledged, last, says) in [
             (1_001, 1_001, "node 2 has acknowledged entry 1001"),
             (0, 899, "node 3 has acknowledged entry 900"),
