@@ -5,7 +5,10 @@ use std::io::{IsTerminal as _, Write as _};
 use clap::ValueEnum;
 use serde_json::Value;
 
-use crate::{failure::Failure, table::Table};
+use crate::{
+    failure::Failure,
+    table::{Table, is_hidden_control},
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
@@ -41,7 +44,11 @@ impl Output {
     /// Prints one or more lines.
     pub fn line(&self, text: impl AsRef<str>) -> Result<(), Failure> {
         let mut stdout = std::io::stdout().lock();
-        stdout.write_all(text.as_ref().as_bytes())?;
+        if self.terminal {
+            stdout.write_all(escaped(text.as_ref()).as_bytes())?;
+        } else {
+            stdout.write_all(text.as_ref().as_bytes())?;
+        }
         stdout.write_all(b"\n")?;
         stdout.flush()?;
         Ok(())
@@ -89,5 +96,32 @@ impl Output {
         if self.format == Format::Table {
             eprintln!("{}", text.as_ref());
         }
+    }
+}
+
+/// Writes hidden controls as JSON would, so that a document keeps its meaning and the sender of a webhook cannot control
+/// the terminal.
+fn escaped(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for c in text.chars() {
+        if is_hidden_control(c) {
+            shown.push_str(&format!("\\u{:04x}", u32::from(c)));
+        } else {
+            shown.push(c);
+        }
+    }
+    shown
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn document_on_a_terminal_has_the_same_value_without_hidden_controls() {
+        let value = Value::from("a\u{9b}2J\u{202e}ü");
+        let shown = escaped(&value.to_string());
+        assert_eq!(shown, r#""a\u009b2J\u202eü""#);
+        assert_eq!(serde_json::from_str(&shown).ok(), Some(value));
     }
 }

@@ -57,9 +57,12 @@ impl<T: Into<String>> From<T> for Cell {
 
 /// Replaces control characters: names and errors come from users and must not control the terminal.
 pub fn printable(text: &str) -> String {
-    text.chars()
-        .map(|c| if c.is_control() { '\u{fffd}' } else { c })
-        .collect()
+    text.replace(|c: char| c.is_control() || is_hidden_control(c), "\u{fffd}")
+}
+
+/// Returns true for the controls that JSON does not escape: those of C1, and those that change the direction of text.
+pub fn is_hidden_control(c: char) -> bool {
+    matches!(c, '\u{80}'..='\u{9f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Rows below a header.
