@@ -1,9 +1,14 @@
 //! The classes of all errors.
 
-/// Returns whether a step that has failed with this code may have taken effect, such as `HTTP_OUTCOME_UNKNOWN`.
+/// Returns whether a step that has failed with this code may have taken effect, such as `HTTP_OUTCOME_UNKNOWN`. That
+/// includes calls of flows that a redrive starts from the beginning.
 #[must_use]
 pub fn is_outcome_unknown(code: &str) -> bool {
     code.ends_with("OUTCOME_UNKNOWN")
+        || matches!(
+            code,
+            "SUBFLOW_CANCELLED" | "SUBFLOW_TIMED_OUT" | "SUBFLOW_LOST"
+        )
 }
 
 /// The class of an error: it decides what the caller should do next.

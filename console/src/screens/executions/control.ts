@@ -15,7 +15,7 @@ const VERSIONS_MAX = 5
 
 /** Returns whether an error means that the other system may have done the work. */
 export function isUnknown(code: string): boolean {
-  return code.endsWith('OUTCOME_UNKNOWN')
+  return /OUTCOME_UNKNOWN$|^SUBFLOW_(CANCELLED|TIMED_OUT|LOST)$/.test(code)
 }
 
 /** Returns a dead step whose outcome is unknown. `only` limits the search to one step. */

@@ -78,10 +78,15 @@ impl Partition {
                 });
                 return Ok(());
             }
-            None | Some(ExecutionState::Cancelled | ExecutionState::TimedOut) if is_new_round => {
+            Some(ExecutionState::Cancelled | ExecutionState::TimedOut) if is_new_round => {
+                return self.start_anew(flow, start, Some((key, request)), rows);
+            }
+            None if is_new_round && is_mark(&request) => {
                 return self.start_anew(flow, start, Some((key, request)), rows);
             }
             None => {
+                // A person may expect a failed execution to continue, and must decide whether it begins again. The caller
+                // then cancels this round, which leaves a mark for the next one.
                 self.refuse_call(start, lost());
                 return Ok(());
             }
@@ -505,7 +510,7 @@ fn needs_new_mark(request: &RequestRow, parent: &ParentRow) -> bool {
 }
 
 fn lost() -> ErrorRow {
-    let reason = "the called execution is not kept any more, so its result is unknown; a redrive starts a new one";
+    let reason = "the called execution is not kept any more, so nobody knows what it has done; a redrive starts it from the beginning";
     error(LOST, reason, true)
 }
 

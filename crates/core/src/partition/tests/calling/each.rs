@@ -181,6 +181,32 @@ fn callers_report_an_unknown_outcome_until_the_step_has_run_again() {
 }
 
 #[test]
+fn failed_execution_that_was_removed_begins_again_only_after_a_warning() {
+    let child = format!("{CHILD}\nretention: 1ms");
+    let mut pair = Pair::new(&calling("flow: child", ""), &child);
+    let id = pair.start(json!(1));
+    pair.fail();
+    pair.wait();
+    pair.redrive(id);
+    pair.exchange();
+    assert_eq!(pair.error(id).code, "SUBFLOW_LOST");
+    assert_eq!(pair.children().len(), 1);
+    pair.redrive(id);
+    pair.exchange();
+    pair.finish(&[json!("done")]);
+    assert_eq!(pair.caller.outputs(id, 0), [json!("done")]);
+    pair.assert_nothing_is_open();
+}
+
+#[test]
+fn item_that_a_redrive_would_start_from_the_beginning_has_an_unknown_outcome() {
+    let mut pair = Pair::new(&calling(EACH, ""), &format!("{CHILD}\ntimeout: 5s"));
+    let id = pair.start(items(1));
+    pair.wait();
+    assert_eq!(pair.error(id).code, "SUBFLOW_ITEMS_OUTCOME_UNKNOWN");
+}
+
+#[test]
 fn allowed_failures_are_in_the_results() {
     for (allowed, is_enough) in [("1", true), ("25%", true), ("24%", false)] {
         let fields = format!("{EACH}, {OUTPUT}, maxFailures: {allowed}");
