@@ -57,7 +57,9 @@ async fn write(environment: &Path, text: &str) {
 fn valid(modules: impl Iterator<Item = String>) -> BTreeSet<String> {
     let is_valid = |module: &String| {
         let is_name = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.');
-        (1..=MODULE_CHARS_MAX).contains(&module.len()) && module.bytes().all(is_name)
+        // Importing such a module runs a program.
+        let is_program = module.contains("__main__");
+        (1..=MODULE_CHARS_MAX).contains(&module.len()) && module.bytes().all(is_name) && !is_program
     };
     modules.filter(is_valid).take(MODULES_MAX).collect()
 }
@@ -76,7 +78,7 @@ mod tests {
         let folder = folder.path();
         assert_eq!(read(folder).await, None);
         add(folder, names(&["json", "os; import x", "", "--help"])).await;
-        add(folder, names(&["http.client", "json"])).await;
+        add(folder, names(&["http.client", "json", "venv.__main__"])).await;
         let known = read(folder).await.expect("known modules");
         assert_eq!(
             known,
