@@ -499,7 +499,7 @@ fn event_of(record: &JournalRecord, rows: &MemoryRows) -> Option<&'static str> {
         kind::EXECUTION_CANCELLED if record.detail.starts_with("replaced by") => {
             Some("executions replaced for their key")
         }
-        kind::STEP_DEAD if record.detail == "SUBFLOW_ITEMS_FAILED" => Some("lists that failed"),
+        kind::STEP_DEAD if record.detail.starts_with("SUBFLOW_ITEMS_") => Some("lists that failed"),
         kind::STEP_SUCCEEDED if record.node.starts_with(CALLS) => {
             let (execution, step) = (record.execution?, record.step - 1);
             let row = rows.get(&step_key(StepId { execution, step })).ok()??;
