@@ -231,6 +231,11 @@ async fn cluster_keeps_working_when_a_damaged_node_is_replaced() -> Result<()> {
     ensure!(run.code == 1, "a damaged node must not lead: {run}");
     load.goes_on().await?;
 
+    // Without a healthy node, the partition would need the damaged one for every commit.
+    let healthy = (victim % 3 + 1).to_string();
+    let run = cli.run(&["cluster", "remove", &healthy]).await?;
+    ensure!(run.code == 1 && run.stderr.contains("no majority"), "{run}");
+
     // Replace the damaged node as in docs/operations.md: add the new node, then remove the old one.
     let new = cluster.launch_joining()?;
     let node = cluster.node(new);

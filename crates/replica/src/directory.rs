@@ -275,6 +275,15 @@ impl Directory {
         read(&self.stopped).values().cloned().collect()
     }
 
+    /// Returns the partitions that have stopped on this node, or could not be opened.
+    pub fn stopped_ids(&self) -> Vec<u32> {
+        let (open, unopened) = (self.all(), self.stopped());
+        let faulty = open.iter().filter(|group| group.fault().is_some());
+        let ids = faulty.map(Group::id);
+        let ids = ids.chain(unopened.iter().map(StoppedGroup::id));
+        ids.map(|id| id.0.into()).collect()
+    }
+
     /// Opens a partition. If it is damaged, only records that, so that the other partitions can run. A damaged catalog
     /// is an error, because without it, this node does not know its cluster.
     pub async fn open_or_stop(&self, id: PartitionId) -> Result<(), StartError> {
@@ -494,14 +503,7 @@ impl Directory {
                 })
                 .collect(),
             disk_low: self.space.is_low(),
-            stopped: self
-                .all()
-                .iter()
-                .filter(|group| group.fault().is_some())
-                .map(Group::id)
-                .chain(self.stopped().iter().map(StoppedGroup::id))
-                .map(|id| id.0.into())
-                .collect(),
+            stopped: self.stopped_ids(),
             wall_clock_us: clock::wall().0,
             clock_wrong: self.is_clock_wrong(),
             level_min: self.config.levels.min,

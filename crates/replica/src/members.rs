@@ -33,30 +33,35 @@ pub(crate) async fn change_here(
     if let Some(prepare) = directory.before_transfers.get().filter(|_| gives_away) {
         prepare(group.id()).await;
     }
-    let check = |others| check_rest(directory, group.id(), others);
+    let check = |others| check_rest(directory, [group.id()], others);
     change::change(group, change, check).await
 }
 
-/// Rejects the removal of a voter if no majority of the remaining voters answers. Without that majority, neither the
-/// removal nor any later entry could be committed.
+/// Rejects the removal of a voter if one of these partitions does not work on a majority of the remaining voters. Without
+/// that majority, neither the removal nor any later entry could be committed.
 pub(crate) async fn check_rest(
     directory: &Directory,
-    group: PartitionId,
+    groups: impl IntoIterator<Item = PartitionId>,
     others: Vec<u64>,
 ) -> Result<(), Status> {
-    let answers = others.iter().map(|id| async {
-        let id = NodeId(*id);
-        id == directory.node() || ask(directory, id).await.is_ok()
+    let stopped = others.iter().map(|id| async {
+        match NodeId(*id) {
+            id if id == directory.node() => Some(directory.stopped_ids()),
+            id => Some(ask(directory, id).await.ok()?.stopped),
+        }
     });
-    let answers = futures::future::join_all(answers).await;
-    let alive = answers.into_iter().filter(|answers| *answers).count();
-    if alive * 2 > others.len() {
-        return Ok(());
+    let stopped = futures::future::join_all(stopped).await;
+    for group in groups {
+        let answers = stopped.iter().flatten();
+        let working = answers.filter(|ids| !ids.contains(&group.0.into())).count();
+        if working * 2 <= others.len() {
+            return Err(Status::failed_precondition(format!(
+                "partition {group} would be left with {} voters, and works on {working} of them: no majority",
+                others.len()
+            )));
+        }
     }
-    Err(Status::failed_precondition(format!(
-        "partition {group} would be left with {} voters, of which {alive} answer: no majority",
-        others.len()
-    )))
+    Ok(())
 }
 
 /// Sends changes to the leaders of partitions, and retries until they are done.

@@ -310,7 +310,7 @@ impl Replica {
         outcome.await.unwrap_or_else(|_| Err(stopping()))
     }
 
-    /// Checks that a node can be removed: a majority of the other voters must answer.
+    /// Checks that a node can be removed: each partition must work on a majority of the other voters.
     ///
     /// # Errors
     /// [`ChangeError`] with the reason.
@@ -322,7 +322,8 @@ impl Replica {
                 "the last voter cannot be removed".to_owned(),
             ));
         }
-        let checked = check_rest(&self.directory, PartitionId::CATALOG, others).await;
+        let partitions = (0..=self.directory.partitions().unwrap_or(0)).map(PartitionId);
+        let checked = check_rest(&self.directory, partitions, others).await;
         checked.map_err(|status| ChangeError::Conflict(status.message().to_owned()))
     }
 
