@@ -40,6 +40,7 @@ use tidemill_proto::v1::{StartExecutionRequest, TraceContext};
 use tidemill_rows::table::Message;
 use tidemill_types::{
     FlowId, Scope,
+    address::site,
     environment::qualified,
     flow::{Authentication, Reply, WebhookSignature, WebhookTrigger},
     limits::REQUEST_ID_CHARS_MAX,
@@ -322,9 +323,10 @@ impl Webhooks {
         };
         let owner = owner(caller, found.flow);
         self.rates.check(owner, rate_limits, Instant::now())?;
+        let sender = (owner, site(caller_of(&request)));
         let (parts, body) = request.into_parts();
         let bytes_max = config.message_bytes_max;
-        let mut body = Body::read(owner, body, bytes_max, &self.permits).await?;
+        let mut body = Body::read(sender, body, bytes_max, &self.permits).await?;
         let request = webhook::Request {
             method,
             suffix,

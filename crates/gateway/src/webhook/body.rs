@@ -5,12 +5,11 @@ use std::time::Duration;
 use axum::body::Body as HttpBody;
 use bytes::{Bytes, BytesMut};
 use futures::StreamExt as _;
-use tidemill_core::Owner;
 use tokio::time::{Instant, timeout_at};
 
 use super::{
     answer::HttpError,
-    permits::{BodyMemory, Permits},
+    permits::{BodyMemory, Permits, Sender},
 };
 
 /// Maximum time between two parts of a body.
@@ -25,9 +24,9 @@ pub(super) struct Body {
 }
 
 impl Body {
-    /// Reads the body of a request to this flow. If its declared size exceeds the limit, rejects it without reading.
+    /// Reads the body of a request of this sender. If its declared size exceeds the limit, rejects it without reading.
     pub async fn read(
-        owner: Owner,
+        sender: Sender,
         body: HttpBody,
         bytes_max: usize,
         permits: &Permits,
@@ -36,7 +35,7 @@ impl Body {
         if declared > u64::try_from(bytes_max).unwrap_or(u64::MAX) {
             return Err(HttpError::too_large(bytes_max));
         }
-        let mut memory = BodyMemory::new(owner);
+        let mut memory = BodyMemory::new(sender);
         let mut bytes = BytesMut::new();
         let mut parts = body.into_data_stream();
         let end = Instant::now() + BODY_TIMEOUT;

@@ -1,7 +1,10 @@
 //! Limits on what the webhook gateway of a node does at the same time.
 //! A request over a limit is rejected at once: a queue would only hide the overload.
 
-use std::{net::IpAddr, sync::Arc};
+use std::{
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+};
 
 use tidemill_core::Owner;
 use tidemill_node::metrics::{Gauge, Metrics};
@@ -18,13 +21,20 @@ use super::answer::HttpError;
 /// Unit of the memory for bodies. Each unit is one place.
 const MEMORY_UNIT_BYTES: usize = 1024;
 
+/// A flow, and the site from which a request to it comes. A signature can be checked only after the whole body, so strangers
+/// must not use up the memory of the real sender.
+pub(super) type Sender = (Owner, IpAddr);
+
+/// Stands for the site in the name of a tenant's group.
+pub(super) const ANY_SITE: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
+
 /// The limits of one node for webhook requests. Tenants share them, and then the flows of a tenant. Until the flow is known,
 /// the networks of the callers do.
 pub(super) struct Permits {
     /// Requests whose flow is being looked up.
     lookups: Shares<IpAddr>,
     /// Memory for bodies, in units of [`MEMORY_UNIT_BYTES`].
-    bodies: Shares<Owner>,
+    bodies: Shares<Sender>,
     /// Requests that are starting an execution.
     starts: Shares<Owner>,
     /// Requests that wait for the response of their flow.
@@ -46,16 +56,16 @@ impl Drop for Held {
 
 /// Memory that is reserved for a body. It becomes free when this is dropped.
 pub(super) struct BodyMemory {
-    owner: Owner,
+    sender: Sender,
     units: usize,
-    share: Option<Share<Owner>>,
+    share: Option<Share<Sender>>,
 }
 
 impl BodyMemory {
-    /// Creates a reservation for a request to this flow. It has no memory yet.
-    pub const fn new(owner: Owner) -> Self {
+    /// Creates a reservation for a request of this sender. It has no memory yet.
+    pub const fn new(sender: Sender) -> Self {
         Self {
-            owner,
+            sender,
             units: 0,
             share: None,
         }
@@ -64,17 +74,24 @@ impl BodyMemory {
 
 /// Returns a number of places that tenants share, and then their flows.
 fn places(count: usize) -> Shares<Owner> {
-    Shares::grouped(count, |owner| Owner {
+    Shares::grouped(count, tenant_of)
+}
+
+fn tenant_of(owner: &Owner) -> Owner {
+    Owner {
         flow: FlowId::default(),
         ..*owner
-    })
+    }
 }
 
 impl Permits {
     pub fn new(metrics: &Metrics) -> Self {
         Self {
             lookups: Shares::new(WEBHOOK_LOOKUPS_MAX),
-            bodies: places(WEBHOOK_BODIES_BYTES_MAX / MEMORY_UNIT_BYTES),
+            bodies: Shares::grouped(
+                WEBHOOK_BODIES_BYTES_MAX / MEMORY_UNIT_BYTES,
+                |(owner, _)| (tenant_of(owner), ANY_SITE),
+            ),
             starts: places(WEBHOOKS_PER_NODE_MAX),
             held: places(WEBHOOKS_HELD_MAX),
             held_gauge: Arc::clone(&metrics.webhooks_held),
@@ -119,7 +136,7 @@ impl Permits {
         if more == 0 {
             return Ok(());
         }
-        let share = self.bodies.try_take_many(memory.owner, more);
+        let share = self.bodies.try_take_many(memory.sender, more);
         let share = share.ok_or_else(|| {
             HttpError::overloaded(
                 "bodies",
@@ -197,10 +214,23 @@ mod tests {
     }
 
     #[test]
+    fn stranger_with_slow_bodies_leaves_memory_for_other_senders_of_the_flow() {
+        let permits = Permits::new(&Metrics::new());
+        let reserve = |site, bytes| {
+            let mut memory = BodyMemory::new((flow(1, 1), IpAddr::from([192, 0, site, 0])));
+            let reserved = permits.reserve_memory(&mut memory, bytes);
+            reserved.map(|()| memory).ok()
+        };
+        let large = from_fn(|| reserve(1, MESSAGE_BYTES_MAX));
+        let _slow: Vec<_> = large.chain(from_fn(|| reserve(1, 1))).collect();
+        assert!(reserve(2, MESSAGE_BYTES_MAX).is_some());
+    }
+
+    #[test]
     fn webhook_bodies_share_the_memory_limit_of_the_node() {
         let permits = Permits::new(&Metrics::new());
         let reserve = |owner, bytes| {
-            let mut memory = BodyMemory::new(owner);
+            let mut memory = BodyMemory::new((owner, ANY_SITE));
             let reserved = permits.reserve_memory(&mut memory, bytes);
             reserved.map(|()| memory).ok()
         };

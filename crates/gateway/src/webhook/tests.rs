@@ -95,18 +95,16 @@ fn status_of(body: Result<Body, HttpError>) -> StatusCode {
     error.into_response().status()
 }
 
+fn sender() -> permits::Sender {
+    (Owner::default(), permits::ANY_SITE)
+}
+
 #[tokio::test(start_paused = true)]
 async fn slow_body_is_rejected_after_the_timeout() {
     let permits = Permits::new(&Metrics::new());
     let begun = Instant::now();
     let never = futures::stream::pending::<Result<Bytes, std::io::Error>>();
-    let body = Body::read(
-        Owner::default(),
-        HttpBody::from_stream(never),
-        100,
-        &permits,
-    )
-    .await;
+    let body = Body::read(sender(), HttpBody::from_stream(never), 100, &permits).await;
     assert_eq!(status_of(body), StatusCode::REQUEST_TIMEOUT);
     assert_eq!(begun.elapsed().as_secs(), 10);
     let drops = futures::stream::unfold((), |()| async {
@@ -114,13 +112,7 @@ async fn slow_body_is_rejected_after_the_timeout() {
         Some((Ok::<_, std::io::Error>(Bytes::from_static(b"x")), ()))
     });
     let begun = Instant::now();
-    let body = Body::read(
-        Owner::default(),
-        HttpBody::from_stream(drops),
-        100,
-        &permits,
-    )
-    .await;
+    let body = Body::read(sender(), HttpBody::from_stream(drops), 100, &permits).await;
     assert_eq!(status_of(body), StatusCode::REQUEST_TIMEOUT);
     assert_eq!(begun.elapsed().as_secs(), 60);
 }
@@ -128,39 +120,15 @@ async fn slow_body_is_rejected_after_the_timeout() {
 #[tokio::test]
 async fn body_is_rejected_when_too_large_or_incomplete() {
     let permits = Permits::new(&Metrics::new());
-    let body = Body::read(
-        Owner::default(),
-        HttpBody::from(vec![7; 100]),
-        100,
-        &permits,
-    )
-    .await;
+    let body = Body::read(sender(), HttpBody::from(vec![7; 100]), 100, &permits).await;
     assert_eq!(body.expect("read").bytes, vec![7; 100]);
-    let body = Body::read(
-        Owner::default(),
-        HttpBody::from(vec![7; 101]),
-        100,
-        &permits,
-    )
-    .await;
+    let body = Body::read(sender(), HttpBody::from(vec![7; 101]), 100, &permits).await;
     assert_eq!(status_of(body), StatusCode::PAYLOAD_TOO_LARGE);
     let endless =
         futures::stream::repeat_with(|| Ok::<_, std::io::Error>(Bytes::from_static(b"x")));
-    let body = Body::read(
-        Owner::default(),
-        HttpBody::from_stream(endless),
-        100,
-        &permits,
-    )
-    .await;
+    let body = Body::read(sender(), HttpBody::from_stream(endless), 100, &permits).await;
     assert_eq!(status_of(body), StatusCode::PAYLOAD_TOO_LARGE);
     let broken = futures::stream::iter([Err::<Bytes, _>(std::io::Error::other("gone"))]);
-    let body = Body::read(
-        Owner::default(),
-        HttpBody::from_stream(broken),
-        100,
-        &permits,
-    )
-    .await;
+    let body = Body::read(sender(), HttpBody::from_stream(broken), 100, &permits).await;
     assert_eq!(status_of(body), StatusCode::BAD_REQUEST);
 }
