@@ -123,6 +123,7 @@ impl Restore {
         };
         context.output.note(format!(
             "Start node {} now. It continues as the cluster {cluster:?} with the data of {}:\n\
+             - First restart all workers and agents. A result that they keep from the old cluster could complete another step.\n\
              - {old}\n\
              - {schedules}\n\
              - {steps}\n\
