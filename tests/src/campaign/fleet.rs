@@ -464,9 +464,14 @@ impl Member {
     pub fn lose_data(&mut self) -> Result<()> {
         self.kill()?;
         match std::fs::remove_dir_all(&self.node.data_dir) {
-            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.into()),
-            _ => Ok(()),
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error.into()),
+            _ => {}
         }
+        // Otherwise, a power cut brings the data back.
+        if let Some(disk) = self.node.data_dir.parent() {
+            std::fs::File::open(disk)?.sync_all()?;
+        }
+        Ok(())
     }
 
     /// Pauses the process with SIGSTOP, or continues it with SIGCONT. Sends no signal if it is not running.
