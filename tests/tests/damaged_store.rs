@@ -236,7 +236,7 @@ async fn cluster_keeps_working_when_a_damaged_node_is_replaced() -> Result<()> {
     let run = cli.run(&["cluster", "remove", &healthy]).await?;
     ensure!(run.code == 1 && run.stderr.contains("no majority"), "{run}");
 
-    // Replace the damaged node as in docs/operations.md: add the new node, then remove the old one.
+    // Replace the damaged node. This order works too, but needs the new node for a majority.
     let new = cluster.launch_joining()?;
     let node = cluster.node(new);
     let (id, grpc, peer, http) = (

@@ -55,11 +55,11 @@ pub(crate) fn of_another_cluster(node: &str, cluster: &str) -> String {
     format!("node {node} belongs to another cluster that is also called {cluster:?}")
 }
 
-/// Returns the commands that replace a node, in the order of docs/operations.md: the cluster never gets smaller.
+/// Returns the commands that replace a node, in the order of docs/operations.md: a majority never needs the new machine.
 pub(crate) fn replacement(node: u64) -> String {
     format!(
-        "start the machine with a new node_id and an empty data_dir, run `tidemill cluster add`, and then `tidemill cluster \
-         remove {node}`"
+        "run `tidemill cluster remove {node}`, start the machine with a new node_id and an empty data_dir, and then run \
+         `tidemill cluster add`"
     )
 }
 
