@@ -314,6 +314,7 @@ fn peer_calls(node: &Arc<Node>) -> PeerCalls {
         .with::<peer::FindMachinesRequest, _>(node)
         .with::<peer::SendRequestRequest, _>(node)
         .with::<peer::GetPositionRequest, _>(node)
+        .with::<peer::HoldCallsRequest, _>(node)
         .with::<peer::BeginHoldRequest, _>(node)
         .with::<peer::EndHoldRequest, _>(node);
     debug_assert_eq!(calls.missing(), None, "add this method to the list");

@@ -5,7 +5,7 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -25,7 +25,7 @@ use tokio::{
 };
 use tonic::Status;
 
-use crate::Node;
+use crate::{Node, activator::HOLD_MAX};
 
 /// A packet ends with the message that makes it larger than this.
 const PACKET_BYTES: usize = 256 * 1024;
@@ -37,7 +37,15 @@ const NOBODY: &str = "user:no body";
 
 /// The messages that the leaders on this node have sent, by the partition that must get them.
 #[derive(Default)]
-pub struct Courier(HashMap<PartitionId, Queue>);
+pub struct Courier {
+    queues: HashMap<PartitionId, Queue>,
+    /// The number of the backup for which no message may leave, and until when.
+    held: Mutex<Option<(u64, Instant)>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 #[derive(Default)]
 struct Queue {
@@ -49,17 +57,29 @@ impl Courier {
     /// Creates a queue for each partition. The catalog is one of them.
     #[must_use]
     pub fn new(partitions: impl Iterator<Item = PartitionId>) -> Self {
-        Self(partitions.map(|to| (to, Queue::default())).collect())
+        Self {
+            queues: partitions.map(|to| (to, Queue::default())).collect(),
+            held: Mutex::default(),
+        }
+    }
+
+    /// Drops all further messages for at most [`HOLD_MAX`]. Their partitions send them again.
+    pub(crate) fn hold(&self, number: u64) {
+        *lock(&self.held) = Some((number, Instant::now() + HOLD_MAX));
+    }
+
+    /// Ends the hold with this number.
+    pub(crate) fn release(&self, number: u64) {
+        lock(&self.held).take_if(|(held, _)| *held == number);
     }
 
     /// Adds a message to its queue. The windows of the senders and [`PATIENCE`] limit the size of the queues.
     pub(crate) fn send(&self, message: CallMessage) {
-        if let Some(queue) = self.0.get(&message.to()) {
-            let mut messages = queue
-                .messages
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
-            messages.push((Instant::now(), message));
+        if lock(&self.held).is_some_and(|(_, until)| Instant::now() < until) {
+            return;
+        }
+        if let Some(queue) = self.queues.get(&message.to()) {
+            lock(&queue.messages).push((Instant::now(), message));
             queue.added.notify_one();
         }
     }
@@ -67,7 +87,7 @@ impl Courier {
 
 /// Starts a task for each partition, so that one without a leader delays no other.
 pub fn spawn(node: &Arc<Node>) {
-    for to in node.effects.courier.0.keys().copied() {
+    for to in node.effects.courier.queues.keys().copied() {
         let stop = node.shutdown.clone();
         tokio::spawn(stop.run_until_cancelled_owned(run(Arc::clone(node), to)));
     }
@@ -75,15 +95,10 @@ pub fn spawn(node: &Arc<Node>) {
 
 async fn run(node: Arc<Node>, to: PartitionId) {
     let courier = &node.effects.courier;
-    let queue = &courier.0[&to];
+    let queue = &courier.queues[&to];
     loop {
         queue.added.notified().await;
-        let messages = std::mem::take(
-            &mut *queue
-                .messages
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner),
-        );
+        let messages = std::mem::take(&mut *lock(&queue.messages));
         let mut messages = messages
             .into_iter()
             .filter(|(at, _)| at.elapsed() < PATIENCE);
@@ -177,4 +192,27 @@ async fn find_flows(node: &Node, packet: &[CallMessage]) -> CheckResult<Vec<Call
         Some(message.found(flow))
     };
     Ok(packet.iter().filter_map(find).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn no_message_leaves_until_the_backup_releases_its_hold_or_is_late() {
+        let to = CallMessage::default().to();
+        let courier = Courier::new([to].into_iter());
+        let leaves = || {
+            courier.send(CallMessage::default());
+            lock(&courier.queues[&to].messages).pop().is_some()
+        };
+        courier.hold(2);
+        courier.release(1);
+        assert!(!leaves());
+        courier.release(2);
+        assert!(leaves());
+        courier.hold(3);
+        tokio::time::advance(HOLD_MAX).await;
+        assert!(leaves());
+    }
 }

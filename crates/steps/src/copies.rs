@@ -1,11 +1,12 @@
-//! Answers a node that copies all partitions for a backup: how far their logs are, and that no flow starts or stops meanwhile.
+//! Answers a node that copies all partitions for a backup: how far their logs are, and that no flow starts, stops or
+//! calls another one meanwhile.
 
 use std::sync::Arc;
 
 use tidemill_leader::{actor::AskError, checks::CheckResult, peer::PeerCall, route::CallKind};
 use tidemill_proto::peer::v1::{
     BeginHoldRequest, BeginHoldResponse, EndHoldRequest, EndHoldResponse, GetPositionRequest,
-    GetPositionResponse,
+    GetPositionResponse, HoldCallsRequest, HoldCallsResponse,
 };
 use tidemill_types::{PartitionId, Scope};
 
@@ -53,5 +54,22 @@ impl PeerCall<Node> for EndHoldRequest {
         let held = node.effects.catalog.hold.end(self.hold) == Some(term);
         leads?;
         Ok(EndHoldResponse { held })
+    }
+}
+
+impl PeerCall<Node> for HoldCallsRequest {
+    const KIND: CallKind = CallKind::Read;
+
+    async fn serve(self, node: &Arc<Node>, _: Option<&Scope>) -> CheckResult<HoldCallsResponse> {
+        let partition = node.named_partition(self.partition)?;
+        if self.ends {
+            node.effects.courier.release(self.hold);
+        }
+        partition.position().await?;
+        let term = partition.leadership().borrow().term;
+        if !self.ends {
+            node.effects.courier.hold(self.hold);
+        }
+        Ok(HoldCallsResponse { term })
     }
 }

@@ -3,21 +3,23 @@
 //! The node has a replica of each partition, so it needs nothing but the leaders' positions from the others. Each copy
 //! contains everything that its partition had acknowledged before the backup began. While the copies are made, the
 //! catalog arms and disarms no flow. So no flow is active in the catalog and unknown in its home partition, or the
-//! other way round.
+//! other way round. The partitions send each other nothing either, so no copy has the effect of a signal or a call whose
+//! cause another copy lacks.
 
 use std::sync::Arc;
 
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use tidemill_leader::{
     actor::{AskError, PartitionHandle, Supervised},
     peer::PeerCall as _,
 };
 use tidemill_proto::{
-    peer::v1::{BeginHoldRequest, EndHoldRequest, GetPositionRequest},
+    peer::v1::{BeginHoldRequest, EndHoldRequest, GetPositionRequest, HoldCallsRequest},
     v1::Head,
 };
 use tidemill_replica::{Group, StateCopy};
 use tidemill_steps::{Node, activator::HOLD_MAX};
+use tidemill_types::level::Feature;
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -25,8 +27,8 @@ use crate::journal_head;
 
 /// Number of partitions that are copied at the same time. Each copy flushes the partition's memory to the disk.
 const AT_ONCE: usize = 4;
-/// Number of attempts to copy all partitions while the catalog keeps its leader.
-const ATTEMPTS: u32 = 3;
+/// Number of attempts to copy all partitions while they keep their leaders.
+const ATTEMPTS: u32 = 5;
 
 /// The copy of one partition.
 pub struct CopiedPartition {
@@ -40,18 +42,44 @@ pub async fn copy_all(node: &Arc<Node>) -> Result<Vec<CopiedPartition>, Status> 
     for _ in 0..ATTEMPTS {
         // During the hold, the catalog neither arms nor disarms flows.
         let hold = BeginHoldRequest {}.ask_catalog(node).await?.hold;
-        let copies = timeout(HOLD_MAX, copy_partitions(node)).await;
+        let copy = async {
+            let before = hold_calls(node, hold, false).await;
+            let copies = match &before {
+                Ok(_) => copy_partitions(node).await,
+                Err(error) => Err(error.clone()),
+            };
+            let after = hold_calls(node, hold, true).await;
+            copies.map(|copies| (before.ok() == after.ok()).then_some(copies))
+        };
+        let copies = timeout(HOLD_MAX, copy).await;
         let ended = EndHoldRequest { hold }.ask_catalog(node).await;
         match copies {
-            Ok(Ok(copies)) if ended.is_ok_and(|ended| ended.held) => return Ok(copies),
+            Ok(Ok(Some(copies))) if ended.is_ok_and(|ended| ended.held) => return Ok(copies),
             Ok(Err(error)) => return Err(error),
-            // The catalog has a new leader, or the disk is slow.
+            // A partition has a new leader, or the disk is slow.
             Ok(Ok(_)) | Err(_) => {}
         }
     }
     let why =
         "the partitions could not be copied in time: look at the load and the disk of this node";
     Err(unavailable(why.into()).into())
+}
+
+/// Begins or ends the hold of calls at the leaders of all partitions. Returns their terms.
+async fn hold_calls(node: &Arc<Node>, hold: u64, ends: bool) -> Result<Vec<u64>, Status> {
+    // Older releases do not know the request.
+    if !node.replica.has(Feature::StableKeys) {
+        return Ok(Vec::new());
+    }
+    let terms = node.partitions.iter().map(|partition| async move {
+        let request = HoldCallsRequest {
+            partition: partition.partition().0.into(),
+            hold,
+            ends,
+        };
+        Ok(request.ask_leader(node, partition, None).await?.term)
+    });
+    join_all(terms).await.into_iter().collect()
 }
 
 async fn copy_partitions(node: &Arc<Node>) -> Result<Vec<CopiedPartition>, Status> {
