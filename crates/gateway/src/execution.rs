@@ -20,6 +20,7 @@ mod trial;
 mod wait;
 mod watch;
 
+pub(crate) use self::wait::LARGE_RESULTS_MAX;
 use std::pin::Pin;
 
 use tidemill_proto::v1::{

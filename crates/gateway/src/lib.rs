@@ -85,6 +85,8 @@ pub struct GatewayState {
     pub computing: Turns,
     /// Places for calls that wait for a change.
     pub waiting: Shares<Party>,
+    /// Turns for waiting calls to read a large result.
+    large_results: Shares<Party>,
     /// Places for tests of connections, which hold a socket each.
     testing: Shares<Party>,
     /// Places for pushes of code, which keep their file while workers install its packages.
@@ -104,6 +106,7 @@ impl GatewayState {
             lists: Turns::new(LISTS_READ_AT_ONCE_MAX),
             computing: Turns::new(COMPUTED_AT_ONCE_MAX),
             waiting: places(WAITING_CALLS_MAX),
+            large_results: places(execution::LARGE_RESULTS_MAX),
             testing: places(connection::TESTS_MAX),
             pushing: places(code::PUSHES_MAX),
             backup: tokio::sync::Mutex::default(),

@@ -8,6 +8,7 @@ use tidemill_leader::{
     actor::AskError,
     checks::{CheckResult, Checks, invalid},
     route::CallKind,
+    turns::party,
 };
 use tidemill_proto::v1::{WaitExecutionRequest, WaitExecutionResponse};
 use tidemill_steps::work::{ExpectedEnd, too_many_watchers};
@@ -15,11 +16,19 @@ use tidemill_types::{
     ExecutionId, Scope,
     limits::{EXECUTION_WAIT_MS_DEFAULT, EXECUTION_WAIT_MS_MAX},
 };
-use tokio::time::{Instant, timeout_at};
+use tokio::{
+    task::yield_now,
+    time::{Instant, timeout_at},
+};
 use tonic::Status;
 
 use super::read;
 use crate::{Caller, GatewayState, Handle, Leader, call::forward};
+
+/// Maximum number of waiting calls that read a large result at once.
+pub const LARGE_RESULTS_MAX: usize = 8;
+/// An execution with more bytes may have a large result.
+const LARGE_BYTES: u64 = 256 * 1024;
 
 impl Handle for WaitExecutionRequest {
     type Gateway = Arc<GatewayState>;
@@ -126,6 +135,7 @@ pub(super) async fn until_ended(
     let changes = changes.ok_or_else(too_many_watchers)?;
     let mut is_timed_out = false;
     let mut is_current = applied == Applied::Start;
+    let mut turn = None;
     loop {
         // Clear the notifications: the following read includes all changes so far.
         changes.take();
@@ -140,10 +150,17 @@ pub(super) async fn until_ended(
         is_current = true;
         let (row, own) = rows.execution(id)?;
         let ended = row.state.is_ended();
-        let reply = match row.reply.filter(|_| request.or_reply) {
-            Some(number) => Some(read::message(&own, id, number)?),
-            None => None,
-        };
+        let reply = row.reply.filter(|_| request.or_reply);
+        let has_result = reply.is_some() || ended && request.with_output;
+        if has_result && row.bytes > LARGE_BYTES && turn.is_none() {
+            // Thousands of calls may wake at once. Only those with a turn stand in the runtime's queue before other tenants.
+            drop(rows);
+            turn = Some(leader.gateway.large_results.take(party(leader.scope)).await);
+            yield_now().await;
+            continue;
+        }
+        let reply = reply.map(|number| read::message(&own, id, number));
+        let reply = reply.transpose()?;
         if ended || is_timed_out || reply.is_some() {
             let output = if ended && request.with_output && reply.is_none() {
                 read::output(&own, id)?
