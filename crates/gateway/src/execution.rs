@@ -20,7 +20,6 @@ mod trial;
 mod wait;
 mod watch;
 
-pub(crate) use self::wait::LARGE_RESULTS_MAX;
 use std::pin::Pin;
 
 use tidemill_proto::v1::{
@@ -35,6 +34,7 @@ pub(super) use self::{
     read::{DATA, data_or},
     rejections::RejectionCache,
     trial::start_at_home,
+    wait::LARGE_RESULTS_MAX,
 };
 use super::Caller;
 
