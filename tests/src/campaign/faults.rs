@@ -51,6 +51,8 @@ pub struct Faults {
     next_id: u64,
     /// Nodes that joined and were not removed yet. Each has a task that adds or removes it.
     joined: BTreeMap<u64, JoinHandle<()>>,
+    /// Nodes that had joined, and have given their host to the next one.
+    departed: Vec<u64>,
     /// The task that replaces a node after the loss of its disk.
     replacing: Option<JoinHandle<()>>,
     /// The task that replaces the workers' token.
@@ -77,6 +79,7 @@ impl Faults {
             cut: Vec::new(),
             next_id,
             joined: BTreeMap::new(),
+            departed: Vec::new(),
             replacing: None,
             rotating: None,
             continued: BTreeMap::new(),
@@ -456,6 +459,7 @@ impl Faults {
             return Ok(false);
         }
         for id in std::mem::take(&mut self.joined).into_keys() {
+            self.departed.push(id);
             if let Some(mut member) = self.fleet.members.remove(&id) {
                 member.kill()?;
             }
@@ -547,6 +551,13 @@ impl Faults {
             }
             if let Some(mut member) = self.fleet.members.remove(&id) {
                 member.kill()?;
+            }
+        }
+        // The cluster goes on adding a node after its caller has gone. So that may have ended after the removal.
+        for id in std::mem::take(&mut self.departed) {
+            let removal = remove_until_gone(self.client()?, id);
+            if tokio::time::timeout(MEMBER_TIMEOUT, removal).await.is_err() {
+                self.problems.push(format!("node {id} is a member again"));
             }
         }
         Ok(())
