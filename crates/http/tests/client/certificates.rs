@@ -223,7 +223,7 @@ async fn proxy_gets_its_login_and_opens_a_tunnel_to_the_server() {
 type Accepted = tokio_rustls::server::TlsStream<TcpStream>;
 
 /// Starts a server that agrees to HTTP/2, and returns its address and a client that trusts it.
-async fn http2_server<F>(serve: fn(Accepted) -> F) -> (String, Client)
+async fn http2_server<F>(serve: fn(Accepted) -> F) -> (String, Arc<Client>)
 where
     F: Future<Output = Option<()>> + Send + 'static,
 {
