@@ -77,22 +77,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     )?;
     std::fs::write(out.join("peer_methods.rs"), impls)?;
     services().compile_fds(peer)?;
-    services().build_server(false).compile_fds(public.clone())?;
-    for file in &mut public.file {
-        // `unary.rs` serves the methods with one request and one answer.
-        for service in &mut file.service {
-            let methods = &mut service.method;
-            methods.retain(|method| method.client_streaming() || method.server_streaming());
-        }
-        file.service.retain(|service| !service.method.is_empty());
-        // The comments belong to positions in the file, which no longer match.
-        file.source_code_info = None;
-    }
-    let folder = out.join("servers");
-    std::fs::create_dir_all(&folder)?;
-    let servers = services().build_client(false).out_dir(folder);
-    let servers = servers.codec_path("crate::codec::LimitedCodec");
-    servers.compile_fds(public)?;
+    services().build_server(false).compile_fds(public)?;
     Ok(())
 }
 

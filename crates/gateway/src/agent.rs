@@ -18,12 +18,12 @@ use tidemill_leader::{
 use tidemill_proto::{
     convert::timestamp,
     peer::v1::{MachineJoins, MachineRenews, change_agent_request::Change},
+    stream::Inbound,
     v1::{
         GetAuthorityRequest, GetAuthorityResponse, GetMachineCodeRequest, GetMachineCodeResponse,
         GetMachineRequest, GetMachineResponse, InviteMachineRequest, InviteMachineResponse,
         JoinAgentRequest, JoinAgentResponse, RemoveMachineRequest, RemoveMachineResponse,
         RenewMachineTokenRequest, RenewMachineTokenResponse, RunAgentRequest,
-        agent_service_server::AgentService,
     },
 };
 use tidemill_steps::{
@@ -35,7 +35,7 @@ use tidemill_types::{
     limits::{MACHINE_NAME_CHARS_MAX, RESOURCE_NAME_CHARS_MAX},
     token::{TokenKind, TokenText, is_well_formed},
 };
-use tonic::{Request, Response, Status, Streaming};
+use tonic::Status;
 
 pub use self::list::note_delays;
 pub(crate) use self::upgrade::Programs;
@@ -233,21 +233,13 @@ impl Handle for RenewMachineTokenRequest {
     }
 }
 
-#[tonic::async_trait]
-impl AgentService for Caller<Arc<WorkerGateway>> {
-    type RunAgentStream = AgentStream;
-
-    async fn run_agent(
-        &self,
-        request: Request<Streaming<RunAgentRequest>>,
-    ) -> Result<Response<AgentStream>, Status> {
-        let (machine, token) = self.gateway.node().access.machine(self.credential)?;
-        let opened = self
-            .gateway
-            .run_agent(machine, token, request.into_inner())
-            .await;
-        opened.map(Response::new)
-    }
+/// `RunAgent`: opens the stream of a machine.
+pub(super) async fn run(
+    caller: Caller<Arc<WorkerGateway>>,
+    inbound: Inbound<RunAgentRequest>,
+) -> Result<AgentStream, Status> {
+    let (machine, token) = caller.gateway.node().access.machine(caller.credential)?;
+    caller.gateway.run_agent(machine, token, inbound).await
 }
 
 #[cfg(test)]

@@ -5,19 +5,22 @@
 
 mod copy;
 
-use std::{collections::HashMap, io, path::Path, pin::Pin, time::Duration};
+use std::{collections::HashMap, io, path::Path, time::Duration};
 
 use tidemill_leader::{actor::AskError, checks::invalid};
-use tidemill_proto::v1::{
-    BackupFile, BackupPartition, BackupStart, ReadBackupRequest, ReadBackupResponse,
-    backup_service_server::BackupService, read_backup_response::Part,
+use tidemill_proto::{
+    stream::Inbound,
+    v1::{
+        BackupFile, BackupPartition, BackupStart, ReadBackupRequest, ReadBackupResponse,
+        read_backup_response::Part,
+    },
 };
 use tidemill_steps::Node;
 use tidemill_store::{CheckpointFile, FORMAT};
 use tidemill_types::ErrorClass;
 use tokio::{fs::File, io::AsyncReadExt as _, sync::mpsc, time::interval};
-use tokio_stream::{Stream, wrappers::ReceiverStream};
-use tonic::{Request, Response, Status, Streaming};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
 
 use self::copy::{CopiedPartition, copy_all};
 use super::{Caller, parts};
@@ -29,54 +32,49 @@ const PARTS_AHEAD: usize = 2;
 /// Interval between two looks at the free disk space.
 const SPACE_INTERVAL: Duration = Duration::from_secs(5);
 
-type Reading = Pin<Box<dyn Stream<Item = Result<ReadBackupResponse, Status>> + Send>>;
+type Reading = ReceiverStream<Result<ReadBackupResponse, Status>>;
 type Sender = mpsc::Sender<Result<ReadBackupResponse, Status>>;
 
-#[tonic::async_trait]
-impl BackupService for Caller {
-    type ReadBackupStream = Reading;
-
-    async fn read_backup(
-        &self,
-        request: Request<Streaming<ReadBackupRequest>>,
-    ) -> Result<Response<Reading>, Status> {
-        let caller = self.clone();
-        let (sender, receiver) = mpsc::channel(PARTS_AHEAD);
-        tokio::spawn(async move {
-            let gone = sender.clone();
-            let ended = tokio::select! {
-                ended = send(&caller, request.into_inner(), &sender) => ended,
-                () = gone.closed() => Err(caller_gone()),
-                () = disk_low(&caller.gateway.node) => {
-                    let why = "the disk of this node is nearly full, so it cannot keep the copy any longer";
-                    Err(AskError::Unavailable(why.into()).into())
-                }
-                () = caller.gateway.node.shutdown.cancelled() => {
-                    Err(AskError::Unavailable("the node is shutting down".into()).into())
-                }
-            };
-            let actor = &caller.scope.actor;
-            match ended {
-                Ok(bytes) => {
-                    caller.gateway.node.metrics.backups_sent.add(1);
-                    tracing::info!(%actor, bytes, "sent a backup");
-                }
-                Err(status) => {
-                    let error = status.message();
-                    tracing::warn!(%actor, error, "a backup has ended early");
-                    // The caller may be gone.
-                    let _ = sender.send(Err(status)).await;
-                }
+/// `ReadBackup`.
+pub(super) async fn read(
+    caller: Caller,
+    requests: Inbound<ReadBackupRequest>,
+) -> Result<Reading, Status> {
+    let (sender, receiver) = mpsc::channel(PARTS_AHEAD);
+    tokio::spawn(async move {
+        let gone = sender.clone();
+        let ended = tokio::select! {
+            ended = send(&caller, requests, &sender) => ended,
+            () = gone.closed() => Err(caller_gone()),
+            () = disk_low(&caller.gateway.node) => {
+                let why = "the disk of this node is nearly full, so it cannot keep the copy any longer";
+                Err(AskError::Unavailable(why.into()).into())
             }
-        });
-        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
-    }
+            () = caller.gateway.node.shutdown.cancelled() => {
+                Err(AskError::Unavailable("the node is shutting down".into()).into())
+            }
+        };
+        let actor = &caller.scope.actor;
+        match ended {
+            Ok(bytes) => {
+                caller.gateway.node.metrics.backups_sent.add(1);
+                tracing::info!(%actor, bytes, "sent a backup");
+            }
+            Err(status) => {
+                let error = status.message();
+                tracing::warn!(%actor, error, "a backup has ended early");
+                // The caller may be gone.
+                let _ = sender.send(Err(status)).await;
+            }
+        }
+    });
+    Ok(ReceiverStream::new(receiver))
 }
 
 /// Copies all partitions, describes the copies and sends the requested files. Returns the number of bytes in them.
 async fn send(
     caller: &Caller,
-    mut requests: Streaming<ReadBackupRequest>,
+    mut requests: Inbound<ReadBackupRequest>,
     sender: &Sender,
 ) -> Result<u64, Status> {
     let node = &caller.gateway.node;

@@ -17,11 +17,16 @@ use std::{
 };
 
 use axum::http::{Request, Response};
+use futures::Stream;
 use tidemill_access::{self as access, Access, Refusal, SignedIn, until_revoked};
 use tidemill_api::{METHODS, Method as _};
 use tidemill_leader::{actor::AskError, peer::forwarded_scope, route::Origin};
 use tidemill_node::request::Observer;
-use tidemill_proto::{unary, v1::GetStatusRequest};
+use tidemill_proto::{
+    stream::{self, Inbound},
+    unary,
+    v1::GetStatusRequest,
+};
 use tidemill_types::agent::MACHINE_PERMISSION;
 use tonic::{Status, body::Body, codegen::Service};
 
@@ -84,16 +89,24 @@ impl Calls {
         })
     }
 
-    /// Adds a method with a stream. Tonic's generated code serves it, with a new `service` for each caller. The stream
-    /// ends when the caller loses the permission for it.
+    /// Adds a method with a stream. `open` gets the messages of the client, of up to `bytes_max` bytes each, and returns
+    /// those for it. The stream ends when the caller loses the permission for it.
     ///
     /// # Panics
     /// The API does not declare the method.
-    pub fn stream<G, S>(self, path: &'static str, gateway: &G, service: fn(Caller<G>) -> S) -> Self
+    pub fn stream<G, R, A, S, F>(
+        self,
+        path: &'static str,
+        bytes_max: usize,
+        gateway: &G,
+        open: fn(Caller<G>, Inbound<R>) -> F,
+    ) -> Self
     where
         G: Clone + Send + Sync + 'static,
-        S: Service<Request<Body>, Response = Response<Body>, Error = Infallible> + 'static,
-        S::Future: Send + 'static,
+        R: prost::Name + Default + 'static,
+        A: prost::Message,
+        S: Stream<Item = Result<A, Status>> + Send + Unpin + 'static,
+        F: Future<Output = Result<S, Status>> + Send + 'static,
     {
         let declared = METHODS.iter().find(|method| method.path == path);
         let permission = declared.expect("the API declares the method").permission;
@@ -109,7 +122,9 @@ impl Calls {
             };
             let revoked = access.revoked(caller.credential, path, kept);
             let request = incoming.limit(&caller, request, true);
-            let call = until_revoked(service(caller).call(request), revoked);
+            let opened = open(caller, Inbound::new(request.into_body(), bytes_max));
+            let call = async { Ok(opened.await.map_or_else(Status::into_http, stream::respond)) };
+            let call = until_revoked(call, revoked);
             Box::pin(async move {
                 let mut response = call.await?;
                 response.extensions_mut().insert(Streams);

@@ -7,29 +7,27 @@ pub(super) mod record;
 use std::pin::Pin;
 
 use tidemill_core::Rows;
-use tidemill_proto::v1::{
-    ReadJournalRequest, ReadJournalResponse, journal_service_server::JournalService,
+use tidemill_proto::{
+    stream::Inbound,
+    v1::{ReadJournalRequest, ReadJournalResponse},
 };
 use tidemill_steps::Node;
 use tidemill_types::PartitionId;
 use tokio_stream::Stream;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 
 pub use self::heads::{cut, head};
+pub(super) use self::read::read;
 use super::Caller;
 
 type Reading = Pin<Box<dyn Stream<Item = Result<ReadJournalResponse, Status>> + Send>>;
 
-#[tonic::async_trait]
-impl JournalService for Caller {
-    type ReadJournalStream = Reading;
-
-    async fn read_journal(
-        &self,
-        request: Request<ReadJournalRequest>,
-    ) -> Result<Response<Reading>, Status> {
-        read::read(self.clone(), request.into_inner()).map(Response::new)
-    }
+/// `ReadJournal`.
+pub(super) async fn serve(
+    caller: Caller,
+    request: Inbound<ReadJournalRequest>,
+) -> Result<Reading, Status> {
+    read(caller, request.only().await?)
 }
 
 /// Returns this node's rows of a partition or of the catalog. They contain the journal records of all tenants.

@@ -50,13 +50,7 @@ use tidemill_leader::{
 };
 use tidemill_proto::{
     peer::v1::{self as peer, partition_work_service_server::PartitionWorkServiceServer},
-    v1::{
-        ListCheckpointsRequest, SaveCheckpointRequest, agent_service_server::AgentServiceServer,
-        backup_service_server::BackupServiceServer,
-        execution_service_server::ExecutionServiceServer,
-        journal_service_server::JournalServiceServer, worker_service_server::WorkerServiceServer,
-        *,
-    },
+    v1::*,
 };
 use tidemill_shares::Shares;
 use tidemill_steps::{Node, PeerService, work::WorkerGateway};
@@ -183,30 +177,36 @@ pub fn public_calls(
         .unary::<GetMachineCodeRequest>(gateway)
         .unary::<RenewMachineTokenRequest>(gateway)
         .unary::<PollTasksRequest>(workers)
-        .stream("/tidemill.v1.AgentService/RunAgent", workers, |caller| {
-            AgentServiceServer::new(caller).max_decoding_message_size(WORK_MESSAGE_BYTES_MAX)
-        })
+        .stream(
+            "/tidemill.v1.AgentService/RunAgent",
+            WORK_MESSAGE_BYTES_MAX,
+            workers,
+            agent::run,
+        )
         .stream(
             "/tidemill.v1.ExecutionService/StartExecutions",
+            GRPC_REQUEST_BYTES_MAX,
             gateway,
-            |caller| {
-                ExecutionServiceServer::new(caller)
-                    .max_decoding_message_size(GRPC_REQUEST_BYTES_MAX)
-            },
+            execution::start_many,
         )
         .stream(
             "/tidemill.v1.JournalService/ReadJournal",
+            SMALL_REQUEST_BYTES_MAX,
             gateway,
-            JournalServiceServer::new,
+            journal::serve,
         )
         .stream(
             "/tidemill.v1.BackupService/ReadBackup",
+            SMALL_REQUEST_BYTES_MAX,
             gateway,
-            BackupServiceServer::new,
+            backup::read,
         )
-        .stream("/tidemill.v1.WorkerService/Work", workers, |caller| {
-            WorkerServiceServer::new(caller).max_decoding_message_size(WORK_MESSAGE_BYTES_MAX)
-        })
+        .stream(
+            "/tidemill.v1.WorkerService/Work",
+            WORK_MESSAGE_BYTES_MAX,
+            workers,
+            work::work,
+        )
 }
 
 /// Adds the methods that a node forwards to the leader. The public port and the peer port have them.
@@ -261,12 +261,10 @@ fn forwarded_calls(calls: Calls, gateway: &Arc<GatewayState>) -> Calls {
         .unary::<SendSignalRequest>(gateway)
         .unary::<DeleteExecutionsRequest>(gateway)
         .stream(
-            "/tidemill.v1.ExecutionService/WatchExecution",
+            execution::WATCH_PATH,
+            GRPC_REQUEST_BYTES_MAX,
             gateway,
-            |caller| {
-                ExecutionServiceServer::new(caller)
-                    .max_decoding_message_size(GRPC_REQUEST_BYTES_MAX)
-            },
+            execution::watch,
         )
 }
 

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use tidemill_api::Method as _;
-use tidemill_proto::v1::{
-    PollTasksRequest, PollTasksResponse, WorkRequest, worker_service_server::WorkerService,
+use tidemill_proto::{
+    stream::Inbound,
+    v1::{PollTasksRequest, PollTasksResponse, WorkRequest},
 };
 use tidemill_steps::work::{WorkerGateway, Working};
 use tidemill_types::{Scope, limits::WORK_MESSAGE_BYTES_MAX};
-use tonic::{Request, Response, Status, Streaming};
+use tonic::Status;
 
 use super::{Caller, Handle};
 
@@ -37,16 +38,13 @@ fn mark(caller: &Caller<Arc<WorkerGateway>>) -> u64 {
     caller.credential.map_or(0, |credential| credential.mark())
 }
 
-#[tonic::async_trait]
-impl WorkerService for Caller<Arc<WorkerGateway>> {
-    type WorkStream = Working;
-
-    async fn work(
-        &self,
-        request: Request<Streaming<WorkRequest>>,
-    ) -> Result<Response<Working>, Status> {
-        let (token, inbound) = (mark(self), request.into_inner());
-        let opened = self.gateway.work(&self.scope, token, inbound).await;
-        opened.map(Response::new)
-    }
+/// `Work`: opens the stream of a worker.
+pub(super) async fn work(
+    caller: Caller<Arc<WorkerGateway>>,
+    inbound: Inbound<WorkRequest>,
+) -> Result<Working, Status> {
+    caller
+        .gateway
+        .work(&caller.scope, mark(&caller), inbound)
+        .await
 }

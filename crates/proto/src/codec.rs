@@ -3,7 +3,7 @@
 
 use std::marker::PhantomData;
 
-use bytes::Buf as _;
+use bytes::{Buf as _, Bytes};
 use prost::{
     Message, Name,
     encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field},
@@ -50,12 +50,15 @@ impl<A, R: Name + Default> Decoder for LimitedCodec<A, R> {
     type Error = Status;
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<R>, Status> {
-        let bytes = buffer.copy_to_bytes(buffer.remaining());
-        check::<R>(&bytes)?;
-        // The specification of gRPC demands this code.
-        let request = R::decode(bytes).map_err(|error| Status::internal(error.to_string()));
-        request.map(Some)
+        decode(buffer.copy_to_bytes(buffer.remaining())).map(Some)
     }
+}
+
+/// Decodes a message, unless it has too many items.
+pub(crate) fn decode<R: Name + Default>(bytes: Bytes) -> Result<R, Status> {
+    check::<R>(&bytes)?;
+    // The specification of gRPC demands this code.
+    R::decode(bytes).map_err(|error| Status::internal(error.to_string()))
 }
 
 fn check<R: Name>(bytes: &[u8]) -> Result<(), Status> {

@@ -2,12 +2,11 @@
 //!
 //! All generated code is in this crate.
 
-/// The public API (`proto/tidemill/v1`). The servers have only the methods with streams; [`unary`] serves the others.
+/// The public API (`proto/tidemill/v1`). It has no servers: [`unary`] and [`stream`] serve its methods.
 #[allow(clippy::all, clippy::pedantic, missing_docs)]
 pub mod v1 {
     pub use tidemill_api::v1::*;
     tonic::include_proto!("tidemill.v1");
-    include!(concat!(env!("OUT_DIR"), "/servers/tidemill.v1.rs"));
 }
 
 /// The API between the nodes of a cluster (`proto/tidemill/peer`). Not public.
@@ -42,6 +41,7 @@ impl std::fmt::Debug for peer::v1::FinishAuthorizationRequest {
 mod codec;
 pub mod convert;
 pub mod json;
+pub mod stream;
 pub mod unary;
 
 /// Header of a response that another node produced: that node's address for clients, as `HOST:PORT`.

@@ -22,6 +22,7 @@ use tidemill_leader::{
     route::Origin,
     turns::{Party, party, places},
 };
+use tidemill_proto::stream::HEAD_BYTES;
 use tidemill_shares::{Share, Shares};
 use tidemill_types::limits::GRPC_LARGE_MESSAGES_BYTES_MAX;
 use tokio::time::{Sleep, sleep};
@@ -37,8 +38,6 @@ const UNIT_BYTES: usize = 1024;
 const ARRIVAL_MAX: Duration = Duration::from_secs(5 * 60);
 /// Maximum number of requests for whose message a node waits.
 const ARRIVING_MAX: usize = 16_384;
-/// Before each message, gRPC sends whether it is compressed (one byte) and its length (4 bytes).
-const HEAD_BYTES: usize = 5;
 
 /// The memory of a node for large messages. Tenants share it, and then their accounts.
 #[derive(Clone)]

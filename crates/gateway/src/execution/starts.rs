@@ -13,9 +13,12 @@ use futures::{
 use prost::Message as _;
 use tidemill_leader::{checks::invalid, status::status};
 use tidemill_node::{request::ANSWERED_BY, telemetry::request_span};
-use tidemill_proto::v1::{
-    NumberedAnswer, NumberedStart, RefusedStarts, StartExecutionResponse, StartExecutionsRequest,
-    StartExecutionsResponse, numbered_answer::Outcome,
+use tidemill_proto::{
+    stream::Inbound,
+    v1::{
+        NumberedAnswer, NumberedStart, RefusedStarts, StartExecutionResponse,
+        StartExecutionsRequest, StartExecutionsResponse, numbered_answer::Outcome,
+    },
 };
 use tidemill_types::limits::{
     STARTS_ANSWER_BYTES, STARTS_PER_MESSAGE_MAX, STARTS_UNDER_WAY_BYTES, STARTS_UNDER_WAY_MAX,
@@ -77,15 +80,20 @@ impl CachedRejections {
     }
 }
 
+/// Opens the stream.
+pub async fn start_many(
+    caller: Caller,
+    inbound: Inbound<StartExecutionsRequest>,
+) -> Result<impl Stream<Item = Result<StartExecutionsResponse, Status>> + Unpin, Status> {
+    Ok(serve(caller, inbound))
+}
+
 /// Answers the starts of a stream.
 /// After the client has ended the stream or the node stops, answers the remaining starts and ends.
-pub(super) fn serve<S>(
+fn serve(
     caller: Caller,
-    mut inbound: S,
-) -> impl Stream<Item = Result<StartExecutionsResponse, Status>> + Send
-where
-    S: Stream<Item = Result<StartExecutionsRequest, Status>> + Send + Unpin,
-{
+    mut inbound: Inbound<StartExecutionsRequest>,
+) -> impl Stream<Item = Result<StartExecutionsResponse, Status>> + Send + Unpin {
     let caller = Arc::new(caller);
     let gateway = Arc::clone(&caller.gateway);
     let mut under_way = FuturesUnordered::new();
@@ -117,6 +125,8 @@ where
                 answers.push(answer);
             }
             if message.len() == 0 {
+                // An idle stream must not keep the list.
+                message = Vec::new().into_iter();
                 if ended.is_some()
                     || under_way.len() >= STARTS_UNDER_WAY_MAX
                     || bytes_under_way >= STARTS_UNDER_WAY_BYTES

@@ -4,7 +4,7 @@
 //! reads slowly, several changes share a message. If it knows an earlier state, the leader reads all steps once, and
 //! sends those with a later revision.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, pin::Pin};
 
 use bytes::Bytes;
 use tidemill_core::{Partition, Rows};
@@ -17,19 +17,21 @@ use tidemill_leader::{
     scoped::OwnRows,
     status::status,
 };
-use tidemill_proto::v1::{
-    WatchExecutionRequest, WatchExecutionResponse, execution_service_client::ExecutionServiceClient,
+use tidemill_proto::{
+    stream::{self, Inbound},
+    v1::{WatchExecutionRequest, WatchExecutionResponse},
 };
 use tidemill_rows::table::step_key;
 use tidemill_steps::work::{Changes, too_many_watchers};
 use tidemill_types::{ExecutionId, StepId, limits::ANSWER_BYTES_MAX};
 use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::Status;
 
-use super::{Watching, read};
+use super::read;
 use crate::{Caller, Leader};
 
+pub const WATCH_PATH: &str = "/tidemill.v1.ExecutionService/WatchExecution";
 /// Maximum number of messages that wait for a slow client. With more, the client would only receive older states.
 const QUEUE: usize = 2;
 /// Maximum number of steps in a message.
@@ -38,10 +40,13 @@ const STEPS_PER_MESSAGE: usize = 40;
 /// Maximum number of steps in one scan.
 const STEPS_PER_SCAN: usize = 1_000;
 
-pub(super) async fn watch(
-    caller: &Caller,
-    request: WatchExecutionRequest,
+type Watching = Pin<Box<dyn Stream<Item = Result<WatchExecutionResponse, Status>> + Send>>;
+
+pub async fn watch(
+    caller: Caller,
+    request: Inbound<WatchExecutionRequest>,
 ) -> Result<Watching, Status> {
+    let request = request.only().await?;
     let node = &caller.gateway.node;
     let (home, id) = Checks::execution(&request.execution_id, node)?;
     let known = request.from_revision;
@@ -49,10 +54,8 @@ pub(super) async fn watch(
     let remote = |channel| {
         let request = with_scope(&caller.scope, request.clone());
         async move {
-            let client = ExecutionServiceClient::new(channel);
-            let mut client = client.max_decoding_message_size(ANSWER_BYTES_MAX);
-            let stream = client.watch_execution(request).await?.into_inner();
-            Ok(Box::pin(stream) as Watching)
+            let changes = stream::send(channel, WATCH_PATH, request, ANSWER_BYTES_MAX).await?;
+            Ok(Box::pin(changes) as Watching)
         }
     };
     node.on_leader(caller.origin, CallKind::Read, home, local, remote)

@@ -50,7 +50,7 @@ struct Reader {
     archive: Option<String>,
 }
 
-pub(super) fn read(caller: Caller, request: ReadJournalRequest) -> Result<Reading, Status> {
+pub fn read(caller: Caller, request: ReadJournalRequest) -> Result<Reading, Status> {
     let Caller { gateway, scope, .. } = caller;
     let reader = check(&request, &gateway.node, scope.tenant)?;
     let (sender, receiver) = mpsc::channel(QUEUE);

@@ -13,17 +13,14 @@ use sha2::{Digest as _, Sha256};
 use tidemill_leader::checks::Checks;
 use tidemill_proto::{
     convert,
-    v1::{
-        GetHeadsRequest, JournalRecord, ReadJournalRequest, RecordEventRequest,
-        journal_service_server::JournalService,
-    },
+    v1::{GetHeadsRequest, JournalRecord, ReadJournalRequest, RecordEventRequest},
 };
 use tidemill_rows::journal::{REQUEST_HASH, hashed_request_id, kind::EVENT_RECORDED};
 use tidemill_types::{FlowId, PartitionId, Timestamp, limits::REST_LOGS_SEARCHED_MAX};
-use tonic::{Request, Status};
+use tonic::Status;
 
 use crate::{
-    Caller, answer,
+    Caller, answer, journal,
     json::Json,
     rest::{Answer, HttpError, Query, body, check, flow_id, request_id, tenant, time},
 };
@@ -101,8 +98,7 @@ async fn read(
         limit: last + 1 - first,
         ..ReadJournalRequest::default()
     };
-    let records = caller.read_journal(Request::new(request)).await?;
-    let mut records = records.into_inner();
+    let mut records = journal::read(caller.clone(), request)?;
     while let Some(part) = records.next().await {
         for entry in part?.entries {
             // Records of other tenants are empty, which is no event.

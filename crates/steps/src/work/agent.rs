@@ -24,6 +24,7 @@ use tidemill_leader::{actor::AskError, checks::invalid, status::status};
 use tidemill_proto::{
     convert::timestamp_from,
     peer::v1::{MachineConnects, MachineIsSeen, change_agent_request::Change},
+    stream::Inbound,
     v1::{
         AgentAnswer, ComponentFunction, Hello, Machine, MachineHello, MachineWelcome, Renewal,
         RunAgentRequest, RunAgentResponse,
@@ -43,7 +44,7 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 use tokio_stream::Stream;
-use tonic::{Status, Streaming};
+use tonic::Status;
 
 use self::task::Prepared;
 use super::{
@@ -98,7 +99,7 @@ impl WorkerGateway {
         &self,
         machine: KnownMachine,
         token: Bytes,
-        mut inbound: Streaming<RunAgentRequest>,
+        mut inbound: Inbound<RunAgentRequest>,
     ) -> Result<AgentStream, Status> {
         let Self { node, hub } = self;
         let protected = require_protection(&node.config, "", "steps of agents");
@@ -242,7 +243,7 @@ async fn admit(
 }
 
 impl Line {
-    async fn run(self, welcome: MachineWelcome, inbound: Streaming<RunAgentRequest>) {
+    async fn run(self, welcome: MachineWelcome, inbound: Inbound<RunAgentRequest>) {
         let (tenant, account) = (self.machine.scope.tenant, &*self.machine.scope.actor);
         tracing::info!(
             tenant = tenant.0,
@@ -367,7 +368,7 @@ impl Line {
         Ok(())
     }
 
-    async fn read(&self, mut inbound: Streaming<RunAgentRequest>) -> Result<(), Status> {
+    async fn read(&self, mut inbound: Inbound<RunAgentRequest>) -> Result<(), Status> {
         loop {
             for session in self.sessions() {
                 session.has_room().await;

@@ -7,9 +7,10 @@ use std::{
 };
 
 use tidemill_leader::{actor::AskError, checks::invalid, status::status};
+use tidemill_proto::stream::Inbound;
 use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::Stream;
-use tonic::{Status, Streaming};
+use tonic::Status;
 
 use super::{hub::Hub, window::OnWay};
 use crate::Node;
@@ -55,9 +56,9 @@ impl<M> Stream for Delivery<M> {
 }
 
 /// Waits for the first message of a new stream. Rejects the stream while the node stops.
-pub(super) async fn first_message<M: Default>(
+pub(super) async fn first_message<M: prost::Name + Default>(
     node: &Node,
-    inbound: &mut Streaming<M>,
+    inbound: &mut Inbound<M>,
 ) -> Result<M, Status> {
     if node.shutdown.is_cancelled() {
         return Err(status(AskError::Unavailable("the node is draining".into())));

@@ -13,7 +13,10 @@ use tidemill_leader::{
     checks::{CheckResult, Checks, invalid},
     status::status,
 };
-use tidemill_proto::v1::{Completion, Hello, Renewal, WorkRequest, WorkResponse};
+use tidemill_proto::{
+    stream::Inbound,
+    v1::{Completion, Hello, Renewal, WorkRequest, WorkResponse},
+};
 use tidemill_types::{
     Scope, TaskId,
     id::TaskIdError,
@@ -25,7 +28,7 @@ use tidemill_types::{
 };
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
-use tonic::{Status, Streaming};
+use tonic::Status;
 
 use super::{
     credentials,
@@ -78,7 +81,7 @@ impl WorkerGateway {
         &self,
         scope: &Scope,
         token: u64,
-        mut inbound: Streaming<WorkRequest>,
+        mut inbound: Inbound<WorkRequest>,
     ) -> Result<Working, Status> {
         let Self { node, hub } = self;
         let mut first = first_message(node, &mut inbound).await?;
@@ -162,7 +165,7 @@ impl Connected {
         &self,
         node: &Node,
         first: Checked,
-        mut inbound: Streaming<WorkRequest>,
+        mut inbound: Inbound<WorkRequest>,
     ) -> Result<(), Status> {
         self.take(node, first).await;
         loop {
