@@ -52,6 +52,7 @@ const SEMAPHORES: &[(&str, &str)] = &[
 const SHARED: &[(&str, &str)] = &[
     ("access/src/password.rs", "passwords of strangers"),
     ("access/src/password.rs", "passwords of people"),
+    ("gateway/src/calls.rs", "open gRPC streams"),
     (
         "gateway/src/calls/anonymous.rs",
         "gRPC calls without a valid token",

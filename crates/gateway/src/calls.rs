@@ -17,17 +17,23 @@ use std::{
 };
 
 use axum::http::{Request, Response};
-use futures::Stream;
+use futures::{Stream, StreamExt as _};
 use tidemill_access::{self as access, Access, Refusal, SignedIn, until_revoked};
 use tidemill_api::{METHODS, Method as _};
-use tidemill_leader::{actor::AskError, peer::forwarded_scope, route::Origin};
+use tidemill_leader::{
+    actor::AskError,
+    peer::forwarded_scope,
+    route::Origin,
+    turns::{Party, party, places},
+};
 use tidemill_node::request::Observer;
 use tidemill_proto::{
     stream::{self, Inbound},
     unary,
     v1::GetStatusRequest,
 };
-use tidemill_types::agent::MACHINE_PERMISSION;
+use tidemill_shares::Shares;
+use tidemill_types::{agent::MACHINE_PERMISSION, limits::OPEN_STREAMS_MAX};
 use tonic::{Status, body::Body, codegen::Service};
 
 pub use self::incoming::Memory;
@@ -49,6 +55,7 @@ pub struct Calls {
     access: Arc<Access>,
     incoming: Incoming,
     anonymous: Anonymous,
+    streams: Shares<Party>,
     handlers: HashMap<&'static str, Handler>,
 }
 
@@ -60,6 +67,7 @@ impl Calls {
             access: Arc::clone(access),
             incoming: Incoming::default(),
             anonymous: Anonymous::default(),
+            streams: places(OPEN_STREAMS_MAX),
             handlers: HashMap::new(),
         }
     }
@@ -111,10 +119,14 @@ impl Calls {
         let declared = METHODS.iter().find(|method| method.path == path);
         let permission = declared.expect("the API declares the method").permission;
         let (access, incoming) = (Arc::clone(&self.access), self.incoming.clone());
+        let streams = self.streams.clone();
         self.add(path, permission, gateway, move |caller, request| {
             let caller = match caller.admitted(path, [Some(permission), None]) {
                 Ok(limited) => limited.unwrap_or(caller),
                 Err(status) => return rejected(status),
+            };
+            let Some(place) = streams.try_take(party(&caller.scope)) else {
+                return rejected(overloaded());
             };
             let kept = match permission {
                 "executions.read" => data_or(&caller.scope, permission),
@@ -123,7 +135,15 @@ impl Calls {
             let revoked = access.revoked(caller.credential, path, kept);
             let request = incoming.limit(&caller, request, true);
             let opened = open(caller, Inbound::new(request.into_body(), bytes_max));
-            let call = async { Ok(opened.await.map_or_else(Status::into_http, stream::respond)) };
+            let call = async move {
+                let keep_place = move |_: &_| {
+                    let _place = &place;
+                };
+                Ok(match opened.await {
+                    Ok(answers) => stream::respond(answers.inspect(keep_place)),
+                    Err(status) => status.into_http(),
+                })
+            };
             let call = until_revoked(call, revoked);
             Box::pin(async move {
                 let mut response = call.await?;
@@ -285,5 +305,33 @@ impl Port {
             return starting().into_http();
         }
         serve(handler, request).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidemill_proto::v1::{WorkRequest, WorkResponse};
+    use tonic::Code;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn stream_needs_a_place_until_it_is_closed() {
+        const PATH: &str = "/tidemill.v1.WorkerService/Work";
+        let mut calls = Calls::new(Origin::Client, &Arc::default());
+        calls.streams = places(1);
+        let calls = calls.stream(PATH, 100, &(), |_, _: Inbound<WorkRequest>| {
+            ready(Ok(futures::stream::pending::<Result<WorkResponse, _>>()))
+        });
+        let open = async || {
+            let request = Request::post(PATH).body(Body::empty());
+            let answer = calls.answer(request.expect("a request")).await;
+            let error = Status::from_header_map(answer.headers());
+            error.map_or(Ok(answer), |error| Err(error.code()))
+        };
+        let first = open().await.expect("a place");
+        assert_eq!(open().await.err(), Some(Code::ResourceExhausted));
+        drop(first);
+        assert!(open().await.is_ok());
     }
 }

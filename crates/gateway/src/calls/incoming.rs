@@ -114,7 +114,7 @@ struct Limited {
     large: Option<Large>,
 }
 
-/// How far a request has arrived. Of a stream, only the first message counts.
+/// How far a request has arrived. A stream is complete between two messages.
 enum Arrival {
     Begins,
     /// The node has had to wait for it.
@@ -176,8 +176,13 @@ impl HttpBody for Limited {
         let this = self.get_mut();
         let next = this.next_frame(context);
         let is_between = this.messages.missing == 0 && this.messages.head.is_empty();
+        let needs_place = match this.arrival {
+            Arrival::Begins => true,
+            Arrival::Waits { .. } => false,
+            Arrival::Complete => !is_between,
+        };
         match &next {
-            Poll::Pending if matches!(this.arrival, Arrival::Begins) => {
+            Poll::Pending if needs_place => {
                 let Some(place) = this.places.arriving.try_take(this.party.clone()) else {
                     return Poll::Ready(Some(Err(super::overloaded())));
                 };
@@ -317,6 +322,22 @@ mod tests {
         let held: Vec<_> = std::iter::from_fn(|| wait("service:eve")).collect();
         assert_eq!(held.len(), ARRIVING_MAX / 16 * 9);
         assert!(wait("service:other").is_some());
+    }
+
+    #[tokio::test]
+    async fn stream_needs_a_place_only_within_a_message() {
+        let incoming = Incoming {
+            arriving: places(1),
+            ..Incoming::default()
+        };
+        let eve = caller("service:eve");
+        let whole = beginning(b"content".len());
+        for (second, is_free) in [(whole.clone(), true), (beginning(100), false)] {
+            let mut body = limited(&incoming, &eve, vec![whole.clone(), second], true);
+            while arrives(&mut body) {}
+            let place = incoming.arriving.try_take(party(&eve.scope));
+            assert_eq!(place.is_some(), is_free);
+        }
     }
 
     #[tokio::test]
