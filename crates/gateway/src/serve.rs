@@ -51,6 +51,10 @@ const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 /// Number of bytes of an answer that may wait for the socket of an HTTP/2 connection.
 const SEND_BUFFER_BYTES: usize = 64 * 1024;
+/// Number of bytes that an HTTP/1.1 connection reads at once. hyper doubles its buffer whenever a read fills it, and keeps it.
+const READ_BYTES: usize = 16 * 1024;
+/// `headers.rs` has the limit of headers. Requests that exceed this one get an answer without a text.
+const HEADERS_READ_BYTES_MAX: u32 = REQUEST_HEADERS_BYTES_MAX + 16 * 1024;
 
 /// The socket of a public port, and what its connections may do.
 pub struct PublicPort {
@@ -86,8 +90,7 @@ pub async fn serve_http(
     http2
         .http2()
         .timer(TokioTimer::new())
-        // `headers.rs` has the limit. Requests that exceed this one get an answer without a text.
-        .max_header_list_size(REQUEST_HEADERS_BYTES_MAX * 4)
+        .max_header_list_size(HEADERS_READ_BYTES_MAX)
         .max_concurrent_streams(HTTP_STREAMS_PER_CONNECTION_MAX)
         .max_send_buf_size(SEND_BUFFER_BYTES)
         .keep_alive_interval(headers_timeout);
@@ -95,7 +98,7 @@ pub async fn serve_http(
     http1
         .http1()
         .timer(TokioTimer::new())
-        .max_buf_size(REQUEST_HEADERS_BYTES_MAX as usize * 4)
+        .max_buf_size(HEADERS_READ_BYTES_MAX as usize)
         .header_read_timeout(headers_timeout);
     // Prepares the routes once, and not for each request.
     let router = router.with_state::<()>(());
@@ -205,7 +208,7 @@ async fn serve<A, F, B>(
         let connections = accept_connections(listener, connections_max, tls, proxies, |_, _| ());
         let mut connections = pin!(connections);
         loop {
-            let connection = tokio::select! {
+            let mut connection = tokio::select! {
                 next = connections.next() => match next {
                     Some(Ok(connection)) => connection,
                     _ => break,
@@ -222,6 +225,9 @@ async fn serve<A, F, B>(
                 () = &mut finished => break,
             };
             let http1 = http1.as_ref().filter(|_| !connection.is_http2());
+            if http1.is_some() {
+                connection.limit_reads(READ_BYTES);
+            }
             let (address, access, answer) =
                 (connection.address(), Arc::clone(&access), answer.clone());
             let is_unused = Mutex::new(http1.map(|_| unused.token()));
@@ -444,6 +450,31 @@ mod tests {
         assert!(ask("/").await.ends_with(b"hello"));
         close.cancel();
         timeout(WAIT, port).await.expect("ends").expect("no panic");
+    }
+
+    #[tokio::test]
+    async fn large_body_does_not_enlarge_the_buffer_of_its_connection() {
+        const BODY_BYTES: usize = 4 * 1024 * 1024;
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = listener.local_addr().expect("an address");
+        let largest_part = async |body: axum::body::Body| {
+            let parts: Vec<_> = body.into_data_stream().collect().await;
+            let sizes = parts.into_iter().map(|part| part.expect("a part").len());
+            sizes.max().unwrap_or_default().to_string()
+        };
+        let router = Router::new().route("/", axum::routing::post(largest_part));
+        let close = CancellationToken::new();
+        tokio::spawn(serve_http(port(listener), WAIT, router, close, || false));
+        let mut stream = TcpStream::connect(address).await.expect("connected");
+        let body = "x".repeat(BODY_BYTES);
+        let request = format!(
+            "POST / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: {BODY_BYTES}\r\n\r\n{body}"
+        );
+        stream.write_all(request.as_bytes()).await.expect("sent");
+        let mut answer = String::new();
+        stream.read_to_string(&mut answer).await.expect("an answer");
+        let largest = answer.lines().last().and_then(|line| line.parse().ok());
+        assert!((1..=READ_BYTES).contains(&largest.unwrap_or(0)), "{answer}");
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::{
     net::{IpAddr, SocketAddr},
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
     time::Duration,
 };
 
@@ -63,6 +63,8 @@ pub struct Connection<I> {
     end: Option<BoxFuture<'static, ()>>,
     /// Ends when the caller has taken nothing for too long. `None` while nothing waits for the caller.
     stalled: Option<Pin<Box<Sleep>>>,
+    /// Maximum number of bytes that one read returns.
+    read_bytes_max: usize,
     _place: Place,
 }
 
@@ -132,6 +134,7 @@ where
             about: describe(accepted.address, accepted.certificate),
             end: accepted.end,
             stalled: None,
+            read_bytes_max: usize::MAX,
             _place: accepted.place,
         };
         Some((Ok(connection), (port, describe)))
@@ -325,6 +328,11 @@ impl<I> Connection<I> {
         self.address
     }
 
+    /// Limits the number of bytes that one read returns.
+    pub fn limit_reads(&mut self, bytes_max: usize) {
+        self.read_bytes_max = bytes_max;
+    }
+
     /// Returns an error if the caller has taken nothing for too long. Otherwise, everything that waits for the caller would
     /// stay in memory.
     fn in_time<T>(
@@ -366,7 +374,14 @@ impl<I: Unpin> AsyncRead for Connection<I> {
             self.end = None;
             self.stream = Box::new(tokio::io::empty());
         }
-        Pin::new(&mut self.stream).poll_read(cx, buf)
+        if buf.remaining() <= self.read_bytes_max {
+            return Pin::new(&mut self.stream).poll_read(cx, buf);
+        }
+        let mut part = ReadBuf::new(buf.initialize_unfilled_to(self.read_bytes_max));
+        ready!(Pin::new(&mut self.stream).poll_read(cx, &mut part))?;
+        let read = part.filled().len();
+        buf.advance(read);
+        Poll::Ready(Ok(()))
     }
 }
 
