@@ -176,6 +176,11 @@ pub enum Rejection {
         /// What the flow is busy with.
         with: &'static str,
     },
+    /// The steps of the flow must wait for disk space, so its running executions may store no more.
+    #[error(
+        "the disk is nearly full, so the executions of flow {0} must wait; nothing has happened"
+    )]
+    DiskFull(FlowId),
     /// Too many steps are pending.
     #[error(
         "{waiting} steps of {scope} wait to be run and {limit} allows {most}: run more workers, start slower, or raise it"
@@ -359,6 +364,7 @@ impl Rejection {
             Self::CodeNotLoaded { .. } => "TM0148",
             Self::Damaged(_) => "TM0149",
             Self::TakenBack { .. } => "TM0170",
+            Self::DiskFull(_) => "TM0201",
             Self::BacklogFull { .. } => "TM0205",
             Self::KeyFull { .. } => "TM0206",
         }
@@ -377,7 +383,9 @@ impl Rejection {
             | Self::PermissionMissing { .. }
             | Self::RoleMissing { .. }
             | Self::PermissionElsewhere { .. } => ErrorClass::NotAllowed,
-            Self::FlowBusy { .. } | Self::SealReplaced => ErrorClass::Unavailable,
+            Self::FlowBusy { .. } | Self::SealReplaced | Self::DiskFull(_) => {
+                ErrorClass::Unavailable
+            }
             Self::BacklogFull { .. } | Self::KeyFull { .. } => ErrorClass::Overloaded,
             Self::FlowNotActive(_)
             | Self::RequestIdReused(_)

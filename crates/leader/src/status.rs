@@ -55,7 +55,9 @@ pub fn status(error: AskError) -> Status {
                 Rejection::FlowBusy { .. } | Rejection::SealReplaced => {
                     details.set_retry_info(Some(RETRY_AFTER));
                 }
-                Rejection::BacklogFull { .. } | Rejection::KeyFull { .. } => {
+                Rejection::BacklogFull { .. }
+                | Rejection::KeyFull { .. }
+                | Rejection::DiskFull(_) => {
                     details.set_retry_info(Some(BACKLOG_RETRY_AFTER));
                 }
                 Rejection::FlowNotFound(_)

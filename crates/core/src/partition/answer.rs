@@ -31,6 +31,8 @@ use crate::{
 
 /// The permission to answer a step without its address, if its flow node names no roles.
 const CONTROL: &str = "executions.control";
+/// An answer up to this size is taken even if disk space is scarce. Its step is about as large, and its sender may not retry.
+const SMALL_BYTES: usize = 4 * 1024;
 
 impl Partition {
     pub(super) fn answer(
@@ -86,6 +88,9 @@ impl Partition {
                 return Ok(self.question(id, wait_for, false));
             }
             return Err(Rejection::AlreadyAnswered { step: id, by, at }.into());
+        }
+        if data.len() > SMALL_BYTES {
+            self.check_disk(execution)?;
         }
         // Names of accounts mean something only in their own tenant.
         let is_known = command.scope.tenant == tenant;

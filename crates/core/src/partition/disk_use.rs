@@ -9,10 +9,11 @@ use tidemill_rows::{
     Stored as _,
     table::{DiskUseRow, ExecutionRow, disk_use_key},
 };
-use tidemill_types::PartitionId;
+use tidemill_types::{ExecutionId, PartitionId};
 
+use super::Partition;
 use crate::{
-    Owner,
+    Owner, Rejection,
     disk_shares::visit_sizes,
     write_buffer::{Damage, Rows, WriteBuffer},
 };
@@ -29,6 +30,17 @@ pub(super) const fn owner_of(row: &ExecutionRow) -> Owner {
     Owner {
         tenant: row.tenant,
         flow: row.flow,
+    }
+}
+
+impl Partition {
+    /// Rejects further data for an execution in memory while its steps wait for disk space.
+    pub(super) fn check_disk(&self, execution: ExecutionId) -> Result<(), Rejection> {
+        let owner = owner_of(&self.executions[execution].row);
+        if self.held.contains(owner) {
+            return Err(Rejection::DiskFull(owner.flow));
+        }
+        Ok(())
     }
 }
 

@@ -436,3 +436,13 @@ fn repair_neither_forges_an_approval_nor_keeps_the_old_address() {
         assert_eq!(bench.give(command).is_ok(), counts);
     }
 }
+
+#[test]
+fn flow_that_waits_for_disk_space_takes_only_small_answers() {
+    let mut bench = Bench::with_worker(1);
+    let step = bench.asking(ONLY_WAIT, FORM);
+    bench.partition.hold_steps(crate::HeldSteps::All);
+    let large = bench.answer(step, json!({"ok": true, "note": "x".repeat(5_000)}));
+    assert!(matches!(large, Err(Rejection::DiskFull(_))), "{large:?}");
+    assert_eq!(bench.answer(step, json!({"ok": true})), Ok(true));
+}

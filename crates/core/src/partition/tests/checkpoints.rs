@@ -90,6 +90,20 @@ fn checkpoint_keeps_its_first_value_and_ends_with_its_execution() {
 }
 
 #[test]
+fn flow_that_waits_for_disk_space_stores_no_checkpoints() {
+    let (mut bench, task) = Bench::with_task();
+    bench.partition.hold_steps(crate::HeldSteps::All);
+    let rejection = bench.ask(PartitionCommand::Checkpoint(command(task, "a", "1")));
+    assert!(
+        matches!(rejection, Err(Rejection::DiskFull(_))),
+        "{rejection:?}"
+    );
+    assert!(bench.checkpoints(task).is_empty());
+    bench.partition.hold_steps(crate::HeldSteps::None);
+    assert_eq!(bench.save(command(task, "a", "1")), Ok(true));
+}
+
+#[test]
 fn only_the_worker_of_the_present_attempt_stores_checkpoints() {
     let (mut bench, first) = Bench::with_task();
     assert_eq!(bench.save(command(first, "a", "1")), Ok(true));
