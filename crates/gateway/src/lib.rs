@@ -66,6 +66,9 @@ pub use self::{
 };
 use crate::{calls::Calls, late::starting};
 
+/// Maximum size of the request of a method whose only stream is its answer. Such a call keeps its request while it lasts.
+const ONLY_REQUEST_BYTES_MAX: usize = 16 * 1024;
+
 /// What a node needs to answer requests: the node's handles, and caches. All ports share it.
 pub struct GatewayState {
     pub node: Arc<Node>,
@@ -191,7 +194,7 @@ pub fn public_calls(
         )
         .stream(
             "/tidemill.v1.JournalService/ReadJournal",
-            SMALL_REQUEST_BYTES_MAX,
+            ONLY_REQUEST_BYTES_MAX,
             gateway,
             journal::serve,
         )
@@ -262,7 +265,7 @@ fn forwarded_calls(calls: Calls, gateway: &Arc<GatewayState>) -> Calls {
         .unary::<DeleteExecutionsRequest>(gateway)
         .stream(
             execution::WATCH_PATH,
-            GRPC_REQUEST_BYTES_MAX,
+            ONLY_REQUEST_BYTES_MAX,
             gateway,
             execution::watch,
         )
