@@ -243,7 +243,7 @@ impl Partition {
         }
         let outputs = messages.len() as u32;
         for (message, _) in messages {
-            self.add_message(id.execution, message);
+            self.add_message(id.execution, &message);
         }
         self.succeed(id, actor, first, outputs);
         self.deliver(id, first, &routes);

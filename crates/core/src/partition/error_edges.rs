@@ -83,7 +83,7 @@ impl Partition {
             Ok(routes) if routes.iter().all(Vec::is_empty) => self.mark_dead_by(id, error, &actor),
             Ok(routes) => {
                 let [(message, _)] = messages;
-                let first = self.add_message(id.execution, message);
+                let first = self.add_message(id.execution, &message);
                 let code = error.code.clone();
                 self.change_step(id, |step| {
                     step.state = StepState::Failed;

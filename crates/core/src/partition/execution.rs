@@ -429,21 +429,17 @@ impl Partition {
     }
 
     /// Stores a message and returns its number.
-    pub(super) fn add_message(&mut self, id: ExecutionId, message: Message) -> u32 {
-        let bytes = message.to_bytes();
-        self.add_encoded_message(id, message, bytes)
+    pub(super) fn add_message(&mut self, id: ExecutionId, message: &Message) -> u32 {
+        self.add_encoded_message(id, message.to_bytes())
     }
 
     /// Like [`add_message`](Self::add_message), for a message whose row is already encoded.
-    pub(super) fn add_encoded_message(
-        &mut self,
-        id: ExecutionId,
-        message: Message,
-        bytes: Bytes,
-    ) -> u32 {
+    pub(super) fn add_encoded_message(&mut self, id: ExecutionId, bytes: Bytes) -> u32 {
         let execution = &mut self.executions[id];
         let number = execution.next_message();
         execution.row.bytes += bytes.len() as u64;
+        // The caller's message may be a small slice of a large request, all of which it would keep in memory.
+        let message = Message::from_bytes(bytes.clone()).expect("it has just been encoded");
         self.writes.put_fresh(message_key(id, number), bytes);
         // If there is no room in memory, later steps read the message from its row.
         let bytes_max = self.config.messages_kept_bytes_max;

@@ -78,7 +78,7 @@ impl Partition {
         if self.executions[id].row.reply.is_some() {
             return;
         }
-        let number = self.add_message(id, reply);
+        let number = self.add_message(id, &reply);
         let execution = &mut self.executions[id];
         execution.row.reply = Some(number);
         execution.row_changed = true;

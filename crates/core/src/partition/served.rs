@@ -215,7 +215,7 @@ impl Partition {
                 self.fail_builtin(id, reason);
             }
             Ok((message, number, routes)) => {
-                let number = number.unwrap_or_else(|| self.add_message(id.execution, message));
+                let number = number.unwrap_or_else(|| self.add_message(id.execution, &message));
                 self.change_step(id, |step| {
                     step.first_output = number;
                     step.outputs = 1;

@@ -332,7 +332,7 @@ impl Partition {
             execution_by_flow_key(flow, id),
             Bytes::copy_from_slice(&state),
         );
-        self.add_encoded_message(id, begin.message, message.bytes);
+        self.add_encoded_message(id, message.bytes);
         self.touch(id);
         self.record_execution(
             id,

@@ -287,6 +287,21 @@ fn many_built_in_steps_of_one_flow_do_not_delay_another_flow() {
 }
 
 #[test]
+fn pending_step_does_not_keep_the_request_that_its_message_came_in() {
+    let mut bench = Bench::new();
+    let flow = bench.arm(&chain(1));
+    let request = bytes::Bytes::from(vec![b'1'; 10_000]);
+    let mut command = bench.start_command(flow, json!(1), "r");
+    let PartitionCommand::Start(start) = &mut command else {
+        unreachable!()
+    };
+    start.message.data = request.slice(..1);
+    bench.ask(command).expect("started");
+    assert!(bench.partition.messages_kept.bytes() > 0);
+    assert!(request.is_unique());
+}
+
+#[test]
 fn messages_are_read_from_rows_when_memory_is_full() {
     let mut bench = Bench::new();
     let flow = bench.arm(&chain(2));
