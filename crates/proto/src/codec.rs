@@ -20,6 +20,8 @@ use crate::json::descriptor;
 
 /// prost rejects deeper messages.
 const DEPTH_MAX: usize = 100;
+/// A message may keep this many bytes in memory, besides twice its own size.
+const PADDING_BYTES_MAX: usize = 4 * 1024;
 
 /// Encodes answers of type `A`, and decodes requests of type `R`.
 pub(crate) struct LimitedCodec<A, R>(PhantomData<(A, R)>);
@@ -58,7 +60,14 @@ impl<A, R: Name + Default> Decoder for LimitedCodec<A, R> {
 pub(crate) fn decode<R: Name + Default>(bytes: Bytes) -> Result<R, Status> {
     check::<R>(&bytes)?;
     // The specification of gRPC demands this code.
-    R::decode(bytes).map_err(|error| Status::internal(error.to_string()))
+    let read = |bytes: Bytes| R::decode(bytes).map_err(|error| Status::internal(error.to_string()));
+    let padded = bytes.len().saturating_sub(PADDING_BYTES_MAX);
+    let message = read(bytes)?;
+    // Its fields are slices of `bytes`, so they keep unknown and overwritten fields in memory. Queues do not count those.
+    if padded > 0 && padded > 2 * message.encoded_len() {
+        return read(message.encode_to_vec().into());
+    }
+    Ok(message)
 }
 
 fn check<R: Name>(bytes: &[u8]) -> Result<(), Status> {
@@ -110,6 +119,24 @@ mod tests {
     use crate::v1::{
         ApplyResourceRequest, Message as FlowMessage, Resource, Role, StartExecutionRequest,
     };
+
+    #[test]
+    fn message_does_not_keep_its_padding_in_memory() {
+        let message = FlowMessage {
+            data: "1".into(),
+            ..FlowMessage::default()
+        };
+        // An unknown field, and one that a later one replaces.
+        for number in [999, 1] {
+            let mut padded = Vec::new();
+            prost::encoding::bytes::encode(number, &vec![b'x'; 100_000], &mut padded);
+            padded.extend(message.encode_to_vec());
+            let padded = Bytes::from(padded);
+            let decoded = decode::<FlowMessage>(padded.clone()).expect("valid");
+            assert!(padded.is_unique());
+            assert_eq!(decoded, message);
+        }
+    }
 
     #[test]
     fn request_with_too_many_items_is_rejected_before_it_is_decoded() {
