@@ -51,7 +51,6 @@ impl Partition {
         let is_held = execution.row.ending.is_none()
             && step.is_some_and(|step| has_attempt(step, lease, attempt, &command.scope.account()));
         if is_held {
-            self.check_disk(id.execution)?;
             let actor = format!("worker:{}", self.executions.step(id).1.worker);
             let added = self.add_checkpoint(id, command.checkpoint, &actor, rows)?;
             added.map_err(|reason| Rejection::invalid("checkpoint", reason))?;

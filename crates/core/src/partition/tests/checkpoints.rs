@@ -89,18 +89,13 @@ fn checkpoint_keeps_its_first_value_and_ends_with_its_execution() {
     assert!(bench.save(command(task, "later", "5")).is_err());
 }
 
+/// The work is done. If its checkpoint had to wait, the step would time out, and a redrive would repeat the work.
 #[test]
-fn flow_that_waits_for_disk_space_stores_no_checkpoints() {
+fn flow_that_waits_for_disk_space_still_stores_checkpoints() {
     let (mut bench, task) = Bench::with_task();
     bench.partition.hold_steps(crate::HeldSteps::All);
-    let rejection = bench.ask(PartitionCommand::Checkpoint(command(task, "a", "1")));
-    assert!(
-        matches!(rejection, Err(Rejection::DiskFull(_))),
-        "{rejection:?}"
-    );
-    assert!(bench.checkpoints(task).is_empty());
-    bench.partition.hold_steps(crate::HeldSteps::None);
     assert_eq!(bench.save(command(task, "a", "1")), Ok(true));
+    assert_eq!(bench.checkpoints(task).len(), 1);
 }
 
 #[test]
