@@ -32,6 +32,8 @@ use crate::Node;
 
 /// A session with more functions counts as several, because this node and each leader keep their names in memory.
 const FUNCTIONS_OF_SESSION: usize = 16;
+/// The same for the tasks that a worker brings from an earlier session.
+const HOLDS_OF_SESSION: usize = 256;
 
 /// The part of this node that serves workers.
 pub struct Hub {
@@ -105,7 +107,8 @@ impl Hub {
         bytes_max: u64,
     ) -> Result<Arc<Session>, AskError> {
         const RETRY_AFTER_MS: u64 = 1_000;
-        let places = hello.serves.len().div_ceil(FUNCTIONS_OF_SESSION).max(1);
+        let functions = hello.serves.len().div_ceil(FUNCTIONS_OF_SESSION);
+        let places = functions.max(1) + hello.holds.len() / HOLDS_OF_SESSION;
         let place = self.places.try_take_many(party(scope), places);
         let place = place.ok_or(AskError::Overloaded {
             retry_after_ms: RETRY_AFTER_MS,
@@ -297,5 +300,14 @@ mod tests {
         let open = || hub.open((&other, 0), large.clone(), 0).ok();
         let opened = std::iter::from_fn(open).count();
         assert!((100..200).contains(&opened), "{opened}");
+
+        (1..=hub.last_session.load(Relaxed)).for_each(|id| drop(hub.taken().remove(&id)));
+        let holding = Hello {
+            holds: vec![String::new(); 10_000],
+            ..Hello::default()
+        };
+        let open = || hub.open((&other, 0), holding.clone(), 0).ok();
+        let opened = std::iter::from_fn(open).count();
+        assert!((200..300).contains(&opened), "{opened}");
     }
 }

@@ -28,6 +28,9 @@ use super::{
     window::OnWay,
 };
 
+/// A session keeps room for this many items of each kind, so that a steady load allocates nothing.
+const SPARE_ITEMS: usize = 64;
+
 /// A task from a partition's leader, with the size that the leader counts for it.
 pub(super) struct ReceivedTask {
     pub task: Task,
@@ -83,6 +86,20 @@ struct State {
     wanted: u32,
     /// The worker has not answered a ping in time, so it has no credits.
     is_silent: bool,
+}
+
+impl State {
+    /// Frees the memory that a burst has left behind. Thousands of sessions would each keep that of their largest one.
+    fn shrink(&mut self) {
+        macro_rules! shrink {
+            ($($items:ident),*) => {$(
+                if self.$items.capacity() > 2 * SPARE_ITEMS.max(4 * self.$items.len()) {
+                    self.$items.shrink_to(SPARE_ITEMS.max(2 * self.$items.len()));
+                }
+            )*};
+        }
+        shrink!(held, kept, waiting, tasks, results, lost);
+    }
 }
 
 /// The session of one worker.
@@ -454,6 +471,7 @@ impl Session {
                 held.is_sent = true;
             }
         }
+        state.shrink();
         drop(state);
         self.room.notify_one();
         let is_empty =

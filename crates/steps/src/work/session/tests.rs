@@ -249,3 +249,24 @@ fn silent_worker_has_no_credits_until_it_answers() {
     session.answered();
     assert_eq!(limit(), 0);
 }
+
+#[test]
+fn idle_session_keeps_no_memory_of_a_burst() {
+    let session = session(1);
+    let tasks: Vec<_> = (0..5_000).map(|number| id(1, number)).collect();
+    for task in &tasks {
+        session.complete(task);
+    }
+    for task in tasks {
+        answer(&session, &task, CompletionStatus::Accepted);
+        session.lose(task);
+    }
+    while session.take().is_some() {}
+    let state = session.lock();
+    let room = [
+        state.kept.capacity(),
+        state.results.capacity(),
+        state.lost.capacity(),
+    ];
+    assert!(room.iter().all(|room| *room < 200), "{room:?}");
+}
