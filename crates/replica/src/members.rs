@@ -46,8 +46,8 @@ pub(crate) async fn check_rest(
 ) -> Result<(), Status> {
     let stopped = others.iter().map(|id| async {
         match NodeId(*id) {
-            id if id == directory.node() => Some(directory.stopped_ids()),
-            id => Some(ask(directory, id).await.ok()?.stopped),
+            id if id == directory.node() => Ok(directory.stopped_ids()),
+            id => ask(directory, id).await.map(|status| status.stopped),
         }
     });
     let stopped = futures::future::join_all(stopped).await;
@@ -55,6 +55,14 @@ pub(crate) async fn check_rest(
         let answers = stopped.iter().flatten();
         let working = answers.filter(|ids| !ids.contains(&group.0.into())).count();
         if working * 2 <= others.len() {
+            // The others may be healthy, and only refuse to talk to this node.
+            let mut errors = stopped.iter().filter_map(|answer| answer.as_ref().err());
+            if let Some(refusal) = errors.find(|error| error.code() == Code::FailedPrecondition) {
+                return Err(Status::failed_precondition(format!(
+                    "send this to another node, because the members reject the one that got it: {}",
+                    refusal.message()
+                )));
+            }
             return Err(Status::failed_precondition(format!(
                 "partition {group} would be left with {} voters, and works on {working} of them: no majority",
                 others.len()

@@ -296,6 +296,10 @@ async fn removed_node_is_notified_and_can_never_return() {
     let reason = timeout(PATIENCE, nodes[2].replica().excluded()).await;
     let reason = reason.expect("in time");
     assert!(reason.contains("node 3 was removed"), "{reason}");
+    // It must not tell an operator that the others have no majority.
+    let asked = nodes[2].replica().check_removal(nodes[1].member().id).await;
+    let error = asked.expect_err("it is no member").to_string();
+    assert!(error.contains("node 3 was removed"), "{error}");
 
     // The node is rejected even after a restart without its data.
     nodes[2].lose_directory().await;
