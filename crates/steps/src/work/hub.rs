@@ -298,10 +298,11 @@ mod tests {
             ..Hello::default()
         };
         let open = || hub.open((&other, 0), large.clone(), 0).ok();
-        let opened = std::iter::from_fn(open).count();
+        let sessions: Vec<_> = std::iter::from_fn(open).collect();
+        let opened = sessions.len();
         assert!((100..200).contains(&opened), "{opened}");
 
-        (1..=hub.last_session.load(Relaxed)).for_each(|id| drop(hub.taken().remove(&id)));
+        sessions.iter().for_each(|session| hub.close(session));
         let holding = Hello {
             holds: vec![String::new(); 10_000],
             ..Hello::default()
