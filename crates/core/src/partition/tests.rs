@@ -5,6 +5,7 @@ mod agents;
 mod alerts;
 mod answering;
 mod aside;
+mod backfilling;
 mod backlog;
 mod calling;
 mod checkpoints;

@@ -34,6 +34,8 @@ use crate::{
 const DECIDED_PER_SLICE_MAX: usize = 100;
 /// Pause between two slices.
 const SLICE_PAUSE_MS: u64 = 50;
+/// Minimum pause of a backfill that waits for the schedule to decide an occurrence.
+const UNDECIDED_PAUSE_MS: u64 = 1_000;
 
 impl Partition {
     pub(in crate::partition) fn backfill(
@@ -230,9 +232,8 @@ impl Partition {
             version,
             schedule,
         };
-        match self.slice(armed, &mut backfill, rows)? {
-            Slice::Again => {
-                let due = self.writes.now().plus_millis(SLICE_PAUSE_MS);
+        match self.slice(armed, &row, &mut backfill, rows)? {
+            Slice::Again(due) => {
                 self.add_repeated_timer(Timer::of_flow(TimerKind::Backfill, flow, due));
             }
             // The backfill continues when the previous execution ends, see `after_scheduled`.
@@ -257,6 +258,7 @@ impl Partition {
     fn slice(
         &mut self,
         armed: Armed<'_>,
+        row: &ScheduleRow,
         backfill: &mut BackfillRow,
         rows: &dyn Rows,
     ) -> Result<Slice, Damage> {
@@ -265,10 +267,11 @@ impl Partition {
             version,
             schedule,
         } = armed;
+        let now = self.writes.now();
         let todo = remaining(schedule, backfill, DECIDED_PER_SLICE_MAX + 1);
         for (index, occurrence) in todo.iter().enumerate() {
             if index >= DECIDED_PER_SLICE_MAX || (index > 0 && !self.has_room()) {
-                return Ok(Slice::Again);
+                return Ok(Slice::Again(now.plus_millis(SLICE_PAUSE_MS)));
             }
             if schedule.overlap() != OverlapPolicy::Allow
                 && let Some(before) = backfill.last_execution
@@ -281,6 +284,11 @@ impl Partition {
                 ..Named::from(occurrence)
             };
             if self.is_wanted(flow, named, backfill.only_missed, rows)? {
+                if backfill.only_missed
+                    && let Some(due) = may_fire_until(schedule, row, named.at, now)
+                {
+                    return Ok(Slice::Again(due.max(now.plus_millis(UNDECIDED_PAUSE_MS))));
+                }
                 let next = schedule
                     .next_after(occurrence.at_ms)
                     .map(|next| Timestamp::from_millis(next.at_ms));
@@ -380,12 +388,27 @@ impl Partition {
 
 /// The state of a backfill after a slice.
 enum Slice {
-    /// The backfill has more occurrences to run.
-    Again,
+    /// The backfill has more occurrences to run, from this time on.
+    Again(Timestamp),
     /// The next occurrence waits for the end of an execution.
     Waits,
     /// All occurrences of the range are decided.
     Over,
+}
+
+/// Returns the end of an occurrence's jitter, if the schedule may still fire it. Then it is not missed, although it has no
+/// ledger row yet. The result is in the past if the schedule is behind.
+fn may_fire_until(
+    schedule: &Schedule,
+    row: &ScheduleRow,
+    at: Timestamp,
+    now: Timestamp,
+) -> Option<Timestamp> {
+    let is_undecided = row.next_at.is_some_and(|next| next <= at);
+    let due = at.plus_millis(schedule.jitter_ms_max().unsigned_abs());
+    // A paused schedule writes its rows when it resumes. It skips all that have become due by then.
+    let is_skipped = row.paused_at.is_some() && due <= now;
+    (is_undecided && !is_skipped).then_some(due)
 }
 
 /// Returns the next occurrences of a backfill, at most `most`.

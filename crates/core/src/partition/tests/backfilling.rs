@@ -1,0 +1,75 @@
+//! Tests of backfills of missed occurrences: a missing ledger row does not prove that an occurrence was missed.
+
+use tidemill_rows::table::{BackfillState, OccurrenceKind, ScheduleChange};
+
+use super::{scheduling::every_second, *};
+
+impl Bench {
+    fn missed_command(&self, flow: FlowId, seconds: (i64, i64)) -> Backfill {
+        Backfill {
+            only_missed: true,
+            ..self.backfill_command(flow, seconds, "b1")
+        }
+    }
+
+    /// Returns the second and the kind of each occurrence before `end` that has started an execution.
+    fn started_before(&self, flow: FlowId, end: i64) -> Vec<(i64, OccurrenceKind)> {
+        let ledger = self.ledger_of(flow).into_iter();
+        ledger
+            .filter(|(_, row)| row.execution.is_some())
+            .map(|(at, row)| (second(at), row.kind))
+            .filter(|(second, _)| *second < end)
+            .collect()
+    }
+
+    fn advance_seconds(&mut self, seconds: usize) {
+        for _ in 0..seconds * 10 {
+            self.advance(100);
+        }
+    }
+}
+
+fn second(at_ms: i64) -> i64 {
+    (at_ms - 1_800_000_000_000).div_euclid(1_000)
+}
+
+#[test]
+fn occurrence_that_waits_for_its_jitter_runs_once() {
+    for is_paused in [false, true] {
+        let mut bench = Bench::new();
+        let flow = bench.arm(&every_second(", jitter: 20s"));
+        if is_paused {
+            let paused = bench.change(flow, ScheduleChange::Pause, "p1");
+            paused.expect("it pauses");
+        }
+        bench.advance_seconds(10);
+        let command = bench.missed_command(flow, (1, 10));
+        bench.backfilled(command.clone());
+        bench.advance(0);
+        bench.fail_over();
+        let resumed = bench.change(flow, ScheduleChange::Resume, "r1");
+        resumed.expect("it resumes");
+        bench.advance_seconds(22);
+        let started = bench.started_before(flow, 10);
+        let seconds: Vec<i64> = started.iter().map(|(second, _)| *second).collect();
+        assert_eq!(seconds, Vec::from_iter(1..10), "{started:?}");
+        assert_eq!(bench.backfilled(command).0.state, BackfillState::Done);
+    }
+}
+
+#[test]
+fn occurrences_of_a_schedule_that_stays_paused_run_after_their_jitter() {
+    let mut bench = Bench::new();
+    let flow = bench.arm(&every_second(", jitter: 20s"));
+    let paused = bench.change(flow, ScheduleChange::Pause, "p1");
+    paused.expect("it pauses");
+    bench.advance_seconds(3);
+    bench.backfilled(bench.missed_command(flow, (1, 3)));
+    bench.advance_seconds(22);
+    let resumed = bench.change(flow, ScheduleChange::Resume, "r1");
+    resumed.expect("it resumes");
+    bench.advance_seconds(22);
+    let backfill = OccurrenceKind::Backfill;
+    let started = bench.started_before(flow, 3);
+    assert_eq!(started, [(1, backfill), (2, backfill)]);
+}
