@@ -74,6 +74,17 @@ impl Partition {
             )
             .into());
         }
+        let kept_from = self.jumps.ago(now, self.config.ledger_kept_ms);
+        if command.only_missed && command.from < kept_from {
+            return Err(Rejection::invalid(
+                "from",
+                format!(
+                    "must not be before {kept_from} for a backfill of missed occurrences: \
+                     the ledger no longer knows which of the earlier ones have run"
+                ),
+            )
+            .into());
+        }
         let plan = self.plan(flow, version, rows)?;
         let Some(schedule) = &plan.schedule else {
             return Err(no_schedule().into());

@@ -73,3 +73,19 @@ fn occurrences_of_a_schedule_that_stays_paused_run_after_their_jitter() {
     let started = bench.started_before(flow, 3);
     assert_eq!(started, [(1, backfill), (2, backfill)]);
 }
+
+#[test]
+fn occurrences_that_the_ledger_has_forgotten_do_not_count_as_missed() {
+    let mut bench = Bench::with_config(PartitionConfig {
+        ledger_kept_ms: 5_000,
+        ..PartitionConfig::default()
+    });
+    let flow = bench.arm(&every_second(""));
+    bench.advance_seconds(10);
+    let command = bench.missed_command(flow, (1, 10));
+    match bench.ask(PartitionCommand::Backfill(command)) {
+        Err(Rejection::Invalid { reason, .. }) => assert!(reason.contains("ledger"), "{reason}"),
+        other => panic!("{other:?}"),
+    }
+    bench.backfilled(bench.missed_command(flow, (6, 10)));
+}
