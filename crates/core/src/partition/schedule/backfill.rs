@@ -105,7 +105,7 @@ impl Partition {
             )
             .into());
         }
-        let backfill = BackfillRow {
+        let mut backfill = BackfillRow {
             from: command.from,
             to: command.to,
             only_missed: command.only_missed,
@@ -115,12 +115,25 @@ impl Partition {
             actor: command.scope.actor.to_string(),
             ..BackfillRow::default()
         };
+        let Some(mut row) = self.writes.read::<ScheduleRow>(rows, &schedule_key(flow))? else {
+            return Err(Damage::Missing(format!("the schedule of {flow}")).into());
+        };
         if command.dry_run {
             occurrences.truncate(PAGE_SIZE_MAX as usize);
+            backfill.decided = occurrences.len() as u64;
+            let mut wanted = Vec::new();
+            for occurrence in occurrences {
+                let named = Named::from(&occurrence);
+                let waits =
+                    command.only_missed && may_fire_until(schedule, &row, named.at, now).is_some();
+                if !waits && self.is_wanted(flow, named, command.only_missed, rows)? {
+                    wanted.push(occurrence);
+                }
+            }
             return Ok(PartitionReply::Backfill {
                 backfill,
                 created: false,
-                occurrences,
+                occurrences: wanted,
             });
         }
         self.make_room(tenant, flow, rows)?;
@@ -133,9 +146,6 @@ impl Partition {
             &command.request_id,
             &backfill,
         );
-        let Some(mut row) = self.writes.read::<ScheduleRow>(rows, &schedule_key(flow))? else {
-            return Err(Damage::Missing(format!("the schedule of {flow}")).into());
-        };
         row.backfilling = true;
         row.trimmed_to = row.trimmed_to.min(command.from);
         self.writes.put(schedule_key(flow), row.to_bytes());

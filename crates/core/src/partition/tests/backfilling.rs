@@ -89,3 +89,30 @@ fn occurrences_that_the_ledger_has_forgotten_do_not_count_as_missed() {
     }
     bench.backfilled(bench.missed_command(flow, (6, 10)));
 }
+
+#[test]
+fn dry_run_shows_only_what_would_run() {
+    let mut bench = Bench::new();
+    let flow = bench.arm(&every_second(""));
+    bench.advance_seconds(3);
+    bench.backfilled(bench.backfill_command(flow, (-1, 0), "b0"));
+    bench.advance(0);
+    for (only_missed, expected) in [(true, vec![-2, 0]), (false, vec![-2, 0, 1, 2])] {
+        let command = Backfill {
+            only_missed,
+            dry_run: true,
+            ..bench.backfill_command(flow, (-2, 3), "b1")
+        };
+        let Ok(PartitionReply::Backfill {
+            backfill,
+            occurrences,
+            ..
+        }) = bench.ask(PartitionCommand::Backfill(command))
+        else {
+            panic!("no dry run");
+        };
+        let seconds: Vec<i64> = occurrences.iter().map(|one| second(one.at_ms)).collect();
+        assert_eq!(seconds, expected);
+        assert_eq!((backfill.total, backfill.decided), (5, 5));
+    }
+}

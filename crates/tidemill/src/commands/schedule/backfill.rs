@@ -36,7 +36,7 @@ pub struct Backfill {
     /// Skip occurrences that started an execution when they were due.
     #[arg(long)]
     missed: bool,
-    /// Show the occurrences without running them.
+    /// Show the occurrences that would run, without running them.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -69,7 +69,7 @@ impl Backfill {
             return output.document(&document);
         }
         if self.dry_run {
-            let mut table = Table::new(&["LOCAL TIME", "UTC"], "No occurrences in this range.");
+            let mut table = Table::new(&["LOCAL TIME", "UTC"], "No occurrence would run.");
             for occurrence in &answer.occurrences {
                 table.row(vec![
                     occurrence.nominal.replace('T', " ").into(),
@@ -77,9 +77,11 @@ impl Backfill {
                 ]);
             }
             output.table(&table)?;
-            let shown = answer.occurrences.len() as u64;
-            if backfill.total > shown {
-                output.note(format!("… and {} more", backfill.total - shown));
+            // An older server does not say how many it has examined, and returns all of them.
+            let examined = backfill.decided.max(answer.occurrences.len() as u64);
+            if backfill.total > examined {
+                let more = backfill.total - examined;
+                output.note(format!("… and {more} more in the range, not examined"));
             }
             return Ok(());
         }
