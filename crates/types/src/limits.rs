@@ -502,7 +502,7 @@ pub const PANIC_REASON_BYTES_MAX: usize = 1_024;
 
 /// Maximum number of connections to the gRPC port.
 pub const CONNECTIONS_MAX: usize = 10_000;
-/// Maximum number of open gRPC streams of a node, such as those of workers. Tenants share them, and then their accounts.
+/// Maximum number of open gRPC streams of a port, such as those of workers. Tenants share them, and then their accounts.
 pub const OPEN_STREAMS_MAX: usize = 40_000;
 /// Maximum number of requests on one connection at the same time.
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 1_000;
