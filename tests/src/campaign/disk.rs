@@ -119,7 +119,10 @@ impl Disk {
     /// # Errors
     /// If reserving space fails for any other reason than a full disk.
     pub fn fill(&self) -> Result<()> {
-        let file = File::create(self.mounted_at.join(FILLER))?;
+        let file = match File::create(self.mounted_at.join(FILLER)) {
+            Err(error) if is_without_power(&error) => return Ok(()),
+            created => created?,
+        };
         // Reserve the space without writing to it. If a size does not fit, try half of it.
         let mut size = BYTES;
         let mut taken = 0;
@@ -127,8 +130,7 @@ impl Disk {
             match rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), taken, size) {
                 Ok(()) => taken += size,
                 Err(rustix::io::Errno::NOSPC) => size /= 2,
-                // On a busy machine, the power may still be cut. Then there is nothing to fill.
-                Err(rustix::io::Errno::IO) => break,
+                Err(error) if is_without_power(&error.into()) => break,
                 Err(error) => return Err(error.into()),
             }
         }
@@ -141,11 +143,17 @@ impl Disk {
     /// If the file cannot be deleted.
     pub fn free(&self) -> Result<()> {
         match fs::remove_file(self.mounted_at.join(FILLER)) {
+            Err(error) if is_without_power(&error) => Ok(()),
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.into()),
             // Otherwise, a power cut would bring the file back.
             _ => Ok(File::open(&self.mounted_at)?.sync_all()?),
         }
     }
+}
+
+/// On a busy machine, the power of a disk may still be cut when its next fault begins. Then there is nothing to fill.
+fn is_without_power(error: &std::io::Error) -> bool {
+    rustix::io::Errno::from_io_error(error) == Some(rustix::io::Errno::IO)
 }
 
 impl Drop for Disk {
