@@ -2,12 +2,19 @@
 
 use std::fmt::Write as _;
 
-/// Truncates a text to at most `bytes_max` bytes, at a character boundary.
+/// Truncates a text to at most `bytes_max` bytes, at a character boundary. Frees the memory of the rest, because
+/// callers count only the length.
 pub fn truncate(text: &mut String, bytes_max: usize) {
     if text.len() > bytes_max {
-        let end = (0..=bytes_max).rev().find(|at| text.is_char_boundary(*at));
-        text.truncate(end.unwrap_or(0));
+        *text = truncated(text, bytes_max).to_owned();
     }
+}
+
+/// Returns at most `bytes_max` bytes of a text, up to a character boundary.
+#[must_use]
+pub fn truncated(text: &str, bytes_max: usize) -> &str {
+    let mut ends = (0..=bytes_max.min(text.len())).rev();
+    &text[..ends.find(|at| text.is_char_boundary(*at)).unwrap_or(0)]
 }
 
 /// Encodes a text for a URL. Only unreserved characters (RFC 3986) and those in `kept` stay as they are.
@@ -28,6 +35,13 @@ pub fn url_encoded(text: &str, kept: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn truncated_text_frees_its_memory() {
+        let mut text = "x".repeat(1_000_000);
+        truncate(&mut text, 100);
+        assert!(text.capacity() < 1_000, "{}", text.capacity());
+    }
 
     #[test]
     fn long_text_ends_before_a_character_that_has_no_room() {

@@ -11,12 +11,12 @@ use tidemill_rows::{
 use tidemill_types::{
     StepId, Timestamp,
     limits::{FLOW_DURATION_MS_MAX, MESSAGE_HEAD_BYTES_MAX},
+    text::truncated,
 };
 
 use super::{
     Partition, SYSTEM,
     budget::{fuel_of_bytes, fuel_of_rows},
-    cut,
     respond::respond,
     routing::{parse, provide},
     steps::error,
@@ -425,5 +425,5 @@ fn log_text(node: &PlanNode) -> String {
         .get("message")
         .and_then(Value::as_str)
         .unwrap_or_default();
-    cut(text.to_owned(), LOG_TEXT_BYTES_MAX)
+    truncated(text, LOG_TEXT_BYTES_MAX).to_owned()
 }
