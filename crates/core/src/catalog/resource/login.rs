@@ -22,7 +22,11 @@ use tidemill_types::{
     limits::{LOGINS_BEGUN_PER_ADDRESS_MAX, PENDING_LOGIN_MS_MAX, PENDING_LOGINS_MAX},
 };
 
-use super::{check_apply, timestamp};
+use super::{
+    check_apply,
+    password::{Origin, origin},
+    timestamp,
+};
 use crate::{
     DecideError, Rejection,
     catalog::Catalog,
@@ -124,6 +128,13 @@ impl Catalog {
         }
         if confirmed {
             let resources = Resources::new(scope.tenant, &self.writes, rows);
+            // Otherwise, the holder of a short token would outlast its end and its revocation.
+            if let Some(login) = resources.stored(&id::<Token>(&by_login))?
+                && origin(&login) == Origin::Other
+            {
+                let reason = "is a token that somebody else has issued: log in with a password or by single sign-on";
+                return Err(Rejection::invalid("login", reason).into());
+            }
             let limit = limit_of_login(&scope, &scope.actor, &by_login, resources);
             let permissions = limit?;
             let token = Token {

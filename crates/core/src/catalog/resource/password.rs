@@ -151,7 +151,7 @@ fn temporary_tokens(
 /// Where a temporary token comes from. Tokens of different origins never replace each other. Otherwise, somebody else
 /// could end the logins of a user by creating many tokens.
 #[derive(PartialEq, Eq)]
-enum Origin {
+pub(super) enum Origin {
     /// A login of the account itself.
     Login,
     /// The same, but limited: somebody else may know the password.
@@ -160,7 +160,7 @@ enum Origin {
     Other,
 }
 
-fn origin(resource: &Resource) -> Origin {
+pub(super) fn origin(resource: &Resource) -> Origin {
     match &resource.spec {
         Some(Spec::Token(token)) if resource::belongs_to(token, &resource.updated_by) => {
             if token.permissions.is_empty() {

@@ -68,11 +68,16 @@ impl Bench {
     /// Logs in with the password of `vic`, as the server does it.
     fn log_in(&mut self) {
         let login = credential(self.password_limit(), false);
-        self.store("login", login).expect("logged in");
+        let server = Scope {
+            actor: vic().actor,
+            ..Scope::open()
+        };
+        self.send(server, request("login", login))
+            .expect("logged in");
     }
 
-    /// Lets `vic` confirm the login of a command line with an open login. Returns the permissions of the new token.
-    fn confirm(&mut self) -> Vec<String> {
+    /// Lets `vic` confirm the login of a command line with an open login.
+    fn try_confirm(&mut self) -> Result<CatalogReply, Rejection> {
         let token_hash = Hash([9; 32]);
         let login = PendingLoginRow::default();
         let begun = self.ask(CatalogCommand::BeginLogin { token_hash, login });
@@ -85,8 +90,12 @@ impl Bench {
             token: credential(Vec::new(), false),
             login: "login".into(),
         };
-        let answered = self.ask(CatalogCommand::AnswerLogin(answer));
-        answered.expect("confirmed");
+        self.ask(CatalogCommand::AnswerLogin(answer))
+    }
+
+    /// Like [`Self::try_confirm`]. Returns the permissions of the new token.
+    fn confirm(&mut self) -> Vec<String> {
+        self.try_confirm().expect("confirmed");
         match self.resource("token", "command-line").and_then(|t| t.spec) {
             Some(Spec::Token(token)) => token.permissions,
             other => panic!("{other:?}"),
@@ -238,4 +247,17 @@ fn limited_password_waits_until_no_node_would_lose_its_limit() {
     assert_eq!(bench.choose(Scope::open(), ""), Ok(Vec::new()));
     bench.catalog.set_level(Levels::KNOWN.max);
     assert!(bench.choose(eve(), "").is_ok());
+}
+
+#[test]
+fn token_that_somebody_else_has_issued_logs_no_command_line_in() {
+    let mut bench = bench();
+    let issued = credential(Vec::new(), false);
+    bench.store("login", issued).expect("issued");
+    let refused = bench.try_confirm();
+    assert!(
+        matches!(refused, Err(Rejection::Invalid { .. })),
+        "{refused:?}"
+    );
+    assert!(bench.resource("token", "command-line").is_none());
 }
