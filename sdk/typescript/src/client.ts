@@ -1,6 +1,7 @@
 // Starts executions, and waits for their results.
 
 import { randomBytes } from 'node:crypto'
+import { ClientError } from './error.js'
 import { ExecutionService, ExecutionState } from './generated/tidemill/v1/execution_pb.js'
 import { encode } from './json.js'
 import { CALL_TIMEOUT_MS, WAIT_POLL_MS, within } from './limits.js'
@@ -127,6 +128,10 @@ export class Execution {
       const { state, errorCode, failedNode, reason } = answer.execution
       if (state !== ExecutionState.SUCCEEDED) {
         throw new ExecutionFailed(this.id, ENDS[state] ?? 'failed', errorCode, failedNode, reason)
+      }
+      if (answer.outputTruncated) {
+        const message = `${this.id} has succeeded, but its result is too large for an answer: read its steps`
+        throw new ClientError('rejected', 'OUTPUT_TOO_LARGE', message)
       }
       const messages = answer.output.map(fromWire)
       return { messages, data: messages[0]?.data }

@@ -161,8 +161,15 @@ pub(super) fn message(rows: &dyn Rows, id: ExecutionId, number: u32) -> CheckRes
         .ok_or_else(|| damaged(format!("message {number} of {id} is missing")))
 }
 
-/// Returns the output of an execution: the messages that no step received. Stops at [`PAGE_BYTES_MAX`].
-pub(super) fn output(rows: &dyn Rows, id: ExecutionId) -> CheckResult<Vec<Message>> {
+/// The messages of an execution that no step received, as far as they fit into an answer.
+#[derive(Default)]
+pub(super) struct Output {
+    pub messages: Vec<Message>,
+    pub is_truncated: bool,
+}
+
+/// Returns the output of an execution. Stops at [`PAGE_BYTES_MAX`].
+pub(super) fn output(rows: &dyn Rows, id: ExecutionId) -> CheckResult<Output> {
     let mut sent = BTreeSet::new();
     let mut received = BTreeSet::new();
     let (mut from, to) = prefix_range(&steps_prefix(id));
@@ -191,16 +198,17 @@ pub(super) fn output(rows: &dyn Rows, id: ExecutionId) -> CheckResult<Vec<Messag
 }
 
 /// Reads messages until they exceed [`PAGE_BYTES_MAX`]. Always reads the first one.
-pub(super) fn page(rows: impl Iterator<Item = CheckResult<Message>>) -> CheckResult<Vec<Message>> {
-    let mut messages = Vec::new();
+pub(super) fn page(rows: impl Iterator<Item = CheckResult<Message>>) -> CheckResult<Output> {
+    let mut output = Output::default();
     let mut bytes = 0;
     for row in rows {
         let row = row?;
         bytes += row.payload_len();
-        if bytes > PAGE_BYTES_MAX && !messages.is_empty() {
+        if bytes > PAGE_BYTES_MAX && !output.messages.is_empty() {
+            output.is_truncated = true;
             break;
         }
-        messages.push(row);
+        output.messages.push(row);
     }
-    Ok(messages)
+    Ok(output)
 }

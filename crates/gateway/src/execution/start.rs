@@ -231,6 +231,7 @@ async fn local(
                 response.ended = waited.ended;
                 response.execution = waited.execution;
                 response.output = waited.output;
+                response.output_truncated = waited.output_truncated;
             }
             Err(error) => {
                 tracing::debug!(execution = %id, %error, "cannot wait for the end of the execution")

@@ -446,7 +446,7 @@ mod tests {
         // No step received these messages, so they are also the output of the execution.
         // It has no pages, only a size limit.
         let output = read::output(&rows, execution()).expect("no damage");
-        assert_eq!(output.len(), most);
+        assert_eq!((output.messages.len(), output.is_truncated), (most, true));
     }
 
     #[test]

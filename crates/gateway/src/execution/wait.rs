@@ -107,10 +107,12 @@ pub(super) async fn notified_end(
         ended = timeout_at(deadline, expected.of(id)) => ended.ok()??,
         () = leader.gateway.node.shutdown.cancelled() => return None,
     };
+    let output = read::page(ended.output.into_iter().map(Ok)).ok()?;
     Some(WaitExecutionResponse {
         execution: Some(read::execution(leader.scope, id, ended.row)),
         ended: true,
-        output: read::page(ended.output.into_iter().map(Ok)).ok()?,
+        output: output.messages,
+        output_truncated: output.is_truncated,
         reply: None,
     })
 }
@@ -165,12 +167,13 @@ pub(super) async fn until_ended(
             let output = if ended && request.with_output && reply.is_none() {
                 read::output(&own, id)?
             } else {
-                Vec::new()
+                read::Output::default()
             };
             return Ok(WaitExecutionResponse {
                 execution: Some(read::execution(leader.scope, id, row)),
                 ended,
-                output,
+                output: output.messages,
+                output_truncated: output.is_truncated,
                 reply,
             });
         }

@@ -115,6 +115,10 @@ fn response(answer: WaitExecutionResponse, execution_id: &str) -> Result<Respons
     let execution = answer.execution.unwrap_or_default();
     let failed = |status, error| Err(HttpError::ended(status, error));
     match execution.state() {
+        ExecutionState::Succeeded if answer.output_truncated => failed(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "the execution has succeeded, but its result is too large for an answer",
+        ),
         ExecutionState::Succeeded => Ok(of_output(answer.output, execution_id)),
         ExecutionState::Failed => failed(
             StatusCode::INTERNAL_SERVER_ERROR,
@@ -217,6 +221,22 @@ mod tests {
                 .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
                 .collect(),
             ..Message::default()
+        }
+    }
+
+    #[test]
+    fn part_of_a_result_is_no_answer() {
+        for output_truncated in [false, true] {
+            let answer = WaitExecutionResponse {
+                execution: Some(tidemill_proto::v1::Execution {
+                    state: ExecutionState::Succeeded.into(),
+                    ..Default::default()
+                }),
+                output: vec![reply("1", "", &[])],
+                output_truncated,
+                ..Default::default()
+            };
+            assert_eq!(response(answer, "exe_1").is_err(), output_truncated);
         }
     }
 

@@ -117,6 +117,7 @@ impl Client {
             ran.ended = waited.ended;
             ran.execution = waited.execution;
             ran.output = waited.output;
+            ran.output_truncated = waited.output_truncated;
         }
         Ok(ran)
     }

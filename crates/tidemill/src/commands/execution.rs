@@ -84,12 +84,18 @@ pub fn show_ended(context: &Context, ended: StartExecutionResponse) -> Result<()
         let mut value = views::execution(&run);
         value["created"] = json!(ended.created);
         value["output"] = views::messages(&ended.output);
+        if ended.output_truncated {
+            value["output_truncated"] = true.into();
+        }
         output.document(&value)?;
     } else {
         output.line(describe(&run, output.color))?;
         for message in &ended.output {
             output.line(format!("\n{:#}", views::message(message)["data"]))?;
         }
+    }
+    if ended.output_truncated {
+        output.note("The output is too large, so this is only its beginning. The steps of the execution have all of it.");
     }
     if run.state() == ExecutionState::Running {
         return Err(not_ended(&run.id, context.timeout));

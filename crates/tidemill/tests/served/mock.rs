@@ -137,7 +137,7 @@ impl Node {
                     execution: Some(run(ExecutionState::Failed)),
                     ended: true,
                     output: vec![output],
-                    reply: None,
+                    ..WaitExecutionResponse::default()
                 })
             })
             .on(|state: Shared, _: GetHeadsRequest| async move {

@@ -76,7 +76,11 @@ class _Api:
             answer = await self._wait(execution_id, min(end - time.monotonic(), WAIT_SECONDS))
             try:
                 if answer.number(2):
-                    return _result(execution_id, answer)
+                    result = _result(execution_id, answer)
+                    if answer.number(5):
+                        why = "has succeeded, but its result is too large for an answer: read its steps"
+                        raise ClientError("rejected", "OUTPUT_TOO_LARGE", f"{execution_id} {why}")
+                    return result
             except (ValueError, RecursionError) as error:
                 raise ClientError("broken", "INTERNAL", f"the result cannot be read: {error!s:.200}") from None
             if not time.monotonic() < end:

@@ -77,6 +77,7 @@ impl Try {
             StartExecutionResponse {
                 execution: waited.execution,
                 output: waited.output,
+                output_truncated: waited.output_truncated,
                 ..started
             },
         )

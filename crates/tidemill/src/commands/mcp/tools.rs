@@ -176,7 +176,16 @@ impl Tools {
             with_output: true,
             or_reply: true,
         };
-        let WaitExecutionResponse { reply, output, .. } = self.client.send(request).await?;
+        let WaitExecutionResponse {
+            reply,
+            output,
+            output_truncated,
+            ..
+        } = self.client.send(request).await?;
+        if output_truncated {
+            let advice = format!("{id} has succeeded. Its result is too large to be shown.");
+            return Ok(text(false, advice));
+        }
         let metadata = reply
             .as_ref()
             .map(|reply| serde_json::from_slice::<Value>(&reply.metadata));

@@ -135,14 +135,15 @@ async fn stored(client: &Client, execution: Execution) -> Result<Result<Stored, 
         return Ok(Err(reason));
     }
     match read(client, execution).await {
-        Ok(stored) => Ok(Ok(stored)),
+        Ok(stored) => Ok(stored.ok_or_else(|| "its output is too large".to_owned())),
         // Its retention has ended meanwhile.
         Err(error) if error.kind == ErrorKind::NotFound => Ok(Err("it was removed".to_owned())),
         Err(error) => Err(error.into()),
     }
 }
 
-async fn read(client: &Client, execution: Execution) -> Result<Stored, ClientError> {
+/// Returns `None` if the server returns only a part of the output.
+async fn read(client: &Client, execution: Execution) -> Result<Option<Stored>, ClientError> {
     let mut steps = Pages::new(0);
     while let Some(page) = steps.next_page() {
         let size = PAGE_WITH_MESSAGES;
@@ -161,16 +162,16 @@ async fn read(client: &Client, execution: Execution) -> Result<Stored, ClientErr
         with_output: true,
         or_reply,
     };
-    let ended = client.send(end(true)).await?;
+    let mut ended = client.send(end(true)).await?;
+    let reply = ended.reply.take();
     // An answer with the reply has no output.
-    let output = match ended.reply {
-        Some(_) => client.send(end(false)).await?.output,
-        None => ended.output,
-    };
-    Ok(Stored {
+    if reply.is_some() {
+        ended = client.send(end(false)).await?;
+    }
+    Ok((!ended.output_truncated).then_some(Stored {
         execution,
         steps: steps.entries,
-        output,
-        reply: ended.reply,
-    })
+        output: ended.output,
+        reply,
+    }))
 }
