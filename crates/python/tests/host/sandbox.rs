@@ -87,7 +87,7 @@ def workflow(_request, settings):
 "#;
     let workshop = Workshop::confined();
     let of_node = rustix::process::getpriority_process(None).expect("a priority");
-    let expected = json!([of_node + 5, 2]);
+    let expected = json!([(of_node + 5).min(19), 2]);
     assert_eq!(result(&workshop, file, Value::Null).await, expected);
     // The next run begins as usual.
     assert_eq!(result(&workshop, file, Value::Null).await, expected);
