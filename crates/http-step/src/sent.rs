@@ -215,6 +215,7 @@ fn shown_url(
     if let Some((end, _)) = end {
         shown.truncate(end);
         shown.push('…');
+        shown.shrink_to_fit();
     }
     shown
 }
