@@ -105,6 +105,14 @@ def test_errors_of_the_server_have_their_kinds(server: Server, waiting: str) -> 
     assert "HTTP port" in str(failure(Client(server.endpoint), waiting))
 
 
+def test_part_of_a_result_is_no_result() -> None:
+    ended = field(1, field(4, 2)) + field(2, True) + field(3, field(1, "1")) + field(5, True)
+    with fake(answer(0, b"\0" + len(ended).to_bytes(4, "big") + ended)) as (address, _):
+        with pytest.raises(ClientError) as caught:
+            Client(address).execution("exe_1").result(PATIENCE)
+        assert caught.value.code == "OUTPUT_TOO_LARGE"
+
+
 def test_client_stays_in_its_environment() -> None:
     with fake(answer(5)) as (address, requests):
         for flow in ("a", "a@staging", "a@default", "a@production"):

@@ -7,10 +7,10 @@ import { test, type TestContext } from 'node:test'
 import { Code, ConnectError } from '@connectrpc/connect'
 import { Client, ClientError } from 'tidemill'
 import { RetryInfoSchema } from '#generated/google/rpc/error_details_pb.js'
-import { ExecutionService } from '#generated/tidemill/v1/execution_pb.js'
+import { ExecutionService, ExecutionState } from '#generated/tidemill/v1/execution_pb.js'
 import { serve } from './node.js'
 
-const { startExecution } = ExecutionService.method
+const { startExecution, waitExecution } = ExecutionService.method
 /** Nothing listens there. */
 const NOWHERE = '127.0.0.1:1'
 
@@ -33,6 +33,12 @@ test('a start keeps its request id over a dead node, a broken connection and an 
   assert.equal((await new Client(`${NOWHERE},${node.endpoint}`).start('orders')).id, 'exe_1')
   assert.match(ids[0]!, /^req_[0-9a-f]{32}$/)
   assert.deepEqual(ids, [ids[0], ids[0], ids[0]])
+})
+
+test('a part of a result is no result', async (t) => {
+  const answer = { ended: true, execution: { state: ExecutionState.SUCCEEDED }, outputTruncated: true }
+  const node = await serve(t, (router) => router.rpc(waitExecution, () => answer))
+  await assert.rejects(new Client(node.endpoint).execution('exe_1').result(), { code: 'OUTPUT_TOO_LARGE' })
 })
 
 test('a start is unknown if an attempt got no answer, and unreachable if none was sent', async (t) => {
