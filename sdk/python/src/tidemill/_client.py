@@ -76,11 +76,7 @@ class _Api:
             answer = await self._wait(execution_id, min(end - time.monotonic(), WAIT_SECONDS))
             try:
                 if answer.number(2):
-                    result = _result(execution_id, answer)
-                    if answer.number(5):
-                        why = "has succeeded, but its result is too large for an answer: read its steps"
-                        raise ClientError("rejected", "OUTPUT_TOO_LARGE", f"{execution_id} {why}")
-                    return result
+                    return _result(execution_id, answer)
             except (ValueError, RecursionError) as error:
                 raise ClientError("broken", "INTERNAL", f"the result cannot be read: {error!s:.200}") from None
             if not time.monotonic() < end:
@@ -257,6 +253,9 @@ def _result(execution_id: str, answer: Fields) -> Result:
     if (state := execution.number(4)) != _SUCCEEDED:
         reason, node, code = execution.text(8), execution.text(15), execution.text(16)
         raise ExecutionFailed(execution_id, _OTHER_ENDS.get(state, "failed"), reason, node, code)
+    if answer.number(5):
+        why = "has succeeded, but its result is too large for an answer: read its steps"
+        raise ClientError("rejected", "OUTPUT_TOO_LARGE", f"{execution_id} {why}")
     return Result([_message(message) for message in answer.messages(3)])
 
 
