@@ -83,15 +83,9 @@ fn is_plain(text: &str) -> bool {
 fn words(mut text: &str) -> String {
     let mut words = Vec::new();
     while !text.is_empty() {
-        let mut end = text.len().min(WORD_BYTES);
-        while !text.is_char_boundary(end) {
-            end -= 1;
-        }
-        words.push(format!(
-            "=?utf-8?b?{}?=",
-            BASE64_STANDARD.encode(&text[..end])
-        ));
-        text = &text[end..];
+        let word = tidemill_types::text::truncated(text, WORD_BYTES);
+        words.push(format!("=?utf-8?b?{}?=", BASE64_STANDARD.encode(word)));
+        text = &text[word.len()..];
     }
     words.join("\r\n ")
 }

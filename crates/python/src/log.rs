@@ -1,6 +1,9 @@
 //! Collects the text that a run prints.
 
-use tidemill_types::limits::{PYTHON_TRACEBACK_BYTES_MAX, STEP_LOG_BYTES_MAX};
+use tidemill_types::{
+    limits::{PYTHON_TRACEBACK_BYTES_MAX, STEP_LOG_BYTES_MAX},
+    text::truncated,
+};
 
 /// Maximum size of each half of a log. The worker adds the traceback and a line with the duration, so there must be room
 /// for them.
@@ -42,7 +45,7 @@ impl<'a> Log<'a> {
         let mut rest = text;
         if self.end.is_empty() {
             let room = HALF_BYTES_MAX - self.beginning.len();
-            let (first, second) = text.split_at(boundary(text, room));
+            let (first, second) = text.split_at(truncated(text, room).len());
             self.beginning.push_str(first);
             rest = second;
         }
@@ -54,7 +57,7 @@ impl<'a> Log<'a> {
     }
 
     fn cut(&mut self) {
-        let surplus = boundary(&self.end, self.end.len().saturating_sub(HALF_BYTES_MAX));
+        let surplus = truncated(&self.end, self.end.len().saturating_sub(HALF_BYTES_MAX)).len();
         self.end.drain(..surplus);
         self.left_out += surplus;
     }
@@ -70,15 +73,6 @@ impl<'a> Log<'a> {
         }
         self.beginning + &self.end
     }
-}
-
-/// Returns the last position up to `position` at which a character begins or the text ends.
-fn boundary(text: &str, position: usize) -> usize {
-    let mut boundary = position.min(text.len());
-    while !text.is_char_boundary(boundary) {
-        boundary -= 1;
-    }
-    boundary
 }
 
 /// Returns the number of bytes at the end that begin a character and do not finish it.

@@ -46,9 +46,7 @@ fn parts(text: &str) -> impl Iterator<Item = &str> {
             return None;
         }
         (longest, brackets) = (PART_BYTES.max(at * 2), 0);
-        // Do not split a character: end the part before it.
-        let end = (0..=at).rev().find(|end| text.is_char_boundary(*end));
-        Some(&text[..end.unwrap_or_default()])
+        Some(tidemill_types::text::truncated(text, at))
     })
 }
 
