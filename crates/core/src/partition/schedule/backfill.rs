@@ -121,12 +121,15 @@ impl Partition {
         if command.dry_run {
             occurrences.truncate(PAGE_SIZE_MAX as usize);
             backfill.decided = occurrences.len() as u64;
+            let armed = Armed {
+                flow,
+                version,
+                schedule,
+            };
             let mut wanted = Vec::new();
             for occurrence in occurrences {
                 let named = Named::from(&occurrence);
-                let waits =
-                    command.only_missed && may_fire_until(schedule, &row, named.at, now).is_some();
-                if !waits && self.is_wanted(flow, named, command.only_missed, rows)? {
+                if self.verdict(armed, &row, named, command.only_missed, rows)? == Verdict::Run {
                     wanted.push(occurrence);
                 }
             }
@@ -304,12 +307,11 @@ impl Partition {
                 kind: OccurrenceKind::Backfill,
                 ..Named::from(occurrence)
             };
-            if self.is_wanted(flow, named, backfill.only_missed, rows)? {
-                if backfill.only_missed
-                    && let Some(due) = may_fire_until(schedule, row, named.at, now)
-                {
-                    return Ok(Slice::Again(due.max(now.plus_millis(UNDECIDED_PAUSE_MS))));
-                }
+            let verdict = self.verdict(armed, row, named, backfill.only_missed, rows)?;
+            if let Verdict::WaitUntil(due) = verdict {
+                return Ok(Slice::Again(due.max(now.plus_millis(UNDECIDED_PAUSE_MS))));
+            }
+            if verdict == Verdict::Run {
                 let next = schedule
                     .next_after(occurrence.at_ms)
                     .map(|next| Timestamp::from_millis(next.at_ms));
@@ -344,27 +346,30 @@ impl Partition {
         Ok(self.hydrate(id, rows)? && !self.executions[id].row.state.is_ended())
     }
 
-    /// Returns false if a backfill has already run this occurrence.
-    /// With `only_missed`, also returns false if the regular occurrence has started an execution.
-    fn is_wanted(
+    /// Decides what a backfill does with an occurrence, for real runs and for dry runs.
+    fn verdict(
         &self,
-        flow: FlowId,
-        named: Named,
+        Armed { flow, schedule, .. }: Armed<'_>,
+        row: &ScheduleRow,
+        Named { at, nominal, .. }: Named,
         only_missed: bool,
         rows: &dyn Rows,
-    ) -> Result<bool, Damage> {
-        let Named { at, nominal, .. } = named;
+    ) -> Result<Verdict, Damage> {
         let own = backfill_occurrence_key(flow, at, nominal);
         if self.writes.get(rows, &own)?.is_some() {
-            return Ok(false);
+            return Ok(Verdict::HasRun);
         }
         if !only_missed {
-            return Ok(true);
+            return Ok(Verdict::Run);
         }
         let regular = self
             .writes
             .read::<OccurrenceRow>(rows, &occurrence_key(flow, at, nominal))?;
-        Ok(regular.is_none_or(|row| row.outcome == OccurrenceOutcome::Skipped))
+        if regular.is_some_and(|row| row.outcome != OccurrenceOutcome::Skipped) {
+            return Ok(Verdict::HasRun);
+        }
+        let due = may_fire_until(schedule, row, at, self.writes.now());
+        Ok(due.map_or(Verdict::Run, Verdict::WaitUntil))
     }
 
     /// Stops the running backfills of a flow, because the flow is being stopped.
@@ -405,6 +410,16 @@ impl Partition {
             ..NewRecord::default()
         });
     }
+}
+
+/// What a backfill does with one occurrence.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Run,
+    /// A backfill has run it. With `only_missed`, the schedule counts too.
+    HasRun,
+    /// The schedule may still fire it until this time.
+    WaitUntil(Timestamp),
 }
 
 /// The state of a backfill after a slice.
