@@ -320,6 +320,14 @@ async fn partition_stops_and_changes_its_leader_when_a_read_finds_damage() -> Re
     load.goes_on().await?;
     ensure!(load.given_up().is_empty(), "{:?}", load.given_up());
     cluster.node_mut(victim).terminate().await?;
+    let mark = cluster
+        .node(victim)
+        .data_dir
+        .join(format!("state/{hurt}/DAMAGED"));
+    ensure!(
+        mark.exists(),
+        "the next start would not look for the damage"
+    );
     load.finish(&cluster).await?;
     Ok(())
 }

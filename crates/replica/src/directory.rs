@@ -312,21 +312,17 @@ impl Directory {
             });
         };
         // Opening the state can take seconds, and this thread also serves other partitions. So open it on another
-        // thread first. If this fails, the next lines find the same error again.
+        // thread first.
         let opened = Arc::clone(&store);
-        let _ = run_blocking(move || opened.state(id).map(drop)).await;
-        let shared = Arc::new(Shared::new(id, self.config.snapshot.bytes));
-        let network = Network::new(id, Arc::clone(&self.peers), shared, Arc::from(store.dir()));
-        let group = Group::open(
-            id,
-            &self.config,
-            &store,
-            network,
-            Arc::clone(&self.space),
-            &self.tasks,
-        )
-        .await
-        .inspect_err(|error| {
+        let group = if let Ok(Err(error)) = run_blocking(move || opened.state(id).map(drop)).await {
+            Err(Group::not_opened(id, &error))
+        } else {
+            let shared = Arc::new(Shared::new(id, self.config.snapshot.bytes));
+            let network = Network::new(id, Arc::clone(&self.peers), shared, Arc::from(store.dir()));
+            let space = Arc::clone(&self.space);
+            Group::open(id, &self.config, &store, network, space, &self.tasks).await
+        };
+        let group = group.inspect_err(|error| {
             if let StartError::Damaged { group, reason } = error {
                 tracing::error!(partition = %group, reason, help = WHAT_TO_DO, "partition stopped on this node");
                 let stopped = StoppedGroup::new(*group, reason.clone());

@@ -7,6 +7,7 @@
 //! log/                             RocksDB: the log of all partitions
 //! state/<partition>/CURRENT_STATE  name of the directory with the partition's current state
 //! state/<partition>/<number>/      RocksDB: the partition's state
+//! state/<partition>/DAMAGED        only after damage was found in this state
 //! ```
 
 use std::{

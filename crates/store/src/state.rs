@@ -82,8 +82,9 @@ impl StateStore {
         stop: Arc<FailStop>,
         counters: Arc<Counters>,
     ) -> Result<Self, StoreError> {
-        let damage = Arc::default();
+        let damage = Arc::new(Damage::new(&dir));
         let current = install::open_current(group, &dir, options, memory, &damage)?;
+        damage.check_again(|| current.verify().map(drop))?;
         Ok(Self {
             shared: Arc::new(StateShared {
                 group,

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use openraft::Config;
-use tidemill_store::NodeStore;
+use tidemill_store::{NodeStore, StoreError};
 use tidemill_types::{ErrorClass, PartitionId};
 use tokio::{
     sync::{mpsc, watch},
@@ -62,6 +62,16 @@ fn engine_config(config: &ReplicaConfig) -> Config {
 }
 
 impl Group {
+    /// Returns the error for a state that cannot be opened.
+    pub(crate) fn not_opened(group: PartitionId, error: &StoreError) -> StartError {
+        let reason = error.to_string();
+        match error.class() {
+            // A full disk is not damage: there may be space at the next start.
+            ErrorClass::Unavailable => StartError::Store { group, reason },
+            _ => StartError::Damaged { group, reason },
+        }
+    }
+
     pub(crate) async fn open(
         id: PartitionId,
         config: &ReplicaConfig,
@@ -75,11 +85,9 @@ impl Group {
             .validate()
             .map_err(|error| failed(error.to_string()))?;
         let damaged = |reason: String| StartError::Damaged { group: id, reason };
-        let state = store.state(id).map_err(|error| match error.class() {
-            // A full disk is not damage: there may be space at the next start.
-            ErrorClass::Unavailable => failed(error.to_string()),
-            _ => damaged(error.to_string()),
-        })?;
+        let state = store
+            .state(id)
+            .map_err(|error| Self::not_opened(id, &error))?;
         let shared = Arc::clone(network.shared());
         shared.set_process(config.process);
         state.on_damage({

@@ -340,6 +340,25 @@ fn every_kind_of_read_reports_damage_once() {
 }
 
 #[test]
+fn found_damage_is_found_again_at_each_start_until_it_is_gone() {
+    let dir = tempfile::tempdir().expect("dir");
+    let table = {
+        let store = open(dir.path());
+        let (state, table) = flushed(&store, dir.path());
+        flip(&table, 3000);
+        state.verify().expect_err("damaged");
+        table
+    };
+    for _ in 0..2 {
+        let error = open(dir.path()).state(GROUP).err().expect("damaged");
+        assert_eq!(error.class(), ErrorClass::Corrupt, "{error}");
+    }
+    flip(&table, 3000);
+    open(dir.path()).state(GROUP).expect("whole again");
+    assert!(!dir.path().join("state/1/DAMAGED").exists());
+}
+
+#[test]
 fn missing_table_file_is_damage() {
     let dir = tempfile::tempdir().expect("dir");
     let (_, table) = flushed(&open(dir.path()), dir.path());

@@ -39,7 +39,8 @@ fn open(
     store: &StoreOptions,
     memory: &SharedMemory,
 ) -> Result<StateDatabase, StoreError> {
-    StateDatabase::open(GROUP, path, create, store, memory, &Arc::default())
+    let damage = Arc::new(Damage::new(&path));
+    StateDatabase::open(GROUP, path, create, store, memory, &damage)
 }
 
 fn in_family(database: &StateDatabase, family: Family) -> usize {
