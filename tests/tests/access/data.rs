@@ -216,3 +216,27 @@ async fn repairs_and_first_messages_need_the_permission_for_data() -> Result<()>
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn auditor_exports_and_verifies_the_journal() -> Result<()> {
+    let guarded = Guarded::start().await?;
+    let auditor = guarded.user("eve", "auditor").await?;
+    let cli = guarded.cluster.cli();
+    let run = async |args: &[&str]| {
+        let output = cli
+            .command(args)
+            .env("TIDEMILL_TOKEN", &auditor)
+            .output()
+            .await?;
+        let said = String::from_utf8(output.stderr)?;
+        ensure!(output.status.success(), "{args:?}: {said}");
+        Ok(said)
+    };
+    let folder = tempfile::tempdir()?;
+    let file = folder.path().join("journal.jsonl").display().to_string();
+    run(&["journal", "export", "--out", &file]).await?;
+    run(&["journal", "verify", &file]).await?;
+    let said = run(&["journal", "verify"]).await?;
+    ensure!(said.contains("only node "), "{said}");
+    Ok(())
+}

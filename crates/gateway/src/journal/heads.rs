@@ -41,6 +41,7 @@ impl Handle for GetHeadsRequest {
         Ok(GetHeadsResponse {
             node_id: node.replica.node().0,
             heads,
+            cluster: node.config.cluster_name.clone(),
         })
     }
 }

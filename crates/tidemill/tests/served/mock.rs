@@ -151,6 +151,8 @@ impl Node {
                 Ok(GetHeadsResponse {
                     node_id: state.id,
                     heads: heads.collect(),
+                    // Like an older release, so that the export must ask for the status.
+                    cluster: String::new(),
                 })
             })
             .on_stream("/tidemill.v1.ExecutionService/WatchExecution", watch)

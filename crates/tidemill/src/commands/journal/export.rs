@@ -76,9 +76,11 @@ async fn write(context: &Context, client: &Client, path: &Path) -> Result<u64, F
 }
 
 async fn export(context: &Context, client: &Client, out: &mut impl Write) -> Result<u64, Failure> {
-    let status = client.send(GetStatusRequest {}).await?;
-    let heads = client.send(GetHeadsRequest {}).await?;
-    let header = file::header(&status.cluster, heads.node_id, &now(), &heads.heads);
+    let mut heads = client.send(GetHeadsRequest {}).await?;
+    if heads.cluster.is_empty() {
+        heads.cluster = client.send(GetStatusRequest {}).await?.cluster;
+    }
+    let header = file::header(&heads.cluster, heads.node_id, &now(), &heads.heads);
     writeln!(out, "{header}")?;
     let mut records = 0;
     for head in &heads.heads {

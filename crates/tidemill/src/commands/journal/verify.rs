@@ -9,7 +9,7 @@ use clap::Args;
 use data_encoding::HEXLOWER;
 use serde_json::{Value, json};
 use tidemill_sdk::{
-    Client,
+    Client, ErrorKind,
     api::{GetHeadsRequest, GetStatusRequest, Head, JournalCut, ReadJournalRequest},
 };
 use tokio::task::JoinSet;
@@ -65,26 +65,53 @@ impl Verify {
 #[derive(Debug)]
 struct Node {
     id: u64,
-    address: String,
+    client: Client,
     heads: BTreeMap<u32, Head>,
 }
 
+impl Node {
+    async fn of(client: Client) -> Result<Self, Failure> {
+        let answer = client.send(GetHeadsRequest {}).await?;
+        let heads = answer.heads.into_iter();
+        Ok(Self {
+            id: answer.node_id,
+            client,
+            heads: heads.map(|head| (head.partition, head)).collect(),
+        })
+    }
+}
+
 impl Verify {
-    async fn live(&self, context: &Context) -> Result<(), Failure> {
-        let reachable_only = self.reachable_only;
+    /// Returns the members that answer. A caller who may not list them gets the node that it has called.
+    async fn nodes(
+        &self,
+        context: &Context,
+        problems: &mut Vec<Problem>,
+    ) -> Result<Vec<Node>, Failure> {
         let client = context.client().await?;
-        let mut members = client.send(GetStatusRequest {}).await?.members;
+        let mut members = match client.send(GetStatusRequest {}).await {
+            Err(error) if error.kind == ErrorKind::NotAllowed => {
+                let node = Node::of(context.client_of(&error.endpoint).await?).await?;
+                context.output.note(format!(
+                    "only node {} is verified: without the permission cluster.read, name each other node with --endpoint",
+                    node.id
+                ));
+                return Ok(vec![node]);
+            }
+            status => status?.members,
+        };
         members.sort_by_key(|member| member.id);
         let mut nodes = Vec::new();
-        let mut problems = Vec::new();
         for member in members {
-            match heads(context, &member.grpc).await {
-                Ok(heads) => nodes.push(Node {
-                    id: member.id,
-                    address: member.grpc,
-                    heads,
-                }),
-                Err(failure) if reachable_only => {
+            let node = async { Node::of(context.client_of(&member.grpc).await?).await };
+            match node.await {
+                Ok(node) if node.id == member.id => nodes.push(node),
+                Ok(other) => {
+                    let message =
+                        format!("node {} answers at its address {}", other.id, member.grpc);
+                    problems.push(problem(member.id, &message));
+                }
+                Err(failure) if self.reachable_only => {
                     context.output.note(format!(
                         "node {} is skipped: {}",
                         member.id,
@@ -94,13 +121,19 @@ impl Verify {
                 Err(failure) => problems.push(problem(member.id, failure.message())),
             }
         }
+        Ok(nodes)
+    }
+
+    async fn live(&self, context: &Context) -> Result<(), Failure> {
+        let mut problems = Vec::new();
+        let mut nodes = self.nodes(context, &mut problems).await?;
         // Nodes may lag behind each other, so compare only the records that all of them have.
         let mut common: BTreeMap<u32, u64> = BTreeMap::new();
         for head in nodes.iter().flat_map(|node| node.heads.values()) {
             let seq = common.entry(head.partition).or_insert(head.seq);
             *seq = head.seq.min(*seq);
         }
-        let chains = walk_all(context, &mut nodes, &common, &mut problems).await?;
+        let chains = walk_all(&mut nodes, &common, &mut problems).await?;
         for (partition, seq) in &common {
             let mut hashes: BTreeMap<[u8; 32], Vec<u64>> = BTreeMap::new();
             for ((node, _), chain) in chains
@@ -154,31 +187,20 @@ fn problem(node: u64, message: &str) -> Problem {
     }
 }
 
-async fn heads(context: &Context, address: &str) -> Result<BTreeMap<u32, Head>, Failure> {
-    let client = context.client_of(address).await?;
-    let heads = client.send(GetHeadsRequest {}).await?.heads;
-    Ok(heads
-        .into_iter()
-        .map(|head| (head.partition, head))
-        .collect())
-}
-
 /// Verifies every chain of every node concurrently. Afterwards, the heads of `nodes` have the cuts at which the chains begin.
 async fn walk_all(
-    context: &Context,
     nodes: &mut [Node],
     common: &BTreeMap<u32, u64>,
     problems: &mut Vec<Problem>,
 ) -> Result<BTreeMap<(u64, u32), Chain>, Failure> {
     let mut walks = JoinSet::new();
     for (at, node) in nodes.iter().enumerate() {
-        let client = context.client_of(&node.address).await?;
         for (&partition, &seq) in common {
             if !node.heads.contains_key(&partition) {
                 problems.push(problem(node.id, &format!("has no partition {partition}")));
                 continue;
             }
-            let client = client.clone();
+            let client = node.client.clone();
             let cut = node.heads.get(&partition).and_then(|head| head.cut.clone());
             walks.spawn(async move {
                 let client = &client;
@@ -356,7 +378,7 @@ fn show(
     output.table(&table)?;
     if verified {
         let text = match nodes.len() {
-            1 => "verified: every chain is intact (the cluster has one node)".to_owned(),
+            1 => format!("verified: every chain is intact on node {}", nodes[0].id),
             count => format!("verified: every chain is intact and identical on {count} nodes"),
         };
         output.note(Style::Green.paint(&text, output.color));
