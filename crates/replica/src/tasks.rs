@@ -1,6 +1,14 @@
 //! Background tasks that end together with their replica.
 
-use tokio::task::AbortHandle;
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use tokio::{
+    task::AbortHandle,
+    time::{Instant, Interval, MissedTickBehavior, interval_at},
+};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// Spawns tasks that end when the replica stops, even if some code still has a handle that depends on them.
@@ -8,6 +16,8 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 pub(crate) struct Tasks {
     tracker: TaskTracker,
     stop: CancellationToken,
+    /// When all intervals begin.
+    origin: Arc<OnceLock<Instant>>,
 }
 
 impl Tasks {
@@ -26,6 +36,13 @@ impl Tasks {
         F: Future<Output = ()> + Send + 'static,
     {
         self.tracker.spawn(task).abort_handle()
+    }
+
+    /// Returns an interval that fires together with all others of this period, so that the thread wakes up once for all.
+    pub fn interval(&self, period: Duration) -> Interval {
+        let mut interval = interval_at(*self.origin.get_or_init(Instant::now), period);
+        interval.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        interval
     }
 
     /// Completes when the replica stops.

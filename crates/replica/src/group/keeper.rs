@@ -1,5 +1,8 @@
 //! Watches one partition: reports its leader, starts snapshots, records how far the members are, and detects that
 //! openraft has stopped.
+//!
+//! While the partition has a leader, the keeper also replaces openraft's timer. That one fires five times for each
+//! heartbeat, and at other moments in each partition, which is most of the cost of an idle node.
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +14,7 @@ use openraft::{Instant as _, ServerState, async_runtime::WatchReceiver, errors::
 use tidemill_types::NodeId;
 use tokio::{
     sync::watch,
-    time::{Instant, MissedTickBehavior},
+    time::{Instant, Interval},
 };
 
 use super::Leadership;
@@ -29,7 +32,9 @@ pub(super) struct Keeper {
     pub log: Log,
     pub space: Arc<SpaceWatch>,
     pub leadership: watch::Sender<Leadership>,
-    pub heartbeat: Duration,
+    /// A follower needs no timer while it has heard its leader within this time. Together with one heartbeat, this must be
+    /// less than the shortest election timeout, so that no election begins later.
+    pub heard_within: Duration,
     /// If this node is the leader, it reports that only while a majority has answered within this time. It reports
     /// another leader only while that leader has sent a message within twice this time.
     pub lease: Duration,
@@ -38,25 +43,28 @@ pub(super) struct Keeper {
 }
 
 impl Keeper {
-    /// Runs until openraft or the partition has stopped.
-    pub async fn run(self) {
+    /// Runs until openraft or the partition has stopped. `beat` fires once for each heartbeat.
+    pub async fn run(self, mut beat: Interval) {
         let mut server = self.raft.server_metrics();
         let mut data = self.raft.data_metrics();
         let mut boundary = 0;
         let mut led_at = Instant::now();
         let elects_for = ELECTION_MAX.max(self.lease * 5);
-        let mut tick = tokio::time::interval(self.heartbeat);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let unsure = self.is_unsure();
-            // All branches lead to the same checks, so their order does not matter.
+            // The beat comes first, so that other events cannot delay heartbeats.
             tokio::select! {
                 biased;
+                _ = beat.tick() => {
+                    let leads = self.leadership.borrow().is_self;
+                    if leads && self.raft.trigger().heartbeat().await.is_err() {
+                        break;
+                    }
+                }
                 changed = server.changed() => if changed.is_err() { break },
                 // These metrics change often. They are only needed until a majority has answered a new leader.
                 changed = data.changed(), if unsure => if changed.is_err() { break },
                 () = self.shared.wake.notified() => {}
-                _ = tick.tick() => {}
             }
             if self.shared.take_snapshot_due() && self.snapshot(&mut boundary).await.is_err() {
                 break;
@@ -71,6 +79,7 @@ impl Keeper {
             }
             self.follow_members();
             let now = self.leadership();
+            self.raft.runtime_config().tick(self.needs_timer(now));
             if now.leader.is_some() {
                 self.shared.forget_outdated();
                 led_at = Instant::now();
@@ -93,12 +102,25 @@ impl Keeper {
                 break;
             }
         }
+        // A leader must send heartbeats until it has handed over.
+        self.raft.runtime_config().tick(true);
         if let Err(fatal @ (Fatal::StorageError(_) | Fatal::Panicked)) =
             &self.raft.metrics().borrow_watched().running_state
         {
             self.shared.set_fault(fatal.to_string());
         }
         self.leadership.send_replace(Leadership::default());
+    }
+
+    /// Returns whether openraft must look at the time itself: for an election, or for the heartbeats of a leader that
+    /// no majority answers.
+    fn needs_timer(&self, now: Leadership) -> bool {
+        let follows = || {
+            let heard = self.shared.heard();
+            now.leader.is_some()
+                && heard.is_some_and(|heard| heard.at.elapsed() < self.heard_within)
+        };
+        !now.is_self && !follows()
     }
 
     /// Records how much of the log each member has, if this node is the leader. On all nodes, stores what the members

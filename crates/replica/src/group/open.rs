@@ -137,11 +137,11 @@ impl Group {
                 log,
                 space: Arc::clone(&space),
                 leadership: leadership_sender.clone(),
-                heartbeat: config.heartbeat,
+                heard_within: config.election_min / 2,
                 lease: config.election_max,
                 settles_at: Instant::now() + config.election_max,
             }
-            .run(),
+            .run(tasks.interval(config.heartbeat)),
         );
         let (proposals, queue) = mpsc::channel(config.proposals_waiting_max);
         tasks.spawn(proposal::submit(raft.clone(), queue));
