@@ -4,9 +4,10 @@ use std::{
     fs::{self, File},
     path::{Path, PathBuf},
     process::Command,
+    time::Duration,
 };
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 
 use super::tools::Tools;
 
@@ -14,6 +15,10 @@ use super::tools::Tools;
 const BYTES: u64 = 2 << 30;
 /// The file that [`Disk::fill`] creates.
 const FILLER: &str = "filler";
+/// The file that shows whether the disk accepts writes.
+const PROBE: &str = "probe";
+const REMOUNTS_MAX: u32 = 50;
+const REMOUNT_PAUSE: Duration = Duration::from_millis(200);
 
 /// A mounted file system. Dropping it unmounts it. Needs root, loop devices and mkfs.ext4.
 #[derive(Debug)]
@@ -107,11 +112,23 @@ impl Disk {
     /// Restores the power: mounts the disk again with the remaining data. No process may use the disk during this call.
     ///
     /// # Errors
-    /// If unmounting or mounting fails.
+    /// If unmounting or mounting fails, or if the disk still accepts no writes.
     pub fn restore_power(&mut self) -> Result<()> {
-        run(Command::new("umount").arg(&self.mounted_at))?;
-        self.is_mounted = false;
-        self.mount()
+        // While another mount namespace has a copy of the mount, the kernel returns the same dead file system.
+        for _ in 0..REMOUNTS_MAX {
+            run(Command::new("umount").arg(&self.mounted_at))?;
+            self.is_mounted = false;
+            self.mount()?;
+            if File::create(self.mounted_at.join(PROBE)).is_ok() {
+                return Ok(());
+            }
+            #[expect(clippy::disallowed_methods, reason = "mounting blocks this thread too")]
+            std::thread::sleep(REMOUNT_PAUSE);
+        }
+        bail!(
+            "{} still accepts no writes: another mount namespace may hold it",
+            self.mounted_at.display()
+        )
     }
 
     /// Fills the disk completely.
@@ -119,10 +136,7 @@ impl Disk {
     /// # Errors
     /// If reserving space fails for any other reason than a full disk.
     pub fn fill(&self) -> Result<()> {
-        let file = match File::create(self.mounted_at.join(FILLER)) {
-            Err(error) if is_without_power(&error) => return Ok(()),
-            created => created?,
-        };
+        let file = File::create(self.mounted_at.join(FILLER))?;
         // Reserve the space without writing to it. If a size does not fit, try half of it.
         let mut size = BYTES;
         let mut taken = 0;
@@ -130,7 +144,6 @@ impl Disk {
             match rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), taken, size) {
                 Ok(()) => taken += size,
                 Err(rustix::io::Errno::NOSPC) => size /= 2,
-                Err(error) if is_without_power(&error.into()) => break,
                 Err(error) => return Err(error.into()),
             }
         }
@@ -143,17 +156,11 @@ impl Disk {
     /// If the file cannot be deleted.
     pub fn free(&self) -> Result<()> {
         match fs::remove_file(self.mounted_at.join(FILLER)) {
-            Err(error) if is_without_power(&error) => Ok(()),
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.into()),
             // Otherwise, a power cut would bring the file back.
             _ => Ok(File::open(&self.mounted_at)?.sync_all()?),
         }
     }
-}
-
-/// On a busy machine, the power of a disk may still be cut when its next fault begins. Then there is nothing to fill.
-fn is_without_power(error: &std::io::Error) -> bool {
-    rustix::io::Errno::from_io_error(error) == Some(rustix::io::Errno::IO)
 }
 
 impl Drop for Disk {
