@@ -136,6 +136,7 @@ impl Driver {
             tracestate: String::new(),
             entropy: self.entropy,
             request_id_only: false,
+            webhook_guard: String::new(),
             trigger: ExecutionTrigger::Request,
             notify_end: NotifyEnd::No,
         })

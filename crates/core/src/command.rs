@@ -201,6 +201,9 @@ pub struct StartExecution {
     /// Which repeated starts count as the same request. If true, those with the same request id. If false, they must
     /// also have the same message.
     pub request_id_only: bool,
+    /// The [guard](tidemill_types::flow::WebhookTrigger::guard) that a webhook request has passed. The active version must
+    /// have the same one. Empty for other starts, and from older releases.
+    pub webhook_guard: String,
     /// The cause of the start. If a person starts a flow that has a schedule, the start gets its own row in the ledger.
     pub trigger: ExecutionTrigger,
     /// The content of the leader's report when the execution ends.

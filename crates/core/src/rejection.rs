@@ -149,6 +149,9 @@ pub enum Rejection {
         /// The version that is active, or was active last.
         current: u32,
     },
+    /// The active version asks senders for another proof than the one that a webhook request was checked for.
+    #[error("the webhook of the flow has changed in the meantime: send the request again")]
+    WebhookChanged,
     /// Somebody has taken the version back in this environment.
     #[error(
         "version {version} of {flow} was taken back by {by}{}; publish a newer one, or insist with `tidemill deploy \
@@ -342,7 +345,9 @@ impl Rejection {
             Self::StaleActivation { .. } => "TM0109",
             Self::Quarantined(_) => "TM0110",
             Self::NameTaken { .. } => "TM0111",
-            Self::RevisionMismatch { .. } | Self::OtherVersion { .. } => "TM0112",
+            Self::RevisionMismatch { .. } | Self::OtherVersion { .. } | Self::WebhookChanged => {
+                "TM0112"
+            }
             Self::NothingPublished(_) => "TM0113",
             Self::VersionNotFound { .. } => "TM0114",
             Self::WrongStatus { .. } | Self::WrongStatusElsewhere { .. } => "TM0115",
@@ -404,6 +409,7 @@ impl Rejection {
             | Self::WrongStatusElsewhere { .. }
             | Self::NotDeployed(_)
             | Self::OtherVersion { .. }
+            | Self::WebhookChanged
             | Self::TakenBack { .. }
             | Self::ResourceInUse { .. }
             | Self::ResourceExists { .. }

@@ -270,6 +270,7 @@ fn start(test: &Test) -> PartitionCommand {
         tracestate: String::new(),
         entropy: 1,
         request_id_only: false,
+        webhook_guard: String::new(),
         trigger: ExecutionTrigger::Request,
         notify_end: NotifyEnd::No,
     })

@@ -154,6 +154,8 @@ struct Checked {
     request: webhook::Request,
     message: Message,
     request_id: String,
+    /// What the sender has proved.
+    guard: String,
     /// Reserves memory for the body until the execution is started.
     _body: Body,
 }
@@ -367,6 +369,7 @@ impl Webhooks {
             request,
             message,
             request_id,
+            guard: trigger.guard(),
             _body: body,
         })
     }
@@ -397,6 +400,7 @@ impl Webhooks {
             // everything else.
             request_id_only: true,
             by_webhook: true,
+            webhook_guard: checked.guard,
             ..StartExecutionRequest::default()
         };
         match timeout(START_TIMEOUT, answer(caller, start)).await {

@@ -81,6 +81,7 @@ pub fn status(error: AskError) -> Status {
                 | Rejection::WrongStatusElsewhere { .. }
                 | Rejection::NotDeployed(_)
                 | Rejection::OtherVersion { .. }
+                | Rejection::WebhookChanged
                 | Rejection::TakenBack { .. }
                 | Rejection::PermissionElsewhere { .. }
                 | Rejection::ResourceNotFound { .. }

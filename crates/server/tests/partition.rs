@@ -75,6 +75,7 @@ fn start_of(flow: FlowId, n: u64) -> PartitionCommand {
         tracestate: String::new(),
         entropy: n,
         request_id_only: false,
+        webhook_guard: String::new(),
         trigger: ExecutionTrigger::Request,
         notify_end: NotifyEnd::No,
     })

@@ -175,6 +175,15 @@ impl Partition {
         rows: &dyn Rows,
     ) -> Result<PartitionReply, DecideError> {
         let plan = self.plan(command.flow, version, rows)?;
+        // The request may have been checked a minute ago, or by a node that lags behind.
+        if !command.webhook_guard.is_empty()
+            && plan
+                .webhook
+                .as_ref()
+                .is_none_or(|webhook| webhook.guard() != command.webhook_guard)
+        {
+            return Err(Rejection::WebhookChanged.into());
+        }
         if self.fill_input(&plan, &mut command.message)? {
             // The fingerprint stays that of the message as it was sent, because a repeated request has no defaults either.
             identity.message = EncodedMessage::new(&command.message);

@@ -283,6 +283,7 @@ impl Bench {
             tracestate: String::new(),
             entropy: self.entropy,
             request_id_only: false,
+            webhook_guard: String::new(),
             trigger: ExecutionTrigger::Request,
             notify_end: NotifyEnd::No,
         })

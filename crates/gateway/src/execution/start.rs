@@ -46,6 +46,7 @@ struct Checked {
     request_id: String,
     trace: (String, String),
     request_id_only: bool,
+    webhook_guard: String,
     /// Latest time for the response if the caller waits for the end of the execution.
     wait_until: Option<Instant>,
     with_output: bool,
@@ -60,6 +61,7 @@ impl Handle for StartExecutionRequest {
         if origin == Origin::Client {
             for (field, is_set) in [
                 ("by_webhook", self.by_webhook),
+                ("webhook_guard", !self.webhook_guard.is_empty()),
                 // Otherwise, a client could get the answer to a request with another message.
                 ("request_id_only", self.request_id_only),
             ] {
@@ -100,6 +102,7 @@ impl Handle for StartExecutionRequest {
             request_id: self.request_id,
             trace: self.trace.map(Checks::trace).unwrap_or_default(),
             request_id_only: self.request_id_only,
+            webhook_guard: self.webhook_guard,
             wait_until: (wait_ms > 0)
                 .then(|| Instant::now() + Duration::from_millis(u64::from(wait_ms))),
             with_output: self.with_output,
@@ -150,6 +153,7 @@ async fn at_home(
                 tracestate: checked.trace.1.clone(),
             }),
             request_id_only: checked.request_id_only,
+            webhook_guard: checked.webhook_guard.clone(),
             wait_ms: checked.wait_until.map_or(0, wait::remaining_ms),
             with_output: checked.with_output,
             by_hand: checked.trigger == ExecutionTrigger::Manual,
@@ -188,6 +192,7 @@ async fn local(
         tracestate,
         entropy,
         request_id_only: checked.request_id_only,
+        webhook_guard: checked.webhook_guard.clone(),
         trigger: checked.trigger,
         notify_end,
     });

@@ -202,6 +202,10 @@ impl HttpError {
             Code::FailedPrecondition if code_of(status).as_deref() == Some("TM0102") => {
                 Self::not_found(flow)
             }
+            // Senders would not repeat a request after 409.
+            Code::FailedPrecondition if code_of(status).as_deref() == Some("TM0112") => {
+                Self::unavailable(error)
+            }
             // The status that the IETF's draft for the header `Idempotency-Key` demands.
             Code::FailedPrecondition if code_of(status).as_deref() == Some("TM0103") => Self::new(
                 StatusCode::UNPROCESSABLE_ENTITY,

@@ -252,6 +252,7 @@ fn of_partition(request: &Request) -> PartitionCommand {
             tracestate: String::new(),
             entropy: request.entropy,
             request_id_only: false,
+            webhook_guard: String::new(),
             trigger: ExecutionTrigger::Request,
             notify_end: NotifyEnd::No,
         }),

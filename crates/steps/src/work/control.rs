@@ -138,6 +138,7 @@ impl PeerCall<Node> for StartTrialRequest {
             tracestate: String::new(),
             entropy: rand::random(),
             request_id_only: false,
+            webhook_guard: String::new(),
             trigger: ExecutionTrigger::Trial,
             notify_end: NotifyEnd::No,
         };

@@ -513,6 +513,7 @@ fn start(
         tracestate: String::new(),
         entropy,
         request_id_only: false,
+        webhook_guard: String::new(),
         trigger: if by_hand {
             ExecutionTrigger::Manual
         } else {

@@ -72,6 +72,30 @@ pub struct WebhookTrigger {
     pub authentication: Authentication,
 }
 
+impl WebhookTrigger {
+    /// Returns a text that names what a sender must prove. Nodes compare it, so it must be the same in all releases.
+    pub fn guard(&self) -> String {
+        let account = match self.authentication {
+            Authentication::Open => "open",
+            Authentication::Token => "token",
+        };
+        let Some(WebhookSignature {
+            scheme,
+            secret,
+            secret_env,
+            ..
+        }) = &self.signature
+        else {
+            return account.to_owned();
+        };
+        let mut names = SignatureScheme::ALL.iter();
+        let scheme = names
+            .find(|(_, known)| known == scheme)
+            .map_or("", |(name, _)| name);
+        format!("{account} {scheme} {secret:?} {secret_env:?}")
+    }
+}
+
 /// The rate at which each node accepts requests: a token bucket of size `burst` that refills evenly.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]

@@ -160,6 +160,7 @@ impl Partition {
             tracestate: start.tracestate.clone(),
             entropy: entropy_of(&start.parent),
             request_id_only: true,
+            webhook_guard: String::new(),
             trigger: ExecutionTrigger::Subflow,
             notify_end: NotifyEnd::No,
         };

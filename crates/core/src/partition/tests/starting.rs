@@ -350,3 +350,39 @@ fn execution_ends_after_its_timeout() {
     assert_eq!(bench.state(id), ExecutionState::TimedOut);
     assert_eq!(bench.step_states(id), [StepState::Cancelled]);
 }
+
+#[test]
+fn webhook_request_starts_only_a_version_with_the_guard_that_it_has_passed() {
+    let mut bench = Bench::new();
+    let flow = bench.arm(&chain(1));
+    let signed = "{webhook: {signature: {scheme: github, secret: a}}}";
+    let cases = [
+        ("{webhook: {reply: wait}}", "open", true),
+        ("{webhook: {authentication: token}}", "open", false),
+        ("{webhook: {authentication: token}}", "token", true),
+        ("{webhook: false}", "open", false),
+        (signed, "open", false),
+        (signed, r#"open github "b" """#, false),
+        (signed, r#"open github "a" """#, true),
+    ];
+    for (version, (trigger, guard, starts)) in (2..).zip(cases) {
+        let graph = "{nodes: [{id: a, componentId: w, function: f}]}";
+        bench.arm_version(
+            flow,
+            version,
+            &format!("{{trigger: {trigger}, graph: {graph}}}"),
+        );
+        let PartitionCommand::Start(start) =
+            bench.start_command(flow, json!(1), &format!("r{version}"))
+        else {
+            panic!("a start");
+        };
+        let webhook_guard = guard.to_owned();
+        let started = bench.ask(PartitionCommand::Start(StartExecution {
+            webhook_guard,
+            ..start
+        }));
+        let expected = (!starts).then_some(Rejection::WebhookChanged);
+        assert_eq!(started.err(), expected, "{trigger} with {guard}");
+    }
+}
