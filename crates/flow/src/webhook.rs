@@ -11,6 +11,7 @@ mod form;
 mod headers;
 mod multipart;
 mod signature;
+mod signed_type;
 #[cfg(test)]
 mod tests;
 mod xml;
@@ -171,6 +172,9 @@ pub fn message(
         Some((headers, body)) => (headers, body),
         None => (&request.headers, &request.body),
     };
+    if trigger.signature.is_some() {
+        signed_type::check(headers, body)?;
+    }
     let (data, attachments) = match request.method {
         Method::Get if !body.is_empty() => {
             let reason = "a GET request has no body: its query is the data";

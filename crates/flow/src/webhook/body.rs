@@ -78,7 +78,7 @@ pub(super) fn read(headers: &Headers, body: &Bytes) -> Result<Content, WebhookEr
 
 /// Returns the body if it is a whole JSON object or array. `curl -d` sends JSON with the type of a form, unless the caller
 /// names another. No form begins like this, because forms encode brackets.
-fn json_in_form(body: &Bytes) -> Option<Bytes> {
+pub(super) fn json_in_form(body: &Bytes) -> Option<Bytes> {
     let text = std::str::from_utf8(body).ok()?;
     let text = text.strip_prefix('\u{feff}').unwrap_or(text).trim_ascii();
     let is_json = text.starts_with(['{', '[']) && check_json(text).is_ok();

@@ -43,14 +43,19 @@ struct Part {
     content: Bytes,
 }
 
+/// Returns the boundary of a form with files, which is empty if it is missing. `None` if the body has another type.
+pub(super) fn boundary(headers: &Headers) -> Option<String> {
+    let (content_type, parameters) = parameters(headers.get("content-type")?);
+    let is_form = content_type.eq_ignore_ascii_case("multipart/form-data");
+    is_form.then(|| value_of(&parameters, "boundary").unwrap_or_default())
+}
+
 /// Returns the form in a body, or `None` if the body has another type.
 pub(super) fn read(headers: &Headers, body: &Bytes) -> Result<Option<Form>, WebhookError> {
-    let (content_type, parameters) = parameters(headers.get("content-type").unwrap_or_default());
-    if !content_type.eq_ignore_ascii_case("multipart/form-data") {
+    let Some(boundary) = boundary(headers) else {
         return Ok(None);
-    }
+    };
     check_encoding(headers.get("content-encoding"))?;
-    let boundary = value_of(&parameters, "boundary").unwrap_or_default();
     let form = form(body, &boundary);
     form.map(Some)
         .map_err(|reason| WebhookError::Bad(format!("the body is not a form with files: {reason}")))

@@ -387,3 +387,40 @@ fn invalid_secrets_are_rejected() {
     let secret = Secret::new(SignatureScheme::Oih, "key").expect("a secret");
     assert!(!format!("{secret:?}").contains("key"));
 }
+
+#[test]
+fn signed_body_cannot_be_read_as_another_type() {
+    const FORM: &str = "application/x-www-form-urlencoded";
+    const FILES: &str = "multipart/form-data; boundary=b";
+    let part = |boundary: &str, text: &str| {
+        format!(
+            "--{boundary}\r\nContent-Disposition: form-data; name=\"role\"\r\n\r\n{text}\r\n--{boundary}--\r\n"
+        )
+    };
+    let inner = part("b", "admin");
+    let cases = [
+        (FORM, r#"{"text":"&role=admin&\ud800"}"#.to_owned(), false),
+        (FORM, "<e><![CDATA[&role=admin&]]></e>".to_owned(), false),
+        (FORM, "Mallory wrote: &role=admin&".to_owned(), false),
+        (FORM, part("outer", "&role=admin&"), false),
+        (FILES, format!("<e><![CDATA[\r\n{inner}]]></e>"), false),
+        (FILES, part("outer", &inner), false),
+        ("text/plain; charset=latin1", "\"Jörg\"".to_owned(), false),
+        (
+            "text/xml; charset=shift_jis",
+            "<e>Jörg</e>".to_owned(),
+            false,
+        ),
+        (FORM, "text=a+b%26c&list[]=1\n".to_owned(), true),
+        (FORM, r#"{"text": "a b"}"#.to_owned(), true),
+        (FILES, inner.clone(), true),
+        ("text/plain; charset=latin1", "George".to_owned(), true),
+        ("text/xml; charset=utf-8", "<e>Jörg</e>".to_owned(), true),
+    ];
+    for (content_type, body, is_accepted) in cases {
+        let request = post(content_type, body.clone());
+        assert!(message_of(&request).is_ok(), "without a signature: {body}");
+        let read = message(&request, &signed(SignatureScheme::Github), BYTES_MAX);
+        assert_eq!(read.is_ok(), is_accepted, "{content_type}: {body}");
+    }
+}
