@@ -7,11 +7,18 @@ use std::io;
 
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
+use tidemill_types::limits::NODE_STATE_BYTES_MAX;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
+use tokio::task::spawn_blocking;
 
 /// Maximum size of a head. The largest ones contain all settings that a run has written, with escaped characters.
 const HEAD_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Maximum size of a head without the content of its texts. Each value costs a hundred times its bytes once it is parsed, and
+/// only the settings can have many.
+const STRUCTURE_BYTES_MAX: usize = NODE_STATE_BYTES_MAX + 64 * 1024;
+/// Larger heads are parsed on another thread, because this one serves the runs of all.
+const PARSED_HERE_BYTES_MAX: usize = 16 * 1024;
 
 /// Sends a frame whose body has several parts.
 pub(crate) async fn write(
@@ -33,7 +40,7 @@ pub(crate) async fn write(
 }
 
 /// Receives a frame with a body of at most `body_bytes_max`.
-pub(crate) async fn read<T: DeserializeOwned>(
+pub(crate) async fn read<T: DeserializeOwned + Send + 'static>(
     stream: &mut UnixStream,
     body_bytes_max: usize,
 ) -> io::Result<(T, Bytes)> {
@@ -52,7 +59,31 @@ pub(crate) async fn read<T: DeserializeOwned>(
     }
     let mut content = Bytes::from(content);
     let head = content.split_to(head);
-    Ok((serde_json::from_slice(&head)?, content))
+    let head = if head.len() <= PARSED_HERE_BYTES_MAX {
+        serde_json::from_slice(&head)?
+    } else {
+        spawn_blocking(move || parse_large(&head)).await??
+    };
+    Ok((head, content))
+}
+
+fn parse_large<T: DeserializeOwned>(head: &[u8]) -> io::Result<T> {
+    let (mut structure, mut is_text) = (0, false);
+    let mut bytes = head.iter();
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'\\' if is_text => _ = bytes.next(),
+            b'"' => {
+                is_text = !is_text;
+                structure += 1;
+            }
+            _ => structure += usize::from(!is_text),
+        }
+        if structure > STRUCTURE_BYTES_MAX {
+            return Err(invalid("a frame has too many values"));
+        }
+    }
+    Ok(serde_json::from_slice(head)?)
 }
 
 fn length(bytes: usize) -> io::Result<[u8; 4]> {
@@ -79,6 +110,14 @@ mod tests {
             .expect("it fits the socket's buffer");
         let (read, body) = read::<Value>(&mut there, 3).await.expect("a whole frame");
         assert_eq!((read, &body[..]), (head, &b"abc"[..]));
+    }
+
+    #[test]
+    fn large_head_may_have_long_texts_but_not_many_values() {
+        let parse = |head: Value| parse_large::<Value>(head.to_string().as_bytes()).is_ok();
+        assert!(parse(json!(["\",\\".repeat(STRUCTURE_BYTES_MAX)])));
+        assert!(parse(json!(vec![1; NODE_STATE_BYTES_MAX / 2])));
+        assert!(!parse(json!(["\\", vec![""; STRUCTURE_BYTES_MAX / 3]])));
     }
 
     #[tokio::test]

@@ -280,7 +280,7 @@ pub(crate) struct Question<'a, H> {
 }
 
 /// The head of a frame from a process.
-pub(crate) trait Frame: DeserializeOwned {
+pub(crate) trait Frame: DeserializeOwned + Send + 'static {
     /// Returns a name if the frame is a checkpoint and not the answer.
     fn checkpoint(&mut self) -> Option<String> {
         None
