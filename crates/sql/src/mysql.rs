@@ -53,7 +53,12 @@ impl MySql {
 
     pub async fn begin(&mut self, access: Access, timeout_ms: u32) -> Result<(), Fault> {
         let limit = match self.is_mariadb {
-            true => format!("max_statement_time = {}", f64::from(timeout_ms) / 1_000.0),
+            // By default, MariaDB lists only 64 warnings. MySQL lists 1,024, and changes that only for administrators.
+            true => format!(
+                "max_error_count = {}, max_statement_time = {}",
+                u16::MAX - 1,
+                f64::from(timeout_ms) / 1_000.0
+            ),
             false => format!("max_execution_time = {timeout_ms}"),
         };
         // Only in UTC are the values of TIMESTAMP unambiguous.
@@ -136,7 +141,7 @@ impl MySql {
                     .iter()
                     .any(|(_, kind)| *kind == Kind::Unknown)
             {
-                self.reject_truncation().await?;
+                self.reject_truncation(warnings).await?;
             }
             count = count.saturating_add(changed);
         }
@@ -144,23 +149,29 @@ impl MySql {
     }
 
     /// Fails if the last statement has read a text as a number that it is not. For MySQL, `'secret' = 0` and
-    /// `1 = '1abc'` are true, so a parameter of the wrong type would find the rows of others.
-    async fn reject_truncation(&mut self) -> Result<(), Fault> {
+    /// `1 = '1abc'` are true, so a parameter of the wrong type would find the rows of others. Also fails if the server
+    /// does not list all of its `warnings`.
+    async fn reject_truncation(&mut self, warnings: u64) -> Result<(), Fault> {
         // MySQL cannot prepare this statement, so its rows arrive as texts.
         self.request(QUERY, b"SHOW WARNINGS")?;
         let first = self.receive().await?;
         self.receive_columns(length(&mut Reader(&first))?).await?;
-        let mut is_truncated = false;
+        let (mut is_truncated, mut listed) = (false, 0);
         loop {
             let packet = self.receive().await?;
             if packet[0] == 0xfe {
                 self.wire.is_idle = true;
                 return if is_truncated {
                     Err(truncated())
+                } else if listed < warnings {
+                    let message = "it causes more warnings than the server lists, so a parameter of the wrong type would \
+                                   not be noticed. Change it so that it causes fewer";
+                    Err(fault::of_server(fault::REJECTED, message, json!({})))
                 } else {
                     Ok(())
                 };
             }
+            listed += 1;
             // The level and the number, each after its length.
             is_truncated |= packet.starts_with(b"\x07Warning\x041292");
         }

@@ -165,6 +165,19 @@ pub async fn parameter_of_another_type_finds_no_row(db: &Database) {
         db.step("query", fields).await,
         Ok(json!([{"id": 1, "v": null}]))
     );
+    // Other warnings must not push this one out of the list.
+    for rows in db.pick(&[][..], &[100, 70_000]) {
+        let sql = format!(
+            "SELECT seq FROM seq_1_to_{rows} WHERE IF(seq < {rows}, seq / 0, CONCAT('secret', seq) = :token)"
+        );
+        let fields = json!({"sql": sql, "parameters": {"token": 0}});
+        let says = if *rows == 100 {
+            "as a number"
+        } else {
+            "more warnings"
+        };
+        assert_failed(db.step("query", fields).await, "SQL_REJECTED", says);
+    }
 }
 
 pub async fn backslash_escapes_whatever_the_mode_of_mariadb(db: &Database) {
