@@ -16,7 +16,7 @@ use tidemill_sdk::{
     Client, Outcome, TaskContext, TaskError, Worker,
     api::{
         ComponentFunction, ExecutionState, Hello, Message, PollTasksRequest, StartExecutionRequest,
-        TransferLeadershipRequest, worker_service_client::WorkerServiceClient,
+        TransferLeadershipRequest, WorkRequest, worker_service_client::WorkerServiceClient,
     },
 };
 use tidemill_tests::{Cluster, http, load::may_be_repeated, until};
@@ -37,6 +37,43 @@ async fn no_lease_expires_when_the_workers_node_is_killed() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_lease_expires_when_the_partition_leader_is_killed() -> Result<()> {
     check_that_no_lease_expires(Victim::Leader).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_without_leaders_sends_its_workers_away() -> Result<()> {
+    let mut cluster = Cluster::start(3).await?;
+    let mut service = WorkerServiceClient::connect(cluster.node(1).endpoint()).await?;
+    let hello = Some(Hello {
+        worker: "tester".into(),
+        serves: vec![ComponentFunction {
+            component: "test".into(),
+            function: String::new(),
+        }],
+        ..Hello::default()
+    });
+    let first = WorkRequest {
+        hello: hello.clone(),
+        credits: Some(1),
+        ..WorkRequest::default()
+    };
+    let mut stream = service.work(tokio_stream::once(first)).await?.into_inner();
+    for other in [2, 3] {
+        cluster.node_mut(other).kill()?;
+    }
+    let poll = service.poll_tasks(PollTasksRequest {
+        hello,
+        max_tasks: 1,
+        wait_ms: 30_000,
+        ..PollTasksRequest::default()
+    });
+    let both = async { tokio::join!(stream.message(), poll) };
+    let (streamed, polled) = tokio::time::timeout(Duration::from_secs(60), both).await?;
+    for error in [streamed.err(), polled.err()] {
+        let error = error.context("the worker may stay")?;
+        ensure!(error.code() == tonic::Code::Unavailable, "{error}");
+        ensure!(error.message().contains("use another node"), "{error}");
+    }
+    Ok(())
 }
 
 /// The node that the test kills.

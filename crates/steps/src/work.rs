@@ -16,6 +16,7 @@ mod changes;
 mod control;
 mod credentials;
 mod credits;
+mod cut_off;
 mod delivery;
 mod ends;
 mod environment;

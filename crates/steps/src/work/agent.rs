@@ -277,6 +277,7 @@ impl Line {
                 Err(Status::aborted("the machine has opened a newer stream"))
             }
             () = self.lacks_session() => Err(Status::unavailable("the cluster has been upgraded")),
+            error = self.hub.cut_off.next() => Err(status(error)),
             () = linger(&self.node) => Err(Status::unavailable("the node is shutting down")),
         };
         tracing::info!(

@@ -27,7 +27,7 @@ use tidemill_types::{
 };
 use tokio::sync::watch;
 
-use super::{credits::Changes, linger, link::Link, session::Session};
+use super::{credits::Changes, cut_off::CutOff, linger, link::Link, session::Session};
 use crate::Node;
 
 /// A session with more functions counts as several, because this node and each leader keep their names in memory.
@@ -44,6 +44,7 @@ pub struct Hub {
     /// The places of the open sessions, by their ids.
     taken: Mutex<BTreeMap<u64, Share<Party>>>,
     pub(super) metrics: Arc<Metrics>,
+    pub(super) cut_off: CutOff,
 }
 
 impl Hub {
@@ -61,11 +62,17 @@ impl Hub {
             places: places(WORKER_SESSIONS_MAX),
             taken: Mutex::default(),
             metrics: Arc::clone(&node.metrics),
+            cut_off: CutOff::default(),
         })
     }
 
     /// Keeps a stream to the leader of each partition, until the node stops.
     pub fn spawn_links(self: &Arc<Self>, node: &Arc<Node>) {
+        let (hub, watched) = (Arc::clone(self), Arc::clone(node));
+        tokio::spawn(async move {
+            let watch = hub.cut_off.watch(&watched);
+            watched.shutdown.run_until_cancelled(watch).await;
+        });
         for link in &self.links {
             let run = Arc::clone(link).run(Arc::clone(self), Arc::clone(node));
             let (hub, node) = (Arc::clone(self), Arc::clone(node));
@@ -273,6 +280,7 @@ mod tests {
             places: places(WORKER_SESSIONS_MAX),
             taken: Mutex::default(),
             metrics: Arc::new(Metrics::new()),
+            cut_off: CutOff::default(),
         };
         let open = || hub.open((&Scope::open(), 0), Hello::default(), 0);
         let sessions: Vec<_> = std::iter::from_fn(|| open().ok()).collect();

@@ -18,12 +18,10 @@ use tidemill_types::{
     PartitionId, Scope, TaskId, TenantId,
     limits::{LEASE_MS_DEFAULT, WORKER_TASKS_BYTES_MAX},
 };
-use tokio::{
-    sync::oneshot,
-    time::{sleep, timeout},
-};
+use tokio::{sync::oneshot, time::timeout};
 
 use super::{
+    cut_off::stays_leaderless,
     hub::Hub,
     session::{News, ReceivedTask},
     stream::{Connected, WorkerGateway},
@@ -153,7 +151,7 @@ impl Inside {
         let partitions = (1..=node.partition_count()).map(async |id| {
             tokio::select! {
                 () = self.arrived_from(usize::from(id) - 1) => {}
-                () = stays_leaderless(node, PartitionId(id)) => {}
+                () = stays_leaderless(node, PartitionId(id), LEADERLESS_WAIT) => {}
             }
         });
         if timeout(ARRIVAL_WAIT, join_all(partitions)).await.is_err() {
@@ -185,26 +183,6 @@ impl Inside {
 
     fn markers(&self) -> MutexGuard<'_, HashMap<String, oneshot::Sender<CompletionStatus>>> {
         self.markers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Returns when a partition has had no leader for [`LEADERLESS_WAIT`].
-async fn stays_leaderless(node: &Node, id: PartitionId) {
-    let Some(partition) = node.partition(id) else {
-        return;
-    };
-    let mut leadership = partition.leadership();
-    loop {
-        let is_led = {
-            let now = leadership.borrow_and_update();
-            now.leader.is_some() || now.is_self
-        };
-        // Each failed election changes the term, so wait for the leader and not for the next change.
-        let changed = leadership.wait_for(|now| (now.leader.is_some() || now.is_self) != is_led);
-        tokio::select! {
-            is_open = async { changed.await.is_ok() } => if !is_open { return },
-            () = sleep(LEADERLESS_WAIT), if !is_led => return,
-        }
     }
 }
 

@@ -112,6 +112,11 @@ async fn poll(
         let wait = Duration::from_millis(request.wait_ms.into());
         tokio::select! {
             () = poll.tasks(request.max_tasks, wait) => {}
+            error = hub.cut_off.next() => {
+                if poll.answer == PollTasksResponse::default() {
+                    return Err(error);
+                }
+            }
             // The leases of tasks that are still on their way will expire. But the answers to completions must not get
             // lost.
             () = node.shutdown.cancelled() => {}

@@ -117,6 +117,7 @@ impl WorkerGateway {
                     Err(Status::aborted("hello.session: a newer session of this instance is open"))
                 }
                 revoked = node.access.components_revoked(&scope, serves) => Err(revoked),
+                error = hub.cut_off.next() => Err(status(error)),
                 () = linger(&node) => Err(Status::unavailable("the node is shutting down")),
             };
             hub.give_back_unsent(session);
