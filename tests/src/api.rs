@@ -52,6 +52,8 @@ pub enum Reaction {
     Late(Duration, Value),
     /// Answers with status 200 as soon as the channel has `true`.
     When(tokio::sync::watch::Receiver<bool>, Value),
+    /// Answers with status 401 as soon as the channel has `true`.
+    RefusesWhen(tokio::sync::watch::Receiver<bool>),
     /// Closes the connection without an answer.
     Drop,
     /// Never answers.
@@ -158,11 +160,15 @@ async fn serve(stream: TcpStream, react: &Arc<React>, seen: &Mutex<Vec<Received>
                 is_open.wait_for(|is_open| *is_open).await?;
                 Reaction::ok(body)
             }
+            Reaction::RefusesWhen(mut is_open) => {
+                is_open.wait_for(|is_open| *is_open).await?;
+                Reaction::status(401, Value::Null)
+            }
             reaction => reaction,
         };
         match reaction {
             Reaction::Drop => return Ok(()),
-            Reaction::Hang | Reaction::Late(..) | Reaction::When(..) => {
+            Reaction::Hang | Reaction::Late(..) | Reaction::When(..) | Reaction::RefusesWhen(_) => {
                 std::future::pending().await
             }
             Reaction::Answer {

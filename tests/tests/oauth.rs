@@ -36,17 +36,7 @@ const AT_ONCE: usize = 20;
 async fn start(nodes: usize, api: &Api, auth: Value) -> Result<Cluster> {
     let cluster = Cluster::builder(nodes).variable("TIDEMILL_SECRETS_KEY", KEY);
     let cluster = cluster.start().await?;
-    let document = json!({
-        "name": "ledger",
-        "baseUrl": api.url,
-        "networks": ["127.0.0.0/8"],
-        "auth": auth,
-    });
-    let cli = cluster.cli();
-    let output = cli
-        .run_with_input(&["apply", "-f", "-"], &document.to_string())
-        .await?;
-    output.success()?;
+    apply_connection(&cluster, api, auth).await?;
     let flow = "name: call
 graph:
   nodes:
@@ -59,6 +49,21 @@ graph:
 ";
     cluster.client().await?.apply_and_start(flow).await?;
     Ok(cluster)
+}
+
+async fn apply_connection(cluster: &Cluster, api: &Api, auth: Value) -> Result<()> {
+    let document = json!({
+        "name": "ledger",
+        "baseUrl": api.url,
+        "networks": ["127.0.0.0/8"],
+        "auth": auth,
+    });
+    let cli = cluster.cli();
+    let output = cli
+        .run_with_input(&["apply", "-f", "-"], &document.to_string())
+        .await?;
+    output.success()?;
+    Ok(())
 }
 
 /// Returns the `auth` of a connection whose provider has issued the first refresh token already.
@@ -139,6 +144,32 @@ async fn step_waits_until_the_api_accepts_a_new_token() -> Result<()> {
     let calls = received.iter().filter(|request| request.path == "/orders");
     ensure!(calls.count() == 3, "{received:?}");
     ensure!(provider.refreshed().len() == 1, "the token is too new");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn former_server_does_not_get_the_token_of_the_next_one() -> Result<()> {
+    let (release, is_released) = tokio::sync::watch::channel(false);
+    let former = Api::start(move |_, request| match &*request.path {
+        "/token" => Reaction::ok(json!({"access_token": "former", "token_type": "bearer"})),
+        _ => Reaction::RefusesWhen(is_released.clone()),
+    })
+    .await?;
+    let next = Provider::start(3_600).await?;
+    let mut auth = refresh(&next);
+    auth["tokenUrl"] = json!(format!("{}/token", former.url));
+    let cluster = start(1, &former, auth).await?;
+    let client = cluster.client().await?;
+    let running = tokio::spawn(async move { call(&client).await });
+    until("the former server holds a request", async || {
+        (former.received().len() == 2).then_some(())
+    })
+    .await?;
+    apply_connection(&cluster, &next.api, refresh(&next)).await?;
+    release.send(true)?;
+    let error = running.await??;
+    ensure!(former.received().len() == 2, "{:?}", former.received());
+    ensure!(error.is_none(), "{error:?}");
     Ok(())
 }
 

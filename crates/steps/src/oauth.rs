@@ -44,13 +44,14 @@ const ANSWER_MAX: Duration = Duration::from_secs(30);
 /// Pause before this node asks again for the tokens of the same connection in the background.
 const ASK_AGAIN: Duration = Duration::from_secs(5);
 /// Maximum time until this node has applied tokens that the leader has answered.
-const APPLIED_MAX: Duration = Duration::from_secs(2);
+const APPLIED_MAX: Duration = Duration::from_secs(10);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
 /// Code of steps whose connection must be authorized by a person.
 const NEEDS_AUTHORIZATION: &str = "CONNECTION_NEEDS_AUTHORIZATION";
 /// Code of steps whose connection has no valid tokens at present.
 pub const MISSING: &str = "CONNECTION_TOKEN_MISSING";
+const CHANGED: &str = "the connection has changed";
 
 /// A connection, among those of all tenants.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -111,7 +112,7 @@ pub async fn token(
             });
         }
         Ok(Ok((Some(row), false))) => row.problem,
-        Ok(Ok((None, _))) => "the connection has changed".to_owned(),
+        Ok(Ok((None, _))) => CHANGED.to_owned(),
         Ok(Err(status)) => status.message().to_owned(),
         Err(_) => "the provider has not issued one in time".to_owned(),
     };
@@ -170,13 +171,17 @@ fn missing(name: &str, problem: &str) -> CredentialsError {
     }
 }
 
-/// Decrypts tokens for a request.
+/// Decrypts tokens for a request to the address in `found`. This node must have applied `row`.
 fn open(
     node: &Node,
     id: &ConnectionId,
     found: &Credentials,
     row: &ConnectionTokenRow,
 ) -> Result<Token, CredentialsError> {
+    // A request may have taken minutes. The tokens may be those of another server by now, which this one must not see.
+    if !node.is_current(id.tenant, &id.name, found) {
+        return Err(missing(&id.name, CHANGED));
+    }
     let text = node.open(id.tokens(), &row.tokens)?;
     let held = Held::from_text(&text).ok_or_else(|| CredentialsError {
         code: MISSING,
@@ -190,7 +195,8 @@ fn open(
     })
 }
 
-/// Waits until this node has applied the tokens that the leader has answered. Then it also has the key for them.
+/// Waits until this node has applied the tokens that the leader has answered. Then it also has the key for them, and
+/// knows the connection that they belong to.
 async fn await_applied(
     node: &Node,
     id: &ConnectionId,
@@ -200,11 +206,11 @@ async fn await_applied(
     while Instant::now() < deadline {
         let own = rows::applied(node, id)?;
         if own.is_some_and(|own| own.generation >= row.generation) {
-            break;
+            return Ok(());
         }
         sleep(LOOK_EVERY).await;
     }
-    Ok(())
+    Err(missing(&id.name, "this node lags behind the catalog"))
 }
 
 /// Asks the leader for new tokens in the background, so that no call has to wait.

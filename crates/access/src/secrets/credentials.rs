@@ -149,6 +149,12 @@ impl Node {
         connections.newest((tenant, name.to_owned()), applied, read)
     }
 
+    /// Returns whether a connection is still as it was when it was read.
+    pub fn is_current(&self, tenant: TenantId, name: &str, found: &Credentials) -> bool {
+        let now = self.credentials(tenant, name);
+        now.is_ok_and(|now| (now.revision, now.changed_at) == (found.revision, found.changed_at))
+    }
+
     /// Reads a connection. Returns `kept` if it has not changed since then.
     fn read_credentials(
         &self,

@@ -78,8 +78,7 @@ impl Site for HttpSteps {
     }
 
     fn is_current(&self, step: &ServedStep, found: &Credentials) -> bool {
-        let now = self.node.credentials(step.tenant(), &step.connection);
-        now.is_ok_and(|now| (now.revision, now.changed_at) == (found.revision, found.changed_at))
+        self.node.is_current(step.tenant(), &step.connection, found)
     }
 
     async fn gives_back(&self, step: &ServedStep) -> bool {

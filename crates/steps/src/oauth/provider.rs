@@ -73,6 +73,11 @@ impl Provider {
         })
     }
 
+    /// Returns false if the connection has changed since it was read. Its tokens may then be those of another provider.
+    pub fn is_current(&self, node: &Node, id: &ConnectionId) -> bool {
+        node.is_current(id.tenant, &id.name, &self.found)
+    }
+
     fn auth(&self) -> ConnectionAuth {
         self.found.connection.auth.clone().unwrap_or_default()
     }

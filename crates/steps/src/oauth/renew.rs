@@ -191,7 +191,7 @@ async fn renew(node: &Arc<Node>, id: &ConnectionId, refused: u64) -> CheckResult
     can_keep(node, id).await?;
     let begun = Instant::now();
     let mut renewal = Renewal::new(refused, provider.is_repeatable());
-    loop {
+    while provider.is_current(node, id) {
         let row = rows::on_leader(node, id)?;
         let attempt = rand::random::<u64>().max(1);
         let change = match renewal.next(row.as_ref(), attempt, begun.elapsed()) {
@@ -217,7 +217,9 @@ async fn renew(node: &Arc<Node>, id: &ConnectionId, refused: u64) -> CheckResult
         let Some(current) = &row.renewal else {
             return Ok(());
         };
-        if current.attempt != attempt || asked.elapsed() > SEND_WITHIN {
+        // After the row was read, so that its refresh token goes to the provider that has issued it.
+        let is_changed = !provider.is_current(node, id);
+        if is_changed || current.attempt != attempt || asked.elapsed() > SEND_WITHIN {
             continue;
         }
         let held = held(node, id, &row)?;
@@ -237,6 +239,7 @@ async fn renew(node: &Arc<Node>, id: &ConnectionId, refused: u64) -> CheckResult
         }
         return Ok(());
     }
+    Ok(())
 }
 
 /// Decrypts the tokens of a row, if there are some.
