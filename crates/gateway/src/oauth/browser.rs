@@ -13,7 +13,7 @@ use tidemill_access::{Cookie, Cookies};
 use tidemill_leader::actor::AskError;
 use tidemill_rows::Hash;
 use tidemill_steps::oauth::{START_PATH, begun, provider_url, read_state};
-use tidemill_types::{Permissions, Scope, limits::CONNECTION_AUTHORIZATION_MS_MAX};
+use tidemill_types::{Permissions, Scope, environment, limits::CONNECTION_AUTHORIZATION_MS_MAX};
 use tonic::{Code, Status};
 
 use crate::{HttpCallers, late::starting, pages::see_other};
@@ -64,7 +64,7 @@ pub(super) async fn begin(
     }
     let begun = begun(node, &id, hash).await?;
     let begun = begun.ok_or(Refused::Unknown)?;
-    if !may_continue(&begun.by, &person.scope) {
+    if !may_continue(&begun.by, &id.name, &person.scope) {
         return Err(Refused::OtherPerson);
     }
     let url = provider_url(node, &id, &begun, state)?;
@@ -95,12 +95,12 @@ pub(super) fn has_begun(cookies: Cookies, headers: &HeaderMap, hash: Hash) -> bo
 
 /// Returns whether a person may continue an authorization that `by` has begun. Programs cannot log in with a browser, so
 /// everybody who may change connections can continue for them.
-fn may_continue(by: &str, person: &Scope) -> bool {
-    if by.starts_with("user:") {
-        return by == &*person.actor;
-    }
-    let needed = Permissions::named(PERMISSION);
-    needed.is_some_and(|needed| person.permissions.contains(needed))
+fn may_continue(by: &str, connection: &str, person: &Scope) -> bool {
+    let environment = environment::split(connection).map_or("", |(_, environment)| environment);
+    // The person may have lost the permission since then.
+    let held = person.permissions_in(environment);
+    let is_allowed = Permissions::named(PERMISSION).is_some_and(|needed| held.contains(needed));
+    is_allowed && (!by.starts_with("user:") || by == &*person.actor)
 }
 
 #[cfg(test)]
@@ -120,11 +120,17 @@ mod tests {
     #[test]
     fn only_the_person_who_has_asked_can_continue() {
         let ada = person("user:ada", "connections.write");
-        assert!(may_continue("user:ada", &ada));
-        assert!(!may_continue("user:adam", &ada));
-        assert!(may_continue("service:deploy", &ada));
+        assert!(may_continue("user:ada", "shop", &ada));
+        assert!(!may_continue("user:adam", "shop", &ada));
+        assert!(!may_continue(
+            "user:ada",
+            "shop",
+            &person("user:ada", "flows.read")
+        ));
+        assert!(may_continue("service:deploy", "shop", &ada));
         assert!(!may_continue(
             "service:deploy",
+            "shop",
             &person("user:bob", "flows.read")
         ));
     }
