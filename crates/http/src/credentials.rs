@@ -107,7 +107,7 @@ impl Credentials {
         url.set_query((!others.is_empty()).then_some(&*others));
     }
 
-    /// Replaces the secrets in a text for people, also if they are encoded for a URL or for JSON. Returns `None` if there
+    /// Replaces the secrets in a text for people, also if they are encoded for a URL, JSON or HTML. Returns `None` if there
     /// are none. Secrets of less than 8 bytes stay.
     #[must_use]
     pub fn hide(&self, text: &[u8]) -> Option<Vec<u8>> {

@@ -12,7 +12,7 @@ struct Decoded {
     end: usize,
 }
 
-/// Replaces all secrets in a text, also if they are encoded for a URL or for JSON. Returns `None` if it contains none.
+/// Replaces all secrets in a text, also if they are encoded for a URL, JSON or HTML. Returns `None` if it contains none.
 pub(super) fn hidden(text: &[u8], secrets: &[String]) -> Option<Vec<u8>> {
     let secrets = secrets.iter().map(String::as_bytes);
     // A secret may itself look like an encoded text. The text contains it as it is, or encoded once more.
@@ -61,7 +61,7 @@ fn begins_with(text: &[Decoded], secret: &[u8]) -> bool {
         })
 }
 
-/// Decodes `%2F`, and JSON's `\/` and `\u002f`.
+/// Decodes `%2F`, JSON's `\/` and `\u002f`, and HTML's `&amp;` and `&#47;`.
 fn decoded(text: &[u8]) -> Vec<Decoded> {
     let mut all = Vec::with_capacity(text.len());
     let mut begin = 0;
@@ -72,6 +72,7 @@ fn decoded(text: &[u8]) -> Vec<Decoded> {
                 .filter(u8::is_ascii)
                 .map(|byte| (byte, 6)),
             (b'\\', Some(next @ (b'"' | b'\\' | b'/'))) => Some((next, 2)),
+            (b'&', _) => reference(&text[begin..]),
             _ => None,
         };
         let (byte, length) = encoded.unwrap_or((byte, 1));
@@ -80,6 +81,25 @@ fn decoded(text: &[u8]) -> Vec<Decoded> {
         begin = end;
     }
     all
+}
+
+/// Returns the byte and the length of the character reference at the beginning of a text.
+fn reference(text: &[u8]) -> Option<(u8, usize)> {
+    let end = text
+        .iter()
+        .take("&#x002f;".len())
+        .position(|byte| *byte == b';')?;
+    let byte = match &text[1..end] {
+        b"amp" => b'&',
+        b"lt" => b'<',
+        b"gt" => b'>',
+        b"quot" => b'"',
+        b"apos" => b'\'',
+        [b'#', b'x' | b'X', digits @ ..] => hexadecimal(Some(digits))?,
+        [b'#', digits @ ..] => str::from_utf8(digits).ok()?.parse().ok()?,
+        _ => return None,
+    };
+    Some((byte, end + 1))
 }
 
 /// Returns the value of a number with these digits if it fits into a byte.
