@@ -232,6 +232,7 @@ impl Host {
             component: component.folder.clone(),
             packages: self.packages.provide(component, last).await?,
             flow_id: task.task().flow_id.clone(),
+            flow_version: task.task().flow_version,
             node: task.node().to_owned(),
             connection: task
                 .credentials()

@@ -32,6 +32,8 @@ pub(crate) struct Purpose {
     pub(crate) packages: Option<PathBuf>,
     /// Each environment has flows of its own.
     pub(crate) flow_id: String,
+    /// 0 for a trial. Its draft must not change the modules of the active version.
+    pub(crate) flow_version: u32,
     pub(crate) node: String,
     pub(crate) connection: String,
     /// With new secrets, a process could print former ones, which the log would not hide.

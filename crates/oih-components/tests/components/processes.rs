@@ -169,6 +169,22 @@ async fn slow_component_leaves_a_place_for_others_and_waiting_steps_are_given_ba
 }
 
 #[tokio::test]
+async fn trial_leaves_nothing_in_the_process_of_the_active_version() {
+    let site = Site::new(&[(
+        "f",
+        "return {data: globalThis.runs = (globalThis.runs ?? 0) + 1};",
+    )]);
+    let host = site.host().await;
+    for (flow_version, runs) in [(1, 1), (0, 1), (1, 2)] {
+        let task = Task {
+            flow_version,
+            ..task("a", "f", "one")
+        };
+        assert_eq!(first(&complete(Arc::clone(&host), task).await), runs);
+    }
+}
+
+#[tokio::test]
 async fn idle_process_makes_room_for_another_flow() {
     let site = Site::new(&[("f", "return {data: process.pid};")]);
     let host = site
