@@ -368,3 +368,30 @@ async fn new_node_gets_its_snapshot_from_an_undamaged_node() -> Result<()> {
     load.finish(&cluster).await?;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn partition_whose_folder_was_deleted_stops_alone() -> Result<()> {
+    let settings = "[raft]\nsnapshot_entries = 100\nsnapshot_keep = 10\n";
+    let mut cluster = Cluster::builder(1).settings(settings).start().await?;
+    let load = Load::start(&cluster, STARTERS).await?;
+    let hurt = load.home();
+    let partition = async |cluster: &Cluster| {
+        let status = cluster.status_of(1).await.ok()?;
+        status.partitions.into_iter().find(|p| p.id == hurt)
+    };
+    until("the node has purged its log", async || {
+        (partition(&cluster).await?.snapshot_index > 300).then_some(())
+    })
+    .await?;
+    load.finish(&cluster).await?;
+    cluster.node_mut(1).terminate().await?;
+    let folder = cluster.node(1).data_dir.join(format!("state/{hurt}"));
+    std::fs::remove_dir_all(&folder)?;
+    cluster.node_mut(1).launch()?;
+    let fault = until("the node reports the loss", async || {
+        Some(partition(&cluster).await?.fault).filter(|fault| !fault.is_empty())
+    })
+    .await?;
+    ensure!(fault.contains(&*folder.to_string_lossy()), "{fault}");
+    Ok(())
+}

@@ -107,6 +107,7 @@ impl Group {
             .read_vote()
             .map_err(|error| failed(error.to_string()))?
             .is_some();
+        let is_state_lost = shared.applied_index() == 0 && matches!(log.read_purged(), Ok(Some(_)));
         let log = Log::new(log, Arc::clone(&shared));
         let raft = Raft::build(
             config.node.0,
@@ -116,7 +117,16 @@ impl Group {
             machine,
         )
         .await
-        .map_err(|error| failed(error.to_string()))?;
+        .map_err(|error| {
+            if !is_state_lost {
+                return failed(error.to_string());
+            }
+            let folder = store.dir().join(format!("state/{id}"));
+            damaged(format!(
+                "{} has lost its rows, and the log no longer has them",
+                folder.display()
+            ))
+        })?;
         let has_copies = config.accept_old_copies.is_some();
         if has_copies {
             // openraft has read the stored value before.

@@ -96,6 +96,13 @@ impl LogDatabase {
         exists: bool,
     ) -> Result<Self, StoreError> {
         let path = dir.join(FOLDER);
+        let current = path.join("CURRENT");
+        if exists && matches!(current.try_exists(), Ok(false)) {
+            return Err(StoreError::corrupt(format!(
+                "{} is missing",
+                current.display()
+            )));
+        }
         file::create_dir(&path)?;
         let mut options = database_options(store, exists);
         memory.apply(&mut options);
@@ -105,7 +112,7 @@ impl LogDatabase {
         let not_opened = |error: rocksdb::Error| {
             StoreError::rocksdb(format!("log: open {}", path.display()), &error)
         };
-        let mut names = if exists || path.join("CURRENT").exists() {
+        let mut names = if exists || current.exists() {
             DBWithThreadMode::<MultiThreaded>::list_cf(&options, &path).map_err(not_opened)?
         } else {
             Vec::new()

@@ -214,7 +214,7 @@ fn missing_files_are_detected() {
         }
         let error = open_error(dir.path());
         assert!(
-            matches!(error, StoreError::Corrupt { .. } | StoreError::Io { .. }),
+            matches!(error, StoreError::Corrupt { .. }),
             "{what}: {error}"
         );
     }
