@@ -70,18 +70,31 @@ pub async fn verify(
         };
         problems.extend(files::broken(partition, &history));
         let before_first = (history.first > 1).then(|| (1, history.first - 1));
-        let gaps = before_first.into_iter().chain(history.gaps);
-        for (from, to) in gaps.filter(|(_, to)| *to > cut.lost_seq) {
-            problems.push(problem(format!(
+        let gaps: Vec<_> = before_first.into_iter().chain(history.gaps).collect();
+        for (from, to) in &gaps {
+            let lacks = format!(
                 "partition {partition}: the archive at {archive} lacks the records {from} to {to}"
-            )));
+            );
+            if *to > cut.lost_seq {
+                problems.push(problem(lacks));
+            } else {
+                notes.push(format!("{lacks}, whose loss the journal has recorded"));
+            }
         }
-        notes.push(format!(
-            "partition {partition}: the archive has the records {} to {}, and the nodes continue it",
-            history.first, cut.archived_seq
-        ));
+        if let Some(first) = whole_from(&gaps, cut.archived_seq) {
+            notes.push(format!(
+                "partition {partition}: the archive has the records {first} to {}, and the nodes continue it",
+                cut.archived_seq
+            ));
+        }
     }
     Ok(notes)
+}
+
+/// Returns the first record from which the archive has all up to `last`. `None` if it lacks the last one.
+fn whole_from(gaps: &[(u64, u64)], last: u64) -> Option<u64> {
+    let missing = gaps.iter().map(|(_, to)| *to).max().unwrap_or(0);
+    (missing < last).then_some(missing + 1)
 }
 
 fn problem(message: String) -> Problem {
@@ -90,5 +103,17 @@ fn problem(message: String) -> Problem {
         pointer: String::new(),
         code: String::new(),
         message,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn archive_is_whole_only_after_its_last_gap() {
+        assert_eq!(whole_from(&[], 9), Some(1));
+        assert_eq!(whole_from(&[(1, 2), (4, 5)], 9), Some(6));
+        assert_eq!(whole_from(&[(7, 9)], 9), None);
     }
 }
