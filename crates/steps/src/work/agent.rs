@@ -75,6 +75,9 @@ const ANSWER_BYTES_MAX: usize = 4 * HTTP_ERROR_BODY_BYTES_MAX;
 /// The messages to a machine.
 pub type AgentStream = Pin<Box<dyn Stream<Item = Result<RunAgentResponse, Status>> + Send>>;
 
+/// The name of a request's connection, and the place for its answer.
+type Waiting = (String, oneshot::Sender<AgentAnswer>);
+
 /// The open stream of a machine.
 struct Line {
     /// False for older releases, which would take the step of a connector for one of `http`.
@@ -86,7 +89,7 @@ struct Line {
     connected: Vec<Connected>,
     sender: mpsc::Sender<Message<RunAgentResponse>>,
     /// The requests that the machine has not answered, by their ids.
-    asked: Mutex<HashMap<u64, oneshot::Sender<AgentAnswer>>>,
+    asked: Mutex<HashMap<u64, Waiting>>,
     /// The connections whose tokens are being renewed, because the machine has reported a refusal.
     renewing: Arc<Mutex<HashSet<String>>>,
     /// The last error of a step.
@@ -359,7 +362,7 @@ impl Line {
         }
     }
 
-    fn asked(&self) -> MutexGuard<'_, HashMap<u64, oneshot::Sender<AgentAnswer>>> {
+    fn asked(&self) -> MutexGuard<'_, HashMap<u64, Waiting>> {
         self.asked.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -396,7 +399,7 @@ impl Line {
                 .into_iter()
                 .filter(|answer| answer.encoded_len() <= ANSWER_BYTES_MAX)
             {
-                if let Some(waiting) = self.asked().remove(&answer.id) {
+                if let Some((_, waiting)) = self.asked().remove(&answer.id) {
                     let _ = waiting.send(answer);
                 }
             }
@@ -452,8 +455,11 @@ impl Line {
             request.id = id;
             {
                 let mut asked = self.asked();
-                asked.retain(|_, waiting| !waiting.is_closed());
-                if asked.len() >= MACHINE_REQUESTS_MAX {
+                asked.retain(|_, (_, waiting)| !waiting.is_closed());
+                let name = request.connection.as_ref().map_or("", |own| &own.name);
+                let own = asked.values().filter(|(other, _)| other == name).count();
+                // Tests of a slow connection must leave places for the tokens of others.
+                if asked.len() + own >= MACHINE_REQUESTS_MAX {
                     let reason = "the agent's machine has too many such requests".to_owned();
                     let _ = answer.send(AgentAnswer {
                         failed_at: "busy".to_owned(),
@@ -462,7 +468,7 @@ impl Line {
                     });
                     continue;
                 }
-                asked.insert(id, answer);
+                asked.insert(id, (name.to_owned(), answer));
             }
             self.send(
                 RunAgentResponse {

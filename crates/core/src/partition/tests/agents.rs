@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidemill_types::limits::{MACHINE_LEASE_MS, MACHINE_TASK_LOST_MAX};
+use tidemill_types::limits::{MACHINE_LEASE_MS, MACHINE_STEPS_MAX, MACHINE_TASK_LOST_MAX};
 
 use super::*;
 
@@ -18,7 +18,7 @@ const fn stream(process: u64, stream: u64) -> u64 {
 }
 
 impl Bench {
-    /// Lets the connection `erp` use an agent with these machines. An empty name means the nodes.
+    /// Lets the connections `erp` and `shop` use an agent with these machines. An empty name means the nodes.
     fn route(&mut self, agent: &str, machines: &[u64], fail_after_ms: Option<u64>) {
         let mut routes = AgentRoutes::default();
         if !agent.is_empty() {
@@ -28,7 +28,7 @@ impl Bench {
                 RoutedAgent {
                     fail_after_ms,
                     machines: machines.to_vec(),
-                    connections: vec!["erp".into()],
+                    connections: vec!["erp".into(), "shop".into()],
                 },
             );
         }
@@ -389,4 +389,29 @@ fn code_that_has_failed_once_has_an_unknown_outcome_when_its_agent_stays_away() 
     bench.wait_minutes(7);
     let code = bench.first_code(id);
     assert_eq!(code.as_deref(), Some("CODE_OUTCOME_UNKNOWN"));
+}
+
+#[test]
+fn slow_connection_leaves_places_of_its_agent_to_others() {
+    let mut bench = Bench::new();
+    bench.route("warehouse", &[1], None);
+    bench.send(PartitionCommand::Session(SessionUpdate {
+        limit: MACHINE_STEPS_MAX,
+        ..session_of("warehouse", 1, stream(1, 1))
+    }));
+    let slow = FLOW.replace(" concurrency: 5,", "");
+    let other = bench.arm(&slow.replace("erp", "shop"));
+    let slow = bench.arm(&slow);
+    for _ in 0..MACHINE_STEPS_MAX {
+        bench.start(slow, json!({}));
+    }
+    assert_eq!(bench.grants.len(), 81);
+    let first = bench.grants[0].task;
+    bench.start(other, json!({}));
+    assert_eq!(bench.grants.len(), 82);
+    let last = bench.grants[81].task;
+    for task in [last, first] {
+        bench.report(1, task);
+    }
+    assert_eq!(bench.grants.len(), 83, "the slow connection goes on");
 }

@@ -16,7 +16,7 @@ use tidemill_rows::{
 };
 use tidemill_types::{
     StepId, TaskId, Timestamp,
-    limits::{JOIN_BYTES_MAX, LEASE_MS_MIN},
+    limits::{JOIN_BYTES_MAX, LEASE_MS_MIN, MACHINE_STEPS_MAX},
 };
 
 use super::{Function, Session, Work, lease_deadline, minus_millis, owner, shares::is_shared};
@@ -42,6 +42,8 @@ const TASK_BYTES: usize = 256;
 /// forget an answer that the node has, and the step would end with an unknown outcome. The lease of a node that has died
 /// ends much earlier.
 const SERVED_GRACE_MS: u64 = 10 * 60_000;
+/// A connection may run this many steps at an agent for each place that stays free. Most agents have only one connection.
+const HELD_AT_AGENT_PER_FREE: u32 = 4;
 
 impl Work {
     /// Returns a session that serves the function and can accept a task. Moves the session to the end of the turns.
@@ -91,11 +93,24 @@ impl Work {
         self.has_free_session(queue) && (!queue.is_built_in() || self.is_within_share(queue, now))
     }
 
+    /// Returns the places of the machines for this queue that this partition does not use. The limits of their sessions would
+    /// be too low: these grow only while the partition uses them up.
+    fn free_at_agent(&self, queue: &Function) -> u32 {
+        let keys = self
+            .servers_of(queue)
+            .filter_map(|served| self.served_by.get(&served));
+        let sessions = keys.flatten().filter_map(|key| self.sessions.get(key));
+        sessions
+            .map(|session| MACHINE_STEPS_MAX.saturating_sub(session.held))
+            .sum()
+    }
+
     /// Returns true if a queue of a built-in component may have more of its workers.
     fn is_within_share(&self, queue: &Function, now: Timestamp) -> bool {
         if self.is_for_agent(queue) {
-            // All connections of an agent belong to one tenant, and take turns.
-            return self.paces.admits(queue, usize::MAX, now);
+            // All connections of an agent belong to one tenant.
+            return self.paces.admits(queue, usize::MAX, now)
+                && self.paces.running(queue) <= HELD_AT_AGENT_PER_FREE * self.free_at_agent(queue);
         }
         let keys = self.served_by.get(&queue.whole_component());
         let sessions = || {

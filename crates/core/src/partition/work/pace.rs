@@ -146,6 +146,11 @@ impl Paces {
         }
     }
 
+    /// Returns the number of running steps of a connection.
+    pub fn running(&self, queue: &Function) -> u32 {
+        self.of.get(queue).map_or(0, |pace| pace.running)
+    }
+
     /// Returns true if another step of the connection may run. `free` is the number of steps that the workers can still
     /// accept, from all connections.
     pub fn admits(&self, queue: &Function, free: usize, now: Timestamp) -> bool {
