@@ -9,7 +9,7 @@ use tidemill_types::PartitionId;
 use tokio::{
     pin,
     task::{JoinHandle, spawn_blocking},
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -19,6 +19,12 @@ use crate::{Access, Node};
 /// A node rejects all tokens if it has had no leader of the catalog for this time. Other nodes may have revoked a token
 /// in the meantime.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// The same if it has not caught up with the leader for this time. Heartbeats do not show that: a process that was paused
+/// finds old ones in its sockets, and a node with a slow disk gets new ones.
+const UNCONFIRMED_MAX: Duration = Duration::from_secs(10);
+/// Pause between two such confirmations, and after one that has failed.
+const CONFIRM_EVERY: Duration = Duration::from_secs(2);
+const CONFIRM_AGAIN: Duration = Duration::from_millis(250);
 /// Maximum duration of an attempt to catch up with the catalog.
 const CATCH_UP_MAX: Duration = Duration::from_secs(2);
 /// Delay after each attempt. Unknown tokens cause at most this many attempts, however many there are.
@@ -32,6 +38,7 @@ pub fn follow(node: &Arc<Node>, stop: CancellationToken) -> JoinHandle<()> {
             tokio::join!(
                 replace_table(&node),
                 stay_current(&node),
+                confirm_regularly(&node),
                 last_use::report(&node),
                 expiry::warn(&node)
             )
@@ -119,6 +126,18 @@ async fn stay_current(node: &Arc<Node>) {
     }
 }
 
+async fn confirm_regularly(node: &Arc<Node>) {
+    while node.access.needs_token() {
+        let is_confirmed = catch_up_within(node, SILENCE_MAX).await;
+        sleep(if is_confirmed {
+            CONFIRM_EVERY
+        } else {
+            CONFIRM_AGAIN
+        })
+        .await;
+    }
+}
+
 /// Waits until this node has had no leader of the catalog for [`SILENCE_MAX`], or until the catalog has stopped here.
 async fn catalog_lost(node: &Node) {
     let mut leadership = node.catalog.leadership();
@@ -142,13 +161,19 @@ async fn catalog_lost(node: &Node) {
 /// Waits until this node enforces all changes that the catalog had committed before the call. Returns false if that
 /// takes too long, or if the catalog has stopped on this node.
 pub async fn catch_up(node: &Arc<Node>) -> bool {
+    catch_up_within(node, CATCH_UP_MAX).await
+}
+
+async fn catch_up_within(node: &Arc<Node>, time: Duration) -> bool {
     if node.catalog.fault().is_some() {
         return false;
     }
     let catch_up = async {
+        let asked = Instant::now();
         let newest = GetAccessRevisionRequest {}.ask_catalog(node).await.ok()?;
         node.access.enforces(newest.revision).await;
+        node.access.confirm(asked + UNCONFIRMED_MAX);
         Some(())
     };
-    matches!(timeout(CATCH_UP_MAX, catch_up).await, Ok(Some(())))
+    matches!(timeout(time, catch_up).await, Ok(Some(())))
 }

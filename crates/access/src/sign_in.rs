@@ -141,6 +141,9 @@ pub struct Access {
     revision: watch::Sender<u64>,
     /// Whether the table can be trusted; see [`Refusal::Behind`].
     is_current: AtomicBool,
+    /// Until when it can be trusted without a word from the catalog's leader, in milliseconds since `created`. 0 means no end.
+    confirmed_until: AtomicU64,
+    created: Instant,
     /// Whether this node waits because no node has any data.
     has_no_data: AtomicBool,
     /// The last revision that the other nodes were asked to enforce.
@@ -170,6 +173,8 @@ impl Access {
             trusted: Trusted::default(),
             revision: watch::Sender::new(0),
             is_current: AtomicBool::new(false),
+            confirmed_until: AtomicU64::new(0),
+            created: Instant::now(),
             has_no_data: AtomicBool::new(false),
             announced: AtomicU64::new(0),
             rounds: Rounds::default(),
@@ -206,7 +211,7 @@ impl Access {
             });
         }
         let token = TokenHash::of_request(headers)?;
-        if !self.is_current.load(Relaxed) {
+        if !self.is_current() {
             return Err(Refusal::Behind);
         }
         self.find(&token)
@@ -293,7 +298,7 @@ impl Access {
         &self,
         look_up: impl Fn() -> Result<SignedIn, Refusal>,
     ) -> Result<SignedIn, Refusal> {
-        if !self.is_current.load(Relaxed) {
+        if !self.is_current() {
             return Err(Refusal::Behind);
         }
         let known = look_up();
@@ -425,7 +430,19 @@ impl Access {
 
     /// Returns false while this node may have missed changes of the catalog.
     pub fn is_current(&self) -> bool {
-        self.is_current.load(Relaxed)
+        let until = self.confirmed_until.load(Relaxed);
+        self.is_current.load(Relaxed) && (until == 0 || self.millis(Instant::now()) < until)
+    }
+
+    /// Records that the table can be trusted until this time, but no longer. Without access control, there is no such end.
+    pub(super) fn confirm(&self, until: Instant) {
+        if self.needs_token() {
+            self.confirmed_until.fetch_max(self.millis(until), Relaxed);
+        }
+    }
+
+    fn millis(&self, at: Instant) -> u64 {
+        u64::try_from(at.duration_since(self.created).as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Sets whether this node can check tokens. Returns whether clients notice the change.

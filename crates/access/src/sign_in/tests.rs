@@ -64,6 +64,17 @@ fn access() -> Arc<Access> {
     Arc::new(access)
 }
 
+#[tokio::test(start_paused = true)]
+async fn table_is_not_trusted_after_a_pause_until_the_leader_confirms_it() {
+    let (access, time) = (access(), Duration::from_secs(10));
+    access.confirm(Instant::now() + time);
+    assert!(access.sign_in(&mut request(1)).is_ok());
+    tokio::time::advance(time).await;
+    assert_eq!(access.sign_in(&mut request(1)), Err(Refusal::Behind));
+    access.confirm(Instant::now() + time);
+    assert!(access.sign_in(&mut request(1)).is_ok());
+}
+
 #[test]
 fn caller_needs_a_known_token() {
     let access = access();
