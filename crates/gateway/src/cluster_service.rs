@@ -185,7 +185,10 @@ impl Handle for RemoveMemberRequest {
             return Err(invalid("id", format!("node {node} is not a member")).into());
         }
         replica.check_removal(node).await.map_err(change_error)?;
-        finish_steps(replica, node).await.map_err(change_error)?;
+        // After an interrupted removal, the node could never report its steps to the partitions that it has left.
+        if replica.is_in_last_partition(node) {
+            finish_steps(replica, node).await.map_err(change_error)?;
+        }
         replica.remove_member(node).await.map_err(change_error)?;
         tracing::info!(node_id = %node, "member removed");
         Ok(RemoveMemberResponse {})

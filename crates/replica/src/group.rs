@@ -195,6 +195,17 @@ impl Group {
         self.inner.shared.applied()
     }
 
+    /// Returns whether a node is a member, as far as this node's log knows.
+    pub(crate) fn has_member(&self, node: NodeId) -> bool {
+        let server = self.inner.raft.server_metrics();
+        let server = server.borrow_watched();
+        server
+            .membership_config
+            .membership()
+            .get_node(&node.0)
+            .is_some()
+    }
+
     /// Returns why the partition has stopped on this node, if it has.
     #[must_use]
     pub fn fault(&self) -> Option<String> {

@@ -396,6 +396,13 @@ impl Replica {
         }
     }
 
+    /// Returns whether the partition with which a removal begins still has a node. True if this node does not know.
+    #[must_use]
+    pub fn is_in_last_partition(&self, node: NodeId) -> bool {
+        let last = self.directory.get(PartitionId(self.partitions()));
+        last.is_none_or(|group| group.has_member(node))
+    }
+
     /// Returns the members of the cluster, ordered by id. Empty if this node does not belong to a cluster yet.
     #[must_use]
     pub fn members(&self) -> Vec<Member> {
