@@ -116,6 +116,8 @@ pub(crate) enum Kind {
     Name(String),
     String(String),
     Number(f64),
+    /// An integer that may not fit a double.
+    Long(serde_json::Number),
     Bool(bool),
     Null,
     Wildcard,

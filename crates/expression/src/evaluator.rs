@@ -25,6 +25,7 @@ use crate::pattern::Pattern;
 use crate::value::{Array, Text, Tuple, Value};
 use crate::work;
 pub(crate) use call::Arguments;
+pub(crate) use operators::compare_numbers;
 
 /// Index of a call frame in the evaluator's list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -247,6 +248,7 @@ impl<'a> Evaluator<'a> {
             Kind::Name(name) => self.lookup(input, name),
             Kind::String(text) => Ok(Value::String(Text::Borrowed(text))),
             Kind::Number(number) => Ok(Value::Number(*number)),
+            Kind::Long(number) => Ok(Value::Exact(number.clone())),
             Kind::Bool(flag) => Ok(Value::Bool(*flag)),
             Kind::Null => Ok(Value::Null),
             Kind::Wildcard => self.wildcard(input),
@@ -271,7 +273,10 @@ impl<'a> Evaluator<'a> {
             Kind::Negate(operand) => match self.evaluate(operand, input, frame)? {
                 Value::Undefined => Ok(Value::Undefined),
                 value => match operators::finite(&value)? {
-                    Some(number) => Ok(Value::Number(-number)),
+                    Some(number) => Ok(value
+                        .as_long()
+                        .and_then(|long| Value::from_integer(-long))
+                        .unwrap_or(Value::Number(-number))),
                     None => Err(EvaluateError::failed(
                         "D1002",
                         format!("- needs a number, this is {}", value.described()),

@@ -247,6 +247,7 @@ impl Parser {
             Token::Variable(name) => return Ok(self.variable(name, position)),
             Token::String(text) => Kind::String(text),
             Token::Number(number) => Kind::Number(number),
+            Token::Long(number) => Kind::Long(number),
             Token::Bool(flag) => Kind::Bool(flag),
             Token::Null => Kind::Null,
             Token::Regex(pattern, flags) => {
@@ -553,6 +554,7 @@ fn describe(token: &Token) -> String {
         Token::Operator(operator) => format!("`{operator}`"),
         Token::String(_) => "a string".to_owned(),
         Token::Number(number) => format!("the number {number}"),
+        Token::Long(number) => format!("the number {number}"),
         Token::Bool(flag) => format!("`{flag}`"),
         Token::Null => "`null`".to_owned(),
         Token::Regex(..) => "a regular expression".to_owned(),

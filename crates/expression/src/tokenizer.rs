@@ -2,6 +2,7 @@
 //! division or starts a regular expression.
 
 use crate::error::ParseError;
+use crate::value::Value;
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Token {
@@ -10,6 +11,8 @@ pub(crate) enum Token {
     Operator(&'static str),
     String(String),
     Number(f64),
+    /// An integer that may not fit a double.
+    Long(serde_json::Number),
     Bool(bool),
     Null,
     /// Pattern and flags.
@@ -251,6 +254,9 @@ impl Tokenizer {
         }
         self.position = end;
         let text = self.text(start, end);
+        if let Some(long) = Value::long_of(&text).and_then(serde_json::Number::from_i128) {
+            return Ok(Token::Long(long));
+        }
         match text.parse::<f64>() {
             Ok(number) if number.is_finite() => Ok(Token::Number(number)),
             _ => Err(ParseError::new(

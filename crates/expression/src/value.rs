@@ -140,7 +140,7 @@ pub(crate) enum Value<'a> {
     Null,
     Bool(bool),
     Number(f64),
-    /// A number of the input that may not fit a double. It is returned unchanged.
+    /// A number that may not fit a double, such as an id of 64 bits. It keeps its digits.
     Exact(Number),
     String(Text<'a>),
     JsonArray(&'a Vec<Json>),
@@ -164,6 +164,36 @@ impl<'a> Value<'a> {
             Json::Array(items) => Self::JsonArray(items),
             Json::Object(entries) => Self::JsonObject(entries),
         }
+    }
+
+    /// Returns an integer of up to 64 bits with all its digits, and `None` for a larger one.
+    pub fn from_integer(integer: i128) -> Option<Self> {
+        Number::from_i128(integer).map(|number| Self::from_number(&number))
+    }
+
+    /// Returns the value of an integer of up to 64 bits that may not fit a double.
+    pub fn as_long(&self) -> Option<i128> {
+        match self {
+            Self::Exact(number) => number.as_i128(),
+            _ => None,
+        }
+    }
+
+    /// Returns the value of any integer whose digits are certain.
+    pub fn as_integer(&self) -> Option<i128> {
+        match *self {
+            Self::Number(number)
+                if number.fract() == 0.0 && number.abs() <= EXACT_INTEGER_MAX as f64 =>
+            {
+                Some(number as i128)
+            }
+            _ => self.as_long(),
+        }
+    }
+
+    /// Returns the integer in a text if it has up to 64 bits and may not fit a double.
+    pub fn long_of(text: &str) -> Option<i128> {
+        Self::from_integer(text.parse().ok()?)?.as_long()
     }
 
     pub fn from_number(number: &Number) -> Self {

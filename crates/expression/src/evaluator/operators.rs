@@ -314,17 +314,33 @@ impl<'a> Evaluator<'a> {
 }
 
 /// Compares two numbers. Integers that do not fit a double are compared exactly.
-fn compare_numbers(left: &Value<'_>, right: &Value<'_>) -> Option<Ordering> {
-    if let (Value::Exact(left), Value::Exact(right)) = (left, right) {
-        let integer = |number: &serde_json::Number| number.as_i128();
-        if let (Some(left), Some(right)) = (integer(left), integer(right)) {
-            return Some(left.cmp(&right));
-        }
-    }
-    left.as_number()?.partial_cmp(&right.as_number()?)
+pub(crate) fn compare_numbers(left: &Value<'_>, right: &Value<'_>) -> Option<Ordering> {
+    let double = left.as_number()?;
+    let order = double.partial_cmp(&right.as_number()?)?;
+    // Rounding keeps the order, so only equal doubles need a second look.
+    Some(order.then_with(|| {
+        let integer = |value: &Value<'_>| value.as_long().unwrap_or(double as i128);
+        integer(left).cmp(&integer(right))
+    }))
+}
+
+/// Calculates with all digits if one side is an integer that may not fit a double, and the result has up to 64 bits.
+fn exact<'a>(operator: Operator, left: &Value<'a>, right: &Value<'a>) -> Option<Value<'a>> {
+    left.as_long().or(right.as_long())?;
+    let (left, right) = (left.as_integer()?, right.as_integer()?);
+    Value::from_integer(match operator {
+        Operator::Add => left + right,
+        Operator::Subtract => left - right,
+        Operator::Multiply => left.checked_mul(right)?,
+        Operator::Divide => left.checked_div(right).filter(|_| left % right == 0)?,
+        _ => left.checked_rem(right)?,
+    })
 }
 
 fn arithmetic<'a>(operator: Operator, left: &Value<'a>, right: &Value<'a>) -> Result<Value<'a>> {
+    if let Some(result) = exact(operator, left, right) {
+        return Ok(result);
+    }
     let side = |value: &Value<'_>, code: &'static str, side: &str| -> Result<Option<f64>> {
         match (value, finite(value)?) {
             (Value::Undefined, _) => Ok(None),

@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::rc::Rc;
 
-use super::operators::compare_text;
+use super::operators::{compare_numbers, compare_text};
 use super::{Evaluator, FrameId};
 use crate::ast::SortTerm;
 use crate::error::{EvaluateError, Result};
@@ -86,7 +86,7 @@ impl<'a> Evaluator<'a> {
                 compare_text(left, right)
             }
             (left, right) => match (left.as_number(), right.as_number()) {
-                (Some(left), Some(right)) => left.partial_cmp(&right).unwrap_or(Ordering::Equal),
+                (Some(_), Some(_)) => compare_numbers(left, right).unwrap_or(Ordering::Equal),
                 (left_number, right_number) => {
                     let sortable = |value: &Value<'_>, number: Option<f64>| {
                         number.is_some() || value.is_string()

@@ -1,7 +1,9 @@
 //! `$sum`, `$count`, `$max`, `$min`, `$average`.
 
+use std::cmp::Ordering;
+
 use crate::error::Result;
-use crate::evaluator::{Arguments, Evaluator};
+use crate::evaluator::{Arguments, Evaluator, compare_numbers};
 use crate::value::Value;
 
 /// Returns the items of the first argument as numbers. The signature has checked their types.
@@ -38,24 +40,40 @@ pub(super) fn count<'a>(
     }))
 }
 
+/// Returns the number that has this order to all others, with all its digits.
+fn extreme<'a>(
+    evaluator: &mut Evaluator<'a>,
+    arguments: &Arguments<'a>,
+    order: Ordering,
+) -> Result<Value<'a>> {
+    let list = arguments.get(0);
+    if list.is_undefined() {
+        return Ok(list);
+    }
+    evaluator.charge_elements(list.len())?;
+    let numbers = list.items().filter(|item| item.as_number().is_some());
+    let best = numbers.reduce(|best, next| {
+        if compare_numbers(&next, &best) == Some(order) {
+            next
+        } else {
+            best
+        }
+    });
+    Ok(best.unwrap_or(Value::Undefined))
+}
+
 pub(super) fn max<'a>(
     evaluator: &mut Evaluator<'a>,
     arguments: Arguments<'a>,
 ) -> Result<Value<'a>> {
-    let numbers = numbers(evaluator, &arguments)?;
-    Ok(numbers
-        .and_then(|numbers| numbers.into_iter().reduce(f64::max))
-        .map_or(Value::Undefined, Value::Number))
+    extreme(evaluator, &arguments, Ordering::Greater)
 }
 
 pub(super) fn min<'a>(
     evaluator: &mut Evaluator<'a>,
     arguments: Arguments<'a>,
 ) -> Result<Value<'a>> {
-    let numbers = numbers(evaluator, &arguments)?;
-    Ok(numbers
-        .and_then(|numbers| numbers.into_iter().reduce(f64::min))
-        .map_or(Value::Undefined, Value::Number))
+    extreme(evaluator, &arguments, Ordering::Less)
 }
 
 pub(super) fn average<'a>(

@@ -12,25 +12,37 @@ fn unary<'a>(arguments: &Arguments<'a>, function: impl Fn(f64) -> f64) -> Result
         .map_or(Value::Undefined, |number| Value::Number(function(number))))
 }
 
+/// Applies a function that rounds. An integer that may not fit a double needs none, and would lose digits.
+fn whole<'a>(arguments: &Arguments<'a>, function: impl Fn(f64) -> f64) -> Result<Value<'a>> {
+    match arguments.get(0) {
+        long if long.as_long().is_some() => Ok(long),
+        _ => unary(arguments, function),
+    }
+}
+
 pub(super) fn abs<'a>(
     _evaluator: &mut Evaluator<'a>,
     arguments: Arguments<'a>,
 ) -> Result<Value<'a>> {
-    unary(&arguments, f64::abs)
+    let long = arguments
+        .get(0)
+        .as_long()
+        .and_then(|long| Value::from_integer(long.abs()));
+    long.map_or_else(|| unary(&arguments, f64::abs), Ok)
 }
 
 pub(super) fn floor<'a>(
     _evaluator: &mut Evaluator<'a>,
     arguments: Arguments<'a>,
 ) -> Result<Value<'a>> {
-    unary(&arguments, f64::floor)
+    whole(&arguments, f64::floor)
 }
 
 pub(super) fn ceil<'a>(
     _evaluator: &mut Evaluator<'a>,
     arguments: Arguments<'a>,
 ) -> Result<Value<'a>> {
-    unary(&arguments, f64::ceil)
+    whole(&arguments, f64::ceil)
 }
 
 pub(super) fn round<'a>(
@@ -40,7 +52,12 @@ pub(super) fn round<'a>(
     // Rounding converts the number to text and back.
     evaluator.charge(10)?;
     let places = arguments.get(1).as_number().unwrap_or(0.0);
-    unary(&arguments, |number| number::round(number, places as i32))
+    let round = |number| number::round(number, places as i32);
+    if places < 0.0 {
+        unary(&arguments, round)
+    } else {
+        whole(&arguments, round)
+    }
 }
 
 pub(super) fn sqrt<'a>(
@@ -88,7 +105,11 @@ pub(super) fn number<'a>(
         Value::String(text) => {
             evaluator.charge_reading(text.len())?;
             number::parse(text)
-                .map(Value::Number)
+                .map(|double| {
+                    Value::long_of(text)
+                        .and_then(Value::from_integer)
+                        .unwrap_or(Value::Number(double))
+                })
                 .ok_or_else(|| unable("the string is not a number"))
         }
         other => Err(unable(&format!("it is {}", other.described()))),

@@ -97,7 +97,7 @@ impl Parser {
         }
         for step in &mut steps[known..] {
             match &mut step.kind {
-                Kind::Number(_) | Kind::Bool(_) | Kind::Null => {
+                Kind::Number(_) | Kind::Long(_) | Kind::Bool(_) | Kind::Null => {
                     // If the source also has a syntax error later, that error is reported instead.
                     let message = "S0213: a literal value cannot be a step of a path";
                     self.misplaced

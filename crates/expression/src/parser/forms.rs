@@ -217,6 +217,7 @@ fn signature_text(token: &Token) -> String {
         Token::Variable(name) => format!("${name}"),
         Token::Operator(operator) => (*operator).to_owned(),
         Token::Number(number) => number.to_string(),
+        Token::Long(number) => number.to_string(),
         Token::Bool(flag) => flag.to_string(),
         Token::Null => "null".to_owned(),
         Token::Regex(..) => "/".to_owned(),
