@@ -11,6 +11,7 @@ use std::{
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use data_encoding::HEXLOWER;
 use flate2::read::MultiGzDecoder;
+use serde::de::{Deserializer as _, IgnoredAny, MapAccess, Visitor};
 use serde_json::{Map, Value, json};
 use tidemill_sdk::api::{Head, JournalEntry, JournalRecord};
 use tidemill_types::id::from_hex;
@@ -167,7 +168,7 @@ pub fn verify(mut file: impl BufRead) -> std::io::Result<Verdict> {
             continue;
         }
         verdict.records += 1;
-        match check(&line, &mut verdict.chains, &broken) {
+        match check(&line, member_count(&text), &mut verdict.chains, &broken) {
             Ok(()) => verdict.hidden += u64::from(line["record"].is_null()),
             Err(LineError::Invalid(message)) => verdict.problem(number, message),
             Err(LineError::BrokenChain(found)) => {
@@ -281,8 +282,32 @@ fn read_record(line: &Value) -> Option<Record> {
         .map(|hash| Record::Hidden(hash.to_vec()))
 }
 
+/// Returns the number of members of a JSON object. Unlike in a [`Value`], a name that is repeated counts each time.
+fn member_count(text: &[u8]) -> usize {
+    struct Members;
+    impl<'de> Visitor<'de> for Members {
+        type Value = usize;
+
+        fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+            formatter.write_str("an object")
+        }
+
+        fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<usize, A::Error> {
+            let mut count = 0;
+            while members.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {
+                count += 1;
+            }
+            Ok(count)
+        }
+    }
+    let mut reader = serde_json::Deserializer::from_slice(text);
+    reader.deserialize_map(Members).unwrap_or_default()
+}
+
+/// Checks a line with this number of members. It must have none that the record does not prove, because people read them.
 fn check(
     line: &Value,
+    members: usize,
     chains: &mut BTreeMap<u32, Chain>,
     broken: &BTreeMap<u32, u64>,
 ) -> Result<(), LineError> {
@@ -311,6 +336,11 @@ fn check(
             if line["seq"].as_u64() != Some(chain.seq()) {
                 return Err(wrong("`seq` does not follow the previous record"));
             }
+            if members != ["partition", "seq", "record_hash", "hash"].len() {
+                return Err(wrong(
+                    "the line has fields for readers, but no `record` that proves them",
+                ));
+            }
             return Ok(());
         }
     };
@@ -328,6 +358,11 @@ fn check(
                 line.get(key).unwrap_or(&Value::Null),
             )));
         }
+    }
+    if members != expected.len() + ["record", "hash"].len() {
+        return Err(wrong(
+            "the line has a field twice, or one that this release does not know",
+        ));
     }
     Ok(())
 }
@@ -408,6 +443,9 @@ mod tests {
         lines[4] = hidden_line(1, 2, &entry).to_string();
         let found = verdict(&lines);
         assert_eq!((found.problems, found.hidden), (vec![], 1));
+        let mut forged = lines.clone();
+        forged[4] = edit(&lines[4], "actor", json!("user:boss"));
+        assert!(problem(&forged).message.contains("no `record`"));
         lines[4] = edit(&lines[4], "record_hash", json!("00".repeat(32)));
         assert_eq!(problem(&lines).line, 5);
     }
@@ -436,6 +474,15 @@ mod tests {
                 .contains("`actor` is \"worker:somebody-else\""),
             "{problem:?}"
         );
+    }
+
+    #[test]
+    fn repeated_and_unknown_fields_are_reported() {
+        for field in [r#"{"actor":"user:boss","#, r#"{"approved_by":"user:boss","#] {
+            let mut lines = sample_lines();
+            lines[3] = lines[3].replacen('{', field, 1);
+            assert_eq!(problem(&lines).line, 4, "{field}");
+        }
     }
 
     #[test]
