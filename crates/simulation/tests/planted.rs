@@ -71,6 +71,7 @@ fn acknowledgement_before_the_sync_is_found() {
             "a vote",
             "nothing panics",
             "a node starts",
+            "no Raft group",
         ],
     );
 }
