@@ -28,7 +28,7 @@ pub use self::{
 use crate::{
     GroupStats, ProposeError, ReadError,
     limits::ENTRY_BYTES_MAX,
-    raft::{Command, Raft, WriteReceiver},
+    raft::{Command, Peer, Raft, WriteReceiver},
     shared::Shared,
     space::SpaceWatch,
 };
@@ -195,15 +195,12 @@ impl Group {
         self.inner.shared.applied()
     }
 
-    /// Returns whether a node is a member, as far as this node's log knows.
-    pub(crate) fn has_member(&self, node: NodeId) -> bool {
+    /// Returns a member of this partition, as far as this node's log knows it.
+    pub(crate) fn member(&self, node: NodeId) -> Option<Peer> {
         let server = self.inner.raft.server_metrics();
         let server = server.borrow_watched();
-        server
-            .membership_config
-            .membership()
-            .get_node(&node.0)
-            .is_some()
+        let members = server.membership_config.membership();
+        members.get_node(&node.0).cloned()
     }
 
     /// Returns why the partition has stopped on this node, if it has.

@@ -138,15 +138,7 @@ impl<'a> Changer<'a> {
             };
         }
         // The leader may be a node that the catalog does not have, see `strays.rs`.
-        let in_partition = || {
-            let metrics = self.directory.get(group)?.raft().server_metrics();
-            let metrics = metrics.borrow_watched();
-            metrics
-                .membership_config
-                .membership()
-                .get_node(&node.0)
-                .cloned()
-        };
+        let in_partition = || self.directory.get(group)?.member(node);
         let Some(peer) = self.directory.peer(node).or_else(in_partition) else {
             return Err(Status::not_found("its address is not known"));
         };

@@ -400,7 +400,7 @@ impl Replica {
     #[must_use]
     pub fn is_in_last_partition(&self, node: NodeId) -> bool {
         let last = self.directory.get(PartitionId(self.partitions()));
-        last.is_none_or(|group| group.has_member(node))
+        last.is_none_or(|group| group.member(node).is_some())
     }
 
     /// Returns the members of the cluster, ordered by id. Empty if this node does not belong to a cluster yet.
