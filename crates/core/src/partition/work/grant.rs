@@ -80,11 +80,16 @@ impl Work {
         }
     }
 
-    /// Returns true if a session that serves the function can accept a task.
-    fn has_free_session(&self, function: &Function) -> bool {
+    /// Returns the sessions that serve a function.
+    fn sessions_for<'a>(&'a self, function: &'a Function) -> impl Iterator<Item = &'a SessionKey> {
         self.servers_of(function)
             .filter_map(|served| self.served_by.get(&served))
             .flatten()
+    }
+
+    /// Returns true if a session that serves the function can accept a task.
+    fn has_free_session(&self, function: &Function) -> bool {
+        self.sessions_for(function)
             .any(|session| self.free.contains(session))
     }
 
@@ -96,11 +101,8 @@ impl Work {
     /// Returns the places of the machines for this queue that this partition does not use. The limits of their sessions would
     /// be too low: these grow only while the partition uses them up.
     fn free_at_agent(&self, queue: &Function) -> u32 {
-        let keys = self
-            .servers_of(queue)
-            .filter_map(|served| self.served_by.get(&served));
-        let sessions = keys.flatten().filter_map(|key| self.sessions.get(key));
-        sessions
+        self.sessions_for(queue)
+            .filter_map(|key| self.sessions.get(key))
             .map(|session| MACHINE_STEPS_MAX.saturating_sub(session.held))
             .sum()
     }
