@@ -254,7 +254,7 @@ impl Tokenizer {
         }
         self.position = end;
         let text = self.text(start, end);
-        if let Some(long) = Value::long_of(&text).and_then(serde_json::Number::from_i128) {
+        if let Some(long) = Value::long_of(&text) {
             return Ok(Token::Long(long));
         }
         match text.parse::<f64>() {

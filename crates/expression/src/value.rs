@@ -192,8 +192,9 @@ impl<'a> Value<'a> {
     }
 
     /// Returns the integer in a text if it has up to 64 bits and may not fit a double.
-    pub fn long_of(text: &str) -> Option<i128> {
-        Self::from_integer(text.parse().ok()?)?.as_long()
+    pub fn long_of(text: &str) -> Option<Number> {
+        let integer: i128 = text.parse().ok()?;
+        Number::from_i128(integer).filter(|_| integer.unsigned_abs() > EXACT_INTEGER_MAX.into())
     }
 
     pub fn from_number(number: &Number) -> Self {

@@ -40,7 +40,7 @@ pub(super) fn count<'a>(
     }))
 }
 
-/// Returns the number that has this order to all others, with all its digits.
+/// Returns the largest number for `Greater`, and the smallest for `Less`. It keeps all its digits.
 fn extreme<'a>(
     evaluator: &mut Evaluator<'a>,
     arguments: &Arguments<'a>,

@@ -105,11 +105,7 @@ pub(super) fn number<'a>(
         Value::String(text) => {
             evaluator.charge_reading(text.len())?;
             number::parse(text)
-                .map(|double| {
-                    Value::long_of(text)
-                        .and_then(Value::from_integer)
-                        .unwrap_or(Value::Number(double))
-                })
+                .map(|double| Value::long_of(text).map_or(Value::Number(double), Value::Exact))
                 .ok_or_else(|| unable("the string is not a number"))
         }
         other => Err(unable(&format!("it is {}", other.described()))),
