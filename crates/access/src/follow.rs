@@ -19,8 +19,8 @@ use crate::{Access, Node};
 /// A node rejects all tokens if it has had no leader of the catalog for this time. Other nodes may have revoked a token
 /// in the meantime.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// The same if it has not caught up with the leader for this time. Heartbeats do not show that: a process that was paused
-/// finds old ones in its sockets, and a node with a slow disk gets new ones.
+/// A node also rejects all tokens if it has not caught up with the leader for this time. Heartbeats do not prove that it has:
+/// a paused process finds old ones in its sockets, and a node with a slow disk still receives new ones.
 const UNCONFIRMED_MAX: Duration = Duration::from_secs(10);
 /// Pause between two such confirmations, and after one that has failed.
 const CONFIRM_EVERY: Duration = Duration::from_secs(2);

@@ -154,7 +154,7 @@ struct Checked {
     request: webhook::Request,
     message: Message,
     request_id: String,
-    /// What the sender has proved.
+    /// Names the token and signature checks that this request has passed.
     guard: String,
     /// Reserves memory for the body until the execution is started.
     _body: Body,

@@ -114,7 +114,7 @@ impl Disk {
     /// # Errors
     /// If unmounting or mounting fails, or if the disk still accepts no writes.
     pub fn restore_power(&mut self) -> Result<()> {
-        // While another mount namespace has a copy of the mount, the kernel returns the same dead file system.
+        // A disk once accepted no writes after its remount. Probably another mount namespace still held the old mount.
         for _ in 0..REMOUNTS_MAX {
             run(Command::new("umount").arg(&self.mounted_at))?;
             self.is_mounted = false;

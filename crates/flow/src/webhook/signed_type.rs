@@ -1,7 +1,7 @@
 //! Checks that a signed body has the type that its request declares.
 //!
-//! No scheme signs `Content-Type`. So somebody who has recorded a request could send its body again with another type. If he
-//! has chosen one text in it, such as `&role=admin&` in a comment, a form would have his fields.
+//! No scheme signs `Content-Type`. So an attacker could send a recorded body again with another type. If the attacker
+//! has chosen one text in it, such as `&role=admin&` in a comment, that text would become fields of a form.
 
 use bytes::Bytes;
 use encoding_rs::UTF_8;

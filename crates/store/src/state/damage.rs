@@ -66,7 +66,7 @@ impl Damage {
                 known.found = Some(what.clone());
                 known.call.clone()
             };
-            // First the file, because whoever hears of the damage may restart the node at once.
+            // Write the file before the report, because an operator may restart the node right after the report.
             if let Err(error) = file::replace(&self.mark, format!("{what}\n").as_bytes()) {
                 tracing::warn!(%error, "the next start will not know about the damage");
             }

@@ -73,7 +73,7 @@ pub struct WebhookTrigger {
 }
 
 impl WebhookTrigger {
-    /// Returns a text that names what a sender must prove. Nodes compare it, so it must be the same in all releases.
+    /// Returns a text that names the required token and signature checks. Nodes compare it, so it must be the same in all releases.
     pub fn guard(&self) -> String {
         let account = match self.authentication {
             Authentication::Open => "open",

@@ -412,7 +412,7 @@ impl Partition {
     }
 }
 
-/// What a backfill does with one occurrence.
+/// The decision of a backfill about one occurrence.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Verdict {
     Run,
