@@ -135,6 +135,8 @@ pub struct Savepoint {
 pub struct WriteBuffer {
     partition: PartitionId,
     now: Timestamp,
+    /// The latest time from which the partition was set back.
+    set_back_from: Option<Timestamp>,
     salts: SaltSeed,
     node_time: Option<Timestamp>,
     head: JournalHead,
@@ -166,7 +168,8 @@ impl WriteBuffer {
         let to = after_prefix(&from);
         let set_back = rows.get(&time_set_back_key(partition))?;
         let set_back = set_back.map(TimeSetBackRow::from_bytes).transpose()?;
-        let is_set_back = set_back.is_some_and(|row| row.from >= time);
+        let set_back_from = set_back.map(|row| row.from);
+        let is_set_back = set_back_from.is_some_and(|from| from >= time);
         let mut now = time;
         let head = match rows.scan(&from, &to, 1, true)?.pop() {
             None => JournalHead::default(),
@@ -188,6 +191,7 @@ impl WriteBuffer {
         Ok(Self {
             partition,
             now,
+            set_back_from,
             salts,
             node_time: None,
             head,
@@ -228,10 +232,19 @@ impl WriteBuffer {
         self.now = self.now.max(now);
     }
 
+    /// Returns true if the partition's time had reached `time` before it was set back.
+    #[must_use]
+    pub fn had_reached(&self, time: Timestamp) -> bool {
+        self.set_back_from.is_some_and(|from| time <= from)
+    }
+
     /// Sets the time back, because it was wrong. The caller must build the decider again after this batch.
     pub fn set_back(&mut self, to: Timestamp) {
+        // The fence keeps the latest time of all, which may be that of an earlier set-back.
+        let from = self.now.max(self.set_back_from.unwrap_or(self.now));
+        self.set_back_from = Some(from);
         let row = TimeSetBackRow {
-            from: self.now,
+            from,
             is_corrected: false,
         };
         let by_ms = self.now.millis_since(to);

@@ -169,14 +169,14 @@ impl Partition {
             return Ok(());
         };
         if let Some(missed) = Missed::at_stop(schedule, row, now, reason) {
-            return self.skip_missed(flow, row, &missed, rows);
+            return self.skip_missed(flow, &missed, rows);
         }
         let undecided = schedule
             .occurrences_after(next_at.as_millis() - 1)
             .take_while(|occurrence| occurrence.at_ms <= now.as_millis());
         for occurrence in undecided {
             let named = Named::from(&occurrence);
-            if self.has_fired_early(flow, row, (named.at, named.nominal), rows)? {
+            if self.has_fired_early(flow, (named.at, named.nominal), rows)? {
                 continue;
             }
             let reason = if !occurrence.fires {
@@ -281,7 +281,7 @@ impl Partition {
         };
         let now = self.writes.now();
         if let Some(missed) = Missed::find(flow, schedule, &row, now) {
-            self.skip_missed(flow, &row, &missed, rows)?;
+            self.skip_missed(flow, &missed, rows)?;
             let Some(next) = missed.next else {
                 self.set_next(flow, &mut row, schedule, None, now);
                 self.writes.put(schedule_key(flow), row.to_bytes());
@@ -343,7 +343,7 @@ impl Partition {
                 return Ok(at);
             }
             let named = Named::from(occurrence);
-            if self.has_fired_early(flow, row, (named.at, named.nominal), rows)? {
+            if self.has_fired_early(flow, (named.at, named.nominal), rows)? {
                 continue;
             }
             if !occurrence.fires {

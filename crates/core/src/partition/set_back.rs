@@ -21,11 +21,12 @@ use super::{
     timers::{culprit_of, first_of},
 };
 use crate::{
+    Culprit,
     command::PartitionReply,
     write_buffer::{Damage, Rows},
 };
 
-const TIMERS_READ_AT_ONCE: usize = 64;
+const ROWS_READ_AT_ONCE: usize = 64;
 /// The pauses between two slices of a long operation are shorter than this.
 const PAUSE_MS_MAX: u64 = 60_000;
 /// Maximum number of a schedule's later ledger rows that are corrected. The skipped ones come first: they share a row.
@@ -50,42 +51,58 @@ impl Partition {
         let partition = self.writes.partition();
         let row: Option<TimeSetBackRow> = self.writes.read(rows, &time_set_back_key(partition))?;
         if row.is_some_and(|row| !row.is_corrected) {
-            let first = first_of(self.writes.now());
-            self.correct_from = Some(timer_key_in(partition, &first).to_vec());
+            self.correct_from = Some(key::prefix(partition, Table::Schedule).to_vec());
         }
         Ok(())
     }
 
-    /// Corrects timers until the batch is full.
+    /// Corrects the schedules and then the timers, until the batch is full. A schedule that has ended has no timer.
     pub(super) fn correct_timers(&mut self, rows: &dyn Rows) -> Result<(), Damage> {
         let partition = self.writes.partition();
-        let end = after_prefix(&key::prefix(partition, Table::Timer));
         while self.has_room()
             && let Some(from) = self.correct_from.take()
         {
-            let part = self.writes.scan(rows, &from, &end, TIMERS_READ_AT_ONCE)?;
-            if part.is_empty() {
-                let key = time_set_back_key(partition);
-                if let Some(row) = self.writes.read::<TimeSetBackRow>(rows, &key)? {
-                    let row = TimeSetBackRow {
-                        is_corrected: true,
-                        ..row
-                    };
-                    self.writes.put(key, row.to_bytes());
-                }
-                return Ok(());
+            let is_at_schedules = from.starts_with(&key::prefix(partition, Table::Schedule));
+            let table = match is_at_schedules {
+                true => Table::Schedule,
+                false => Table::Timer,
+            };
+            let end = after_prefix(&key::prefix(partition, table));
+            let part = self.writes.scan(rows, &from, &end, ROWS_READ_AT_ONCE)?;
+            if part.is_empty() && is_at_schedules {
+                let first = first_of(self.writes.now());
+                self.correct_from = Some(timer_key_in(partition, &first).to_vec());
+            } else if part.is_empty() {
+                return self.end_correction(rows);
             }
             for (key, _) in part {
-                let timer =
-                    timer_of_key(&key).ok_or_else(|| Damage::Missing("a timer's parts".into()))?;
                 if self.correct_from.is_some() && !self.has_room() {
                     break;
                 }
-                self.work_on(culprit_of(timer), |partition| {
-                    partition.correct_timer(timer, rows)
-                })?;
+                if is_at_schedules {
+                    let flow = key.last_chunk().copied().map(FlowId);
+                    let flow = flow.ok_or_else(|| Damage::Missing("a schedule's flow".into()))?;
+                    self.work_on(Culprit::Flow(flow), |partition| {
+                        partition.correct_schedule(flow, rows)
+                    })?;
+                } else {
+                    let timer = timer_of_key(&key)
+                        .ok_or_else(|| Damage::Missing("a timer's parts".into()))?;
+                    self.work_on(culprit_of(timer), |partition| {
+                        partition.correct_timer(timer, rows)
+                    })?;
+                }
                 self.correct_from = Some(key::after(&key));
             }
+        }
+        Ok(())
+    }
+
+    fn end_correction(&mut self, rows: &dyn Rows) -> Result<(), Damage> {
+        let key = time_set_back_key(self.writes.partition());
+        if let Some(mut row) = self.writes.read::<TimeSetBackRow>(rows, &key)? {
+            row.is_corrected = true;
+            self.writes.put(key, row.to_bytes());
         }
         Ok(())
     }
@@ -94,7 +111,8 @@ impl Partition {
         let now = self.writes.now();
         let id = timer.step.execution;
         match timer.kind {
-            TimerKind::Occurrence => self.correct_schedule(FlowId(id.0), timer, rows),
+            // The schedules are corrected already.
+            TimerKind::Occurrence => Ok(()),
             TimerKind::Retire => {
                 let row: Option<ExecutionRow> = self.writes.read(rows, &execution_key(id))?;
                 let Some(row) = row.filter(|row| row.retire_at == Some(timer.due)) else {
@@ -196,12 +214,7 @@ impl Partition {
 
     /// Lets a schedule continue with its next occurrence after the corrected time. Occurrences that have fired too early do
     /// not fire again.
-    fn correct_schedule(
-        &mut self,
-        flow: FlowId,
-        timer: Timer,
-        rows: &dyn Rows,
-    ) -> Result<(), Damage> {
+    fn correct_schedule(&mut self, flow: FlowId, rows: &dyn Rows) -> Result<(), Damage> {
         let Some(mut row) = self.writes.read::<ScheduleRow>(rows, &schedule_key(flow))? else {
             return Ok(());
         };
@@ -214,7 +227,8 @@ impl Partition {
         let now = self.writes.now();
         let next = schedule.occurrences_after(now.as_millis()).next();
         let next_at = next.map(|next| Timestamp::from_millis(next.at_ms));
-        if row.next_at.is_none() || row.next_at <= next_at {
+        // `None` comes after all times.
+        if row.next_at.unwrap_or(Timestamp::MAX) <= next_at.unwrap_or(Timestamp::MAX) {
             return Ok(());
         }
         let to = after_prefix(&occurrences_prefix(flow));
@@ -235,8 +249,9 @@ impl Partition {
                     .put(occurrence_key(flow, at, nominal), later.to_bytes());
             }
         }
-        self.remove_timer(timer);
-        row.fired_until = row.next_at;
+        if let Some(due) = row.timer_due {
+            self.remove_timer(Timer::of_flow(TimerKind::Occurrence, flow, due));
+        }
         row.paused_at = row.paused_at.map(|at| at.min(now));
         (row.trim_at, row.trimmed_to) = (now, Timestamp::default());
         self.set_next(flow, &mut row, schedule, next, now);
@@ -248,14 +263,15 @@ impl Partition {
     pub(super) fn has_fired_early(
         &self,
         flow: FlowId,
-        row: &ScheduleRow,
         (at, nominal): (Timestamp, Timestamp),
         rows: &dyn Rows,
     ) -> Result<bool, Damage> {
-        if row.fired_until.is_none_or(|until| at >= until) {
+        if !self.writes.had_reached(at) {
             return Ok(false);
         }
-        let known = self.writes.get(rows, &occurrence_key(flow, at, nominal))?;
-        Ok(known.is_some())
+        let key = occurrence_key(flow, at, nominal);
+        let known: Option<OccurrenceRow> = self.writes.read(rows, &key)?;
+        // A flow that was stopped during the set-back still has the rows of skipped occurrences.
+        Ok(known.is_some_and(|row| row.outcome != OccurrenceOutcome::Skipped))
     }
 }

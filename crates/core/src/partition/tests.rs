@@ -76,6 +76,8 @@ struct Bench {
     rows: MemoryRows,
     now: Timestamp,
     seq: u64,
+    /// The latest time of all batches.
+    fence_time: Timestamp,
     /// The caller of all commands.
     scope: Scope,
     entropy: u64,
@@ -114,6 +116,7 @@ impl Bench {
             rows,
             now,
             seq: 0,
+            fence_time: Timestamp::default(),
             scope: Scope::open(),
             entropy: 0,
             activation: 0,
@@ -176,6 +179,7 @@ impl Bench {
             let taken = taken.expect("no damage");
             let rows = taken.rows();
             let batch = Batch::decode(taken.into_bytes()).expect("a batch");
+            self.fence_time = self.fence_time.max(batch.time);
             let batch = batch.mutations;
             assert_eq!(batch.len(), rows);
             self.batch_rows_max = self.batch_rows_max.max(batch.len());

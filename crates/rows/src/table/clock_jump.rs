@@ -20,7 +20,7 @@ stored! {
 stored! {
     /// How a partition's time was last set back. Its fence still has the former time.
     pub struct TimeSetBackRow {
-        /// The time before.
+        /// The latest time before this set-back, or before an earlier one.
         from: Timestamp = 1,
         /// Whether the timers that were set until then are corrected.
         is_corrected: bool = 2,

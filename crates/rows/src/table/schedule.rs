@@ -19,6 +19,8 @@ stored! {
 
 stored! {
     /// State of an armed flow's schedule. Its timer is in the timer table.
+    ///
+    /// Older rows may have a field 11, so do not use this number.
     pub struct ScheduleRow {
         /// Number of the flow's start that armed the schedule.
         activation: u64 = 1,
@@ -40,8 +42,6 @@ stored! {
         trim_at: Timestamp = 9,
         /// The ledger has no rows of occurrences before this time, because they were deleted.
         trimmed_to: Timestamp = 10,
-        /// Occurrences before this time may have fired already, before the partition's time was set back.
-        fired_until: Option<Timestamp> = 11,
     }
 }
 

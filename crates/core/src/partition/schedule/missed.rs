@@ -141,7 +141,6 @@ impl Partition {
     pub(super) fn skip_missed(
         &mut self,
         flow: FlowId,
-        row: &ScheduleRow,
         missed: &Missed,
         rows: &dyn Rows,
     ) -> Result<(), Damage> {
@@ -152,7 +151,7 @@ impl Partition {
             ..
         } = missed;
         let named = Named::from(last);
-        if self.has_fired_early(flow, row, (named.at, named.nominal), rows)? {
+        if self.has_fired_early(flow, (named.at, named.nominal), rows)? {
             // The ledger must keep the row of an execution.
             return Ok(());
         }

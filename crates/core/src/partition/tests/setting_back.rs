@@ -1,5 +1,7 @@
 //! Tests of a partition whose time is set back, because all clocks were far ahead for a while.
 
+use std::collections::BTreeSet;
+
 use super::{scheduling::every_second, *};
 
 const MINUTE_MS: u64 = 60_000;
@@ -8,13 +10,13 @@ const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
 impl Bench {
     /// Sets the partition's time back. The next leader finds the former time in the fence.
     fn set_back(&mut self, by_ms: u64) {
-        let before = self.now;
-        let to = Timestamp(before.0 - by_ms as i64 * 1_000);
+        let to = Timestamp(self.now.0 - by_ms as i64 * 1_000);
         self.send(PartitionCommand::SetTimeBack { to });
         self.now = to;
         for _ in 0..2 {
-            self.partition = Partition::recover(self.config.clone(), HOME, before, &self.rows)
-                .expect("no damage");
+            let config = self.config.clone();
+            self.partition =
+                Partition::recover(config, HOME, self.fence_time, &self.rows).expect("no damage");
             assert_eq!(self.partition.now(), to, "a later leader knows it too");
         }
         self.seq = 0;
@@ -23,6 +25,39 @@ impl Bench {
             self.advance(0);
         }
     }
+
+    /// Lets this time pass several times, and completes all steps.
+    fn pass(&mut self, ms: u64, times: usize) {
+        for _ in 0..times {
+            self.advance(ms);
+            self.advance(0);
+            self.echo_all();
+        }
+    }
+
+    /// All clocks are ahead for a moment, and the time is set back.
+    fn be_ahead(&mut self, by_ms: u64) {
+        self.now = self.now.plus_millis(by_ms);
+        self.send(PartitionCommand::ClockJumped { by_ms });
+        self.pass(0, 2);
+        self.set_back(by_ms);
+    }
+
+    /// Returns the occurrences for which the journal records the start of an execution.
+    fn started_by(&self, flow: FlowId) -> Vec<String> {
+        let journal = self.journal().into_iter();
+        let starts = journal.filter(|record| record.kind == "execution.started");
+        let requests = starts.map(|record| record.request_id);
+        requests
+            .filter(|request| request.contains(&flow.to_string()))
+            .collect()
+    }
+}
+
+/// Returns a flow that runs each day, and catches up with its latest occurrence.
+fn every_day(options: &str) -> String {
+    every_second(&format!(", catchUp: {{policy: one, window: 2d}}{options}"))
+        .replace("every: 1s", "every: 1d")
 }
 
 #[test]
@@ -87,32 +122,25 @@ fn schedule_continues_after_its_time_was_set_back_and_fires_nothing_twice() {
     let late = ", catchUp: {policy: one, window: 1d}";
     let daily = bench.arm(&every_second(late).replace("every: 1s", "every: 1d"));
     let minutely = bench.arm(&every_second("").replace("every: 1s", "every: 1m"));
-    let pass = |bench: &mut Bench, ms: u64, times: usize| {
-        for _ in 0..times {
-            bench.advance(ms);
-            bench.advance(0);
-            bench.echo_all();
-        }
-    };
-    pass(&mut bench, DAY_MS, 1);
+    bench.pass(DAY_MS, 1);
     let count = |bench: &Bench, flow| {
         let ledger = bench.ledger_of(flow);
         let executions = ledger.iter().filter_map(|(_, row)| row.execution);
         executions.count()
     };
     let before = [daily, minutely].map(|flow| count(&bench, flow));
-    pass(&mut bench, 10 * DAY_MS, 1);
-    pass(&mut bench, MINUTE_MS, 5);
+    bench.pass(10 * DAY_MS, 1);
+    bench.pass(MINUTE_MS, 5);
     bench.set_back(10 * DAY_MS);
     let after = [daily, minutely].map(|flow| count(&bench, flow));
     assert!(after[0] > before[0] && after[1] >= before[1] + 5);
     // The schedules run as if nothing had happened.
-    pass(&mut bench, MINUTE_MS, 3);
+    bench.pass(MINUTE_MS, 3);
     assert_eq!(count(&bench, minutely), after[1] + 3);
-    pass(&mut bench, DAY_MS, 3);
+    bench.pass(DAY_MS, 3);
     assert_eq!(count(&bench, daily), after[0] + 3);
     // In ten days, the occurrences come that have fired already.
-    pass(&mut bench, DAY_MS, 12);
+    bench.pass(DAY_MS, 12);
     let mut fired: Vec<i64> = bench
         .ledger_of(daily)
         .iter()
@@ -122,4 +150,50 @@ fn schedule_continues_after_its_time_was_set_back_and_fires_nothing_twice() {
     fired.dedup();
     assert_eq!(fired.len(), count(&bench, daily));
     assert_eq!(fired.len(), 16, "one on each day");
+}
+
+#[test]
+fn several_set_backs_of_any_size_leave_nothing_behind() {
+    for days in [[6, 2, 4], [2, 6, 4], [6, 6, 1], [2, 4, 6]] {
+        let mut bench = Bench::with_worker(100);
+        let daily = bench.arm(&every_day(""));
+        bench.pass(DAY_MS, 1);
+        for ahead in days {
+            bench.be_ahead(ahead * DAY_MS);
+            bench.pass(MINUTE_MS, 1);
+            assert_eq!(bench.partition.now(), bench.now, "{days:?}");
+        }
+        bench.pass(DAY_MS, 8);
+        let started = bench.started_by(daily);
+        let different: BTreeSet<_> = started.iter().collect();
+        assert_eq!((started.len(), different.len()), (9, 9), "{days:?}");
+    }
+}
+
+#[test]
+fn occurrence_that_fired_early_does_not_fire_again_in_a_new_activation() {
+    let mut bench = Bench::with_worker(100);
+    let daily = bench.arm(&every_day(""));
+    bench.be_ahead(6 * DAY_MS);
+    assert_eq!(bench.started_by(daily).len(), 1);
+    bench.disarm_newest(daily);
+    bench.arm_again(daily, &every_day(""));
+    bench.pass(DAY_MS, 8);
+    assert_eq!(bench.started_by(daily).len(), 8);
+}
+
+#[test]
+fn schedule_that_the_wrong_time_has_ended_continues_until_its_end() {
+    for is_started_meanwhile in [false, true] {
+        let mut bench = Bench::with_worker(100);
+        let end = bench.now.plus_millis(3 * DAY_MS);
+        let document = every_day(&format!(", end: {{at: '{end}'}}"));
+        let before = (!is_started_meanwhile).then(|| bench.arm(&document));
+        bench.pass(10 * DAY_MS, 1);
+        let flow = before.unwrap_or_else(|| bench.arm(&document));
+        bench.set_back(10 * DAY_MS);
+        assert_eq!(bench.outcomes(flow), [""; 0], "nothing was due yet");
+        bench.pass(DAY_MS, 6);
+        assert_eq!(bench.started_by(flow).len(), 3);
+    }
 }
