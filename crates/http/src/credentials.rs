@@ -5,6 +5,8 @@ mod repeated;
 #[cfg(test)]
 mod tests;
 
+use std::cmp::Reverse;
+
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use http::{
@@ -16,6 +18,9 @@ use url::Url;
 
 pub use self::aws::AwsKeys;
 use crate::{location::encoded_query, request::set_header};
+
+/// Only the longest cookies of a login are searched one by one. Browsers need not keep more for a domain (RFC 6265, 6.1).
+const COOKIES_HIDDEN_MAX: usize = 50;
 
 /// How a request identifies its sender. Certificates belong to [`Tls`](crate::Tls).
 #[derive(Clone, Default)]
@@ -125,7 +130,10 @@ impl Credentials {
                     let cookies = value
                         .split("; ")
                         .filter_map(|cookie| cookie.split_once('='));
-                    secrets.extend(cookies.map(|(_, value)| value.to_owned()));
+                    let mut values: Vec<_> = cookies.map(|(_, value)| value).collect();
+                    values.sort_by_key(|value| Reverse(value.len()));
+                    values.truncate(COOKIES_HIDDEN_MAX);
+                    secrets.extend(values.into_iter().map(str::to_owned));
                 } else if let Some((_, token)) = value.split_once(' ') {
                     // Without a prefix such as `Bearer`.
                     secrets.push(token.to_owned());

@@ -1,8 +1,8 @@
 //! Hides secret settings in everything that a run prints or reports. The code itself can use and send them as it likes.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::Range};
 
-use aho_corasick::{AhoCorasick, MatchKind};
+use aho_corasick::{AhoCorasick, AhoCorasickKind};
 use data_encoding::{BASE64_NOPAD, BASE64URL_NOPAD};
 use tidemill_types::text::url_encoded;
 
@@ -12,11 +12,14 @@ const SECRET_CHARS_MIN: usize = 8;
 const PART_BYTES_MIN: usize = 4;
 /// A log has a single cut. It may contain another log, with cuts of its own.
 const CUTS_MAX: usize = 4;
+/// Longer secrets are searched in parts. A user chooses both the secrets and the text, and the work for each byte of the
+/// text can grow with the length of what is searched.
+const SEARCHED_CHARS_MAX: usize = 64;
 const STARS: &str = "***";
 
 /// Replaces secrets by `***`.
 pub struct Mask {
-    /// The texts to hide, each with 8 characters or more.
+    /// The texts to hide, each with 8 to 64 characters.
     secrets: Vec<String>,
     /// Finds them all in a single pass. `None` if there are none.
     finder: Option<AhoCorasick>,
@@ -32,14 +35,16 @@ impl Mask {
                 .chain([secret, secret.trim()])
                 .filter(|text| is_hidden(text));
             for text in texts {
-                found.insert(text.to_owned());
-                found.extend(encodings(text));
+                for form in encodings(text).chain([text.to_owned()]) {
+                    found.extend(parts(&form).map(str::to_owned));
+                }
             }
         }
         let secrets: Vec<String> = found.into_iter().collect();
         let finder = (!secrets.is_empty()).then(|| {
             let mut builder = AhoCorasick::builder();
-            builder.match_kind(MatchKind::LeftmostLongest);
+            // The default for few texts is a DFA, which takes much longer to build.
+            builder.kind(Some(AhoCorasickKind::NoncontiguousNFA));
             let finder = builder.build(&secrets);
             finder.expect("the settings of a flow are small")
         });
@@ -68,26 +73,26 @@ impl Mask {
 
     /// Masks a piece of a text. `is_cut` tells whether its beginning and its end are missing.
     fn piece(&self, finder: &AhoCorasick, text: &str, is_cut: (bool, bool)) -> String {
-        let mut masked = String::with_capacity(text.len());
-        finder.replace_all_with(text, &mut masked, |_, _, masked| {
-            masked.push_str(STARS);
-            true
-        });
+        let mut hidden = Vec::new();
         if is_cut.0 {
-            let end = self.end_of_secret(&masked);
-            if end > 0 {
-                masked.replace_range(..end, STARS);
-            }
+            join(&mut hidden, 0..self.end_of_secret(text));
+        }
+        for found in finder.find_overlapping_iter(text) {
+            join(&mut hidden, found.range());
         }
         if is_cut.1 {
             // The line break belongs to the marker.
-            let text = masked.strip_suffix('\n').unwrap_or(&masked);
+            let text = text.strip_suffix('\n').unwrap_or(text);
             let begin = text.len() - self.begin_of_secret(text);
-            if begin < text.len() {
-                masked.replace_range(begin.., &format!("{STARS}\n"));
-            }
+            join(&mut hidden, begin..text.len());
         }
-        masked
+        let mut masked = String::with_capacity(text.len());
+        let mut copied = 0;
+        for range in hidden {
+            masked.extend([&text[copied..range.start], STARS]);
+            copied = range.end;
+        }
+        masked + &text[copied..]
     }
 
     /// Returns how many bytes at the beginning of a text are the end of a secret.
@@ -109,6 +114,27 @@ impl Mask {
         });
         longest.max().unwrap_or(0)
     }
+}
+
+/// Adds a range to ranges in ascending order, and joins it with those that it overlaps.
+fn join(ranges: &mut Vec<Range<usize>>, mut new: Range<usize>) {
+    if new.is_empty() {
+        return;
+    }
+    while let Some(last) = ranges.pop_if(|last| last.end > new.start) {
+        new = last.start.min(new.start)..last.end.max(new.end);
+    }
+    ranges.push(new);
+}
+
+/// Divides a long text into parts of [`SEARCHED_CHARS_MAX`] characters. They overlap, so they are hidden as one.
+fn parts(text: &str) -> impl Iterator<Item = &str> {
+    let begins = text.char_indices().map(|(at, _)| at);
+    let bounds: Vec<usize> = begins.chain([text.len()]).collect();
+    let chars = SEARCHED_CHARS_MAX.min(bounds.len() - 1);
+    let last = bounds.len() - 1 - chars;
+    let firsts = (0..last).step_by(SEARCHED_CHARS_MAX - 1).chain([last]);
+    firsts.map(move |first| &text[bounds[first]..bounds[first + chars]])
 }
 
 /// Returns whether a secret is long enough to be hidden.
@@ -245,6 +271,32 @@ mod tests {
         for text in ["token: s3cret", "token\n… some bytes left out …\ntoken"] {
             assert_eq!(mask.text(text), text);
         }
+    }
+
+    #[test]
+    fn long_secret_is_hidden_wherever_it_was_cut() {
+        let secret: String = ('Ā'..).take(200).collect();
+        let mask = Mask::new([&*secret]);
+        assert_eq!(mask.text(&format!("<{secret}>")), "<***>");
+        let cut = "… 1 bytes left out …\n";
+        for (at, _) in secret.char_indices().skip(2).take(196) {
+            let (before, after) = secret.split_at(at);
+            let masked = mask.text(&format!("{before}\n{cut}{after}"));
+            assert_eq!(masked, format!("***\n{cut}***"), "{at}");
+        }
+    }
+
+    #[test]
+    fn secrets_that_overlap_are_both_hidden() {
+        let mask = Mask::new(["0123456789", "6789abcdef"]);
+        assert_eq!(mask.text("<0123456789abcdef>"), "<***>");
+    }
+
+    /// Would run for hours if the time grew with the product of the lengths.
+    #[test]
+    fn secret_that_matches_everywhere_is_hidden() {
+        let mask = Mask::new([&*"a".repeat(100_000), "aaaaaaaa"]);
+        assert_eq!(mask.text(&"a".repeat(1_000_000)), "***");
     }
 
     #[test]

@@ -1,86 +1,83 @@
 //! Finds secrets in texts that people see. Some servers repeat them, for example when they reject a request.
 
+use std::collections::BTreeSet;
+
+use memchr::memmem;
+
 /// Stands for a secret.
 const HIDDEN: &[u8] = b"***";
 /// Shorter secrets are not searched, because many harmless texts contain them too.
 const BYTES_MIN: usize = 8;
 
-/// A byte of a decoded text, and the place of its encoded form.
-struct Decoded {
-    byte: u8,
-    begin: usize,
-    end: usize,
-}
-
 /// Replaces all secrets in a text, also if they are encoded for a URL, JSON or HTML. Returns `None` if it contains none.
+///
+/// The time is linear for each secret: one user may choose both the secret and the text.
 pub(super) fn hidden(text: &[u8], secrets: &[String]) -> Option<Vec<u8>> {
-    let secrets = secrets.iter().map(String::as_bytes);
     // A secret may itself look like an encoded text. The text contains it as it is, or encoded once more.
-    let secrets: Vec<Vec<u8>> = secrets
+    let secrets: BTreeSet<Vec<u8>> = secrets
+        .iter()
         .flat_map(|secret| {
-            let bytes: Vec<u8> = decoded(secret).iter().map(|one| one.byte).collect();
-            let unchanged = (bytes != secret).then(|| secret.to_vec());
-            [Some(bytes), unchanged]
+            let unchanged = secret.bytes().map(without_plus).collect();
+            [compared(secret.as_bytes()), unchanged]
         })
-        .flatten()
         .filter(|secret| secret.len() >= BYTES_MIN)
         .collect();
     if secrets.is_empty() {
         return None;
     }
-    let bytes = decoded(text);
-    let mut hidden = Vec::new();
-    // Everything before this place is in `hidden`.
-    let mut copied = 0;
-    let mut at = 0;
-    while at < bytes.len() {
-        let found = secrets
-            .iter()
-            .filter(|secret| begins_with(&bytes[at..], secret));
-        let Some(length) = found.map(Vec::len).max() else {
-            at += 1;
-            continue;
-        };
-        hidden.extend_from_slice(&text[copied..bytes[at].begin]);
-        hidden.extend_from_slice(HIDDEN);
-        at += length;
-        copied = bytes[at - 1].end;
+    let bytes = compared(text);
+    // For each byte, the length of the longest secret that begins there.
+    let mut lengths: Vec<u32> = Vec::new();
+    for secret in &secrets {
+        let length = u32::try_from(secret.len()).unwrap_or(u32::MAX);
+        for at in memmem::find_iter(&bytes, secret) {
+            lengths.resize(bytes.len(), 0);
+            lengths[at] = lengths[at].max(length);
+        }
     }
-    if copied == 0 {
+    if lengths.is_empty() {
         return None;
     }
-    hidden.extend_from_slice(&text[copied..]);
+    let mut hidden = Vec::new();
+    // This many bytes still belong to a secret.
+    let mut left = 0_u32;
+    for ((_, encoded), length) in decoded(text).zip(lengths) {
+        if left == 0 {
+            hidden.extend_from_slice(if length == 0 { encoded } else { HIDDEN });
+        }
+        left = left.max(length).saturating_sub(1);
+    }
     Some(hidden)
 }
 
-fn begins_with(text: &[Decoded], secret: &[u8]) -> bool {
-    text.len() >= secret.len()
-        && text.iter().zip(secret).all(|(found, expected)| {
-            // Forms encode a space as `+`.
-            found.byte == *expected || (found.byte == b'+' && *expected == b' ')
-        })
+/// Returns a text in the form in which texts are compared.
+fn compared(text: &[u8]) -> Vec<u8> {
+    decoded(text).map(|(byte, _)| without_plus(byte)).collect()
 }
 
-/// Decodes `%2F`, JSON's `\/` and `\u002f`, and HTML's `&amp;` and `&#47;`.
-fn decoded(text: &[u8]) -> Vec<Decoded> {
-    let mut all = Vec::with_capacity(text.len());
-    let mut begin = 0;
-    while let Some(byte) = text.get(begin).copied() {
-        let encoded = match (byte, text.get(begin + 1).copied()) {
-            (b'%', _) => hexadecimal(text.get(begin + 1..begin + 3)).map(|byte| (byte, 3)),
-            (b'\\', Some(b'u')) => hexadecimal(text.get(begin + 2..begin + 6))
+/// Forms encode a space as `+`, so both count as the same.
+const fn without_plus(byte: u8) -> u8 {
+    if byte == b'+' { b' ' } else { byte }
+}
+
+/// Decodes `%2F`, JSON's `\/` and `\u002f`, and HTML's `&amp;` and `&#47;`. Returns each byte with its encoded form.
+fn decoded(mut text: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
+    std::iter::from_fn(move || {
+        let byte = *text.first()?;
+        let escaped = match (byte, text.get(1).copied()) {
+            (b'%', _) => hexadecimal(text.get(1..3)).map(|byte| (byte, 3)),
+            (b'\\', Some(b'u')) => hexadecimal(text.get(2..6))
                 .filter(u8::is_ascii)
                 .map(|byte| (byte, 6)),
             (b'\\', Some(next @ (b'"' | b'\\' | b'/'))) => Some((next, 2)),
-            (b'&', _) => reference(&text[begin..]),
+            (b'&', _) => reference(text),
             _ => None,
         };
-        let (byte, length) = encoded.unwrap_or((byte, 1));
-        let end = begin + length;
-        all.push(Decoded { byte, begin, end });
-        begin = end;
-    }
-    all
+        let (byte, length) = escaped.unwrap_or((byte, 1));
+        let (encoded, rest) = text.split_at(length);
+        text = rest;
+        Some((byte, encoded))
+    })
 }
 
 /// Returns the byte and the length of the character reference at the beginning of a text.

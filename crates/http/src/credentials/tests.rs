@@ -90,3 +90,22 @@ fn secrets_that_a_server_repeats_are_hidden_in_every_encoding() {
     };
     assert_eq!(cookie.hide(b"0123456789"), Some(b"***".to_vec()));
 }
+
+/// Would run for hours if the time grew with the product of both lengths.
+#[test]
+fn secret_that_almost_matches_everywhere_is_found() {
+    let secret = "a".repeat(200_000) + "b";
+    let credentials = Credentials::token("", &SecretString::from(secret));
+    let text = "a".repeat(2_000_000) + "b!";
+    let hidden = credentials.hide(text.as_bytes()).expect("a secret");
+    assert!(hidden == ("a".repeat(1_800_000) + "***!").as_bytes());
+}
+
+#[test]
+fn cookies_that_overlap_are_both_hidden() {
+    let cookies = Credentials::Header {
+        name: "cookie".into(),
+        value: "a=0123456789; b=6789abcdef".into(),
+    };
+    assert_eq!(cookies.hide(b"<0123456789abcdef>"), Some(b"<***>".to_vec()));
+}
