@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use tidemill_rows::table::{AlertRow, CauseRow};
-use tidemill_types::error::is_outcome_unknown;
+use tidemill_types::{error::is_outcome_unknown, limits::MAIL_HEADER_BYTES_MAX, text::truncated};
 
 use super::watch::{Notice, OTHER, SILENT, State};
 
@@ -28,6 +28,8 @@ pub(super) fn message(notice: &Notice, alert: &AlertRow, flow: &str, console: &s
         State::Failing => format!("{flow} fails {cause}"),
         State::StillFailing => format!("{flow} still fails {cause}"),
     };
+    // A worker chooses the code. Whatever it is, a mail must be able to have this subject.
+    let subject = subject.replace(char::is_control, " ");
     let execution = first.map(|id| id.to_string());
     let link = execution
         .as_ref()
@@ -48,6 +50,7 @@ pub(super) fn message(notice: &Notice, alert: &AlertRow, flow: &str, console: &s
         }
         lines.push(format!("To run it again: {redrive}"));
     }
+    // The subject leaves room for a prefix.
     json!({
         "alert": &*alert.name,
         "state": notice.state.name(),
@@ -59,7 +62,28 @@ pub(super) fn message(notice: &Notice, alert: &AlertRow, flow: &str, console: &s
         "execution": execution,
         "link": link,
         "redrive": redrive,
-        "subject": subject,
+        "subject": truncated(&subject, MAIL_HEADER_BYTES_MAX / 2),
         "text": lines.join("\n"),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn subject_is_one_short_line() {
+        let cause = CauseRow {
+            code: "A\r\nB\u{85}".into(),
+            ..CauseRow::default()
+        };
+        let notice = Notice {
+            state: State::Failing,
+            cause,
+        };
+        let subject = |flow| message(&notice, &AlertRow::default(), flow, "")["subject"].clone();
+        assert_eq!(subject("orders"), "orders fails with A  B ");
+        let long = "🌊".repeat(250);
+        assert_eq!(subject(&long), "🌊".repeat(112));
+    }
 }
