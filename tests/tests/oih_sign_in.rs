@@ -55,9 +55,11 @@ async fn report_event(oih: &mut Oih, token: &str) -> Result<()> {
     ensure!(status == 201, "{status} {added}");
     let expected = json!({ "contact": 5, "user": "ada", "tenant": "default" });
     ensure!(added["payload"] == expected, "{added}");
-    let forged = json!({ "headers": { "name": "iam.user.deleted" } });
-    let (status, _) = oih.call("POST /logs", token, forged).await?;
-    ensure!(status == 400, "only the server records such events");
+    for (name, service) in [("iam.user.deleted", "crm"), ("backup.started", "tidemill")] {
+        let forged = json!({ "headers": { "name": name, "serviceName": service } });
+        let (status, _) = oih.call("POST /logs", token, forged).await?;
+        ensure!(status == 400, "only the server records {name}");
+    }
     let line = "GET /logs?filter[contact]=5&filter[service]=crm";
     let deadline = Instant::now() + Duration::from_secs(30);
     let logs = loop {

@@ -21,7 +21,7 @@ use tidemill_proto::v1::{
 use tidemill_types::{Permissions, Scope, TenantId, account, token::TokenText};
 use tonic::{Code, Status};
 
-use super::{Caller, GatewayState, answer, execution::DATA};
+use super::{Caller, GatewayState, answer, execution::DATA, journal::record::OWN_SERVICE};
 
 /// Returns the caller for one request of the server.
 fn with(caller: &Caller, permission: &str) -> Caller {
@@ -208,7 +208,7 @@ pub(super) async fn record_backup(caller: &Caller) -> Result<(), Status> {
     let node = caller.gateway.node.config.node_id.0;
     let event = RecordEventRequest {
         name: "backup.started".into(),
-        service: "tidemill".into(),
+        service: OWN_SERVICE.into(),
         payload: json!({ "node": node }).to_string(),
         request_id: String::new(),
     };
@@ -225,7 +225,7 @@ pub(super) async fn record_upgrade(
 ) -> Result<(), Status> {
     let event = RecordEventRequest {
         name: "agent.upgrade_requested".into(),
-        service: "tidemill".into(),
+        service: OWN_SERVICE.into(),
         payload: json!({ "agent": agent, "machine": machine }).to_string(),
         request_id: request_id.to_owned(),
     };

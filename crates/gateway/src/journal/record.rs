@@ -12,12 +12,20 @@ use crate::{Call, Caller, Found, Leader};
 /// with the service and a dot.
 pub const RESERVED: [&str; 2] = ["flowrepo", "iam"];
 
+/// The service of the events that a node records in the name of a caller, such as the start of a backup.
+pub const OWN_SERVICE: &str = "tidemill";
+
 impl Call for RecordEventRequest {
     type Decider = Catalog;
     type Checked = ();
 
     async fn check<'a>(&mut self, caller: &'a Caller) -> Found<'a, Self> {
         check(self)?;
+        // With access control, only the calls of nodes have no credential.
+        if caller.credential.is_some() && self.service.eq_ignore_ascii_case(OWN_SERVICE) {
+            let reason = "must not be `tidemill`: only the server records such events";
+            return Err(invalid("service", reason).into());
+        }
         Ok((&caller.gateway.node.catalog, ()))
     }
 
