@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use serde::Deserialize;
 use tidemill_sdk::{Outcome, TaskError, api::Message};
+use tidemill_types::limits::NODE_STATE_BYTES_MAX;
 
 /// The first pause of a step that asks to run again. It doubles up to the maximum, as in the hub.
 const REBOUND_FIRST: Duration = Duration::from_secs(15);
@@ -96,6 +97,14 @@ impl Answer {
         let Some(state) = self.state else {
             return Ok(outcome);
         };
+        // Parsed JSON can need fifty times the memory of its text.
+        if state.len() > NODE_STATE_BYTES_MAX {
+            let bytes = state.len();
+            let text = format!(
+                "the snapshot has {bytes} bytes, but at most {NODE_STATE_BYTES_MAX} are allowed"
+            );
+            return Err(TaskError::fatal("COMPONENT_LIMIT", text));
+        }
         let state = serde_json::from_str(&state);
         let state = state
             .map_err(|error| TaskError::fatal("NOT_JSON", format!("the snapshot: {error}")))?;

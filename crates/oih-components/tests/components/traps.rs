@@ -115,6 +115,16 @@ async fn too_many_or_too_large_messages_fail_the_step_for_good() {
     }
 }
 
+#[tokio::test]
+async fn too_large_snapshot_fails_the_step_for_good() {
+    let body = "this.emit('snapshot', {all: Array(100000).fill({})});";
+    let error = &once(body, json!({})).await["error"];
+    assert_eq!(
+        (&error["code"], &error["fatal"]),
+        (&json!("COMPONENT_LIMIT"), &json!(true))
+    );
+}
+
 fn connected(function: &str, flow: &str, connection: &str, token: &str) -> Task {
     let credentials = TaskCredentials {
         connection: connection.to_owned(),
