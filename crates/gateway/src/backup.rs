@@ -78,7 +78,8 @@ async fn send(
     sender: &Sender,
 ) -> Result<u64, Status> {
     let node = &caller.gateway.node;
-    let busy = || AskError::Unavailable("this node is making another backup".into());
+    let why = "this node is making another backup: end that command if it hangs, or name another node with --endpoint";
+    let busy = || AskError::Unavailable(why.into());
     let _only = caller.gateway.backup.try_lock().map_err(|_| busy())?;
     // The caller gets the data of all tenants, so an auditor must see that.
     parts::record_backup(caller).await?;
