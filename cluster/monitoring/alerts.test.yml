@@ -85,6 +85,16 @@ tests:
           - {labels: '{alertname="TidemillDiskFilling"}', value: 1}
           - {labels: '{alertname="TidemillDiskLow"}', value: 1}
 
+  - name: hanging disk
+    interval: 1m
+    input_series:
+      - {series: 'tidemill_problem_count{instance="a", problem="disk_hangs"}', values: 0 1 1}
+    promql_expr_test:
+      - eval_time: 2m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="TidemillDiskHangs"}', value: 1}
+
   - name: slow disk
     interval: 1m
     input_series:

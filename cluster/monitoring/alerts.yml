@@ -75,6 +75,13 @@ groups:
           summary: "The disk of {{ $labels.instance }} is nearly full, so the node rejects new work."
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemilldisklow
 
+      - alert: TidemillDiskHangs
+        expr: tidemill_problem_count{problem="disk_hangs"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "A write to the disk of {{ $labels.instance }} does not end."
+          runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemilldiskhangs
+
       - alert: TidemillDiskFilling
         expr: |
           tidemill_store_disk_free_bytes / tidemill_store_disk_size_bytes < 0.1

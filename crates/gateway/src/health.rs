@@ -89,6 +89,7 @@ kinds! {
     ClockJumped "clock_jumped" false false "correct the clock soon, or the node will follow it";
     TimeAhead "time_ahead" false false "its schedules run early by that (docs/operations.md, \"Clocks\")";
     DiskLow "disk_low" true false "make space (docs/operations.md, \"If a disk is full\")";
+    DiskHangs "disk_hangs" true true "repair the disk, or replace the node (docs/operations.md, \"TidemillDiskHangs\")";
     NodeUnreachable "node_unreachable" false false
         "start it, or repair the network; if its data is lost, replace it (docs/operations.md, \"Replace a node\")";
     NodeRejects "node_rejects" false false "";
@@ -291,6 +292,10 @@ impl Health {
 
     /// Adds what is wrong with this machine and its files.
     async fn add_machine(&self, found: &mut Found) {
+        if self.replica.disk_hangs() {
+            let text = "the disk hangs, so the node does not count for a majority";
+            found.here(Kind::DiskHangs, text);
+        }
         if let Some(space) = self.replica.space().filter(|space| space.low) {
             let gib = |bytes: u64| bytes as f64 / f64::from(1 << 30);
             let [free, size, reserve] = [space.free, space.size, space.reserve].map(gib);

@@ -51,6 +51,8 @@ pub(crate) struct Directory {
     stopped: RwLock<BTreeMap<PartitionId, StoppedGroup>>,
     store: RwLock<Option<Arc<NodeStore>>>,
     clock_wrong: AtomicBool,
+    /// See [`crate::hanging`].
+    pub disk_hangs: AtomicBool,
     far_clocks: RwLock<Vec<(NodeId, i64)>>,
     /// Locked while a partition is being opened, because a store must not be opened twice.
     opening: tokio::sync::Mutex<()>,
@@ -95,6 +97,7 @@ impl Directory {
             stopped: RwLock::new(BTreeMap::new()),
             store: RwLock::new(Some(store)),
             clock_wrong: AtomicBool::new(false),
+            disk_hangs: AtomicBool::new(false),
             far_clocks: RwLock::default(),
             opening: tokio::sync::Mutex::new(()),
             is_opened: AtomicBool::new(false),
@@ -499,6 +502,7 @@ impl Directory {
                 })
                 .collect(),
             disk_low: self.space.is_low(),
+            disk_hangs: self.disk_hangs.load(Relaxed),
             stopped: self.stopped_ids(),
             wall_clock_us: clock::wall().0,
             clock_wrong: self.is_clock_wrong(),

@@ -1,8 +1,11 @@
 //! Transfers leaderships to other nodes: when this node is drained, and while it is unfit to lead.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use tidemill_proto::peer::v1::{StatusRequest, StatusResponse};
 use tidemill_types::{NodeId, PartitionId};
 use tonic::{Request, Status};
@@ -46,28 +49,41 @@ pub(crate) async fn transfer(directory: &Directory, group: &Group, to: u64) -> b
 /// Transfers all leaderships while this node is unfit to lead, and again if it is elected again. Runs until it is
 /// dropped.
 ///
-/// A leader with a nearly full disk rejects new work. A leader with damaged rows rejects everything. A leader with a
-/// wrong clock knows the time only while it is connected to other nodes. If no other node is fit, this node remains the
-/// leader, because running executions can finish even if the disk is nearly full.
+/// A leader with a nearly full disk rejects new work. A leader with damaged rows rejects everything. A leader whose
+/// disk hangs still sends heartbeats, so nobody would replace it. A leader with a wrong clock knows the time only while it is
+/// connected to other nodes. If no other node is fit, this node remains the leader, because running executions can finish even
+/// if the disk is nearly full.
 pub(crate) async fn while_unfit(directory: Arc<Directory>) {
     let mut tick = tokio::time::interval(INTERVAL);
     loop {
         tick.tick().await;
-        let disk_low = directory.space().is_low();
-        let clock_wrong = directory.is_clock_wrong();
-        for group in directory.all() {
-            // This also detects damage that no read has found yet.
-            group.state().look_for_background_errors();
-            let has_stopped = group.fault().is_some();
-            if !disk_low && !clock_wrong && !has_stopped {
-                continue;
-            }
-            for to in successors(&group, directory.node()) {
-                if is_fit(&directory, to, &group).await && transfer(&directory, &group, to).await {
-                    tracing::warn!(partition = %group.id(), to, disk_low, clock_wrong, has_stopped, "leadership transferred, because this node is unfit to lead");
-                    break;
-                }
-            }
+        // All at once, because a node whose disk hangs does not learn that a transfer has succeeded.
+        let groups = directory.all();
+        join_all(
+            groups
+                .iter()
+                .map(|group| give_up_if_unfit(&directory, group)),
+        )
+        .await;
+    }
+}
+
+async fn give_up_if_unfit(directory: &Directory, group: &Group) {
+    let disk_low = directory.space().is_low();
+    let disk_hangs = directory.disk_hangs.load(Relaxed);
+    let clock_wrong = directory.is_clock_wrong();
+    if !disk_hangs {
+        // This also detects damage that no read has found yet.
+        group.state().look_for_background_errors();
+    }
+    let has_stopped = group.fault().is_some();
+    if !disk_low && !disk_hangs && !clock_wrong && !has_stopped {
+        return;
+    }
+    for to in successors(group, directory.node()) {
+        if is_fit(directory, to, group).await && transfer(directory, group, to).await {
+            tracing::warn!(partition = %group.id(), to, disk_low, disk_hangs, clock_wrong, has_stopped, "leadership transferred, because this node is unfit to lead");
+            return;
         }
     }
 }
@@ -79,7 +95,8 @@ async fn is_fit(directory: &Directory, node: u64, group: &Group) -> bool {
 
 /// Returns whether the node with this status is fit to lead a partition.
 pub(crate) fn can_lead(status: &StatusResponse, partition: PartitionId) -> bool {
-    !status.disk_low && !status.clock_wrong && !status.stopped.contains(&partition.0.into())
+    let is_unfit = status.disk_low || status.disk_hangs || status.clock_wrong;
+    !is_unfit && !status.stopped.contains(&partition.0.into())
 }
 
 /// Asks another member for its status.

@@ -28,6 +28,7 @@ mod error;
 mod exclusion;
 mod group;
 mod handover;
+mod hanging;
 mod history;
 mod leaders;
 mod level;

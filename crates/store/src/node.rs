@@ -190,6 +190,14 @@ impl NodeStore {
         self.log.database.verify()
     }
 
+    /// Returns a number that grows at least once a second, unless a write to the log waits for the disk. Never waits itself.
+    #[must_use]
+    pub fn writer_turns(&self) -> u64 {
+        self.counters
+            .writer_turns
+            .load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// Returns counters and sizes.
     #[must_use]
     pub fn stats(&self) -> StoreStats {

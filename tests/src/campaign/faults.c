@@ -84,7 +84,8 @@ int pthread_cond_timedwait(pthread_cond_t *c, pthread_mutex_t *m, const struct t
 }
 
 static int sync_with(int (*real)(int), int fd) {
-  if (words && words[2]) usleep((useconds_t)words[2]);
+  /* In parts, so that a long delay ends when it is switched off. */
+  for (int64_t waited = 0; words && waited < words[2]; waited += 10000) usleep(10000);
   if (words && words[1] == 1) { errno = EIO; return -1; }
   if (words && words[1] == 2) return 0;
   return real(fd);

@@ -109,6 +109,7 @@ impl Writer {
         let mut batch = Vec::new();
         let mut is_quiet = false;
         loop {
+            add(&self.counters.writer_turns, 1);
             let wait = if is_quiet {
                 HEALTH_CHECK_EVERY
             } else {
