@@ -7,6 +7,8 @@ SHELL := /usr/bin/env bash
 MAKEFLAGS += --no-builtin-rules
 
 export CARGO_TARGET_DIR ?= $(CURDIR)/target
+# Companies often have an authority of their own for their package cache. By default, uv would not trust it.
+export UV_SYSTEM_CERTS ?= true
 # Tests and the demo use this binary.
 debug_binary := $(CARGO_TARGET_DIR)/debug/tidemill
 release_binary := $(CARGO_TARGET_DIR)/release/tidemill
