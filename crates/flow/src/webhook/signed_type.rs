@@ -4,16 +4,13 @@
 //! has chosen one text in it, such as `&role=admin&` in a comment, that text would become fields of a form.
 
 use bytes::Bytes;
-use encoding_rs::UTF_8;
+use encoding_rs::{ISO_2022_JP, UTF_8};
 
 use super::{
     Headers, WebhookError,
     body::{Kind, json_in_form, kind_of},
     charset, multipart,
 };
-
-/// The byte with which ISO-2022-JP changes its mode.
-const ESCAPE: u8 = 0x1b;
 
 pub(super) fn check(headers: &Headers, body: &Bytes) -> Result<(), WebhookError> {
     let Some(Ok((kind, declared))) = headers.get("content-type").map(kind_of) else {
@@ -28,7 +25,9 @@ pub(super) fn check(headers: &Headers, body: &Bytes) -> Result<(), WebhookError>
         (Kind::Xml | Kind::Text, _) => declared.is_none_or(|label| has_charset(body, label)),
         (Kind::Json | Kind::Other, _) => true,
     };
-    if fits {
+    // This character set drops its escapes, which joins the letters around them to other words.
+    let drops_bytes = declared.and_then(|label| charset::by_label(label).ok()) == Some(ISO_2022_JP);
+    if fits && !drops_bytes {
         return Ok(());
     }
     Err(WebhookError::Bad(
@@ -46,7 +45,6 @@ fn is_form(body: &[u8]) -> bool {
 fn has_charset(body: &[u8], label: &str) -> bool {
     // Reading the body reports an unknown name.
     let encoding = charset::by_label(label).unwrap_or(UTF_8);
-    let is_utf8 =
-        std::str::from_utf8(body).is_ok() && !body.contains(&0) && !body.contains(&ESCAPE);
+    let is_utf8 = std::str::from_utf8(body).is_ok() && !body.contains(&0);
     encoding == UTF_8 || !is_utf8 || (body.is_ascii() && encoding.is_ascii_compatible())
 }

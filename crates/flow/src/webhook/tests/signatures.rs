@@ -411,6 +411,11 @@ fn signed_body_cannot_be_read_as_another_type() {
             "<e>Jörg</e>".to_owned(),
             false,
         ),
+        (
+            "application/x-www-form-urlencoded; charset=iso-2022-jp",
+            "user=bo%1B%28Bss".to_owned(),
+            false,
+        ),
         (FORM, "text=a+b%26c&list[]=1\n".to_owned(), true),
         (FORM, r#"{"text": "a b"}"#.to_owned(), true),
         (FILES, inner.clone(), true),
