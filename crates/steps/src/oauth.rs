@@ -22,7 +22,7 @@ use tidemill_access::secrets::{Credentials, CredentialsError};
 use tidemill_core::renewal::{Usable, usable};
 pub use tidemill_http_step::Token;
 use tidemill_rows::table::ConnectionTokenRow;
-use tidemill_types::TenantId;
+use tidemill_types::{TenantId, text::shell_word};
 use tokio::{
     sync::Notify,
     time::{Instant, sleep, timeout},
@@ -147,7 +147,8 @@ pub fn token_now(
 fn needs_authorization(name: &str, grant: &str, problem: &str) -> CredentialsError {
     let message = if grant == "authorizationCode" {
         format!(
-            "the connection {name:?} must be authorized: run `tidemill connection authorize {name}`. The reason: {problem}"
+            "the connection {name:?} must be authorized: run `tidemill connection authorize {}`. The reason: {problem}",
+            shell_word(name)
         )
     } else {
         // Nobody signs in for these connections, so the document or the account at the provider is wrong.

@@ -1,4 +1,4 @@
-//! Functions for texts: maximum sizes, and the encoding of URLs.
+//! Functions for texts: maximum sizes, and the encodings of URLs and shells.
 
 use std::fmt::Write as _;
 
@@ -15,6 +15,16 @@ pub fn truncate(text: &mut String, bytes_max: usize) {
 pub fn truncated(text: &str, bytes_max: usize) -> &str {
     let mut ends = (0..=bytes_max.min(text.len())).rev();
     &text[..ends.find(|at| text.is_char_boundary(*at)).unwrap_or(0)]
+}
+
+/// Returns a text as one word of a shell command. Other people choose names, and a shell must not run a part of them.
+#[must_use]
+pub fn shell_word(text: &str) -> String {
+    let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "_.:/,@-".contains(letter);
+    if !text.is_empty() && text.chars().all(is_plain) {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', "'\\''"))
 }
 
 /// Encodes a text for a URL. Only unreserved characters (RFC 3986) and those in `kept` stay as they are.
@@ -56,6 +66,13 @@ mod tests {
             truncate(&mut text, bytes_max);
             assert_eq!(text, expected, "{whole}");
         }
+    }
+
+    #[test]
+    fn only_plain_words_stay_without_quotes() {
+        assert_eq!(shell_word("shop@staging"), "shop@staging");
+        assert_eq!(shell_word("it's $(id)"), r"'it'\''s $(id)'");
+        assert_eq!(shell_word(""), "''");
     }
 
     #[test]

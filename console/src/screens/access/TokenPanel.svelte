@@ -5,6 +5,7 @@
   import { session } from '../../api/session.svelte'
   import { ask } from '../../lib/ask.svelte'
   import { action } from '../../lib/data.svelte'
+  import { shellWord } from '../../lib/shell'
   import { ms } from '../../lib/time'
   import Copy from '../../ui/Copy.svelte'
   import ErrorNote from '../../ui/ErrorNote.svelte'
@@ -61,7 +62,7 @@
     {#if session.can('access.write')}
       <button type="button" class="button" onclick={askRevoke} disabled={revoke.running}>Revoke…</button>
     {/if}
-    <Copy text="tidemill token rotate {name}" label="Copy “replace” as command" />
+    <Copy text="tidemill token rotate {shellWord(name)}" label="Copy “replace” as command" />
   {/snippet}
 </Panel>
 

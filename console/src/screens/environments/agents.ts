@@ -2,6 +2,7 @@
 
 import type { AgentState, MachineState } from '../../api/generated/tidemill/v1/agent_pb'
 import { duration } from '../../lib/run/time-words'
+import { shellWord } from '../../lib/shell'
 import { moment, ms } from '../../lib/time'
 import type { State } from '../../ui/state'
 
@@ -40,6 +41,5 @@ export function clockWords(aheadMs: bigint): string {
 
 /** Returns the command with which a machine joins an agent. A shell passes the address on unchanged. */
 export function joinCommand(address: string, invitation: string, authorityHash: string): string {
-  const quoted = /^[\w.:/,-]+$/.test(address) ? address : `'${address.replaceAll("'", "'\\''")}'`
-  return `tidemill agent join ${quoted} ${invitation}${authorityHash && ` --ca-hash ${authorityHash}`}`
+  return `tidemill agent join ${shellWord(address)} ${invitation}${authorityHash && ` --ca-hash ${authorityHash}`}`
 }

@@ -7,6 +7,7 @@
   import { action, load } from '../../lib/data.svelte'
   import { href } from '../../lib/route.svelte'
   import { counted } from '../../lib/run/time-words'
+  import { shellWord } from '../../lib/shell'
   import { ms } from '../../lib/time'
   import Copy from '../../ui/Copy.svelte'
   import Data from '../../ui/Data.svelte'
@@ -132,7 +133,7 @@
         <button type="button" class="button" onclick={runMissed} disabled={backfill.running}>Run skipped ones…</button>
       {/if}
     {/if}
-    <Copy text="tidemill schedule ledger {name}" label="Copy as command" />
+    <Copy text="tidemill schedule ledger {shellWord(name)}" label="Copy as command" />
   {/snippet}
 </Panel>
 

@@ -41,7 +41,7 @@ impl Archive {
             let message = "a flow can only be archived in all environments together";
             let hint = format!(
                 "to remove it from one, run `tidemill flow delete {}`",
-                flow.name
+                tidemill_types::text::shell_word(&flow.name)
             );
             return Err(Failure::usage(message).hint(hint));
         }
