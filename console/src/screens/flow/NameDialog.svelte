@@ -25,7 +25,9 @@
 
   const save = action(async (requestId) => {
     if (!(await draft.flush())) throw new ApiError('invalid', `The draft is not saved: ${draft.reason}`)
-    if (what === 'duplicate') await create(requestId, draft.text, name.trim(), flow.environment)
+    // The copy of a private flow is private too.
+    const owners = flow.owners.some((owner) => owner.type === 'tenant') ? [] : flow.owners
+    if (what === 'duplicate') await create(requestId, draft.text, name.trim(), flow.environment, owners)
     else {
       const document = setValue(draft.text, ['name'], name.trim())
       const expectedRevision = flow.draftRevision

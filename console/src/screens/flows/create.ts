@@ -12,10 +12,11 @@ export async function create(
   document: string,
   name: string,
   environment = environments.chosen,
+  owners: Flow['owners'] = [],
 ): Promise<Flow | undefined> {
   // The parser of YAML is large, and the list of flows does not need it.
   const named = name ? (await import('../../lib/document/edit')).setValue(document, ['name'], name) : document
-  const { flow } = await flows.applyFlow({ document: named, requestId, createOnly: true })
+  const { flow } = await flows.applyFlow({ document: named, requestId, createOnly: true, owners })
   if (flow) route.go(`flows/${encodeURIComponent(qualified(flow.name, environment))}`)
   return flow
 }
