@@ -25,6 +25,11 @@ it('a graph that somebody is typing has no edges to unknown nodes', () => {
   expect(readGraph('text')).toEqual({ nodes: [], edges: [] })
 })
 
+it('the ids of nodes do not change their places', () => {
+  const places = (edges: string) => [...layout(graph(edges)).nodes.values()]
+  expect(places('constructor>toString toString>__proto__')).toEqual(places('a>b b>c'))
+})
+
 it('a graph is laid out anew only if its shape has changed', () => {
   const [one, other] = [graph('a>b b>c'), graph('a>b b>c')]
   other.nodes[0].function = 'another'

@@ -70,6 +70,11 @@ function unrest(graph: FlowGraph, { nodes, width }: Layout, previous: Layout | u
   return sum
 }
 
+/** dagre uses ids as keys of objects, which have `constructor` and `__proto__` already. */
+function idOf(key: string): string {
+  return `:${key}`
+}
+
 function layoutOnce(graph: FlowGraph, reversed: boolean): Layout {
   const dagre = new Graph({ multigraph: true })
   const isLarge = graph.nodes.length > SIMPLE_ABOVE
@@ -79,14 +84,14 @@ function layoutOnce(graph: FlowGraph, reversed: boolean): Layout {
   const [nodesInOrder, edgesInOrder] = reversed
     ? [graph.nodes.toReversed(), graph.edges.toReversed()]
     : [graph.nodes, graph.edges]
-  for (const node of nodesInOrder) dagre.setNode(node.key, { width: NODE_WIDTH, height: NODE_HEIGHT })
+  for (const node of nodesInOrder) dagre.setNode(idOf(node.key), { width: NODE_WIDTH, height: NODE_HEIGHT })
   for (const edge of edgesInOrder) {
     if (edge.source === edge.target) continue
     const label = edgeLabel(edge)
     // Room for the label, and behind it for the number of messages.
     const size = label === '' ? {} : { width: label.length * 7 + 36, height: LABEL_HEIGHT, labelpos: 'c' }
     // The usual path is drawn straight rather than that of errors.
-    dagre.setEdge(edge.source, edge.target, { ...size, weight: edge.on === 'error' ? 1 : 3 }, edge.key)
+    dagre.setEdge(idOf(edge.source), idOf(edge.target), { ...size, weight: edge.on === 'error' ? 1 : 3 }, edge.key)
   }
   // For 1,000 nodes, this takes 0.7 s instead of 1.1 s, and the picture is nearly the same.
   place(dagre, { disableOptimalOrderHeuristic: isLarge })
@@ -94,7 +99,7 @@ function layoutOnce(graph: FlowGraph, reversed: boolean): Layout {
   const nodes = new Map<string, Point>()
   const centres = new Set<number>()
   for (const node of graph.nodes) {
-    const { x = 0, y = 0 } = dagre.node(node.key) as Partial<Point>
+    const { x = 0, y = 0 } = dagre.node(idOf(node.key)) as Partial<Point>
     nodes.set(node.key, { x: x - NODE_WIDTH / 2, y: y - NODE_HEIGHT / 2 })
     centres.add(y)
   }
@@ -110,7 +115,7 @@ function layoutOnce(graph: FlowGraph, reversed: boolean): Layout {
       points = [],
       x,
       y,
-    } = dagre.edge(edge.source, edge.target, edge.key) as Partial<Point> & { points?: Point[] }
+    } = dagre.edge(idOf(edge.source), idOf(edge.target), edge.key) as Partial<Point> & { points?: Point[] }
     const label = x === undefined || y === undefined || edgeLabel(edge) === '' ? undefined : { x, y }
     edges.set(edge.key, route(source, target, points, label, centres))
   }
