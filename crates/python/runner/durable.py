@@ -28,6 +28,8 @@ class Steps:
         if not isinstance(name, str) or not re.fullmatch(r"[^\x00-\x1f\x7f-\x9f\ud800-\udfff]{1,200}", name):
             message = "the first argument of a step or sleep must be its name: 1 to 200 printable characters"
             raise Refused(message, "CHECKPOINT_REJECTED")
+        if re.search(r" \(retry [0-9]+\)$", name):
+            raise Refused(f"{name!r} ends like the names of the pauses of `retry`: choose another", "CHECKPOINT_REJECTED")
         with self.lock:
             unique = name
             while unique in self.uses:

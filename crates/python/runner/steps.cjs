@@ -60,6 +60,10 @@ class Steps {
       const message = 'the first argument of a step or sleep must be its name: 1 to 200 printable characters'
       throw new Refused(message, 'CHECKPOINT_REJECTED')
     }
+    if (/ \(retry \d+\)$/.test(name)) {
+      const message = `${inspect(name)} ends like the names of the pauses of \`retry\`: choose another`
+      throw new Refused(message, 'CHECKPOINT_REJECTED')
+    }
     const uses = (this.#uses.get(name) ?? 0) + 1
     this.#uses.set(name, uses)
     // The code itself may have used a name such as `a#2`.

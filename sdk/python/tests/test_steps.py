@@ -131,6 +131,7 @@ MISTAKES: list[tuple[Callable[[Any], Awaitable[object]], str]] = [
     (lambda ctx: ctx.step("a", set), "INVALID_STEP: .* cannot be converted"),
     (lambda ctx: ctx.step("", refuse), "CHECKPOINT_REJECTED"),
     (lambda ctx: ctx.step("a\n", refuse), "CHECKPOINT_REJECTED"),
+    (lambda ctx: ctx.step("a (retry 1)", refuse), "CHECKPOINT_REJECTED"),
     (lambda ctx: ctx.retry().step("a" * 250, refuse), "CHECKPOINT_REJECTED"),
     (lambda ctx: ctx.step("a", lambda: "x" * 2**22), "CHECKPOINT_REJECTED: .* 4194306 bytes"),
     (lambda ctx: ctx.step("old", pack, 1), r"INVALID_RESULT: .* \$.sent: is missing"),

@@ -144,6 +144,8 @@ test('a wrong use of steps fails for good', async () => {
   const uses: [Handler, string][] = [
     [(_, task) => task.step('', never), 'CHECKPOINT_REJECTED'],
     [(_, task) => task.step('a\n', never), 'CHECKPOINT_REJECTED'],
+    [(_, task) => task.step('Ann😀'.slice(0, 4), never), 'CHECKPOINT_REJECTED'],
+    [(_, task) => task.step('a (retry 1)', never), 'CHECKPOINT_REJECTED'],
     [(_, task) => task.retry().step('x'.repeat(250), never), 'CHECKPOINT_REJECTED'],
     [(_, task) => task.step('a', () => 'x'.repeat(4 << 20)), 'CHECKPOINT_REJECTED'],
     [(_, task) => Promise.all(Array.from({ length: 1001 }, () => task.step('a', () => 1))), 'CHECKPOINT_REJECTED'],

@@ -157,6 +157,7 @@ async fn wrong_steps_fail_for_good_and_store_nothing() {
         ),
         ("step(print, 1)", "CHECKPOINT_REJECTED", "its name"),
         ("step('a' * 201, exit)", "CHECKPOINT_REJECTED", "its name"),
+        ("step('a (retry 1)', exit)", "CHECKPOINT_REJECTED", "pauses"),
     ] {
         let (report, _, stored) = until_done(&format!("def workflow(ctx):\n    ctx.{call}")).await;
         let (found, message) = failure(&report);

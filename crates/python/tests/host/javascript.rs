@@ -296,6 +296,13 @@ async fn sleep_waits_for_running_steps_and_recorded_ones_are_skipped() {
     assert_eq!(saved.lock().expect("no panic")[2].0, "a#3");
 }
 
+#[tokio::test]
+async fn step_cannot_have_the_name_of_a_pause() {
+    let code = workflow("return ctx.step('a (retry 1)', () => 1).catch((error) => error.code)");
+    let report = node().await.call(&code, request(Value::Null)).await;
+    assert_eq!(data(&report), json!("CHECKPOINT_REJECTED"));
+}
+
 #[test]
 fn declarations_are_read_from_a_comment_of_javascript() {
     let source = "// /// script\n// dependencies = [\n//   \"zod@^4\",\n// ]\n//\n// [tool.tidemill]\n\

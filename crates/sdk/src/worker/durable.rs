@@ -78,6 +78,14 @@ impl Durable {
             );
             return Err(TaskError::fatal(REJECTED, message));
         }
+        let number = name
+            .strip_suffix(')')
+            .and_then(|name| name.rsplit_once(" (retry "));
+        if number.is_some_and(|(_, number)| number.parse::<u32>().is_ok()) {
+            let message =
+                format!("{name:?} ends like the names of the pauses of `retry`: choose another");
+            return Err(TaskError::fatal(REJECTED, message));
+        }
         uses.insert(unique.clone(), 1);
         Ok(unique)
     }

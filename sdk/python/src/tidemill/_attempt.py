@@ -11,6 +11,7 @@ import functools
 import hashlib
 import inspect
 import os
+import re
 import traceback
 import unicodedata
 from collections.abc import Callable, Coroutine
@@ -192,6 +193,8 @@ class Attempt:
         if not is_here:
             raise Fatal("INVALID_STEP", f"{given!r} is durable, so it needs `await` in a function with `async def`")
         name = _check_name(given)
+        if re.search(r" \(retry [0-9]+\)$", name):
+            raise Fatal("CHECKPOINT_REJECTED", f"{name!r} ends like the names of the pauses of `retry`: choose another")
         while name in self._names:
             self._names[given] += 1
             name = f"{given}#{self._names[given]}"

@@ -173,10 +173,12 @@ export class Steps {
     this.#names.set(name, 1).set(given, Math.max(uses, 1))
     if (
       typeof given !== 'string' ||
-      !/^\P{Cc}+$/u.test(given) ||
+      // Half of a surrogate pair would be stored as another character, so a replay would not find the name.
+      !/^[^\p{Cc}\p{Cs}]+$/u.test(given) ||
+      / \(retry \d+\)$/.test(given) ||
       Buffer.byteLength(name + ending) > STEP_NAME_BYTES_MAX
     ) {
-      const rule = `1 to ${STEP_NAME_BYTES_MAX} bytes without control characters are allowed`
+      const rule = `1 to ${STEP_NAME_BYTES_MAX} bytes of whole, printable characters are allowed, but not "(retry N)" at the end`
       throw new Fatal('CHECKPOINT_REJECTED', `the name ${JSON.stringify(name + ending)} is invalid: ${rule}`)
     }
     return name
