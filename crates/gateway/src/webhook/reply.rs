@@ -303,7 +303,7 @@ mod tests {
         tk tpcd trailer transfer-encoding upgrade use-as-dictionary variant-vary via warning www-authenticate
         x-accel-buffering x-accel-charset x-accel-expires x-accel-limit-rate x-accel-redirect x-litespeed-cache-control
         x-litespeed-location x-lighttpd-send-file x-reproxy-url x-sendfile x-sendfile2 x-sendfile-temporary
-        x-tidemill-next";
+        x-envoy-immediate-health-check-fail x-tidemill-next";
 
     #[test]
     fn flow_can_set_no_header_that_concerns_other_pages_of_the_server() {

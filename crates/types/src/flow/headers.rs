@@ -78,9 +78,10 @@ pub const ANSWER_HEADERS: [&str; 50] = [
 pub const ANSWER_PREFIXES: [&str; 3] = ["ce-", "webhook-", "x-"];
 
 /// Proxies such as nginx obey headers that begin like this: they would send a file of their machine instead of the
-/// answer. `x-tidemill-` belongs to the server itself.
-const PROXY_PREFIXES: [&str; 6] = [
+/// answer, or take the node for unhealthy. `x-tidemill-` belongs to the server itself.
+const PROXY_PREFIXES: [&str; 7] = [
     "x-accel-",
+    "x-envoy-",
     "x-lighttpd-",
     "x-litespeed-",
     "x-reproxy-",
