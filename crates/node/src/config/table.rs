@@ -114,7 +114,7 @@ options! {
     /// A host name only for webhooks, such as hooks.example.com. Browsers then treat the pages of flows and the console as
     /// two sites.
     webhook_host: Option<String> = optional(host()), "listen.webhook_host" "";
-    /// Networks of your load balancers, separated by commas, such as 10.0.0.0/8. Only they may name the address of a
+    /// Networks of your load balancers, separated by commas, such as 10.0.9.0/28. Only they may name the address of a
     /// caller, in the header X-Forwarded-For.
     trusted_proxies: Vec<Network> = networks(), "listen.trusted_proxies" "";
     /// The load balancers in trusted_proxies begin each connection with a header of the PROXY protocol. Use it if they pass
