@@ -183,6 +183,35 @@ fn table() -> Vec<(&'static str, &'static str, usize, Call)> {
 mod tests {
     use super::*;
 
+    /// The check of [`work`](crate::work) panics if a function reads the text without paying for it.
+    #[test]
+    fn large_text_costs_fuel_in_every_argument() {
+        let input = serde_json::json!({"text": "ab cd ".repeat(30_000)});
+        let limits = crate::Limits::transform().at(0);
+        let mut lists = vec![String::new()];
+        let mut unpaid = Vec::new();
+        for _ in 0..4 {
+            let longer = |list: &String| ["text", "1", "'0'"].map(|last| format!("{list},{last}"));
+            lists = lists.iter().flat_map(longer).collect();
+            for list in lists
+                .iter()
+                .filter(|list| list.matches("text").count() == 1)
+            {
+                for builtin in BUILTINS.iter() {
+                    let call = format!("${}({})", builtin.name, &list[1..]);
+                    let run = || {
+                        crate::Expression::parse(&call)
+                            .map(|parsed| parsed.evaluate(&input, &[], &limits).is_ok())
+                    };
+                    if std::panic::catch_unwind(run).is_err() {
+                        unpaid.push(call);
+                    }
+                }
+            }
+        }
+        assert!(unpaid.is_empty(), "{unpaid:?}");
+    }
+
     #[test]
     fn calls_txt_calls_every_library_function() {
         let calls = include_str!("../tests/calls/calls.txt");

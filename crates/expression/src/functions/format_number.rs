@@ -94,9 +94,11 @@ pub(super) fn format_number<'a>(
     }
     let symbols = Symbols::new(&options);
     let picture = arguments.get(1);
+    let picture = picture.as_str().unwrap_or("");
+    evaluator.charge_reading(picture.len())?;
     // The number can have about 300 digits before the decimal point.
     evaluator.charge(PICTURE_MAX as u64 + 2 * value.abs().max(1.0).log10() as u64)?;
-    let pictures = analyse_all(picture.as_str().unwrap_or(""), &symbols)?;
+    let pictures = analyse_all(picture, &symbols)?;
     let chosen = match pictures.as_slice() {
         [only] if value < 0.0 => Picture {
             prefix: format!("{}{}", symbols.minus, only.prefix),

@@ -285,6 +285,7 @@ pub(super) fn check(picture: &str) -> Result<()> {
 fn picture<'a>(evaluator: &mut Evaluator<'a>, arguments: &Arguments<'a>) -> Result<IntegerPicture> {
     let picture = arguments.get(1);
     let picture = picture.as_str().unwrap_or("");
+    evaluator.charge_reading(picture.len())?;
     check_length(picture)?;
     evaluator.charge(2 + picture.len() as u64)?;
     IntegerPicture::parse(picture)

@@ -190,7 +190,7 @@ pub(super) fn pad<'a>(
         .as_str()
         .filter(|padding| !padding.is_empty())
         .unwrap_or(" ");
-    evaluator.charge_reading(text.len())?;
+    evaluator.charge_reading(text.len() + padding.len())?;
     let missing = width.abs() - text.chars().count() as f64;
     if missing.is_nan() || missing <= 0.0 {
         return Ok(Value::String(text));

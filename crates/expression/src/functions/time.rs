@@ -60,7 +60,9 @@ fn write<'a>(
 ) -> Result<Value<'a>> {
     let picture = picture.as_str().unwrap_or(ISO);
     let picture = read_picture(evaluator, picture)?;
-    let offset = zone.as_str().map_or(Ok(0), zone_offset)?;
+    let zone = zone.as_str();
+    evaluator.charge_reading(zone.map_or(0, str::len))?;
+    let offset = zone.map_or(Ok(0), zone_offset)?;
     evaluator.text(picture.format(millis, offset))
 }
 
