@@ -215,7 +215,13 @@ fn read_tenant(
             }
             Some(Spec::Alert(alert)) => {
                 let names = [&name, environment_of(rows, tenant, &name)?];
-                alerts.push(resource::alert_row(tenant, names, &found.updated_by, alert));
+                let at = found
+                    .updated_at
+                    .as_ref()
+                    .map(tidemill_proto::convert::timestamp_from);
+                let is_gone = at.is_some_and(|at| table.is_newer(tenant, &found.updated_by, at));
+                let actor = if is_gone { "" } else { &found.updated_by };
+                alerts.push(resource::alert_row(tenant, names, actor, alert));
             }
             _ => {}
         }

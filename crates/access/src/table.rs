@@ -20,7 +20,10 @@ use tidemill_core::{
         token_permissions, user_grants,
     },
 };
-use tidemill_proto::v1::{self, resource::Spec, token::Owner};
+use tidemill_proto::{
+    convert,
+    v1::{self, resource::Spec, token::Owner},
+};
 use tidemill_types::{
     Permissions, Scope, TenantId, Timestamp, environment, limits::TOKENS_REPORTED_MAX,
     scope::EnvironmentPermissions,
@@ -59,6 +62,7 @@ struct Tenant {
 }
 
 struct Account {
+    created_at: Timestamp,
     grants: Vec<v1::Grant>,
     is_disabled: bool,
     /// The components whose steps its workers may run. Empty means all.
@@ -99,6 +103,10 @@ impl Table {
         let mut tokens: HashMap<_, Vec<_>> = HashMap::new();
         for resource in resources {
             let (name, created_at) = (resource.name, resource.created_at);
+            let since = created_at
+                .as_ref()
+                .map(convert::timestamp_from)
+                .unwrap_or_default();
             match resource.spec {
                 Some(Spec::Role(role)) => {
                     let permissions = role::permissions(&role.permissions);
@@ -109,14 +117,14 @@ impl Table {
                     let grants = user_grants(&user).cloned().collect();
                     let account = Account {
                         password_permissions: limit(&password_limit(&user, tenant)),
-                        ..Account::new(grants, user.disabled)
+                        ..Account::new(since, grants, user.disabled)
                     };
                     own.accounts.insert(user_name(&name), account);
                 }
                 Some(Spec::ServiceAccount(service)) => {
                     let account = Account {
                         components: service.components,
-                        ..Account::new(service.grants, service.disabled)
+                        ..Account::new(since, service.grants, service.disabled)
                     };
                     own.accounts.insert(service_name(&name), account);
                 }
@@ -150,6 +158,7 @@ impl Table {
                 let scope = Scope {
                     tenant,
                     actor: Arc::clone(actor),
+                    created_at: account.created_at,
                     permissions: everywhere.limited_to(limit),
                     environments: (!environments.is_empty()).then(|| Arc::new(environments)),
                     needed: Permissions::default(),
@@ -266,6 +275,14 @@ impl Table {
         components.is_empty() || components.iter().any(|own| own == component)
     }
 
+    /// Returns whether the account was created after this time. If somebody with its name has acted then, that was another
+    /// account, which is deleted now.
+    pub fn is_newer(&self, tenant: TenantId, actor: &str, at: Timestamp) -> bool {
+        let own = self.tenants.get(&tenant);
+        let account = own.and_then(|own| own.accounts.get(actor));
+        account.is_some_and(|account| account.created_at > at)
+    }
+
     /// Returns whether a user of the tenant `default` has the role [`ADMIN`] and is not disabled.
     pub fn has_admin(&self) -> bool {
         let own = self.tenants.get(&TenantId::DEFAULT);
@@ -329,8 +346,9 @@ impl Tenant {
 }
 
 impl Account {
-    fn new(grants: Vec<v1::Grant>, is_disabled: bool) -> Self {
+    fn new(created_at: Timestamp, grants: Vec<v1::Grant>, is_disabled: bool) -> Self {
         Self {
+            created_at,
             grants,
             is_disabled,
             components: Vec::new(),

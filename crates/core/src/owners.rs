@@ -5,7 +5,7 @@
 //! caller lacks the permission for the present call.
 
 use tidemill_rows::table::{ArmedFlowRow, FlowOwners, FlowRow, FlowStatus};
-use tidemill_types::{Scope, TenantId};
+use tidemill_types::{Scope, TenantId, Timestamp};
 
 use crate::Rejection;
 
@@ -16,6 +16,11 @@ pub trait Owned {
 
     /// Returns the environment, unless the row belongs to all of them.
     fn environment(&self) -> Option<&str> {
+        None
+    }
+
+    /// Returns when the flow was deleted. Since then, its owners have not followed the deletions of accounts.
+    fn deleted_at(&self) -> Option<Timestamp> {
         None
     }
 
@@ -30,8 +35,10 @@ pub trait Owned {
     /// If the caller has the permission for the present call only in other environments.
     fn is_open_to(&self, scope: &Scope) -> Result<bool, Rejection> {
         let (tenant, owners) = self.owned_by();
+        let is_old_enough = || self.deleted_at().is_none_or(|at| scope.created_at <= at);
         // Callers without an account are webhooks, the server itself, or clients of a node without access control.
-        let is_owner = || !scope.is_account() || includes(owners, &scope.actor);
+        let is_owner =
+            || !scope.is_account() || (includes(owners, &scope.actor) && is_old_enough());
         let exists = tenant == scope.tenant && (!owners.is_private || is_owner());
         if let (true, Some(environment), Some(_)) =
             (exists, self.environment(), &scope.environments)
@@ -50,6 +57,10 @@ impl Owned for FlowRow {
 }
 
 impl Owned for ArmedFlowRow {
+    fn deleted_at(&self) -> Option<Timestamp> {
+        self.deleted_at
+    }
+
     fn environment(&self) -> Option<&str> {
         Some(&self.environment)
     }

@@ -173,15 +173,19 @@ async fn find_flows(node: &Node, packet: &[CallMessage]) -> CheckResult<Vec<Call
     let catalog = node.catalog.system();
     // A flow that was started a moment ago must be found.
     catalog.read().await?;
+    let accounts = node.access.table();
     let find = |message: &CallMessage| {
         let mut scope = Scope {
             tenant: message.tenant,
             ..Scope::open()
         };
-        if !message.account.is_empty() {
+        let is_gone = message
+            .started_at
+            .is_some_and(|at| accounts.is_newer(message.tenant, &message.account, at));
+        if !message.account.is_empty() && !is_gone {
             scope.actor = message.account.clone();
         } else if node.access.needs_token() {
-            // The caller was started before there were accounts, so it owns nothing.
+            // The caller was started by a deleted account, or before there were accounts, so it owns nothing.
             scope.actor = NOBODY.into();
         }
         let found = Scoped::new(catalog.stale(), &scope).named_flow(&message.name);

@@ -4,6 +4,8 @@
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
+use crate::Timestamp;
+
 /// A tenant. Everything that people define belongs to exactly one tenant, and nobody sees the data of another one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TenantId(pub u32);
@@ -30,6 +32,8 @@ pub struct Scope {
     pub tenant: TenantId,
     /// The caller's name in the journal, such as `user:7`.
     pub actor: Arc<str>,
+    /// When the caller's account was created; 0 if it is not known. A new account can have the name of a deleted one.
+    pub created_at: Timestamp,
     /// The permissions of the caller in all environments.
     pub permissions: Permissions,
     /// Further permissions in some environments. `None` for most callers.
@@ -52,6 +56,7 @@ impl Scope {
         Self {
             tenant: TenantId::DEFAULT,
             actor: "client".into(),
+            created_at: Timestamp(0),
             permissions: Permissions::ALL,
             environments: None,
             needed: Permissions::default(),

@@ -1,8 +1,8 @@
 //! Users who do not own a private flow must not notice that it exists.
 
 use tidemill_sdk::api::{
-    ApplyFlowRequest, ChangeFlowOwnersRequest, FlowOwner, GetExecutionRequest, GetFlowRequest,
-    ListFlowsRequest, PushCodeRequest,
+    ApplyFlowRequest, ChangeFlowOwnersRequest, DeleteFlowRequest, FlowOwner, GetExecutionRequest,
+    GetFlowRequest, ListFlowsRequest, PushCodeRequest, StopFlowRequest, WaitExecutionRequest,
 };
 use tidemill_types::{ExecutionId, FlowId};
 
@@ -288,5 +288,71 @@ async fn private_flow_can_only_be_called_by_flows_that_an_owner_has_started() ->
         ensure!(ran.ended, "{ran:?}");
         assert_eq!(ran.execution.unwrap_or_default().error_code, expected);
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_account_has_nothing_to_do_with_a_deleted_one_of_its_name() -> Result<()> {
+    let guarded = Guarded::start().await?;
+    let bob = async || -> Result<Client> {
+        let token = Token::new(&guarded.user("bob", "developer").await?)?;
+        Ok(Client::builder(guarded.cluster.endpoints())
+            .token(token)
+            .connect()
+            .await?)
+    };
+    let share = ChangeFlowOwnersRequest {
+        flow: "marker-flow".into(),
+        add: vec![owner("user", "bob")],
+        ..ChangeFlowOwnersRequest::default()
+    };
+    let old = bob().await?;
+    let node = "{id: a, componentId: subflow, function: run, retry: {maxAttempts: 1}, \
+                fields: {flow: marker-flow, wait: false}}";
+    old.apply_and_start(&format!("{{name: planted, graph: {{nodes: [{node}]}}}}"))
+        .await?;
+    let (flow, execution) = guarded.private_flow().await?;
+    guarded.admin.send(share.clone()).await?;
+    let stop = StopFlowRequest {
+        flow: flow.to_string(),
+        ..StopFlowRequest::default()
+    };
+    guarded.admin.send(stop).await?;
+    let delete = DeleteFlowRequest {
+        flow: flow.to_string(),
+        ..DeleteFlowRequest::default()
+    };
+    guarded.admin.send(delete).await?;
+    let read = GetExecutionRequest {
+        execution_id: execution.to_string(),
+        ..GetExecutionRequest::default()
+    };
+    // The deletion cancels the execution when it reaches the partition.
+    let wait = WaitExecutionRequest {
+        execution_id: execution.to_string(),
+        ..WaitExecutionRequest::default()
+    };
+    old.send(wait).await?;
+    old.send(read.clone()).await?;
+
+    guarded.delete("user", "bob").await?;
+    let new = bob().await?;
+    ensure!(
+        new.send(read.clone()).await.is_err(),
+        "the new Bob reads an execution of the old one"
+    );
+    guarded.admin.send(read).await?;
+
+    guarded.private_flow().await?;
+    guarded.admin.send(share).await?;
+    let start = StartExecutionRequest {
+        flow: "planted".into(),
+        ..StartExecutionRequest::default()
+    };
+    let ran = guarded.admin.run(start, Duration::from_secs(120)).await?;
+    assert_eq!(
+        ran.execution.unwrap_or_default().error_code,
+        "SUBFLOW_NOT_ACTIVE"
+    );
     Ok(())
 }

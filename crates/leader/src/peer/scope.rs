@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidemill_types::{ErrorClass, Permissions, Scope, TenantId};
+use tidemill_types::{ErrorClass, Permissions, Scope, TenantId, Timestamp};
 use tonic::{Request, Status, codegen::http::HeaderMap, metadata::MetadataValue};
 
 use crate::status::grpc_code;
@@ -15,11 +15,15 @@ const SCOPE_FORMAT: &str = "1";
 /// Metadata of a forwarded call whose client has grants for some environments: `staging=1c,default=8`.
 const ENVIRONMENTS: &str = "tidemill-environments";
 
+/// Metadata of a forwarded call: when the client's account was created, in microseconds. Older releases do not send it.
+const CREATED_AT: &str = "tidemill-account-created-at";
+
 /// Returns a request for another node that contains the scope of the client.
 pub fn with_scope<M>(scope: &Scope, message: M) -> Request<M> {
     let Scope {
         tenant,
         actor,
+        created_at,
         permissions,
         environments,
         // The other node finds it again from the method.
@@ -31,6 +35,9 @@ pub fn with_scope<M>(scope: &Scope, message: M) -> Request<M> {
     let mut request = Request::new(message);
     let metadata = request.metadata_mut();
     metadata.insert(SCOPE, value.expect("an actor has no control characters"));
+    if created_at.0 != 0 {
+        metadata.insert(CREATED_AT, created_at.0.into());
+    }
     if let Some(environments) = environments {
         let parts = environments
             .iter()
@@ -69,9 +76,14 @@ pub fn forwarded_scope(headers: &HeaderMap) -> Result<Scope, Status> {
             )),
             None => None,
         };
+        let created_at = match headers.get(CREATED_AT) {
+            Some(text) => text.to_str().ok()?.parse().ok()?,
+            None => 0,
+        };
         Some(Scope {
             tenant: TenantId(tenant.parse().ok()?),
             actor: actor.into(),
+            created_at: Timestamp(created_at),
             permissions: Permissions::from_bits(permissions),
             environments,
             needed: Permissions::default(),
@@ -105,6 +117,7 @@ mod tests {
         let environments = ["", "staging"].map(|name| (name.to_owned(), control));
         let limited = Scope {
             environments: Some(Arc::new(environments.into())),
+            created_at: Timestamp(5),
             ..scope("flows.read")
         };
         for scope in [Scope::open(), scope("flows.read"), limited] {

@@ -189,6 +189,8 @@ stored! {
         traceparent: String = 11,
         /// In `Start`: the `tracestate` header of the caller.
         tracestate: String = 12,
+        /// In `Find`: when `account` has started the calling flow. A newer account with this name is somebody else.
+        started_at: Option<Timestamp> = 13,
     }
 }
 

@@ -293,6 +293,10 @@ impl Partition {
             message.name = subflow.flow.clone();
             message.environment = execution.environment.clone();
             message.account = execution.account.clone();
+            if !message.account.is_empty() && !execution.is_trial() {
+                let flow = execution.flow;
+                message.started_at = self.known_flow(flow, rows)?.map(|flow| flow.row.armed_at);
+            }
             return Ok(Some(message));
         }
         message.kind = match subflow.signal {
