@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
-use tidemill_expression::lost_integer;
+use tidemill_expression::{Part, lost_integer};
 use tidemill_rows::table::{ErrorRow, Message};
 use tidemill_types::{
     Timestamp,
@@ -76,6 +76,51 @@ pub(crate) fn problems(component: Builtin, node: &FlowNode) -> Vec<Problem> {
 pub fn second_connection<'a>(component: &str, to: Option<&'a Value>) -> Option<&'a str> {
     let to = to.filter(|_| component == Builtin::File.component())?;
     to.get("connection")?.as_str()
+}
+
+fn present(value: Option<Value>) -> Result<Value, Invalid> {
+    let nothing = "the expression returned nothing: add `?? null` if the value is optional";
+    value.ok_or_else(|| Invalid::new(nothing))
+}
+
+/// Returns the value of a path, or of an object with paths. Data inside a text must not lead to other files than its author
+/// has meant: it cannot add a folder, or widen a pattern.
+fn paths(field: &Field, is_pattern: bool, scope: &mut Scope<'_>) -> Result<Option<Value>, Invalid> {
+    match field {
+        Field::Text(template) if template.only_expression().is_none() => {
+            let mut path = String::new();
+            for part in template.parts() {
+                match part {
+                    Part::Text(text) => path.push_str(text),
+                    Part::Expression(expression) => {
+                        let value = scope.text(expression)?;
+                        let widens = is_pattern && (value.is_empty() || value.contains(['*', '?']));
+                        if widens || value.contains('/') {
+                            let what = if widens {
+                                "be empty, or contain `*` or `?`"
+                            } else {
+                                "contain `/`"
+                            };
+                            return Err(Invalid::new(format!(
+                                "a value inside this path must not {what}: if you trust the data, write the whole path as one expression"
+                            )));
+                        }
+                        path.push_str(&value);
+                    }
+                }
+            }
+            Ok(Some(Value::String(path)))
+        }
+        Field::Object(members) => {
+            let mut values = Map::new();
+            for (name, member) in members {
+                let value = paths(member, is_pattern, scope).map_err(|error| error.below(name))?;
+                values.extend(value.map(|value| (name.clone(), value)));
+            }
+            Ok(Some(Value::Object(values)))
+        }
+        _ => field.value(scope),
+    }
 }
 
 impl ConnectorPlan {
@@ -183,11 +228,13 @@ impl ConnectorPlan {
                 Kind::Members => field
                     .all_members(&mut scope)
                     .map(|all| Value::Object(all.into_iter().collect())),
-                _ => field.value(&mut scope).and_then(|value| {
-                    let nothing =
-                        "the expression returned nothing: add `?? null` if the value is optional";
-                    value.ok_or_else(|| Invalid::new(nothing))
-                }),
+                Kind::Object(_) if spec.name == "to" => {
+                    paths(field, false, &mut scope).and_then(present)
+                }
+                _ if spec.name == "path" => {
+                    paths(field, self.function.name == "list", &mut scope).and_then(present)
+                }
+                _ => field.value(&mut scope).and_then(present),
             };
             let value =
                 value.map_err(|invalid| invalid.below(spec.name).into_error(FIELD_INVALID))?;

@@ -176,6 +176,64 @@ fn write_may_be_repeated_only_with_a_key() {
 }
 
 #[test]
+fn data_inside_a_path_cannot_lead_to_other_files() {
+    for (node, fields, name, is_allowed) in [
+        (
+            "file, function: read",
+            "path: 'in/{% name %}.txt'",
+            "a*",
+            true,
+        ),
+        (
+            "file, function: read",
+            "path: 'in/{% name %}.txt'",
+            "a/b",
+            false,
+        ),
+        ("file, function: read", "path: '{% name %}'", "a/b", true),
+        (
+            "file, function: move",
+            "path: a, to: {path: 'done/{% name %}'}",
+            "a",
+            true,
+        ),
+        (
+            "file, function: move",
+            "path: a, to: {path: 'done/{% name %}'}",
+            "a/b",
+            false,
+        ),
+        (
+            "file, function: list",
+            "path: '{% name %}-*.csv'",
+            "a",
+            true,
+        ),
+        (
+            "file, function: list",
+            "path: '{% name %}-*.csv'",
+            "*",
+            false,
+        ),
+        ("file, function: list", "path: 'in/{% name %}'", "", false),
+        (
+            "table, function: read",
+            "path: '{% name %}.csv'",
+            "a/b",
+            false,
+        ),
+    ] {
+        let node = format!("componentId: {node}, connection: c, fields: {{{fields}}}");
+        let values = plan(&node).fields(&message(json!({ "name": name })), Timestamp(0));
+        assert_eq!(
+            values.is_ok(),
+            is_allowed,
+            "{node} with {name:?}: {values:?}"
+        );
+    }
+}
+
+#[test]
 fn missing_value_never_lets_other_data_take_its_place() {
     let fields = |node: &str| {
         plan(node)
