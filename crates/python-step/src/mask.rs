@@ -41,13 +41,7 @@ impl Mask {
             }
         }
         let secrets: Vec<String> = found.into_iter().collect();
-        let finder = (!secrets.is_empty()).then(|| {
-            let mut builder = AhoCorasick::builder();
-            // The default for few texts is a DFA, which takes much longer to build.
-            builder.kind(Some(AhoCorasickKind::NoncontiguousNFA));
-            let finder = builder.build(&secrets);
-            finder.expect("the settings of a flow are small")
-        });
+        let finder = (!secrets.is_empty()).then(|| finder_of(&secrets));
         Self { secrets, finder }
     }
 
@@ -114,6 +108,15 @@ impl Mask {
         });
         longest.max().unwrap_or(0)
     }
+}
+
+/// Returns what finds all of these secrets in a single pass over a text.
+pub fn finder_of<'a>(secrets: impl IntoIterator<Item = &'a String>) -> AhoCorasick {
+    let mut builder = AhoCorasick::builder();
+    // The default for few texts is a DFA, which takes much longer to build.
+    builder.kind(Some(AhoCorasickKind::NoncontiguousNFA));
+    let finder = builder.build(secrets);
+    finder.expect("the settings of a flow are small")
 }
 
 /// Adds a range to ranges in ascending order, and joins it with those that it overlaps.

@@ -1,7 +1,8 @@
 //! Converts a task into the input of a run, and the result of the run into that of the task.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::OnceLock, time::Duration};
 
+use aho_corasick::AhoCorasick;
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
 use tidemill_flow::python::Written;
@@ -14,7 +15,7 @@ use tidemill_types::limits::NODE_STATE_BYTES_MAX;
 
 use super::{
     durable,
-    mask::{Mask, escaped, is_hidden},
+    mask::{Mask, escaped, finder_of, is_hidden},
 };
 
 /// Number of names that the last line of a log shows.
@@ -52,15 +53,24 @@ pub fn request(task: &Task) -> Payload {
     request
 }
 
-/// The secret settings that must not be stored: their names, and their values as they look in JSON.
+/// The secret settings that must not be stored.
 #[derive(Clone)]
-pub struct Secrets(Vec<(String, String)>);
+pub struct Secrets {
+    /// Their names, and their values as they look in JSON.
+    all: Vec<(String, String)>,
+    /// Most runs store nothing, so it is built when it is needed.
+    finder: OnceLock<AhoCorasick>,
+}
 
 impl Secrets {
     /// Returns the name of a secret that this JSON contains.
     pub fn in_json(&self, json: &str) -> Option<&str> {
-        let found = self.0.iter().find(|(_, secret)| json.contains(secret));
-        found.map(|(name, _)| name.as_str())
+        if self.all.is_empty() {
+            return None;
+        }
+        let secrets = self.all.iter().map(|(_, secret)| secret);
+        let found = self.finder.get_or_init(|| finder_of(secrets)).find(json)?;
+        Some(&self.all[found.pattern().as_usize()].0)
     }
 }
 
@@ -102,7 +112,10 @@ impl Settings {
         });
         Ok(Self {
             mask: Mask::new(texts),
-            hidden: Secrets(hidden.collect()),
+            hidden: Secrets {
+                all: hidden.collect(),
+                finder: OnceLock::new(),
+            },
             values: written.effective(configured, &changes),
             secrets,
             changes,
