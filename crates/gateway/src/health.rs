@@ -214,6 +214,8 @@ impl Health {
         }
         for (kind, text) in checks.await.into_iter().flatten() {
             match kind {
+                // What this node knows about the partitions is out of date. `add_machine` names the cause.
+                _ if self.replica.disk_hangs() => {}
                 Kind::Electing | Kind::ElectionsFail if !reaches_majority => {}
                 // Any node can be the leader, so this concerns all of them.
                 Kind::Electing | Kind::ElectionsFail | Kind::OldCopy => {
