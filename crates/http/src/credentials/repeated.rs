@@ -65,6 +65,10 @@ fn decoded(mut text: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
     std::iter::from_fn(move || {
         let byte = *text.first()?;
         let escaped = match (byte, text.get(1).copied()) {
+            // A URL inside a URL is encoded twice.
+            (b'%', _) if text.starts_with(b"%25") && hexadecimal(text.get(3..5)).is_some() => {
+                hexadecimal(text.get(3..5)).map(|byte| (byte, 5))
+            }
             (b'%', _) => hexadecimal(text.get(1..3)).map(|byte| (byte, 3)),
             (b'\\', Some(b'u')) => hexadecimal(text.get(2..6))
                 .filter(u8::is_ascii)

@@ -68,6 +68,10 @@ fn secrets_that_a_server_repeats_are_hidden_in_every_encoding() {
         ("no token s3/cr+t &=%41!", "no token ***!"),
         ("?k=s3%2Fcr%2Bt%20%26%3D%2541&a", "?k=***&a"),
         ("?k=s3/cr%2bt+%26%3d%2541", "?k=***"),
+        (
+            "?next=%3Fk%3Ds3%252Fcr%252Bt%2520%2526%253D%252541",
+            "?next=%3Fk%3D***",
+        ),
         (r#"{"k":"s3\/cr\u002Bt \u0026=%41"}"#, r#"{"k":"***"}"#),
         ("<p>s3&#x2F;cr&#43;t &amp;=%41</p>", "<p>***</p>"),
         ("s3/cr+t &=%41s3/cr+t &=%41", "******"),
