@@ -47,6 +47,7 @@ fn read(
 ) -> Result<HttpResult, Invalid> {
     let mut scope = Scope::new(input);
     let body = parse(&response.data, "answer")?;
+    scope.is_body_unread = is_unread(fields, response, &body);
     let is_rounded = lost_integer(&response.data).is_some();
     // `json!` would copy the body.
     let mut answer = json!({ "status": status, "headers": response.headers });
@@ -116,6 +117,30 @@ fn read(
         messages,
         next,
     })
+}
+
+/// Returns whether a body that should have members has become a text or a file. A page would then look like an empty last one,
+/// and a failure like a success.
+fn is_unread(fields: &Fields, response: &Message, body: &Value) -> bool {
+    let is_file = !response.attachments.is_empty() && *body == json!({});
+    if !is_file && !body.is_string() {
+        return false;
+    }
+    let kind = response.headers.get("content-type").map_or("", |kind| kind);
+    let kind = kind
+        .split(';')
+        .next()
+        .unwrap_or_default()
+        .trim()
+        .to_ascii_lowercase();
+    let has_members = kind.ends_with("json") || kind.ends_with("xml");
+    let Some(pages) = &fields.pages else {
+        // Many APIs answer a plain `OK` with the type of JSON.
+        let begins_well = |text: &str| text.trim_start().starts_with(['{', '[', '<']);
+        return has_members && body.as_str().is_none_or(begins_well);
+    };
+    let mut expressions = pages.items.iter().chain([&pages.next]);
+    has_members || expressions.any(|one| one.source().contains("$response.body."))
 }
 
 /// Returns the value of `output` as JSON.

@@ -68,6 +68,8 @@ pub(crate) struct Scope<'m> {
     variables: MessageVariables,
     /// The variable `$response`.
     response: Option<Value>,
+    /// `$response.body` is not what the expressions expect, so they would take all its members for missing.
+    pub is_body_unread: bool,
     callback_url: Option<Value>,
     limits: Limits,
     fuel_spent: u64,
@@ -88,6 +90,7 @@ impl<'m> Scope<'m> {
             data: None,
             variables: MessageVariables::default(),
             response: None,
+            is_body_unread: false,
             callback_url: None,
             limits: mapping_limits(time),
             fuel_spent: 0,
@@ -122,6 +125,14 @@ impl<'m> Scope<'m> {
     }
 
     fn run<T>(&mut self, expression: &Expression, evaluate: Evaluate<T>) -> Result<T, Invalid> {
+        if self.is_body_unread
+            && expression.mentions("response")
+            && expression.source().contains("body")
+        {
+            return Err(Invalid::new(
+                "the body of the answer is no valid JSON or XML, or it is incomplete or too large",
+            ));
+        }
         if self.data.is_none() {
             self.data = Some(parse(&self.message.data, "data")?);
             self.limits.input_is_rounded |= lost_integer(&self.message.data).is_some();

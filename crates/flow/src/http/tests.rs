@@ -497,6 +497,39 @@ fn each_item_of_a_page_becomes_a_message() {
 }
 
 #[test]
+fn unreadable_body_is_neither_a_last_page_nor_a_success() {
+    const JSON: &str = "application/json; charset=utf-8";
+    let pages = json!({"pages": {"next": "{% $response.body.next %}"}});
+    let lines =
+        json!({"pages": {"next": "{% null %}", "items": "{% $split($response.body, ',') %}"}});
+    let fail_when = json!({"failWhen": "{% $response.body.ok = false %}"});
+    let unrelated = json!({"output": "{% $response.status %}"});
+    let (cut, file) = (json!("{\"ok\": fal"), json!({}));
+    for (fields, kind, body, is_read) in [
+        (&pages, JSON, &cut, false),
+        (&pages, JSON, &file, false),
+        (&pages, "text/html", &json!("<h1>Maintenance"), false),
+        (&lines, "text/csv", &json!("a,b"), true),
+        (&fail_when, JSON, &cut, false),
+        (&fail_when, JSON, &file, false),
+        (&fail_when, JSON, &json!("OK"), true),
+        (&unrelated, JSON, &cut, true),
+    ] {
+        let mut response = response(200, body);
+        response
+            .headers
+            .insert("content-type".to_owned(), kind.to_owned());
+        if *body == file {
+            response
+                .attachments
+                .insert("payload".to_owned(), "?".into());
+        }
+        let result = plan(fields).answer(&input(&message(&json!({}))), &response);
+        assert_eq!(result.is_ok(), is_read, "{fields} with {body} as {kind}");
+    }
+}
+
+#[test]
 fn next_page_is_a_url_or_has_changed_fields() {
     let message = message(&json!({}));
     let fields = json!({

@@ -102,9 +102,30 @@ fn texts(body: &Bytes, declared: Option<&str>) -> Vec<Bytes> {
 
 /// Returns an object or an array. A single number or word may be a text as well, and [`content`] has decided about it.
 fn json(text: &[u8]) -> Option<Bytes> {
-    let is_json = matches!(text.first(), Some(b'{' | b'['))
-        && std::str::from_utf8(text).is_ok_and(|text| check_json(text).is_ok());
-    is_json.then(|| Bytes::copy_from_slice(text))
+    let text = std::str::from_utf8(text)
+        .ok()
+        .filter(|text| text.starts_with(['{', '[']))?;
+    let text = with_whole_characters(text);
+    check_json(&text).is_ok().then(|| text.into())
+}
+
+/// Replaces each half of a surrogate pair in JSON by U+FFFD. JavaScript writes one if it has cut a text inside an emoji.
+fn with_whole_characters(mut json: &str) -> String {
+    const ESCAPE_BYTES: usize = r"\ud83d".len();
+    let unit = |text: &str| u16::from_str_radix(text.strip_prefix(r"\u")?.get(..4)?, 16).ok();
+    let mut whole = String::with_capacity(json.len());
+    while let Some(at) = json.find('\\') {
+        whole.push_str(&json[..at]);
+        json = &json[at..];
+        let (length, is_half) = match (unit(json), json.get(ESCAPE_BYTES..).and_then(unit)) {
+            (Some(0xd800..=0xdbff), Some(0xdc00..=0xdfff)) => (2 * ESCAPE_BYTES, false),
+            (Some(0xd800..=0xdfff), _) => (ESCAPE_BYTES, true),
+            _ => (if json.starts_with(r"\\") { 2 } else { 1 }, false),
+        };
+        whole.push_str(if is_half { r"\ufffd" } else { &json[..length] });
+        json = &json[length..];
+    }
+    whole + json
 }
 
 /// Returns lines of JSON as an array. Without the right type, there must be at least two, and all must be objects or
@@ -159,6 +180,12 @@ mod tests {
             (JSON, b"OK", "\"OK\"", false),
             (JSON, b"{\"id\": 7", "\"{\\\"id\\\": 7\"", false),
             ("json", b"{\"id\": 7}", "{\"id\": 7}", false),
+            (
+                JSON,
+                br#"["\ud83d\ud83d\ude00\\ud83d"]"#,
+                r#"["\ufffd\ud83d\ude00\\ud83d"]"#,
+                false,
+            ),
             // Character sets.
             ("application/json; charset=iso-8859-1", LATIN, UMLAUT, false),
             (
