@@ -48,7 +48,7 @@ pub use concurrency::ConcurrencyPlan;
 pub use form::{FieldType, Form, FormError, FormField, OtherMembers};
 pub use label::Label;
 pub use level::{NewPart, newest_part};
-pub use message::{MESSAGE_VARIABLES, joined_message};
+pub use message::{MESSAGE_VARIABLES, joined_attachments, joined_message};
 pub use message::{MessageVariables, mapping_limits};
 pub use only_node::only_node;
 pub use plan::{

@@ -1,6 +1,8 @@
 //! The parts of a message that the expressions of a flow can read. The data is their context, and variables contain
 //! the rest.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
 use tidemill_expression::{Expression, Limits, function_names, lost_integer};
@@ -156,10 +158,11 @@ fn type_of<'m>(message: &'m Message, metadata: &'m Value, name: &str) -> Option<
 }
 
 /// Combines the messages of a step with `join: all` into one. Its data is the list of their data. If several messages
-/// have the same header or attachment, the last one counts.
+/// have the same header, the last one counts. For attachments, see [`joined_attachments`].
 pub fn joined_message(messages: impl IntoIterator<Item = Message>) -> Message {
     let mut all = Message::default();
     let mut data = vec![b'['];
+    let mut attachments = Vec::new();
     for message in messages {
         if data.len() > 1 {
             data.push(b',');
@@ -170,10 +173,43 @@ pub fn joined_message(messages: impl IntoIterator<Item = Message>) -> Message {
             &message.data
         });
         all.headers.extend(message.headers);
-        all.attachments.extend(message.attachments);
+        attachments.push(message.attachments);
     }
     data.push(b']');
     all.data = data.into();
+    all.attachments = joined_attachments(attachments);
+    all
+}
+
+/// Combines the attachments of several messages. Different files with the same name all get the number of their message,
+/// such as `payload-1`. So a step that expects a single file fails, and does not take one of them by chance.
+pub fn joined_attachments(
+    of_messages: impl IntoIterator<Item = BTreeMap<String, Bytes>>,
+) -> BTreeMap<String, Bytes> {
+    let mut by_name: BTreeMap<String, Vec<(usize, Bytes)>> = BTreeMap::new();
+    for (at, attachments) in of_messages.into_iter().enumerate() {
+        for (name, file) in attachments {
+            by_name.entry(name).or_default().push((at + 1, file));
+        }
+    }
+    let (mut all, mut numbered) = (BTreeMap::new(), Vec::new());
+    for (name, files) in by_name {
+        if files.windows(2).all(|pair| pair[0].1 == pair[1].1) {
+            all.insert(name, files[0].1.clone());
+        } else {
+            numbered.extend(
+                files
+                    .into_iter()
+                    .map(|(number, file)| (format!("{name}-{number}"), file)),
+            );
+        }
+    }
+    for (mut name, file) in numbered {
+        while all.contains_key(&name) {
+            name.push('-');
+        }
+        all.insert(name, file);
+    }
     all
 }
 
@@ -206,6 +242,30 @@ mod tests {
         let limits = tidemill_expression::Limits::default();
         let found = expression.evaluate(&json!({}), &variables.bindings(), &limits);
         found.expect(source)
+    }
+
+    #[test]
+    fn join_loses_no_file() {
+        let mut other = message();
+        other
+            .attachments
+            .insert("payload".to_owned(), "other".into());
+        other
+            .attachments
+            .insert("payload-1".to_owned(), "third".into());
+        let all = joined_message([message(), other]).attachments;
+        let expected = [
+            ("b.txt", "12"),
+            ("payload-1", "third"),
+            ("payload-1-", "12345"),
+            ("payload-2", "other"),
+        ];
+        assert_eq!(
+            all,
+            expected
+                .map(|(name, file)| (name.to_owned(), Bytes::from(file)))
+                .into()
+        );
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::OnceLock, time::Duration};
 use aho_corasick::AhoCorasick;
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
-use tidemill_flow::python::Written;
+use tidemill_flow::{joined_attachments, python::Written};
 use tidemill_python::{Answer, Failure, Language, Payload, Report, Sleep};
 use tidemill_sdk::{
     Outcome, TaskContext, TaskError,
@@ -43,12 +43,13 @@ pub fn request(task: &Task) -> Payload {
             task.input.first().map_or_else(null, data)
         },
         headers: BTreeMap::new(),
-        attachments: BTreeMap::new(),
+        attachments: joined_attachments(
+            task.input.iter().map(|message| message.attachments.clone()),
+        ),
     };
     // If several messages have the same header, the first one counts.
     for message in task.input.iter().rev() {
         request.headers.extend(message.headers.clone());
-        request.attachments.extend(message.attachments.clone());
     }
     request
 }
