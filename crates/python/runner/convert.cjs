@@ -40,6 +40,10 @@ function answerOf(result, limits) {
   if (!Number.isInteger(status) || status < 200 || status > 599) {
     throw new Refused(`$.${key}: must be a whole number from 200 to 599`)
   }
+  if (!('body' in result) && Object.keys(result).some((name) => ![key, 'headers', 'isBase64Encoded'].includes(name))) {
+    // Probably the JSON of an API, which would be lost.
+    throw new Refused(`$.body: is missing: an object with \`${key}\` is an answer, so put your data into its \`body\``)
+  }
   let body = result.body
   if (result.isBase64Encoded === true && typeof body === 'string') {
     if (/[^\w+/=\s-]/.test(body)) throw new Refused('$.body: must be Base64, because isBase64Encoded is true')

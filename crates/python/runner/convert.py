@@ -56,6 +56,9 @@ def answer_of(result, limits):
         status = int(status)
     if not isinstance(status, int) or isinstance(status, bool) or not 200 <= status <= 599:
         raise Refused(f"$.{key}: must be a whole number from 200 to 599")
+    if "body" not in result and result.keys() - {key, "headers", "isBase64Encoded"}:
+        # Probably the JSON of an API, which would be lost.
+        raise Refused(f"$.body: is missing: a dict with `{key}` is an answer, so put your data into its `body`")
     if result.get("isBase64Encoded") is True and isinstance(body, str):
         try:
             body = base64.b64decode(body)

@@ -198,6 +198,7 @@ async fn refused_results_name_their_place() {
             "$.status_code: must be a whole number from 200 to 599",
         ),
         ("{'status_code': 99}", "$.status_code: must be"),
+        ("{'status_code': 200, 'items': [1]}", "$.body: is missing"),
         (
             "{'statusCode': 200, 'isBase64Encoded': True, 'body': 'a'}",
             "$.body: must be Base64",
