@@ -43,9 +43,8 @@ impl Transport {
 
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, Refusal> {
         let query = request.uri().query().unwrap_or_default();
-        let is_parsed = request.method() != "GET"
-            || query.contains("list-type=")
-            || query.contains("comp=list");
+        let is_listing = query.contains("list-type=") || query.contains("comp=list");
+        let is_parsed = is_listing || request.method() != "GET";
         let answer = self
             .client
             .send_signed(request, FILE_PART_BYTES_MAX)
@@ -56,6 +55,9 @@ impl Transport {
             if is_parsed && tags.nth(TAGS_MAX).is_some() {
                 let reason = format!("its answer has more than {TAGS_MAX} tags");
                 return Err(faults::store(Verdict::Failed, reason).into());
+            }
+            if is_listing {
+                check_listing(answer.body())?;
             }
             return Ok(answer.map(Into::into));
         }
@@ -197,6 +199,26 @@ fn unanswered(Failure { stage, reason }: Failure) -> Fault {
             faults::lost(reason)
         }
     }
+}
+
+/// Rejects answers that the library would take for a complete list of files. `new` would forget the files that are missing
+/// in them, and return these again later.
+fn check_listing(body: &[u8]) -> Result<(), Fault> {
+    let body = String::from_utf8_lossy(body);
+    let marks = ["ListBucketResult", "<IsTruncated>", "<EnumerationResults"];
+    if !marks.iter().any(|mark| body.contains(mark)) {
+        return Err(faults::store(
+            Verdict::Retry,
+            "its answer is no list of files",
+        ));
+    }
+    let token = body.split_once("<NextContinuationToken>");
+    if body.contains("<IsTruncated>true<") && token.is_none_or(|(_, token)| token.starts_with('<'))
+    {
+        let reason = "its list of files is incomplete, and has no continuation token: the store must support ListObjectsV2";
+        return Err(faults::store(Verdict::Failed, reason));
+    }
+    Ok(())
 }
 
 /// Returns the word with which a store names its error, such as `AccessDenied`, or an empty text.

@@ -187,6 +187,27 @@ async fn list_with_too_many_tags_is_not_parsed() {
 }
 
 #[tokio::test]
+async fn answer_that_is_no_whole_list_is_no_empty_folder() {
+    for (body, verdict) in [
+        ("<html><body>Maintenance</body></html>", Verdict::Retry),
+        (
+            "<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>",
+            Verdict::Failed,
+        ),
+    ] {
+        let (port, _) = serve(move |_| format!("200 OK\r\n\r\n{body}")).await;
+        for url in URLS {
+            let fault = connect(url, port)
+                .await
+                .run("list", json!({}))
+                .await
+                .unwrap_err();
+            assert_eq!(fault.verdict, verdict, "{url}: {fault:?}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn huge_answer_of_a_bucket_is_rejected() {
     let (port, _) =
         serve(|_| format!("200 OK\r\n\r\n{}", " ".repeat(FILE_PART_BYTES_MAX + 1))).await;
