@@ -155,8 +155,9 @@ pub enum Rejection {
     /// Somebody has taken the version back in this environment.
     #[error(
         "version {version} of {flow} was taken back by {by}{}; publish a newer one, or insist with `tidemill deploy \
-         {flow} --flow-version {version} --force`",
-        because(.reason)
+         {} --flow-version {version} --force`",
+        because(.reason),
+        tidemill_types::text::shell_word(.flow)
     )]
     TakenBack {
         /// Name of the flow with its environment.
