@@ -279,7 +279,11 @@ impl Catalog {
         rows: &dyn Rows,
     ) -> Result<(), Damage> {
         owners.revision = row.owners.revision + 1;
-        if !owners.accounts.contains(&row.creator) {
+        // A new account with the name of a deleted creator may have added itself.
+        let since = self.created_at(row.tenant, &row.creator, rows)?;
+        if !owners.accounts.contains(&row.creator)
+            || since.is_some_and(|since| since > row.created_at)
+        {
             row.creator.clear();
         }
         for id in row.deployment_ids(id) {

@@ -321,6 +321,19 @@ fn new_account_with_the_name_of_a_deleted_owner_owns_nothing() {
 }
 
 #[test]
+fn new_account_with_the_name_of_a_deleted_creator_cannot_become_the_creator() {
+    let mut bench = Bench::with_users();
+    let ada = developer("ada");
+    bench.apply_owned(&ada, None, &[]).expect("created");
+    bench.delete_user("ada");
+    bench.advance(1);
+    bench.add_user("ada");
+    let joined = bench.change_owners(&ada, &["user:ada"], &[]);
+    assert!(joined.expect("everybody may add themselves").changed);
+    assert!(bench.change_owners(&ada, &[], &["tenant"]).is_err());
+}
+
+#[test]
 fn home_partition_is_notified_until_it_knows_the_owners() {
     let mut bench = Bench::with_users();
     let ada = developer("ada");
