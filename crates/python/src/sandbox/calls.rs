@@ -116,6 +116,8 @@ const CLONE_FLAGS: [i32; 8] = [
     libc::CLONE_NEWNET,
     libc::CLONE_PARENT,
 ];
+const CLOSE_RANGE_UNSHARE: u32 = 2;
+const SO_ZEROCOPY: u32 = 60;
 /// The only addresses to which code can connect: those of the internet, and those of the kernel's list of networks.
 const FAMILIES: [i32; 3] = [libc::AF_INET, libc::AF_INET6, libc::AF_NETLINK];
 /// Bits of the type of a socket. The others are flags.
@@ -262,6 +264,22 @@ fn forbidden(and_signals: bool) -> Result<Rules, BackendError> {
         let flag = has(0, flag.cast_unsigned())?;
         forbid(libc::SYS_clone, SeccompRule::new(vec![flag])?);
     }
+    // A thread with a table of its own would hide its open files, and their buffers.
+    let [thread, files] = [libc::CLONE_THREAD, libc::CLONE_FILES].map(i32::cast_unsigned);
+    forbid(
+        libc::SYS_clone,
+        SeccompRule::new(vec![has(0, thread)?, lacks(0, files)?])?,
+    );
+    forbid(
+        libc::SYS_close_range,
+        SeccompRule::new(vec![has(2, CLOSE_RANGE_UNSHARE)?])?,
+    );
+    // A socket would keep pages that have left the process.
+    let without_copies = vec![
+        is(1, SeccompCmpOp::Eq, libc::SOL_SOCKET.cast_unsigned())?,
+        is(2, SeccompCmpOp::Eq, SO_ZEROCOPY)?,
+    ];
+    forbid(libc::SYS_setsockopt, SeccompRule::new(without_copies)?);
     let families = FAMILIES.map(i32::cast_unsigned);
     forbid(libc::SYS_socket, others(0, &families)?);
     let other_lists = vec![

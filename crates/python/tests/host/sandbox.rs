@@ -57,6 +57,27 @@ def workflow(_request, settings):
     assert_eq!(result, expected);
 }
 
+/// An attacker had kept gigabytes in pipes, and in the sockets of threads with their own tables of files.
+#[tokio::test(flavor = "multi_thread")]
+async fn code_cannot_keep_memory_where_nobody_counts_it() {
+    let file = r#"
+import ctypes, errno, socket
+
+def workflow(numbers, settings):
+    libc = ctypes.CDLL(None, use_errno=True)
+    def error(*arguments):
+        return libc.syscall(*arguments) == -1 and errno.errorcode[ctypes.get_errno()]
+    with socket.socket() as tcp:
+        zero_copy = error(numbers["setsockopt"], tcp.fileno(), socket.SOL_SOCKET, 60, bytes(4), 4)
+    # CLONE_THREAD alone would be invalid too, but that is another error.
+    thread = error(numbers["clone"], 0x10000, 0, 0, 0, 0)
+    return [error(numbers["vmsplice"], -1, 0, 0, 0), error(numbers["close_range"], 1000, 1001, 2), thread, zero_copy]
+"#;
+    let numbers = json!({"vmsplice": libc::SYS_vmsplice, "close_range": libc::SYS_close_range, "clone": libc::SYS_clone, "setsockopt": libc::SYS_setsockopt});
+    let result = result(&Workshop::confined(), file, numbers).await;
+    assert_eq!(result, json!(["ENOSYS", "EPERM", "EPERM", "EPERM"]));
+}
+
 /// A run with hundreds of busy processes had taken the processor from the node.
 #[tokio::test(flavor = "multi_thread")]
 async fn run_with_many_busy_processes_gets_the_lowest_priority() {

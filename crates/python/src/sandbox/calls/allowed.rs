@@ -2,7 +2,7 @@
 //!
 //! A call belongs here only if it reaches nothing but the process itself, what the process has opened, or paths that
 //! Landlock checks. Calls whose arguments lie in memory, such as `openat2` and `clone3`, are missing, because no filter sees
-//! these arguments. Programs use the older call instead.
+//! these arguments. Programs use the older call instead. `vmsplice` is missing because a pipe would keep memory that nobody counts.
 
 use libc::c_long;
 
@@ -28,7 +28,6 @@ pub(super) const EVERYWHERE: &[c_long] = &[
     libc::SYS_sendfile,
     libc::SYS_splice,
     libc::SYS_tee,
-    libc::SYS_vmsplice,
     libc::SYS_fsync,
     libc::SYS_fdatasync,
     libc::SYS_flock,
