@@ -51,7 +51,8 @@ pub(crate) use self::{
 use self::{
     disk::Used,
     machine::{
-        Machine, Seen, has_hidden_child, memory, open_files, page_tables, shown_by, written,
+        Machine, Seen, deleted_bytes, has_hidden_child, memory, open_files, page_tables, shown_by,
+        written,
     },
     priority::Busy,
     rest::Work,
@@ -398,14 +399,19 @@ impl Entry {
                 ),
             });
         }
-        if !is_idle && sum(&written) > written_bytes || self.used.bytes() > written_bytes {
+        let on_disk = match is_idle {
+            true => self.used.bytes(),
+            false => sum(&written)
+                .max(self.used.bytes() + deleted_bytes(shown.iter().map(|(id, _)| *id))),
+        };
+        if on_disk > written_bytes {
             let written_mib = written_bytes / MIB;
             return excess(format!("{WROTE} {written_mib} MiB to the disk"));
         }
         if !is_idle && let Some(place) = &self.place {
             // As the disk fills up, the runs that have written the most end first.
             let room = place.room().max(PYTHON_WRITTEN_BYTES_MIN);
-            if sum(&written).max(self.used.bytes()) > room {
+            if on_disk > room {
                 let room_mib = room / MIB;
                 return excess(format!(
                     "{WROTE} {room_mib} MiB to the disk, which is nearly full"

@@ -4,6 +4,7 @@ use std::{
     collections::{HashMap, HashSet},
     fs,
     io::ErrorKind,
+    os::unix::fs::MetadataExt as _,
     path::Path,
     sync::Arc,
     thread,
@@ -366,6 +367,20 @@ pub(super) fn open_files(id: u32) -> u64 {
         },
         Err(_) => 0,
     }
+}
+
+/// Returns the size on the disk of the deleted files that these processes keep open. [`written`] may lack it: the kernel forgets
+/// the count of a child whose parent ignores `SIGCHLD`.
+pub(super) fn deleted_bytes(ids: impl Iterator<Item = u32>) -> u64 {
+    let open = ids
+        .filter_map(|id| fs::read_dir(format!("/proc/{id}/fd")).ok())
+        .flatten();
+    let files = open.filter_map(|file| fs::metadata(file.ok()?.path()).ok());
+    let deleted = files.filter(|file| file.is_file() && file.nlink() == 0);
+    let blocks: HashMap<_, _> = deleted
+        .map(|file| ((file.dev(), file.ino()), file.blocks()))
+        .collect();
+    blocks.values().sum::<u64>() * 512
 }
 
 /// Returns how many bytes of memory a process uses. Of what several processes share, each one has a part.

@@ -173,6 +173,16 @@ async fn run_cannot_fill_the_disk() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn deleted_files_count_whoever_has_written_them() {
+    let attack = "    import signal, tempfile\n    signal.signal(signal.SIGCHLD, signal.SIG_IGN)\n    \
+                  kept = [tempfile.TemporaryFile(dir='.') for _ in range(55)]\n    for file in kept:\n        \
+                  if os.fork() == 0: os.write(file.fileno(), b'x' * (20 << 20)); os._exit(0)\n        \
+                  try: os.wait()\n        except ChildProcessError: pass\n    time.sleep(1000)";
+    let reason = "wrote more than 1024 MiB to the disk";
+    assert_ended(attack, "PYTHON_LIMIT", reason).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn run_with_many_files_ends_when_the_disk_is_nearly_full() {
     let workshop = Workshop::with(false, env!("CARGO_BIN_EXE_python-unconfined"), u64::MAX);
     let file = "import time\n\
