@@ -10,8 +10,9 @@ use tidemill_rows::{
     key::{self, Table, after_prefix},
     table::{
         ExecutionRow, OccurrenceOutcome, OccurrenceRow, ScheduleRow, SignalKind, StepState,
-        TimeSetBackRow, Timer, TimerKind, execution_key, occurrence_key, occurrences_prefix,
-        schedule_key, signal_of_key, time_set_back_key, timer_key_in, timer_of_key,
+        TimeSetBackRow, Timer, TimerKind, backfill_occurrence_key, execution_key, occurrence_key,
+        occurrences_prefix, schedule_key, signal_of_key, time_set_back_key, timer_key_in,
+        timer_of_key,
     },
 };
 use tidemill_types::{FlowId, Timestamp, limits::SIGNAL_KEPT_MS_MAX};
@@ -269,9 +270,16 @@ impl Partition {
         if !self.writes.had_reached(at) {
             return Ok(false);
         }
-        let key = occurrence_key(flow, at, nominal);
-        let known: Option<OccurrenceRow> = self.writes.read(rows, &key)?;
-        // A flow that was stopped during the set-back still has the rows of skipped occurrences.
-        Ok(known.is_some_and(|row| row.outcome != OccurrenceOutcome::Skipped))
+        for key in [
+            occurrence_key(flow, at, nominal),
+            backfill_occurrence_key(flow, at, nominal),
+        ] {
+            let known: Option<OccurrenceRow> = self.writes.read(rows, &key)?;
+            // A flow that was stopped during the set-back still has the rows of skipped occurrences.
+            if known.is_some_and(|row| row.outcome != OccurrenceOutcome::Skipped) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 }

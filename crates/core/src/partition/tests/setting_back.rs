@@ -197,3 +197,19 @@ fn schedule_that_the_wrong_time_has_ended_continues_until_its_end() {
         assert_eq!(bench.started_by(flow).len(), 3);
     }
 }
+
+#[test]
+fn occurrence_that_a_backfill_ran_early_does_not_fire_again() {
+    let mut bench = Bench::with_worker(100);
+    let daily = bench.arm(&every_day(""));
+    let from = bench.now.plus_millis(1);
+    bench.pass(6 * DAY_MS, 1);
+    let mut command = bench.backfill_command(daily, (0, 0), "b1");
+    (command.from, command.to, command.only_missed) = (from, bench.now, true);
+    bench.backfilled(command);
+    bench.pass(1_000, 3);
+    assert_eq!(bench.started_by(daily).len(), 6);
+    bench.set_back(6 * DAY_MS);
+    bench.pass(DAY_MS, 8);
+    assert_eq!(bench.started_by(daily).len(), 8);
+}
