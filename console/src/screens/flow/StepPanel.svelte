@@ -291,10 +291,10 @@
           <dd class="mono" title={step.worker}><span class="one-line">{step.worker}</span></dd>{/if}
         {#if waited !== undefined}<dt>Waited</dt>
           <dd class="mono">{duration(waited)}</dd>{/if}
-        <dt>Idempotency key</dt>
+        <dt>Step id</dt>
         <dd class="mono" title="{execution.id}/{step.number}">
           {shortId(execution.id)}/{step.number}
-          <Copy text="{execution.id}/{step.number}" what="the whole key" />
+          <Copy text="{execution.id}/{step.number}" what="the whole id" />
         </dd>
       </dl>
     {/if}
