@@ -37,6 +37,13 @@ pub fn changed(path: &str) -> Fault {
     Fault::new(Verdict::Retry, "FILE_CHANGED", message)
 }
 
+pub fn longer(path: &str) -> Fault {
+    let message = format!(
+        "the file {path:?} is longer than its size says: it is growing, or its store reports wrong sizes"
+    );
+    Fault::new(Verdict::Retry, "FILE_CHANGED", message)
+}
+
 pub fn too_large(message: String) -> Fault {
     failed("FILE_TOO_LARGE", message)
 }

@@ -116,10 +116,15 @@ impl Folder {
             let mut bytes = Vec::with_capacity(length);
             file.seek(SeekFrom::Start(offset.min(before.size)))
                 .map_err(failed)?;
+            // One more byte shows whether the file really ends there.
+            let is_at_end = offset + length as u64 >= before.size;
             (&file)
-                .take(length as u64)
+                .take(length as u64 + u64::from(is_at_end))
                 .read_to_end(&mut bytes)
                 .map_err(failed)?;
+            if bytes.len() > length {
+                return Err(faults::longer(&path));
+            }
             let after = file.metadata().map_err(failed)?;
             if !after.is_file() || state(&after) != before || bytes.len() != length {
                 return Err(faults::changed(&path));

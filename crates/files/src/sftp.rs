@@ -137,6 +137,13 @@ impl Sftp {
             while let Some(block) = blocks.try_next().await? {
                 bytes.extend_from_slice(&block);
             }
+            // Servers that generate or decrypt their files may report too small a size.
+            if offset + length as u64 >= before.size
+                && let Ok(more) = self.session.read(handle, before.size, 1).await
+                && !more.data.is_empty()
+            {
+                return Err(faults::longer(path));
+            }
             Ok(bytes)
         };
         let bytes = self.close(path, handle, reading.await).await?;

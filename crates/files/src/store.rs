@@ -128,9 +128,9 @@ impl Content<'_> {
         }
     }
 
-    /// Returns the offsets of parts with this length.
+    /// Returns the offsets of parts with this length. An empty file has one part too: reading it shows whether it is empty.
     pub fn offsets(&self, length: usize) -> impl Iterator<Item = u64> + use<> {
-        (0..self.size()).step_by(length)
+        (0..self.size().max(1)).step_by(length)
     }
 
     /// Returns the part at one of the [`offsets`](Self::offsets). Fails if the file has changed.

@@ -48,6 +48,25 @@ async fn sftp_passes_all_scenarios() {
     assert_eq!(entries(&server.folder.join("s")), ["b"]);
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn sftp_and_folders_take_no_file_that_is_longer_than_its_size() {
+    // These files have the size 0.
+    let folder = "/proc/sys/kernel";
+    let server = Sshd::start();
+    let mut remote = connect(&server, "ed25519", server.port).await;
+    remote.endpoint.url.set_path(folder);
+    let target = Rig::folder(&server.folder).await;
+    for rig in [remote, Rig::folder(folder.as_ref()).await] {
+        assert_eq!(
+            rig.code("read", json!({"path": "ostype"})).await,
+            "FILE_CHANGED"
+        );
+        let copy = rig.transfer("copy", "ostype", &target.endpoint, "copy");
+        assert_eq!(rig.files.run(&copy).await.unwrap_err().code, "FILE_CHANGED");
+    }
+}
+
 #[tokio::test]
 async fn sftp_cut_leaves_no_half_file() {
     let server = Sshd::start();
