@@ -38,10 +38,13 @@ impl Rotate {
             .output
             .answer(json!({ "changed": total, "unreadable": unreadable }), text)?;
         if !unreadable.is_empty() {
-            context.output.note(format!(
-                "The server cannot read the secrets of {}. Set them again, or add the old key to [secrets].",
+            // A script must not go on, and remove the old key.
+            let message = format!(
+                "the server cannot read the secrets of {}",
                 printable(&unreadable.join(", "))
-            ));
+            );
+            let hint = "add the old key to [secrets] of all nodes, or set these secrets again; then repeat this command";
+            return Err(Failure::failed("SECRETS_UNREADABLE", message).hint(hint));
         }
         Ok(())
     }
