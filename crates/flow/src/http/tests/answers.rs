@@ -1,0 +1,216 @@
+//! Tests of the answers of `http` nodes, and of their pages.
+
+use tidemill_types::limits::HTTP_PAGES_DEFAULT;
+
+use super::*;
+
+fn response(status: u16, body: &Value) -> Message {
+    Message {
+        headers: [("x-total".to_owned(), "3".to_owned())].into(),
+        metadata: json!({"status": status}).to_string().into(),
+        ..message(body)
+    }
+}
+
+fn answer(fields: &Value, data: &Value, body: &Value) -> Result<HttpResult, String> {
+    let message = message(data);
+    let result = plan(fields).answer(&input(&message), &response(201, body));
+    result.map_err(|error| error.message)
+}
+
+fn data_of(result: &HttpResult) -> Vec<Value> {
+    let messages = result.messages.iter();
+    messages
+        .map(|message| serde_json::from_slice(&message.data).expect("JSON"))
+        .collect()
+}
+
+#[test]
+fn answer_becomes_the_message() {
+    let body = json!({"id": 9});
+    let result = answer(&json!({}), &json!({"n": 1}), &body).expect("a result");
+    assert_eq!(result.messages, [response(201, &body)]);
+    assert_eq!((result.is_failure, result.next), (false, None));
+    let output =
+        "{% $merge([$, {'order': $response.body.id, 'total': $response.headers.`x-total`}]) %}";
+    let result = answer(&json!({"output": output}), &json!({"n": 1}), &body).expect("a result");
+    assert_eq!(
+        data_of(&result),
+        [json!({"n": 1, "order": 9, "total": "3"})]
+    );
+    assert_eq!(result.messages[0].metadata, response(201, &body).metadata);
+}
+
+#[test]
+fn condition_can_call_an_answer_a_failure() {
+    let fields = json!({"failWhen": "{% $response.body.ok = false %}"});
+    for (body, is_failure) in [
+        (json!({"ok": false}), true),
+        (json!({"ok": true}), false),
+        (json!(null), false),
+    ] {
+        let result = answer(&fields, &json!({}), &body).expect("a result");
+        assert_eq!(result.is_failure, is_failure, "{body}");
+        assert_eq!(result.messages.is_empty(), is_failure, "{body}");
+    }
+}
+
+#[test]
+fn error_about_an_answer_says_that_the_request_was_answered() {
+    let fields = json!({"failWhen": "{% $response.body.error %}"});
+    assert_eq!(
+        answer(&fields, &json!({}), &json!({})),
+        Err("the request was answered with status 201, but /fields/failWhen: must return true or false".into())
+    );
+    let fields = json!({"output": {"a": ["{% $response.body.error %}"]}});
+    assert_eq!(
+        answer(&fields, &json!({}), &json!({})),
+        Err("the request was answered with status 201, but /fields/output/a/0: the expression returned nothing".into())
+    );
+}
+
+#[test]
+fn each_item_of_a_page_becomes_a_message() {
+    let fields = json!({
+        "pages": {"next": "{% $response.body.next %}", "items": "{% $response.body.orders[id > 0] %}"},
+    });
+    for (orders, expected) in [
+        (
+            json!([{"id": 1}, {"id": 2}]),
+            vec![json!({"id": 1}), json!({"id": 2})],
+        ),
+        // JSONata returns a computed list with one item as the item.
+        (json!([{"id": 1}]), vec![json!({"id": 1})]),
+        (json!([]), vec![]),
+        (json!(null), vec![]),
+    ] {
+        let result = answer(&fields, &json!({}), &json!({"orders": orders})).expect("a result");
+        assert_eq!(data_of(&result), expected, "{orders}");
+        assert_eq!(result.next, None);
+    }
+    let mut fields = fields;
+    fields["output"] = json!({"order": "{% $response.body.id %}", "shop": "{% shop %}"});
+    let body = json!({"orders": [{"id": 1}, {"id": 2}]});
+    let result = answer(&fields, &json!({"shop": "a"}), &body).expect("a result");
+    let expected = [
+        json!({"order": 1, "shop": "a"}),
+        json!({"order": 2, "shop": "a"}),
+    ];
+    assert_eq!(data_of(&result), expected);
+}
+
+#[test]
+fn unreadable_body_is_neither_a_last_page_nor_a_success() {
+    const JSON: &str = "application/json; charset=utf-8";
+    let pages = json!({"pages": {"next": "{% $response.body.next %}"}});
+    let lines =
+        json!({"pages": {"next": "{% null %}", "items": "{% $split($response.body, ',') %}"}});
+    let fail_when = json!({"failWhen": "{% $response.body.ok = false %}"});
+    let unrelated = json!({"output": "{% $response.status %}"});
+    let (cut, file) = (json!("{\"ok\": fal"), json!({}));
+    for (fields, kind, body, is_read) in [
+        (&pages, JSON, &cut, false),
+        (&pages, JSON, &file, false),
+        (&pages, "text/html", &json!("<h1>Maintenance"), false),
+        (&lines, "text/csv", &json!("a,b"), true),
+        (&fail_when, JSON, &cut, false),
+        (&fail_when, JSON, &file, false),
+        (&fail_when, JSON, &json!("OK"), true),
+        (&unrelated, JSON, &cut, true),
+    ] {
+        let mut response = response(200, body);
+        response
+            .headers
+            .insert("content-type".to_owned(), kind.to_owned());
+        if *body == file {
+            response
+                .attachments
+                .insert("payload".to_owned(), "?".into());
+        }
+        let result = plan(fields).answer(&input(&message(&json!({}))), &response);
+        assert_eq!(result.is_ok(), is_read, "{fields} with {body} as {kind}");
+    }
+}
+
+#[test]
+fn next_page_is_a_url_or_has_changed_fields() {
+    let message = message(&json!({}));
+    let fields = json!({
+        "method": "POST",
+        "path": "/orders",
+        "query": {"limit": 5, "cursor": "first"},
+        "headers": {"X-Page": 1},
+        "body": {"cursor": null},
+        "pages": {"next": "{% $response.body.next %}"},
+    });
+    let plan = plan(&fields);
+    let first = plan.call(&input(&message)).expect("a request");
+    let next = |next: Value| {
+        let answered = plan.answer(&input(&message), &response(200, &json!({"next": next})));
+        let place = answered.expect("a result").next?;
+        let input = HttpInput {
+            place: Some(&place),
+            ..input(&message)
+        };
+        Some(plan.call(&input).expect("a request"))
+    };
+    let url = next(json!("https://api.example/orders?page=2")).expect("a next page");
+    assert_eq!(
+        url.address,
+        HttpAddress::Url("https://api.example/orders?page=2".into())
+    );
+    assert_eq!((url.query, url.headers), (vec![], first.headers.clone()));
+    let changes =
+        json!({"query": {"cursor": "b"}, "headers": {"x-page": 2}, "body": {"cursor": "b"}});
+    let changed = next(changes).expect("a next page");
+    let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
+    assert_eq!(changed.address, first.address);
+    assert_eq!(changed.query, [pair("limit", "5"), pair("cursor", "b")]);
+    assert_eq!(changed.headers, [pair("x-page", "2")]);
+    assert_eq!(changed.body.expect("a body").bytes, r#"{"cursor":"b"}"#);
+    for last in [json!(null), json!(""), json!(false)] {
+        assert_eq!(next(last), None);
+    }
+    // The same request would have the same answer, for ever.
+    assert_eq!(next(json!({"query": {"cursor": "first"}})), None);
+}
+
+#[test]
+fn missing_page_is_an_error_when_the_limit_is_reached() {
+    let message = message(&json!({}));
+    let plan = plan(&json!({"pages": {"next": "{% {'query': {'page': $response.body.next}} %}"}}));
+    let mut place = None;
+    for page in 1..=HTTP_PAGES_DEFAULT {
+        let input = HttpInput {
+            place: place.as_ref(),
+            ..input(&message)
+        };
+        assert!(plan.call(&input).is_ok(), "page {page}");
+        let answer = response(200, &json!({"next": page + 1}));
+        let result = plan.answer(&input, &answer).expect("a result");
+        assert_eq!(result.messages.len(), 1);
+        place = Some(result.next.expect("a next page"));
+    }
+    let input = HttpInput {
+        place: place.as_ref(),
+        ..input(&message)
+    };
+    let error = plan.call(&input).expect_err("one page too many");
+    assert_eq!((&*error.code, error.fatal), (PAGES_LIMIT, true));
+}
+
+#[test]
+fn answer_is_returned_unless_the_node_changes_it_or_does_not_wait() {
+    for (fields, expected) in [
+        (json!({"failWhen": "{% $response.status = 201 %}"}), true),
+        (json!({"pages": {"next": "{% null %}"}}), true),
+        (
+            json!({"pages": {"next": "{% null %}", "items": "{% [] %}"}}),
+            false,
+        ),
+        (json!({"output": "{% 1 %}"}), false),
+        (json!({"wait": false}), false),
+    ] {
+        assert_eq!(plan(&fields).returns_answer(), expected, "{fields}");
+    }
+}
