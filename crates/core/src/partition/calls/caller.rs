@@ -293,10 +293,12 @@ impl Partition {
             message.name = subflow.flow.clone();
             message.environment = execution.environment.clone();
             message.account = execution.account.clone();
-            if !message.account.is_empty() && !execution.is_trial() {
-                let flow = execution.flow;
-                message.started_at = self.known_flow(flow, rows)?.map(|flow| flow.row.armed_at);
-            }
+            let flow = execution.flow;
+            message.started_at = match execution.is_trial() {
+                // The id has whole milliseconds.
+                true => Some(Timestamp::from_millis(id.execution.created_ms() + 1)),
+                false => self.known_flow(flow, rows)?.map(|flow| flow.row.armed_at),
+            };
             return Ok(Some(message));
         }
         message.kind = match subflow.signal {
