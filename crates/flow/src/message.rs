@@ -197,11 +197,10 @@ pub fn joined_attachments(
         if files.windows(2).all(|pair| pair[0].1 == pair[1].1) {
             all.insert(name, files[0].1.clone());
         } else {
-            numbered.extend(
-                files
-                    .into_iter()
-                    .map(|(number, file)| (format!("{name}-{number}"), file)),
-            );
+            // The ending of a name tells the type of its file.
+            let (stem, ending) = name.split_at(name.find('.').unwrap_or(name.len()));
+            let renamed = |(number, file)| (format!("{stem}-{number}{ending}"), file);
+            numbered.extend(files.into_iter().map(renamed));
         }
     }
     for (mut name, file) in numbered {
@@ -253,7 +252,7 @@ mod tests {
         other
             .attachments
             .insert("payload-1".to_owned(), "third".into());
-        let all = joined_message([message(), other]).attachments;
+        let all = joined_message([message(), other.clone()]).attachments;
         let expected = [
             ("b.txt", "12"),
             ("payload-1", "third"),
@@ -266,6 +265,9 @@ mod tests {
                 .map(|(name, file)| (name.to_owned(), Bytes::from(file)))
                 .into()
         );
+        other.attachments.insert("b.txt".to_owned(), "other".into());
+        let all = joined_message([message(), other]).attachments;
+        assert_eq!(all["b-2.txt"], "other");
     }
 
     #[test]
