@@ -14,7 +14,7 @@ use tidemill_rows::{
     },
 };
 use tidemill_types::{
-    ExecutionId, StepId, environment::qualified, level::Feature, limits::CALL_DEPTH_MAX,
+    ExecutionId, StepId, Timestamp, environment::qualified, level::Feature, limits::CALL_DEPTH_MAX,
 };
 
 use super::{outbox::Item, route_of_call};
