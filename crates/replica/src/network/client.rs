@@ -88,6 +88,11 @@ fn malformed(error: CodecError) -> RPCError<Types> {
 }
 
 impl Client {
+    /// openraft keeps a client as long as its node leads, also if the other node gets another address.
+    fn follow_move(&mut self) {
+        self.link = self.link.newest();
+    }
+
     fn failure(&self, action: RPCTypes) -> Failure {
         Failure {
             node: self.node,
@@ -153,6 +158,7 @@ impl RaftNetworkV2<Types> for Client {
         request: AppendEntriesRequest<Types>,
         _option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        self.follow_move();
         // openraft appends with `stream_append`. It uses this method only for transports without streams.
         let failure = self.failure(RPCTypes::AppendEntries);
         let input = Box::pin(stream::once(async { request }));
@@ -172,6 +178,7 @@ impl RaftNetworkV2<Types> for Client {
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
+        self.follow_move();
         if self.purpose == Use::Append {
             let failure = self.failure(RPCTypes::AppendEntries);
             return Box::pin(async move {
@@ -215,6 +222,7 @@ impl RaftNetworkV2<Types> for Client {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        self.follow_move();
         let failure = self.failure(RPCTypes::InstallSnapshot);
         // The guard lasts until the transfer has ended or was cancelled.
         let _installing = self.shared.catching_up.install(self.link.target);
@@ -254,6 +262,7 @@ impl RaftNetworkV2<Types> for Client {
         request: TransferLeaderRequest<Types>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
+        self.follow_move();
         let last = request.last_log_id().copied();
         let mut call = Request::new(wire::transfer_to_wire(self.group, &request));
         call.set_timeout(option.soft_ttl());

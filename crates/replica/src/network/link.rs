@@ -5,7 +5,7 @@ use std::{
     fmt,
     net::IpAddr,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex, OnceLock, PoisonError,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -228,9 +228,19 @@ pub(crate) struct Link {
     /// Heartbeats to send. One message can contain those of several partitions.
     pub heartbeats: mpsc::Sender<Due>,
     pub counters: Arc<LinkCounters>,
+    /// The connections that have replaced these, because the node has another address.
+    successor: OnceLock<Arc<Link>>,
 }
 
 impl Link {
+    /// Returns the connections to the newest address of the same node.
+    pub fn newest(mut self: &Arc<Self>) -> Arc<Self> {
+        while let Some(successor) = self.successor.get() {
+            self = successor;
+        }
+        Arc::clone(self)
+    }
+
     pub fn client(&self) -> PeerClient {
         member_client(self.channel.clone())
     }
@@ -369,8 +379,13 @@ impl Peers {
             calls,
             heartbeats,
             counters,
+            successor: OnceLock::new(),
         });
-        links.insert(target, Arc::clone(&link));
+        let old = links.insert(target, Arc::clone(&link));
+        // With another data directory, it is another node, which knows nothing of what the old one has confirmed.
+        if let Some(old) = old.filter(|old| old.directory == link.directory) {
+            let _ = old.successor.set(Arc::clone(&link));
+        }
         link
     }
 
@@ -442,6 +457,29 @@ mod tests {
             .enable_all()
             .build()
             .expect("threads")
+    }
+
+    #[tokio::test]
+    async fn link_leads_to_the_new_address_of_the_same_node() {
+        let identity = PeerIdentity::new("test", NodeId(1), DirectoryId(1)).expect("ASCII");
+        let (heartbeat, tasks) = (Duration::from_millis(10), Tasks::default());
+        let peers = Peers::new(
+            NodeId(1),
+            identity,
+            None,
+            heartbeat,
+            tasks,
+            Handle::current(),
+        );
+        let links = [(1, 2), (2, 2), (3, 2), (4, 9)].map(|(port, directory)| {
+            let peer = Peer {
+                peer: format!("127.0.0.1:{port}"),
+                directory: DirectoryId(directory),
+                ..Peer::default()
+            };
+            peers.link(2, &peer)
+        });
+        assert_eq!(links[0].newest().address, "127.0.0.1:3");
     }
 
     #[test]
