@@ -51,8 +51,8 @@ pub(crate) use self::{
 use self::{
     disk::Used,
     machine::{
-        Machine, Seen, deleted_bytes, has_hidden_child, memory, open_files, page_tables, shown_by,
-        written,
+        Machine, Seen, deleted_bytes, has_hidden_child, has_more_watches, memory, open_files,
+        page_tables, shown_by, written,
     },
     priority::Busy,
     rest::Work,
@@ -72,6 +72,8 @@ const PAUSE_PER_LOOK: u32 = 20;
 const NEGLECTED_LOOKS_MAX: u64 = 50;
 /// Memory that a process may have beyond the limit for its data: to report that it had too little, and for its stack.
 const SPARE_MIB: u64 = 72;
+/// Watches of epoll for each file that may be open. Those that a child has inherited count again.
+const WATCHES_PER_FILE: u64 = 16;
 const MIB: u64 = 1024 * 1024;
 /// Begins the reason why a process was killed that has written too much.
 pub(crate) const WROTE: &str = "wrote more than";
@@ -383,6 +385,10 @@ impl Entry {
             return excess(format!(
                 "had more than {process_files} open files at once in a process"
             ));
+        }
+        let watches = WATCHES_PER_FILE * files;
+        if has_more_watches(shown.iter().map(|(id, _)| *id), watches) {
+            return excess(format!("had more than {watches} watches of epoll at once"));
         }
         let resident = || shown.iter().map(|(_, resident)| *resident);
         self.peak.fetch_max(resident().max().unwrap_or(0), Relaxed);

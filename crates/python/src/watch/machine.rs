@@ -369,13 +369,35 @@ pub(super) fn open_files(id: u32) -> u64 {
     }
 }
 
+/// Returns the links to the open files of a process, each with the id of the process.
+fn descriptors(id: u32) -> impl Iterator<Item = (u32, fs::DirEntry)> {
+    let links = fs::read_dir(format!("/proc/{id}/fd")).into_iter().flatten();
+    links.flatten().map(move |link| (id, link))
+}
+
+/// Returns whether these processes wait for more events with epoll than this. The kernel has one limit for all processes of a
+/// user, and without a free watch the node could accept no connection.
+pub(super) fn has_more_watches(ids: impl Iterator<Item = u32>, most: u64) -> bool {
+    let is_epoll = |link: &fs::DirEntry| {
+        fs::read_link(link.path()).is_ok_and(|to| to == Path::new("anon_inode:[eventpoll]"))
+    };
+    let mut watches = 0;
+    ids.flat_map(descriptors)
+        .filter(|(_, link)| is_epoll(link))
+        .any(|(id, link)| {
+            let path = Path::new(&format!("/proc/{id}/fdinfo")).join(link.file_name());
+            let text = fs::read_to_string(path).unwrap_or_default();
+            watches += text.matches("tfd:").count() as u64;
+            watches > most
+        })
+}
+
 /// Returns the size on the disk of the deleted files that these processes keep open. [`written`] may lack it: the kernel forgets
 /// the count of a child whose parent ignores `SIGCHLD`.
 pub(super) fn deleted_bytes(ids: impl Iterator<Item = u32>) -> u64 {
-    let open = ids
-        .filter_map(|id| fs::read_dir(format!("/proc/{id}/fd")).ok())
-        .flatten();
-    let files = open.filter_map(|file| fs::metadata(file.ok()?.path()).ok());
+    let files = ids
+        .flat_map(descriptors)
+        .filter_map(|(_, file)| fs::metadata(file.path()).ok());
     let deleted = files.filter(|file| file.is_file() && file.nlink() == 0);
     let blocks: HashMap<_, _> = deleted
         .map(|file| ((file.dev(), file.ino()), file.blocks()))

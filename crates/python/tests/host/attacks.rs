@@ -158,6 +158,15 @@ async fn buffers_of_sockets_cannot_be_enlarged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn run_cannot_use_up_the_epoll_watches_of_the_node() {
+    // A watch outlives the number of its file.
+    let attack = "    import select\n    polls = [select.epoll() for _ in range(50)]\n    \
+                  for event in [os.eventfd(0) for _ in range(50)]:\n        for number in range(200, 210):\n            \
+                  os.dup2(event, number)\n            for poll in polls: poll.register(number, select.EPOLLIN)\n    time.sleep(1000)";
+    assert_ended(attack, "PYTHON_LIMIT", "16384 watches of epoll").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn endless_output_is_ended() {
     let attack = "    while True: print('x' * 65535)";
     let reason = "printed more than 256 MiB";
