@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use tidemill_types::{NodeId, PartitionId};
+use tidemill_node::clock;
+use tidemill_types::{NodeId, PartitionId, limits::CLOCK_JUMP_MS_MAX};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::Node;
@@ -66,8 +67,17 @@ async fn step_aside(node: &Node, partition: PartitionId) -> bool {
     timeout(STEP_ASIDE_TIMEOUT, aside).await == Ok(true)
 }
 
+/// Returns whether the time of a partition would jump at this node. Without a third node, neither knows that its clock is wrong.
+async fn clock_differs(node: &Node, to: NodeId) -> bool {
+    let others = node.replica.clocks_of_others().await;
+    others.iter().filter(|other| other.node == to).any(|other| {
+        let apart = Duration::from_micros(other.wall.0.abs_diff(clock::now().0));
+        apart > Duration::from_millis(CLOCK_JUMP_MS_MAX) + other.at.elapsed()
+    })
+}
+
 async fn transfer(node: &Node, partition: PartitionId, to: NodeId) {
-    if !step_aside(node, partition).await {
+    if clock_differs(node, to).await || !step_aside(node, partition).await {
         return;
     }
     match node.replica.give_away(partition, to).await {
