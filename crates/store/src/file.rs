@@ -43,6 +43,20 @@ pub fn create_dir(dir: &Path) -> Result<(), StoreError> {
     sync_dir(parent)
 }
 
+/// Removes a directory with its content, if it exists. A power cut does not bring it back.
+pub fn remove_dir(dir: &Path) -> Result<(), StoreError> {
+    match fs::remove_dir_all(dir) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(StoreError::path("remove", dir, &error))
+        }
+        // An earlier process may have removed it without a sync.
+        _ => dir
+            .parent()
+            .filter(|parent| parent.is_dir())
+            .map_or(Ok(()), sync_dir),
+    }
+}
+
 /// Lets only this user use a data directory, and lets this user use all directories in it, whatever somebody has changed.
 /// Otherwise, a node would not start again after a wrong `chmod`.
 ///

@@ -9,6 +9,7 @@
 mod error;
 mod file;
 mod identity;
+mod local_replica;
 mod log;
 mod memory;
 mod node;
@@ -22,6 +23,7 @@ mod vendor;
 
 pub use error::{OpenError, StoreError};
 pub use identity::{FORMAT, StoreIdentity};
+pub use local_replica::LocalReplica;
 pub use log::{Done, LogEntry, LogStore};
 pub use node::NodeStore;
 pub use options::{OnFailStop, StoreOptions};

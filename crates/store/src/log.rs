@@ -146,6 +146,22 @@ impl LogShared {
         groups.keys().copied().collect()
     }
 
+    /// Deletes the entries and positions of a partition. Returns false while something could still write them.
+    pub fn erase(&self, group: PartitionId) -> Result<bool, StoreError> {
+        let mut groups = self.groups.lock().expect("no holder of this lock panics");
+        match groups.get(&group).map(Arc::strong_count) {
+            None => return self.stop.check().map(|()| true),
+            Some(1) => groups.remove(&group),
+            Some(_) => return Ok(false),
+        };
+        drop(groups);
+        let (sender, erased) = sync_channel(1);
+        let done = Box::new(move |result| drop(sender.send(result)));
+        self.send(Command::Erase { group, done });
+        erased.recv().unwrap_or(Err(StoreError::Stopped))?;
+        Ok(true)
+    }
+
     pub fn tail_bytes(&self) -> usize {
         self.tail_bytes.load(Ordering::Relaxed)
     }

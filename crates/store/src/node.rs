@@ -5,6 +5,7 @@
 //! SYNCED                           how far the log was synced
 //! BALLAST                          reserved space, for a start on a full disk
 //! log/                             RocksDB: the log of all partitions
+//! replicas/<partition>             the last replica that the node has had, if replicas have moved
 //! state/<partition>/CURRENT_STATE  name of the directory with the partition's current state
 //! state/<partition>/<number>/      RocksDB: the partition's state
 //! state/<partition>/DAMAGED        only after damage was found in this state
@@ -19,8 +20,8 @@ use std::{
 use tidemill_types::{DirectoryId, PartitionId};
 
 use crate::{
-    LogStore, OpenError, Space, StateStore, StoreError, StoreIdentity, StoreOptions, StoreStats,
-    file,
+    LocalReplica, LogStore, OpenError, Space, StateStore, StoreError, StoreIdentity, StoreOptions,
+    StoreStats, file,
     identity::{self, STATES},
     log::{self, LogShared},
     memory::SharedMemory,
@@ -146,6 +147,41 @@ impl NodeStore {
         )?;
         states.insert(group, state.clone());
         Ok(state)
+    }
+
+    /// Returns the last replica of a partition that this node has had. Waits for the disk.
+    ///
+    /// # Errors
+    /// [`StoreError`] if its file cannot be read.
+    pub fn replica(&self, group: PartitionId) -> Result<LocalReplica, StoreError> {
+        LocalReplica::read(&self.dir, group)
+    }
+
+    /// Records the replica of a partition durably. Waits for the disk.
+    ///
+    /// # Errors
+    /// [`StoreError`] if its file cannot be written.
+    pub fn set_replica(&self, group: PartitionId, replica: LocalReplica) -> Result<(), StoreError> {
+        replica.write(&self.dir, group)
+    }
+
+    /// Deletes the state and the log of a partition. Returns false while a handle or a view of them exists; call it again then.
+    /// A crash may leave a part of them, so first record that the replica is deleted. Nobody may open the partition meanwhile.
+    /// Waits for the disk.
+    ///
+    /// # Errors
+    /// [`StoreError`] if something cannot be deleted.
+    pub fn erase(&self, group: PartitionId) -> Result<bool, StoreError> {
+        let mut states = self.states.lock().expect("no holder of this lock panics");
+        if states.get(&group).is_some_and(StateStore::is_shared) {
+            return Ok(false);
+        }
+        let state = states.remove(&group);
+        // Closing the database takes time, and other partitions need the lock.
+        drop(states);
+        drop(state);
+        file::remove_dir(&self.dir.join(STATES).join(group.to_string()))?;
+        self.log.erase(group)
     }
 
     /// Stops all writing, as after a failed write. For callers that find another reason to stop the store.

@@ -108,6 +108,14 @@ impl StateStore {
         self.shared.group
     }
 
+    /// Returns whether another handle, a view or a checkpoint still uses files of this state.
+    pub(crate) fn is_shared(&self) -> bool {
+        // Each open database refers to `damage`, also one that an install has replaced.
+        Arc::strong_count(&self.shared) > 1
+            || Arc::strong_count(&self.current()) > 2
+            || Arc::strong_count(&self.shared.damage) > 2
+    }
+
     fn current(&self) -> Arc<StateDatabase> {
         // The lock protects a single pointer, which is valid even if a holder of the lock panicked.
         let current = self.shared.current.read();

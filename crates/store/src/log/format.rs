@@ -28,6 +28,10 @@ pub enum Position {
     Purged = 3,
 }
 
+impl Position {
+    pub const ALL: [Self; 3] = [Self::Vote, Self::Committed, Self::Purged];
+}
+
 pub type EntryKey = [u8; 11];
 pub type PositionKey = [u8; 3];
 
@@ -58,7 +62,7 @@ pub fn position_key(group: PartitionId, position: Position) -> PositionKey {
 
 pub fn parse_position(key: &[u8]) -> Result<(PartitionId, Position), StoreError> {
     let position = |kind| {
-        [Position::Vote, Position::Committed, Position::Purged]
+        Position::ALL
             .into_iter()
             .find(|position| *position as u8 == kind)
     };

@@ -62,6 +62,13 @@ pub struct Tail {
     written: Arc<AtomicU64>,
 }
 
+impl Drop for Tail {
+    fn drop(&mut self) {
+        self.all_groups_bytes
+            .fetch_sub(self.cache_bytes, Ordering::Relaxed);
+    }
+}
+
 struct Cached {
     entry: LogEntry,
     written_when: u64,

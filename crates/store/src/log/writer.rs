@@ -57,6 +57,10 @@ pub enum Command {
         purged: Option<(u64, Bytes)>,
         done: Done,
     },
+    Erase {
+        group: PartitionId,
+        done: Done,
+    },
     Barrier {
         done: Done,
     },
@@ -69,6 +73,7 @@ impl Command {
             | Self::Vote { done, .. }
             | Self::Truncate { done, .. }
             | Self::Purge { done, .. }
+            | Self::Erase { done, .. }
             | Self::Barrier { done } => done(result),
         }
     }
@@ -201,13 +206,16 @@ impl Writer {
         self.counters.synced(micros);
         self.mark.advance(self.database.sequence())?;
         for command in commands {
-            if let Command::Purge {
-                group,
-                purged: Some((index, _)),
-                ..
-            } = command
-            {
-                self.database.delete_purged_files(*group, *index)?;
+            match command {
+                Command::Purge {
+                    group,
+                    purged: Some((index, _)),
+                    ..
+                } => self.database.delete_purged_files(*group, *index)?,
+                Command::Erase { group, .. } => {
+                    self.database.delete_purged_files(*group, u64::MAX)?
+                }
+                _ => {}
             }
         }
         Ok(())
@@ -255,6 +263,12 @@ impl Writer {
                 if let Some((index, marker)) = purged {
                     let bytes = format::purged(*index, marker);
                     LogDatabase::put_position(batch, *group, Position::Purged, &bytes);
+                }
+            }
+            Command::Erase { group, .. } => {
+                self.database.delete_entries(batch, *group, 0, u64::MAX);
+                for position in Position::ALL {
+                    batch.delete(format::position_key(*group, position));
                 }
             }
             Command::Barrier { .. } => {}

@@ -2,18 +2,67 @@
 
 use std::fs;
 
+use tidemill_rows::{Mutation, Table, key};
 use tidemill_store::{
-    FORMAT, NodeStore, OpenError, StoreError, StoreIdentity, StoreOptions, UnfinishedDirectory,
+    FORMAT, LocalReplica, NodeStore, OpenError, StoreError, StoreIdentity, StoreOptions,
+    UnfinishedDirectory,
 };
-use tidemill_types::NodeId;
+use tidemill_types::{NodeId, PartitionId};
 
-use super::{GROUP, append, identity, open, small};
+use super::{GROUP, append, identity, open, read_all, small, sync};
 
 fn open_error(dir: &std::path::Path, identity: &StoreIdentity) -> OpenError {
     match NodeStore::open(dir, identity, small()) {
         Ok(_) => panic!("opened"),
         Err(error) => error,
     }
+}
+
+#[test]
+fn erased_partition_begins_empty_and_others_stay() {
+    let dir = tempfile::tempdir().expect("dir");
+    let (store, other) = (open(dir.path()), PartitionId(2));
+    append(&store.log(other), 0..3, 10);
+    let (log, state) = (store.log(GROUP), store.state(GROUP).expect("state"));
+    // Enough for table files.
+    for first in (0..400).step_by(20) {
+        append(&log, first..first + 20, 20_000);
+    }
+    sync(|done| log.save_vote("vote".into(), done)).expect("vote");
+    sync(|done| log.purge_to(50, "purged".into(), done)).expect("purge");
+    let row = key::start(GROUP, Table::Fence).freeze();
+    let (key, value) = (row.clone(), "row".into());
+    state.write(&[Mutation::Put { key, value }]).expect("write");
+    state.flush().expect("flush");
+
+    let view = state.view();
+    let erase = || store.erase(GROUP).expect("erase");
+    drop(state);
+    assert!(!erase() && view.get(&row).expect("read").is_some());
+    drop(view);
+    assert!(!erase(), "the log is still in use");
+    drop(log);
+    assert!(erase() && !dir.path().join("state/1").exists());
+
+    let replica = LocalReplica {
+        generation: 3,
+        is_deleted: false,
+    };
+    store.set_replica(GROUP, replica).expect("record");
+    append(&store.log(GROUP), 0..2, 10);
+    drop(store);
+    let store = open(dir.path());
+    let log = store.log(GROUP);
+    assert_eq!(store.replica(GROUP).expect("read"), replica);
+    assert_eq!(
+        (log.read_vote().expect("vote"), log.last_index()),
+        (None, Some(1))
+    );
+    assert_eq!(
+        store.state(GROUP).expect("state").get(&row).expect("read"),
+        None
+    );
+    assert_eq!(read_all(&store.log(other), 0).len(), 3);
 }
 
 #[test]
