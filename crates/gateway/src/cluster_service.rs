@@ -11,7 +11,8 @@ use tidemill_proto::{
     peer::v1::FinishStepsRequest,
     v1::{
         AddMemberRequest, AddMemberResponse, GetStatusRequest, GetStatusResponse,
-        Member as WireMember, PartitionStatus, RemoveMemberRequest, RemoveMemberResponse,
+        Member as WireMember, MoveReplicaRequest, MoveReplicaResponse, PartitionStatus,
+        RemoveMemberRequest, RemoveMemberResponse, SetReplicasRequest, SetReplicasResponse,
         TransferLeadershipRequest, TransferLeadershipResponse,
     },
 };
@@ -71,6 +72,8 @@ impl Handle for GetStatusRequest {
             .map(|member| is_reachable(replica, member.id));
         let reachable = futures::future::join_all(reachable);
         let (reachable, problems) = tokio::join!(reachable, health.problems());
+        // Read the version first, so that the partitions show at least this plan.
+        let (plan_version, replicas) = replica.plan_summary();
         let rejections = replica.others().rejections;
         let (stats, space) = (replica.stats(), replica.space());
         Ok(GetStatusResponse {
@@ -93,7 +96,7 @@ impl Handle for GetStatusRequest {
             partitions: stats
                 .groups
                 .into_iter()
-                .map(|group| partition_status(group, metrics))
+                .map(|group| partition_status(group, replica, metrics))
                 .collect(),
             disk_low: space.is_some_and(|space| space.low),
             excluded: excluded.unwrap_or_default(),
@@ -110,11 +113,15 @@ impl Handle for GetStatusRequest {
             level_max: replica.levels().max,
             problems,
             origin: replica.origin().0,
+            replicas,
+            plan_version,
         })
     }
 }
 
-fn partition_status(group: GroupStats, metrics: &Metrics) -> PartitionStatus {
+fn partition_status(group: GroupStats, replica: &Replica, metrics: &Metrics) -> PartitionStatus {
+    let placed = replica.whereabouts(group.id);
+    let ids = |nodes: Vec<NodeId>| nodes.into_iter().map(|node| node.0).collect();
     let ahead = metrics.time_ahead.with(&[&group.id.to_string()]);
     PartitionStatus {
         id: group.id.0.into(),
@@ -131,6 +138,12 @@ fn partition_status(group: GroupStats, metrics: &Metrics) -> PartitionStatus {
             .map(|stall| stall.reason)
             .unwrap_or_default(),
         time_ahead_ms: (ahead.get() * 1e3).round() as i64,
+        nodes: ids(placed.nodes),
+        joining: ids(placed.joining),
+        leaving: ids(placed.leaving),
+        moving: placed.is_moving,
+        move_waits_for: placed.waits_for.unwrap_or_default(),
+        absent: group.is_absent,
     }
 }
 
@@ -185,6 +198,8 @@ impl Handle for RemoveMemberRequest {
             return Err(invalid("id", format!("node {node} is not a member")).into());
         }
         replica.check_removal(node).await.map_err(change_error)?;
+        // Moves can take longer than the node pauses its steps, so they come first.
+        replica.vacate(node).await.map_err(change_error)?;
         // After an interrupted removal, the node could never report its steps to the partitions that it has left.
         if replica.is_in_last_partition(node) {
             finish_steps(replica, node).await.map_err(change_error)?;
@@ -214,6 +229,38 @@ async fn finish_steps(replica: &Replica, node: NodeId) -> Result<(), ChangeError
     }
 }
 
+impl Handle for SetReplicasRequest {
+    type Gateway = Arc<Cluster>;
+    const BYTES_MAX: usize = SMALL_REQUEST_BYTES_MAX;
+
+    async fn handle(self, caller: &Caller<Arc<Cluster>>) -> Result<SetReplicasResponse, Status> {
+        let planned = caller.gateway.health.replica.set_replicas(self.replicas);
+        let plan_version = planned.await.map_err(change_error)?;
+        tracing::info!(replicas = self.replicas, plan_version, "replicas planned");
+        Ok(SetReplicasResponse { plan_version })
+    }
+}
+
+impl Handle for MoveReplicaRequest {
+    type Gateway = Arc<Cluster>;
+    const BYTES_MAX: usize = SMALL_REQUEST_BYTES_MAX;
+
+    async fn handle(self, caller: &Caller<Arc<Cluster>>) -> Result<MoveReplicaResponse, Status> {
+        let Self {
+            partition,
+            from,
+            to,
+        } = self;
+        // No partition has the highest number, so the replica names the allowed ones.
+        let id = PartitionId(u16::try_from(partition).unwrap_or(u16::MAX));
+        let replica = &caller.gateway.health.replica;
+        let planned = replica.move_replica(id, NodeId(from), NodeId(to));
+        let plan_version = planned.await.map_err(change_error)?;
+        tracing::info!(partition, from, to, plan_version, "move planned");
+        Ok(MoveReplicaResponse { plan_version })
+    }
+}
+
 impl Handle for TransferLeadershipRequest {
     type Gateway = Arc<Cluster>;
     const BYTES_MAX: usize = SMALL_REQUEST_BYTES_MAX;
@@ -235,6 +282,10 @@ impl Handle for TransferLeadershipRequest {
         };
         replica.keep_leaders();
         for partition in partitions.map(PartitionId) {
+            let is_asked = self.partition.is_some() || partition.is_catalog();
+            if !is_asked && !replica.nodes_of(partition).contains(&to) {
+                continue;
+            }
             let transferred = replica.transfer_leadership(partition, to).await;
             transferred.map_err(change_error)?;
             tracing::info!(%partition, node_id = %to, "leadership transferred");

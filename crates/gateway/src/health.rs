@@ -77,6 +77,8 @@ kinds! {
     OtherCluster "other_cluster" true false KEEP_ONE_CLUSTER;
     PartitionStopped "partition_stopped" true true "replace the node (docs/operations.md, \"A damaged store\")";
     NoLeader "no_leader" true true "start them, or repair the network; if they run, a machine may be overloaded";
+    PartitionDown "partition_down" true false
+        "start the nodes with its replicas, or repair the network; other partitions continue (docs/scaling.md)";
     Electing "electing" false true "an election takes a few seconds, so look again";
     OldCopy "old_copy" true true
         "start all nodes; if the problem stays, replace that node (docs/operations.md, \"Replace a node\")";
@@ -202,7 +204,8 @@ impl Health {
                 found.everywhere(Kind::WorkSetAside, text);
             }
         }
-        let checks = futures::future::join_all(groups.iter().map(check));
+        let checks = (0..=node.partition_count()).map(|id| self.check(PartitionId(id)));
+        let checks = futures::future::join_all(checks);
         let reaches_majority = self.reaches_majority();
         if !reaches_majority {
             // The others may have leaders, so this says nothing about the partitions.
@@ -216,9 +219,9 @@ impl Health {
             match kind {
                 // What this node knows about the partitions is out of date. `add_machine` names the cause.
                 _ if self.replica.disk_hangs() => {}
-                Kind::Electing | Kind::ElectionsFail if !reaches_majority => {}
+                Kind::Electing | Kind::ElectionsFail | Kind::NoLeader if !reaches_majority => {}
                 // Any node can be the leader, so this concerns all of them.
-                Kind::Electing | Kind::ElectionsFail | Kind::OldCopy => {
+                Kind::Electing | Kind::ElectionsFail | Kind::OldCopy | Kind::PartitionDown => {
                     found.everywhere(kind, text)
                 }
                 _ => found.here(kind, text),
@@ -234,6 +237,38 @@ impl Health {
                 found.everywhere(Kind::TimeAhead, text);
             }
         }
+    }
+
+    /// Returns what is wrong with a partition. Of one that is elsewhere, or on its way, this node needs only the leader.
+    async fn check(&self, id: PartitionId) -> Option<(Kind, String)> {
+        let replica = &self.replica;
+        let leads = replica.leadership(id).borrow().is_self;
+        let group = match leads {
+            true => replica.group(id),
+            false => replica.settled_group(id),
+        };
+        let has_old_copy = |group: &Group| group.stats().outdated.is_some();
+        let is_placed = replica.has_plan() && !id.is_catalog();
+        if !is_placed
+            || !replica.slot(id).is_leaderless()
+            || group.as_ref().is_some_and(has_old_copy)
+        {
+            return check(&group?).await;
+        }
+        let nodes = replica.nodes_of(id);
+        let nodes: Vec<_> = nodes.iter().map(ToString::to_string).collect();
+        let nodes = format!("its replicas are on the nodes {}", nodes.join(", "));
+        Some(match replica.is_down(id) {
+            // All nodes say the same, so they stay ready. Otherwise, a load balancer would cut off the other partitions too.
+            true => (
+                Kind::PartitionDown,
+                format!("partition {id} has no leader; {nodes}"),
+            ),
+            false => (
+                Kind::NoLeader,
+                format!("this node reaches no leader of partition {id}; {nodes}"),
+            ),
+        })
     }
 
     /// Returns whether this node and those that answer it could elect a leader.

@@ -43,7 +43,7 @@ use tokio_util::sync::CancellationToken;
 use self::admission::{Admission, Permit};
 pub use self::{
     disk_space::DiskSpace,
-    log::{PartitionLog, ReplicaLog, SharedRows},
+    log::{PartitionLog, SharedRows, snapshot_of},
     supervised::{Sequences, Supervised},
 };
 

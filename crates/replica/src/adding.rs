@@ -10,6 +10,7 @@ use crate::{
     directory::Directory,
     level::levels_of,
     members::{Changer, EMPTY_IT, ask_at, not_added},
+    planning,
     space::INTERVAL,
     standing,
 };
@@ -46,7 +47,14 @@ async fn add_to_all(
 ) -> Result<(), ChangeError> {
     let id = identify(directory, member).await?;
     let node = node_to_wire(member.id.0, &member.to_peer(id, partitions));
-    let groups = || (0..=partitions).map(PartitionId);
+    planning::catch_up(directory).await?;
+    // With a plan, only the partitions that have a replica there need the address.
+    let concerns = |id: &PartitionId| {
+        let placement = directory.placement(*id);
+        placement.is_none_or(|placed| placed.replica_on(member.id).is_some())
+    };
+    let groups: Vec<_> = (0..=partitions).map(PartitionId).filter(concerns).collect();
+    let groups = || groups.iter().copied();
     let changer = Changer::new(directory);
     for group in groups() {
         let added = changer.change(group, &Change::Add(node.clone())).await;
@@ -71,6 +79,7 @@ async fn add_to_all(
         for group in groups().rev() {
             changer.change(group, &Change::Promote(member.id.0)).await?;
         }
+        planning::welcome(directory, member.id).await?;
     }
     Ok(())
 }

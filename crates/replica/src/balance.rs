@@ -22,8 +22,10 @@ use tokio::time::Instant;
 use crate::{
     Replica,
     directory::Directory,
-    handover::{ask, can_lead, transfer},
+    handover::{can_lead, status_of, transfer},
     limits::CAUGHT_UP_LAG_MAX,
+    members::successors,
+    replica_id::node_of,
 };
 
 /// For this time after an operator's transfer, the leaders stay where they are.
@@ -69,7 +71,7 @@ impl Replica {
     /// Returns the leaders of all partitions except the catalog. `None` if this node does not know one of them.
     #[must_use]
     pub fn leaders(&self) -> Option<Vec<(PartitionId, NodeId)>> {
-        let leader = |id| Some((id, self.group(id)?.leadership().borrow().leader?));
+        let leader = |id| Some((id, self.directory.seats.leader(id)?));
         (1..=self.partitions())
             .map(PartitionId)
             .map(leader)
@@ -83,8 +85,11 @@ impl Replica {
 
     /// Transfers a leadership of this node, without asking anybody first. Returns whether another node leads in time.
     pub async fn give_away(&self, partition: PartitionId, to: NodeId) -> bool {
-        match self.group(partition) {
-            Some(group) => transfer(&self.directory, &group, to.0).await,
+        let Some(group) = self.group(partition) else {
+            return false;
+        };
+        match successors(&group).into_iter().find(|id| node_of(*id) == to) {
+            Some(to) => transfer(&self.directory, &group, to).await,
             None => false,
         }
     }
@@ -95,16 +100,18 @@ async fn own_transfer(
     leaders: &[(PartitionId, NodeId)],
 ) -> Option<(PartitionId, NodeId)> {
     let own = directory.node();
-    let voters = directory.members().into_iter().filter(|node| node.voter);
-    let voters: Vec<NodeId> = voters.map(|node| node.id).collect();
+    let (voters, plan) = (directory.voters(), directory.plan());
+    // A move chooses the leader of its partition itself.
+    let has_replica = |id, node| {
+        let placement = plan.as_ref().and_then(|plan| plan.partitions.get(&id));
+        placement.is_none_or(|placed| !placed.is_moving() && placed.replica_on(node).is_some())
+    };
     // A balanced cluster sends no messages.
-    choose(own, leaders, &voters)?;
-    let statuses = join_all(voters.iter().map(|id| async move {
-        match *id == own {
-            true => directory.status().await.ok(),
-            false => ask(directory, *id).await.ok(),
-        }
-    }));
+    let load = |node| leaders.iter().filter(|led| led.1 == node).count();
+    let could_take = |id, to| has_replica(id, to) && load(own) >= load(to) + 2;
+    let mut led = leaders.iter().filter(|led| led.1 == own);
+    led.find(|(id, _)| voters.iter().any(|to| could_take(*id, *to)))?;
+    let statuses = join_all(voters.iter().map(|id| status_of(directory, *id)));
     let statuses: Vec<StatusResponse> = statuses.await.into_iter().flatten().collect();
     if statuses.iter().any(|status| status.leaders_chosen) {
         return None;
@@ -113,28 +120,34 @@ async fn own_transfer(
         status.offers_to_lead && leaders.iter().all(|(id, _)| can_lead(status, *id))
     });
     let fit: Vec<NodeId> = fit.map(|status| NodeId(status.node)).collect();
-    let (partition, to) = choose(own, leaders, &fit)?;
+    let (partition, to) = choose(own, leaders, &fit, has_replica)?;
     // A successor that lacks entries would lose its election, and the partition would have no leader meanwhile.
     let lags = directory.get(partition)?.stats().lags;
     let is_near = |(node, lag): &(NodeId, u64)| *node == to && *lag <= CAUGHT_UP_LAG_MAX;
     lags.iter().any(is_near).then_some((partition, to))
 }
 
-/// Returns a transfer to one of the `fit` nodes, if `own` leads most and at least two more than that node.
+/// Returns a transfer to one of the `fit` nodes, which has a replica and leads at least two fewer. Of all nodes that could
+/// make such a transfer, `own` must lead most.
 fn choose(
     own: NodeId,
     leaders: &[(PartitionId, NodeId)],
     fit: &[NodeId],
+    has_replica: impl Fn(PartitionId, NodeId) -> bool,
 ) -> Option<(PartitionId, NodeId)> {
     let mut counts = BTreeMap::<NodeId, usize>::new();
     for (_, node) in leaders {
         *counts.entry(*node).or_default() += 1;
     }
     let count = |node: NodeId| counts.get(&node).copied().unwrap_or(0);
-    let busiest = |led: &&(PartitionId, NodeId)| (count(led.1), Reverse(led.1), led.0);
-    let (partition, from) = *leaders.iter().max_by_key(busiest)?;
-    let to = *fit.iter().min_by_key(|node| (count(**node), **node))?;
-    (from == own && count(from) >= count(to) + 2).then_some((partition, to))
+    let possible = leaders.iter().filter_map(|&(partition, from)| {
+        let able = fit.iter().filter(|node| has_replica(partition, **node));
+        let to = *able.min_by_key(|node| (count(**node), **node))?;
+        (count(from) >= count(to) + 2).then_some((partition, from, to))
+    });
+    let (partition, from, to) =
+        possible.max_by_key(|&(id, from, to)| (count(from), Reverse((from, count(to))), id))?;
+    (from == own).then_some((partition, to))
 }
 
 #[cfg(test)]
@@ -147,7 +160,7 @@ mod tests {
         let mut leaders: Vec<_> = (1..).map(PartitionId).zip(nodes).collect();
         let fit: Vec<NodeId> = fit.iter().copied().map(NodeId).collect();
         for transfers in 0..100 {
-            let wanted = (1..=4).filter_map(|own| choose(NodeId(own), &leaders, &fit));
+            let wanted = (1..=4).filter_map(|own| choose(NodeId(own), &leaders, &fit, |_, _| true));
             match wanted.collect::<Vec<_>>()[..] {
                 [] => {
                     let count = |node| leaders.iter().filter(|led| led.1 == NodeId(node)).count();
@@ -166,6 +179,17 @@ mod tests {
         assert_eq!(settle(&[3; 8], &[1, 2, 3]), ([3, 2, 3, 0], 5));
         assert_eq!(settle(&[1, 2, 1, 2], &[1, 2, 3, 4]), ([1, 1, 1, 1], 2));
         assert_eq!(settle(&[2, 2, 1, 3], &[1, 2, 3]), ([1, 2, 1, 0], 0));
+    }
+
+    #[test]
+    fn only_nodes_with_a_replica_get_a_partition() {
+        let leaders = [(1, 1), (2, 1), (3, 1), (4, 2), (5, 2)];
+        let leaders = leaders.map(|(id, node)| (PartitionId(id), NodeId(node)));
+        let chosen = |own| choose(NodeId(own), &leaders, &[NodeId(3)], |id, _| id.0 == 4);
+        assert_eq!(
+            [1, 2].map(chosen),
+            [None, Some((PartitionId(4), NodeId(3)))]
+        );
     }
 
     #[test]

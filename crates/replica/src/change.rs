@@ -6,7 +6,7 @@ use std::{
 };
 
 use openraft::{
-    ChangeMembers, ServerState,
+    ChangeMembers, Precondition, ServerState,
     async_runtime::WatchReceiver,
     errors::{ClientWriteError, RaftError},
 };
@@ -20,7 +20,8 @@ use crate::{
     codec::node_from_wire,
     group::Group,
     limits::{CAUGHT_UP_LAG_MAX, REMOVED_IDS_MAX},
-    raft::{Membership, Peer, Raft, Types},
+    raft::{LogId, Membership, Peer, Raft, Types},
+    replica_id::node_of,
     standing,
 };
 
@@ -40,39 +41,44 @@ where
     F: Future<Output = Result<(), Status>>,
 {
     let raft = group.raft();
-    let view = GroupView::of(raft, &change);
-    if !view.leads {
-        return Ok(Changed::NotLeader(view.leader.unwrap_or(0)));
-    }
-    let last = view.last;
-    if let Change::TransferTo(id) = change {
-        if !view.is_voter {
+    let node = match &change {
+        Change::Add(node) => node.id,
+        Change::Promote(id)
+        | Change::Remove(id)
+        | Change::Withdraw(id)
+        | Change::TransferTo(id) => *id,
+        Change::Place(_) | Change::Plan(_) | Change::Barrier(_) => {
+            return Err(Status::invalid_argument("this is no change of one node"));
+        }
+    };
+    let view = GroupView::of(raft);
+    let known = view.members.nodes().find(|(id, _)| node_of(**id).0 == node);
+    let (id, known) = known.map_or((node, None), |(id, known)| (*id, Some(known)));
+    let is_voter = view.members.voter_ids().any(|voter| voter == id);
+    let done = Ok(Changed::Done(view.last));
+    if view.leads && matches!(change, Change::TransferTo(_)) {
+        if !is_voter {
             return refused("the node is not a voter");
         }
-        return raft
-            .trigger()
-            .transfer_leader(id)
-            .await
-            .map(|()| Changed::Done(last))
-            .map_err(|error| Status::unavailable(error.to_string()));
+        let transferred = raft.trigger().transfer_leader(id).await;
+        transferred.map_err(|error| Status::unavailable(error.to_string()))?;
+        return done;
     }
-    // A change that is only in this leader's log may still be lost. If it were reported as done, an operator might
-    // switch off a machine that is still a voter.
-    if !view.is_committed {
-        return refused("a change of the members is not committed yet");
+    if let Some(answer) = view.obstacle().await {
+        return answer;
     }
-    if view.is_joint {
-        // A change of voters has two steps. The previous leader was lost after the first one, so this leader completes
-        // it.
-        let rest = ChangeMembers::AddVoterIds(BTreeSet::new());
-        return match raft.change_membership(rest, true).await {
-            Ok(_) => refused(FOUND_HALF_MADE),
-            Err(error) => failed(error),
-        };
-    }
-    let written = match change {
+    let has_caught_up = is_voter || view.is_near(id);
+    let placement = standing::placement(&view.members);
+    let only = BTreeSet::from([id]);
+    match change {
+        // Once a partition follows the plan, only the plan chooses its members. Their addresses can still change.
+        Change::Remove(_) if placement > 0 && known.is_some() => Err(Status::failed_precondition(
+            "the replicas of the node must move first: repeat the command",
+        )),
+        Change::Add(_) if placement > 0 && known.is_none() => done,
+        Change::Promote(_) | Change::Withdraw(_) if placement > 0 => done,
         Change::Add(node) => {
-            let (id, node) =
+            let (_, node) =
                 node_from_wire(node).map_err(|e| Status::invalid_argument(e.to_string()))?;
             if let Some(why) = standing::refusal(&view.members, id, node.directory) {
                 return Err(Status::failed_precondition(why));
@@ -82,62 +88,44 @@ where
                 removed: standing::removed(&view.members).to_vec(),
                 level: standing::level(&view.members).unwrap_or_default(),
                 origin: standing::origin(&view.members),
+                placement,
                 ..node
             };
-            match view.members.get_node(&id) {
-                Some(known) if *known == node && view.has_caught_up() => {
-                    return Ok(Changed::Done(last));
-                }
-                Some(known) if *known == node => return refused(NOT_CAUGHT_UP),
-                Some(_) => {
-                    let nodes = ChangeMembers::SetNodes(BTreeMap::from([(id, node)]));
-                    raft.change_membership(nodes, true).await
-                }
-                None => match raft.add_learner(id, node, false).await {
-                    Ok(_) => return refused(NOT_CAUGHT_UP),
-                    Err(error) => Err(error),
-                },
+            if known == Some(&node) {
+                return if has_caught_up {
+                    done
+                } else {
+                    refused(NOT_CAUGHT_UP)
+                };
+            }
+            let nodes = ChangeMembers::SetNodes(BTreeMap::from([(id, node)]));
+            match view.write(nodes, true).await? {
+                Changed::Done(_) if known.is_none() => refused(NOT_CAUGHT_UP),
+                answer => Ok(answer),
             }
         }
-        Change::Promote(_) if view.is_voter => return Ok(Changed::Done(last)),
-        Change::Promote(_) if !view.is_member => return refused("the node is not a member yet"),
-        Change::Promote(_) if !view.has_caught_up() => return refused(NOT_CAUGHT_UP),
-        Change::Promote(id) => {
-            raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::from([id])), true)
+        Change::Promote(_) | Change::Withdraw(_) if is_voter => done,
+        Change::Promote(_) if known.is_none() => refused("the node is not a member yet"),
+        Change::Promote(_) if !has_caught_up => refused(NOT_CAUGHT_UP),
+        Change::Promote(_) => view.write(ChangeMembers::AddVoterIds(only), true).await,
+        Change::Remove(_) | Change::Withdraw(_) if known.is_none() => done,
+        Change::Remove(_) => {
+            let removal = if is_voter {
+                let others = view.members.voter_ids().filter(|voter| *voter != id);
+                check_rest(others.collect()).await?;
+                ChangeMembers::RemoveVoters(only)
+            } else {
+                ChangeMembers::RemoveNodes(only)
+            };
+            // Both changes are made in one step, so that every later leader knows that the id was used. Otherwise, a request
+            // to add the node that is still running would bring it back.
+            let remember = ChangeMembers::SetNodes(view.remembering_removal(id));
+            view.write(ChangeMembers::Batch(vec![remember, removal]), false)
                 .await
         }
-        Change::Remove(_) | Change::Withdraw(_) if !view.is_member => {
-            return Ok(Changed::Done(last));
-        }
-        Change::Withdraw(_) if view.is_voter => return Ok(Changed::Done(last)),
-        Change::Remove(id) if view.is_voter => {
-            check_rest(view.others()).await?;
-            // Both changes are made in one step, so that every later leader knows that the id was used.
-            let changes = vec![
-                ChangeMembers::SetNodes(view.remembering_removal()),
-                ChangeMembers::RemoveVoters(BTreeSet::from([id])),
-            ];
-            raft.change_membership(ChangeMembers::Batch(changes), false)
-                .await
-        }
-        Change::Remove(id) => {
-            // Otherwise, a request to add the node that is still running would bring it back.
-            let changes = vec![
-                ChangeMembers::SetNodes(view.remembering_removal()),
-                ChangeMembers::RemoveNodes(BTreeSet::from([id])),
-            ];
-            raft.change_membership(ChangeMembers::Batch(changes), false)
-                .await
-        }
-        Change::Withdraw(id) => {
-            raft.change_membership(ChangeMembers::RemoveNodes(BTreeSet::from([id])), false)
-                .await
-        }
-        Change::TransferTo(_) => return Ok(Changed::Done(last)),
-    };
-    match written {
-        Ok(written) => Ok(Changed::Done(written.log_id.index)),
-        Err(error) => failed(error),
+        Change::Withdraw(_) => view.write(ChangeMembers::RemoveNodes(only), false).await,
+        // These were answered above.
+        Change::TransferTo(_) | Change::Place(_) | Change::Plan(_) | Change::Barrier(_) => done,
     }
 }
 
@@ -185,87 +173,104 @@ fn members_with_level(
     Some(nodes.collect())
 }
 
-fn refused(why: &str) -> Result<Changed, Status> {
+pub(crate) fn refused(why: &str) -> Result<Changed, Status> {
     Ok(Changed::Refused(why.to_owned()))
 }
 
-fn failed(error: RaftError<Types, ClientWriteError<Types>>) -> Result<Changed, Status> {
+pub(crate) fn failed(error: RaftError<Types, ClientWriteError<Types>>) -> Result<Changed, Status> {
     match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => {
-            Ok(Changed::NotLeader(forward.leader_id.unwrap_or(0)))
+            Ok(not_leader(forward.leader_id))
         }
         RaftError::APIError(error) => Ok(Changed::Refused(error.to_string())),
         RaftError::Fatal(error) => Err(Status::unavailable(error.to_string())),
     }
 }
 
-/// What this node knows about the partition's members and about the node to be changed.
-struct GroupView {
+fn not_leader(leader: Option<u64>) -> Changed {
+    Changed::NotLeader(leader.map_or(0, |id| node_of(id).0))
+}
+
+/// The partition's members at one moment, as this node knows them.
+pub(crate) struct GroupView<'a> {
+    raft: &'a Raft,
     leads: bool,
     leader: Option<u64>,
     /// Index of the last log entry.
-    last: u64,
-    /// Whether the current members are committed.
+    pub last: u64,
+    pub members: Membership,
+    /// The log entry that has these members.
+    entry: Option<LogId>,
     is_committed: bool,
-    /// Whether a change of the voters is incomplete, so that both the old and the new voters count.
-    is_joint: bool,
-    members: Membership,
-    /// The node to be changed.
-    node: u64,
-    is_member: bool,
-    is_voter: bool,
-    /// Index of the last log entry that the node to be changed has. `None` until that node has answered.
-    matched: Option<u64>,
 }
 
-impl GroupView {
-    fn of(raft: &Raft, change: &Change) -> Self {
-        let node = match change {
-            Change::Add(node) => node.id,
-            Change::Promote(id)
-            | Change::Remove(id)
-            | Change::Withdraw(id)
-            | Change::TransferTo(id) => *id,
-        };
+impl<'a> GroupView<'a> {
+    pub fn of(raft: &'a Raft) -> Self {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         let stored = &metrics.membership_config;
-        let members = stored.membership().clone();
-        let is_voter = members.voter_ids().any(|id| id == node);
-        let replication = metrics.replication.as_ref();
-        let matched = replication.and_then(|replication| replication.get(&node).copied().flatten());
         Self {
+            raft,
             leads: metrics.state == ServerState::Leader,
             leader: metrics.current_leader,
             last: metrics.last_log_index.unwrap_or(0),
+            members: stored.membership().clone(),
+            entry: *stored.log_id(),
             is_committed: metrics.committed_membership_config.log_id() == stored.log_id(),
-            is_joint: members.get_joint_config().len() > 1,
-            is_member: members.get_node(&node).is_some(),
-            is_voter,
-            members,
-            node,
-            matched: matched.map(|matched| matched.index),
         }
     }
 
-    fn has_caught_up(&self) -> bool {
-        let is_near = |matched: u64| matched + CAUGHT_UP_LAG_MAX >= self.last;
-        self.is_voter || self.matched.is_some_and(is_near)
+    /// Returns the answer for the caller if this node cannot begin a change now.
+    pub async fn obstacle(&self) -> Option<Result<Changed, Status>> {
+        if !self.leads {
+            return Some(Ok(not_leader(self.leader)));
+        }
+        // A change that is only in this leader's log may still be lost. If it were reported as done, an operator might
+        // switch off a machine that is still a voter.
+        if !self.is_committed {
+            return Some(refused("a change of the members is not committed yet"));
+        }
+        if self.members.get_joint_config().len() < 2 {
+            return None;
+        }
+        // A change of voters has two steps. The previous leader was lost after the first one, so this leader completes it.
+        let rest = ChangeMembers::AddVoterIds(BTreeSet::new());
+        Some(match self.write(rest, true).await {
+            Ok(Changed::Done(_)) => refused(FOUND_HALF_MADE),
+            answer => answer,
+        })
     }
 
-    /// Returns the remaining voters.
-    fn others(&self) -> Vec<u64> {
-        let voters = self.members.voter_ids();
-        voters.filter(|id| *id != self.node).collect()
+    /// Changes the members, unless another request has done so since this view. With `retain`, former voters become learners.
+    pub async fn write(
+        &self,
+        change: ChangeMembers<u64, Peer>,
+        retain: bool,
+    ) -> Result<Changed, Status> {
+        let unchanged = Precondition::LastMembershipLogId {
+            last_membership_log_id: self.entry,
+        };
+        let written = self.raft.change_membership_if(change, retain, [unchanged]);
+        written
+            .await
+            .map_or_else(failed, |written| Ok(Changed::Done(written.log_id.index)))
+    }
+
+    /// Returns whether a member lacks only a few entries.
+    fn is_near(&self, id: u64) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let matched = metrics.replication.as_ref().and_then(|all| *all.get(&id)?);
+        matched.is_some_and(|matched| matched.index + CAUGHT_UP_LAG_MAX >= self.last)
     }
 
     /// Returns the remaining members, with the node in their list of removed ids.
-    fn remembering_removal(&self) -> BTreeMap<u64, Peer> {
+    fn remembering_removal(&self, node: u64) -> BTreeMap<u64, Peer> {
         let mut removed = standing::removed(&self.members).to_vec();
-        removed.push(self.node);
+        removed.push(node);
         let forgotten = removed.len().saturating_sub(REMOVED_IDS_MAX);
         removed.drain(..forgotten);
-        let others = self.members.nodes().filter(|(id, _)| **id != self.node);
+        let others = self.members.nodes().filter(|(id, _)| **id != node);
         others
             .map(|(id, peer)| {
                 let removed = removed.clone();

@@ -27,22 +27,27 @@ pub struct OthersClock {
     pub at: Instant,
 }
 
-/// Asks the other members for their wall clock time, and notes which of them do not answer.
+/// Asks the other members for their wall clock time, and notes their status, or that they do not answer.
 pub(crate) async fn of_others(directory: &Directory) -> Vec<OthersClock> {
-    let members = directory.members().into_iter().map(|member| member.id);
-    let others: Vec<NodeId> = members.filter(|id| *id != directory.node()).collect();
+    let others: Vec<NodeId> = directory.other_members().collect();
     let reach = &directory.peers().reach;
     reach.keep(&others);
+    directory.reports.all().retain(|id, _| others.contains(id));
     let answers = others.into_iter().map(|id| async move {
         let asked = Instant::now();
         let answer = ask(directory, id).await;
         reach.note(id, &answer, wall());
-        let status = answer.ok()?;
+        let Ok(status) = answer else {
+            directory.reports.all().remove(&id);
+            return None;
+        };
+        let wall_us = status.wall_clock_us;
+        directory.reports.all().insert(id, status);
         // Nodes of older releases do not report their time.
-        let is_reported = status.wall_clock_us != 0;
+        let is_reported = wall_us != 0;
         is_reported.then(|| OthersClock {
             node: id,
-            wall: Timestamp(status.wall_clock_us),
+            wall: Timestamp(wall_us),
             at: asked + asked.elapsed() / 2,
         })
     });

@@ -15,6 +15,7 @@ use tidemill_types::DirectoryId;
 use crate::{
     acknowledged::Indexes,
     history::Led,
+    plan::Plan,
     raft::{Command, Entry, LogId, Membership, Payload, Peer, StoredMembership, Vote, log_id},
 };
 
@@ -23,6 +24,7 @@ const KIND_BLANK: u8 = 0;
 const KIND_MEMBERSHIP: u8 = 1;
 const KIND_EPOCH_START: u8 = 2;
 const KIND_BATCH: u8 = 3;
+const KIND_PLAN: u8 = 4;
 const HEADER_LEN_MAX: usize = 2 + 2 * 10;
 
 /// Why data could not be decoded.
@@ -56,6 +58,7 @@ pub(crate) fn encode_entry(entry: &Entry) -> Bytes {
         ),
         EntryPayload::Normal(Command::EpochStart) => (KIND_EPOCH_START, Bytes::new()),
         EntryPayload::Normal(Command::Batch(bytes)) => (KIND_BATCH, bytes.clone()),
+        EntryPayload::Normal(Command::Plan(bytes)) => (KIND_PLAN, bytes.clone()),
     };
     let mut out = BytesMut::with_capacity(HEADER_LEN_MAX + body.len());
     out.put_u8(FORMAT);
@@ -88,6 +91,7 @@ pub(crate) fn decode_entry(mut bytes: Bytes) -> Result<Entry, CodecError> {
         }
         KIND_EPOCH_START => Payload::Normal(Command::EpochStart),
         KIND_BATCH => Payload::Normal(Command::Batch(bytes)),
+        KIND_PLAN => Payload::Normal(Command::Plan(bytes)),
         kind => return Err(CodecError::Kind(kind)),
     };
     Ok(Entry::new(id, payload))
@@ -187,6 +191,7 @@ pub(crate) fn node_to_wire(id: u64, node: &Peer) -> peer::Node {
         removed: node.removed.clone(),
         level: node.level,
         origin: node.origin.0,
+        placement: node.placement,
     }
 }
 
@@ -203,6 +208,7 @@ pub(crate) fn node_from_wire(node: peer::Node) -> Result<(u64, Peer), CodecError
             removed: node.removed,
             level: node.level,
             origin: DirectoryId(node.origin),
+            placement: node.placement,
         },
     ))
 }
@@ -267,6 +273,15 @@ pub(crate) fn decode_stored_membership(bytes: &[u8]) -> Result<StoredMembership,
     )
 }
 
+pub(crate) fn encode_plan(plan: &Plan) -> Bytes {
+    plan.to_wire().encode_to_vec().into()
+}
+
+pub(crate) fn decode_plan(bytes: &[u8]) -> Result<Plan, CodecError> {
+    let plan = peer::Plan::decode(bytes).map_err(|_| malformed("plan"))?;
+    Ok(Plan::from_wire(plan))
+}
+
 pub(crate) fn entry_to_wire(entry: Entry) -> peer::Entry {
     use peer::entry::Payload as Wire;
     peer::Entry {
@@ -279,6 +294,7 @@ pub(crate) fn entry_to_wire(entry: Entry) -> peer::Entry {
             }
             EntryPayload::Normal(Command::EpochStart) => Wire::EpochStart(true),
             EntryPayload::Normal(Command::Batch(bytes)) => Wire::Batch(bytes),
+            EntryPayload::Normal(Command::Plan(bytes)) => Wire::Plan(bytes),
         }),
     }
 }
@@ -289,6 +305,7 @@ pub(crate) fn entry_from_wire(entry: peer::Entry) -> Result<Entry, CodecError> {
         Wire::Blank(_) => Payload::Blank,
         Wire::Membership(membership) => Payload::Membership(membership_from_wire(membership)?),
         Wire::EpochStart(_) => Payload::Normal(Command::EpochStart),
+        Wire::Plan(bytes) => Payload::Normal(Command::Plan(bytes)),
         Wire::Batch(bytes) => Payload::Normal(Command::Batch(bytes)),
     };
     Ok(Entry::new(log_id(entry.term, entry.index), payload))
@@ -308,6 +325,7 @@ mod tests {
             removed: vec![9, 4],
             level: 2,
             origin: DirectoryId(1 << 40),
+            placement: 7,
             ..Peer::default()
         };
         let membership = Membership::new(

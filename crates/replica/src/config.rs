@@ -113,6 +113,9 @@ impl ReplicaConfig {
         if self.node.0 == 0 {
             return wrong("node", "1 or more");
         }
+        if self.node.0 > crate::replica_id::NODE_ID_MAX {
+            return wrong("node", "less than 2^63");
+        }
         if self.cluster.is_empty()
             || self.cluster.len() > NAME_CHARS_MAX
             || !self.cluster.bytes().all(|b| b.is_ascii_graphic())

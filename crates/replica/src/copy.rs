@@ -13,7 +13,7 @@ use tidemill_types::PartitionId;
 use crate::{
     Group, Member,
     codec::{self, CodecError},
-    machine::{ROW_APPLIED, ROW_MEMBERSHIP, replica_key},
+    machine::{ROW_APPLIED, ROW_MEMBERSHIP, ROW_PLAN, replica_key},
     platform::run_blocking,
     raft::{Membership, Peer, StoredMembership, Vote},
     snapshot::SnapshotDir,
@@ -125,6 +125,9 @@ pub fn restore_partition(
         key: replica_key(partition, ROW_MEMBERSHIP),
         value: codec::encode_stored_membership(&members),
     }])?;
+    // The plan names the old nodes.
+    let key = replica_key(partition, ROW_PLAN);
+    state.write(&[Mutation::Delete { key }])?;
     state.flush()?;
 
     // The log continues after the last entry in the state, in a later term. So the epochs continue too, and the fence

@@ -1,5 +1,7 @@
 //! The list of this node's partitions.
 
+mod opening;
+
 use std::{
     collections::BTreeMap,
     path::Path,
@@ -26,12 +28,15 @@ use crate::{
     group::{Group, StoppedGroup},
     handover::Preparation,
     limits::MEMBER_CALL_TIMEOUT,
-    network::{Network, Peers},
+    network::Peers,
     others::Others,
-    platform::run_blocking,
+    placer::Waits,
+    plan::{Placement, Plan},
     raft::{Membership, Peer, StoredMembership},
+    replica_id::node_of,
+    reports::Reports,
     restored::Former,
-    shared::{Shared, WHAT_TO_DO},
+    seats::Seats,
     space::SpaceWatch,
     standing,
     tasks::Tasks,
@@ -66,6 +71,9 @@ pub(crate) struct Directory {
     /// Since when no node of the old cluster has answered this node, which was restored from a backup.
     silent_since: RwLock<Option<Instant>>,
     pub wishes: Wishes,
+    pub seats: Arc<Seats>,
+    pub waits: Waits,
+    pub reports: Reports,
     pub before_transfers: OnceLock<Preparation>,
 }
 
@@ -106,6 +114,9 @@ impl Directory {
             others: RwLock::default(),
             callers: Arc::default(),
             wishes: Wishes::default(),
+            seats: Arc::default(),
+            waits: Waits::default(),
+            reports: Reports::default(),
             before_transfers: OnceLock::new(),
         }
     }
@@ -287,84 +298,49 @@ impl Directory {
         ids.map(|id| id.0.into()).collect()
     }
 
-    /// Opens a partition. If it is damaged, only records that, so that the other partitions can run. A damaged catalog
-    /// is an error, because without it, this node does not know its cluster.
-    pub async fn open_or_stop(&self, id: PartitionId) -> Result<(), StartError> {
-        match self.open(id).await {
-            Err(StartError::Damaged { .. }) if !id.is_catalog() => Ok(()),
-            opened => opened.map(drop),
+    /// Returns the numbers of all partitions, with the catalog.
+    pub fn ids(&self) -> impl Iterator<Item = PartitionId> + use<> {
+        (0..=self.partitions().unwrap_or(0)).map(PartitionId)
+    }
+
+    /// Returns why a partition has stopped on this node, or could not be opened.
+    pub fn fault(&self, id: PartitionId) -> Option<String> {
+        match self.get(id) {
+            Some(group) => group.fault(),
+            None => Some(read(&self.stopped).get(&id)?.reason().to_owned()),
         }
     }
 
-    /// Returns a partition, and opens it if necessary.
-    pub async fn open(&self, id: PartitionId) -> Result<Group, StartError> {
-        if let Some(group) = self.get(id) {
-            return Ok(group);
-        }
-        let _guard = self.opening.lock().await;
-        if let Some(group) = self.get(id) {
-            return Ok(group);
-        }
-        if let Some(stopped) = read(&self.stopped).get(&id) {
-            return Err(stopped.error());
-        }
-        let Some(store) = self.store() else {
-            return Err(StartError::Store {
-                group: id,
-                reason: "the replica is shutting down".to_owned(),
-            });
+    /// Returns the last plan that this node has applied.
+    pub fn plan(&self) -> Option<Arc<Plan>> {
+        self.get(PartitionId::CATALOG)?.shared().plan()
+    }
+
+    /// Returns `None` if each node has the partition.
+    pub fn placement(&self, id: PartitionId) -> Option<Placement> {
+        self.plan()?.partitions.get(&id).cloned()
+    }
+
+    /// See [`crate::Replica::nodes_of`].
+    pub fn nodes_of(&self, id: PartitionId) -> Vec<NodeId> {
+        let Some(placement) = self.placement(id) else {
+            return self.voters();
         };
-        // Opening the state can take seconds, and this thread also serves other partitions. So open it on another
-        // thread first.
-        let opened = Arc::clone(&store);
-        let group = if let Ok(Err(error)) = run_blocking(move || opened.state(id).map(drop)).await {
-            Err(Group::not_opened(id, &error))
-        } else {
-            let shared = Arc::new(Shared::new(id, self.config.snapshot.bytes));
-            let network = Network::new(id, Arc::clone(&self.peers), shared, Arc::from(store.dir()));
-            let space = Arc::clone(&self.space);
-            Group::open(id, &self.config, &store, network, space, &self.tasks).await
-        };
-        let group = group.inspect_err(|error| {
-            if let StartError::Damaged { group, reason } = error {
-                tracing::error!(partition = %group, reason, help = WHAT_TO_DO, "partition stopped on this node");
-                let stopped = StoppedGroup::new(*group, reason.clone());
-                let mut all = self.stopped.write().unwrap_or_else(PoisonError::into_inner);
-                all.insert(*group, stopped);
-            }
-        })?;
-        self.groups
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(id, group.clone());
-        Ok(group)
+        let complete = placement.all().filter(|id| !placement.is_joining(*id));
+        complete.map(node_of).collect()
     }
 
-    /// Opens the catalog and the partitions 1 to `partitions`.
-    pub async fn open_all(&self, partitions: u16) -> Result<(), StartError> {
-        self.open(PartitionId::CATALOG).await?;
-        for id in 1..=partitions {
-            self.open_or_stop(PartitionId(id)).await?;
-        }
-        Ok(())
+    /// Returns the nodes that vote in the catalog.
+    pub fn voters(&self) -> Vec<NodeId> {
+        let members = self.membership().unwrap_or_default();
+        members.voter_ids().map(NodeId).collect()
     }
 
-    /// Stops all partitions and closes the store and the connections.
-    pub async fn close(&self) {
-        // From here on, no partition can be opened.
-        {
-            let _guard = self.opening.lock().await;
-            let store = self.store.write();
-            store.unwrap_or_else(PoisonError::into_inner).take();
-        }
-        let groups =
-            std::mem::take(&mut *self.groups.write().unwrap_or_else(PoisonError::into_inner));
-        for group in groups.values() {
-            if let Err(error) = group.raft().shutdown().await {
-                tracing::warn!(partition = %group.id(), %error, "partition did not stop cleanly");
-            }
-        }
-        self.peers.clear();
+    /// Returns all members except this node.
+    pub fn other_members(&self) -> impl Iterator<Item = NodeId> + use<> {
+        let own = self.node();
+        let members = self.members().into_iter().map(|member| member.id);
+        members.filter(move |id| *id != own)
     }
 
     /// Returns the members as the catalog on this node shows them. `None` if there are none yet.
@@ -463,8 +439,14 @@ impl Directory {
 
     /// Returns the number of partitions without the catalog. `None` if this node does not belong to a cluster yet.
     pub fn partitions(&self) -> Option<u16> {
-        let membership = self.membership()?;
-        membership.nodes().map(|(_, node)| node.partitions).max()
+        // Each heartbeat needs this, so it does not copy the members.
+        let metrics = self.get(PartitionId::CATALOG)?.raft().metrics();
+        let metrics = metrics.borrow_watched();
+        metrics
+            .membership_config
+            .nodes()
+            .map(|(_, node)| node.partitions)
+            .max()
     }
 
     /// Returns the settings of this node that must be the same on all nodes.
@@ -500,6 +482,11 @@ impl Directory {
                     leader: group.leadership().borrow().leader.map_or(0, |node| node.0),
                     started_with: group.shared().started_with().map(log_id_to_wire),
                 })
+                .collect(),
+            led: self
+                .ids()
+                .filter(|id| self.seats.leader(*id).is_some())
+                .map(|id| id.0.into())
                 .collect(),
             disk_low: self.space.is_low(),
             disk_hangs: self.disk_hangs.load(Relaxed),

@@ -37,6 +37,9 @@ pub enum StartError {
         /// Why it could not be opened.
         reason: String,
     },
+    /// This node has no replica of the partition.
+    #[error("this node has no replica of partition {0}")]
+    Absent(PartitionId),
     /// This release is too old or too new for the cluster.
     #[error("{0}")]
     Level(String),

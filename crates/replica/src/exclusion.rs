@@ -10,15 +10,14 @@ use crate::{directory::Directory, handover::ask, space::INTERVAL};
 
 /// Asks the other members while this node knows no leader of the catalog. Runs until it is dropped.
 pub(crate) async fn watch(directory: Arc<Directory>) {
-    let mut tick = tokio::time::interval(INTERVAL);
+    let mut tick = directory.tasks().interval(INTERVAL);
     loop {
         tick.tick().await;
         let catalog = directory.get(PartitionId::CATALOG);
         if catalog.is_none_or(|catalog| catalog.leadership().borrow().leader.is_some()) {
             continue;
         }
-        let members = directory.members().into_iter().map(|member| member.id);
-        let others = members.filter(|id| *id != directory.node());
+        let others = directory.other_members();
         let answers = others.map(|id| ask(&directory, id));
         for answer in futures::future::join_all(answers).await {
             if let Err(status) = answer

@@ -16,6 +16,7 @@ use tidemill_rows::{EncodedBatch, Epoch};
 use tidemill_store::StateStore;
 use tidemill_types::{NodeId, PartitionId};
 use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
 
 use self::{
     barrier::Barriers,
@@ -29,6 +30,7 @@ use crate::{
     GroupStats, ProposeError, ReadError,
     limits::ENTRY_BYTES_MAX,
     raft::{Command, Peer, Raft, WriteReceiver},
+    replica_id::node_of,
     shared::Shared,
     space::SpaceWatch,
 };
@@ -56,8 +58,9 @@ struct Inner {
     state: StateStore,
     shared: Arc<Shared>,
     leadership: watch::Receiver<Leadership>,
-    /// Reports the leader after the partition has stopped here. The keeper, which normally does this, has then ended.
-    leadership_sender: watch::Sender<Leadership>,
+    /// Raft's id of this replica.
+    replica: u64,
+    closed: CancellationToken,
     proposals: mpsc::Sender<Queued>,
     space: Arc<SpaceWatch>,
     barriers: Barriers,
@@ -200,7 +203,8 @@ impl Group {
         let server = self.inner.raft.server_metrics();
         let server = server.borrow_watched();
         let members = server.membership_config.membership();
-        members.get_node(&node.0).cloned()
+        let found = members.nodes().find(|(id, _)| node_of(**id) == node);
+        found.map(|(_, peer)| peer.clone())
     }
 
     /// Returns why the partition has stopped on this node, if it has.
@@ -222,7 +226,7 @@ impl Group {
             .filter(|(id, _)| **id != metrics.id)
             .map(|(id, confirmed)| {
                 let confirmed = confirmed.as_ref().map_or(0, |id| id.index());
-                (NodeId(*id), last_log.saturating_sub(confirmed))
+                (node_of(*id), last_log.saturating_sub(confirmed))
             })
             .collect();
         GroupStats {
@@ -247,9 +251,10 @@ impl Group {
                 .acknowledged
                 .saved()
                 .into_iter()
-                .map(|(node, index)| (NodeId(node), index))
+                .map(|(node, index)| (node_of(node), index))
                 .collect(),
             outdated: shared.outdated(),
+            is_absent: false,
             is_leaderless: shared.is_leaderless.load(Relaxed),
         }
     }
@@ -265,9 +270,26 @@ impl Group {
         self.inner.shared.work.attempt().failed(&reason);
     }
 
-    /// Sets the leader of a partition that has stopped here.
-    pub(crate) fn led_by(&self, leader: Option<NodeId>) {
-        stopped::lead(&self.inner.leadership_sender, leader);
+    /// Completes when this replica leaves the node. Drop all handles of it and of its state then, so that its files can be deleted.
+    pub fn closed(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
+        self.inner.closed.clone().cancelled_owned()
+    }
+
+    /// Stops this replica for good, because it leaves the node.
+    pub(crate) async fn close(&self) {
+        self.inner.closed.cancel();
+        self.shut_down().await;
+    }
+
+    pub(crate) async fn shut_down(&self) {
+        if let Err(error) = self.raft().shutdown().await {
+            tracing::warn!(partition = %self.id(), %error, "partition did not stop cleanly");
+        }
+    }
+
+    /// Returns Raft's id of this replica.
+    pub(crate) fn replica(&self) -> u64 {
+        self.inner.replica
     }
 
     pub(crate) fn raft(&self) -> &Raft {
@@ -298,7 +320,7 @@ async fn own_barrier(raft: &Raft, shared: &Shared) -> Result<(), ReadError> {
     Err(match error {
         RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)) => {
             ReadError::NotLeader {
-                leader: forward.leader_id.map(NodeId),
+                leader: forward.leader_id.map(node_of),
             }
         }
         RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)) => ReadError::NoQuorum,

@@ -15,6 +15,7 @@ use crate::{
     directory::Directory,
     group::Group,
     members::{led_by_another, successors},
+    replica_id::node_of,
     space::INTERVAL,
 };
 
@@ -31,12 +32,11 @@ impl Replica {
 
 /// If this node leads the partition, transfers the leadership to the voter that has most of the log.
 pub(crate) async fn at_drain(directory: &Directory, group: &Group) {
-    let node = directory.node();
-    let Some(to) = successors(group, node).first().copied() else {
+    let Some(to) = successors(group).first().copied() else {
         return;
     };
     if !transfer(directory, group, to).await {
-        tracing::warn!(partition = %group.id(), to, "leadership was not transferred in time");
+        tracing::warn!(partition = %group.id(), to = node_of(to).0, "leadership was not transferred in time");
     }
 }
 
@@ -54,7 +54,7 @@ pub(crate) async fn transfer(directory: &Directory, group: &Group, to: u64) -> b
 /// connected to other nodes. If no other node is fit, this node remains the leader, because running executions can finish even
 /// if the disk is nearly full.
 pub(crate) async fn while_unfit(directory: Arc<Directory>) {
-    let mut tick = tokio::time::interval(INTERVAL);
+    let mut tick = directory.tasks().interval(INTERVAL);
     loop {
         tick.tick().await;
         // All at once, because a node whose disk hangs does not learn that a transfer has succeeded.
@@ -80,16 +80,16 @@ async fn give_up_if_unfit(directory: &Directory, group: &Group) {
     if !disk_low && !disk_hangs && !clock_wrong && !has_stopped {
         return;
     }
-    for to in successors(group, directory.node()) {
+    for to in successors(group) {
         if is_fit(directory, to, group).await && transfer(directory, group, to).await {
-            tracing::warn!(partition = %group.id(), to, disk_low, disk_hangs, clock_wrong, has_stopped, "leadership transferred, because this node is unfit to lead");
+            tracing::warn!(partition = %group.id(), to = node_of(to).0, disk_low, disk_hangs, clock_wrong, has_stopped, "leadership transferred, because this node is unfit to lead");
             return;
         }
     }
 }
 
-async fn is_fit(directory: &Directory, node: u64, group: &Group) -> bool {
-    let status = ask(directory, NodeId(node)).await;
+async fn is_fit(directory: &Directory, replica: u64, group: &Group) -> bool {
+    let status = ask(directory, node_of(replica)).await;
     status.is_ok_and(|status| can_lead(&status, group.id()))
 }
 
@@ -97,6 +97,18 @@ async fn is_fit(directory: &Directory, node: u64, group: &Group) -> bool {
 pub(crate) fn can_lead(status: &StatusResponse, partition: PartitionId) -> bool {
     let is_unfit = status.disk_low || status.disk_hangs || status.clock_wrong;
     !is_unfit && !status.stopped.contains(&partition.0.into())
+}
+
+/// Returns the status of a member, which may be this node.
+pub(crate) async fn status_of(
+    directory: &Directory,
+    node: NodeId,
+) -> Result<StatusResponse, Status> {
+    if node != directory.node() {
+        return ask(directory, node).await;
+    }
+    let status = directory.status().await;
+    status.map_err(|error| Status::unavailable(error.to_string()))
 }
 
 /// Asks another member for its status.

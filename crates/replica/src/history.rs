@@ -3,7 +3,7 @@
 
 use tidemill_rows::journal::JournalHead;
 
-use crate::{acknowledged::Indexes, raft::LogId, standing};
+use crate::{acknowledged::Indexes, raft::LogId, replica_id::node_of, standing};
 
 /// The process that has led a term. Each term has one leader, and a leader cannot continue after a restart. So a second
 /// process in the same term belongs to another history, although its log entries have the same positions.
@@ -85,6 +85,7 @@ pub(crate) fn journals_differ_at(applied: u64) -> String {
 
 /// Returns the text for a member whose log ends before an entry that it has acknowledged.
 pub(crate) fn forgotten(member: u64, acknowledged: u64, last: u64) -> String {
+    let member = node_of(member).0;
     format!(
         "node {member} has acknowledged entry {acknowledged}, but its log ends with entry {last}, so its data directory \
          is an old copy; if most nodes have one, see \"Start from copies of disks\" in docs/operations.md, or else \

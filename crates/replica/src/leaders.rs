@@ -10,7 +10,7 @@ use crate::{directory::Directory, shared::ELECTION_MAX, space::INTERVAL, words::
 /// Logs each change of a leader once. Runs until it is dropped.
 pub(crate) async fn log_changes(directory: Arc<Directory>) {
     let mut leaders = Leaders::default();
-    let mut tick = tokio::time::interval(INTERVAL);
+    let mut tick = directory.tasks().interval(INTERVAL);
     loop {
         tick.tick().await;
         // Until the cluster exists, the log says which nodes this one waits for. A node that was removed from the cluster
@@ -19,13 +19,7 @@ pub(crate) async fn log_changes(directory: Arc<Directory>) {
         if is_excluded || directory.members().is_empty() {
             continue;
         }
-        let opened = directory.all();
-        let opened = opened.iter().map(|group| (group.id(), group.leadership()));
-        let stopped = directory.stopped();
-        let stopped = stopped.iter().map(|group| (group.id(), group.leadership()));
-        let now = opened
-            .chain(stopped)
-            .map(|(partition, leadership)| (partition, leadership.borrow().leader));
+        let now = directory.ids().map(|id| (id, directory.seats.leader(id)));
         let changes = leaders.update(now);
         for (node, partitions) in changes.new {
             let partitions = numbered("partition", &partitions);

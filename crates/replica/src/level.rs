@@ -79,8 +79,7 @@ pub(crate) async fn follow(directory: Arc<Directory>) {
 async fn raise(directory: &Directory, catalog: &Group) -> Result<(), String> {
     let level = directory.level();
     let mut known = directory.config().levels.max;
-    let members = directory.members().into_iter().map(|member| member.id);
-    let others = members.filter(|id| *id != directory.node());
+    let others = directory.other_members();
     let answers = others.map(|id| async move { (id, ask(directory, id).await) });
     let (mut old, mut silent) = (Vec::new(), Vec::new());
     for (id, answer) in join_all(answers).await {

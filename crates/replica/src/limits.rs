@@ -39,6 +39,10 @@ pub(crate) const PEER_CONNECTIONS_MAX: usize = 1_024;
 pub(crate) const PARTITIONS_MAX: u16 = 1_024;
 /// Maximum number of members in a bootstrap list.
 pub(crate) const MEMBERS_MAX: usize = 64;
+/// Minimum number of replicas in a plan. With fewer, a partition would not survive the loss of a node.
+pub(crate) const REPLICAS_MIN: u32 = 3;
+/// Maximum number of partitions that are copied to new replicas at the same time. Each node receives one at a time.
+pub(crate) const COPIES_MAX: usize = 2;
 /// Maximum number of removed voters whose ids the members remember. If there are more, the oldest are forgotten.
 pub(crate) const REMOVED_IDS_MAX: usize = 1_024;
 /// Maximum length of an address or a cluster name, in characters.

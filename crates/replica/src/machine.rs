@@ -26,6 +26,7 @@ use crate::{
         APPLY_WRITE_BYTES_MAX, APPLY_WRITE_ENTRIES_MAX, APPLY_WRITE_SMALL_BYTES_MAX, SPACE_PAUSE,
     },
     log::io_error,
+    plan::Plan,
     platform::run_blocking,
     raft::{Applied, Command, Entry, LogId, SnapshotMeta, StoredMembership, Types},
     shared::Shared,
@@ -35,6 +36,7 @@ use crate::{
 /// Rows of `Table::Replica`. The number is the byte after the prefix of the key.
 pub(crate) const ROW_APPLIED: u8 = 1;
 pub(crate) const ROW_MEMBERSHIP: u8 = 2;
+pub(crate) const ROW_PLAN: u8 = 3;
 
 /// The replica's own data, which is stored in addition to the rows of batches.
 #[derive(Clone, Debug, Default)]
@@ -42,6 +44,8 @@ struct Rows {
     applied: Option<LogId>,
     membership: StoredMembership,
     fence: Fence,
+    /// Only the catalog can have one.
+    plan: Option<Arc<Plan>>,
     /// The end of the journal. It comes from the journal's last row and has no row of its own.
     journal: JournalHead,
 }
@@ -86,6 +90,9 @@ impl Rows {
             .map(|value| codec::decode_stored_membership(&value))
             .transpose()?
             .unwrap_or_default();
+        let plan = get(&replica_key(group, ROW_PLAN))?
+            .map(|value| codec::decode_plan(&value).map(Arc::new))
+            .transpose()?;
         let fence = get(&fence_key(group))?
             .map(|value| {
                 Fence::decode(&value)
@@ -105,8 +112,13 @@ impl Rows {
             applied,
             membership,
             fence,
+            plan,
             journal,
         })
+    }
+
+    fn plan_version(&self) -> u64 {
+        self.plan.as_ref().map_or(0, |plan| plan.version)
     }
 
     fn meta(&self) -> SnapshotMeta {
@@ -192,6 +204,13 @@ impl Pending {
                     index: id.index(),
                 });
             }
+            EntryPayload::Normal(Command::Plan(bytes)) => {
+                let plan = codec::decode_plan(&bytes)?;
+                // Like the fence: a plan that was decided on another state has no effect.
+                if plan.version == self.rows.plan_version() + 1 {
+                    self.rows.plan = Some(Arc::new(plan));
+                }
+            }
             EntryPayload::Normal(Command::Batch(bytes)) => {
                 self.bytes += bytes.len();
                 let wrong = |why: String| invalid(format!("log entry {}: {why}", id.index()));
@@ -245,6 +264,7 @@ impl Machine {
         if rows.applied.is_some() {
             shared.set_durable(rows.meta());
         }
+        shared.set_plan(rows.plan.clone());
         shared.set_applied(rows.applied, rows.journal);
         Ok(Self {
             group,
@@ -258,6 +278,7 @@ impl Machine {
 
     async fn write(&mut self, pending: Pending) -> Result<(), io::Error> {
         let rows = pending.rows;
+        let has_new_plan = rows.plan_version() != self.rows.plan_version();
         if rows.applied != self.rows.applied {
             let mut own = Vec::new();
             let mut put = |key, value| own.push(Mutation::Put { key, value });
@@ -268,6 +289,9 @@ impl Machine {
             if rows.membership.log_id() != self.rows.membership.log_id() {
                 let value = codec::encode_stored_membership(&rows.membership);
                 put(replica_key(self.group, ROW_MEMBERSHIP), value);
+            }
+            if has_new_plan && let Some(plan) = &rows.plan {
+                put(replica_key(self.group, ROW_PLAN), codec::encode_plan(plan));
             }
             if rows.fence != self.rows.fence {
                 put(fence_key(self.group), rows.fence.encode());
@@ -280,6 +304,9 @@ impl Machine {
                 bytes,
             })
             .await?;
+        }
+        if has_new_plan {
+            self.shared.set_plan(rows.plan.clone());
         }
         self.rows = rows;
         self.shared.count_applied(
@@ -424,6 +451,7 @@ impl RaftStateMachine<Types> for Machine {
         self.known = meta.last_log_id;
         self.shared.set_durable(meta.clone());
         self.shared.count_installed();
+        self.shared.set_plan(self.rows.plan.clone());
         self.shared
             .set_applied(self.rows.applied, self.rows.journal);
         Ok(())

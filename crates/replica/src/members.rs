@@ -14,8 +14,9 @@ use crate::{
     ChangeError, Member, change,
     directory::Directory,
     group::Group,
-    handover::ask,
+    handover::{ask, status_of},
     limits::{CHANGE_TIMEOUT, MEMBER_CALL_TIMEOUT, RETRY_PAUSE},
+    moving::{self, Surroundings},
     network::{member_client, node_of_another_cluster},
 };
 
@@ -28,13 +29,42 @@ pub(crate) async fn change_here(
     group: &Group,
     change: Change,
 ) -> Result<Changed, Status> {
-    let leads = group.leadership().borrow().is_self;
-    let gives_away = leads && matches!(change, Change::TransferTo(to) if to != directory.node().0);
-    if let Some(prepare) = directory.before_transfers.get().filter(|_| gives_away) {
-        prepare(group.id()).await;
+    let here = Here(directory, group.id());
+    let leadership = *group.leadership().borrow();
+    match change {
+        Change::Place(target) => return moving::place(group, target, &here).await,
+        Change::Plan(plan) => return moving::write_plan(group, &plan).await,
+        Change::Barrier(_) => {
+            return Ok(match group.read_barrier().await {
+                // A node whose catalog is behind must still be able to pass changes of members on.
+                Ok(()) if directory.plan().is_none() => Changed::Done(0),
+                Ok(()) => Changed::Done(group.applied()),
+                Err(_) => Changed::NotLeader(leadership.leader.map_or(0, |node| node.0)),
+            });
+        }
+        Change::TransferTo(to) if leadership.is_self && to != directory.node().0 => {
+            here.step_aside().await
+        }
+        _ => {}
     }
     let check = |others| check_rest(directory, [group.id()], others);
     change::change(group, change, check).await
+}
+
+/// This node, as one of its partitions sees it.
+struct Here<'a>(&'a Directory, PartitionId);
+
+impl Surroundings for Here<'_> {
+    async fn works(&self, node: NodeId) -> bool {
+        let status = status_of(self.0, node).await;
+        status.is_ok_and(|status| !status.disk_hangs && !status.stopped.contains(&self.1.0.into()))
+    }
+
+    async fn step_aside(&self) {
+        if let Some(prepare) = self.0.before_transfers.get() {
+            prepare(self.1).await;
+        }
+    }
 }
 
 /// Rejects the removal of a voter if one of these partitions does not work on a majority of the remaining voters. Without
@@ -88,10 +118,12 @@ impl<'a> Changer<'a> {
 
     /// Changes the members of one partition. Its leader can be on any node.
     pub async fn change(&self, group: PartitionId, change: &Change) -> Result<(), ChangeError> {
-        let mut next = self
-            .directory
-            .get(group)
-            .and_then(|group| group.leadership().borrow().leader);
+        self.change_at(group, change).await.map(drop)
+    }
+
+    /// Does the same, and returns the index up to which a replica must apply the log to have the change.
+    pub async fn change_at(&self, group: PartitionId, change: &Change) -> Result<u64, ChangeError> {
+        let mut next = self.directory.seats.leader(group);
         let members = self.directory.members();
         let mut others = members.iter().map(|member| member.id).cycle();
         loop {
@@ -101,7 +133,7 @@ impl<'a> Changer<'a> {
                 ));
             };
             let why = match self.ask(node, group, change.clone()).await {
-                Ok(Changed::Done(_)) => return Ok(()),
+                Ok(Changed::Done(index)) => return Ok(index),
                 Ok(Changed::NotLeader(leader)) => {
                     next = Some(NodeId(leader)).filter(|leader| leader.0 != 0 && *leader != node);
                     format!("partition {group} has no leader")
@@ -125,7 +157,8 @@ impl<'a> Changer<'a> {
         }
     }
 
-    async fn ask(
+    /// Sends a change to one node, once.
+    pub async fn ask(
         &self,
         node: NodeId,
         group: PartitionId,
@@ -228,8 +261,8 @@ pub(crate) async fn led_by_another(group: &Group, node: NodeId, wait: Duration) 
     matches!(tokio::time::timeout(wait, other).await, Ok(Ok(_)))
 }
 
-/// If `node` is the leader, returns the other voters. Those with more of the log come first.
-pub(crate) fn successors(group: &Group, node: NodeId) -> Vec<u64> {
+/// If this node is the leader, returns the other voting replicas. Those with more of the log come first.
+pub(crate) fn successors(group: &Group) -> Vec<u64> {
     let metrics = group.raft().metrics();
     let metrics = metrics.borrow_watched();
     if metrics.state != ServerState::Leader {
@@ -242,7 +275,7 @@ pub(crate) fn successors(group: &Group, node: NodeId) -> Vec<u64> {
     let mut voters: Vec<u64> = metrics
         .membership_config
         .voter_ids()
-        .filter(|id| *id != node.0)
+        .filter(|id| *id != group.replica())
         .collect();
     voters.sort_by_key(|id| Reverse(matched(id)));
     voters

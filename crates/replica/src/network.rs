@@ -40,6 +40,7 @@ pub use self::{
 };
 use crate::{
     raft::{Peer, Types},
+    replica_id::node_of,
     shared::Shared,
 };
 
@@ -71,7 +72,8 @@ impl Network {
         Client {
             group: self.group,
             node: self.peers.node(),
-            link: self.peers.link(target, node),
+            target,
+            link: self.peers.link(node_of(target).0, node),
             purpose,
             shared: Arc::clone(&self.shared),
             dir: Arc::clone(&self.dir),

@@ -41,7 +41,9 @@ async fn compare_once(directory: &Directory, copies: &OldCopies, waiting: &[Grou
     for group in waiting {
         let (shared, id) = (group.shared(), u32::from(group.id().0));
         let (mut silent, mut newest) = (Vec::new(), shared.started_with());
-        for (node, answer) in &answers {
+        let placement = directory.placement(group.id());
+        let has_replica = |node| placement.is_none() || group.member(node).is_some();
+        for (node, answer) in answers.iter().filter(|(node, _)| has_replica(*node)) {
             let status = answer.as_ref().ok();
             let log = status.and_then(|status| status.leaders.iter().find(|log| log.group == id));
             match log {

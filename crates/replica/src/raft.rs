@@ -17,12 +17,15 @@ pub(crate) enum Command {
     /// An encoded `tidemill_rows::Batch`. It is never copied: it shares memory with the received message or with the
     /// log.
     Batch(Bytes),
+    /// An encoded `peer::Plan`.
+    Plan(Bytes),
 }
 
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::EpochStart => f.write_str("epoch start"),
+            Self::Plan(_) => f.write_str("plan"),
             Self::Batch(bytes) => write!(f, "batch of {} bytes", bytes.len()),
         }
     }
@@ -54,6 +57,8 @@ pub(crate) struct Peer {
     /// The data directory with which the cluster began. It identifies the cluster, and is stored like the level. 0 below the
     /// level `Feature::Origin`.
     pub origin: DirectoryId,
+    /// Version of the placement that the partition follows. Every member stores the same one. 0 without a plan.
+    pub placement: u32,
 }
 
 openraft::declare_raft_types!(

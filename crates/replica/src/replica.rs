@@ -1,43 +1,41 @@
 //! The replica of a node, with all its partitions.
 
+mod changes;
+
 use std::{
     net::{IpAddr, SocketAddr},
     sync::{Arc, Mutex, PoisonError},
 };
 
-use tidemill_proto::peer::v1::{
-    change_member_request::Change, peer_service_server::PeerServiceServer,
-};
+use tidemill_proto::peer::v1::peer_service_server::PeerServiceServer;
 use tidemill_store::{NodeStore, Space, StoreStats};
 use tidemill_types::{
     DirectoryId, NodeId, PartitionId,
     level::{Feature, Levels},
 };
-use tokio::{net::TcpListener, runtime::Handle, sync::oneshot, task::AbortHandle, time::timeout};
+use tokio::{net::TcpListener, runtime::Handle, sync::watch, task::AbortHandle, time::timeout};
 use tonic::{
-    Code, Status,
     service::{InterceptorLayer, Routes, interceptor::InterceptedService},
     transport::Server,
 };
 
 use crate::{
-    ChangeError, Group, Member, ReplicaConfig, ReplicaStats, StartError, StoppedGroup, adding,
+    ChangeError, Group, GroupStats, Leadership, Member, ReplicaConfig, ReplicaStats, StartError,
+    StoppedGroup, adding,
     bootstrap::bootstrap,
     clock::{self, OthersClock},
     directory::Directory,
-    elsewhere, exclusion,
-    handover::{self, ask},
-    leaders, level,
+    elsewhere, exclusion, handover, hosting, leaders, level,
     limits::{
         KEEP_ALIVE, PEER_CONNECTIONS_MAX, PEER_MESSAGE_BYTES_MAX, PEER_STREAMS_MAX, STOP_TIMEOUT,
     },
-    members::{Changer, check_rest},
     network::{
         CallerCertificate, Notice, PeerChannel, PeerIdentity, PeerServer, Peers, accept_nodes,
         members_only,
     },
     old_copies,
     others::{self, Others},
+    placer,
     snapshot::SnapshotDir,
     space::SpaceWatch,
     tasks::Tasks,
@@ -133,6 +131,11 @@ impl Replica {
             let compare = old_copies::compare(Arc::clone(&directory), copies);
             replica.tasks.spawn(compare);
         }
+        replica.tasks.spawn(hosting::run(Arc::clone(&directory)));
+        replica.tasks.spawn(placer::run(Arc::clone(&directory)));
+        replica
+            .tasks
+            .spawn(elsewhere::announce(Arc::clone(&directory)));
         replica.tasks.spawn(level::follow(directory));
         Ok(Arc::new(replica))
     }
@@ -243,10 +246,20 @@ impl Replica {
     #[must_use]
     pub fn waits_for(&self) -> Option<String> {
         // The leaders may open the partitions here after the last attempt to find the cluster has failed.
+        self.directory
+            .waits_for()
+            .filter(|_| !self.has_its_partitions())
+    }
+
+    /// Returns whether this node belongs to a cluster, and has opened its partitions or knows the plan for them.
+    #[must_use]
+    pub fn has_its_partitions(&self) -> bool {
+        if self.has_plan() {
+            return self.member(self.node()).is_some() || self.exclusion().is_some();
+        }
         let opened = self.groups().len() + self.stopped_groups().len();
         let partitions = usize::from(self.partitions());
-        let belongs = partitions > 0 && opened > partitions;
-        self.directory.waits_for().filter(|_| !belongs)
+        partitions > 0 && opened > partitions
     }
 
     /// Returns what this node has found out about the others. It asks them every few seconds.
@@ -291,117 +304,6 @@ impl Replica {
                 std::future::pending::<()>().await;
             }
         }
-    }
-
-    /// Adds a running node. It follows every partition, and votes once it has caught up in all of them. This continues
-    /// even if the caller stops waiting. Call this again to turn a learner into a voter or to change an address.
-    ///
-    /// # Errors
-    /// [`ChangeError`]. The node is then not a member, unless it is still catching up.
-    pub async fn add_member(&self, member: &Member) -> Result<(), ChangeError> {
-        member.check().map_err(ChangeError::Invalid)?;
-        let partitions = self.directory.partitions().ok_or_else(not_a_member)?;
-        let (directory, member) = (Arc::clone(&self.directory), member.clone());
-        let (sender, outcome) = oneshot::channel();
-        self.tasks.spawn(async move {
-            // The caller may have stopped waiting.
-            let _ = sender.send(adding::add(&directory, &member, partitions).await);
-        });
-        let stopping = || ChangeError::Unknown("this node is stopping".to_owned());
-        outcome.await.unwrap_or_else(|_| Err(stopping()))
-    }
-
-    /// Checks that a node can be removed: each partition must work on a majority of the other voters.
-    ///
-    /// # Errors
-    /// [`ChangeError`] with the reason.
-    pub async fn check_removal(&self, node: NodeId) -> Result<(), ChangeError> {
-        let voters = self.members().into_iter().filter(|member| member.voter);
-        let others: Vec<_> = voters.map(|m| m.id.0).filter(|id| *id != node.0).collect();
-        if others.is_empty() {
-            return Err(ChangeError::Invalid(
-                "the last voter cannot be removed".to_owned(),
-            ));
-        }
-        let partitions = (0..=self.directory.partitions().unwrap_or(0)).map(PartitionId);
-        let checked = check_rest(&self.directory, partitions, others).await;
-        checked.map_err(|status| ChangeError::Conflict(status.message().to_owned()))
-    }
-
-    /// Removes a node from every partition. This is final: its id can never be used again. If the node leads
-    /// partitions, other nodes take over.
-    ///
-    /// # Errors
-    /// [`ChangeError`] if a partition could not be changed. Call this again to continue.
-    pub async fn remove_member(&self, node: NodeId) -> Result<(), ChangeError> {
-        let partitions = self.directory.partitions().ok_or_else(not_a_member)?;
-        self.check_removal(node).await?;
-        let changer = Changer::new(&self.directory);
-        // Change the catalog last. The members reject nodes that were removed from it, and after a failure the operator
-        // must be able to repeat the request.
-        for id in (0..=partitions).rev() {
-            changer
-                .change(PartitionId(id), &Change::Remove(node.0))
-                .await?;
-        }
-        Ok(())
-    }
-
-    /// Removes a node from one partition only. This is for tests: it creates the state after two requests have crossed.
-    #[doc(hidden)]
-    pub async fn remove_from(
-        &self,
-        partition: PartitionId,
-        node: NodeId,
-    ) -> Result<(), ChangeError> {
-        let changer = Changer::new(&self.directory);
-        changer.change(partition, &Change::Remove(node.0)).await
-    }
-
-    /// Transfers the leadership of a partition to another voter. The current leader can be on any node. Returns when
-    /// the new node leads.
-    ///
-    /// # Errors
-    /// [`ChangeError`] if `to` does not become the leader.
-    pub async fn transfer_leadership(
-        &self,
-        group: PartitionId,
-        to: NodeId,
-    ) -> Result<(), ChangeError> {
-        let here = self
-            .group(group)
-            .ok_or_else(|| ChangeError::Invalid(format!("there is no partition {group}")))?;
-        if !self.members().iter().any(|m| m.voter && m.id == to) {
-            return Err(ChangeError::Invalid(format!("node {to} is not a voter")));
-        }
-        let mut leadership = here.leadership();
-        if leadership.borrow().leader == Some(to) {
-            return Ok(());
-        }
-        // A busy node may answer too late, and can lead all the same.
-        let is_silent = |status: Status| status.code() == Code::Unavailable;
-        if to != self.node() && ask(&self.directory, to).await.is_err_and(is_silent) {
-            return Err(ChangeError::Conflict(format!(
-                "node {to} does not answer, so it cannot lead: start it, or choose another node"
-            )));
-        }
-        Changer::new(&self.directory)
-            .change(group, &Change::TransferTo(to.0))
-            .await?;
-        let wait = self.directory.config().election_max * 2;
-        match timeout(wait, leadership.wait_for(|l| l.leader == Some(to))).await {
-            Ok(Ok(_)) => Ok(()),
-            _ => Err(ChangeError::Unknown(format!(
-                "node {to} does not lead partition {group} yet"
-            ))),
-        }
-    }
-
-    /// Returns whether the partition with which a removal begins still has a node. True if this node does not know.
-    #[must_use]
-    pub fn is_in_last_partition(&self, node: NodeId) -> bool {
-        let last = self.directory.get(PartitionId(self.partitions()));
-        last.is_none_or(|group| group.member(node).is_some())
     }
 
     /// Returns the members of the cluster, ordered by id. Empty if this node does not belong to a cluster yet.
@@ -452,6 +354,12 @@ impl Replica {
         self.directory.config().levels
     }
 
+    /// Returns a channel that contains the leader of a partition and reports changes, also if this node has no working replica.
+    #[must_use]
+    pub fn leadership(&self, id: PartitionId) -> watch::Receiver<Leadership> {
+        self.directory.seats.watch(id)
+    }
+
     /// Returns a partition if it is open on this node.
     #[must_use]
     pub fn group(&self, id: PartitionId) -> Option<Group> {
@@ -489,10 +397,17 @@ impl Replica {
     /// Returns the statistics of all partitions and connections.
     #[must_use]
     pub fn stats(&self) -> ReplicaStats {
-        let stopped = self.stopped_groups();
-        let mut groups: Vec<_> = self.groups().iter().map(Group::stats).collect();
-        groups.extend(stopped.iter().map(StoppedGroup::stats));
-        groups.sort_by_key(|group| group.id);
+        let stats = |id| {
+            let (own, fault) = (self.group(id), self.directory.fault(id));
+            GroupStats {
+                id,
+                leader: self.directory.seats.leader(id),
+                is_absent: own.is_none() && fault.is_none(),
+                fault,
+                ..own.map(|own| own.stats()).unwrap_or_default()
+            }
+        };
+        let groups: Vec<_> = self.directory.ids().map(stats).collect();
         let mut peers = self.directory.peers().stats();
         for peer in &mut peers {
             let lags = groups.iter().flat_map(|group| &group.lags);
@@ -588,6 +503,6 @@ impl Drop for Replica {
     }
 }
 
-fn not_a_member() -> ChangeError {
+pub(crate) fn not_a_member() -> ChangeError {
     ChangeError::Unavailable("this node is not part of a cluster".to_owned())
 }

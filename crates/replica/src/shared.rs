@@ -5,7 +5,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, Mutex, MutexGuard, OnceLock, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -23,6 +23,7 @@ use crate::{
     catching_up::CatchingUp,
     history::{self, Led, Report},
     limits::APPEND_TIMEOUT,
+    plan::Plan,
     progress::Progress,
     raft::{LogId, SnapshotMeta, Vote},
 };
@@ -64,6 +65,7 @@ pub(crate) struct Shared {
     group: PartitionId,
     fault: OnceLock<String>,
     applied_to: Mutex<Position>,
+    plan: Mutex<Option<Arc<Plan>>>,
     applied: watch::Sender<u64>,
     /// The last entry in the log at the start.
     started_with: OnceLock<Option<LogId>>,
@@ -125,6 +127,7 @@ impl Shared {
             work: Progress::default(),
             fault: OnceLock::new(),
             applied_to: Mutex::default(),
+            plan: Mutex::default(),
             applied: watch::Sender::new(0),
             started_with: OnceLock::new(),
             copies: Mutex::default(),
@@ -181,6 +184,15 @@ impl Shared {
             *applied = index;
             modified
         });
+    }
+
+    /// Returns the last plan that is applied here. Only the catalog can have one.
+    pub fn plan(&self) -> Option<Arc<Plan>> {
+        lock(&self.plan).clone()
+    }
+
+    pub fn set_plan(&self, plan: Option<Arc<Plan>>) {
+        *lock(&self.plan) = plan;
     }
 
     pub fn applied_index(&self) -> u64 {

@@ -74,6 +74,12 @@ pub(crate) fn level(members: &Membership) -> Option<u32> {
     members.nodes().map(|(_, peer)| peer.level).max()
 }
 
+/// Returns the version of the placement that a partition follows. 0 if it follows no plan.
+pub(crate) fn placement(members: &Membership) -> u32 {
+    let versions = members.nodes().map(|(_, peer)| peer.placement);
+    versions.max().unwrap_or_default()
+}
+
 /// Returns the origin of the cluster. 0 if it has none.
 pub(crate) fn origin(members: &Membership) -> DirectoryId {
     let origins = members.nodes().map(|(_, peer)| peer.origin);

@@ -57,6 +57,23 @@ pub struct GroupStats {
     pub outdated: Option<String>,
     /// Whether the partition has had no leader for longer than an election takes.
     pub is_leaderless: bool,
+    /// Whether this node has no replica, and knows only the leader.
+    pub is_absent: bool,
+}
+
+/// Where the replicas of a partition are, and where they move.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Whereabouts {
+    /// The nodes that should have a replica, including `joining`.
+    pub nodes: Vec<NodeId>,
+    /// The nodes whose replica may still be incomplete.
+    pub joining: Vec<NodeId>,
+    /// The nodes that lose their replica when the move ends.
+    pub leaving: Vec<NodeId>,
+    /// Whether the partition has not reached its planned replicas yet.
+    pub is_moving: bool,
+    /// What the move waits for. Only the leader of the catalog knows it.
+    pub waits_for: Option<String>,
 }
 
 /// A leader that has work but commits nothing.

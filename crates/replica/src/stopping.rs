@@ -44,8 +44,7 @@ impl Replica {
 
     /// Returns the other nodes that stop and have not reached this stage.
     async fn stopping_before(&self, stage: Stopping) -> Vec<u64> {
-        let members = self.members().into_iter().map(|member| member.id);
-        let others = members.filter(|id| *id != self.node());
+        let others = self.directory.other_members();
         let is_behind = |id: NodeId| async move {
             let is_behind = match ask(&self.directory, id).await {
                 Ok(status) => (1..stage as u32).contains(&status.stopping),

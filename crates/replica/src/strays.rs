@@ -19,6 +19,10 @@ const COMPARE_EVERY: Duration = Duration::from_secs(2);
 pub(crate) async fn remove(directory: Arc<Directory>) {
     loop {
         tokio::time::sleep(COMPARE_EVERY).await;
+        // A plan names all members of its partitions.
+        if directory.plan().is_some() {
+            continue;
+        }
         let catalog = directory.get(PartitionId::CATALOG);
         let Some(catalog) = catalog.filter(|catalog| catalog.leadership().borrow().is_self) else {
             continue;

@@ -4,10 +4,14 @@
 use openraft::async_runtime::WatchReceiver;
 use tidemill_types::PartitionId;
 
-use crate::{Group, Member, Replica};
+use crate::{
+    Group, Member, Replica,
+    plan::{Nodes, Placement, Plan},
+    words::numbered,
+};
 
 impl Replica {
-    /// Returns a sentence for each member that does not vote in all partitions, with what to do.
+    /// Returns a sentence for each member that does not vote in all its partitions, and for replicas that move or are missing.
     #[must_use]
     pub fn unfinished_changes(&self) -> Vec<String> {
         let voters = |group: &Group| {
@@ -15,12 +19,36 @@ impl Replica {
             let stored = metrics.borrow_watched().membership_config.clone();
             (group.id(), stored.membership().voter_ids().collect())
         };
-        let voters: Vec<_> = self.groups().iter().map(voters).collect();
         let members = self.members();
-        members
+        let (voters, of_plan) = match self.directory.plan() {
+            Some(plan) => (Vec::new(), self.unfinished_in(&plan)),
+            None => (self.groups().iter().map(voters).collect(), Vec::new()),
+        };
+        let of_members = members
             .iter()
-            .filter_map(|member| sentence(member, &voters))
-            .collect()
+            .filter_map(|member| sentence(member, &voters));
+        of_members.chain(of_plan).collect()
+    }
+
+    fn unfinished_in(&self, plan: &Plan) -> Vec<String> {
+        let members = Nodes::from_iter(self.directory.voters());
+        let mut found: Vec<_> = (plan.retiring.intersection(&members))
+            .map(|id| format!("node {id} is being removed: if `tidemill cluster remove {id}` has ended, run it again"))
+            .collect();
+        let named = |is_so: &dyn Fn(&Placement) -> bool| {
+            let ids = plan.partitions.iter().filter(|(_, placed)| is_so(placed));
+            let ids: Vec<_> = ids.map(|(id, _)| id).collect();
+            (!ids.is_empty()).then(|| numbered("partition", &ids))
+        };
+        found.extend(
+            named(&Placement::is_moving).map(|ids| format!("replicas of {ids} are moving")),
+        );
+        let wanted = plan.replicas;
+        let lacks = |placed: &Placement| (&placed.nodes() & &members).len() < wanted as usize;
+        found.extend(named(&lacks).map(|ids| {
+            format!("there are fewer than {wanted} replicas of {ids}: add a node, or run `tidemill cluster replicas`")
+        }));
+        found
     }
 }
 

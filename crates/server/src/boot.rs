@@ -14,7 +14,6 @@ mod space;
 mod syncs;
 
 use std::{
-    collections::BTreeMap,
     net::SocketAddr,
     sync::{Arc, OnceLock},
     time::Duration,
@@ -40,8 +39,8 @@ use tidemill_http::Clients;
 use tidemill_leader::{
     Faults,
     actor::{
-        self, ActorOptions, DiskSpace, EffectSink, PartitionHandle, PartitionLog, ReplicaLog,
-        Supervised,
+        self, ActorOptions, DiskSpace, EffectSink, PartitionHandle, PartitionLog, Supervised,
+        snapshot_of,
     },
     balance,
     route::Origin,
@@ -56,7 +55,8 @@ use tidemill_node::{
     tls::{self, Certificates},
 };
 use tidemill_proto::v1::{
-    AddMemberRequest, GetStatusRequest, RemoveMemberRequest, TransferLeadershipRequest,
+    AddMemberRequest, GetStatusRequest, MoveReplicaRequest, RemoveMemberRequest,
+    SetReplicasRequest, TransferLeadershipRequest,
 };
 use tidemill_replica::{
     ChangeError, Member, NO_DATA, PeerTls, PortTls, Replica, ReplicaConfig, SendsProxyHeader,
@@ -299,14 +299,15 @@ pub async fn start_unless(
     ports.push(watch_space(&replica, &disk, &metrics, close.clone()));
     let copied = Copied::read(&config.data_dir, &disk);
     ports.push(watch_syncs(&replica, close.clone()));
-    let logs = logs(&replica);
-    let courier = Arc::new(calls::Courier::new(logs.keys().copied()));
+    let ids = (0..=replica.partitions()).map(PartitionId);
+    let log = |id| -> Arc<dyn PartitionLog> { Arc::new(replica.slot(id)) };
+    let courier = Arc::new(calls::Courier::new(ids.clone()));
     let effects = Arc::new(PartitionEffects {
         catalog: Arc::new(CatalogSink::new()),
-        partitions: logs
-            .keys()
-            .filter(|id| !id.is_catalog())
-            .map(|id| Arc::new(PartitionSink::new(*id, Arc::clone(&courier))))
+        partitions: ids
+            .clone()
+            .skip(1)
+            .map(|id| Arc::new(PartitionSink::new(id, Arc::clone(&courier))))
             .collect(),
         courier,
     });
@@ -319,16 +320,13 @@ pub async fn start_unless(
         engine: &engine,
         tasks: Vec::new(),
     };
-    let catalog = logs
-        .get(&PartitionId::CATALOG)
-        .context("this node has no catalog")?;
     let sink = Arc::clone(&effects.catalog);
-    let catalog = deciders.spawn::<Catalog>(Arc::clone(catalog), config.catalog(), sink as _);
+    let catalog = deciders.spawn::<Catalog>(log(PartitionId::CATALOG), config.catalog(), sink as _);
     let mut partitions = Vec::new();
-    for (id, log) in logs.into_iter().filter(|(id, _)| !id.is_catalog()) {
+    for id in ids.skip(1) {
         let sink = effects.of(id).context("partition numbers have no gaps")?;
         let sink = Arc::clone(sink);
-        partitions.push(deciders.spawn::<Partition>(log, config.partition(), sink as _));
+        partitions.push(deciders.spawn::<Partition>(log(id), config.partition(), sink as _));
     }
     let deciders = deciders.tasks;
     if let Some(copied) = copied {
@@ -486,7 +484,7 @@ fn own_member(config: &Config, replica: &Replica, grpc: SocketAddr, http: Socket
     }
 }
 
-/// Bootstraps the cluster or joins it. Returns when this node has all partitions.
+/// Bootstraps the cluster or joins it. Returns when this node has its partitions.
 async fn become_member(
     config: &Config,
     engine: &Engine,
@@ -544,9 +542,7 @@ async fn become_member(
         let waits_for = replica.waits_for();
         access.set_no_data(waits_for.is_some_and(|why| why.starts_with(NO_DATA)));
         let partitions = replica.partitions();
-        let known = logs(replica);
-        let all = (0..=partitions).all(|id| known.contains_key(&PartitionId(id)));
-        if partitions > 0 && all {
+        if replica.has_its_partitions() {
             if last_logged.is_some() {
                 tracing::info!("this node is a member of its cluster now");
             }
@@ -570,7 +566,7 @@ async fn await_old_cluster(replica: &Arc<Replica>, access: &Access) {
         return;
     };
     // So that operators can sign in to see what the node waits for.
-    access::read_accounts(access, ReplicaLog::new(catalog).snapshot()).await;
+    access::read_accounts(access, snapshot_of(&catalog)).await;
     loop {
         replica.ask_others().await;
         if !replica.is_held() {
@@ -579,19 +575,6 @@ async fn await_old_cluster(replica: &Arc<Replica>, access: &Access) {
         }
         tokio::time::sleep(OLD_CLUSTER_ASKED_EVERY).await;
     }
-}
-
-/// Returns the logs of all partitions on this node, including partitions that could not be opened.
-fn logs(replica: &Arc<Replica>) -> BTreeMap<PartitionId, Arc<dyn PartitionLog>> {
-    let opened = replica.groups().into_iter().map(|group| {
-        let log: Arc<dyn PartitionLog> = Arc::new(ReplicaLog::new(group).with_level_of(replica));
-        (log.id(), log)
-    });
-    let stopped = replica.stopped_groups().into_iter().map(|group| {
-        let log: Arc<dyn PartitionLog> = Arc::new(group);
-        (log.id(), log)
-    });
-    opened.chain(stopped).collect()
 }
 
 /// Starts the partitions' actors and collects their tasks.
@@ -654,6 +637,8 @@ fn early_calls<H: tonic_health::pb::health_server::Health>(
         .unary::<GetStatusRequest>(&cluster)
         .unary::<AddMemberRequest>(&cluster)
         .unary::<RemoveMemberRequest>(&cluster)
+        .unary::<SetReplicasRequest>(&cluster)
+        .unary::<MoveReplicaRequest>(&cluster)
         .unary::<TransferLeadershipRequest>(&cluster)
         .open("/grpc.health.v1.Health/Check", health.clone())
         .open("/grpc.health.v1.Health/Watch", health)

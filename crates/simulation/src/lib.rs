@@ -1,4 +1,4 @@
-//! Simulates whole nodes in one process. Three or five nodes run the real openraft, the production code of the replica
+//! Simulates whole nodes in one process. Three to nine nodes run the real openraft, the production code of the replica
 //! and the log cache, and the real actors, over a simulated network, simulated disks and simulated time.
 //!
 //! This crate compiles the files of `crates/replica`, and some of `crates/store`, a second time. Here these shared
@@ -11,6 +11,7 @@
 extern crate self as tidemill_rows;
 extern crate self as tidemill_store;
 
+mod directory;
 mod fence;
 mod network;
 mod options;
@@ -30,11 +31,16 @@ mod replica {
     pub(crate) mod codec;
     pub(crate) mod group;
     pub(crate) mod history;
+    pub(crate) mod hosting;
     pub(crate) mod limits;
     pub(crate) mod log;
     pub(crate) mod machine;
+    pub(crate) mod moving;
+    pub(crate) mod placer;
+    pub(crate) mod plan;
     pub(crate) mod progress;
     pub(crate) mod raft;
+    pub(crate) mod replica_id;
     pub(crate) mod shared;
     pub(crate) mod space;
     pub(crate) mod standing;
@@ -49,9 +55,10 @@ mod store_error;
 #[path = "../../store/src/log/tail.rs"]
 mod tail;
 
+use directory::{members, planning};
 use replica::{
-    acknowledged, catching_up, change, codec, group, history, limits, log, machine, progress, raft,
-    shared, space, standing, tasks,
+    acknowledged, catching_up, change, codec, group, history, hosting, limits, log, machine,
+    moving, placer, plan, progress, raft, replica_id, shared, space, standing, tasks,
 };
 use tidemill_replica::{GroupStats, ProposeError, ReadError, ReplicaConfig, Stall, StartError};
 
@@ -62,7 +69,7 @@ pub(crate) use rows::{
     journal, key,
 };
 // Names that the shared files import from `tidemill_store`.
-pub(crate) use store::{Done, LogEntry, LogStore, NodeStore, StateStore};
+pub(crate) use store::{Done, LocalReplica, LogEntry, LogStore, NodeStore, StateStore};
 #[cfg(test)]
 pub(crate) use store::{StoreIdentity, StoreOptions};
 pub(crate) use store_error::StoreError;

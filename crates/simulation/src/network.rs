@@ -22,7 +22,7 @@ use tidemill_types::PartitionId;
 
 use self::client::{Client, Use};
 pub(crate) use self::{
-    links::{Body, Identity, Links},
+    links::{Body, Identity, Links, Request},
     serve::Server,
 };
 use crate::{
@@ -57,10 +57,7 @@ impl Network {
         Client {
             group: self.group,
             node: self.node,
-            target: Identity {
-                id: target,
-                directory: peer.directory,
-            },
+            target: Identity::of(target, peer),
             purpose,
             links: Arc::clone(&self.links),
             shared: Arc::clone(&self.shared),

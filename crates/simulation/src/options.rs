@@ -28,11 +28,19 @@ pub enum Planted {
     HandOverBelieved,
     /// Nodes recognise each other by id alone. So a node that has lost its disk can still vote as the old member.
     DirectoriesIgnored,
+    /// A replica that returns to a node has the same Raft id as before.
+    ReplicaIdReused,
+    /// A node opens a deleted replica again when a message for it arrives.
+    RemovedReplicaReopened,
+    /// A leader makes a new replica a voter without waiting until it has the data.
+    ReplacedTooEarly,
+    /// A leader follows a late request with an older placement.
+    OutdatedTargetObeyed,
 }
 
 impl Planted {
     /// All bugs that can be planted.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 16] = [
         Self::NoSyncBeforeAck,
         Self::VoteNotPersisted,
         Self::LogOutOfOrder,
@@ -45,6 +53,10 @@ impl Planted {
         Self::AskedTooEarly,
         Self::HandOverBelieved,
         Self::DirectoriesIgnored,
+        Self::ReplicaIdReused,
+        Self::RemovedReplicaReopened,
+        Self::ReplacedTooEarly,
+        Self::OutdatedTargetObeyed,
     ];
 
     /// Returns the bug with this name, such as `LogOutOfOrder`.
@@ -57,10 +69,12 @@ impl Planted {
 /// Options of a run.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Number of nodes: 3 or 5.
+    /// Number of nodes: 3 to 9, and at least 5 with `moves`.
     pub nodes: u64,
-    /// Number of partitions besides the catalog. Each node has a replica of all of them.
+    /// Number of partitions besides the catalog.
     pub groups: u16,
+    /// Whether each partition has three replicas, which move. Otherwise, each node has each partition.
+    pub moves: bool,
     /// Duration of the phase with faults, in simulated milliseconds.
     pub faults_ms: u64,
     /// Maximum time to finish all work after the faults have stopped, in simulated milliseconds.
@@ -71,11 +85,40 @@ pub struct Options {
     pub verbose: bool,
 }
 
+impl Options {
+    /// Returns the options of a run in which replicas move. It is longer, because a move takes seconds.
+    #[must_use]
+    pub fn with_moves(nodes: u64) -> Self {
+        Self {
+            nodes,
+            moves: true,
+            faults_ms: 15_000,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the command that repeats a run and prints its events.
+    #[must_use]
+    pub fn replay(&self, seed: u64) -> String {
+        let (nodes, groups, faults_ms) = (self.nodes, self.groups, self.faults_ms);
+        let moves = if self.moves { " --moves" } else { "" };
+        let planted = self
+            .planted
+            .map(|bug| format!(" --planted {bug:?}"))
+            .unwrap_or_default();
+        format!(
+            "cargo run -p tidemill-simulation -- --nodes {nodes} --partitions {groups} --faults-ms {faults_ms}{moves}{planted} \
+             --seed {seed} --trace"
+        )
+    }
+}
+
 impl Default for Options {
     fn default() -> Self {
         Self {
             nodes: 3,
             groups: 2,
+            moves: false,
             faults_ms: 8_000,
             rest_ms_max: 60_000,
             planted: None,

@@ -5,11 +5,22 @@
 
 use std::{cell::RefCell, collections::BTreeMap};
 
+use tidemill_proto::peer::v1::change_member_request::Change;
 pub use tidemill_testkit::Violation;
 use tidemill_testkit::simulation::random::{Random, hash, mix};
-use tidemill_types::PartitionId;
+use tidemill_types::{DirectoryId, PartitionId};
 
-use crate::options::Planted;
+use crate::{LocalReplica, network::Identity, options::Planted, raft::Membership};
+
+/// A step of a move that the running node has just taken. The world checks it, or aims a fault at it.
+pub(crate) enum Notice {
+    /// The node has sent a request to a leader.
+    Asked(PartitionId, Change),
+    /// The node leads, and has appended these members to its log.
+    Proposed(PartitionId, Membership),
+    /// The node has recorded a new replica or a deletion on its disk.
+    Recorded(PartitionId, LocalReplica),
+}
 
 struct Run {
     random: Random,
@@ -21,8 +32,11 @@ struct Run {
     lines: Option<Vec<String>>,
     /// Hash of the entry with each log id (partition, term and index), on whatever node it was appended.
     log_ids: BTreeMap<(PartitionId, u64, u64), u64>,
-    /// The candidate for which each node voted, by partition, node and term.
+    /// The candidate for which each replica voted, by partition, replica and term.
     votes: BTreeMap<(PartitionId, u64, u64), u64>,
+    /// For each replica: how often its disk had erased the partition when the replica began.
+    replicas: BTreeMap<(PartitionId, u64, DirectoryId), u64>,
+    notices: Vec<Notice>,
 }
 
 thread_local!(static RUN: RefCell<Option<Run>> = const { RefCell::new(None) });
@@ -51,6 +65,8 @@ pub(crate) fn begin(seed: u64, planted: Option<Planted>, verbose: bool) {
         lines: verbose.then(Vec::new),
         log_ids: BTreeMap::new(),
         votes: BTreeMap::new(),
+        replicas: BTreeMap::new(),
+        notices: Vec::new(),
     }));
 }
 
@@ -135,16 +151,17 @@ pub(crate) fn is_violated() -> bool {
     with(|run| run.violation.is_some())
 }
 
-/// Checks that an appended entry does not reuse the log id of another entry.
-pub(crate) fn on_append(group: PartitionId, term: u64, index: u64, bytes: &[u8]) {
+/// Checks that an appended entry does not reuse the log id of another entry. Returns whether the entry is new.
+pub(crate) fn on_append(group: PartitionId, term: u64, index: u64, bytes: &[u8]) -> bool {
     let own = hash(bytes);
-    let known = with(|run| *run.log_ids.entry((group, term, index)).or_insert(own));
-    if known != own {
+    let known = with(|run| run.log_ids.insert((group, term, index), own));
+    if known.is_some_and(|known| known != own) {
         violate(Violation::new(
             "no log id is used twice",
             format!("partition {group}: two entries have term {term} and index {index}"),
         ));
     }
+    known.is_none()
 }
 
 /// Checks that a node votes for at most one candidate in a term.
@@ -158,4 +175,27 @@ pub(crate) fn on_vote(group: PartitionId, node: u64, term: u64, candidate: u64) 
             ),
         ));
     }
+}
+
+/// Checks that the data of a replica was not erased since it began. A node with a new disk does not count, because the
+/// others reject it.
+pub(crate) fn on_open(group: PartitionId, own: Identity, erasures: u64) {
+    let key = (group, own.replica(), own.directory);
+    if with(|run| *run.replicas.entry(key).or_insert(erasures)) != erasures {
+        violate(Violation::new(
+            "no Raft id begins empty twice",
+            format!(
+                "partition {group}: node {} has opened generation {} again",
+                own.id, own.generation
+            ),
+        ));
+    }
+}
+
+pub(crate) fn notify(notice: Notice) {
+    with(|run| run.notices.push(notice));
+}
+
+pub(crate) fn take_notices() -> Vec<Notice> {
+    with(|run| std::mem::take(&mut run.notices))
 }

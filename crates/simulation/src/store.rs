@@ -6,9 +6,10 @@ mod log;
 mod state;
 
 use std::{
+    collections::BTreeMap,
     path::{Path, PathBuf},
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
 };
@@ -16,7 +17,11 @@ use std::{
 use bytes::Bytes;
 use tidemill_types::PartitionId;
 
-use crate::StoreError;
+use crate::{
+    StoreError,
+    run::{self, Notice},
+    world::lock,
+};
 
 use self::log::LogShared;
 pub(crate) use self::{
@@ -34,6 +39,16 @@ pub(crate) struct LogEntry {
     pub index: u64,
     pub bytes: Bytes,
 }
+
+/// The last replica of a partition on a disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct LocalReplica {
+    pub generation: u32,
+    pub is_deleted: bool,
+}
+
+/// Probability that a process ends after it has erased a state, but not yet the log, in thousandths.
+const HALF_ERASED_PER_MILLE: u64 = 50;
 
 /// Free space on the disk.
 pub(crate) struct Space {
@@ -68,6 +83,7 @@ pub(crate) struct NodeStore {
     disk: Arc<Disk>,
     log: Arc<LogShared>,
     stop: Arc<FailStop>,
+    states: Mutex<BTreeMap<PartitionId, StateStore>>,
     dir: PathBuf,
 }
 
@@ -79,6 +95,7 @@ impl NodeStore {
             disk: Arc::clone(disk),
             log: LogShared::open(disk, &stop)?,
             stop,
+            states: Mutex::default(),
             dir: PathBuf::from("/simulated"),
         })
     }
@@ -86,7 +103,7 @@ impl NodeStore {
     /// Opens a store with a new disk, for the tests in the shared files.
     #[cfg(test)]
     pub fn open(dir: &Path, _: &StoreIdentity, _: StoreOptions) -> Result<Self, StoreError> {
-        crate::run::begin(0, None, false);
+        run::begin(0, None, false);
         let mut store = Self::of(&Arc::new(Disk::new()))?;
         store.dir = dir.to_owned();
         Ok(store)
@@ -98,7 +115,40 @@ impl NodeStore {
 
     #[allow(clippy::unnecessary_wraps)] // the production store can fail here
     pub fn state(&self, group: PartitionId) -> Result<StateStore, StoreError> {
-        Ok(StateStore::new(group, &self.disk, &self.stop))
+        let new = || StateStore::new(group, &self.disk, &self.stop);
+        Ok(lock(&self.states).entry(group).or_insert_with(new).clone())
+    }
+
+    pub fn disk(&self) -> &Disk {
+        &self.disk
+    }
+
+    #[allow(clippy::unnecessary_wraps)] // the production store can fail here
+    pub fn replica(&self, group: PartitionId) -> Result<LocalReplica, StoreError> {
+        Ok(self.disk.replica(group))
+    }
+
+    pub fn set_replica(&self, group: PartitionId, local: LocalReplica) -> Result<(), StoreError> {
+        self.disk.set_replica(group, local)?;
+        run::notify(Notice::Recorded(group, local));
+        Ok(())
+    }
+
+    /// Deletes the state and the log of a partition. As in production, returns false while a handle of them exists.
+    pub fn erase(&self, group: PartitionId) -> Result<bool, StoreError> {
+        if lock(&self.states)
+            .get(&group)
+            .is_some_and(StateStore::is_shared)
+        {
+            run::count("deletions that waited for a handle");
+            return Ok(false);
+        }
+        self.disk.erase_rows(group);
+        if self.disk.has_data(group) && run::chance(HALF_ERASED_PER_MILLE) {
+            run::count("replicas half erased");
+            self.stop.stop();
+        }
+        self.log.erase(group)
     }
 
     pub fn dir(&self) -> &Path {

@@ -5,13 +5,16 @@
 //! its applied entries are checked, and its reports are handled. Each node has its own tokio runtime, whose clock
 //! advances only in this step. Dropping the runtime ends the process of the node.
 
+mod actors;
 mod catalog;
 mod clients;
 mod events;
 mod faults;
 mod group_log;
 mod members;
+mod moves;
 mod node;
+mod placement;
 mod truth;
 mod workers;
 
@@ -29,6 +32,7 @@ pub use tidemill_testkit::Outcome;
 use tidemill_testkit::invariant::Checks;
 use tidemill_types::PartitionId;
 
+pub(crate) use self::actors::Actors;
 use self::{
     catalog::Activators,
     clients::Clients,
@@ -174,12 +178,21 @@ impl World {
         for request in 0..self.clients.requests.len() {
             self.after(500, Event::Send(request));
         }
-        for client in 0..clients::CLIENTS {
+        // Work costs most of the CPU, and moves need little of it.
+        let clients = if self.options.moves {
+            1
+        } else {
+            clients::CLIENTS
+        };
+        for client in 0..clients {
             let ms = run::between(700, 1_500);
             self.after(ms, Event::ClientNext(client));
         }
         self.after(QUIET_MS, Event::Fault);
         self.members_later();
+        if self.options.moves {
+            self.after(moves::FIRST_MS.0, Event::Move);
+        }
     }
 
     fn after(&mut self, ms: u64, event: Event) {
@@ -208,6 +221,9 @@ impl World {
         for node in 0..self.nodes.len() {
             self.nodes[node].run(self.now_ms);
             self.check_node(node);
+            for notice in run::take_notices() {
+                self.handle_notice(node as u64 + 1, notice);
+            }
             let reports = std::mem::take(&mut *lock(&self.outbox));
             for (node, process, group, report) in reports {
                 if self.nodes[node as usize - 1].process == process {
@@ -287,7 +303,7 @@ impl World {
                     self.start(node);
                 }
             }
-            Event::Pause(node) => self.pause_and_deafen(node),
+            Event::Pause(node) => self.pause_and_deafen(node, faults::LONG_MS),
             Event::Resume(node) => self.resume(node),
             Event::ReadAt(node) => self.read_at(node),
             Event::Deafen(node, is_deaf) => {
@@ -310,6 +326,11 @@ impl World {
             Event::Members => self.members_next(),
             Event::ChangeAgain(asked) => self.change_again(asked),
             Event::Retire(node) => self.retire(node),
+            Event::Move => self.move_next(),
+            Event::Late(group, change) => self.deliver_late(group, change),
+            Event::Interrupt(node) => self.interrupt(node),
+            Event::LoseTarget(node) => self.lose_target(node),
+            Event::IsolateLeader(group) => self.isolate_leader(group),
         }
     }
 
@@ -319,6 +340,12 @@ impl World {
                 run::count("epochs");
                 run::note("epoch", &[node, u64::from(group.0)]);
                 self.clients.leaders.insert(group, node);
+                if let Some(own) = self.nodes[node as usize - 1].group(group)
+                    && let now = *own.leadership().borrow()
+                    && now.is_self
+                {
+                    self.links.announce(group, now.term, node);
+                }
                 if group.is_catalog() {
                     return self.catalog_led(node, process);
                 }
@@ -422,6 +449,7 @@ impl World {
         let until = self.now_ms + self.options.rest_ms_max;
         while !run::is_violated() {
             self.run_until(self.now_ms + LOOK_MS);
+            self.check_members();
             let Some(unfinished) = self.unfinished() else {
                 break;
             };
@@ -432,10 +460,9 @@ impl World {
                 ));
             }
         }
-        let nodes = self.nodes.iter();
-        let nodes: Vec<_> = nodes.filter(|node| self.members.has(node.id)).collect();
-        for truth in self.truths.values() {
-            if let Err(violation) = truth.at_rest(&nodes, &mut self.checks) {
+        let mut checks = std::mem::take(&mut self.checks);
+        for (group, truth) in &self.truths {
+            if let Err(violation) = truth.at_rest(&self.holders(*group), &mut checks) {
                 run::violate(violation);
             }
         }
@@ -456,11 +483,12 @@ impl World {
             .iter()
             .find(|node| !node.is_serving())
             .map(|node| format!("node {} is down", node.id))
+            .or_else(|| self.moves_unfinished())
             .or_else(|| self.members_unfinished())
             .or_else(|| {
                 self.truths
-                    .values()
-                    .find_map(|truth| truth.unfinished(&nodes))
+                    .iter()
+                    .find_map(|(group, truth)| truth.unfinished(&self.holders(*group)))
             })
     }
 
@@ -476,6 +504,6 @@ impl World {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

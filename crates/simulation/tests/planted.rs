@@ -12,11 +12,7 @@ use tidemill_simulation::{Options, Planted, Violation, World};
 const SEEDS_MAX: u64 = 150;
 
 /// Returns the first seed, starting at `first`, that finds the bug, and its violation.
-fn find(planted: Planted, first: u64) -> (u64, Violation) {
-    let options = Options {
-        planted: Some(planted),
-        ..Options::default()
-    };
+fn find(options: &Options, first: u64) -> (u64, Violation) {
     let (next, best) = (AtomicU64::new(first), AtomicU64::new(u64::MAX));
     let threads = thread::available_parallelism().map_or(2, usize::from);
     thread::scope(|scope| {
@@ -27,7 +23,7 @@ fn find(planted: Planted, first: u64) -> (u64, Violation) {
                     if seed >= first + SEEDS_MAX || seed > best.load(Relaxed) {
                         return;
                     }
-                    if World::run(seed, &options).violation.is_some() {
+                    if World::run(seed, options).violation.is_some() {
                         best.fetch_min(seed, Relaxed);
                     }
                 }
@@ -37,20 +33,25 @@ fn find(planted: Planted, first: u64) -> (u64, Violation) {
     let seed = best.into_inner();
     assert!(
         seed < first + SEEDS_MAX,
-        "{planted:?} was not found in {SEEDS_MAX} seeds"
+        "the bug was not found in {SEEDS_MAX} seeds"
     );
-    let found = World::run(seed, &options).violation;
+    let found = World::run(seed, options).violation;
     (seed, found.expect("the same seed finds the bug again"))
 }
 
 fn check(planted: Planted, invariants: &[&str]) {
-    check_from(0, planted, invariants);
+    check_from(0, Options::default(), planted, invariants);
 }
 
-fn check_from(first: u64, planted: Planted, invariants: &[&str]) {
-    let (seed, violation) = find(planted, first);
+fn check_with_moves(planted: Planted, invariants: &[&str]) {
+    check_from(0, Options::with_moves(5), planted, invariants);
+}
+
+fn check_from(first: u64, mut options: Options, planted: Planted, invariants: &[&str]) {
+    options.planted = Some(planted);
+    let (seed, violation) = find(&options, first);
     println!("{planted:?}: seed {seed}, {violation}");
-    println!("  cargo run -p tidemill-simulation -- --seed {seed} --trace --planted {planted:?}");
+    println!("  {}", options.replay(seed));
     assert!(
         invariants
             .iter()
@@ -115,7 +116,7 @@ fn ignored_flush_error_is_found() {
 fn answer_to_another_request_is_found() {
     // The simulation finds this as an outdated read on a leader that was paused and replaced. Few seeds cause it; the
     // first one is 257.
-    check_from(250, Planted::AskedTooEarly, &["I1"]);
+    check_from(250, Options::default(), Planted::AskedTooEarly, &["I1"]);
 }
 
 #[test]
@@ -145,4 +146,24 @@ fn outdated_list_of_members_is_found() {
         Planted::MembersNotUpdated,
         &["I11", "I1", "no log id", "nothing panics"],
     );
+}
+
+#[test]
+fn reused_replica_id_is_found() {
+    check_with_moves(Planted::ReplicaIdReused, &["no Raft id"]);
+}
+
+#[test]
+fn reopened_replica_is_found() {
+    check_with_moves(Planted::RemovedReplicaReopened, &["no Raft id"]);
+}
+
+#[test]
+fn voter_without_the_data_is_found() {
+    check_with_moves(Planted::ReplacedTooEarly, &["a new voter"]);
+}
+
+#[test]
+fn obeyed_outdated_target_is_found() {
+    check_with_moves(Planted::OutdatedTargetObeyed, &["members follow", "I11"]);
 }

@@ -1,4 +1,4 @@
-//! Runs seeds with three and with five nodes. Every invariant must hold, all kinds of faults must happen, and the same
+//! Runs seeds with three, five and nine nodes. Every invariant must hold, all kinds of faults must happen, and the same
 //! seed must give the same run.
 
 use std::{
@@ -15,6 +15,8 @@ use tidemill_simulation::{Options, World};
 
 const SEEDS: u64 = 250;
 const SEEDS_OF_FIVE: u64 = 40;
+/// For five and for nine nodes each.
+const SEEDS_WITH_MOVES: u64 = 14;
 
 /// Events that must happen at least once in all seeds with three nodes together. Without one of them, the runs would
 /// not test enough.
@@ -73,6 +75,28 @@ const MUST_HAPPEN: [&str; 52] = [
     "writes of the state lost",
 ];
 
+/// The same for the seeds in which replicas move.
+const MUST_HAPPEN_WITH_MOVES: [&str; 18] = [
+    "leaders that stepped aside for a move",
+    "members added",
+    "members removed",
+    "messages for a deleted replica",
+    "moves cancelled",
+    "moves completed",
+    "moves found half made",
+    "moves redirected",
+    "moves that replaced all replicas",
+    "outdated plans",
+    "outdated targets",
+    "replicas erased",
+    "replicas half erased",
+    "replicas that are newer than their node's plan",
+    "replicas that moved to a node again",
+    "snapshots installed",
+    "steps of moves interrupted",
+    "targets of moves lost",
+];
+
 /// Runs seeds on all cores. Each run uses one thread.
 fn run_all(seeds: u64, options: &Options) -> BTreeMap<&'static str, u64> {
     let next = AtomicU64::new(0);
@@ -88,10 +112,7 @@ fn run_all(seeds: u64, options: &Options) -> BTreeMap<&'static str, u64> {
                     }
                     let outcome = World::run(seed, options);
                     if let Some(violation) = outcome.violation {
-                        panic!(
-                            "seed {seed}: {violation}\n  cargo run -p tidemill-simulation -- --nodes {} --seed {seed} --trace",
-                            options.nodes
-                        );
+                        panic!("seed {seed}: {violation}\n  {}", options.replay(seed));
                     }
                     let mut counts = counts.lock().unwrap_or_else(PoisonError::into_inner);
                     for (what, count) in outcome.counts {
@@ -124,6 +145,20 @@ fn invariants_hold_with_five_nodes() {
         ..Options::default()
     };
     run_all(SEEDS_OF_FIVE, &options);
+}
+
+#[test]
+fn invariants_hold_while_replicas_move() {
+    let counts = [5, 9].map(|nodes| run_all(SEEDS_WITH_MOVES, &Options::with_moves(nodes)));
+    let mut missing = MUST_HAPPEN_WITH_MOVES.to_vec();
+    missing.retain(|what| !counts.iter().any(|counts| counts.contains_key(what)));
+    assert!(missing.is_empty(), "never happened: {missing:?}");
+}
+
+#[test]
+fn same_seed_gives_the_same_trace_while_replicas_move() {
+    let run = || World::run(3, &Options::with_moves(9)).trace_hash;
+    assert_eq!(run(), run());
 }
 
 #[test]

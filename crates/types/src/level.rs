@@ -59,6 +59,9 @@ pub enum Feature {
     /// Idempotency keys do not depend on the order in which branches end, and a backfill of missed occurrences has their keys.
     /// The keys of `http` steps follow from their requests. An older node would repeat such steps with other keys.
     StableKeys = 20,
+    /// Partitions have replicas on only some nodes, and replicas move. An older node would take the id of a replica for that
+    /// of a node, and open an empty replica in place of one that has moved away.
+    Placement = 21,
 }
 
 impl Feature {
@@ -82,7 +85,7 @@ impl Levels {
     /// The levels that this release knows. Level 0 is a cluster without any [`Feature`].
     pub const KNOWN: Self = Self {
         min: 0,
-        max: Feature::StableKeys.level(),
+        max: Feature::Placement.level(),
     };
 
     /// Returns why a node with these levels cannot work in a cluster of this level, and what to do. Returns `None` if

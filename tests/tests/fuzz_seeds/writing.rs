@@ -193,6 +193,7 @@ fn requests(seeds: &mut Vec<Seed>) {
 
 fn members() -> peer::Membership {
     let node = |id: u64| peer::Node {
+        placement: 0,
         id,
         peer: format!("127.0.0.1:{id}"),
         grpc: format!("127.0.0.1:1{id}"),

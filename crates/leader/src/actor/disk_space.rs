@@ -27,18 +27,31 @@ pub struct DiskSpace {
 struct Limited {
     owners: Arc<OverShare>,
     holds_steps: bool,
+    /// The partitions whose replicas on other nodes have too little space.
+    partitions: Vec<PartitionId>,
 }
 
 impl DiskSpace {
     /// Sets whose new work the actors reject. With `holds_steps`, no steps of these tenants and flows begin either.
     pub fn limit(&self, owners: OverShare, holds_steps: bool) {
-        let has_limited = !owners.is_empty();
         let mut limited = self.limited.write().unwrap_or_else(PoisonError::into_inner);
         if *limited.owners != owners {
             limited.owners = Arc::new(owners);
         }
         limited.holds_steps = holds_steps;
-        self.has_limited.store(has_limited, Relaxed);
+        self.publish(&limited);
+    }
+
+    /// Sets the partitions that reject new work, because the disks of too many of their replicas are nearly full.
+    pub fn limit_partitions(&self, partitions: Vec<PartitionId>) {
+        let mut limited = self.limited.write().unwrap_or_else(PoisonError::into_inner);
+        limited.partitions = partitions;
+        self.publish(&limited);
+    }
+
+    fn publish(&self, limited: &Limited) {
+        let is_free = limited.owners.is_empty() && limited.partitions.is_empty();
+        self.has_limited.store(!is_free, Relaxed);
     }
 
     /// Returns why new work of this owner is rejected, and what to do. Returns `None` if the partition accepts it.
@@ -51,6 +64,11 @@ impl DiskSpace {
             return None;
         }
         let limited = self.limited.read().unwrap_or_else(PoisonError::into_inner);
+        if limited.partitions.contains(&partition) {
+            return Some(format!(
+                "the disks of partition {partition} are nearly full"
+            ));
+        }
         let culprit = limited.owners.culprit(owner)?;
         Some(format!(
             "the disk is nearly full, and {culprit} stores more than its share: delete finished \

@@ -1,13 +1,14 @@
 //! The interface between an actor and the log of its partition. Tests implement it in memory.
 
-use std::sync::{Arc, Weak};
+use std::{
+    future::{pending, ready},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use tidemill_core::{Rows, RowsError};
-use tidemill_replica::{
-    Committed, Group, Leadership, ProposeError, ReadError, Replica, StoppedGroup,
-};
+use tidemill_replica::{Committed, Group, Leadership, ProposeError, ReadError, Slot};
 use tidemill_rows::{EncodedBatch, Epoch, Key};
 use tidemill_store::{StateStore, StateView, StoreError};
 use tidemill_types::{PartitionId, level::Levels};
@@ -41,6 +42,10 @@ pub trait PartitionLog: Send + Sync + 'static {
     fn fault(&self) -> Option<String>;
     /// Stops the partition on this node because its rows are damaged, and transfers its leadership.
     fn retire(&self, reason: &str);
+    /// Completes when the present replica has left this node. A later one has none of its damage.
+    fn left(&self) -> BoxFuture<'static, ()> {
+        Box::pin(pending())
+    }
     /// Reports that the actor failed before it could propose anything. The log uses this to detect a partition that
     /// makes no progress.
     fn note_failure(&self, _reason: &str) {}
@@ -50,81 +55,13 @@ pub trait PartitionLog: Send + Sync + 'static {
     }
 }
 
-/// The log of a partition in the replica.
-pub struct ReplicaLog {
-    group: Group,
-    replica: Weak<Replica>,
+/// Returns the rows of a replica as they are now.
+pub fn snapshot_of(group: &Group) -> SharedRows {
+    Arc::new(ViewRows(group.state().view()))
 }
 
-impl ReplicaLog {
-    pub fn new(group: Group) -> Self {
-        let replica = Weak::new();
-        Self { group, replica }
-    }
-
-    /// Lets the actor use the formats for which the cluster has the level.
-    pub fn with_level_of(self, replica: &Arc<Replica>) -> Self {
-        let replica = Arc::downgrade(replica);
-        Self { replica, ..self }
-    }
-}
-
-impl PartitionLog for ReplicaLog {
-    fn id(&self) -> PartitionId {
-        self.group.id()
-    }
-
-    fn leadership(&self) -> watch::Receiver<Leadership> {
-        self.group.leadership()
-    }
-
-    fn start_epoch(&self) -> BoxFuture<'static, Result<Epoch, ProposeError>> {
-        let group = self.group.clone();
-        Box::pin(async move { group.start_epoch().await })
-    }
-
-    fn propose(&self, batch: EncodedBatch) -> BoxFuture<'static, Result<Committed, ProposeError>> {
-        // The call itself adds the batch to the log, not the first poll of the future. This keeps the batches in order.
-        Box::pin(self.group.propose(batch))
-    }
-
-    fn read_barrier(&self) -> BoxFuture<'static, Result<(), ReadError>> {
-        let group = self.group.clone();
-        Box::pin(async move { group.read_barrier().await })
-    }
-
-    fn applied(&self) -> u64 {
-        self.group.applied()
-    }
-
-    fn rows(&self) -> SharedRows {
-        Arc::new(StoreRows(self.group.state()))
-    }
-
-    fn snapshot(&self) -> SharedRows {
-        Arc::new(ViewRows(self.group.state().view()))
-    }
-
-    fn fault(&self) -> Option<String> {
-        self.group.fault()
-    }
-
-    fn retire(&self, reason: &str) {
-        self.group.retire(reason);
-    }
-
-    fn note_failure(&self, reason: &str) {
-        self.group.note_failure(reason);
-    }
-
-    fn level(&self) -> u32 {
-        let replica = self.replica.upgrade();
-        replica.map_or(0, |replica| replica.level())
-    }
-}
-
-/// A partition that could not be opened on this node. Other nodes serve it. Here, every call fails with the reason.
-impl PartitionLog for StoppedGroup {
+/// Without a replica, this node does not lead, and has no rows.
+impl PartitionLog for Slot {
     fn id(&self) -> PartitionId {
         self.id()
     }
@@ -134,37 +71,70 @@ impl PartitionLog for StoppedGroup {
     }
 
     fn start_epoch(&self) -> BoxFuture<'static, Result<Epoch, ProposeError>> {
-        let reason = self.reason().to_owned();
-        Box::pin(std::future::ready(Err(ProposeError::Stopped { reason })))
+        let group = self.group().ok_or(ProposeError::NotLeader { leader: None });
+        Box::pin(async move { group?.start_epoch().await })
     }
 
-    fn propose(&self, _: EncodedBatch) -> BoxFuture<'static, Result<Committed, ProposeError>> {
-        let reason = self.reason().to_owned();
-        Box::pin(std::future::ready(Err(ProposeError::Stopped { reason })))
+    fn propose(&self, batch: EncodedBatch) -> BoxFuture<'static, Result<Committed, ProposeError>> {
+        match self.group() {
+            // The call itself adds the batch to the log, not the first poll of the future. This keeps the batches in order.
+            Some(group) => Box::pin(group.propose(batch)),
+            None => Box::pin(ready(Err(ProposeError::NotLeader { leader: None }))),
+        }
     }
 
     fn read_barrier(&self) -> BoxFuture<'static, Result<(), ReadError>> {
-        let reason = self.reason().to_owned();
-        Box::pin(std::future::ready(Err(ReadError::Stopped { reason })))
+        let group = self.group().ok_or(ReadError::NotLeader { leader: None });
+        Box::pin(async move { group?.read_barrier().await })
     }
 
     fn applied(&self) -> u64 {
-        0
+        self.group().map_or(0, |group| group.applied())
     }
 
     fn rows(&self) -> SharedRows {
-        Arc::new(NoRows(self.reason().to_owned()))
+        match self.group() {
+            Some(group) => Arc::new(StoreRows(group.state())),
+            None => no_rows(self),
+        }
     }
 
     fn snapshot(&self) -> SharedRows {
-        self.rows()
+        self.group()
+            .map_or_else(|| no_rows(self), |group| snapshot_of(&group))
     }
 
     fn fault(&self) -> Option<String> {
-        Some(self.reason().to_owned())
+        self.fault()
     }
 
-    fn retire(&self, _: &str) {}
+    fn retire(&self, reason: &str) {
+        if let Some(group) = self.group() {
+            group.retire(reason);
+        }
+    }
+
+    fn left(&self) -> BoxFuture<'static, ()> {
+        match self.group() {
+            Some(group) => Box::pin(group.closed()),
+            None => Box::pin(ready(())),
+        }
+    }
+
+    fn note_failure(&self, reason: &str) {
+        if let Some(group) = self.group() {
+            group.note_failure(reason);
+        }
+    }
+
+    fn level(&self) -> u32 {
+        self.level()
+    }
+}
+
+fn no_rows(slot: &Slot) -> SharedRows {
+    let absent = || format!("this node has no replica of partition {}", slot.id());
+    Arc::new(NoRows(slot.fault().unwrap_or_else(absent)))
 }
 
 /// Rows that cannot be read. Each access fails, so that they never look empty.

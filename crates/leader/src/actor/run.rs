@@ -92,7 +92,9 @@ impl<D: Supervised> Actor<D> {
                 break;
             }
             if let Some(reason) = self.log.fault() {
-                self.stop_partition(reason).await;
+                if self.stop_partition(reason).await {
+                    continue;
+                }
                 break;
             }
             if !self.lead().await {
@@ -146,8 +148,7 @@ impl<D: Supervised> Actor<D> {
                 EpochEnd::NotBegun(error) => {
                     tracing::debug!(partition = %self.partition, %error, "cannot begin an epoch yet");
                     if let ProposeError::Stopped { reason } = error {
-                        self.stop_partition(reason).await;
-                        return false;
+                        return self.stop_partition(reason).await;
                     }
                     // Waiting would not help these callers, because an operator has to free disk space.
                     if matches!(error, ProposeError::NoSpace) {
@@ -161,8 +162,7 @@ impl<D: Supervised> Actor<D> {
                     self.counts.epoch_failures.add(1);
                     tracing::warn!(partition = %self.partition, %error, "proposal failed, epoch ended");
                     if let ProposeError::Stopped { reason } = error {
-                        self.stop_partition(reason).await;
-                        return false;
+                        return self.stop_partition(reason).await;
                     }
                     if let ProposeError::TooLarge { .. } = error {
                         self.split_batches();
@@ -175,8 +175,7 @@ impl<D: Supervised> Actor<D> {
                     self.pause(EPOCH_RETRY / 2).await;
                 }
                 EpochEnd::Damaged(damage) => {
-                    self.stop_partition(damage.to_string()).await;
-                    return false;
+                    return self.stop_partition(damage.to_string()).await;
                 }
                 EpochEnd::Panicked(caught) => {
                     let is_quarantined = self.panics.note(&caught, Instant::now());
@@ -324,8 +323,10 @@ impl<D: Supervised> Actor<D> {
         }
     }
 
-    /// Stops the partition on this node. Every command gets the reason as its answer, until the process ends.
-    async fn stop_partition(&mut self, reason: String) {
+    /// Stops the partition on this node. Every command gets the reason as its answer, until the replica leaves the node.
+    /// Returns false if the actor must stop.
+    async fn stop_partition(&mut self, reason: String) -> bool {
+        let mut left = self.log.left();
         self.counts.faults.add(1);
         self.fault.send_replace(Some(reason.clone()));
         // The rows may be intact on another node, so it should lead. This call also logs the reason.
@@ -333,10 +334,14 @@ impl<D: Supervised> Actor<D> {
         loop {
             tokio::select! {
                 biased;
-                () = self.options.stop.cancelled() => return,
+                () = self.options.stop.cancelled() => return false,
+                () = &mut left => {
+                    self.fault.send_replace(None);
+                    return true;
+                }
                 envelope = self.mailbox.recv() => match envelope {
                     Some(envelope) => envelope.answer(Err(AskError::Corrupt(reason.clone()))),
-                    None => return,
+                    None => return false,
                 },
             }
         }

@@ -11,7 +11,6 @@ use std::{
 };
 
 use openraft::{Instant as _, ServerState, async_runtime::WatchReceiver, errors::Fatal};
-use tidemill_types::NodeId;
 use tokio::{
     sync::watch,
     time::{Instant, Interval},
@@ -21,12 +20,13 @@ use super::Leadership;
 use crate::{
     log::Log,
     raft::{Raft, Types},
+    replica_id::node_of,
     shared::{ELECTION_MAX, Shared},
     space::SpaceWatch,
 };
 
 pub(super) struct Keeper {
-    pub node: u64,
+    pub replica: u64,
     pub raft: Raft,
     pub shared: Arc<Shared>,
     pub log: Log,
@@ -167,7 +167,7 @@ impl Keeper {
     fn is_alone(&self) -> bool {
         let server = self.raft.server_metrics();
         let server = server.borrow_watched();
-        server.membership_config.voter_ids().eq([self.node])
+        server.membership_config.voter_ids().eq([self.replica])
     }
 
     /// Returns whether this node was elected but has not yet reported itself as leader.
@@ -192,7 +192,7 @@ impl Keeper {
             is_self: false,
             term,
         };
-        if state == ServerState::Leader && leader == Some(self.node) {
+        if state == ServerState::Leader && leader == Some(self.replica) {
             // openraft rejects proposals before a majority has answered a new leader, and when the majority has been
             // silent for too long.
             let silent = self
@@ -206,7 +206,7 @@ impl Keeper {
                 return none;
             }
             return Leadership {
-                leader: Some(NodeId(self.node)),
+                leader: Some(node_of(self.replica)),
                 is_self: true,
                 term,
             };
@@ -215,11 +215,11 @@ impl Keeper {
             // After a restart, `leader` is still the one from before. It counts only after it has sent a message.
             (Some(leader), Some(heard))
                 if (heard.term, heard.node) == (term, leader)
-                    && leader != self.node
+                    && leader != self.replica
                     && heard.at.elapsed() <= self.lease * 2 =>
             {
                 Leadership {
-                    leader: Some(NodeId(leader)),
+                    leader: Some(node_of(leader)),
                     is_self: false,
                     term,
                 }

@@ -9,6 +9,7 @@ use tokio::{
     sync::{mpsc, watch},
     time::Instant,
 };
+use tokio_util::sync::CancellationToken;
 
 use super::{Group, Inner, Leadership, barrier::Barriers, keeper::Keeper, proposal};
 use crate::{
@@ -74,6 +75,7 @@ impl Group {
 
     pub(crate) async fn open(
         id: PartitionId,
+        replica: u64,
         config: &ReplicaConfig,
         store: &NodeStore,
         network: Network,
@@ -109,24 +111,18 @@ impl Group {
             .is_some();
         let is_state_lost = shared.applied_index() == 0 && matches!(log.read_purged(), Ok(Some(_)));
         let log = Log::new(log, Arc::clone(&shared));
-        let raft = Raft::build(
-            config.node.0,
-            Arc::new(engine),
-            network,
-            log.clone(),
-            machine,
-        )
-        .await
-        .map_err(|error| {
-            if !is_state_lost {
-                return failed(error.to_string());
-            }
-            let folder = store.dir().join(format!("state/{id}"));
-            damaged(format!(
-                "{} has lost its rows, and the log no longer has them",
-                folder.display()
-            ))
-        })?;
+        let raft = Raft::build(replica, Arc::new(engine), network, log.clone(), machine)
+            .await
+            .map_err(|error| {
+                if !is_state_lost {
+                    return failed(error.to_string());
+                }
+                let folder = store.dir().join(format!("state/{id}"));
+                damaged(format!(
+                    "{} has lost its rows, and the log no longer has them",
+                    folder.display()
+                ))
+            })?;
         let has_copies = config.accept_old_copies.is_some();
         if has_copies {
             // openraft has read the stored value before.
@@ -141,12 +137,12 @@ impl Group {
         let (leadership_sender, leadership) = watch::channel(Leadership::default());
         tasks.spawn(
             Keeper {
-                node: config.node.0,
+                replica,
                 raft: raft.clone(),
                 shared: Arc::clone(&shared),
                 log,
                 space: Arc::clone(&space),
-                leadership: leadership_sender.clone(),
+                leadership: leadership_sender,
                 heard_within: config.election_min / 2,
                 lease: config.election_max,
                 settles_at: Instant::now() + config.election_max,
@@ -162,7 +158,8 @@ impl Group {
                 state,
                 shared,
                 leadership,
-                leadership_sender,
+                replica,
+                closed: CancellationToken::new(),
                 proposals,
                 space,
                 barriers: Barriers::default(),

@@ -6,13 +6,13 @@ use std::{
 };
 
 use openraft::{errors::ClientWriteError, raft::ClientWriteResponse};
-use tidemill_types::NodeId;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::{
     ProposeError,
     progress::Attempt,
     raft::{Applied, Command, Raft, Types, WriteReceiver, WriteResponder, WriteResult},
+    replica_id::node_of,
 };
 
 /// A batch that was committed and applied.
@@ -87,7 +87,7 @@ pub(super) fn outcome(
         },
         // The batch was rejected before it was appended.
         Ok(Err(ClientWriteError::ForwardToLeader(forward))) => Err(ProposeError::NotLeader {
-            leader: forward.leader_id.map(NodeId),
+            leader: forward.leader_id.map(node_of),
         }),
         // The entry was appended here and then replaced, or openraft has stopped. Other nodes may still have the entry.
         Ok(Err(

@@ -18,7 +18,7 @@ use tonic::{Request, Status, Streaming};
 use super::{
     client::Failure,
     link::Link,
-    serve::GROUP,
+    serve::{GENERATION, GROUP},
     session::{InFlight, while_open, while_readable, with_entries},
     wire,
 };
@@ -29,7 +29,7 @@ type Answers = BoxStream<'static, Result<StreamAppendResult<Types>, RPCError<Typ
 /// Opens the stream. It ends when `input` ends, or after the first answer that is not `matching`.
 pub(super) async fn open<S>(
     link: &Arc<Link>,
-    group: PartitionId,
+    (group, generation): (PartitionId, u32),
     shared: &Arc<Shared>,
     failure: Failure,
     mut input: S,
@@ -71,6 +71,7 @@ where
     request
         .metadata_mut()
         .insert(GROUP, u64::from(group.0).into());
+    request.metadata_mut().insert(GENERATION, generation.into());
     let mut client = link.client();
     let answers = match timeout(APPEND_TIMEOUT, client.append(request)).await {
         Ok(Ok(response)) => response.into_inner(),

@@ -27,6 +27,7 @@ use crate::{
     codec::CodecError,
     limits::{SNAPSHOT_PART_TIMEOUT, SNAPSHOT_TIMEOUT, patience},
     raft::Types,
+    replica_id::generation_of,
     shared::Shared,
     snapshot::SnapshotSource,
 };
@@ -42,6 +43,8 @@ pub(super) enum Use {
 pub(crate) struct Client {
     pub(super) group: PartitionId,
     pub(super) node: u64,
+    /// Id of the receiving replica.
+    pub(super) target: u64,
     pub(super) link: Arc<Link>,
     pub(super) purpose: Use,
     pub(super) shared: Arc<Shared>,
@@ -93,6 +96,11 @@ impl Client {
         self.link = self.link.newest();
     }
 
+    /// Returns the partition and the generation of the receiving replica.
+    fn receiver(&self) -> (PartitionId, u32) {
+        (self.group, generation_of(self.target))
+    }
+
     fn failure(&self, action: RPCTypes) -> Failure {
         Failure {
             node: self.node,
@@ -105,7 +113,7 @@ impl Client {
     fn snapshots_failed<T>(&self, change: impl FnOnce(&mut u32) -> T) -> T {
         let failed = self.shared.snapshots_failed.lock();
         let mut failed = failed.unwrap_or_else(PoisonError::into_inner);
-        change(failed.entry(self.link.target).or_default())
+        change(failed.entry(self.target).or_default())
     }
 
     fn report_snapshot(&self, failed: u32, reason: &str) {
@@ -118,6 +126,7 @@ impl Client {
         let (sender, receiver) = oneshot::channel();
         let due = Due {
             group: self.group,
+            generation: generation_of(self.target),
             request: wire::append_to_wire(request, self.shared.report()),
             answer: sender,
         };
@@ -136,9 +145,10 @@ impl Client {
         pre_vote: bool,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        let acknowledged = self.shared.acknowledged.by(self.link.target);
+        let acknowledged = self.shared.acknowledged.by(self.target);
         let request = wire::vote_request_to_wire(self.group, request, pre_vote, acknowledged);
         let mut call = Request::new(request);
+        call.get_mut().generation = generation_of(self.target);
         call.set_timeout(option.soft_ttl());
         let response = self
             .link
@@ -162,8 +172,14 @@ impl RaftNetworkV2<Types> for Client {
         // openraft appends with `stream_append`. It uses this method only for transports without streams.
         let failure = self.failure(RPCTypes::AppendEntries);
         let input = Box::pin(stream::once(async { request }));
-        let mut answers =
-            append::open(&self.link, self.group, &self.shared, failure.clone(), input).await?;
+        let mut answers = append::open(
+            &self.link,
+            self.receiver(),
+            &self.shared,
+            failure.clone(),
+            input,
+        )
+        .await?;
         match answers.next().await {
             Some(answer) => answer.map(Into::into),
             None => Err(failure.of(&Status::unavailable("the stream ended"))),
@@ -183,7 +199,7 @@ impl RaftNetworkV2<Types> for Client {
             let failure = self.failure(RPCTypes::AppendEntries);
             return Box::pin(async move {
                 let answers: BoxStream<'s, Answer> =
-                    append::open(&self.link, self.group, &self.shared, failure, input).await?;
+                    append::open(&self.link, self.receiver(), &self.shared, failure, input).await?;
                 Ok(answers)
             });
         }
@@ -225,11 +241,11 @@ impl RaftNetworkV2<Types> for Client {
         self.follow_move();
         let failure = self.failure(RPCTypes::InstallSnapshot);
         // The guard lasts until the transfer has ended or was cancelled.
-        let _installing = self.shared.catching_up.install(self.link.target);
+        let _installing = self.shared.catching_up.install(self.target);
         let failed = self.snapshots_failed(|failed| *failed);
         let factor = patience(failed);
         let (all, part) = (SNAPSHOT_TIMEOUT * factor, SNAPSHOT_PART_TIMEOUT * factor);
-        let send = snapshot::send(&self.link, self.group, vote, snapshot, &self.dir, part);
+        let send = snapshot::send(&self.link, self.receiver(), vote, snapshot, &self.dir, part);
         let sent = tokio::select! {
             closed = cancel => {
                 self.report_snapshot(failed, "this node does not lead the partition any more, or the members have changed");
@@ -265,6 +281,7 @@ impl RaftNetworkV2<Types> for Client {
         self.follow_move();
         let last = request.last_log_id().copied();
         let mut call = Request::new(wire::transfer_to_wire(self.group, &request));
+        call.get_mut().generation = generation_of(self.target);
         call.set_timeout(option.soft_ttl());
         let response = self
             .link

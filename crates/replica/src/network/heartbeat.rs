@@ -26,6 +26,7 @@ const IN_FLIGHT_MAX: usize = 4;
 /// A heartbeat that is due, and the channel for its answer.
 pub(crate) struct Due {
     pub group: PartitionId,
+    pub generation: u32,
     pub request: peer::AppendRequest,
     pub answer: oneshot::Sender<Result<StreamAppendResult<Types>, Status>>,
 }
@@ -96,6 +97,7 @@ async fn send(
                 due.answer,
                 peer::GroupHeartbeat {
                     group: due.group.0.into(),
+                    generation: due.generation,
                     append: Some(due.request),
                 },
             )

@@ -10,17 +10,19 @@ use openraft::{
     raft::{AppendEntriesRequest, StreamAppendError},
 };
 use tidemill_proto::peer::v1::{self as peer, peer_service_server::PeerService};
-use tidemill_types::PartitionId;
+use tidemill_types::{NodeId, PartitionId};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{link::caller, snapshot::Incoming, wire};
 use crate::{
-    codec::vote_to_wire, directory::Directory, group::Group, limits::PARTITIONS_MAX, members,
-    raft::Types,
+    codec::vote_to_wire, directory::Directory, elsewhere, group::Group, limits::PARTITIONS_MAX,
+    members, raft::Types, replica_id::generation_of,
 };
 
 /// Name of the metadata field that contains the number of an append stream's partition.
 pub(super) const GROUP: &str = "tidemill-group";
+/// The same for the generation of the receiving replica. Older releases do not send it.
+pub(super) const GENERATION: &str = "tidemill-generation";
 
 /// The service for Raft on the peer port.
 pub(crate) struct PeerServer {
@@ -78,6 +80,17 @@ impl PeerServer {
         }
     }
 
+    /// Returns the replica that a message of Raft is meant for. A later replica on this node must not answer for an earlier one.
+    async fn replica(&self, id: u32, generation: u32) -> Result<Group, Status> {
+        let group = self.group(id).await?;
+        if generation_of(group.replica()) != generation {
+            return Err(Status::unavailable(
+                "this node has another replica of the partition",
+            ));
+        }
+        Ok(group)
+    }
+
     fn check_space(&self) -> Result<(), Status> {
         if self.directory.space().is_critical() {
             return Err(Status::resource_exhausted("the disk is nearly full"));
@@ -89,7 +102,7 @@ impl PeerServer {
         &self,
         heartbeat: peer::GroupHeartbeat,
     ) -> Result<peer::AppendResponse, Status> {
-        let group = self.group(heartbeat.group).await?;
+        let group = self.replica(heartbeat.group, heartbeat.generation).await?;
         let append = heartbeat.append.unwrap_or_default();
         let report = wire::report_from_wire(&append);
         let request = wire::append_from_wire(append).map_err(wrong)?;
@@ -98,7 +111,7 @@ impl PeerServer {
         }
         let prev = request.prev_log_id;
         let vote = request.vote;
-        let node = self.directory.node().0;
+        let node = group.replica();
         if !group.shared().agrees_with(node, &vote, &report) {
             return Err(of_other_history());
         }
@@ -126,20 +139,18 @@ impl PeerService for PeerServer {
         &self,
         request: Request<Streaming<peer::AppendRequest>>,
     ) -> Result<Response<Answers>, Status> {
-        let group = request
-            .metadata()
-            .get(GROUP)
-            .and_then(|group| group.to_str().ok()?.parse().ok())
-            .ok_or_else(|| {
-                wrong(format!(
-                    "metadata {GROUP} must be the number of a partition"
-                ))
-            })?;
+        let number = |name: &str| request.metadata().get(name)?.to_str().ok()?.parse().ok();
+        let generation = number(GENERATION).unwrap_or(0);
+        let group = number(GROUP).ok_or_else(|| {
+            wrong(format!(
+                "metadata {GROUP} must be the number of a partition"
+            ))
+        })?;
         self.check_space()?;
-        let group = self.group(group).await?;
+        let group = self.replica(group, generation).await?;
         let shared = Arc::clone(group.shared());
         let space = Arc::clone(self.directory.space());
-        let node = self.directory.node().0;
+        let node = group.replica();
         // An invalid request ends the stream. The leader then opens another one.
         let requests = request
             .into_inner()
@@ -159,6 +170,7 @@ impl PeerService for PeerServer {
             .take_while(|request| std::future::ready(request.is_some()))
             .filter_map(std::future::ready)
             // openraft's stream ends only when its input ends, and the input may be silent for a long time.
+            .take_until(group.closed())
             .take_until(self.directory.tasks().stopped());
         let answers = group
             .raft()
@@ -197,14 +209,14 @@ impl PeerService for PeerServer {
         request: Request<peer::VoteRequest>,
     ) -> Result<Response<peer::VoteResponse>, Status> {
         let request = request.into_inner();
-        let group = self.group(request.group).await?;
+        let group = self.replica(request.group, request.generation).await?;
         let vote = wire::vote_request_from_wire(&request).map_err(wrong)?;
         if group.shared().is_severed() {
             return Err(of_other_history());
         }
         let candidate = vote.vote.leader_id.voted_for;
         let last = vote.last_log_id.map_or(0, |id| id.index());
-        let node = self.directory.node().0;
+        let node = group.replica();
         if !group
             .shared()
             .allows_vote(node, request.acknowledged, candidate, last)
@@ -236,7 +248,7 @@ impl PeerService for PeerServer {
         request: Request<peer::TransferLeaderRequest>,
     ) -> Result<Response<peer::TransferLeaderResponse>, Status> {
         let request = request.into_inner();
-        let group = self.group(request.group).await?;
+        let group = self.replica(request.group, request.generation).await?;
         let transfer = wire::transfer_from_wire(request).map_err(wrong)?;
         let response = group
             .raft()
@@ -252,7 +264,9 @@ impl PeerService for PeerServer {
     ) -> Result<Response<peer::SnapshotResponse>, Status> {
         self.check_space()?;
         let incoming = Incoming::open(request.into_inner()).await?;
-        let group = self.group(incoming.group.0.into()).await?;
+        let group = self
+            .replica(incoming.group.0.into(), incoming.generation)
+            .await?;
         let vote = incoming.vote;
         let own: VoteOf<Types> = group.raft().metrics().borrow_watched().vote;
         if own.leader_id.term > vote.leader_id.term {
@@ -288,6 +302,16 @@ impl PeerService for PeerServer {
         let status = self.directory.status().await;
         let status = status.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(status))
+    }
+
+    async fn announce(
+        &self,
+        request: Request<peer::AnnounceRequest>,
+    ) -> Result<Response<peer::AnnounceResponse>, Status> {
+        let (node, _) = caller(request.metadata())?;
+        let terms = request.into_inner().terms.into_iter();
+        elsewhere::hear(&self.directory, NodeId(node), terms);
+        Ok(Response::new(peer::AnnounceResponse {}))
     }
 
     async fn change_member(

@@ -49,7 +49,7 @@ fn refused(why: &str) -> Status {
 /// Creates the files of a snapshot and sends them. Returns when the other node has installed them.
 pub(super) async fn send(
     link: &Arc<Link>,
-    group: PartitionId,
+    (group, generation): (PartitionId, u32),
     vote: VoteOf<Types>,
     snapshot: SnapshotOf<Types, SnapshotSource>,
     dir: &Arc<Path>,
@@ -66,6 +66,7 @@ pub(super) async fn send(
     tracing::info!(peer = link.target, partition = %group, bytes = files.bytes(), "sending snapshot");
     let header = peer::SnapshotHeader {
         group: group.0.into(),
+        generation,
         vote: Some(vote_to_wire(&vote)),
         last: snapshot.meta.last_log_id.map(log_id_to_wire),
         membership: Some(stored_membership_to_wire(&snapshot.meta.last_membership)),
@@ -133,6 +134,7 @@ async fn feed(
 /// A snapshot that another node sends.
 pub(super) struct Incoming {
     pub group: PartitionId,
+    pub generation: u32,
     pub vote: VoteOf<Types>,
     meta: SnapshotMeta,
     files: Vec<peer::SnapshotFile>,
@@ -167,6 +169,7 @@ impl Incoming {
         }
         Ok(Self {
             group: PartitionId(group),
+            generation: header.generation,
             vote: vote_from_wire(header.vote).map_err(wrong)?,
             meta: SnapshotMeta {
                 last_log_id: header.last.map(log_id_from_wire),

@@ -146,6 +146,7 @@ pub(super) fn vote_request_to_wire(
         leadership_transfer: request.leadership_transfer,
         pre_vote,
         acknowledged,
+        ..Default::default()
     }
 }
 
@@ -188,6 +189,7 @@ pub(super) fn transfer_to_wire(
         from: Some(vote_to_wire(request.from_leader())),
         to: *request.to_node_id(),
         last: request.last_log_id().copied().map(log_id_to_wire),
+        ..Default::default()
     }
 }
 

@@ -9,7 +9,7 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use tidemill_core::{Catalog, Decider, Partition};
 use tidemill_leader::{
-    actor::{PartitionLog as _, ReplicaLog},
+    actor::snapshot_of,
     rows::prefix_range,
 };
 use tidemill_node::config::{ClusterStart, Config};
@@ -206,7 +206,7 @@ impl Drill {
 /// Rebuilds the memory of a partition's leader from the rows. Nobody asks it for a decision.
 fn recover<D: Decider>(group: Group, config: D::Config) -> anyhow::Result<()> {
     let id = group.id();
-    let rows = ReplicaLog::new(group).snapshot();
+    let rows = snapshot_of(&group);
     let fence = rows.get(&key::prefix(id, Table::Fence))?;
     let fence = fence.and_then(|fence| Fence::decode(&fence));
     let time = fence

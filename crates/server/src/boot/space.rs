@@ -14,7 +14,7 @@ use std::{
 };
 
 use tidemill_core::{DiskUse, OverShare};
-use tidemill_leader::actor::{DiskSpace, PartitionLog as _, ReplicaLog};
+use tidemill_leader::actor::{DiskSpace, snapshot_of};
 use tidemill_node::{engine::spawn_until, metrics::Metrics};
 use tidemill_replica::Replica;
 use tidemill_rows::table::last_tenant_key;
@@ -104,6 +104,7 @@ pub(super) fn watch_space(
 impl Watch {
     async fn check(&mut self, space: Space) {
         let free = space.free;
+        self.disk.limit_partitions(self.replica.short_of_space());
         self.disk.is_tight.store(space.tight, Relaxed);
         let was = self.disk.is_low.swap(space.low, Relaxed);
         if space.low && !was {
@@ -171,7 +172,7 @@ impl Watch {
 fn disk_use(replica: &Replica, is_scarce: bool) -> DiskUse {
     let mut stored = DiskUse::default();
     for group in replica.groups() {
-        let (id, rows) = (group.id(), ReplicaLog::new(group.clone()).snapshot());
+        let (id, rows) = (group.id(), snapshot_of(&group));
         let mut added = stored.add_partition(id, &*rows);
         if is_scarce && added.is_ok() {
             added = stored.add_lasting(id, &*rows, |from, to| group.state().size_of(from, to));
@@ -185,16 +186,17 @@ fn disk_use(replica: &Replica, is_scarce: bool) -> DiskUse {
 
 /// Returns whether the cluster has ever had another tenant than `default`.
 fn has_tenants(replica: &Replica) -> bool {
-    let catalog = replica.group(PartitionId::CATALOG).map(ReplicaLog::new);
-    catalog.is_some_and(|log| {
-        let last = log.snapshot().get(&last_tenant_key());
+    let catalog = replica.group(PartitionId::CATALOG);
+    catalog.is_some_and(|catalog| {
+        let last = snapshot_of(&catalog).get(&last_tenant_key());
         last.is_ok_and(|last| last.is_some())
     })
 }
 
 /// Frees the space of deleted executions.
 fn free_space(replica: &Replica) {
-    for group in replica.groups() {
+    // Each may take minutes. A list of all groups would keep the files of replicas that leave meanwhile.
+    for group in (0..=replica.partitions()).filter_map(|id| replica.group(PartitionId(id))) {
         if let Err(error) = group.state().free_deleted() {
             tracing::warn!(partition = %group.id(), %error, "cannot free the space of deleted executions");
         }

@@ -22,12 +22,18 @@ struct Args {
     /// Range of seeds, such as 0..1000. A range without an end (0..) runs until the first violation.
     #[arg(long, default_value = "0..1000")]
     seeds: String,
-    /// Number of nodes: 3 or 5.
-    #[arg(long, default_value_t = 3)]
-    nodes: u64,
-    /// Duration of the phase with faults, in simulated milliseconds.
-    #[arg(long, default_value_t = Options::default().faults_ms)]
-    faults_ms: u64,
+    /// Number of nodes: 3 to 9 [default: 3, or 9 with --moves].
+    #[arg(long, value_parser = clap::value_parser!(u64).range(3..=9))]
+    nodes: Option<u64>,
+    /// Gives each partition three replicas, and moves them. Needs at least 5 nodes.
+    #[arg(long)]
+    moves: bool,
+    /// Number of partitions besides the catalog.
+    #[arg(long, default_value_t = Options::default().groups, value_parser = clap::value_parser!(u16).range(1..=32))]
+    partitions: u16,
+    /// Duration of the phase with faults, in simulated milliseconds [default: 8000, or 15000 with --moves].
+    #[arg(long)]
+    faults_ms: Option<u64>,
     /// Name of a bug to plant.
     #[arg(long, value_parser = planted)]
     planted: Option<Planted>,
@@ -53,13 +59,23 @@ fn range(text: &str) -> Option<(u64, u64)> {
 
 fn main() -> ExitCode {
     let args = Args::parse();
+    let usual = if args.moves {
+        Options::with_moves(9)
+    } else {
+        Options::default()
+    };
     let options = Options {
-        nodes: args.nodes,
-        faults_ms: args.faults_ms,
+        nodes: args.nodes.unwrap_or(usual.nodes),
+        groups: args.partitions,
+        faults_ms: args.faults_ms.unwrap_or(usual.faults_ms),
         planted: args.planted,
         verbose: args.trace,
-        ..Options::default()
+        ..usual
     };
+    if options.moves && options.nodes < 5 {
+        eprintln!("--moves needs at least 5 nodes");
+        return ExitCode::FAILURE;
+    }
     if let Some(seed) = args.seed {
         let outcome = World::run(seed, &options);
         for line in &outcome.trace {
@@ -84,10 +100,6 @@ fn main() -> ExitCode {
     let next = AtomicU64::new(from);
     let found = AtomicU64::new(0);
     let all = Mutex::new(BTreeMap::<&str, u64>::new());
-    let replay = format!(
-        "cargo run -p tidemill-simulation -- --nodes {} --seed",
-        args.nodes
-    );
     thread::scope(|scope| {
         for _ in 0..thread::available_parallelism().map_or(2, usize::from) {
             scope.spawn(|| {
@@ -99,7 +111,7 @@ fn main() -> ExitCode {
                     let outcome = World::run(seed, &options);
                     if let Some(violation) = outcome.violation {
                         found.fetch_add(1, Relaxed);
-                        println!("VIOLATION: {violation}\n  {replay} {seed} --trace");
+                        println!("VIOLATION: {violation}\n  {}", options.replay(seed));
                     }
                     let mut all = all.lock().unwrap_or_else(PoisonError::into_inner);
                     for (what, count) in outcome.counts {

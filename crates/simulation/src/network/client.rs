@@ -110,9 +110,14 @@ impl Client {
         if !pre_vote {
             // A candidate votes for itself.
             let leader = request.vote.leader_id;
-            run::on_vote(self.group, self.node.id, leader.term, leader.voted_for);
+            run::on_vote(
+                self.group,
+                self.node.replica(),
+                leader.term,
+                leader.voted_for,
+            );
         }
-        let acknowledged = self.shared.acknowledged.by(self.target.id);
+        let acknowledged = self.shared.acknowledged.by(self.target.replica());
         let request = wire::vote_request_to_wire(self.group, request, pre_vote, acknowledged);
         let request = bytes_of(&request);
         let answer = self.ask(Request::Vote(request), option.soft_ttl()).await?;
@@ -141,6 +146,7 @@ impl Client {
             membership: Some(stored_membership_to_wire(&snapshot.meta.last_membership)),
             files: Vec::new(),
             part_timeout_ms: 0,
+            generation: self.target.generation,
         });
         run::count("snapshots sent");
         let answer = self
@@ -218,7 +224,7 @@ impl RaftNetworkV2<Types> for Client {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let _installing = self.shared.catching_up.install(self.target.id);
+        let _installing = self.shared.catching_up.install(self.target.replica());
         let sent = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),

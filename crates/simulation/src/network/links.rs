@@ -7,10 +7,14 @@ use std::{
 
 use bytes::Bytes;
 use tidemill_core::memory::MemoryRows;
-use tidemill_types::{DirectoryId, PartitionId};
+use tidemill_types::{DirectoryId, NodeId, PartitionId};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::run;
+use crate::{
+    raft::Peer,
+    replica_id::{generation_of, node_of, replica_id},
+    run,
+};
 
 /// The request of a call.
 #[derive(Clone)]
@@ -19,6 +23,8 @@ pub(crate) enum Request {
     Vote(Bytes),
     Transfer(Bytes),
     Snapshot(Bytes, MemoryRows),
+    Change(Bytes),
+    Status,
 }
 
 impl Request {
@@ -28,15 +34,32 @@ impl Request {
             Self::Vote(_) => "vote",
             Self::Transfer(_) => "transfer",
             Self::Snapshot(..) => "snapshot",
+            Self::Change(_) => "change",
+            Self::Status => "status",
         }
     }
 }
 
-/// A node, as other nodes know it.
+/// A node or one of its replicas, as other nodes know it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Identity {
     pub id: u64,
     pub directory: DirectoryId,
+    pub generation: u32,
+}
+
+impl Identity {
+    pub fn of(replica: u64, peer: &Peer) -> Self {
+        Self {
+            id: node_of(replica).0,
+            directory: peer.directory,
+            generation: generation_of(replica),
+        }
+    }
+
+    pub fn replica(self) -> u64 {
+        replica_id(NodeId(self.id), self.generation)
+    }
 }
 
 /// Why a call or a stream has failed.
@@ -141,6 +164,8 @@ struct State {
     /// Open calls: the caller, the called node, and the channel for the answer.
     calls: BTreeMap<u64, (u64, u64, oneshot::Sender<Reply>)>,
     streams: BTreeMap<u64, Stream>,
+    /// The term and the node of the newest leader of each partition.
+    leaders: BTreeMap<PartitionId, (u64, u64)>,
     next: u64,
 }
 
@@ -414,6 +439,21 @@ impl Links {
             }
         }
         arriving
+    }
+
+    /// Makes a leader known to all nodes. Unlike in production, this needs no messages.
+    pub fn announce(&self, group: PartitionId, term: u64, node: u64) {
+        let mut state = self.state();
+        let newest = state.leaders.entry(group).or_default();
+        *newest = (*newest).max((term, node));
+    }
+
+    pub fn announced(&self, group: PartitionId) -> Option<u64> {
+        self.state().leaders.get(&group).map(|(_, node)| *node)
+    }
+
+    pub fn is_up(&self, node: u64) -> bool {
+        self.state().up.contains(&node)
     }
 
     pub fn set_up(&self, node: u64) {

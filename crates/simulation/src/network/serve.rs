@@ -21,12 +21,13 @@ use super::{
 };
 use crate::{
     codec::{log_id_from_wire, stored_membership_from_wire, vote_from_wire, vote_to_wire},
+    directory::Directory,
     group::Group,
+    members::change_here,
     options::Planted,
     raft::SnapshotMeta,
     run,
     snapshot::SnapshotSource,
-    space::SpaceWatch,
     standing,
 };
 
@@ -34,8 +35,7 @@ use crate::{
 pub(crate) struct Server {
     pub node: Identity,
     pub links: Arc<Links>,
-    pub groups: BTreeMap<PartitionId, Group>,
-    pub space: Arc<SpaceWatch>,
+    pub directory: Arc<Directory>,
     pub streams: Mutex<BTreeMap<u64, mpsc::UnboundedSender<Bytes>>>,
 }
 
@@ -60,7 +60,7 @@ impl Server {
                 }
                 let server = Arc::clone(self);
                 tokio::spawn(async move {
-                    match server.answer(group, request).await {
+                    match server.answer(group, to, request).await {
                         Some(bytes) => server.links.reply(own, from, call, bytes),
                         None => server.links.refuse(own, from, call),
                     }
@@ -74,7 +74,7 @@ impl Server {
                 group,
             } => {
                 if self.admits(caller, to) {
-                    self.open(stream, group);
+                    self.open(stream, group, to);
                 } else {
                     self.links.send(self.node.id, Body::Ended { stream });
                 }
@@ -101,7 +101,7 @@ impl Server {
             run::count("calls for a lost data directory");
             return false;
         }
-        let metrics = self.groups[&PartitionId::CATALOG].raft().server_metrics();
+        let metrics = self.directory.catalog().raft().server_metrics();
         let metrics = metrics.borrow_watched();
         let members = metrics.committed_membership_config.membership();
         let refusal = standing::refusal(members, caller.id, caller.directory);
@@ -111,9 +111,32 @@ impl Server {
         refusal.is_none()
     }
 
-    fn open(self: &Arc<Self>, stream: u64, group: PartitionId) {
-        let group = match self.groups.get(&group) {
-            Some(group) if !self.space.is_critical() => group.clone(),
+    /// Returns the replica that a message is meant for. A later replica on this node must not answer for an earlier one.
+    fn replica(&self, id: PartitionId, to: Identity) -> Option<Group> {
+        let open = self.directory.get(id);
+        if open
+            .as_ref()
+            .is_some_and(|group| group.replica() == to.replica())
+        {
+            return open;
+        }
+        let disk = self.directory.store.disk();
+        let local = disk.replica(id);
+        if to.generation < local.generation {
+            run::count("messages for an earlier replica");
+        } else if to.generation == local.generation && local.is_deleted {
+            run::count("messages for a deleted replica");
+            if run::planted(Planted::RemovedReplicaReopened) && !disk.has_data(id) {
+                let directory = Arc::clone(&self.directory);
+                tokio::spawn(async move { directory.open(id, to.generation).await });
+            }
+        }
+        None
+    }
+
+    fn open(self: &Arc<Self>, stream: u64, group: PartitionId, to: Identity) {
+        let group = match self.replica(group, to) {
+            Some(group) if !self.directory.space.is_critical() => group,
             _ => return self.links.send(self.node.id, Body::Ended { stream }),
         };
         // The leader limits the number of requests in flight, so this queue stays short.
@@ -123,8 +146,8 @@ impl Server {
         let server = Arc::clone(self);
         tokio::spawn(async move {
             let shared = Arc::clone(group.shared());
-            let space = Arc::clone(&server.space);
-            let node = server.node.id;
+            let space = Arc::clone(&server.directory.space);
+            let node = group.replica();
             let requests = futures::stream::unfold(requests, |mut requests| async {
                 requests.recv().await.map(|bytes: Bytes| (bytes, requests))
             })
@@ -142,7 +165,8 @@ impl Server {
                 Some(request)
             })
             .take_while(|request| std::future::ready(request.is_some()))
-            .filter_map(std::future::ready);
+            .filter_map(std::future::ready)
+            .take_until(group.closed());
             let mut answers = std::pin::pin!(group.raft().stream_append(requests));
             while let Some(Ok(answer)) = answers.next().await {
                 let bytes = wire::appended_to_wire(answer).encode_to_vec().into();
@@ -155,19 +179,26 @@ impl Server {
         });
     }
 
-    async fn answer(&self, group: PartitionId, request: Request) -> Option<Bytes> {
-        let group = self.groups.get(&group)?;
+    async fn answer(&self, id: PartitionId, to: Identity, request: Request) -> Option<Bytes> {
         match request {
-            Request::Heartbeat(bytes) => heartbeat(self.node.id, group, bytes).await,
-            Request::Vote(bytes) => self.vote(group, bytes).await,
+            Request::Status => Some(Bytes::new()),
+            Request::Change(bytes) => {
+                let change = peer::ChangeMemberRequest::decode(bytes).ok()?.change?;
+                let result = Some(change_here(&self.directory, id, change).await.ok()?);
+                Some(peer::ChangeMemberResponse { result }.encode_to_vec().into())
+            }
+            Request::Heartbeat(bytes) => heartbeat(&self.replica(id, to)?, bytes).await,
+            Request::Vote(bytes) => self.vote(&self.replica(id, to)?, bytes).await,
             Request::Transfer(bytes) => {
+                let group = self.replica(id, to)?;
                 let request = peer::TransferLeaderRequest::decode(bytes).ok()?;
                 let transfer = wire::transfer_from_wire(request).ok()?;
                 let response = group.raft().handle_transfer_leader(transfer).await.ok()?;
                 Some(wire::transferred_to_wire(response).encode_to_vec().into())
             }
             Request::Snapshot(header, rows) => {
-                if self.space.is_critical() {
+                let group = self.replica(id, to)?;
+                if self.directory.space.is_critical() {
                     return None;
                 }
                 let header = peer::SnapshotHeader::decode(header).ok()?;
@@ -206,7 +237,7 @@ impl Server {
         let last = vote.last_log_id.map_or(0, |id| id.index());
         let acknowledged = request.acknowledged;
         let shared = group.shared();
-        if !shared.allows_vote(self.node.id, acknowledged, candidate, last) {
+        if !shared.allows_vote(group.replica(), acknowledged, candidate, last) {
             return None;
         }
         let response = if request.pre_vote {
@@ -216,7 +247,7 @@ impl Server {
         };
         let response = response.ok()?;
         if response.vote_granted && !request.pre_vote {
-            run::on_vote(group.id(), self.node.id, term, candidate);
+            run::on_vote(group.id(), group.replica(), term, candidate);
         }
         Some(
             wire::vote_response_to_wire(&response)
@@ -226,12 +257,12 @@ impl Server {
     }
 }
 
-async fn heartbeat(node: u64, group: &Group, bytes: Bytes) -> Option<Bytes> {
+async fn heartbeat(group: &Group, bytes: Bytes) -> Option<Bytes> {
     let request = peer::AppendRequest::decode(bytes).ok()?;
     let report = wire::report_from_wire(&request);
     let request = wire::append_from_wire(request).ok()?;
     let (prev, vote) = (request.prev_log_id, request.vote);
-    if !group.shared().agrees_with(node, &vote, &report) {
+    if !group.shared().agrees_with(group.replica(), &vote, &report) {
         return None;
     }
     let response = group.raft().append_entries(request).await.ok()?;

@@ -13,7 +13,9 @@ use tidemill_core::{Rows as _, memory::MemoryRows};
 use tidemill_testkit::simulation::random::{hash, mix};
 use tidemill_types::{DirectoryId, PartitionId};
 
-use crate::{LogEntry, Mutation, StoreError, Table, options::Planted, run, tail::Recovered};
+use crate::{
+    LocalReplica, LogEntry, Mutation, StoreError, Table, options::Planted, run, tail::Recovered,
+};
 
 /// How a node stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +34,7 @@ pub(crate) enum Record {
     Committed(PartitionId, Bytes),
     Truncate(PartitionId, u64, u64),
     Purge(PartitionId, u64, Bytes),
+    Erase(PartitionId),
 }
 
 /// The log of one partition.
@@ -57,6 +60,7 @@ fn apply(images: &mut Images, record: &Record) {
         Record::Committed(group, committed) => {
             images.entry(*group).or_default().committed = Some(committed.clone());
         }
+        Record::Erase(group) => drop(images.remove(group)),
         Record::Truncate(group, first, last) => {
             let image = images.entry(*group).or_default();
             image
@@ -96,6 +100,9 @@ struct Media {
     written: VecDeque<Written>,
     batches: u64,
     states: BTreeMap<PartitionId, StateImage>,
+    replicas: BTreeMap<PartitionId, LocalReplica>,
+    /// How often each partition was erased. Only the checks read this.
+    erasures: BTreeMap<PartitionId, u64>,
     /// Duration of a sync, in milliseconds.
     sync_ms: (u64, u64),
     is_full: bool,
@@ -188,6 +195,8 @@ impl Disk {
             written: VecDeque::new(),
             batches: 0,
             states: BTreeMap::new(),
+            replicas: BTreeMap::new(),
+            erasures: BTreeMap::new(),
             sync_ms: SYNC_MS,
             is_full: false,
             fails_next_sync: false,
@@ -392,6 +401,63 @@ impl Disk {
             state.flush(state.pending.len());
         }
         Ok(())
+    }
+
+    pub fn replica(&self, group: PartitionId) -> LocalReplica {
+        self.media()
+            .replicas
+            .get(&group)
+            .copied()
+            .unwrap_or_default()
+    }
+
+    pub fn set_replica(&self, group: PartitionId, local: LocalReplica) -> Result<(), StoreError> {
+        if self.is_full() {
+            return Err(no_space());
+        }
+        let before = self.media().replicas.insert(group, local);
+        if !local.is_deleted && before.is_some_and(|before| before.generation > 0) {
+            run::count("replicas that moved to a node again");
+        }
+        Ok(())
+    }
+
+    pub fn erase_rows(&self, group: PartitionId) {
+        let mut media = self.media();
+        media.states.remove(&group);
+        *media.erasures.entry(group).or_default() += 1;
+    }
+
+    pub fn erasures(&self, group: PartitionId) -> u64 {
+        self.media().erasures.get(&group).copied().unwrap_or(0)
+    }
+
+    /// Returns whether the disk has rows of a partition, or anything of its log.
+    pub fn has_data(&self, group: PartitionId) -> bool {
+        let has_rows = self.read_rows(group, |rows, _| rows.iter().next().is_some());
+        has_rows || self.media().visible.contains_key(&group)
+    }
+
+    /// Returns the index of the last entry that survives a power cut.
+    pub fn last_synced(&self, group: PartitionId) -> Option<u64> {
+        let media = self.media();
+        media
+            .synced
+            .get(&group)?
+            .entries
+            .keys()
+            .next_back()
+            .copied()
+    }
+
+    /// Loses the committed position after a crash. A real disk loses only the latest ones, but nothing may depend on that.
+    pub fn forget_committed(&self, group: PartitionId) {
+        let media = &mut *self.media();
+        for images in [&mut media.synced, &mut media.visible] {
+            images
+                .entry(group)
+                .and_modify(|image| image.committed = None);
+        }
     }
 
     pub fn replace_rows(&self, group: PartitionId, rows: MemoryRows) {

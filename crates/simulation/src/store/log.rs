@@ -8,6 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use openraft::EntryPayload;
 use tidemill_types::PartitionId;
 use tokio::{sync::Notify, time::timeout};
 
@@ -19,7 +20,8 @@ use crate::{
     StoreError, codec,
     committed::{COMMITTED_AFTER, WaitingPositions},
     options::Planted,
-    run,
+    run::{self, Notice},
+    standing,
     tail::{Group, Limits, Reading},
 };
 
@@ -111,6 +113,28 @@ impl LogShared {
             shared: Arc::clone(self),
             group: Arc::clone(group),
         }
+    }
+
+    /// Deletes the log of a partition. Returns false while something could still write it.
+    pub fn erase(&self, id: PartitionId) -> Result<bool, StoreError> {
+        self.stop.check()?;
+        let mut groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
+        // Production waits for the queue, but this call cannot. Of the commands in it, only appends hold their log.
+        let only_appends = self
+            .queue
+            .commands()
+            .iter()
+            .all(|command| command.written.is_some());
+        match groups.get(&id).map(Arc::strong_count) {
+            None => return Ok(true),
+            Some(1) if only_appends => groups.remove(&id),
+            Some(_) => return Ok(false),
+        };
+        let written = self.disk.write_log(vec![Record::Erase(id)]);
+        let synced = written.and_then(|number| self.disk.sync_log(number));
+        synced.inspect_err(|_| self.stop.stop())?;
+        run::count("replicas erased");
+        Ok(true)
     }
 
     fn send(&self, command: Command) {
@@ -246,7 +270,12 @@ impl LogStore {
         for entry in &entries {
             if let Ok(decoded) = codec::decode_entry(entry.bytes.clone()) {
                 let term = decoded.log_id.committed_leader_id().term;
-                run::on_append(self.group.id, term, entry.index, &entry.bytes);
+                if run::on_append(self.group.id, term, entry.index, &entry.bytes)
+                    && let EntryPayload::Membership(members) = decoded.payload
+                    && standing::placement(&members) > 0
+                {
+                    run::notify(Notice::Proposed(self.group.id, members));
+                }
             }
         }
         let appended = self.group.tail().append(&entries, &Limits::new(TAIL_BYTES));

@@ -15,6 +15,8 @@ pub(crate) struct StateStore {
     group: PartitionId,
     disk: Arc<Disk>,
     stop: Arc<FailStop>,
+    /// Counts the clones.
+    handles: Arc<()>,
 }
 
 impl StateStore {
@@ -23,7 +25,12 @@ impl StateStore {
             group,
             disk: Arc::clone(disk),
             stop: Arc::clone(stop),
+            handles: Arc::default(),
         }
+    }
+
+    pub fn is_shared(&self) -> bool {
+        Arc::strong_count(&self.handles) > 1
     }
 
     /// Calls `read` with the current rows.

@@ -21,7 +21,7 @@ use tidemill_core::{
 use tidemill_leader::actor::{AskError, EffectSink};
 use tidemill_types::{FlowId, PartitionId};
 
-use super::{Event, Report, World, node::ReportSink, truth::Truth};
+use super::{Event, Report, World, actors::ReportSink, truth::Truth};
 use crate::{Violation, options::Planted, run};
 
 /// The activators of all nodes.

@@ -2,7 +2,9 @@
 
 use tidemill_core::command::{CatalogReply, PartitionEffect, PartitionReply, TaskGrant};
 use tidemill_leader::actor::AskError;
-use tidemill_proto::peer::v1::change_member_response::Result as Changed;
+use tidemill_proto::peer::v1::{
+    change_member_request::Change, change_member_response::Result as Changed,
+};
 use tidemill_types::{FlowId, PartitionId};
 
 use super::catalog::HandOver;
@@ -60,6 +62,16 @@ pub(super) enum Event {
     ChangeAgain(u64),
     /// The machine of a removed node stops for good.
     Retire(u64),
+    /// The operator changes the plan.
+    Move,
+    /// A copy of an old request arrives.
+    Late(PartitionId, Change),
+    /// A node loses its power during a step of a move.
+    Interrupt(u64),
+    /// A node loses its disk while it gets a replica.
+    LoseTarget(u64),
+    /// The leader of a moving partition is paused for a long time.
+    IsolateLeader(PartitionId),
 }
 
 /// The answer of a partition or the catalog to a client.

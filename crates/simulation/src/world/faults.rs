@@ -16,7 +16,7 @@ pub(super) struct Faults {
 const PAUSE_MS: (u64, u64) = (80, 900);
 /// Duration of most faults, in milliseconds. The others take `LONG_MS`.
 const SHORT_MS: (u64, u64) = (50, 900);
-const LONG_MS: (u64, u64) = (900, 3_000);
+pub(super) const LONG_MS: (u64, u64) = (900, 3_000);
 /// Number of requests that clients send just before a leader is paused.
 const REQUESTS_BEFORE_PAUSE: usize = 8;
 /// Number of reads on a node that has resumed after a pause.
@@ -45,7 +45,9 @@ impl World {
         };
         self.strike(node, group);
         let ms = run::between(PAUSE_MS.0, PAUSE_MS.1);
-        self.after(ms, Event::Fault);
+        // Moves have faults of their own. With too many, hardly any move would end before the faults do.
+        let factor = if self.options.moves { 2 } else { 1 };
+        self.after(ms * factor, Event::Fault);
     }
 
     fn others(&self, node: u64) -> Vec<u64> {
@@ -63,11 +65,11 @@ impl World {
 
     /// Pauses a node while it works. Answers to its requests arrive during the pause. The node receives no other
     /// messages until some time after it has resumed, so it does not learn of a new leader.
-    pub(super) fn pause_and_deafen(&mut self, node: u64) {
+    pub(super) fn pause_and_deafen(&mut self, node: u64, pause_ms: (u64, u64)) {
         if self.faults.are_over || !self.nodes[node as usize - 1].pause() {
             return;
         }
-        let ms = run::between(LONG_MS.0, LONG_MS.1);
+        let ms = run::between(pause_ms.0, pause_ms.1);
         self.after(run::between(2, SHORT_MS.0), Event::Deafen(node, true));
         self.after(ms, Event::Resume(node));
         let ms = ms + run::between(SHORT_MS.0, SHORT_MS.1);

@@ -2,6 +2,8 @@
 //! also removes nodes, whose machines stop some time later. It makes one change at a time, partition by partition, and
 //! repeats each request until it succeeds. Production does the same in `crates/replica/src/replica.rs`, and the code
 //! that changes one partition is the production code.
+//!
+//! With a plan, these changes concern only the catalog, and a node leaves after its replicas have moved away.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -12,7 +14,7 @@ use openraft::async_runtime::WatchReceiver as _;
 use tidemill_proto::peer::v1::{
     change_member_request::Change, change_member_response::Result as Changed,
 };
-use tidemill_types::PartitionId;
+use tidemill_types::{NodeId, PartitionId};
 use tonic::Status;
 
 use super::{Event, Outbox, Report, World, lock, node::Node};
@@ -81,10 +83,9 @@ impl Node {
         outbox: &Outbox,
         asked: u64,
     ) {
-        let Some((process, opened)) = self.serving() else {
+        let (Some((process, _)), Some(own)) = (self.serving(), self.group(group)) else {
             return;
         };
-        let own = opened.server.groups[&group].clone();
         let (outbox, node, number) = (Arc::clone(outbox), self.id, self.process);
         let _in_runtime = process.runtime.enter();
         tokio::spawn(async move {
@@ -104,8 +105,7 @@ impl Node {
     /// Returns the voters and the learners of a partition, as this node knows them. During a change there are two sets
     /// of voters.
     pub fn members(&self, group: PartitionId) -> Option<(Vec<BTreeSet<u64>>, BTreeSet<u64>)> {
-        let (_, opened) = self.serving()?;
-        let metrics = opened.server.groups[&group].raft().metrics();
+        let metrics = self.group(group)?.raft().metrics();
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
         Some((
@@ -133,6 +133,20 @@ impl World {
         self.nodes.iter().filter(is_member).collect()
     }
 
+    /// Returns the partitions that each node has.
+    fn common_groups(&self) -> impl DoubleEndedIterator<Item = PartitionId> + use<> {
+        let last = if self.options.moves {
+            0
+        } else {
+            self.options.groups
+        };
+        (0..=last).map(PartitionId)
+    }
+
+    fn awaits_plan(&self) -> bool {
+        self.options.moves && self.plan().is_none()
+    }
+
     pub(super) fn members_later(&mut self) {
         let (least, most) = match self.members.asked {
             0 => FIRST_MS,
@@ -145,6 +159,9 @@ impl World {
     pub(super) fn members_next(&mut self) {
         if self.faults.are_over || !self.members.steps.is_empty() {
             return;
+        }
+        if self.awaits_plan() {
+            return self.members_later();
         }
         let (now, usual) = (self.members.nodes.len() as u64, self.options.nodes);
         if self.members.lost.is_some() {
@@ -168,7 +185,7 @@ impl World {
         run::note("add", &[id]);
         let node = Node::new(id);
         let peer = codec::node_to_wire(id, &node.peer());
-        let groups = || self.truths.keys().copied();
+        let groups = || self.common_groups();
         let adds = groups().map(|group| (group, Change::Add(peer.clone())));
         let promotes = groups().rev().map(|group| (group, Change::Promote(id)));
         self.members.steps = adds.chain(promotes).collect();
@@ -180,8 +197,8 @@ impl World {
 
     fn remove_node(&mut self, id: u64) {
         run::note("remove", &[id]);
-        let groups = self.truths.keys().rev();
-        self.members.steps = groups.map(|group| (*group, Change::Remove(id))).collect();
+        let groups = self.common_groups().rev();
+        self.members.steps = groups.map(|group| (group, Change::Remove(id))).collect();
         self.members.nodes.remove(&id);
         self.change_members();
     }
@@ -190,8 +207,10 @@ impl World {
     /// survive the loss: if the remaining members are too few, or a change of members is in progress.
     pub(super) fn lose_disk(&mut self, id: u64) -> bool {
         let members = &self.members;
-        let is_bearable = members.nodes.len() > 2 && members.steps.is_empty();
-        if !is_bearable || members.lost.is_some() || !members.has(id) {
+        // With a plan, three nodes must remain for the replicas.
+        let rest_min = if self.options.moves { 3 } else { 2 };
+        let is_bearable = members.nodes.len() > rest_min && members.steps.is_empty();
+        if !is_bearable || members.lost.is_some() || !members.has(id) || self.awaits_plan() {
             return false;
         }
         self.members.lost = Some(id);
@@ -215,6 +234,11 @@ impl World {
         };
         self.members.asked += 1;
         let asked = self.members.asked;
+        if let Change::Remove(id) = change
+            && !self.vacate(NodeId(id))
+        {
+            return self.after(RETRY_MS.1, Event::ChangeAgain(asked));
+        }
         let serves = |node: &&Node| node.is_serving() && self.members.has(node.id);
         let alive = self.nodes.iter().filter(serves);
         let alive: BTreeSet<u64> = alive.map(|node| node.id).collect();
@@ -252,12 +276,7 @@ impl World {
                         let ms = between(RETIRED_MS.0, RETIRED_MS.1);
                         self.after(ms, Event::Retire(id));
                     }
-                    Change::Add(_)
-                    | Change::Promote(_)
-                    | Change::Withdraw(_)
-                    | Change::TransferTo(_) => {
-                        run::count("members added");
-                    }
+                    _ => run::count("members added"),
                 }
                 self.members_later();
                 return;
@@ -295,9 +314,9 @@ impl World {
             ));
         }
         let nodes = self.member_nodes();
-        self.truths.keys().find_map(|group| {
+        self.common_groups().find_map(|group| {
             let mut nodes = nodes.iter();
-            nodes.find_map(|node| self.members.unknown_to(node, *group))
+            nodes.find_map(|node| self.members.unknown_to(node, group))
         })
     }
 }

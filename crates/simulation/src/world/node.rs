@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     net::SocketAddr,
     sync::{
-        Arc,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicBool, AtomicI64, Ordering::SeqCst},
     },
     time::Duration,
@@ -13,33 +13,30 @@ use std::{
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver as _;
 use tidemill_core::{
-    Catalog, Partition, Rows as _,
-    catalog::CatalogConfig,
-    command::{CatalogCommand, CatalogReply, PartitionCommand, PartitionEffect, PartitionReply},
-    partition::PartitionConfig,
+    Rows as _,
+    command::{CatalogCommand, CatalogReply, PartitionCommand, PartitionReply},
 };
-use tidemill_leader::actor::{
-    self, ActorOptions, AskError, EffectSink, PartitionHandle, Supervised,
-};
+use tidemill_leader::actor::{AskError, PartitionHandle, Supervised};
 use tidemill_node::metrics::Metrics;
 use tidemill_replica::SnapshotPolicy;
-use tidemill_types::{NodeId, PartitionId, Timestamp};
+use tidemill_types::{NodeId, PartitionId};
 use tokio::{
     runtime::{Builder, Runtime},
     task::JoinHandle,
     time::Instant,
 };
-use tokio_util::sync::CancellationToken;
 
-use super::{BEGIN_MS, Outbox, Report, group_log::Log, lock};
+use super::{Actors, BEGIN_MS, Outbox, Report, lock};
 use crate::{
     LogEntry, NodeStore, Options, ReplicaConfig,
+    directory::{Directory, Seats},
     group::Group,
-    network::{Body, Identity, Links, Network, Server},
+    hosting,
+    network::{Body, Identity, Links, Server},
+    placer,
     raft::Peer,
+    replica_id::node_of,
     run,
-    shared::Shared,
-    space::SpaceWatch,
     store::{Crash, Disk},
     tasks::Tasks,
 };
@@ -80,16 +77,9 @@ pub(super) struct Process {
     store: Arc<NodeStore>,
     /// The task that opens the partitions. It first applies the entries that are known to be committed. This can take a
     /// while, and waits while the disk is full.
-    opening: Option<JoinHandle<Result<Opened, String>>>,
-    opened: Option<Opened>,
+    opening: Option<JoinHandle<Result<Arc<Server>, String>>>,
+    opened: Option<Arc<Server>>,
     waiting: Vec<(u64, Body)>,
-}
-
-/// What the process serves after its partitions are open.
-pub(super) struct Opened {
-    pub(super) server: Arc<Server>,
-    handles: BTreeMap<PartitionId, PartitionHandle<Partition>>,
-    catalog: PartitionHandle<Catalog>,
 }
 
 impl Node {
@@ -133,19 +123,20 @@ impl Node {
     }
 
     pub fn snapshots_installed(&self, group: PartitionId) -> u64 {
-        self.serving().map_or(0, |(_, opened)| {
-            opened.server.groups[&group].stats().snapshots_installed
-        })
+        self.group(group)
+            .map_or(0, |own| own.shared().snapshots_installed.load(SeqCst))
+    }
+
+    /// Returns the node's replica of a partition, if it is open.
+    pub fn group(&self, group: PartitionId) -> Option<Group> {
+        self.serving()?.1.directory.get(group)
     }
 
     /// Returns why a Raft group has stopped. Ignores this if the process must end anyway.
     pub fn fault(&self) -> Option<String> {
         let process = self.running.as_ref().filter(|_| !self.must_end())?;
-        let mut groups = process.opened.as_ref()?.server.groups.values();
-        groups.find_map(|group| {
-            let fault = group.fault()?;
-            Some(format!("node {}, group {}: {fault}", self.id, group.id()))
-        })
+        let (group, fault) = process.opened.as_ref()?.directory.first_fault()?;
+        Some(format!("node {}, group {group}: {fault}", self.id))
     }
 
     pub fn start(
@@ -168,21 +159,28 @@ impl Node {
         let in_runtime = runtime.enter();
         let store = NodeStore::of(&self.disk).map_err(|error| error.to_string())?;
         let store = Arc::new(store);
-        let starting = Starting {
-            node: Identity {
-                id: self.id,
-                directory: self.disk.id,
-            },
-            process: self.process,
-            groups: options.groups,
+        let directory = Directory {
+            identity: Identity::of(self.id, &self.peer()),
+            partitions: options.groups,
+            config: config(self.id),
             store: Arc::clone(&store),
-            clock: Arc::clone(&self.clock),
-            faults_are_over: Arc::clone(&self.faults_are_over),
+            seats: Seats::new(Arc::clone(&links)),
             links,
-            outbox,
-            metrics,
+            space: Arc::default(),
+            tasks: Tasks::default(),
+            waits: placer::Waits::default(),
+            actors: Actors {
+                node: self.id,
+                process: self.process,
+                clock: Arc::clone(&self.clock),
+                faults_are_over: Arc::clone(&self.faults_are_over),
+                outbox,
+                metrics,
+                catalog: OnceLock::new(),
+                partitions: Mutex::default(),
+            },
         };
-        let opening = tokio::spawn(starting.open());
+        let opening = tokio::spawn(open(Arc::new(directory), options.moves));
         drop(in_runtime);
         let begun = runtime.block_on(async { Instant::now() });
         self.running = Some(Process {
@@ -204,7 +202,8 @@ impl Node {
             return;
         };
         let _in_runtime = process.runtime.enter();
-        for group in opened.server.groups.values() {
+        for group in (0..=opened.directory.partitions).filter_map(|id| self.group(PartitionId(id)))
+        {
             let (raft, members) = (group.raft().clone(), members.clone());
             tokio::spawn(async move {
                 if let Err(error) = raft.initialize(members).await {
@@ -236,7 +235,7 @@ impl Node {
         process.ran_ms = now_ms;
         let until = process.begun + Duration::from_millis(now_ms - process.begun_ms);
         let waiting = std::mem::take(&mut process.waiting);
-        let server = process.opened.as_ref().map(|opened| &opened.server);
+        let server = process.opened.as_ref();
         let take = |(from, body)| {
             if let Some(server) = server {
                 server.take(from, body);
@@ -285,7 +284,7 @@ impl Node {
         }
     }
 
-    pub(super) fn serving(&self) -> Option<(&Process, &Opened)> {
+    pub(super) fn serving(&self) -> Option<(&Process, &Arc<Server>)> {
         let process = self.running.as_ref()?;
         Some((process, process.opened.as_ref()?))
     }
@@ -343,7 +342,11 @@ impl Node {
         let Some((process, opened)) = self.serving() else {
             return;
         };
-        let handle = opened.handles[&group].clone();
+        let Some(handle) = opened.directory.actors.get(group) else {
+            let leader = opened.directory.seats.leader(group);
+            let report = report(Err(AskError::NotLeader { leader }));
+            return lock(outbox).push((self.id, self.process, group, report));
+        };
         self.ask_group(&process.runtime, handle, command, outbox, report);
     }
 
@@ -356,7 +359,8 @@ impl Node {
         let Some((process, opened)) = self.serving() else {
             return;
         };
-        let handle = opened.catalog.clone();
+        let handle = opened.directory.actors.catalog.get();
+        let handle = handle.expect("the catalog is open").clone();
         self.ask_group(&process.runtime, handle, command, outbox, report);
     }
 
@@ -382,7 +386,10 @@ impl Node {
         let Some((process, opened)) = self.serving() else {
             return;
         };
-        let (handle, outbox) = (opened.handles[&group].clone(), Arc::clone(outbox));
+        let Some(handle) = opened.directory.actors.get(group) else {
+            return;
+        };
+        let outbox = Arc::clone(outbox);
         let (node, number) = (self.id, self.process);
         let _in_runtime = process.runtime.enter();
         tokio::spawn(async move {
@@ -396,13 +403,16 @@ impl Node {
 
     /// Transfers the leadership of a partition to another node, if this node leads it.
     pub fn transfer_leadership(&mut self, group: PartitionId, to: u64) {
-        let Some((process, opened)) = self.serving() else {
+        let (Some((process, _)), Some(own)) = (self.serving(), self.group(group)) else {
             return;
         };
-        let raft = opened.server.groups[&group].raft().clone();
-        if raft.metrics().borrow_watched().current_leader != Some(self.id) {
+        let raft = own.raft().clone();
+        let metrics = raft.metrics().borrow_watched().clone();
+        if metrics.current_leader != Some(own.replica()) {
             return;
         }
+        let mut replicas = metrics.membership_config.nodes().map(|(id, _)| *id);
+        let to = replicas.find(|id| node_of(*id).0 == to).unwrap_or(to);
         run::count("leaderships transferred");
         let _in_runtime = process.runtime.enter();
         tokio::spawn(async move {
@@ -412,117 +422,33 @@ impl Node {
     }
 }
 
-/// Everything that a process needs to open its partitions.
-struct Starting {
-    node: Identity,
-    process: u64,
-    groups: u16,
-    store: Arc<NodeStore>,
-    clock: Arc<AtomicI64>,
-    faults_are_over: Arc<AtomicBool>,
-    links: Arc<Links>,
-    outbox: Outbox,
-    metrics: Arc<Metrics>,
+fn config(node: u64) -> ReplicaConfig {
+    let address = SocketAddr::from(([127, 0, 0, 1], 0));
+    let mut config = ReplicaConfig::new(NodeId(node), "simulated", address);
+    config.snapshot = SnapshotPolicy {
+        entries: SNAPSHOT_ENTRIES,
+        bytes: SNAPSHOT_BYTES,
+        keep_entries: KEEP_ENTRIES,
+    };
+    config
 }
 
-impl Starting {
-    async fn open(self) -> Result<Opened, String> {
-        let space = Arc::new(SpaceWatch::default());
-        let tasks = Tasks::default();
-        tasks.spawn(Arc::clone(&space).run(Arc::clone(&self.store)));
-        let mut config = ReplicaConfig::new(
-            NodeId(self.node.id),
-            "simulated",
-            SocketAddr::from(([127, 0, 0, 1], 0)),
-        );
-        config.snapshot = SnapshotPolicy {
-            entries: SNAPSHOT_ENTRIES,
-            bytes: SNAPSHOT_BYTES,
-            keep_entries: KEEP_ENTRIES,
-        };
-        let mut groups = BTreeMap::new();
-        let mut handles = BTreeMap::new();
-        let mut catalog = None;
-        for id in (0..=self.groups).map(PartitionId) {
-            let shared = Arc::new(Shared::new(id, config.snapshot.bytes));
-            let network = Network::new(id, self.node, Arc::clone(&self.links), shared);
-            let group = Group::open(
-                id,
-                &config,
-                &self.store,
-                network,
-                Arc::clone(&space),
-                &tasks,
-            )
-            .await
-            .map_err(|error| error.to_string())?;
-            if id.is_catalog() {
-                catalog = Some(self.decider(&group, CatalogConfig::default()));
-            } else {
-                handles.insert(id, self.decider(&group, PartitionConfig::default()));
-            }
-            groups.insert(id, group);
-        }
-        let catalog = catalog.expect("the catalog is the first partition");
-        let server = Arc::new(Server {
-            node: self.node,
-            links: self.links,
-            groups,
-            space,
-            streams: std::sync::Mutex::default(),
-        });
-        Ok(Opened {
-            server,
-            handles,
-            catalog,
-        })
+/// Opens the replicas that the disk has, and starts the background tasks.
+async fn open(directory: Arc<Directory>, moves: bool) -> Result<Arc<Server>, String> {
+    let tasks = directory.tasks();
+    tasks.spawn(Arc::clone(&directory.space).run(Arc::clone(&directory.store)));
+    for id in (0..=directory.partitions).map(PartitionId) {
+        let opened = directory.open_or_stop(id).await;
+        opened.map_err(|error| error.to_string())?;
     }
-
-    fn decider<D: Supervised>(&self, group: &Group, config: D::Config) -> PartitionHandle<D>
-    where
-        ReportSink: EffectSink<D::Effect>,
-    {
-        let clock = Arc::clone(&self.clock);
-        let options = ActorOptions::<D> {
-            config,
-            sink: Arc::new(ReportSink {
-                node: self.node.id,
-                process: self.process,
-                group: group.id(),
-                outbox: Arc::clone(&self.outbox),
-            }),
-            metrics: Arc::clone(&self.metrics),
-            clock: Arc::new(move || Timestamp::from_millis(clock.load(SeqCst))),
-            disk: Arc::default(),
-            stop: CancellationToken::new(),
-        };
-        let log = Arc::new(Log::new(group.clone(), Arc::clone(&self.faults_are_over)));
-        actor::spawn(log, options, &tokio::runtime::Handle::current()).0
+    if moves {
+        tasks.spawn(hosting::run(Arc::clone(&directory)));
+        tasks.spawn(placer::run(Arc::clone(&directory)));
     }
-}
-
-/// Sends the effects of a leader to the world.
-pub(super) struct ReportSink {
-    node: u64,
-    process: u64,
-    group: PartitionId,
-    outbox: Outbox,
-}
-
-impl ReportSink {
-    pub(super) fn report(&self, report: Report) {
-        lock(&self.outbox).push((self.node, self.process, self.group, report));
-    }
-}
-
-impl EffectSink<PartitionEffect> for ReportSink {
-    fn deliver(&self, effects: Vec<PartitionEffect>) {
-        self.report(Report::Effects(effects));
-    }
-
-    fn epoch_ended(&self) {}
-
-    fn epoch_began(&self) {
-        self.report(Report::EpochBegan);
-    }
+    Ok(Arc::new(Server {
+        node: directory.identity,
+        links: Arc::clone(&directory.links),
+        directory,
+        streams: Mutex::default(),
+    }))
 }

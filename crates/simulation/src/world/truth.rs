@@ -12,10 +12,11 @@ use tidemill_testkit::{
 };
 use tidemill_types::{FlowId, PartitionId};
 
-use super::node::Node;
+use super::{node::Node, placement::count_moves};
 use crate::{
     Batch, Epoch, Key, LogEntry, Mutation, Table, Violation, codec, key,
-    raft::{Command, LogId},
+    plan::Plan,
+    raft::{Command, LogId, Membership},
     run,
     store::digest_after,
 };
@@ -28,9 +29,16 @@ pub(super) struct Truth {
     digest: u64,
     /// For each log index: the hash of the entry, and the digest of the rows after it.
     applied: Vec<(u64, u64)>,
-    /// For each node: its process, its number of installed snapshots, and the next index to check.
-    seen: BTreeMap<u64, ((u64, u64), u64)>,
+    /// For each node: the source of its rows, and the next index to check.
+    seen: BTreeMap<u64, (Source, u64)>,
+    /// All committed lists of members, with their indexes.
+    pub members: Vec<(u64, Membership)>,
+    /// All plans that have taken effect. Only the catalog has them.
+    pub plans: Vec<Plan>,
 }
+
+/// The process of a node, the generation of its replica, and the number of snapshots that it has installed.
+type Source = (u64, u32, u64);
 
 /// Returns the key of the replica's row for the last applied entry.
 fn applied_row(group: PartitionId) -> Key {
@@ -39,7 +47,7 @@ fn applied_row(group: PartitionId) -> Key {
     key.freeze()
 }
 
-fn applied_of(group: PartitionId, rows: &MemoryRows) -> Option<LogId> {
+pub(super) fn applied_of(group: PartitionId, rows: &MemoryRows) -> Option<LogId> {
     let value = rows
         .get(&applied_row(group))
         .expect("reads from memory never fail")?;
@@ -59,6 +67,8 @@ impl Truth {
             digest: 0,
             applied: Vec::new(),
             seen: BTreeMap::new(),
+            members: Vec::new(),
+            plans: Vec::new(),
         }
     }
 
@@ -70,6 +80,10 @@ impl Truth {
     /// Checks the entries that a node has applied since the last check.
     pub fn check_node(&mut self, node: &Node, checks: &mut Checks) {
         let (group, id) = (self.group, node.id);
+        let local = node.disk.replica(group);
+        if local.is_deleted {
+            return;
+        }
         let (applied, digest) = node
             .disk
             .read_rows(group, |rows, digest| (applied_of(group, rows), digest));
@@ -80,7 +94,11 @@ impl Truth {
         // After a restart or a snapshot, the node's log need not match its rows: it can still contain entries of a
         // former leader. So only entries that no node has applied before are read from it. The digest covers the rows
         // in any case.
-        let source = (node.process, node.snapshots_installed(group));
+        let source = (
+            node.process,
+            local.generation,
+            node.snapshots_installed(group),
+        );
         let from = match self.seen.insert(id, (source, to)) {
             Some((before, from)) if before == source => from,
             _ => self.len(),
@@ -139,7 +157,25 @@ impl Truth {
         let term = decoded.log_id.committed_leader_id().term;
         run::note("applied", &[u64::from(self.group.0), term, index, own]);
         match decoded.payload {
-            EntryPayload::Blank | EntryPayload::Membership(_) => {}
+            EntryPayload::Blank => {}
+            EntryPayload::Membership(members) => {
+                run::trace_text(|| {
+                    let (voters, learners) = (
+                        members.get_joint_config(),
+                        Vec::from_iter(members.learner_ids()),
+                    );
+                    format!(
+                        "partition {}: voters {voters:x?}, learners {learners:x?}",
+                        self.group
+                    )
+                });
+                self.members.push((index, members));
+            }
+            EntryPayload::Normal(Command::Plan(bytes)) => {
+                let plan =
+                    codec::decode_plan(&bytes).map_err(|error| malformed(error.to_string()))?;
+                self.apply_plan(plan);
+            }
             EntryPayload::Normal(Command::EpochStart) => {
                 let epoch = Epoch { term, index };
                 if epoch <= self.fence.epoch {
@@ -168,6 +204,17 @@ impl Truth {
         }
         self.applied.push((own, self.digest));
         Ok(())
+    }
+
+    fn apply_plan(&mut self, plan: Plan) {
+        if plan.version != self.plans.len() as u64 + 1 {
+            return run::count("outdated plans");
+        }
+        run::trace_text(|| format!("{plan:x?}"));
+        if let Some(before) = self.plans.last() {
+            count_moves(before, &plan);
+        }
+        self.plans.push(plan);
     }
 
     fn write(&mut self, mutation: &Mutation) {

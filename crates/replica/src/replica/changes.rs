@@ -1,0 +1,145 @@
+//! The changes of members and leaders that operators ask for.
+
+use std::sync::Arc;
+
+use tidemill_proto::peer::v1::change_member_request::Change;
+use tidemill_types::{NodeId, PartitionId};
+use tokio::{sync::oneshot, time::timeout};
+use tonic::{Code, Status};
+
+use super::not_a_member;
+use crate::{
+    ChangeError, Member, Replica, adding,
+    handover::ask,
+    members::{Changer, check_rest},
+    words::numbered,
+};
+
+impl Replica {
+    /// Adds a running node. It follows every partition, and votes once it has caught up in all of them. This continues
+    /// even if the caller stops waiting. Call this again to turn a learner into a voter or to change an address.
+    ///
+    /// # Errors
+    /// [`ChangeError`]. The node is then not a member, unless it is still catching up.
+    pub async fn add_member(&self, member: &Member) -> Result<(), ChangeError> {
+        member.check().map_err(ChangeError::Invalid)?;
+        let partitions = self.directory.partitions().ok_or_else(not_a_member)?;
+        let (directory, member) = (Arc::clone(&self.directory), member.clone());
+        let (sender, outcome) = oneshot::channel();
+        self.tasks.spawn(async move {
+            // The caller may have stopped waiting.
+            let _ = sender.send(adding::add(&directory, &member, partitions).await);
+        });
+        let stopping = || ChangeError::Unknown("this node is stopping".to_owned());
+        outcome.await.unwrap_or_else(|_| Err(stopping()))
+    }
+
+    /// Checks that a node can be removed: each partition must work on a majority of the other voters.
+    ///
+    /// # Errors
+    /// [`ChangeError`] with the reason.
+    pub async fn check_removal(&self, node: NodeId) -> Result<(), ChangeError> {
+        let voters = self.members().into_iter().filter(|member| member.voter);
+        let others: Vec<_> = voters.map(|m| m.id.0).filter(|id| *id != node.0).collect();
+        if others.is_empty() {
+            return Err(ChangeError::Invalid(
+                "the last voter cannot be removed".to_owned(),
+            ));
+        }
+        let partitions = self.directory.ids();
+        // With a plan, each move makes this check for its partition.
+        let partitions: Vec<_> = partitions
+            .filter(|id| id.is_catalog() || !self.has_plan())
+            .collect();
+        let checked = check_rest(&self.directory, partitions, others).await;
+        checked.map_err(|status| ChangeError::Conflict(status.message().to_owned()))
+    }
+
+    /// Removes a node from every partition. This is final: its id can never be used again. If the node leads
+    /// partitions, other nodes take over.
+    ///
+    /// # Errors
+    /// [`ChangeError`] if a partition could not be changed. Call this again to continue.
+    pub async fn remove_member(&self, node: NodeId) -> Result<(), ChangeError> {
+        let partitions = self.directory.partitions().ok_or_else(not_a_member)?;
+        self.check_removal(node).await?;
+        let has_plan = self.vacate(node).await?;
+        let partitions = if has_plan { 0 } else { partitions };
+        let changer = Changer::new(&self.directory);
+        // Change the catalog last. The members reject nodes that were removed from it, and after a failure the operator
+        // must be able to repeat the request.
+        for id in (0..=partitions).rev() {
+            changer
+                .change(PartitionId(id), &Change::Remove(node.0))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Removes a node from one partition only. This is for tests: it creates the state after two requests have crossed.
+    #[doc(hidden)]
+    pub async fn remove_from(
+        &self,
+        partition: PartitionId,
+        node: NodeId,
+    ) -> Result<(), ChangeError> {
+        let changer = Changer::new(&self.directory);
+        changer.change(partition, &Change::Remove(node.0)).await
+    }
+
+    /// Transfers the leadership of a partition to another voter. The current leader can be on any node. Returns when
+    /// the new node leads.
+    ///
+    /// # Errors
+    /// [`ChangeError`] if `to` does not become the leader.
+    pub async fn transfer_leadership(
+        &self,
+        group: PartitionId,
+        to: NodeId,
+    ) -> Result<(), ChangeError> {
+        if group.0 > self.partitions() {
+            return Err(ChangeError::Invalid(format!(
+                "there is no partition {group}"
+            )));
+        }
+        if !self.members().iter().any(|m| m.voter && m.id == to) {
+            return Err(ChangeError::Invalid(format!("node {to} is not a voter")));
+        }
+        let nodes = self.nodes_of(group);
+        if !nodes.contains(&to) {
+            let nodes = numbered("node", &nodes);
+            return Err(ChangeError::Conflict(format!(
+                "node {to} has no replica of partition {group}: choose one of the {nodes}"
+            )));
+        }
+        let mut leadership = self.leadership(group);
+        if leadership.borrow().leader == Some(to) {
+            return Ok(());
+        }
+        // A busy node may answer too late, and can lead all the same.
+        let is_silent = |status: Status| status.code() == Code::Unavailable;
+        if to != self.node() && ask(&self.directory, to).await.is_err_and(is_silent) {
+            return Err(ChangeError::Conflict(format!(
+                "node {to} does not answer, so it cannot lead: start it, or choose another node"
+            )));
+        }
+        Changer::new(&self.directory)
+            .change(group, &Change::TransferTo(to.0))
+            .await?;
+        let wait = self.directory.config().election_max * 2;
+        match timeout(wait, leadership.wait_for(|l| l.leader == Some(to))).await {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(ChangeError::Unknown(format!(
+                "node {to} does not lead partition {group} yet"
+            ))),
+        }
+    }
+
+    /// Returns whether the partition with which a removal begins still has a node. True if this node does not know, and
+    /// with a plan, where nodes reach all partitions.
+    #[must_use]
+    pub fn is_in_last_partition(&self, node: NodeId) -> bool {
+        let last = self.directory.get(PartitionId(self.partitions()));
+        self.has_plan() || last.is_none_or(|group| group.member(node).is_some())
+    }
+}

@@ -1,0 +1,75 @@
+//! Remembers what the other nodes have last reported. With a plan, a node cannot judge a partition by its own state: its disk has
+//! other partitions, and a majority of the nodes may not be a majority of the replicas.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+use tidemill_proto::peer::v1::StatusResponse;
+use tidemill_types::{NodeId, PartitionId};
+
+use crate::{Replica, directory::Directory};
+
+/// The last status of each other node that answers. The nodes ask each other every second.
+#[derive(Default)]
+pub(crate) struct Reports(Mutex<BTreeMap<NodeId, StatusResponse>>);
+
+impl Reports {
+    pub fn all(&self) -> MutexGuard<'_, BTreeMap<NodeId, StatusResponse>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Directory {
+    /// Returns whether the disk of a node is known to be nearly full.
+    pub fn is_disk_low(&self, node: NodeId) -> bool {
+        if node == self.node() {
+            return self.space().is_low();
+        }
+        self.reports
+            .all()
+            .get(&node)
+            .is_some_and(|status| status.disk_low)
+    }
+
+    /// Returns whether a partition is known to have stopped on a node.
+    pub fn has_stopped(&self, node: NodeId, id: PartitionId) -> bool {
+        if node == self.node() {
+            return self.fault(id).is_some();
+        }
+        let has =
+            |status: &StatusResponse| status.disk_hangs || status.stopped.contains(&id.0.into());
+        self.reports.all().get(&node).is_some_and(has)
+    }
+}
+
+impl Replica {
+    /// Returns whether a partition has no leader anywhere, although the rest of the cluster works. Then another node would not
+    /// serve the clients better than this one. Always false without a plan.
+    #[must_use]
+    pub fn is_down(&self, id: PartitionId) -> bool {
+        let Directory { seats, reports, .. } = &*self.directory;
+        let knows = |status: &StatusResponse| status.led.contains(&id.0.into());
+        self.has_plan()
+            && seats.leader(id).is_none()
+            && seats.leader(PartitionId::CATALOG).is_some()
+            && !reports.all().values().any(knows)
+    }
+
+    /// Returns the partitions in which the replicas with free disk space are no majority. They must take no new work, or else
+    /// they could not even commit a move. Empty without a plan.
+    #[must_use]
+    pub fn short_of_space(&self) -> Vec<PartitionId> {
+        let is_short = |id: &PartitionId| {
+            let nodes = self.nodes_of(*id);
+            let low = nodes
+                .iter()
+                .filter(|node| self.directory.is_disk_low(**node));
+            low.count() * 2 >= nodes.len()
+        };
+        let plan = self.directory.plan();
+        let ids = plan.iter().flat_map(|plan| plan.partitions.keys().copied());
+        ids.filter(is_short).collect()
+    }
+}

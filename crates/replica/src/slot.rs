@@ -1,0 +1,67 @@
+//! A partition as the layers above see it, while its replicas come to this node and leave it.
+
+use std::sync::Arc;
+
+use tidemill_types::PartitionId;
+use tokio::sync::watch;
+
+use crate::{Group, Leadership, Replica, directory::Directory};
+
+/// The place of one partition on this node. It is empty while the node has no replica.
+#[derive(Clone)]
+pub struct Slot {
+    id: PartitionId,
+    directory: Arc<Directory>,
+    /// The catalog never moves. Requests may still read it while the node stops.
+    catalog: Option<Group>,
+}
+
+impl Replica {
+    /// Returns the place of a partition on this node.
+    #[must_use]
+    pub fn slot(&self, id: PartitionId) -> Slot {
+        Slot {
+            id,
+            directory: Arc::clone(&self.directory),
+            catalog: self.group(id).filter(|_| id.is_catalog()),
+        }
+    }
+}
+
+impl Slot {
+    /// Returns the number of the partition.
+    #[must_use]
+    pub fn id(&self) -> PartitionId {
+        self.id
+    }
+
+    /// Returns the replica that is open now.
+    #[must_use]
+    pub fn group(&self) -> Option<Group> {
+        self.catalog.clone().or_else(|| self.directory.get(self.id))
+    }
+
+    /// See [`Replica::leadership`].
+    #[must_use]
+    pub fn leadership(&self) -> watch::Receiver<Leadership> {
+        self.directory.seats.watch(self.id)
+    }
+
+    /// Returns whether this node has known no leader for longer than an election takes.
+    #[must_use]
+    pub fn is_leaderless(&self) -> bool {
+        self.directory.seats.is_leaderless(self.id)
+    }
+
+    /// Returns why the replica has stopped, or could not be opened.
+    #[must_use]
+    pub fn fault(&self) -> Option<String> {
+        self.directory.fault(self.id)
+    }
+
+    /// See [`Replica::level`].
+    #[must_use]
+    pub fn level(&self) -> u32 {
+        self.directory.level()
+    }
+}
