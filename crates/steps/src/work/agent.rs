@@ -207,9 +207,10 @@ async fn admit(
     } = machine;
     // All leaders know the same sessions. If none answers, a copy replaces the original, which repeats no request.
     let agents = std::slice::from_ref(agent);
-    let mut asked: FuturesUnordered<_> = node
-        .partitions
-        .iter()
+    let mut partitions: Vec<_> = node.partitions.iter().collect();
+    partitions.sort_by_cached_key(|partition| partition.leadership().borrow().leader.is_none());
+    let mut asked: FuturesUnordered<_> = partitions
+        .into_iter()
         .take(3)
         .map(|partition| presence(node, partition, scope.tenant, agents))
         .collect();

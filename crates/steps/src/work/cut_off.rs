@@ -29,7 +29,15 @@ impl CutOff {
         let wait = LEADERLESS_MIN.max(node.config.election_max * ELECTIONS);
         loop {
             let ids = (1..=node.partition_count()).map(PartitionId);
-            select_all(ids.map(|id| Box::pin(stays_leaderless(node, id, wait)))).await;
+            let cut_off = |id| async move {
+                stays_leaderless(node, id, wait).await;
+                // No other node is better then, and the workers have steps of the other partitions to do.
+                while node.replica.is_down(id) {
+                    sleep(PAUSE).await;
+                    stays_leaderless(node, id, wait).await;
+                }
+            };
+            select_all(ids.map(|id| Box::pin(cut_off(id)))).await;
             self.0.notify_waiters();
             sleep(PAUSE).await;
         }
