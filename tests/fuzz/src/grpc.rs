@@ -91,6 +91,7 @@ pub const REQUESTS: &[(&str, Read)] = &{
         GetMachineRequest GetMachineCodeRequest RenewMachineTokenRequest RunAgentRequest AgentRequest
         UpgradeMachineRequest GetProgramRequest
         SetPlaceRequest SendSignalRequest
+        SetReplicasRequest MoveReplicaRequest
     );
     let mut all = [checked[0]; 3 + REST.len()];
     let mut at = 0;

@@ -33,6 +33,7 @@ pub fn peer(bytes: &[u8]) -> bool {
         25 => read::<peer::StartTrialRequest>(message).is_some(),
         26 => read::<peer::FinishStepsRequest>(message).is_some(),
         27 => read::<peer::DeliverCallsRequest>(message).is_some(),
+        28 => read::<peer::AnnounceRequest>(message).is_some(),
         _ => false,
     }
 }
