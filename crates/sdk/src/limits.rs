@@ -30,6 +30,8 @@ pub const CONNECTION_TEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout of `RemoveMember`: the node first finishes its running steps. The server waits 10 s for them, and the client
 /// repeats the request.
 pub const MEMBER_REMOVAL_TIMEOUT: Duration = Duration::from_secs(10 * 60);
+/// Timeout of one attempt of `RemoveMember`. The server also waits 60 s until the node's replicas have moved.
+pub const MEMBER_REMOVAL_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(90);
 /// Timeout of `StartFlow` and `StopFlow`. The server's own deadline is 30 s.
 pub const FLOW_SWITCH_TIMEOUT: Duration = Duration::from_secs(40);
 /// Minimum time between two refreshes of the member list.

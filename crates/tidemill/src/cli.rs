@@ -103,7 +103,7 @@ pub enum Command {
     /// Read, export and verify the journal: one audit record for every change.
     #[command(subcommand)]
     Journal(commands::journal::Journal),
-    /// Show and change the members of a cluster.
+    /// Show and change the members of a cluster, and where its partitions are.
     #[command(subcommand)]
     Cluster(commands::cluster::Cluster),
     /// Back up the whole cluster, restore it, and practise that.
@@ -256,6 +256,8 @@ mod tests {
             "tidemill cluster status",
             "tidemill cluster add 4 --peer a:1 --grpc a:2",
             "tidemill cluster remove 4",
+            "tidemill cluster replicas 3 --no-wait",
+            "tidemill cluster move 7 --from 3 --to 4",
             "tidemill cluster transfer --to 2 --partition 1",
             "tidemill cluster status --ca ca.pem --endpoint https://a:1",
             "tidemill backup create /mnt/backups --keep 14 --rate 50",
@@ -339,6 +341,7 @@ mod tests {
             "tidemill flow trigger --dry-run --request r.http --scheme oih",
             "tidemill flow trigger f --request r.http",
             "tidemill cluster transfer",
+            "tidemill cluster move 7 --to 4",
             "tidemill backup create",
             "tidemill backup create /mnt/backups --keep 0",
             "tidemill cert node 0",

@@ -143,6 +143,8 @@ fn help_is_as_reviewed() {
         &["cluster", "status"],
         &["cluster", "add"],
         &["cluster", "remove"],
+        &["cluster", "replicas"],
+        &["cluster", "move"],
         &["cluster", "transfer"],
         &["cert"],
         &["cert", "create"],

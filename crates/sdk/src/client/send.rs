@@ -15,9 +15,9 @@ use tidemill_api::Method;
 use tidemill_proto::{
     LEADER_HEADER,
     v1::{
-        AddMemberRequest, DeployFlowRequest, PollTasksRequest, PushCodeRequest,
-        RemoveMemberRequest, StartExecutionRequest, StartFlowRequest, StopFlowRequest,
-        TestConnectionRequest, WaitExecutionRequest,
+        AddMemberRequest, DeployFlowRequest, MoveReplicaRequest, PollTasksRequest, PushCodeRequest,
+        RemoveMemberRequest, SetReplicasRequest, StartExecutionRequest, StartFlowRequest,
+        StopFlowRequest, TestConnectionRequest, WaitExecutionRequest,
     },
 };
 use tidemill_types::{FlowId, environment};
@@ -30,7 +30,7 @@ use crate::{
     error::{ClientError, ErrorKind, Reached, read_status},
     limits::{
         ANSWER_BYTES_MAX, CODE_PUSH_TIMEOUT, CONNECTION_TEST_TIMEOUT, FLOW_SWITCH_TIMEOUT,
-        LEADERS_KEPT_MAX, LONG_POLL_SLACK, MEMBER_REMOVAL_TIMEOUT,
+        LEADERS_KEPT_MAX, LONG_POLL_SLACK, MEMBER_REMOVAL_ATTEMPT_TIMEOUT, MEMBER_REMOVAL_TIMEOUT,
     },
     nodes::{Channel, Node},
     request_id,
@@ -229,10 +229,16 @@ fn timeouts(options: &ClientBuilder, request: &dyn Any) -> (Duration, Duration) 
         (CODE_PUSH_TIMEOUT, call.max(CODE_PUSH_TIMEOUT))
     } else if request.is::<TestConnectionRequest>() {
         (CONNECTION_TEST_TIMEOUT, call.max(CONNECTION_TEST_TIMEOUT))
-    } else if request.is::<AddMemberRequest>() {
+    } else if request.is::<AddMemberRequest>()
+        || request.is::<SetReplicasRequest>()
+        || request.is::<MoveReplicaRequest>()
+    {
         (call, call)
     } else if request.is::<RemoveMemberRequest>() {
-        (call, call.max(MEMBER_REMOVAL_TIMEOUT))
+        (
+            call.max(MEMBER_REMOVAL_ATTEMPT_TIMEOUT),
+            call.max(MEMBER_REMOVAL_TIMEOUT),
+        )
     } else {
         (attempt, call)
     }

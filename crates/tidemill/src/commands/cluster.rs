@@ -6,7 +6,11 @@ use crate::{context::Context, failure::Failure};
 
 mod add;
 mod create;
+mod move_replica;
+mod moves;
+mod plan;
 mod remove;
+mod replicas;
 mod status;
 mod transfer;
 
@@ -16,6 +20,8 @@ pub enum Cluster {
     Status(status::Status),
     Add(add::Add),
     Remove(remove::Remove),
+    Replicas(replicas::Replicas),
+    Move(move_replica::Move),
     Transfer(transfer::Transfer),
 }
 
@@ -26,6 +32,8 @@ impl Cluster {
             Self::Status(command) => command.run(context).await,
             Self::Add(command) => command.run(context).await,
             Self::Remove(command) => command.run(context).await,
+            Self::Replicas(command) => command.run(context).await,
+            Self::Move(command) => command.run(context).await,
             Self::Transfer(command) => command.run(context).await,
         }
     }

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use tidemill_sdk::api::Member;
 
 mod mock;
+mod moves;
 #[path = "../../../sdk/tests/sdk/server.rs"]
 mod server;
 

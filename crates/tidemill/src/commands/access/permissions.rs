@@ -41,7 +41,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("cluster.read", "see nodes, partitions and metrics"),
     (
         "cluster.write",
-        "change nodes and leaderships, private networks, and the key for secrets",
+        "change nodes, replicas and leaderships, private networks, and the key for secrets",
     ),
     (
         "access.read",

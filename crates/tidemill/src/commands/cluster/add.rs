@@ -4,13 +4,17 @@ use clap::Args;
 use serde_json::json;
 use tidemill_sdk::api::{AddMemberRequest, Member};
 
+use super::moves;
 use crate::{context::Context, failure::Failure};
 
-/// Add a running node that sets `cluster.join` in its configuration. Returns when the node votes in every partition.
+/// Add a running node that sets `cluster.join` in its configuration. Returns when the node votes in all its partitions.
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example:
-  tidemill cluster add 4 --peer 10.0.0.4:7470 --grpc 10.0.0.4:7450 --http 10.0.0.4:7480 --timeout 10m")]
+  tidemill cluster add 4 --peer 10.0.0.4:7470 --grpc 10.0.0.4:7450 --http 10.0.0.4:7480 --timeout 10m
+
+If you have set a number of replicas, the node gets only the catalog and partitions that have
+too few. Run `tidemill cluster replicas` again to give it its share.")]
 pub struct Add {
     /// Id of the new node. No node of this cluster may ever have had it.
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
@@ -44,7 +48,7 @@ impl Add {
         let request = AddMemberRequest {
             member: Some(member),
         };
-        context.send(request).await?;
+        moves::change_member(context, self.id, request).await?;
         context.output.answer(
             json!({ "id": self.id, "added": true }),
             format!("node {}: added", self.id),

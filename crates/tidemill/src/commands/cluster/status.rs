@@ -35,7 +35,10 @@ const ADDRESSES_MAX: usize = 64;
 #[derive(Args, Debug)]
 #[command(after_help = "\
 The command asks every node, and waits at most 3 s for each. One reachable node is enough. It also works
-while partitions have no leader.")]
+while partitions have no leader.
+
+After `tidemill cluster replicas`, it also shows the nodes of each partition. 3→4 is a replica
+that moves from node 3 to node 4, +4 is an additional one, and -3 is one that goes away.")]
 pub struct Status {}
 
 impl Status {
@@ -71,7 +74,7 @@ impl Status {
 type Answer = Result<GetStatusResponse, ClientError>;
 
 /// Asks the endpoints, and all members that any of them names.
-async fn ask_all(context: &Context) -> Result<Answers, Failure> {
+pub(super) async fn ask_all(context: &Context) -> Result<Answers, Failure> {
     let time_max = context.timeout.min(ANSWER_TIME_MAX);
     let mut asked = BTreeSet::new();
     let mut calls: JoinSet<(String, Answer)> = JoinSet::new();

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use serde_json::json;
-use tidemill_sdk::api::TransferLeadershipRequest;
+use tidemill_sdk::api::{GetStatusRequest, TransferLeadershipRequest};
 
 use crate::{context::Context, failure::Failure};
 
@@ -11,7 +11,9 @@ use crate::{context::Context, failure::Failure};
 #[command(after_help = "\
 Examples:
   tidemill cluster transfer --to 2                  before maintenance of the other nodes
-  tidemill cluster transfer --to 2 --partition 1")]
+  tidemill cluster transfer --to 2 --partition 1
+
+A node can lead only the partitions of which it has a replica.")]
 pub struct Transfer {
     /// Id of the new leader.
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
@@ -23,7 +25,8 @@ pub struct Transfer {
 
 impl Transfer {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
-        context
+        let client = context.client().await?;
+        client
             .send(TransferLeadershipRequest {
                 partition: self.partition,
                 to: self.to,
@@ -31,7 +34,10 @@ impl Transfer {
             .await?;
         let what = match self.partition {
             Some(partition) => format!("partition {partition}"),
-            None => "all partitions".to_owned(),
+            None => match client.send(GetStatusRequest {}).await {
+                Ok(status) if status.replicas == 0 => "all partitions".to_owned(),
+                _ => format!("all partitions of node {}", self.to),
+            },
         };
         context.output.answer(
             json!({ "to": self.to, "partition": self.partition, "transferred": true }),

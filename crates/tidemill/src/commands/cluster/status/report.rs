@@ -8,6 +8,7 @@ use tidemill_sdk::api::{ClusterProblem, GetStatusResponse, Member, PartitionStat
 use tidemill_types::Timestamp;
 
 use crate::{
+    commands::cluster::plan,
     table::{Cell, Style, Table},
     views::{micros, time},
 };
@@ -44,6 +45,16 @@ impl Answers {
             strangers,
             silent,
         }
+    }
+
+    /// Returns the answer with the newest plan, or `None` if each node has each partition. Prefers the catalog's leader,
+    /// because only that node knows what moves wait for.
+    pub fn plan(&self) -> Option<&GetStatusResponse> {
+        let knowing = self.nodes.values().filter(|status| status.plan_version > 0);
+        knowing.max_by_key(|status| {
+            let led = partition(status, 0).filter(|catalog| catalog.leader == status.node_id);
+            (status.plan_version, led.map(|catalog| catalog.term))
+        })
     }
 }
 
@@ -115,6 +126,30 @@ impl<'a> Report<'a> {
         nodes.filter_map(move |status| Some((status.node_id, partition(status, id)?)))
     }
 
+    /// Returns a partition as the newest plan has it.
+    fn planned(&self, id: u32) -> Option<&'a PartitionStatus> {
+        partition(self.answers.plan()?, id)
+    }
+
+    /// Returns how many replicas the plan gives a node, and how many partitions the node leads. The catalog does not count.
+    fn share(&self, node: u64) -> Option<[usize; 2]> {
+        let (mut replicas, mut leads) = (0, 0);
+        for planned in self
+            .answers
+            .plan()?
+            .partitions
+            .iter()
+            .filter(|planned| planned.id != 0)
+        {
+            replicas += usize::from(planned.nodes.contains(&node));
+            leads += usize::from(
+                self.leader(planned.id)
+                    .is_some_and(|(leader, _)| leader == node),
+            );
+        }
+        Some([replicas, leads])
+    }
+
     /// Returns the leader of a partition with its term. A node that names itself knows best.
     fn leader(&self, id: u32) -> Option<(u64, u64)> {
         let named = self.replicas(id).filter(|(_, seen)| seen.leader != 0);
@@ -133,7 +168,11 @@ impl<'a> Report<'a> {
 
     /// Returns how many committed entries a node has not applied. The nodes have answered at slightly different times, so
     /// a node that hears from its leader is only compared with what it has heard.
-    fn lag(&self, seen: &PartitionStatus) -> u64 {
+    fn lag(&self, node: u64, seen: &PartitionStatus) -> u64 {
+        // A joining replica begins empty, and a leaving one stops getting entries.
+        if seen.absent || plan::moves_on(seen, node) {
+            return 0;
+        }
         let committed = match seen.leader {
             0 => self.committed(seen.id),
             _ => seen.committed_index,
@@ -160,25 +199,31 @@ impl<'a> Report<'a> {
         }
         let level = self.answers.nodes.values().map(|status| status.level);
         let level = level.max().unwrap_or(0);
+        let replicas = self
+            .answers
+            .plan()
+            .map(|plan| format!(", {} replicas", plan.replicas));
         format!(
-            "cluster {}: {answering} of {all} nodes answer, level {level}",
-            self.cluster
+            "cluster {}: {answering} of {all} nodes answer, level {level}{}",
+            self.cluster,
+            replicas.unwrap_or_default()
         )
     }
 
     /// Returns a table with a row for each node.
     pub fn nodes(&self) -> Table {
-        let header = [
-            "NODE",
-            "ROLE",
-            "STATE",
+        let mut header = vec!["NODE", "ROLE", "STATE"];
+        if self.answers.plan().is_some() {
+            header.extend(["REPLICAS", "LEADS"]);
+        }
+        header.extend([
             "VERSION",
             "DISK FREE",
             "LAG",
             "CLOCK",
             "CERTIFICATE",
             "ADDRESS",
-        ];
+        ]);
         let mut table = Table::new(&header, "No nodes.");
         for (member, is_member) in &self.members {
             let role = match (is_member, member.voter) {
@@ -188,6 +233,8 @@ impl<'a> Report<'a> {
             };
             let id = Cell::from(member.id.to_string());
             let address = Cell::from(member.grpc.as_str());
+            let share = self.share(member.id).into_iter().flatten();
+            let share = share.map(|count| Cell::from(count.to_string()));
             let Some(status) = self.answers.nodes.get(&member.id) else {
                 let mut strangers = self.answers.strangers.iter();
                 let state = if strangers.any(|stranger| stranger.node_id == member.id) {
@@ -198,17 +245,21 @@ impl<'a> Report<'a> {
                     Cell::styled("unreachable", Style::Red)
                 };
                 let mut row = vec![id, role, state];
+                row.extend(share);
                 row.extend((0..5).map(|_| Cell::from("")));
                 row.push(address);
                 table.row(row);
                 continue;
             };
             let days = self.days_left(status);
-            let lag = status.partitions.iter().map(|seen| self.lag(seen)).max();
-            table.row(vec![
-                id,
-                role,
-                Cell::styled("answers", Style::Green),
+            let lag = status
+                .partitions
+                .iter()
+                .map(|seen| self.lag(member.id, seen))
+                .max();
+            let mut row = vec![id, role, Cell::styled("answers", Style::Green)];
+            row.extend(share);
+            row.extend([
                 version(status).into(),
                 disk(status).into(),
                 lag.unwrap_or(0).to_string().into(),
@@ -218,16 +269,20 @@ impl<'a> Report<'a> {
                     .into(),
                 address,
             ]);
+            table.row(row);
         }
         table
     }
 
     /// Returns a table with a row for each partition.
     pub fn partitions(&self) -> Table {
-        let mut table = Table::new(
-            &["PARTITION", "LEADER", "TERM", "COMMITTED"],
-            "No partitions.",
-        );
+        let has_plan = self.answers.plan().is_some();
+        let mut header = vec!["PARTITION", "LEADER", "TERM", "COMMITTED"];
+        if has_plan {
+            header.insert(1, "NODES");
+            header.push("MOVE");
+        }
+        let mut table = Table::new(&header, "No partitions.");
         for id in self.partition_ids() {
             let name = match id {
                 0 => "0 (catalog)".to_owned(),
@@ -238,7 +293,18 @@ impl<'a> Report<'a> {
                 None => (Cell::styled("none", Style::Red), String::new()),
             };
             let committed = self.committed(id).to_string();
-            table.row(vec![name.into(), leader, term.into(), committed.into()]);
+            let mut row = vec![name.into(), leader, term.into(), committed.into()];
+            if has_plan {
+                let planned = self.planned(id);
+                let nodes = match id {
+                    0 => "all".to_owned(),
+                    _ => planned.map(plan::nodes).unwrap_or_default(),
+                };
+                row.insert(1, nodes.into());
+                let moving = planned.map(plan::move_text).unwrap_or_default();
+                row.push(Cell::styled(moving, Style::Yellow));
+            }
+            table.row(row);
         }
         table
     }
@@ -326,42 +392,60 @@ impl<'a> Report<'a> {
                     "excluded": status.excluded,
                     "secrets_fault": status.secrets_fault,
                 });
-                if let (Value::Object(value), Value::Object(more)) = (&mut value, more) {
-                    value.extend(more);
-                }
+                extend(&mut value, more);
+            }
+            if let Some([replicas, leads]) = self.share(member.id) {
+                extend(&mut value, json!({ "replicas": replicas, "leads": leads }));
             }
             value
         });
         let partitions = self.partition_ids().into_iter().map(|id| {
             let (leader, term) = self.leader(id).unwrap_or_default();
-            let replicas = self.replicas(id).map(|(node, seen)| {
+            let replicas = self.replicas(id).filter(|(_, seen)| !seen.absent);
+            let replicas = replicas.map(|(node, seen)| {
                 json!({
                     "node": node,
                     "last_log_index": seen.last_log_index,
                     "applied_index": seen.applied_index,
                     "snapshot_index": seen.snapshot_index,
-                    "lag": self.lag(seen),
+                    "lag": self.lag(node, seen),
                     "fault": seen.fault,
                     "stall": seen.stall,
                 })
             });
-            json!({
+            let mut value = json!({
                 "id": id,
                 // 0 means no leader, as in the API.
                 "leader": leader,
                 "term": term,
                 "committed_index": self.committed(id),
                 "replicas": replicas.collect::<Vec<_>>(),
-            })
+            });
+            if let Some(planned) = self.planned(id) {
+                extend(&mut value, plan::json(planned));
+            }
+            value
         });
         let level = self.answers.nodes.values().map(|status| status.level);
-        json!({
+        let mut value = json!({
             "cluster": self.cluster,
             "level": level.max(),
             "members": members.collect::<Vec<_>>(),
             "partitions": partitions.collect::<Vec<_>>(),
             "problems": self.problems().iter().map(problem).collect::<Vec<_>>(),
-        })
+        });
+        if let Some(plan) = self.answers.plan() {
+            value["replicas"] = json!(plan.replicas);
+            value["plan_version"] = json!(plan.plan_version);
+        }
+        value
+    }
+}
+
+/// Adds the fields of one JSON object to another.
+fn extend(value: &mut Value, more: Value) {
+    if let (Value::Object(value), Value::Object(more)) = (value, more) {
+        value.extend(more);
     }
 }
 

@@ -195,3 +195,47 @@ fn election_hides_no_commits() {
     let answers = Answers::new(statuses, silent());
     assert_eq!(report(&answers).committed(1), 5_100);
 }
+
+#[test]
+fn plan_shows_replicas_and_moves_which_are_no_lag() {
+    let mut statuses = answers();
+    for status in &mut statuses {
+        (status.replicas, status.plan_version) = (3, 4);
+        let moving = &mut status.partitions[1];
+        moving.nodes = vec![1, 2, 4];
+        (moving.joining, moving.leaving, moving.moving) = (vec![1], vec![3], true);
+        status.partitions.push(PartitionStatus {
+            nodes: vec![2, 3, 4],
+            ..seen(2, 2, 9, 9)
+        });
+    }
+    statuses[0].partitions[2] = PartitionStatus {
+        absent: true,
+        ..seen(2, 0, 0, 0)
+    };
+    statuses[1].partitions[1].move_waits_for = "node 1 is behind".to_owned();
+    let answers = Answers::new(statuses, silent());
+    let report = report(&answers);
+    assert_eq!(
+        report.nodes().render(false),
+        "\
+NODE  ROLE   STATE        REPLICAS  LEADS  VERSION  DISK FREE        LAG  CLOCK     CERTIFICATE  ADDRESS
+1     voter  answers      1         0      1.2.3    5.0 of 10.0 GiB  0    +0.000 s               host1:7450
+2     voter  answers      2         2      1.2.3    5.0 of 10.0 GiB  0    +0.000 s               host2:7450
+3     voter  unreachable  1         0                                                            host3:7450
+"
+    );
+    assert_eq!(
+        report.partitions().render(false),
+        "\
+PARTITION    NODES      LEADER  TERM  COMMITTED  MOVE
+0 (catalog)  all        node 2  7     5
+1            2, 4, 3→1  node 2  7     5100       moving from node 3 to node 1: node 1 is behind
+2            2, 3, 4    node 2  7     9
+"
+    );
+    let json = report.json();
+    assert_eq!(json["replicas"], 3);
+    assert_eq!(json["partitions"][1]["leaving"], json!([3]));
+    assert_eq!(json["partitions"][2]["replicas"][0]["node"], 2);
+}
