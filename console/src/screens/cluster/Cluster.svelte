@@ -15,7 +15,7 @@
   import Table, { type Column } from '../../ui/Table.svelte'
   import Time from '../../ui/Time.svelte'
   import { newestRecords } from '../changes/catalog'
-  import { health, ledBy, line } from './cluster'
+  import { health, ledBy, line, nodesOf, onNode } from './cluster'
 
   const status = load((signal) => cluster.getStatus({}, { signal }), { every: 2000 })
 
@@ -45,14 +45,18 @@
   const PARTITIONS: Column[] = [
     { title: 'State', width: '34px', silent: true },
     { title: 'Partition', width: '120px' },
+    { title: 'Nodes', width: '180px' },
     { title: 'Leader', width: '150px' },
     { title: 'Term', width: '90px', right: true },
     { title: 'Log', width: '130px', right: true },
     { title: 'On this node' },
   ]
 
+  // A node can lead only the partitions of which it has a replica.
+  const leadable = $derived(status.data?.replicas ? 'all its partitions' : 'all partitions')
+
   async function leadAll(to: bigint) {
-    const title = `Let node ${to} lead all partitions?`
+    const title = `Let node ${to} lead ${leadable}?`
     const text = 'Requests wait for a moment while the leaders change. Nothing is lost.'
     if (await ask({ title, text, verb: 'Let it lead' })) await transfer.run(to)
   }
@@ -103,7 +107,7 @@
             {#if session.can('cluster.write') && member.reachable && member.voter}
               <Menu label="Node {member.id}" look="button plain small square">
                 {#snippet button()}<Icon name="more" />{/snippet}
-                <button type="button" onclick={() => leadAll(member.id)}>Let it lead all partitions…</button>
+                <button type="button" onclick={() => leadAll(member.id)}>Let it lead {leadable}…</button>
               </Menu>
             {/if}
           </td>
@@ -113,12 +117,14 @@
       <Table label="Partitions" columns={PARTITIONS} rows={found.partitions} key={({ id }) => id} height={30}>
         {#snippet row(partition: PartitionStatus)}
           {@const isGood = partition.leader !== 0n && !partition.fault}
+          {@const nodes = found.replicas && partition.id !== 0 ? nodesOf(partition) : 'all'}
           <td><StateIcon state={isGood ? 'succeeded' : 'failed'} label={isGood ? 'Running' : 'Stopped'} /></td>
           <td>{partition.id === 0 ? 'Catalog' : partition.id}</td>
+          <td title={nodes}>{nodes}</td>
           <td>{partition.leader ? `Node ${partition.leader}` : 'none'}</td>
-          <td class="number">{partition.term}</td>
-          <td class="number">{partition.lastLogIndex.toLocaleString('en-US')}</td>
-          <td title={partition.fault}>{partition.fault}</td>
+          <td class="number">{partition.absent ? '' : partition.term}</td>
+          <td class="number">{partition.absent ? '' : partition.lastLogIndex.toLocaleString('en-US')}</td>
+          <td title={partition.fault}>{onNode(partition, found.nodeId)}</td>
         {/snippet}
       </Table>
     </div>

@@ -25,3 +25,20 @@ export function health({ members, problems }: Pick<GetStatusResponse, 'members' 
 export function ledBy(member: Member, partitions: PartitionStatus[]): number {
   return partitions.filter(({ leader }) => leader === member.id).length
 }
+
+/** Returns the nodes of a partition, such as `1, 2, 3→4`. A node that only gets or loses a replica is `+4` or `-3`. */
+export function nodesOf({ nodes, joining, leaving }: PartitionStatus): string {
+  return [
+    ...nodes.filter((node) => !joining.includes(node)).sort((a, b) => Number(a - b)),
+    ...joining.map((to, at) => (at < leaving.length ? `${leaving[at]}→${to}` : `+${to}`)),
+    ...leaving.slice(joining.length).map((from) => `-${from}`),
+  ].join(', ')
+}
+
+/** Describes the replica of the answering node. The text is empty for a complete replica that runs. */
+export function onNode({ fault, absent, joining, leaving }: PartitionStatus, node: bigint): string {
+  if (fault) return fault
+  if (joining.includes(node)) return 'A replica is moving here'
+  if (absent) return 'No replica'
+  return leaving.includes(node) ? 'The replica is moving away' : ''
+}
