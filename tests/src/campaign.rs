@@ -14,6 +14,7 @@ mod faults;
 mod fleet;
 mod load;
 mod members;
+mod moves;
 mod network;
 mod plan;
 mod recovery;
@@ -57,7 +58,7 @@ use self::{
 
 use crate::until;
 
-pub use self::plan::{Fault, Planned, plan};
+pub use self::plan::{Fault, Move, Planned, plan};
 
 /// Debug assertions of openraft that fail in correct runs. Each has its source position and an explanation. Release
 /// builds have no such assertions, and behave correctly in these cases. Any other panic is a problem.
@@ -91,7 +92,7 @@ const HOOK: &str = "name: hook\ngraph:\n  nodes:\n    - {id: a, componentId: tor
 pub struct Campaign {
     /// Determines the faults, and the behaviour of workers and clients.
     pub seed: u64,
-    /// Number of nodes: 3 or 5.
+    /// Number of nodes: 3 or 5. With 5, each partition has three replicas, which move.
     pub nodes: u64,
     /// Duration of the faults.
     pub length: Duration,
@@ -323,6 +324,7 @@ impl Campaign {
         load::begin(&shared, &mut clients)?;
 
         let mut faults = Faults::new(fleet, Arc::clone(&recorder));
+        faults.moves.set_replicas(&faults.fleet, &client).await?;
         faults.run(&planned).await?;
         let healing = Instant::now();
         faults.end_all_faults().await?;
@@ -379,6 +381,7 @@ impl Campaign {
         {
             faults.problems.push(format!("{error:#}"));
         }
+        notes.extend(faults.moves.note());
         if faults.stuck > 0 {
             let stuck = faults.stuck;
             notes.push(format!(
@@ -517,6 +520,9 @@ async fn settle(
         let installed = installed.await?;
         faults.snapshots_installed += installed as u64;
     }
+    // With two releases, the level may allow this only now.
+    faults.moves.set_replicas(&faults.fleet, client).await?;
+    faults.moves.settle(&faults.fleet).await?;
     shared.recorder.write(Event::Healed);
     // Continue the load meanwhile, because the cluster must also accept new work after the faults.
     let backups = Backups::create(&faults.fleet, folder).await?;

@@ -28,7 +28,7 @@ struct Arguments {
     /// First seed, if `--seed` is not set.
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// Number of nodes: 3 or 5.
+    /// Number of nodes: 3 or 5. With 5, each partition has three replicas, which move.
     #[arg(long, default_value_t = 3)]
     nodes: u64,
     /// Binary of an older release. The nodes begin with it, and change between the two releases.

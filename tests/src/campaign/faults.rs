@@ -18,6 +18,7 @@ use tokio::{
 use super::{
     fleet::Fleet,
     members::{MEMBER_PAUSE, add, api_member, patient, remove_until_gone},
+    moves::Moves,
     network::CLIENTS,
     plan::{Fault, Planned},
     tools::{Sync, Write},
@@ -40,6 +41,8 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(180);
 pub struct Faults {
     /// All nodes of the campaign.
     pub fleet: Fleet,
+    /// Moves replicas, if the cluster has a plan.
+    pub moves: Moves,
     recorder: Arc<Recorder>,
     /// Problems that the checker does not look for, such as a node that ended by itself.
     pub problems: Vec<String>,
@@ -72,6 +75,7 @@ impl Faults {
         let next_id = fleet.initial_ids().len() as u64 + 1;
         Self {
             fleet,
+            moves: Moves::default(),
             recorder,
             problems: Vec::new(),
             left_out: BTreeMap::new(),
@@ -292,6 +296,7 @@ impl Faults {
                 member.lose_data()?;
                 member.launch()?;
             }
+            Fault::Move(planned) => return self.moves.start(&self.fleet, *planned),
             Fault::Renew => return self.renew_certificates(),
             Fault::Rotate => {
                 if self.fleet.authority.is_none() {
@@ -405,6 +410,7 @@ impl Faults {
             }
             Fault::Member => self.remove_joined()?,
             Fault::Empty(n) => self.replace(*n)?,
+            Fault::Move(_) => self.moves.end().await,
             Fault::Renew | Fault::Rotate => {}
         }
         Ok(())

@@ -24,7 +24,8 @@ use crate::{Node, binary::tidemill_binary, node::Launcher, ports::free_port, wit
 
 /// Number of hosts for nodes that join.
 pub const SPARE_HOSTS: u64 = 1;
-const PARTITIONS: u32 = 2;
+/// Number of partitions besides the catalog.
+pub const PARTITIONS: u32 = 2;
 /// Settings for a snapshot every few seconds, so that a node gets one after a short outage. The log must keep more
 /// entries than are written during the transfer of a snapshot. Otherwise the node would need another snapshot at once.
 const SNAPSHOTS: [(&str, &str); 2] = [

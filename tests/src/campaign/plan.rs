@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, fmt};
 
+use super::{fleet::PARTITIONS, moves::REPLICAS};
 use crate::random::Random;
 
 /// Time before the first fault, so that there is work that it can disturb.
@@ -59,6 +60,19 @@ pub enum Fault {
     Renew,
     /// Gives the workers a new token, and revokes the old one.
     Rotate,
+    /// Moves a replica to another node. Only campaigns with more than three nodes have this fault.
+    Move(Move),
+}
+
+/// A move of a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Move {
+    /// Number of the partition, from 1.
+    pub partition: u32,
+    /// Selects the two nodes. The seed cannot name them, because it does not determine where the replicas are.
+    pub choice: usize,
+    /// Time until the opposite move is requested. That cancels the move, or returns the replica to its former node.
+    pub back_after_ms: Option<u64>,
 }
 
 impl Fault {
@@ -88,6 +102,7 @@ impl Fault {
             Self::Empty(_) => "empty",
             Self::Renew => "renew",
             Self::Rotate => "rotate",
+            Self::Move(_) => "move",
         }
     }
 
@@ -116,6 +131,10 @@ impl Fault {
             Self::Member => "a new node".to_owned(),
             Self::Renew => "all certificates".to_owned(),
             Self::Rotate => "the workers' token".to_owned(),
+            Self::Move(planned) => match planned.back_after_ms {
+                None => format!("partition {}", planned.partition),
+                Some(ms) => format!("partition {}, back after {ms} ms", planned.partition),
+            },
         }
     }
 
@@ -141,6 +160,7 @@ impl Fault {
             Self::Isolate(n) | Self::Unplug(n) | Self::Mute(n) => vec![("cut", *n)],
             Self::OneWay(from, _) => vec![("one_way", *from)],
             Self::Split(_) => vec![("split", 0)],
+            Self::Move(_) => vec![("move", 0)],
             // Every campaign has these once.
             Self::Renew | Self::Rotate => Vec::new(),
         }
@@ -217,7 +237,32 @@ pub fn plan(seed: u64, nodes: u64, length_ms: u64) -> Vec<Planned> {
             fault,
         });
     }
+    if nodes > REPLICAS.into() {
+        planned.extend(moves(seed, length_ms));
+    }
     planned.sort_by_key(|planned| planned.at_ms);
+    planned
+}
+
+/// Returns one move after the other, so that most other faults meet one.
+fn moves(seed: u64, length_ms: u64) -> Vec<Planned> {
+    let mut random = Random::new(seed, 2);
+    let mut planned = Vec::new();
+    let mut at_ms = FIRST_MS;
+    while at_ms + LENGTH_MS.0 < length_ms {
+        let end_ms = (at_ms + random.between(LENGTH_MS.0, LENGTH_MS.1)).min(length_ms);
+        let fault = Fault::Move(Move {
+            partition: random.between(1, PARTITIONS.into()) as u32,
+            choice: random.draw() as usize,
+            back_after_ms: *random.pick(&[None, None, None, Some(0), Some(300), Some(1_500)]),
+        });
+        planned.push(Planned {
+            at_ms,
+            end_ms,
+            fault,
+        });
+        at_ms = end_ms + GAP_MS.0;
+    }
     planned
 }
 
@@ -291,7 +336,7 @@ mod tests {
     fn long_plan_has_every_fault_and_some_overlap() {
         let all = plan(1, 5, 600_000);
         let names: std::collections::BTreeSet<_> = all.iter().map(|p| p.fault.name()).collect();
-        assert_eq!(names.len(), 22, "{names:?}");
+        assert_eq!(names.len(), 23, "{names:?}");
         let overlaps = all
             .windows(2)
             .filter(|two| two[1].at_ms < two[0].end_ms)
