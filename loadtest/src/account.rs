@@ -73,7 +73,7 @@ pub async fn marks(servers: &Servers) -> Result<Marks> {
 }
 
 async fn heads(client: &Client) -> Result<Marks> {
-    let answer = client.send(GetHeadsRequest {}).await?;
+    let answer = client.send(GetHeadsRequest::default()).await?;
     Ok(answer
         .heads
         .into_iter()
@@ -161,11 +161,10 @@ impl ChainReader {
 pub async fn settle(
     servers: &Servers,
     marks: &Marks,
-    flow: FlowId,
+    flows: &[FlowId],
     acknowledged: &[ExecutionId],
     expected: Expected,
 ) -> Result<Account> {
-    let home = u32::from(flow.partition().0);
     let mut clients = Vec::new();
     for node in servers.nodes() {
         if servers.runs(&node) {
@@ -197,10 +196,10 @@ pub async fn settle(
             }
             chain
                 .read_to(client, here, |record| {
-                    count_record(&mut counts, flow, record)
+                    count_record(&mut counts, flows, record)
                 })
                 .await?;
-            let complete = partition != home || all_complete(&counts, expected);
+            let complete = all_complete(&counts, partition, expected);
             if complete && here >= furthest {
                 break;
             }
@@ -274,7 +273,7 @@ fn empty_counts(acknowledged: &[ExecutionId]) -> Result<HashMap<[u8; 16], Record
 
 fn count_record(
     counts: &mut HashMap<[u8; 16], RecordCounts>,
-    flow: FlowId,
+    flows: &[FlowId],
     record: &JournalRecord,
 ) -> Result<()> {
     let Ok(id) = <[u8; 16]>::try_from(&record.execution_id[..]) else {
@@ -283,7 +282,8 @@ fn count_record(
     let Some(count) = counts.get_mut(&id) else {
         // Only the record of an execution's start names the flow. Other flows may run at the same time.
         ensure!(
-            record.kind != "execution.started" || record.flow_id[..] != flow.0[..],
+            record.kind != "execution.started"
+                || flows.iter().all(|flow| record.flow_id[..] != flow.0[..]),
             "{} is in the journal (record {}, request id {:?}), but no client started it",
             ExecutionId(id),
             record.seq,
@@ -324,8 +324,14 @@ impl RecordCounts {
     }
 }
 
-fn all_complete(counts: &HashMap<[u8; 16], RecordCounts>, expected: Expected) -> bool {
-    counts.values().all(|count| count.is_complete(expected))
+fn all_complete(
+    counts: &HashMap<[u8; 16], RecordCounts>,
+    partition: u32,
+    expected: Expected,
+) -> bool {
+    counts.iter().all(|(id, count)| {
+        count.is_complete(expected) || u32::from(ExecutionId(*id).partition().0) != partition
+    })
 }
 
 fn first_incomplete(counts: &HashMap<[u8; 16], RecordCounts>, expected: Expected) -> String {
@@ -387,7 +393,7 @@ mod tests {
     fn verdict(kinds: &[(&str, u32)], expected: Expected) -> Result<()> {
         let mut counts = empty_counts(&[ExecutionId(ID)])?;
         for (kind, step) in kinds {
-            count_record(&mut counts, FLOW, &record(kind, *step))?;
+            count_record(&mut counts, &[FLOW], &record(kind, *step))?;
         }
         check(ExecutionId(ID), &counts[&ID], expected)
     }
@@ -431,7 +437,7 @@ mod tests {
         ];
         assert!(fails(&ended_twice, ONE_STEP).contains("did not succeed exactly once"));
         let mut none = empty_counts(&[]).expect("no executions");
-        let unknown = count_record(&mut none, FLOW, &record("execution.started", 0))
+        let unknown = count_record(&mut none, &[FLOW], &record("execution.started", 0))
             .expect_err("no client started it");
         assert!(unknown.to_string().contains("no client started"));
         let same =

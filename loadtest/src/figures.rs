@@ -36,6 +36,12 @@ pub fn identity(scenario: &str, stage: &Stage, options: &Options) -> Figures {
     let mut figures = Figures::new();
     figures.insert("scenario".to_owned(), json!(scenario));
     figures.insert("nodes".to_owned(), json!(stage.servers.nodes().len()));
+    if let Some(replicas) = options.replicas {
+        figures.insert("replicas".to_owned(), json!(replicas));
+    }
+    if options.all_partitions {
+        figures.insert("flows".to_owned(), json!(stage.flows.len()));
+    }
     figures.insert("clients".to_owned(), json!(options.clients));
     if options.clients_per_connection > 1 {
         let shared = json!(options.clients_per_connection);

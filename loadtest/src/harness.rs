@@ -28,6 +28,7 @@ use crate::{
     requests::RequestLog,
     servers::Servers,
     shape::{Load, Shape},
+    spread,
     usage::Usage,
     worker::{COMPONENT, WorkerProcess},
 };
@@ -47,7 +48,7 @@ const LAST_SAMPLE_MIN: Duration = Duration::from_millis(200);
 /// Interval between two samples of a load.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Servers with one flow to start, and the log of its requests.
+/// Servers with flows to start, and the log of the requests.
 #[derive(Debug)]
 pub struct Stage {
     /// The measured servers.
@@ -56,10 +57,9 @@ pub struct Stage {
     pub worker: Option<WorkerProcess>,
     /// The outcomes that clients got.
     pub requests: Arc<RequestLog>,
-    /// Name of the flow.
-    pub flow: String,
-    /// Id of the flow.
-    pub flow_id: FlowId,
+    /// Names of the flows. There is only one, except with `--all-partitions`.
+    pub flows: Vec<String>,
+    flow_ids: Vec<FlowId>,
     /// Prints the progress.
     pub progress: Progress,
     marks: Marks,
@@ -253,36 +253,39 @@ impl Stage {
             true => Some(WorkerProcess::start(&servers)?),
             false => None,
         };
-        let flow = flow_name();
-        client
-            .apply(&format!("name: {flow}\ngraph: {}\n", spec.graph))
-            .await?;
-        let request = PublishFlowRequest {
-            flow: flow.clone(),
-            ..PublishFlowRequest::default()
+        let count = match options.all_partitions {
+            true => servers.partitions().len() - 1,
+            false => 1,
         };
-        client.send(request).await?;
-        let request = StartFlowRequest {
-            flow: flow.clone(),
-            without_workers: !spec.served,
-            ..StartFlowRequest::default()
-        };
-        let started = client.send(request).await?.flow;
-        let flow_id = started.context("the new flow")?.id.parse()?;
+        let flows = spread::flows(&client, &spec.graph, count).await?;
+        let (flows, flow_ids): (Vec<_>, Vec<_>) = flows.into_iter().unzip();
+        for flow in &flows {
+            let request = PublishFlowRequest {
+                flow: flow.clone(),
+                ..PublishFlowRequest::default()
+            };
+            client.send(request).await?;
+            let request = StartFlowRequest {
+                flow: flow.clone(),
+                without_workers: !spec.served,
+                ..StartFlowRequest::default()
+            };
+            client.send(request).await?;
+        }
         Ok(Self {
             servers,
             worker,
-            requests: Arc::new(RequestLog::new(&flow)),
-            flow,
-            flow_id,
+            requests: Arc::new(RequestLog::new(&flows[0])),
+            flows,
+            flow_ids,
             progress,
             marks,
         })
     }
 
-    /// Returns the flow's partition.
+    /// Returns the first flow's partition.
     pub fn home(&self) -> u32 {
-        u32::from(self.flow_id.partition().0)
+        u32::from(self.flow_ids[0].partition().0)
     }
 
     /// Returns the index of the node that leads the flow's partition.
@@ -487,7 +490,7 @@ impl Stage {
         account::settle(
             &self.servers,
             &self.marks,
-            self.flow_id,
+            &self.flow_ids,
             &executions,
             expected,
         )
@@ -495,19 +498,20 @@ impl Stage {
         .context("the journals do not match the clients' answers")
     }
 
-    /// Stops the flow if the servers existed before this run. Finished executions remain.
+    /// Stops the flows if the servers existed before this run. Finished executions remain.
     ///
     /// # Errors
     /// Fails if the servers do not respond.
     pub async fn leave(&self) -> Result<()> {
         if let Servers::Existing { .. } = self.servers {
-            self.client()
-                .await?
-                .send(StopFlowRequest {
-                    flow: self.flow.clone(),
+            let client = self.client().await?;
+            for flow in &self.flows {
+                let request = StopFlowRequest {
+                    flow: flow.clone(),
                     ..StopFlowRequest::default()
-                })
-                .await?;
+                };
+                client.send(request).await?;
+            }
         }
         Ok(())
     }
@@ -519,18 +523,6 @@ impl Stage {
     pub async fn client(&self) -> Result<Client> {
         self.servers.client().await
     }
-}
-
-/// Returns a unique name.
-fn flow_name() -> String {
-    let id = tidemill_sdk::new_request_id();
-    let tail: String = id
-        .chars()
-        .rev()
-        .filter(char::is_ascii_alphanumeric)
-        .take(10)
-        .collect();
-    format!("load-{}", tail.to_ascii_lowercase())
 }
 
 async fn ask<O: Operation>(

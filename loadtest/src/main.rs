@@ -18,6 +18,7 @@ mod scenario;
 mod search;
 mod servers;
 mod shape;
+mod spread;
 mod usage;
 mod worker;
 

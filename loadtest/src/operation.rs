@@ -51,13 +51,13 @@ pub trait Operation: Send + Sync + 'static {
     }
 }
 
-/// Starts executions of one flow through gRPC.
+/// Starts executions through gRPC.
 #[derive(Clone, Debug)]
 pub struct Start {
     /// The clients, one for each slot.
     pub clients: Vec<Client>,
-    /// Name of the flow.
-    pub flow: String,
+    /// Names of the flows, which take turns.
+    pub flows: Vec<String>,
     /// First message of each execution.
     pub message: Message,
     /// Whether to wait for the end of the execution.
@@ -70,8 +70,11 @@ impl Start {
     }
 
     fn request(&self, request_id: &str) -> StartExecutionRequest {
+        // A repeated request must reach the same flow, so the number at the end of its id selects it.
+        let number = request_id.rsplit('-').next();
+        let number: usize = number.and_then(|text| text.parse().ok()).unwrap_or(0);
         StartExecutionRequest {
-            flow: self.flow.clone(),
+            flow: self.flows[number % self.flows.len()].clone(),
             message: Some(self.message.clone()),
             request_id: request_id.to_owned(),
             ..StartExecutionRequest::default()

@@ -9,7 +9,7 @@ use tidemill_types::duration::FlowDuration;
 use crate::shape::Shape;
 
 /// Maximum number of nodes that a run starts, because they share one machine.
-const NODES_MAX: u64 = 7;
+const NODES_MAX: u64 = 9;
 /// Maximum number of clients, because each may have its own connection.
 const CLIENTS_MAX: u64 = 20_000;
 /// Maximum rate of an open loop.
@@ -28,6 +28,12 @@ pub struct Options {
     /// Number of partitions of the started servers; default: 1 on one node, otherwise 2.
     #[arg(long, conflicts_with = "endpoint")]
     pub partitions: Option<u32>,
+    /// Number of replicas of each partition; default: one on each node.
+    #[arg(long, conflicts_with = "endpoint")]
+    pub replicas: Option<u32>,
+    /// steps1, steps3, steps9: run one flow in each partition, and spread the leaders of the started servers.
+    #[arg(long)]
+    pub all_partitions: bool,
     /// Closed loop: number of clients with one request each at a time. Open loop: number of connections.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u64).range(1..=CLIENTS_MAX))]
     pub clients: u64,

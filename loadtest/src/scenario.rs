@@ -13,7 +13,7 @@ mod timers;
 mod waiting;
 mod webhook;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::ValueEnum;
 use tidemill_sdk::api::Message;
 
@@ -76,6 +76,10 @@ impl Scenario {
     /// # Errors
     /// Fails if anything goes wrong, or an execution is missing in the journals.
     pub async fn run(self, options: &Options) -> Result<Vec<Figures>> {
+        ensure!(
+            !options.all_partitions || matches!(self, Self::Steps1 | Self::Steps3 | Self::Steps9),
+            "--all-partitions works only with steps1, steps3 and steps9"
+        );
         let progress = Progress::new(self.name(), options.quiet);
         match self {
             Self::Steps1 => steps::run(&self.name(), 1, options, progress).await,
@@ -111,7 +115,7 @@ const SMALL: &str = r#"{"n":1}"#;
 async fn starts(stage: &Stage, options: &Options, mode: Mode, message: Message) -> Result<Start> {
     Ok(Start {
         clients: stage.clients(options).await?,
-        flow: stage.flow.clone(),
+        flows: stage.flows.clone(),
         message,
         mode,
     })

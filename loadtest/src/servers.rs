@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, ensure};
 use tidemill_sdk::{Client, api::GetStatusRequest};
 use tidemill_tests::Cluster;
 
-use crate::options::Options;
+use crate::{options::Options, spread};
 
 /// A server.
 #[derive(Clone, Debug)]
@@ -50,7 +50,14 @@ impl Servers {
             if let Some(partitions) = options.partitions {
                 builder = builder.partitions(partitions);
             }
-            return Ok(Self::Own(Box::new(builder.start().await?)));
+            let cluster = builder.start().await?;
+            if let Some(replicas) = options.replicas {
+                spread::replicas(&cluster, replicas).await?;
+            }
+            if options.all_partitions {
+                spread::leaders(&cluster).await?;
+            }
+            return Ok(Self::Own(Box::new(cluster)));
         }
         let client = Client::connect(&options.endpoint).await?;
         let status = client.send(GetStatusRequest {}).await?;

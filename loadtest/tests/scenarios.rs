@@ -95,6 +95,16 @@ fn number(figures: &Figures, key: &str) -> f64 {
 }
 
 #[test]
+fn steps_run_in_all_partitions_with_three_replicas() {
+    let figures = result(
+        "run steps1 --nodes 4 --partitions 3 --replicas 3 --all-partitions --clients 4 --duration 1s",
+    );
+    assert_keys(&figures);
+    assert_eq!(figures["flows"], 3);
+    assert_eq!(figures["replicas"], 3);
+}
+
+#[test]
 fn steps_run_in_a_closed_loop() {
     let figures = result("run steps1 --nodes 1 --clients 4 --duration 1s --warm-up 200ms");
     assert_keys(&figures);

@@ -12,6 +12,8 @@ use crate::figures::Figures;
 const IDENTITY: &[&str] = &[
     "scenario",
     "nodes",
+    "replicas",
+    "flows",
     "clients",
     "clients_per_connection",
     "mode",

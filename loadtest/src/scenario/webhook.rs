@@ -37,7 +37,7 @@ pub async fn run(name: &str, options: &Options, progress: Progress) -> Result<Ve
     let stage = Stage::set(options, &FlowSpec::chain(1, false), progress).await?;
     let callers = Callers {
         nodes: stage.servers.nodes().into_iter().map(|n| n.http).collect(),
-        path: format!("/hook/{}", stage.flow),
+        path: format!("/hook/{}", stage.flows[0]),
         idle: Arc::default(),
     };
     let measured = load(&stage, options, callers).await?;
