@@ -23,7 +23,7 @@ usage: cluster/cluster.sh COMMAND
 environment
   TIDEMILL_CLUSTER_DIR    the cluster's folder (default ./tidemill-cluster)
   TIDEMILL_CLUSTER_PORT   node 1's gRPC port (default 7450)
-  TIDEMILL_PARTITIONS     partitions of a new cluster (default 2)
+  TIDEMILL_PARTITIONS     partitions of a new cluster (default: one for each node, at least 2)
   TIDEMILL_BIN            the binary (default: the newest build of this clone, or from PATH)
   TIDEMILL_READY_SECONDS  maximum time until a node is ready (default 60)
 TEXT
@@ -110,7 +110,7 @@ write_config() {
     echo "cluster_name = \"local\""
     echo "node_id = $id"
     echo "data_dir = \"$(folder "$id")/data\""
-    echo "partitions = ${TIDEMILL_PARTITIONS:-2}"
+    echo "partitions = ${TIDEMILL_PARTITIONS:-$((count > 2 ? count : 2))}"
     echo
     echo "[listen]"
     echo "grpc = \"127.0.0.1:$(grpc_port "$id")\""

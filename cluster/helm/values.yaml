@@ -13,7 +13,8 @@ clusterName: ""
 # volume, use ids that were never used before: docs/operations.md, "On Kubernetes".
 nodeIds: [1, 2, 3]
 
-# Number of partitions besides the catalog. You cannot change it later. With 3, each of three nodes leads one.
+# Number of partitions besides the catalog. You cannot change it later. Set 3 or more for a new cluster, so that each node
+# leads one. The default stays 2, because nodes that were installed with it would not start with another number.
 partitions: 2
 
 # The Secret with the certificates, the key of the cluster and the token of the first administrator. Default: the name
