@@ -35,7 +35,7 @@ pub fn move_text(partition: &PartitionStatus) -> String {
         return String::new();
     }
     let text = match (&partition.leaving[..], &partition.joining[..]) {
-        ([], []) => "ending a move".to_owned(),
+        ([], []) => "confirming its nodes".to_owned(),
         ([], to) => format!("copying to {}", named(to)),
         (from, []) => format!("leaving {}", named(from)),
         (from, to) => format!("moving from {} to {}", named(from), named(to)),
