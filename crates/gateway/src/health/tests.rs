@@ -1,0 +1,94 @@
+
+use tidemill_core::memory::MemoryRows;
+use tidemill_replica::Stall;
+use tidemill_rows::{Hash, Mutation, table::quarantine_key};
+use tidemill_types::ExecutionId;
+
+use super::*;
+
+#[test]
+fn wrong_clock_is_reported_once_with_its_cause() {
+    let check = |is_wrong, jumped, differs| {
+        let (kind, text) = check_clock(is_wrong, jumped, differs).expect("a problem");
+        (kind.problem().name, text)
+    };
+    assert_eq!(check_clock(false, 0.2, -0.9), None);
+    let (name, text) = check(false, 7_200.0, 7_200.0);
+    assert_eq!(name, "clock_jumped");
+    assert!(text.ends_with("has jumped ahead by 2h"), "{text}");
+    let (_, text) = check(false, -11.0, -11.0);
+    assert!(text.ends_with("has jumped back by 11s"), "{text}");
+    let (name, text) = check(false, 0.0, -2.5);
+    assert_eq!(name, "clock_differs");
+    assert_eq!(text, "its clock differs from the others by -2.5 s");
+    assert_eq!(check(true, 60.0, 60.0).0, "clock_wrong");
+}
+
+#[test]
+fn partition_needs_a_leader_that_makes_progress() {
+    let mut stats = GroupStats {
+        outdated: Some("node 2 has an old copy".to_owned()),
+        ..GroupStats::default()
+    };
+    let (kind, text) = check_leader(&stats).expect("no leader");
+    assert_eq!(kind, Kind::OldCopy);
+    assert_eq!(text, "partition 0 has no leader: node 2 has an old copy");
+    stats.outdated = None;
+    for (is_leaderless, expected) in [(false, Kind::Electing), (true, Kind::ElectionsFail)] {
+        stats.is_leaderless = is_leaderless;
+        let (kind, _) = check_leader(&stats).expect("no leader");
+        assert_eq!(kind, expected);
+    }
+    stats.leader = Some(NodeId(1));
+    assert_eq!(check_leader(&stats), None);
+    for (lasts, is_problem) in [(STALLED_AFTER / 2, false), (STALLED_AFTER, true)] {
+        let reason = "no space".to_owned();
+        stats.stall = Some(Stall { lasts, reason });
+        let found = check_leader(&stats).map(|(kind, _)| kind);
+        assert_eq!(found, is_problem.then_some(Kind::Stalled));
+    }
+    stats.fault = Some("damaged".to_owned());
+    assert_eq!(check_leader(&stats), None, "the caller has reported it");
+}
+
+#[test]
+fn work_that_is_set_aside_is_named_until_another_build_runs() {
+    let id = PartitionId(2);
+    let mut rows = MemoryRows::default();
+    let row = |build: &str, number: u8| {
+        let execution = ExecutionId([number; 16]);
+        let row = QuarantineRow {
+            build: build.to_owned(),
+            execution: (number > 0).then_some(execution),
+            ..QuarantineRow::default()
+        };
+        let key = quarantine_key(id, Hash([number; 32]));
+        (
+            execution,
+            Mutation::Put {
+                key,
+                value: row.to_bytes(),
+            },
+        )
+    };
+    // A quarantined command, and the work of another build.
+    rows.apply(&[row(build_id(), 0).1, row("another", 1).1]);
+    assert_eq!(set_aside(id, &rows), None);
+    for number in 2..9 {
+        rows.apply(&[row(build_id(), number).1]);
+    }
+    let text = set_aside(id, &rows).expect("a problem");
+    assert!(text.contains(&row("", 2).0.to_string()), "{text}");
+    assert!(text.contains(" and 2 more"), "{text}");
+}
+
+#[test]
+fn problem_says_what_to_do_next() {
+    let problem = ClusterProblem {
+        text: "its certificate has ended".to_owned(),
+        ..Kind::CertificateEnds.problem()
+    };
+    let sentence = sentence(&problem);
+    let expected = "its certificate has ended: run `tidemill cert renew`";
+    assert!(sentence.starts_with(expected), "{sentence}");
+}
