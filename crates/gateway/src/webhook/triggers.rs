@@ -17,7 +17,9 @@ use tidemill_leader::{
     scoped::Scoped,
 };
 use tidemill_proto::v1::{FlowStatus, GetFlowRequest, GetFlowVersionRequest};
-use tidemill_rows::table::{PlanVersionRow, plan_version_key};
+use tidemill_rows::table::{
+    self, FlowVersionRow, PlanVersionRow, flow_version_key, plan_version_key,
+};
 use tidemill_types::{FlowId, Scope, flow::WebhookTrigger, limits::PLANS_CACHED_MAX};
 use tonic::{Code, Status};
 
@@ -53,7 +55,7 @@ impl Triggers {
     /// Returns the trigger of an active flow, by id or name. Names are those of the tenant `default`. If the id is that
     /// of another tenant's flow, `caller` belongs to this tenant from then on.
     ///
-    /// Looks into this node's copy of the home partition first.
+    /// Looks into this node's copy of the home partition first, or into its catalog if it has no complete copy.
     /// If the flow is armed there, that is enough: the leader checks it again at the start.
     /// If not, the flow may have become active a moment ago, so this asks the catalog's leader.
     pub async fn find(&self, caller: &mut Caller, text: &str) -> Result<Arc<Trigger>, HttpError> {
@@ -75,8 +77,18 @@ impl Triggers {
         let Some(home) = node.partition(id.partition()) else {
             return Ok(None);
         };
-        // If this node's copy is damaged, the other nodes still serve the partition.
-        let armed = |scope: &Scope| self.armed(&stale(home, scope), id).ok().flatten();
+        // A replica that is joining may still have a version from long ago.
+        let is_absent =
+            node.replica.has_plan() && node.replica.settled_group(id.partition()).is_none();
+        let armed = |scope: &Scope| {
+            let found = if is_absent {
+                self.active(&stale(&node.catalog, scope), id)
+            } else {
+                self.armed(&stale(home, scope), id)
+            };
+            // If this node's copy is damaged, the other nodes still serve the partition.
+            found.ok().flatten()
+        };
         if let Some(trigger) = armed(&caller.scope) {
             return Ok(Some(trigger));
         }
@@ -106,6 +118,26 @@ impl Triggers {
         let row: Option<PlanVersionRow> = stored(&own, &plan_version_key(id, version))?;
         let row = row.ok_or_else(|| damaged(format!("version {version} of {id} is missing")))?;
         self.keep((id, &armed.environment), version, &row.document)
+            .map(Some)
+    }
+
+    /// Returns the trigger of a flow that is active according to these rows of the catalog. While another version is
+    /// starting, returns `None`: the leader may already have acknowledged that one.
+    fn active(&self, catalog: &Scoped, id: FlowId) -> CheckResult<Option<Arc<Trigger>>> {
+        let (flow, row, own) = catalog.flow(&FlowRef::Id(id))?;
+        let mut deployments = catalog.deployments(flow, &row)?.into_iter();
+        let active = deployments
+            .find(|(other, row)| *other == id && row.status == table::FlowStatus::Active);
+        let Some((_, deployment)) = active else {
+            return Ok(None);
+        };
+        let version = deployment.version;
+        if let Some(trigger) = self.known(id, version) {
+            return Ok(Some(trigger));
+        }
+        let row: Option<FlowVersionRow> = stored(&own, &flow_version_key(flow, version))?;
+        let row = row.ok_or_else(|| damaged(format!("version {version} of {id} is missing")))?;
+        self.keep((id, &deployment.environment), version, &row.document)
             .map(Some)
     }
 
