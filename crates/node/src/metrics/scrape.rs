@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use tidemill_replica::ReplicaStats;
+use tidemill_replica::{GroupStats, ReplicaStats};
 use tidemill_store::{Space, StoreStats};
 use tidemill_types::Timestamp;
 
@@ -257,30 +257,31 @@ impl Sources {
         for group in &replica.groups {
             let id = group.id.to_string();
             let label = &[id.as_str()];
-            self.term.with(label).set(group.term as f64);
             self.leader
                 .with(label)
                 .set(f64::from(u8::from(group.is_leader)));
             self.leader_known
                 .with(label)
                 .set(f64::from(u8::from(group.leader.is_some())));
-            self.last_log.with(label).set(group.last_log as f64);
-            self.committed
-                .with(label)
-                .set(group.committed_index.unwrap_or_default() as f64);
-            self.applied.with(label).set(group.applied as f64);
             let stalled = group.stall.as_ref();
             let seconds = stalled.map_or(0.0, |stall| stall.lasts.as_secs_f64());
             self.stalled.with(label).set(seconds);
-            self.snapshot.with(label).set(group.snapshot as f64);
-            self.installed
-                .with(label)
-                .set(group.snapshots_installed as f64);
-            self.fenced.with(label).set(group.fenced as f64);
             self.fault
                 .with(label)
                 .set(f64::from(u8::from(group.fault.is_some())));
         }
+        // Without a replica, these series end. An index of 0 would look like a replica that is far behind.
+        let of_replicas = |family: &Family<Gauge>, read: fn(&GroupStats) -> u64| {
+            let own = replica.groups.iter().filter(|group| !group.is_absent);
+            family.replace(own.map(|group| (vec![group.id.to_string()], read(group) as f64)));
+        };
+        of_replicas(&self.term, |group| group.term);
+        of_replicas(&self.last_log, |group| group.last_log);
+        of_replicas(&self.committed, |group| group.committed_index.unwrap_or(0));
+        of_replicas(&self.applied, |group| group.applied);
+        of_replicas(&self.snapshot, |group| group.snapshot);
+        of_replicas(&self.installed, |group| group.snapshots_installed);
+        of_replicas(&self.fenced, |group| group.fenced);
         for peer in &replica.peers {
             let id = peer.id.to_string();
             let label = &[id.as_str()];
