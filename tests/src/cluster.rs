@@ -383,7 +383,7 @@ impl Cluster {
             let mut all = Vec::new();
             for id in &nodes {
                 let client = self.client_of(*id).await.ok()?;
-                all.push(client.send(GetHeadsRequest {}).await.ok()?.heads);
+                all.push(client.send(GetHeadsRequest::default()).await.ok()?.heads);
             }
             all.dedup();
             (all.len() <= 1).then(|| all.concat())

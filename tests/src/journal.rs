@@ -28,7 +28,7 @@ impl Chain {
     /// # Errors
     /// If a record is missing, changed or out of order.
     pub async fn read(client: &Client, partition: u32) -> Result<Self> {
-        let heads = client.send(GetHeadsRequest {}).await?.heads;
+        let heads = client.send(GetHeadsRequest::default()).await?.heads;
         let head = heads
             .into_iter()
             .find(|head| head.partition == partition)

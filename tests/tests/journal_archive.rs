@@ -15,7 +15,7 @@ const ARCHIVED_WITHIN: Duration = Duration::from_secs(60);
 /// Returns where the journal of a partition begins on a node.
 async fn cut(cluster: &Cluster, node: u64, partition: u32) -> Option<JournalCut> {
     let client = cluster.client_of(node).await.ok()?;
-    let heads = client.send(GetHeadsRequest {}).await.ok()?.heads;
+    let heads = client.send(GetHeadsRequest::default()).await.ok()?.heads;
     let mut heads = heads.into_iter();
     heads.find(|head| head.partition == partition)?.cut
 }

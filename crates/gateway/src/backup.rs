@@ -1,32 +1,36 @@
-//! `BackupService`: sends the files of a copy that this node makes of all partitions.
+//! `BackupService`: sends the files of a copy of all partitions. Other nodes copy those that this node lacks.
 //!
 //! The files go from the disk to the network in small parts, so a backup of any size needs little memory. If the caller
 //! is slow, the node waits. It keeps the copy until the stream ends.
 
 mod copy;
+mod leased;
+mod own;
+mod remote;
 
-use std::{collections::HashMap, io, path::Path, time::Duration};
+use std::{collections::HashMap, time::Duration};
 
-use tidemill_leader::{actor::AskError, checks::invalid};
+use tidemill_leader::actor::AskError;
 use tidemill_proto::{
     stream::Inbound,
     v1::{
-        BackupFile, BackupPartition, BackupStart, ReadBackupRequest, ReadBackupResponse,
+        BackupPartition, BackupStart, ReadBackupRequest, ReadBackupResponse,
         read_backup_response::Part,
     },
 };
 use tidemill_steps::Node;
-use tidemill_store::{CheckpointFile, FORMAT};
-use tidemill_types::ErrorClass;
-use tokio::{fs::File, io::AsyncReadExt as _, sync::mpsc, time::interval};
+use tidemill_store::FORMAT;
+use tokio::{sync::mpsc, time::interval};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use self::copy::{CopiedPartition, copy_all};
+pub(crate) use self::leased::LeasedCopies;
+use self::{
+    copy::{CopiedPartition, copy_all},
+    own::unknown_file,
+};
 use super::{Caller, parts};
 
-/// Size of the parts of a file.
-const PART_BYTES: usize = 256 * 1024;
 /// Number of parts that are read from the disk before the caller needs them.
 const PARTS_AHEAD: usize = 2;
 /// Interval between two looks at the free disk space.
@@ -84,28 +88,36 @@ async fn send(
     // The caller gets the data of all tenants, so an auditor must see that.
     parts::record_backup(caller).await?;
 
-    let mut copies = copy_all(node).await?;
+    let mut copies = copy_all(&caller.gateway).await?;
     send_part(sender, Part::Backup(start(node))).await?;
     let mut known = HashMap::new();
-    for copy in &mut copies {
-        let files = complete(copy).await?;
-        for file in &files {
-            let (name, path) = (file.name.clone(), copy.state.path().join(&file.name));
-            known.insert((copy.head.partition, name), (path, file.len));
+    // The queue has room for all partitions. An incomplete copy keeps its replica open, so it must not wait for the caller.
+    let (described, mut queue) = mpsc::channel(copies.len());
+    let complete = async {
+        for (at, copy) in copies.iter_mut().enumerate() {
+            let files = copy.complete().await?;
+            for file in &files {
+                known.insert((copy.head.partition, file.name.clone()), (at, file.len));
+            }
+            let head = Some(copy.head.clone());
+            let _ = described.send(BackupPartition { head, files }).await;
         }
-        let partition = BackupPartition {
-            head: Some(copy.head.clone()),
-            files: files.iter().map(message).collect(),
-        };
-        send_part(sender, Part::Partition(partition)).await?;
-    }
+        drop(described);
+        Ok::<_, Status>(())
+    };
+    let describe = async {
+        while let Some(partition) = queue.recv().await {
+            send_part(sender, Part::Partition(partition)).await?;
+        }
+        Ok::<_, Status>(())
+    };
+    tokio::try_join!(complete, describe)?;
     let wanted = requests.message().await?.ok_or_else(caller_gone)?;
     let mut bytes = 0;
     for file in wanted.files {
-        let Some((path, len)) = known.get(&(file.partition, file.name)) else {
-            return Err(invalid("files", "the copy does not have all of these files").into());
-        };
-        send_file(path, *len, sender).await?;
+        let found = known.get(&(file.partition, file.name.clone()));
+        let &(at, len) = found.ok_or_else(unknown_file)?;
+        send_file(&copies[at], &file.name, len, sender).await?;
         bytes += len;
     }
     Ok(bytes)
@@ -124,27 +136,6 @@ fn start(node: &Node) -> BackupStart {
     }
 }
 
-fn message(file: &CheckpointFile) -> BackupFile {
-    BackupFile {
-        name: file.name.clone(),
-        len: file.len,
-        crc32c: file.crc32c,
-    }
-}
-
-async fn complete(copy: &mut CopiedPartition) -> Result<Vec<CheckpointFile>, AskError> {
-    let partition = copy.head.partition;
-    let files = copy.state.complete().await.map_err(|error| {
-        let why = format!("partition {partition} cannot be copied: {error}");
-        if error.class() == ErrorClass::Corrupt {
-            AskError::Corrupt(why)
-        } else {
-            AskError::Unavailable(why)
-        }
-    })?;
-    Ok(files.files)
-}
-
 /// Returns when the disk is nearly full. While the copy exists, the files in it cannot be deleted. A caller may read
 /// slowly, or not at all.
 async fn disk_low(node: &Node) {
@@ -157,21 +148,20 @@ async fn disk_low(node: &Node) {
     }
 }
 
-async fn send_file(path: &Path, len: u64, sender: &Sender) -> Result<(), Status> {
-    let unreadable = |error: io::Error| {
-        AskError::Unavailable(format!("cannot read {}: {error}", path.display()))
-    };
-    let mut file = File::open(path).await.map_err(unreadable)?;
-    let mut left = len;
-    while left > 0 {
-        let size = left.min(PART_BYTES as u64);
-        let mut part = Vec::with_capacity(PART_BYTES);
-        let read = (&mut file).take(size).read_to_end(&mut part).await;
-        if read.map_err(unreadable)? as u64 != size {
-            return Err(unreadable(io::ErrorKind::UnexpectedEof.into()).into());
+async fn send_file(
+    copy: &CopiedPartition,
+    name: &str,
+    len: u64,
+    sender: &Sender,
+) -> Result<(), Status> {
+    let mut offset = 0;
+    while offset < len {
+        let part = copy.read(name, offset).await?;
+        if part.is_empty() {
+            return Err(AskError::Unavailable(format!("the file {name} ends too early")).into());
         }
-        left -= size;
-        send_part(sender, Part::Bytes(part.into())).await?;
+        offset += part.len() as u64;
+        send_part(sender, Part::Bytes(part)).await?;
     }
     Ok(())
 }

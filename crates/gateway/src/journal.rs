@@ -1,8 +1,10 @@
-//! `JournalService`: reads this node's own replica, whether or not the node is the leader.
+//! `JournalService`: reads this node's own replica, whether or not the node is the leader. If it has none, it asks
+//! a node that has one.
 
 mod heads;
 mod read;
 pub(super) mod record;
+mod replicas;
 
 use std::pin::Pin;
 
@@ -16,8 +18,8 @@ use tidemill_types::PartitionId;
 use tokio_stream::Stream;
 use tonic::Status;
 
-pub use self::heads::{cut, head};
-pub(super) use self::read::read;
+pub use self::heads::{archived_file, cut, head};
+pub(super) use self::{heads::head_of, read::read, replicas::ASKED_MAX};
 use super::Caller;
 
 type Reading = Pin<Box<dyn Stream<Item = Result<ReadJournalResponse, Status>> + Send>>;

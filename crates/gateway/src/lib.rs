@@ -62,7 +62,7 @@ use tonic::{Status, body::Body, service::Routes};
 
 pub use self::{
     call::{Call, Caller, Found, Gateway, Handle, Leader, SMALL_REQUEST_BYTES_MAX, answer},
-    journal::{cut as journal_cut, head as journal_head, rows as journal_rows},
+    journal::{archived_file, cut as journal_cut, head as journal_head, rows as journal_rows},
 };
 use crate::{calls::Calls, late::starting};
 
@@ -88,8 +88,17 @@ pub struct GatewayState {
     testing: Shares<Party>,
     /// Places for pushes of code, which keep their file while workers install its packages.
     pushing: Shares<Party>,
+    /// Places for readers of journals that other nodes have.
+    journal_reads: Shares<Party>,
     /// Locked while this node copies its partitions for a backup.
     backup: tokio::sync::Mutex<()>,
+    copies: backup::LeasedCopies,
+}
+
+impl AsRef<tidemill_leader::Node> for GatewayState {
+    fn as_ref(&self) -> &tidemill_leader::Node {
+        &self.node
+    }
 }
 
 impl GatewayState {
@@ -106,7 +115,9 @@ impl GatewayState {
             large_results: places(execution::LARGE_RESULTS_MAX),
             testing: places(connection::TESTS_MAX),
             pushing: places(code::PUSHES_MAX),
+            journal_reads: places(journal::ASKED_MAX),
             backup: tokio::sync::Mutex::default(),
+            copies: backup::LeasedCopies::default(),
         })
     }
 }
@@ -274,7 +285,7 @@ fn forwarded_calls(calls: Calls, gateway: &Arc<GatewayState>) -> Calls {
 /// Creates the services for other nodes: forwarded calls of clients, and the internal services that only nodes use.
 pub fn peer_routes(gateway: &Arc<GatewayState>, access: &Arc<Access>) -> Routes {
     let forwarded = forwarded_calls(Calls::new(Origin::Peer, access), gateway);
-    let calls = Arc::new((peer_calls(&gateway.node), forwarded));
+    let calls = Arc::new((peer_calls(gateway), forwarded));
     let router = Router::new().fallback(move |request: Request| {
         let calls = Arc::clone(&calls);
         async move {
@@ -291,7 +302,8 @@ pub fn peer_routes(gateway: &Arc<GatewayState>, access: &Arc<Access>) -> Routes 
 }
 
 /// Lists the calls that only nodes make.
-fn peer_calls(node: &Arc<Node>) -> PeerCalls {
+fn peer_calls(gateway: &Arc<GatewayState>) -> PeerCalls {
+    let node = &gateway.node;
     let calls = PeerCalls::default()
         .with::<peer::GetAccessRevisionRequest, _>(&node.below)
         .with::<peer::EnforceAccessRequest, _>(&node.below)
@@ -320,7 +332,13 @@ fn peer_calls(node: &Arc<Node>) -> PeerCalls {
         .with::<peer::GetPositionRequest, _>(node)
         .with::<peer::HoldCallsRequest, _>(node)
         .with::<peer::BeginHoldRequest, _>(node)
-        .with::<peer::EndHoldRequest, _>(node);
+        .with::<peer::EndHoldRequest, _>(node)
+        .with::<peer::GetHeadRequest, _>(gateway)
+        .with::<peer::ReadRecordsRequest, _>(gateway)
+        .with::<peer::BeginCopyRequest, _>(gateway)
+        .with::<peer::CompleteCopyRequest, _>(gateway)
+        .with::<peer::ReadCopyRequest, _>(gateway)
+        .with::<peer::KeepCopyRequest, _>(gateway);
     debug_assert_eq!(calls.missing(), None, "add this method to the list");
     calls
 }

@@ -10,7 +10,7 @@ use std::{sync::Arc, time::Duration};
 
 use tidemill_backup::Archive;
 use tidemill_core::{Rows, journal::ChangeJournal};
-use tidemill_gateway::{journal_cut, journal_head, journal_rows};
+use tidemill_gateway::{archived_file, journal_cut, journal_head, journal_rows};
 use tidemill_leader::{
     Faults,
     actor::{AskError, PartitionHandle, Supervised},
@@ -98,7 +98,11 @@ impl Keeper<'_> {
         let node = Arc::clone(self.node);
         let mut fault = self.partition(&node.catalog).await;
         for partition in &node.partitions {
-            fault = fault.and(self.partition(partition).await);
+            let kept = self.partition(partition).await;
+            // If the replica has left meanwhile, its rows could not be read. The next leader continues.
+            if node.replica.group(partition.partition()).is_some() {
+                fault = fault.and(kept);
+            }
         }
         fault.err().unwrap_or_default()
     }
@@ -134,7 +138,7 @@ impl Keeper<'_> {
     ) -> Result<(), String> {
         let partition = leader.partition();
         let cut = self.cut(partition)?;
-        if self.may_be_lost(&cut) && !within_time(archive.has(&cut.file)).await? {
+        if self.may_be_lost(&cut.file) && !within_time(archive.has(&cut.file)).await? {
             tracing::warn!(%partition, file = cut.file, "the journal's archive is lost, and a new one begins");
             change(leader, ChangeJournal::ArchiveLost { file: cut.file }).await;
         }
@@ -142,9 +146,10 @@ impl Keeper<'_> {
             if !within_time(archive.has(README)).await? {
                 // After a restart, only the files of the partitions tell a new archive from a lost mount.
                 for id in 0..=self.node.partition_count() {
-                    let cut = self.cut(PartitionId(id))?;
-                    if !self.may_be_lost(&cut) {
-                        check_place(archive, &cut).await?;
+                    let file = archived_file(self.node, PartitionId(id)).await;
+                    let file = file.map_err(|error| error.message().to_owned())?;
+                    if !self.may_be_lost(&file) {
+                        check_place(archive, &file).await?;
                     }
                 }
                 let readme = include_str!("journal/readme.txt").into();
@@ -158,7 +163,7 @@ impl Keeper<'_> {
             let Some(file) = next.map_err(text)? else {
                 break;
             };
-            check_place(archive, &cut).await?;
+            check_place(archive, &cut.file).await?;
             // Before the first file, only this one tells the archive from the empty folder under a lost mount.
             if cut.file.is_empty() && !within_time(archive.has(README)).await? {
                 return Err(lacks(README));
@@ -181,9 +186,9 @@ impl Keeper<'_> {
     }
 
     /// Returns true if the operator has accepted the loss of the last file in the archive.
-    fn may_be_lost(&self, cut: &JournalCutRow) -> bool {
+    fn may_be_lost(&self, last_file: &str) -> bool {
         let lost_until = self.node.config.journal.lost_until.as_str();
-        file::day_of(&cut.file).is_some_and(|day| day <= lost_until)
+        file::day_of(last_file).is_some_and(|day| day <= lost_until)
     }
 
     /// Removes the oldest records if the journal is too large.
@@ -220,7 +225,7 @@ impl Keeper<'_> {
         }
         let mut unarchived = true;
         if let Some(archive) = archive {
-            check_place(archive, &cut).await?;
+            check_place(archive, &cut.file).await?;
             unarchived = false;
         } else if node.config.journal.archive == JournalArchive::NotChosen {
             let free_percent = space.free.saturating_mul(100) / space.size.max(1);
@@ -351,11 +356,11 @@ fn end_of_archive(cut: &JournalCutRow) -> JournalHead {
 }
 
 /// Returns an error if the archive lacks the last file. Then the nodes use different folders, or one is not mounted.
-async fn check_place(archive: &Archive, cut: &JournalCutRow) -> Result<(), String> {
-    if cut.file.is_empty() || within_time(archive.has(&cut.file)).await? {
+async fn check_place(archive: &Archive, last_file: &str) -> Result<(), String> {
+    if last_file.is_empty() || within_time(archive.has(last_file)).await? {
         return Ok(());
     }
-    Err(lacks(&cut.file))
+    Err(lacks(last_file))
 }
 
 fn lacks(file: &str) -> String {

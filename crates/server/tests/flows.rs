@@ -299,8 +299,8 @@ async fn flow_is_applied_executed_listed_and_journaled() {
     assert_eq!(list.executions.len(), 1);
 
     let mut journal = JournalServiceClient::new(cluster.channel.clone());
-    let heads = journal.get_heads(GetHeadsRequest {}).await.expect("heads");
-    let heads = heads.into_inner().heads;
+    let heads = journal.get_heads(GetHeadsRequest::default()).await;
+    let heads = heads.expect("heads").into_inner().heads;
     let home = &heads[flow.partition as usize];
     let mut records = journal
         .read_journal(ReadJournalRequest {

@@ -241,7 +241,7 @@ struct Fired {
 async fn leader(stage: &Stage) -> Result<(Client, u64)> {
     let node = &stage.servers.nodes()[stage.leader().await?];
     let client = stage.servers.client_of(node).await?;
-    let heads = client.send(GetHeadsRequest {}).await?.heads;
+    let heads = client.send(GetHeadsRequest::default()).await?.heads;
     let head = heads.iter().find(|head| head.partition == stage.home());
     Ok((client, head.map_or(0, |head| head.seq)))
 }

@@ -176,7 +176,7 @@ pub async fn equal_heads(clients: &[Client]) -> Result<()> {
         async || {
             let mut all = Vec::new();
             for client in clients {
-                all.push(client.send(GetHeadsRequest {}).await.ok()?.heads);
+                all.push(client.send(GetHeadsRequest::default()).await.ok()?.heads);
             }
             all.windows(2).all(|two| two[0] == two[1]).then_some(())
         },
@@ -189,7 +189,7 @@ pub async fn equal_heads(clients: &[Client]) -> Result<()> {
 /// # Errors
 /// If the journal cannot be read, or if the file cannot be written.
 pub async fn export(client: &Client, folder: &Path) -> Result<PathBuf> {
-    let answer = client.send(GetHeadsRequest {}).await?;
+    let answer = client.send(GetHeadsRequest::default()).await?;
     let path = folder.join(format!("journal-{}.jsonl", answer.node_id));
     let mut file = BufWriter::new(File::create(&path)?);
     let hex = |bytes: &[u8]| bytes.iter().map(|b| format!("{b:02x}")).collect::<String>();

@@ -150,7 +150,7 @@ async fn viewer_reads_no_data_in_any_answer() -> Result<()> {
     let reader = Client::builder(guarded.cluster.endpoints()).token(Token::new(&auditor)?);
     let reader = reader.connect().await?;
     let mut hashes = 0;
-    for head in reader.send(GetHeadsRequest {}).await?.heads {
+    for head in reader.send(GetHeadsRequest::default()).await?.heads {
         for record in Chain::read(&reader, head.partition).await?.records {
             let shown = format!("{record:?}");
             ensure!(!shown.contains(CANARY), "the journal has {shown}");

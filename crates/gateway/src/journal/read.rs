@@ -1,13 +1,23 @@
 //! `ReadJournal`: streams the journal records of a partition, optionally only those of one execution or flow.
+//!
+//! The reader chooses a replica for each message. So a stream continues when a replica leaves this node or arrives.
+
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use tidemill_leader::{
-    actor::AskError,
+    actor::{AskError, snapshot_of},
     checks::{CheckResult, Checks, invalid},
+    peer::{PeerCall, required, send, with_scope},
     rows::{damaged, prefix_range, scan},
-    status::status,
+    turns::party,
 };
-use tidemill_proto::v1::{JournalEntry as Entry, ReadJournalRequest, ReadJournalResponse};
+use tidemill_proto::{
+    peer::v1::{ReadRecordsRequest, ReadRecordsResponse},
+    v1::{JournalEntry as Entry, ReadJournalRequest, ReadJournalResponse},
+};
+use tidemill_replica::Group;
 use tidemill_rows::{
     Stored,
     journal::{JournalEntry, JournalRecord, journal_key, payload_hash},
@@ -18,19 +28,21 @@ use tidemill_types::{
     ExecutionId, FlowId, PartitionId, Scope, TenantId,
     limits::{JOURNAL_BYTES_PER_MESSAGE, JOURNAL_ENTRIES_PER_MESSAGE_MAX},
 };
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use super::{
     Reading,
     heads::{archive_seen_by, cut},
-    rows,
+    replicas,
 };
 use crate::{Caller, GatewayState};
 
 /// Maximum number of messages that wait for the client. More would only use memory.
 const QUEUE: usize = 4;
+/// Maximum time for which the request of another node waits for a new record.
+const FOLLOW_WAIT: Duration = Duration::from_secs(3);
 
 /// The position and the filters of one call.
 struct Reader {
@@ -50,6 +62,15 @@ struct Reader {
     archive: Option<String>,
 }
 
+/// The records for one message.
+struct Part {
+    entries: Vec<Entry>,
+    /// The reader is at the end of the journal, or at its limit.
+    is_end: bool,
+    /// Waits until this node's replica has applied more (true) or is closed (false). `None` if another node has answered.
+    changed: Option<BoxFuture<'static, bool>>,
+}
+
 pub fn read(caller: Caller, request: ReadJournalRequest) -> Result<Reading, Status> {
     let Caller { gateway, scope, .. } = caller;
     let reader = check(&request, &gateway.node, scope.tenant)?;
@@ -58,28 +79,54 @@ pub fn read(caller: Caller, request: ReadJournalRequest) -> Result<Reading, Stat
         let node = &gateway.node;
         let gone = sender.clone();
         let ended = tokio::select! {
-            ended = reader.run(&gateway, &scope, &sender) => ended,
+            ended = reader.run(&gateway, &scope, &request, &sender) => ended,
             () = gone.closed() => return,
-            () = node.shutdown.cancelled() => Err(AskError::Unavailable("the node is shutting down".into())),
+            () = node.shutdown.cancelled() => Err(AskError::Unavailable("the node is shutting down".into()).into()),
         };
         if let Err(error) = ended {
-            let _ = sender.send(Err(status(error))).await;
+            let _ = sender.send(Err(error)).await;
         }
     });
     Ok(Box::pin(ReceiverStream::new(receiver)))
 }
 
+impl PeerCall<GatewayState> for ReadRecordsRequest {
+    async fn serve(
+        self,
+        gateway: &Arc<GatewayState>,
+        client: Option<&Scope>,
+    ) -> CheckResult<ReadRecordsResponse> {
+        let (node, scope) = (&gateway.node, required(client)?);
+        let mut reader = check(&self.rest.unwrap_or_default(), node, scope.tenant)?;
+        let mut may_wait = reader.follow;
+        loop {
+            let group = replicas::own(node, reader.partition)?.ok_or_else(replicas::not_open)?;
+            let Part {
+                entries,
+                is_end,
+                changed,
+            } = reader.here(gateway, &scope, group).await?;
+            let Some(changed) = changed.filter(|_| may_wait && is_end && entries.is_empty()) else {
+                return Ok(ReadRecordsResponse {
+                    entries,
+                    next_seq: reader.next_seq(),
+                    is_end,
+                });
+            };
+            may_wait = false;
+            let waited = node
+                .shutdown
+                .run_until_cancelled(timeout(FOLLOW_WAIT, changed));
+            if matches!(waited.await, None | Some(Ok(false))) {
+                return Err(replicas::not_open());
+            }
+        }
+    }
+}
+
 fn check(request: &ReadJournalRequest, node: &Node, tenant: TenantId) -> CheckResult<Reader> {
-    let partition = u16::try_from(request.partition)
-        .ok()
-        .filter(|id| *id <= node.partition_count())
-        .map(PartitionId)
-        .ok_or_else(|| {
-            let last = node.partition_count();
-            invalid("partition", format!("must be 0 (the catalog) to {last}"))
-        })?;
     Ok(Reader {
-        partition,
+        partition: replicas::named(node, request.partition)?,
         tenant,
         next: request.from_seq.max(1),
         from_beginning: request.from_seq <= 1,
@@ -99,50 +146,106 @@ impl Reader {
         mut self,
         gateway: &GatewayState,
         scope: &Scope,
+        request: &ReadJournalRequest,
         sender: &mpsc::Sender<Result<ReadJournalResponse, Status>>,
-    ) -> CheckResult<()> {
+    ) -> Result<(), Status> {
         let node = &gateway.node;
-        let unavailable = || AskError::Unavailable("the partition is not open on this node".into());
-        let actor_fault = match node.partition(self.partition) {
-            Some(partition) => partition.fault(),
-            None => node.catalog.fault(),
-        };
-        if let Some(fault) = actor_fault {
-            return Err(AskError::Corrupt(fault));
-        }
-        let group = node.replica.group(self.partition).ok_or_else(unavailable)?;
-        let mut applied = group.applied_changes();
+        let mut is_closed = false;
         loop {
-            applied.borrow_and_update();
-            loop {
-                let rows = rows(node, self.partition).ok_or_else(unavailable)?;
-                let part = gateway.lists.run(scope, || self.part(&*rows)).await;
-                drop(rows);
-                let (entries, is_end) = match part {
-                    // The node has removed these records while it was reading them.
-                    Err(AskError::Corrupt(_)) if self.is_removed(node)? => continue,
-                    part => part?,
-                };
-                let answer = ReadJournalResponse { entries };
-                if !answer.entries.is_empty() && sender.send(Ok(answer)).await.is_err() {
-                    return Ok(());
+            let Part {
+                entries,
+                is_end,
+                changed,
+            } = match replicas::own(node, self.partition)? {
+                // The replica has stopped, and has not moved.
+                Some(_) if is_closed => return Err(replicas::not_open().into()),
+                Some(group) => self.here(gateway, scope, group).await?,
+                None if request.own_replica => {
+                    let reason = format!(
+                        "this node has no complete replica of partition {}",
+                        self.partition
+                    );
+                    return Err(invalid("own_replica", reason).into());
                 }
-                if self.remaining == 0 {
-                    return Ok(());
+                None => {
+                    let place = gateway.journal_reads.try_take(party(scope));
+                    let _place = place.ok_or(AskError::Overloaded {
+                        retry_after_ms: 1_000,
+                    })?;
+                    self.elsewhere(node, scope, request).await?
                 }
-                if is_end {
-                    break;
-                }
-                // Let other tasks run: many records may not match the filters.
-                tokio::task::yield_now().await;
-            }
-            if !self.follow {
+            };
+            let answer = ReadJournalResponse { entries };
+            if !answer.entries.is_empty() && sender.send(Ok(answer)).await.is_err() {
                 return Ok(());
             }
-            if applied.changed().await.is_err() {
-                return Err(unavailable());
+            if self.remaining == 0 || (is_end && !self.follow) {
+                return Ok(());
+            }
+            is_closed = false;
+            match changed {
+                Some(changed) if is_end => is_closed = !changed.await,
+                // Let other tasks run: many records may not match the filters.
+                _ => tokio::task::yield_now().await,
             }
         }
+    }
+
+    /// Reads from this node's replica. The result does not keep the replica open, so it may wait for a slow client.
+    async fn here(
+        &mut self,
+        gateway: &GatewayState,
+        scope: &Scope,
+        group: Group,
+    ) -> CheckResult<Part> {
+        let (mut applied, closed) = (group.applied_changes(), group.closed());
+        applied.borrow_and_update();
+        let rows = snapshot_of(&group);
+        let (entries, is_end) = match gateway.lists.run(scope, || self.part(&*rows)).await {
+            // The node has removed these records while it was reading them.
+            Err(AskError::Corrupt(_)) if self.is_removed(&group)? => (Vec::new(), false),
+            part => part?,
+        };
+        let changed = async move {
+            tokio::select! {
+                changed = applied.changed() => changed.is_ok(),
+                () = closed => false,
+            }
+        };
+        Ok(Part {
+            entries,
+            is_end,
+            changed: Some(Box::pin(changed)),
+        })
+    }
+
+    /// Reads from the replica of another node, which hides the records of other tenants and waits for new records.
+    async fn elsewhere(
+        &mut self,
+        node: &Node,
+        scope: &Scope,
+        request: &ReadJournalRequest,
+    ) -> Result<Part, Status> {
+        let rest = ReadJournalRequest {
+            from_seq: self.next_seq(),
+            limit: self.remaining,
+            ..request.clone()
+        };
+        let request = ReadRecordsRequest { rest: Some(rest) };
+        let ask = |channel| send(channel, with_scope(scope, request.clone()));
+        let answer = replicas::ask_others(node, self.partition, ask).await?;
+        (self.next, self.from_beginning) = (answer.next_seq, answer.next_seq <= 1);
+        self.remaining = self.remaining.saturating_sub(answer.entries.len() as u64);
+        Ok(Part {
+            entries: answer.entries,
+            is_end: answer.is_end,
+            changed: None,
+        })
+    }
+
+    /// Returns `from_seq` of a request that continues where this reader is.
+    fn next_seq(&self) -> u64 {
+        if self.from_beginning { 1 } else { self.next }
     }
 
     /// Returns the records for the next message, and whether the reader is at the end of the journal or at its limit.
@@ -202,10 +305,8 @@ impl Reader {
         Ok((entries, is_end))
     }
 
-    fn is_removed(&self, node: &Node) -> CheckResult<bool> {
-        let Some(rows) = rows(node, self.partition) else {
-            return Ok(false);
-        };
+    fn is_removed(&self, group: &Group) -> CheckResult<bool> {
+        let rows = snapshot_of(group);
         Ok(self.next <= cut(&*rows, self.partition)?.removed)
     }
 

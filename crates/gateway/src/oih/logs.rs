@@ -52,7 +52,11 @@ const EVENTS: &[(&str, &str, &str)] = &[
 
 /// `GET /logs`: returns records of the catalog's journal, newest first.
 pub(super) async fn list(caller: Caller, query: Query) -> Answer {
-    let heads = answer(&caller, GetHeadsRequest {}).await?.heads;
+    let request = GetHeadsRequest {
+        partition: Some(CATALOG),
+        ..GetHeadsRequest::default()
+    };
+    let heads = answer(&caller, request).await?.heads;
     let page = query.page()?;
     let head = heads.iter().find(|head| head.partition == CATALOG);
     let last = head.map_or(0, |head| head.seq);

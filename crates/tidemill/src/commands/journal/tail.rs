@@ -56,7 +56,11 @@ pub struct Tail {
 impl Tail {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
         let client = context.client().await?;
-        let heads = client.send(GetHeadsRequest {}).await?.heads;
+        let request = GetHeadsRequest {
+            partition: self.partition,
+            ..GetHeadsRequest::default()
+        };
+        let heads = client.send(request).await?.heads;
         let wanted: Vec<Head> = heads
             .into_iter()
             .filter(|head| self.partition.is_none_or(|only| only == head.partition))
@@ -115,6 +119,7 @@ impl Tail {
             execution_id: self.execution.clone(),
             flow_id: self.flow.clone(),
             limit: 0,
+            own_replica: false,
         }
     }
 

@@ -3,7 +3,7 @@
 mod archive;
 mod files;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use data_encoding::HEXLOWER;
@@ -67,16 +67,25 @@ struct Node {
     id: u64,
     client: Client,
     heads: BTreeMap<u32, Head>,
+    /// The partitions of which the node has no complete replica. If `heads` has them, another node has answered.
+    absent: BTreeSet<u32>,
 }
 
 impl Node {
-    async fn of(client: Client) -> Result<Self, Failure> {
-        let answer = client.send(GetHeadsRequest {}).await?;
+    /// With `own_replicas`, leaves out the partitions that the node would read from other nodes.
+    async fn of(client: Client, own_replicas: bool) -> Result<Self, Failure> {
+        let answer = client
+            .send(GetHeadsRequest {
+                own_replicas,
+                partition: None,
+            })
+            .await?;
         let heads = answer.heads.into_iter();
         Ok(Self {
             id: answer.node_id,
             client,
             heads: heads.map(|head| (head.partition, head)).collect(),
+            absent: answer.absent.into_iter().collect(),
         })
     }
 }
@@ -91,7 +100,7 @@ impl Verify {
         let client = context.client().await?;
         let mut members = match client.send(GetStatusRequest {}).await {
             Err(error) if error.kind == ErrorKind::NotAllowed => {
-                let node = Node::of(context.client_of(&error.endpoint).await?).await?;
+                let node = Node::of(context.client_of(&error.endpoint).await?, false).await?;
                 context.output.note(format!(
                     "only node {} is verified: without the permission cluster.read, name each other node with --endpoint",
                     node.id
@@ -103,7 +112,7 @@ impl Verify {
         members.sort_by_key(|member| member.id);
         let mut nodes = Vec::new();
         for member in members {
-            let node = async { Node::of(context.client_of(&member.grpc).await?).await };
+            let node = async { Node::of(context.client_of(&member.grpc).await?, true).await };
             match node.await {
                 Ok(node) if node.id == member.id => nodes.push(node),
                 Ok(other) => {
@@ -134,6 +143,14 @@ impl Verify {
             *seq = head.seq.min(*seq);
         }
         let chains = walk_all(&mut nodes, &common, &mut problems).await?;
+        let absent: BTreeSet<_> = nodes.iter().flat_map(|node| &node.absent).collect();
+        for partition in absent {
+            if !nodes.iter().any(|node| node.heads.contains_key(partition)) {
+                let message =
+                    format!("no node that answers has a replica of partition {partition}");
+                problems.push(problem_of_cluster(message));
+            }
+        }
         for (partition, seq) in &common {
             let mut hashes: BTreeMap<[u8; 32], Vec<u64>> = BTreeMap::new();
             for ((node, _), chain) in chains
@@ -151,12 +168,7 @@ impl Verify {
                     "partition {partition} differs between nodes at record {seq}: {}",
                     groups.join(", ")
                 );
-                problems.push(Problem {
-                    file: String::new(),
-                    pointer: String::new(),
-                    code: String::new(),
-                    message,
-                });
+                problems.push(problem_of_cluster(message));
             }
         }
         let notes = if self.without_archive {
@@ -181,9 +193,16 @@ impl Verify {
 fn problem(node: u64, message: &str) -> Problem {
     Problem {
         file: format!("node {node}"),
+        ..problem_of_cluster(message.to_owned())
+    }
+}
+
+fn problem_of_cluster(message: String) -> Problem {
+    Problem {
+        file: String::new(),
         pointer: String::new(),
         code: String::new(),
-        message: message.to_owned(),
+        message,
     }
 }
 
@@ -196,15 +215,18 @@ async fn walk_all(
     let mut walks = JoinSet::new();
     for (at, node) in nodes.iter().enumerate() {
         for (&partition, &seq) in common {
+            let is_own = !node.absent.contains(&partition);
             if !node.heads.contains_key(&partition) {
-                problems.push(problem(node.id, &format!("has no partition {partition}")));
+                if is_own {
+                    problems.push(problem(node.id, &format!("has no partition {partition}")));
+                }
                 continue;
             }
             let client = node.client.clone();
             let cut = node.heads.get(&partition).and_then(|head| head.cut.clone());
             walks.spawn(async move {
                 let client = &client;
-                let walk = |cut| async move { walk(client, partition, &cut, seq).await };
+                let walk = |cut| async move { walk(client, partition, &cut, seq, is_own).await };
                 let cut_now = || present_cut(client, partition);
                 let walked = behind_cut(cut.unwrap_or_default(), walk, cut_now).await;
                 (at, partition, walked)
@@ -223,11 +245,21 @@ async fn walk_all(
                 let head = node.heads.entry(partition);
                 head.and_modify(|head| head.cut = Some(cut));
             }
+            Err(failure) if failure.code() != BROKEN && has_left(node, partition).await => {
+                node.heads.remove(&partition);
+                node.absent.insert(partition);
+            }
             Err(failure) => problems.push(problem(node.id, failure.message())),
         }
     }
     problems.sort_by(|a, b| a.file.cmp(&b.file));
     Ok(chains)
+}
+
+/// Returns whether a replica has moved to another node since the heads were read.
+async fn has_left(node: &Node, partition: u32) -> bool {
+    let now = Node::of(node.client.clone(), true).await;
+    !node.absent.contains(&partition) && now.is_ok_and(|now| now.absent.contains(&partition))
 }
 
 /// Reads the records after a cut. If the node removes some of them before they are read, this begins again at its new cut.
@@ -258,7 +290,11 @@ where
 }
 
 async fn present_cut(client: &Client, partition: u32) -> Option<JournalCut> {
-    let heads = client.send(GetHeadsRequest {}).await.ok()?.heads;
+    let request = GetHeadsRequest {
+        partition: Some(partition),
+        ..GetHeadsRequest::default()
+    };
+    let heads = client.send(request).await.ok()?.heads;
     let mut heads = heads.into_iter();
     heads.find(|head| head.partition == partition)?.cut
 }
@@ -270,6 +306,7 @@ async fn walk(
     partition: u32,
     cut: &JournalCut,
     seq: u64,
+    own_replica: bool,
 ) -> Result<Chain, Failure> {
     let removed = place(cut.removed_seq, &cut.removed_hash);
     let archived = place(cut.archived_seq, &cut.archived_hash);
@@ -281,6 +318,7 @@ async fn walk(
         partition,
         from_seq: removed.0 + 1,
         limit: seq - removed.0,
+        own_replica,
         ..ReadJournalRequest::default()
     });
     let mut differs = archived.0 == removed.0 && archived != removed;
@@ -325,14 +363,14 @@ fn show(
     verified: bool,
 ) -> Result<(), Failure> {
     let output = &context.output;
-    let rows: Vec<(u32, u64, u64, u64, Option<&Chain>)> = common
+    let rows: Vec<_> = common
         .iter()
         .flat_map(|(&partition, &seq)| {
             nodes.iter().filter_map(move |node| {
                 let head = node.heads.get(&partition)?;
                 Some((
                     partition,
-                    node.id,
+                    (!node.absent.contains(&partition)).then_some(node.id),
                     seq,
                     head.seq,
                     chains.get(&(node.id, partition)),
@@ -369,7 +407,8 @@ fn show(
         };
         table.row(vec![
             partition.to_string().into(),
-            node.to_string().into(),
+            node.map_or("another".to_owned(), |id| id.to_string())
+                .into(),
             seq.to_string().into(),
             hash.into(),
             state,
@@ -377,7 +416,12 @@ fn show(
     }
     output.table(&table)?;
     if verified {
+        let has_absent = nodes.iter().any(|node| !node.absent.is_empty());
         let text = match nodes.len() {
+            1 if has_absent => "verified: every chain is intact on one replica".to_owned(),
+            count if has_absent => format!(
+                "verified: every chain is intact and identical in its replicas on {count} nodes"
+            ),
             1 => format!("verified: every chain is intact on node {}", nodes[0].id),
             count => format!("verified: every chain is intact and identical on {count} nodes"),
         };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use tidemill_sdk::api::JournalCut;
 
-use super::{Node, files, place};
+use super::{Node, files, place, problem_of_cluster as problem};
 use crate::failure::{Failure, Problem};
 
 /// Verifies all files of the archive. Returns notes about records that no archive has.
@@ -95,15 +95,6 @@ pub async fn verify(
 fn whole_from(gaps: &[(u64, u64)], last: u64) -> Option<u64> {
     let missing = gaps.iter().map(|(_, to)| *to).max().unwrap_or(0);
     (missing < last).then_some(missing + 1)
-}
-
-fn problem(message: String) -> Problem {
-    Problem {
-        file: String::new(),
-        pointer: String::new(),
-        code: String::new(),
-        message,
-    }
 }
 
 #[cfg(test)]
