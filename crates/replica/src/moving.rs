@@ -54,6 +54,10 @@ pub(crate) async fn place(
     if let Some(answer) = view.obstacle().await {
         return answer;
     }
+    // A removed replica can lead for a moment, and even win an election. openraft allows it no further change.
+    if view.members.get_node(&group.replica()).is_none() {
+        return refused("the leadership is being transferred");
+    }
     let followed = standing::placement(&view.members);
     if version < followed {
         return refused("the partition follows a newer plan");
