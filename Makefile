@@ -146,8 +146,8 @@ torture: ## Test a cluster with faults: kills, pauses, broken and slow networks,
 
 # SEEDS is a range, such as 0..1000. An open range (0..) runs until a seed fails.
 .PHONY: simulate
-simulate: deps ## Simulate whole nodes until a seed fails (SEEDS=0.. NODES=3)
-	@cargo run -p tidemill-simulation --bin simulate-nodes -- --seeds $(or $(SEEDS),0..) --nodes $(or $(NODES),3)
+simulate: deps ## Simulate whole nodes until a seed fails (SEEDS=0.. NODES=3; MOVES=1 moves replicas between nine nodes)
+	@cargo run -p tidemill-simulation --bin simulate-nodes -- --seeds $(or $(SEEDS),0..) $(if $(NODES),--nodes $(NODES)) $(if $(MOVES),--moves)
 
 .PHONY: fuzz
 fuzz: deps ## Fuzz the parsers of external and stored data, one minute for each (FUZZ_SECONDS=n)

@@ -115,7 +115,7 @@ fn ignored_flush_error_is_found() {
 #[test]
 fn answer_to_another_request_is_found() {
     // The simulation finds this as an outdated read on a leader that was paused and replaced. Few seeds cause it; the
-    // first one is 257.
+    // first one is 300.
     check_from(250, Options::default(), Planted::AskedTooEarly, &["I1"]);
 }
 
@@ -160,7 +160,8 @@ fn reopened_replica_is_found() {
 
 #[test]
 fn voter_without_the_data_is_found() {
-    check_with_moves(Planted::ReplacedTooEarly, &["a new voter"]);
+    let options = Options::with_moves(5);
+    check_from(1, options, Planted::ReplacedTooEarly, &["a new voter"]);
 }
 
 #[test]
