@@ -72,12 +72,14 @@ impl Node {
         R: Fn(PeerChannel) -> RF,
         RF: Future<Output = Result<T, Status>>,
     {
+        let is_out_here =
+            || partition.fault().is_some() || self.replica.group(partition.partition()).is_none();
         if origin == Origin::Peer {
             let answer = local(partition.clone()).await;
             return answer.map_err(|error| match error {
-                // The partition has failed on this node.
+                // The partition has failed on this node, or has left it.
                 // With this error, the node that forwarded the call waits for the next leader.
-                AskError::Corrupt(_) if partition.fault().is_some() => {
+                AskError::Corrupt(_) if is_out_here() => {
                     status(AskError::NotLeader { leader: None })
                 }
                 error => status(error),
@@ -96,8 +98,8 @@ impl Node {
                         return Ok(answer);
                     }
                     Err(AskError::NotLeader { .. }) => {}
-                    // The data is corrupt on this node only. Wait until another node is the leader.
-                    Err(AskError::Corrupt(_)) if partition.fault().is_some() => {}
+                    // The data is corrupt or gone on this node only. Wait until another node is the leader.
+                    Err(AskError::Corrupt(_)) if is_out_here() => {}
                     Err(error) => return Err(lost.outcome(status(error))),
                 }
             } else if let Some(channel) =
