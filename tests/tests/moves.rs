@@ -1,0 +1,198 @@
+//! Replicas move while executions run and nodes fail. Nothing may be lost, and at the end the plan and the disks must agree.
+
+use std::fs;
+
+use anyhow::{Context as _, Result, ensure};
+use rustix::process::Signal;
+use tidemill_sdk::api::PartitionStatus;
+use tidemill_tests::{Cluster, Load, until};
+
+/// Runs a command of `tidemill cluster`.
+async fn run(cluster: &Cluster, command: &str) -> Result<()> {
+    let args: Vec<_> = ["cluster"].into_iter().chain(command.split(' ')).collect();
+    cluster.cli().run(&args).await?.success().map(drop)
+}
+
+async fn is_rejected(cluster: &Cluster, command: &str, why: &str) -> Result<()> {
+    let error = run(cluster, command).await.err();
+    let error = format!(
+        "{:#}",
+        error.with_context(|| format!("`{command}` must fail"))?
+    );
+    ensure!(error.contains(why), "{error}");
+    Ok(())
+}
+
+async fn add_node(cluster: &mut Cluster) -> Result<u64> {
+    let id = cluster.launch_joining()?;
+    let node = cluster.node(id);
+    let (peer, grpc, http) = (&node.peer, &node.grpc, &node.http);
+    run(
+        cluster,
+        &format!("add {id} --peer {peer} --grpc {grpc} --http {http}"),
+    )
+    .await?;
+    cluster.node_mut(id).await_ready().await?;
+    Ok(id)
+}
+
+async fn seen_by(cluster: &Cluster, node: u64) -> Option<PartitionStatus> {
+    cluster.status_of(node).await.ok()?.partitions.pop()
+}
+
+/// Waits until each running node knows that partition 1 is on these nodes, and has its files only if it is one of them.
+async fn settles_on(cluster: &Cluster, nodes: &[u64]) -> Result<()> {
+    for id in cluster.running() {
+        let has_it = nodes.contains(&id);
+        until(
+            &format!("node {id} knows the replicas {nodes:?}"),
+            async || {
+                let seen = seen_by(cluster, id).await?;
+                let has_files = cluster.node(id).data_dir.join("state/1").exists();
+                let is_settled =
+                    !seen.moving && seen.nodes == nodes && nodes.contains(&seen.leader);
+                (is_settled && seen.fault.is_empty() && [has_files, !seen.absent] == [has_it; 2])
+                    .then_some(())
+            },
+        )
+        .await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn replicas_leave_return_and_follow_the_members_under_load() -> Result<()> {
+    let mut cluster = Cluster::builder(3).partitions(1).start().await?;
+    let load = Load::start(&cluster, 2).await?;
+    is_rejected(&cluster, "move 1 --from 1 --to 2", "cluster replicas 3").await?;
+    is_rejected(&cluster, "replicas 4", "the number of nodes").await?;
+    run(&cluster, "replicas 3").await?;
+    add_node(&mut cluster).await?;
+    settles_on(&cluster, &[1, 2, 3]).await?;
+    for (command, why) in [
+        ("move 1 --from 1 --to 2", "is on nodes 1, 2 and 3"),
+        ("move 1 --from 1 --to 9", "node 9 is not a member"),
+        ("move 2 --from 1 --to 4", "1 to 1 is allowed"),
+        ("transfer --partition 1 --to 4", "has no replica"),
+    ] {
+        is_rejected(&cluster, command, why).await?;
+    }
+
+    // The only free node does not answer, so a removal would cost a replica.
+    cluster.node_mut(4).terminate().await?;
+    is_rejected(&cluster, "remove 3", "node 4 cannot take").await?;
+    cluster.restart(4).await?;
+
+    // The leader's own replica leaves, and a new one comes back and leads.
+    run(&cluster, "transfer --to 1").await?;
+    for _repeated in 0..2 {
+        run(&cluster, "move 1 --from 1 --to 4").await?;
+    }
+    settles_on(&cluster, &[2, 3, 4]).await?;
+    load.goes_on().await?;
+    run(&cluster, "move 1 --from 2 --to 1").await?;
+    settles_on(&cluster, &[1, 3, 4]).await?;
+    run(&cluster, "transfer --to 1").await?;
+    load.goes_on().await?;
+
+    // A free node takes the replica of a removed one. If there is none, the next new node does.
+    run(&cluster, "remove 4").await?;
+    cluster.node_mut(4).terminate().await?;
+    settles_on(&cluster, &[1, 2, 3]).await?;
+    cluster.node_mut(3).kill()?;
+    run(&cluster, "remove 3").await?;
+    settles_on(&cluster, &[1, 2]).await?;
+    let problems = cluster.status_of(1).await?.problems;
+    ensure!(
+        problems
+            .iter()
+            .any(|problem| problem.text.contains("fewer than 3 replicas")),
+        "{problems:?}"
+    );
+    add_node(&mut cluster).await?;
+    settles_on(&cluster, &[1, 2, 5]).await?;
+    load.goes_on().await?;
+    ensure!(load.given_up().is_empty(), "{:?}", load.given_up());
+    load.finish(&cluster).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn moves_survive_lost_nodes_and_repair_a_lost_replica() -> Result<()> {
+    // With such a short log, new replicas need a snapshot.
+    let cluster = Cluster::builder(5)
+        .partitions(1)
+        .settings("[raft]\nsnapshot_entries = 20\nsnapshot_keep = 5\n");
+    let mut cluster = cluster.start().await?;
+    let load = Load::start(&cluster, 1).await?;
+    run(&cluster, "replicas 3").await?;
+    settles_on(&cluster, &[1, 2, 3]).await?;
+    load.goes_on().await?;
+
+    // The leader sleeps while its replica moves, and wakes up believing that it leads.
+    run(&cluster, "transfer --partition 1 --to 3").await?;
+    cluster.node(3).signal(Signal::STOP)?;
+    run(&cluster, "move 1 --from 3 --to 4").await?;
+    cluster.node(3).signal(Signal::CONT)?;
+    settles_on(&cluster, &[1, 2, 4]).await?;
+    ensure!(cluster.node(4).log_text().contains("receiving snapshot"));
+
+    // Without a majority, the partition and its move wait. The nodes stay ready for other partitions.
+    for id in [2, 4] {
+        cluster.node_mut(id).kill()?;
+    }
+    for id in [1, 3] {
+        until("a ready node reports the partition", async || {
+            let problems = cluster.status_of(id).await.ok()?.problems;
+            problems
+                .iter()
+                .find(|problem| problem.name == "partition_down")?;
+            problems
+                .iter()
+                .all(|problem| !problem.not_ready)
+                .then_some(())
+        })
+        .await?;
+    }
+    run(&cluster, "move 1 --from 1 --to 5 --no-wait").await?;
+
+    // The target is lost, so the operator cancels the move.
+    cluster.node_mut(5).kill()?;
+    for id in [2, 4] {
+        cluster.restart(id).await?;
+    }
+    load.goes_on().await?;
+    ensure!(
+        seen_by(&cluster, 1)
+            .await
+            .is_some_and(|seen| seen.joining == [5] && !seen.absent)
+    );
+    run(&cluster, "move 1 --from 5 --to 1").await?;
+    is_rejected(&cluster, "move 1 --from 1 --to 5", "does not answer").await?;
+    cluster.restart(5).await?;
+    settles_on(&cluster, &[1, 2, 4]).await?;
+
+    // A node that has forgotten its replica must not begin it again. Moving it away repairs the node.
+    cluster.node_mut(4).terminate().await?;
+    fs::remove_dir_all(cluster.node(4).data_dir.join("replicas"))?;
+    cluster.node_mut(4).launch()?;
+    until("node 4 reports the loss", async || {
+        seen_by(&cluster, 4)
+            .await
+            .filter(|seen| seen.fault.contains("lacks the replica"))
+    })
+    .await?;
+    run(&cluster, "move 1 --from 4 --to 3").await?;
+    settles_on(&cluster, &[1, 2, 3]).await?;
+
+    // All nodes crash during a move.
+    run(&cluster, "move 1 --from 1 --to 4 --no-wait").await?;
+    for id in 1..=5 {
+        cluster.node_mut(id).kill()?;
+    }
+    for id in 1..=5 {
+        cluster.node_mut(id).launch()?;
+    }
+    settles_on(&cluster, &[2, 3, 4]).await?;
+    load.goes_on().await?;
+    load.finish(&cluster).await.map(drop)
+}
