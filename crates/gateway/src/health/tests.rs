@@ -1,4 +1,3 @@
-
 use tidemill_core::memory::MemoryRows;
 use tidemill_replica::Stall;
 use tidemill_rows::{Hash, Mutation, table::quarantine_key};

@@ -8,10 +8,7 @@ use std::{net::SocketAddr, ops::ControlFlow, path::Path, sync::Arc, time::Durati
 use anyhow::Context as _;
 use bytes::Bytes;
 use tidemill_core::{Catalog, Decider, Partition};
-use tidemill_leader::{
-    actor::snapshot_of,
-    rows::prefix_range,
-};
+use tidemill_leader::{actor::snapshot_of, rows::prefix_range};
 use tidemill_node::config::{ClusterStart, Config};
 use tidemill_replica::{Group, Replica};
 use tidemill_rows::{
