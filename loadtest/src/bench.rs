@@ -57,7 +57,7 @@ fn rows(bench: &TableOptions) -> Vec<(Scenario, Options)> {
         if bench.tiny {
             options.duration = match scenario {
                 Scenario::Recovery => Duration::from_secs(3),
-                _ => (options.duration / 100).max(Duration::from_millis(300)),
+                _ => (options.duration / 100).max(Duration::from_secs(1)),
             };
             options.warm_up = Duration::from_millis(100);
             options.count = options.count.map(|count| (count / 100).max(20));
