@@ -318,15 +318,17 @@ async fn mounted_full_disk_makes_a_leader_transfer_its_leadership() -> Result<()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn mounted_full_disks_of_followers_make_a_leader_with_room_reject_starts() -> Result<()> {
-    let disk = Tmpfs::mount(2 * DISK_BYTES)?;
+    let disks = [Tmpfs::mount(DISK_BYTES)?, Tmpfs::mount(DISK_BYTES)?];
     let cluster = Cluster::builder(3).partitions(1).settings(SETTINGS);
-    let cluster = cluster.data_root(2, disk.path()).data_root(3, disk.path());
+    let cluster = cluster
+        .data_root(2, disks[0].path())
+        .data_root(3, disks[1].path());
     let cluster = cluster.start().await?;
     cluster.client().await?.apply_and_start(WAIT).await?;
     let cli = cluster.cli();
     cli.run(&["cluster", "replicas", "3"]).await?.success()?;
-    disk.fill()?;
-    for id in [2, 3] {
+    for (id, disk) in [2, 3].into_iter().zip(&disks) {
+        disk.fill()?;
         until("the node reports that its disk is full", async || {
             cluster.status_of(id).await.ok()?.disk_low.then_some(())
         })
@@ -338,7 +340,9 @@ async fn mounted_full_disks_of_followers_make_a_leader_with_room_reject_starts()
         said.contains("the disks of partition 1").then_some(())
     })
     .await?;
-    disk.free()?;
+    for disk in &disks {
+        disk.free()?;
+    }
     until("a start is accepted", async || {
         cli.run(&start).await.ok()?.success().ok().map(drop)
     })
