@@ -55,7 +55,6 @@ configs:
       cluster_name = "compose"
       node_id = 1
       data_dir = "/var/lib/tidemill"
-      partitions = 2
       insecure_no_auth = true # only these nodes are in the network
       [listen]
       grpc = "127.0.0.1:7450"

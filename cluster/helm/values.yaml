@@ -13,9 +13,9 @@ clusterName: ""
 # volume, use ids that were never used before: docs/operations.md, "On Kubernetes".
 nodeIds: [1, 2, 3]
 
-# Number of partitions besides the catalog. You cannot change it later. Set 3 or more for a new cluster, so that each node
-# leads one. The default stays 2, because nodes that were installed with it would not start with another number.
-partitions: 2
+# Number of partitions besides the catalog. You cannot change it later. Take at least one for each node. With 0, a new
+# cluster gets 3, and an existing one keeps its number.
+partitions: 0
 
 # The Secret with the certificates, the key of the cluster and the token of the first administrator. Default: the name
 # of the release.

@@ -13,7 +13,9 @@ data:
     cluster_name = {{ $.Values.clusterName | default $name | quote }}
     node_id = {{ int64 $id }}
     data_dir = "/var/lib/tidemill"
-    partitions = {{ $.Values.partitions }}
+    {{- with $.Values.partitions }}
+    partitions = {{ . }}
+    {{- end }}
 
     [tls]
     ca = "/etc/tidemill/secret/ca.pem"

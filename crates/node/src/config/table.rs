@@ -76,7 +76,7 @@ options! {
     /// Folder for all data of this node.
     data_dir: PathBuf = path(), "data_dir" "./tidemill-data";
     /// Number of partitions besides the catalog. Fixed when the cluster is created.
-    partitions: u16 = number(1..=PARTITIONS_MAX), "partitions" "2";
+    partitions: u16 = number(1..=PARTITIONS_MAX), "partitions" "3";
     /// True if `partitions` was configured. Then a different number in the data directory is an error.
     partitions_chosen: bool = Computed(|r| r.is_set("partitions"));
     /// Allows ports beyond loopback without certificates. With certificates, requests then need no tokens.
