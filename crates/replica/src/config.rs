@@ -82,7 +82,7 @@ impl Default for SnapshotPolicy {
 }
 
 impl ReplicaConfig {
-    /// Creates settings with the default times: heartbeats every 75 ms, elections after 400 to 800 ms.
+    /// Creates settings with the default times: heartbeats every 125 ms, elections after 400 to 800 ms.
     #[must_use]
     pub fn new(node: NodeId, cluster: impl Into<String>, peer_listen: SocketAddr) -> Self {
         Self {
@@ -91,7 +91,7 @@ impl ReplicaConfig {
             peer_listen,
             tls: None,
             levels: Levels::KNOWN,
-            heartbeat: Duration::from_millis(75),
+            heartbeat: Duration::from_millis(125),
             election_min: Duration::from_millis(400),
             election_max: Duration::from_millis(800),
             proposals_waiting_max: 1_024,

@@ -2,8 +2,6 @@
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
-use tokio::time::{MissedTickBehavior, interval};
-
 use crate::{Replica, directory::Directory, space::INTERVAL};
 
 /// The disk hangs if one write has not ended during this many checks, which take 10 s. Checks are counted instead of
@@ -20,8 +18,7 @@ impl Replica {
 
 /// Runs until it is dropped, or the store is closed.
 pub(crate) async fn watch(directory: Arc<Directory>) {
-    let mut tick = interval(INTERVAL);
-    tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let mut tick = directory.tasks().interval(INTERVAL);
     let (mut before, mut checks) = (0, 0);
     while let Some(turns) = directory.store().map(|store| store.writer_turns()) {
         checks = match turns == before {

@@ -94,7 +94,7 @@ impl Replica {
             calls,
         );
         let peers = Arc::new(peers.at(config.moved.clone()));
-        tasks.spawn(Arc::clone(&space).run(Arc::clone(&store)));
+        tasks.spawn(Arc::clone(&space).run(Arc::clone(&store), tasks.clone()));
         let directory = Arc::new(Directory::new(config, store, peers, space, tasks.clone()));
         tasks.spawn(handover::while_unfit(Arc::clone(&directory)));
         tasks.spawn(crate::hanging::watch(Arc::clone(&directory)));

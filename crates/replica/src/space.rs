@@ -10,6 +10,8 @@ use std::{
 
 use tidemill_store::NodeStore;
 
+use crate::tasks::Tasks;
+
 /// Interval between two checks of the disk space. Other background tasks of this crate use the same interval.
 pub(crate) const INTERVAL: Duration = Duration::from_millis(500);
 
@@ -33,8 +35,8 @@ impl SpaceWatch {
     }
 
     /// Checks the disk space at intervals. Runs until it is dropped.
-    pub async fn run(self: Arc<Self>, store: Arc<NodeStore>) {
-        let mut tick = tokio::time::interval(INTERVAL);
+    pub async fn run(self: Arc<Self>, store: Arc<NodeStore>, tasks: Tasks) {
+        let mut tick = tasks.interval(INTERVAL);
         loop {
             tick.tick().await;
             match store.space() {

@@ -133,7 +133,7 @@ options! {
     /// Take part in spreading the leaders of partitions over the nodes.
     balances_leaders: bool = flag(), "cluster.balance_leaders" "true";
     /// Maximum time between two messages from a leader to its followers.
-    heartbeat: Duration = duration(0..=u64::MAX), "raft.heartbeat" "75ms";
+    heartbeat: Duration = duration(0..=u64::MAX), "raft.heartbeat" "125ms";
     /// Minimum time without a message from the leader before a follower starts an election.
     election_min: Duration = duration(0..=u64::MAX), "raft.election_min" "400ms";
     /// Maximum time without a message from the leader before a follower starts an election.

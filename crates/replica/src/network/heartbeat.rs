@@ -1,4 +1,4 @@
-//! Sends the heartbeats of all partitions to one node. Heartbeats that are due at about the same time share a message.
+//! Sends the heartbeats of all partitions to one node. Heartbeats that are due at the same time share a message.
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -57,13 +57,11 @@ impl Hub {
 
     /// Runs until all senders of heartbeats are dropped.
     pub async fn run(mut self) {
-        // The timers of the partitions are not synchronised. After a short pause, several heartbeats can share a
-        // message. The pause reduces the time for an answer, so it must be short compared with the interval.
-        let linger = self.heartbeat / 16;
         let mut calls = JoinSet::new();
         let mut batch = Vec::new();
         while self.due.recv_many(&mut batch, HEARTBEATS_WAITING_MAX).await > 0 {
-            tokio::time::sleep(linger).await;
+            // All partitions have the same timer, so their heartbeats are here when the thread has nothing else to do.
+            tokio::task::yield_now().await;
             while batch.len() < HEARTBEATS_WAITING_MAX
                 && let Ok(due) = self.due.try_recv()
             {

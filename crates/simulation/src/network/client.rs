@@ -70,7 +70,7 @@ fn bytes_of(message: &impl prost::Message) -> Bytes {
 }
 
 /// As in production: an answer to a heartbeat is useless after one heartbeat interval.
-const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(75);
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(125);
 
 impl Client {
     async fn ask(&self, request: Request, wait: Duration) -> Result<Bytes, RPCError<Types>> {

@@ -436,7 +436,7 @@ fn config(node: u64) -> ReplicaConfig {
 /// Opens the replicas that the disk has, and starts the background tasks.
 async fn open(directory: Arc<Directory>, moves: bool) -> Result<Arc<Server>, String> {
     let tasks = directory.tasks();
-    tasks.spawn(Arc::clone(&directory.space).run(Arc::clone(&directory.store)));
+    tasks.spawn(Arc::clone(&directory.space).run(Arc::clone(&directory.store), tasks.clone()));
     for id in (0..=directory.partitions).map(PartitionId) {
         let opened = directory.open_or_stop(id).await;
         opened.map_err(|error| error.to_string())?;
