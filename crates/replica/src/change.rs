@@ -157,7 +157,8 @@ fn members_with_level(
     let is_committed = metrics.committed_membership_config.log_id() == stored.log_id();
     let is_joint = members.get_joint_config().len() > 1;
     let is_done = standing::level(members) >= Some(level);
-    if metrics.state != ServerState::Leader || !is_committed || is_joint || is_done {
+    let leads = metrics.state == ServerState::Leader && members.get_node(&metrics.id).is_some();
+    if !leads || !is_committed || is_joint || is_done {
         return None;
     }
     let origin = standing::origin_at(level, members, origin);
@@ -229,6 +230,10 @@ impl<'a> GroupView<'a> {
         // switch off a machine that is still a voter.
         if !self.is_committed {
             return Some(refused("a change of the members is not committed yet"));
+        }
+        // A removed replica can lead for a moment, and even win an election. openraft allows it no further change.
+        if self.members.get_node(self.raft.node_id()).is_none() {
+            return Some(refused("the leadership is being transferred"));
         }
         if self.members.get_joint_config().len() < 2 {
             return None;

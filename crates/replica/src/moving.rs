@@ -28,7 +28,7 @@ use crate::{
 /// A replica that has not answered its leader for this time does not count.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(2);
 
-/// What a move needs from the node around the partition.
+/// The node around a moving partition.
 pub(crate) trait Surroundings {
     /// Returns whether a node answers, and its replica has not stopped.
     fn works(&self, node: NodeId) -> impl Future<Output = bool> + Send;
@@ -53,10 +53,6 @@ pub(crate) async fn place(
     let view = GroupView::of(group.raft());
     if let Some(answer) = view.obstacle().await {
         return answer;
-    }
-    // A removed replica can lead for a moment, and even win an election. openraft allows it no further change.
-    if view.members.get_node(&group.replica()).is_none() {
-        return refused("the leadership is being transferred");
     }
     let followed = standing::placement(&view.members);
     if version < followed {
@@ -140,7 +136,10 @@ fn lack_of(group: &Group, id: u64) -> Option<String> {
     let metrics = metrics.borrow_watched();
     let answered = metrics.heartbeat.as_ref();
     let answered = answered.and_then(|all| all.get(&id)?.as_ref());
-    if answered.is_none_or(|at| at.elapsed() > ANSWERED_WITHIN) {
+    let Some(answered) = answered else {
+        return Some("has not answered yet".to_owned());
+    };
+    if answered.elapsed() > ANSWERED_WITHIN {
         return Some("does not answer".to_owned());
     }
     let Some(matched) = metrics.replication.as_ref().and_then(|all| *all.get(&id)?) else {
