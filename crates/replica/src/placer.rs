@@ -29,7 +29,7 @@ const STEP_PAUSE: Duration = Duration::from_millis(200);
 /// A move to a node that has been silent for this time does not delay other moves.
 const SILENT_AFTER: Duration = Duration::from_secs(5);
 
-/// What each move waits for. Empty unless this node leads the catalog.
+/// The reason why each move waits. Empty unless this node leads the catalog.
 #[derive(Default)]
 pub(crate) struct Waits(Mutex<BTreeMap<PartitionId, String>>);
 

@@ -33,7 +33,7 @@ pub(crate) struct Placement {
     pub leaving: Vec<u64>,
 }
 
-/// What a node must do with its replica of a partition.
+/// The next change that a node must make to its replica of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Duty {
     /// Run the replica, unless it was deleted.

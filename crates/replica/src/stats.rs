@@ -72,7 +72,7 @@ pub struct Whereabouts {
     pub leaving: Vec<NodeId>,
     /// Whether the partition has not reached its planned replicas yet.
     pub is_moving: bool,
-    /// What the move waits for. Only the leader of the catalog knows it.
+    /// The reason why the move waits. Only the leader of the catalog knows it.
     pub waits_for: Option<String>,
 }
 
