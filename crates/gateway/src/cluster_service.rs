@@ -220,8 +220,8 @@ async fn finish_steps(replica: &Replica, node: NodeId) -> Result<(), ChangeError
         wait_ms: u32::try_from(FINISH_WAIT.as_millis()).unwrap_or(u32::MAX),
     });
     request.set_timeout(FINISH_WAIT * 2);
-    match send(channel, request).await {
-        Ok(answer) if !answer.finished => Err(ChangeError::Unavailable(format!(
+    match tokio::time::timeout(FINISH_WAIT * 2, send(channel, request)).await {
+        Ok(Ok(answer)) if !answer.finished => Err(ChangeError::Unavailable(format!(
             "node {node} has not finished its running steps: repeat the command, or stop the node first"
         ))),
         // A node that cannot answer runs no steps whose outcome could be saved.

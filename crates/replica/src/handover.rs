@@ -15,6 +15,7 @@ use crate::{
     directory::Directory,
     group::Group,
     members::{led_by_another, successors},
+    network::within,
     replica_id::node_of,
     space::INTERVAL,
 };
@@ -95,8 +96,12 @@ async fn is_fit(directory: &Directory, replica: u64, group: &Group) -> bool {
 
 /// Returns whether the node with this status is fit to lead a partition.
 pub(crate) fn can_lead(status: &StatusResponse, partition: PartitionId) -> bool {
-    let is_unfit = status.disk_low || status.disk_hangs || status.clock_wrong;
-    !is_unfit && !status.stopped.contains(&partition.0.into())
+    !status.disk_low && !status.clock_wrong && can_store(status, partition)
+}
+
+/// Returns whether the replica of a partition works on the node with this status.
+pub(crate) fn can_store(status: &StatusResponse, partition: PartitionId) -> bool {
+    !status.disk_hangs && !status.stopped.contains(&partition.0.into())
 }
 
 /// Returns the status of a member, which may be this node.
@@ -119,7 +124,7 @@ pub(crate) async fn ask(directory: &Directory, node: NodeId) -> Result<StatusRes
     let mut request = Request::new(StatusRequest {});
     request.set_timeout(INTERVAL);
     let link = directory.peers().link(node.0, &peer);
-    match link.client().status(request).await {
+    match within(INTERVAL, link.client().status(request)).await {
         Ok(status) => Ok(status.into_inner()),
         Err(error) => {
             tracing::debug!(%node, %error, "a node did not report its status");

@@ -14,10 +14,10 @@ use crate::{
     ChangeError, Member, change,
     directory::Directory,
     group::Group,
-    handover::{ask, status_of},
+    handover::{ask, can_store, status_of},
     limits::{CHANGE_TIMEOUT, MEMBER_CALL_TIMEOUT, RETRY_PAUSE},
     moving::{self, Surroundings},
-    network::{member_client, node_of_another_cluster},
+    network::{member_client, node_of_another_cluster, within},
 };
 
 /// What to do with a node of another cluster, so that it can be added to this one.
@@ -57,7 +57,7 @@ struct Here<'a>(&'a Directory, PartitionId);
 impl Surroundings for Here<'_> {
     async fn works(&self, node: NodeId) -> bool {
         let status = status_of(self.0, node).await;
-        status.is_ok_and(|status| !status.disk_hangs && !status.stopped.contains(&self.1.0.into()))
+        status.is_ok_and(|status| can_store(&status, self.1))
     }
 
     async fn step_aside(&self) {
@@ -181,8 +181,9 @@ impl<'a> Changer<'a> {
         });
         request.set_timeout(MEMBER_CALL_TIMEOUT);
         let link = self.directory.peers().link(node.0, &peer);
-        let response = link.client().change_member(request).await?.into_inner();
+        let response = within(MEMBER_CALL_TIMEOUT, link.client().change_member(request)).await?;
         response
+            .into_inner()
             .result
             .ok_or_else(|| Status::internal("the answer is empty"))
     }

@@ -3,13 +3,13 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard, PoisonError, atomic::Ordering::Relaxed},
 };
 
 use tidemill_proto::peer::v1::StatusResponse;
 use tidemill_types::{NodeId, PartitionId};
 
-use crate::{Replica, directory::Directory};
+use crate::{Replica, directory::Directory, handover::can_store};
 
 /// The last status of each other node that answers. The nodes ask each other every second.
 #[derive(Default)]
@@ -36,10 +36,9 @@ impl Directory {
     /// Returns whether a partition is known to have stopped on a node.
     pub fn has_stopped(&self, node: NodeId, id: PartitionId) -> bool {
         if node == self.node() {
-            return self.fault(id).is_some();
+            return self.fault(id).is_some() || self.disk_hangs.load(Relaxed);
         }
-        let has =
-            |status: &StatusResponse| status.disk_hangs || status.stopped.contains(&id.0.into());
+        let has = |status: &StatusResponse| !can_store(status, id);
         self.reports.all().get(&node).is_some_and(has)
     }
 }

@@ -253,6 +253,16 @@ pub(crate) fn member_client(channel: PeerChannel) -> PeerClient {
         .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
 }
 
+/// Ends a call after `limit`. The timeout of a request begins only when there is a connection. Until then, the request waits
+/// behind all earlier ones, and each of them tries to connect.
+pub(crate) async fn within<T>(
+    limit: Duration,
+    call: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    let answer = tokio::time::timeout(limit, call).await;
+    answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("it did not answer in time")))
+}
+
 /// The connections to all other nodes, each made when it is first used.
 pub(crate) struct Peers {
     node: NodeId,
