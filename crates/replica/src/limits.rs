@@ -23,6 +23,9 @@ pub(crate) const PEER_MESSAGE_BYTES_MAX: usize = ENTRY_BYTES_MAX + 64 * 1024;
 /// Maximum number of append messages without an answer, for each follower and partition. openraft's buffer at the
 /// receiver has the same size.
 pub(crate) const APPENDS_IN_FLIGHT_MAX: usize = 64;
+/// Maximum size of these messages together, in bytes. A single larger message is allowed. All partitions of a node write to one log,
+/// so the others wait behind this much of a follower that catches up.
+pub(crate) const APPENDS_IN_FLIGHT_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Snapshot files are sent in parts of this size, in bytes.
 pub(crate) const SNAPSHOT_CHUNK_BYTES: usize = 1024 * 1024;
 /// Maximum number of heartbeats that wait to be sent to one node. Each partition has one at a time.

@@ -51,19 +51,11 @@ where
     let requests = {
         let in_flight = Arc::clone(&in_flight);
         let link = Arc::clone(link);
-        let shared = Arc::clone(shared);
         let input = while_readable(input, Arc::clone(&in_flight));
         let input = with_entries(Box::pin(input), Arc::clone(&in_flight));
-        let input = while_open(Box::pin(input), &session);
-        input.then(move |request| {
-            let in_flight = Arc::clone(&in_flight);
-            let link = Arc::clone(&link);
-            let report = shared.report();
-            async move {
-                in_flight.sent().await;
-                link.counters.appends.fetch_add(1, Relaxed);
-                wire::append_to_wire(request, report)
-            }
+        while_open(Box::pin(input), in_flight, &session).map(move |(request, report)| {
+            link.counters.appends.fetch_add(1, Relaxed);
+            wire::append_to_wire(request, report)
         })
     };
     let session = session.drop_guard();

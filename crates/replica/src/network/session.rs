@@ -21,8 +21,9 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    limits::{APPENDS_IN_FLIGHT_MAX, COMMIT_WAIT},
-    raft::Types,
+    history::Report,
+    limits::{APPENDS_IN_FLIGHT_BYTES_MAX, APPENDS_IN_FLIGHT_MAX, COMMIT_WAIT},
+    raft::{Command, Payload, Types},
     shared::Shared,
 };
 
@@ -30,7 +31,8 @@ use crate::{
 pub(super) struct InFlight {
     shared: Arc<Shared>,
     room: Semaphore,
-    sent_at: Mutex<VecDeque<Instant>>,
+    /// When each request was sent, and how many permits of `room` it holds.
+    sent_at: Mutex<VecDeque<(Instant, usize)>>,
     is_given: AtomicBool,
     is_overtaken: AtomicBool,
     is_ambiguous: AtomicBool,
@@ -48,16 +50,24 @@ impl InFlight {
         }
     }
 
-    fn sent_at(&self) -> MutexGuard<'_, VecDeque<Instant>> {
+    fn sent_at(&self) -> MutexGuard<'_, VecDeque<(Instant, usize)>> {
         self.sent_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Waits until another request may be in flight, then records it.
-    pub async fn sent(&self) {
-        if let Ok(permit) = self.room.acquire().await {
+    async fn sent(&self, request: &AppendEntriesRequest<Types>) {
+        let sizes = request.entries.iter().map(|entry| match &entry.payload {
+            Payload::Normal(Command::Batch(bytes)) => bytes.len(),
+            _ => 0,
+        });
+        let permits = sizes
+            .sum::<usize>()
+            .div_ceil(APPENDS_IN_FLIGHT_BYTES_MAX / APPENDS_IN_FLIGHT_MAX);
+        let permits = permits.clamp(1, APPENDS_IN_FLIGHT_MAX);
+        if let Ok(permit) = self.room.acquire_many(permits as u32).await {
             permit.forget();
         }
-        self.sent_at().push_back(Instant::now());
+        self.sent_at().push_back((Instant::now(), permits));
     }
 
     /// Records that openraft has received an answer.
@@ -68,14 +78,15 @@ impl InFlight {
     /// Records that openraft asks for the next answer. This means that it has processed the previous one.
     pub fn asked(&self) {
         if self.is_given.swap(false, Relaxed) {
-            self.room.add_permits(1);
-            self.sent_at().pop_front();
+            let answered = self.sent_at().pop_front();
+            self.room
+                .add_permits(answered.map_or(0, |(_, permits)| permits));
             self.shared.wake_sessions();
         }
     }
 
     pub fn oldest(&self) -> Option<Duration> {
-        self.sent_at().front().map(Instant::elapsed)
+        self.sent_at().front().map(|(at, _)| at.elapsed())
     }
 
     fn is_empty(&self) -> bool {
@@ -103,12 +114,26 @@ impl InFlight {
     }
 }
 
-/// Forwards the requests until the session ends.
-pub(super) fn while_open<S: Stream + Send + Unpin + 'static>(
+/// Forwards each request when there is room for it, until the session ends. That also ends the wait for room: `input` reads the
+/// log, which cannot be deleted while it has a reader.
+pub(super) fn while_open<S>(
     input: S,
+    in_flight: Arc<InFlight>,
     session: &CancellationToken,
-) -> impl Stream<Item = S::Item> + Send + use<S> {
-    input.take_until(session.clone().cancelled_owned())
+) -> impl Stream<Item = (S::Item, Report)> + Send + use<S>
+where
+    S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
+{
+    let sent = input.then(move |request| {
+        let in_flight = Arc::clone(&in_flight);
+        // After the wait, this node may follow another leader, and its data would contradict the request.
+        let report = in_flight.shared.report();
+        async move {
+            in_flight.sent(&request).await;
+            (request, report)
+        }
+    });
+    sent.take_until(session.clone().cancelled_owned())
 }
 
 /// Forwards the requests until there is one whose entries were purged. openraft would send such a request without
@@ -174,7 +199,7 @@ mod tests {
     use tidemill_types::PartitionId;
 
     use super::*;
-    use crate::raft::{Entry, Payload, Vote, log_id};
+    use crate::raft::{Entry, Vote, log_id};
 
     #[tokio::test]
     async fn no_request_is_created_after_the_session_ends() {
@@ -183,15 +208,42 @@ mod tests {
             let asked = Arc::clone(&asked);
             move |n: u64| {
                 asked.fetch_add(1, Relaxed);
-                n
+                request(n, vec![])
             }
         });
         let session = CancellationToken::new();
-        let mut requests = Box::pin(while_open(input, &session));
-        assert_eq!(requests.next().await, Some(0));
+        let mut requests = Box::pin(while_open(input, nothing_in_flight(), &session));
+        assert!(requests.next().await.is_some());
         drop(session.drop_guard());
-        assert_eq!(requests.next().now_or_never(), Some(None));
+        assert!(matches!(requests.next().now_or_never(), Some(None)));
         assert_eq!(asked.load(Relaxed), 1);
+    }
+
+    #[tokio::test]
+    async fn large_requests_wait_for_room_until_the_session_ends() {
+        for (bytes, at_once) in [
+            (APPENDS_IN_FLIGHT_BYTES_MAX / 2, 2),
+            (APPENDS_IN_FLIGHT_BYTES_MAX * 2, 1),
+        ] {
+            let input = stream::iter(0..).map(move |n| {
+                let batch = Payload::Normal(Command::Batch(vec![0; bytes].into()));
+                request(n, vec![Entry::new(log_id(1, n + 1), batch)])
+            });
+            let (in_flight, session) = (nothing_in_flight(), CancellationToken::new());
+            let mut requests = Box::pin(while_open(input, Arc::clone(&in_flight), &session));
+            let mut sent =
+                || std::iter::from_fn(|| requests.next().now_or_never().flatten()).count();
+            assert_eq!(sent(), at_once);
+            take_answer(&in_flight);
+            assert_eq!(sent(), 1);
+            session.cancel();
+            assert!(matches!(requests.next().now_or_never(), Some(None)));
+        }
+    }
+
+    fn nothing_in_flight() -> Arc<InFlight> {
+        let shared = Arc::new(Shared::new(PartitionId(1), u64::MAX));
+        Arc::new(InFlight::new(&shared))
     }
 
     fn request(prev: u64, entries: Vec<Entry>) -> AppendEntriesRequest<Types> {
@@ -217,17 +269,16 @@ mod tests {
         shared.set_appended(appended);
         let in_flight = Arc::new(InFlight::new(&shared));
         let sent = with_entries(stream::iter(requests), Arc::clone(&in_flight));
-        let sent = sent.then({
-            let in_flight = Arc::clone(&in_flight);
-            move |request| {
-                let in_flight = Arc::clone(&in_flight);
-                async move {
-                    in_flight.sent().await;
-                    request
-                }
-            }
-        });
-        (Box::pin(sent), in_flight, shared)
+        let sent = while_open(
+            Box::pin(sent),
+            Arc::clone(&in_flight),
+            &CancellationToken::new(),
+        );
+        (
+            Box::pin(sent.map(|(request, _)| request)),
+            in_flight,
+            shared,
+        )
     }
 
     fn entry(index: u64) -> Entry {

@@ -52,15 +52,12 @@ where
     } else {
         with_entries(Box::pin(input), Arc::clone(&in_flight)).right_stream()
     };
-    let requests = while_open(Box::pin(input), &session);
+    let requests = while_open(Box::pin(input), Arc::clone(&in_flight), &session);
     let pump = {
-        let (links, in_flight) = (Arc::clone(links), Arc::clone(&in_flight));
-        let shared = Arc::clone(shared);
+        let links = Arc::clone(links);
         async move {
             let mut requests = std::pin::pin!(requests);
-            while let Some(request) = requests.next().await {
-                let report = shared.report();
-                in_flight.sent().await;
+            while let Some((request, report)) = requests.next().await {
                 let bytes = wire::append_to_wire(request, report).encode_to_vec().into();
                 let stream = number;
                 links.send(node.id, Body::Append { stream, bytes });
