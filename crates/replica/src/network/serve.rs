@@ -13,7 +13,11 @@ use tidemill_proto::peer::v1::{self as peer, peer_service_server::PeerService};
 use tidemill_types::{NodeId, PartitionId};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{link::caller, snapshot::Incoming, wire};
+use super::{
+    link::{caller, within},
+    snapshot::Incoming,
+    wire,
+};
 use crate::{
     codec::vote_to_wire, directory::Directory, elsewhere, group::Group, limits::PARTITIONS_MAX,
     members, raft::Types, replica_id::generation_of,
@@ -191,10 +195,11 @@ impl PeerService for PeerServer {
         if groups.len() > usize::from(PARTITIONS_MAX) + 1 {
             return Err(wrong("more heartbeats than partitions"));
         }
+        // A partition answers only when its entries are on the disk. The answers of the others must not come too late because of it.
+        let wait = self.directory.config().heartbeat * 3 / 4;
         let answers = join_all(groups.into_iter().map(|heartbeat| async {
             peer::GroupHeartbeatResponse {
-                append: self
-                    .heartbeat(heartbeat)
+                append: within(wait, self.heartbeat(heartbeat))
                     .await
                     .inspect_err(|status| tracing::debug!(%status, "heartbeat not answered"))
                     .ok(),
