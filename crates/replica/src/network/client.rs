@@ -118,6 +118,10 @@ impl Client {
 
     fn report_snapshot(&self, failed: u32, reason: &str) {
         let attempt = failed + 1;
+        // A node that is down would fill the log.
+        if !attempt.is_power_of_two() {
+            return;
+        }
         tracing::warn!(peer = self.link.target, partition = %self.group, attempt, reason, "a snapshot has not reached the other node; it is sent again, with more time");
     }
 
