@@ -156,7 +156,8 @@ impl Health {
             node: self.replica.node().0,
             problems: Vec::new(),
         };
-        if self.is_stopping() {
+        // A removed node will not run again.
+        if self.is_stopping() && self.replica.exclusion().is_none() {
             found.here(Kind::Stopping, "the node is shutting down");
         }
         match self.replica.exclusion() {

@@ -65,7 +65,10 @@ fn move_ignores_an_older_plan_and_waits_for_its_end() {
         err(&output),
         "partition 1: moving from node 3 to node 4\npartition 1: on nodes 1, 2, 4\n"
     );
-    assert_eq!(out(&output), "partition 1: moved from node 3 to node 4\n");
+    assert_eq!(
+        out(&output),
+        "partition 1 is on node 4, and not on node 3\n"
+    );
 }
 
 #[test]

@@ -52,7 +52,7 @@ impl Create {
         let asked = creation::ask(&data_dir, CREATED_MAX).await;
         let exists = asked.map_err(|error| Failure::failed("CREATE", format!("{error:#}")))?;
         let text = if exists {
-            "the cluster exists"
+            "the cluster exists now; its nodes need a few seconds to elect leaders"
         } else {
             "the node creates the cluster as soon as all nodes of its `bootstrap` list run; its log names the missing ones"
         };

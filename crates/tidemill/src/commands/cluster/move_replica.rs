@@ -57,7 +57,8 @@ impl Move {
                 return Err(Failure::failed("PLAN_CHANGED", text));
             }
         }
-        let verb = if no_wait { "moving" } else { "moved" };
+        // This names the result, because nothing has moved if the replicas were already there.
+        let verb = if no_wait { "will be" } else { "is" };
         context.output.answer(
             json!({
                 "partition": partition,
@@ -66,7 +67,7 @@ impl Move {
                 "plan_version": plan_version,
                 "moved": !no_wait,
             }),
-            format!("partition {partition}: {verb} from node {from} to node {to}"),
+            format!("partition {partition} {verb} on node {to}, and not on node {from}"),
         )
     }
 }
