@@ -18,25 +18,30 @@ pub struct Key(Form);
 
 #[derive(Clone)]
 enum Form {
-    Short { len: u8, bytes: [u8; SHORT_LEN_MAX] },
+    /// The bytes after `len` are zeros.
+    Short {
+        len: u8,
+        bytes: [u8; SHORT_LEN_MAX],
+    },
     Long(Bytes),
 }
 
 impl Key {
     /// Appends bytes.
+    #[inline]
     fn push(&mut self, more: &[u8]) {
-        match &mut self.0 {
-            Form::Short { len, bytes } => {
-                let end = usize::from(*len) + more.len();
-                if let Some(room) = bytes.get_mut(usize::from(*len)..end) {
-                    room.copy_from_slice(more);
-                    *len = end as u8;
-                } else {
-                    self.0 = Form::Long([&**self, more].concat().into());
-                }
-            }
-            Form::Long(bytes) => *bytes = [&**bytes, more].concat().into(),
+        if let Form::Short { len, bytes } = &mut self.0
+            && let Some(room) = bytes[usize::from(*len)..].get_mut(..more.len())
+        {
+            room.copy_from_slice(more);
+            *len += more.len() as u8;
+        } else {
+            self.push_long(more);
         }
+    }
+
+    fn push_long(&mut self, more: &[u8]) {
+        self.0 = Form::Long([&**self, more].concat().into());
     }
 }
 
@@ -52,6 +57,7 @@ impl Default for Key {
 impl Deref for Key {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         match &self.0 {
             Form::Short { len, bytes } => &bytes[..usize::from(*len)],
@@ -67,12 +73,14 @@ impl AsRef<[u8]> for Key {
 }
 
 impl Borrow<[u8]> for Key {
+    #[inline]
     fn borrow(&self) -> &[u8] {
         self
     }
 }
 
 impl From<&[u8]> for Key {
+    #[inline]
     fn from(bytes: &[u8]) -> Self {
         let mut key = Self::default();
         key.push(bytes);
@@ -105,13 +113,26 @@ impl PartialEq for Key {
 impl Eq for Key {}
 
 impl PartialOrd for Key {
+    #[inline]
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
 impl Ord for Key {
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
+        // Most keys differ in their first bytes, and to compare these as a number needs no call of `memcmp`.
+        if let (Form::Short { bytes: ours, .. }, Form::Short { bytes: theirs, .. }) =
+            (&self.0, &other.0)
+        {
+            let start =
+                |bytes: &[u8; SHORT_LEN_MAX]| bytes.first_chunk().copied().map(u128::from_be_bytes);
+            let order = start(ours).cmp(&start(theirs));
+            if order.is_ne() {
+                return order;
+            }
+        }
         (**self).cmp(&**other)
     }
 }
@@ -140,21 +161,25 @@ impl KeyWriter {
     }
 
     /// Appends bytes.
+    #[inline]
     pub fn put_slice(&mut self, bytes: &[u8]) {
         self.0.push(bytes);
     }
 
     /// Appends one byte.
+    #[inline]
     pub fn put_u8(&mut self, byte: u8) {
         self.0.push(&[byte]);
     }
 
     /// Appends a number in big-endian, so that keys sort in the order of the numbers.
+    #[inline]
     pub fn put_u32(&mut self, number: u32) {
         self.0.push(&number.to_be_bytes());
     }
 
     /// Appends a number in big-endian, so that keys sort in the order of the numbers.
+    #[inline]
     pub fn put_u64(&mut self, number: u64) {
         self.0.push(&number.to_be_bytes());
     }
@@ -285,6 +310,7 @@ pub fn prefix(partition: PartitionId, table: Table) -> [u8; PREFIX_LEN] {
 
 /// Starts a key of `table`.
 #[must_use]
+#[inline]
 pub fn start(partition: PartitionId, table: Table) -> KeyWriter {
     KeyWriter(Key::from(&prefix(partition, table)))
 }
@@ -341,6 +367,17 @@ mod tests {
             assert_eq!(key, Key::from(bytes.clone()));
             let longer = Key::from([bytes, vec![0]].concat());
             assert!(key < longer && longer < Key::from(&[0xff]));
+        }
+    }
+
+    #[test]
+    fn keys_have_the_order_of_their_bytes() {
+        let ends = |len| [0, 1, 0xff].map(|last| [vec![0; len], vec![last]].concat());
+        let all: Vec<_> = (0..SHORT_LEN_MAX + 2).flat_map(ends).collect();
+        for a in &all {
+            for b in &all {
+                assert_eq!(Key::from(&a[..]).cmp(&Key::from(&b[..])), a.cmp(b));
+            }
         }
     }
 
