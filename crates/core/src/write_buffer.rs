@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque, btree_map::Entry},
-    ops::Bound,
+    ops::{Bound, Range},
 };
 
 use bytes::Bytes;
@@ -14,7 +14,7 @@ use thiserror::Error;
 use tidemill_rows::{
     BatchWriter, Change, EncodedBatch, Epoch, Key, RowError, Stored,
     journal::{
-        JournalEntry, JournalHead, JournalRecord, NewRecord, SaltSeed, hashed_request_id,
+        JournalEntry, JournalHead, JournalRecord, NewRecord, SaltSeed, Salts, hashed_request_id,
         journal_key, kind,
     },
     key::{self, Table, after, after_prefix},
@@ -24,6 +24,9 @@ use tidemill_types::{PartitionId, Timestamp};
 
 /// The `actor` of journal records about changes that no client requested.
 const SYSTEM: &str = "system";
+
+/// Maximum capacity that the buffer of journal records keeps for the next batch.
+const RECORDS_KEPT_BYTES: usize = 256 * 1024;
 
 /// The applied rows of a partition.
 pub trait Rows {
@@ -137,14 +140,17 @@ pub struct WriteBuffer {
     now: Timestamp,
     /// The latest time from which the partition was set back.
     set_back_from: Option<Timestamp>,
-    salts: SaltSeed,
+    salts: Salts,
     node_time: Option<Timestamp>,
     head: JournalHead,
     /// The end of the journal before the next batch.
     head_before: JournalHead,
     buffered: BTreeMap<Key, BufferedChange>,
     ranges: Vec<(Key, Key)>,
-    journal: Vec<(Key, Bytes)>,
+    /// The key of each new record, and the position of its row in `records`.
+    journal: Vec<(Key, Range<usize>)>,
+    /// One buffer for all new records saves an allocation for each.
+    records: Vec<u8>,
     /// Total size of `buffered`, `ranges` and `journal`.
     bytes: usize,
     /// Oldest first. There are only a few, so searching each of them is cheaper than merging them.
@@ -192,13 +198,14 @@ impl WriteBuffer {
             partition,
             now,
             set_back_from,
-            salts,
+            salts: Salts::new(salts, partition),
             node_time: None,
             head,
             head_before: head,
             buffered: BTreeMap::new(),
             ranges: Vec::new(),
             journal: Vec::new(),
+            records: Vec::new(),
             bytes: 0,
             in_flight: VecDeque::new(),
         })
@@ -285,6 +292,8 @@ impl WriteBuffer {
         } = savepoint;
         self.ranges.truncate(ranges);
         self.journal.truncate(journal);
+        self.records
+            .truncate(self.journal.last().map_or(0, |(_, row)| row.end));
         (self.head, self.buffered, self.bytes) = (head, buffered, bytes);
     }
 
@@ -370,13 +379,17 @@ impl WriteBuffer {
         let hashed = (!is_scheduled).then(|| hashed_request_id(record.request_id));
         let record = NewRecord {
             request_id: hashed.as_deref().unwrap_or(record.request_id),
-            salt: self.salts.salt(self.partition, self.head.seq + 1),
+            salt: self.salts.of(self.head.seq + 1),
             ..*record
         };
-        let (key, value, head) = self.head.append(&record, self.now, self.partition);
-        self.head = head;
-        self.bytes += key.len() + value.len();
-        self.journal.push((key, value));
+        let start = self.records.len();
+        self.head = self
+            .head
+            .append_to(&mut self.records, &record, self.now, self.partition);
+        let key = journal_key(self.partition, self.head.seq);
+        let row = start..self.records.len();
+        self.bytes += key.len() + row.len();
+        self.journal.push((key, row));
     }
 
     /// Returns the row with this key, including changes that are not applied yet.
@@ -493,12 +506,14 @@ impl WriteBuffer {
                 None => Change::Delete { key },
             });
         }
-        for (key, value) in self.journal.drain(..) {
+        for (key, row) in self.journal.drain(..) {
             writer.push(Change::Put {
                 key: &key,
-                value: &value,
+                value: &self.records[row],
             });
         }
+        self.records.clear();
+        self.records.shrink_to(RECORDS_KEPT_BYTES);
         self.in_flight.push_back(InFlight { seq, changes });
         writer.finish()
     }

@@ -5,12 +5,15 @@
 
 use bytes::Bytes;
 use data_encoding::HEXLOWER;
-use sha2::{Digest, Sha256};
+use rand_chacha::{
+    ChaCha20Rng,
+    rand_core::{RngCore as _, SeedableRng as _},
+};
 use tidemill_types::{ExecutionId, FlowId, PartitionId, TenantId, Timestamp};
 
 use crate::{
     key::{self, Key, Table},
-    wire::{Field as _, Hash, Salt, Stored as _, put_nested, put_slice, stored, written},
+    wire::{Field as _, Hash, Salt, Stored as _, put_nested, put_slice, stored},
 };
 
 stored! {
@@ -247,19 +250,13 @@ pub struct JournalHead {
 /// records of other tenants (`docs/adr/0012-tenants.md`).
 #[must_use]
 pub fn chain(before: Hash, record: &[u8]) -> Hash {
-    Hash(
-        Sha256::new()
-            .chain_update(before.0)
-            .chain_update(Sha256::digest(record))
-            .finalize()
-            .into(),
-    )
+    Hash::of([before.0, Hash::of(record).0].as_flattened())
 }
 
 /// Returns the SHA-256 of a payload for [`JournalRecord::payload_hash`].
 #[must_use]
 pub fn payload_hash(payload: &[u8]) -> Hash {
-    Hash(Sha256::digest(payload).into())
+    Hash::of(payload)
 }
 
 /// Returns the form of a request id in the journal, and for callers who may not see the id: `sha256:` and the hash in hex.
@@ -273,7 +270,7 @@ pub fn hashed_request_id(request_id: &str) -> String {
     }
     let mut text = String::with_capacity(REQUEST_HASH.len() + 64);
     text.push_str(REQUEST_HASH);
-    HEXLOWER.encode_append(&Sha256::digest(request_id), &mut text);
+    HEXLOWER.encode_append(&Hash::of(request_id.as_bytes()).0, &mut text);
     text
 }
 
@@ -284,23 +281,40 @@ pub fn hashed_request_id(request_id: &str) -> String {
 #[derive(Clone, Copy, Default)]
 pub struct SaltSeed(pub [u8; 32]);
 
-impl SaltSeed {
-    /// Returns the salt of a record. The salts of other records reveal nothing about it.
-    #[must_use]
-    pub fn salt(&self, partition: PartitionId, seq: u64) -> Salt {
-        let hash = Sha256::new()
-            .chain_update(self.0)
-            .chain_update(partition.0.to_be_bytes())
-            .chain_update(seq.to_be_bytes())
-            .finalize();
-        let (salt, _) = hash.split_first_chunk().expect("a hash has 32 bytes");
-        Salt(*salt)
-    }
-}
-
 impl std::fmt::Debug for SaltSeed {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("SaltSeed(…)")
+    }
+}
+
+/// The salts of one partition: the key stream of ChaCha20, in pieces of 16 bytes.
+pub struct Salts(ChaCha20Rng);
+
+impl Salts {
+    /// Derives the salts of a partition.
+    #[must_use]
+    pub fn new(seed: SaltSeed, partition: PartitionId) -> Self {
+        let mut stream = ChaCha20Rng::from_seed(seed.0);
+        stream.set_stream(partition.0.into());
+        Self(stream)
+    }
+
+    /// Returns the salt of the record with this number. The salts of other records reveal nothing about it.
+    pub fn of(&mut self, seq: u64) -> Salt {
+        let word = u128::from(seq) * (size_of::<Salt>() / size_of::<u32>()) as u128;
+        // Seeking drops the salts that were computed in advance.
+        if self.0.get_word_pos() != word {
+            self.0.set_word_pos(word);
+        }
+        let mut salt = Salt::default();
+        self.0.fill_bytes(&mut salt.0);
+        salt
+    }
+}
+
+impl std::fmt::Debug for Salts {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Salts").finish_non_exhaustive()
     }
 }
 
@@ -416,15 +430,25 @@ impl JournalHead {
         at: Timestamp,
         partition: PartitionId,
     ) -> (Key, Bytes, Self) {
+        let mut row = Vec::new();
+        let head = self.append_to(&mut row, record, at, partition);
+        (journal_key(partition, head.seq), row.into(), head)
+    }
+
+    /// Adds a record to the chain, and its [`JournalEntry`] to the end of `out`. Returns the new end of the chain.
+    #[must_use]
+    pub fn append_to(
+        self,
+        out: &mut Vec<u8>,
+        record: &NewRecord<'_>,
+        at: Timestamp,
+        partition: PartitionId,
+    ) -> Self {
         let seq = self.seq + 1;
-        let mut hash = Hash::default();
-        // Writes a [`JournalEntry`]. The record is encoded in place and not copied.
-        let entry = written(|out| {
-            let record = put_nested(1, out, |out| record.put_fields(seq, at, partition, out));
-            hash = chain(self.hash, &out[record]);
-            hash.put(2, out);
-        });
-        (journal_key(partition, seq), entry, Self { seq, hash })
+        let record = put_nested(1, out, |out| record.put_fields(seq, at, partition, out));
+        let hash = chain(self.hash, &out[record]);
+        hash.put(2, out);
+        Self { seq, hash }
     }
 }
 
@@ -438,7 +462,24 @@ pub fn journal_key(partition: PartitionId, seq: u64) -> Key {
 
 #[cfg(test)]
 mod tests {
+    use sha2::{Digest as _, Sha256};
+
     use super::*;
+
+    #[test]
+    fn no_two_records_have_the_same_salt() {
+        let salts = |partition| Salts::new(SaltSeed([7; 32]), PartitionId(partition));
+        let mut seen = std::collections::BTreeSet::new();
+        for partition in 0..3 {
+            let mut in_order = salts(partition);
+            for seq in 1..100 {
+                let salt = in_order.of(seq);
+                assert!(seen.insert(salt.0));
+                // A node that leads again has the same seed, and must not begin the stream again.
+                assert_eq!(salt, salts(partition).of(seq));
+            }
+        }
+    }
 
     #[test]
     fn records_are_numbered_without_gaps_and_chained_by_hash() {
@@ -472,10 +513,10 @@ mod tests {
     #[test]
     fn salt_depends_on_the_seed_the_partition_and_the_record() {
         let salts = [
-            SaltSeed([1; 32]).salt(PartitionId(1), 1),
-            SaltSeed([2; 32]).salt(PartitionId(1), 1),
-            SaltSeed([1; 32]).salt(PartitionId(2), 1),
-            SaltSeed([1; 32]).salt(PartitionId(1), 2),
+            Salts::new(SaltSeed([1; 32]), PartitionId(1)).of(1),
+            Salts::new(SaltSeed([2; 32]), PartitionId(1)).of(1),
+            Salts::new(SaltSeed([1; 32]), PartitionId(2)).of(1),
+            Salts::new(SaltSeed([1; 32]), PartitionId(1)).of(2),
         ];
         for (index, salt) in salts.iter().enumerate() {
             assert!(!salts[..index].contains(salt), "{index}");

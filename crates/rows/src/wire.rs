@@ -10,6 +10,7 @@
 
 use std::{cell::RefCell, collections::BTreeMap, sync::Arc};
 
+use aws_lc_rs::digest::{SHA256, digest};
 use bytes::{Buf, Bytes};
 use prost::encoding::{self, DecodeContext, WireType};
 use thiserror::Error;
@@ -201,6 +202,17 @@ fixed!(ExecutionId);
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Hash(pub [u8; 32]);
 
+impl Hash {
+    /// Returns the SHA-256 of the bytes. On processors without instructions for SHA-256, this takes 40 % less time than
+    /// the crate `sha2`.
+    #[must_use]
+    pub fn of(bytes: &[u8]) -> Self {
+        let mut hash = Self::default();
+        hash.0.copy_from_slice(digest(&SHA256, bytes).as_ref());
+        hash
+    }
+}
+
 impl std::fmt::Debug for Hash {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         self.0.iter().try_for_each(|b| write!(f, "{b:02x}"))
@@ -297,6 +309,7 @@ pub(crate) fn skip(wire: WireType, tag: u32, bytes: &mut Bytes) -> Result<(), pr
     encoding::skip_field(wire, tag, bytes, DecodeContext::default())
 }
 
+#[inline]
 pub(crate) fn put_varint(mut value: u64, out: &mut Vec<u8>) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
@@ -305,17 +318,20 @@ pub(crate) fn put_varint(mut value: u64, out: &mut Vec<u8>) {
     out.push(value as u8);
 }
 
+#[inline]
 fn put_key(tag: u32, wire: WireType, out: &mut Vec<u8>) {
     put_varint(u64::from(tag << 3 | wire as u32), out);
 }
 
 /// Writes a field with a number as a varint.
+#[inline]
 fn put_number(tag: u32, number: u64, out: &mut Vec<u8>) {
     put_key(tag, WireType::Varint, out);
     put_varint(number, out);
 }
 
 /// Writes a field with bytes.
+#[inline]
 pub(crate) fn put_slice(tag: u32, slice: &[u8], out: &mut Vec<u8>) {
     put_key(tag, WireType::LengthDelimited, out);
     put_varint(slice.len() as u64, out);
@@ -336,6 +352,10 @@ pub(crate) fn put_nested(
     let len = out.len() - at - 1;
     match u8::try_from(len) {
         Ok(short @ ..0x80) => out[at] = short,
+        _ if len < 1 << 14 => {
+            out[at] = len as u8 | 0x80;
+            out.insert(at + 1, (len >> 7) as u8);
+        }
         _ => {
             let mut long = Vec::new();
             put_varint(len as u64, &mut long);

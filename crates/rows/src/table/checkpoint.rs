@@ -5,10 +5,9 @@
 //! with each change of the step.
 
 use bytes::{BufMut as _, Bytes};
-use sha2::{Digest, Sha256};
 use tidemill_api::v1::{Checkpoint, Message};
 
-use crate::wire::stored;
+use crate::wire::{Hash, stored};
 
 /// The header with the name of a checkpoint.
 const NAME: &str = "checkpoint";
@@ -79,14 +78,14 @@ impl CheckpointIndex {
     /// Returns whether a checkpoint has this name.
     #[must_use]
     pub fn contains(&self, name: &str) -> bool {
-        let hash = Sha256::digest(name);
+        let hash = Hash::of(name.as_bytes()).0;
         let mut entries = self.0.chunks_exact(ENTRY_BYTES);
         entries.any(|entry| entry[..HASH_BYTES] == hash[..HASH_BYTES])
     }
 
     /// Adds a checkpoint, which is in the message with this number.
     pub fn push(&mut self, name: &str, number: u32) {
-        self.0.put_slice(&Sha256::digest(name)[..HASH_BYTES]);
+        self.0.put_slice(&Hash::of(name.as_bytes()).0[..HASH_BYTES]);
         self.0.put_u32(number);
     }
 
