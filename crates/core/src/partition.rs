@@ -81,7 +81,7 @@ use self::{
     concurrency::Lines,
     disk_use::{FlowSizes, owner_of},
     error_edges::FailedStep,
-    execution::{Execution, Executions},
+    execution::Executions,
     forget::Removal,
     node_state::FlowNodesWithoutState,
     plans::Plans,
@@ -623,17 +623,16 @@ impl Partition {
     fn release_idle(&mut self) {
         for id in std::mem::take(&mut self.maybe_idle) {
             // An execution may be listed twice, or have been removed since then.
-            let only_waits = self.executions.get(&id).is_some_and(Execution::only_waits);
+            let only_waits = self.executions.get(&id).is_some_and(|it| it.only_waits());
             if only_waits && !self.touched.contains(&id) {
                 let gone = self.executions.remove(&id);
                 self.skip_notification(id, gone);
             }
         }
         if self.touched.is_empty() {
-            while self.executions.len() > EXECUTIONS_HYDRATED_MAX
-                && let Some((id, gone)) = self.executions.pop_first()
-            {
-                self.skip_notification(id, Some(gone));
+            for id in self.executions.excess(EXECUTIONS_HYDRATED_MAX) {
+                let gone = self.executions.remove(&id);
+                self.skip_notification(id, gone);
             }
             if self.plans.take_overflow() {
                 self.release_holders_of_plans();

@@ -74,7 +74,7 @@ impl Partition {
         if execution.node(step.node).wait_for.is_some() {
             hide_addresses(&mut command);
         }
-        let actor = format!("worker:{}", step.worker);
+        let actor = ["worker:", &step.worker].concat();
         let account = &command.account;
         if !self.work.end_lease(id, account, &mut self.writes) {
             return Ok(CompletionStatus::LeaseLost);

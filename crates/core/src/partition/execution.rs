@@ -8,6 +8,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use rustc_hash::FxHashMap;
 use tidemill_flow::{Plan, PlanNode};
 use tidemill_rows::{
     Stored,
@@ -228,9 +229,21 @@ impl Execution {
 /// execution. If it is missing nevertheless, they panic. The actor then reads all rows again, and rejects the command if
 /// that happens repeatedly. Without the panic, work would be skipped silently.
 #[derive(Debug, Default)]
-pub(super) struct Executions(BTreeMap<ExecutionId, Execution>);
+pub(super) struct Executions(FxHashMap<ExecutionId, Box<Execution>>);
 
 impl Executions {
+    /// Returns the oldest executions if there are more than `max`. The search reads all ids, so it makes room for a
+    /// twentieth of `max`.
+    pub fn excess(&self, max: usize) -> Vec<ExecutionId> {
+        if self.len() <= max {
+            return Vec::new();
+        }
+        let mut ids: Vec<_> = self.keys().copied().collect();
+        ids.sort_unstable();
+        ids.truncate(ids.len() - max + max / 20);
+        ids
+    }
+
     /// Returns a step with its execution.
     #[track_caller]
     pub fn step(&self, id: StepId) -> (&Execution, &StepRow) {
@@ -265,7 +278,7 @@ impl IndexMut<ExecutionId> for Executions {
 }
 
 impl Deref for Executions {
-    type Target = BTreeMap<ExecutionId, Execution>;
+    type Target = FxHashMap<ExecutionId, Box<Execution>>;
 
     fn deref(&self) -> &Self::Target {
         &self.0
@@ -407,7 +420,7 @@ impl Partition {
             details_bytes,
             notify_end: NotifyEnd::No,
         };
-        self.executions.insert(id, execution);
+        self.executions.insert(id, Box::new(execution));
         self.maybe_idle.push(id);
         self.spend(fuel_of_rows(rows_read));
         Ok(true)

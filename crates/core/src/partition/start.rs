@@ -306,7 +306,7 @@ impl Partition {
         self.note_activity(counted, None, Some(ExecutionState::Running));
         self.executions.insert(
             id,
-            Execution {
+            Box::new(Execution {
                 row,
                 plan: begin.plan,
                 steps: BTreeMap::new(),
@@ -321,7 +321,7 @@ impl Partition {
                 details_bytes: 0,
                 counted_bytes: 0,
                 notify_end: begin.notify_end,
-            },
+            }),
         );
         let request = RequestRow {
             fingerprint: begin.fingerprint,
@@ -397,15 +397,15 @@ impl Identity {
     /// `extra` are further bytes that must be the same.
     pub fn new(command: &StartExecution, extra: &[u8]) -> Self {
         let message = EncodedMessage::new(&command.message);
-        let mut digest = Sha256::new().chain_update(command.flow.0);
-        if !command.request_id_only {
-            digest.update(message.hash.0);
-        }
-        digest.update(extra);
+        let content: &[u8] = match command.request_id_only {
+            true => &[],
+            false => &message.hash.0,
+        };
+        let fingerprint = Hash::of(&[&command.flow.0, content, extra].concat());
         let is_webhook = command.trigger == ExecutionTrigger::Webhook;
         Self {
             message,
-            fingerprint: Hash(digest.finalize().into()),
+            fingerprint,
             webhook: is_webhook.then(|| webhook_hash(command)),
             request_key: None,
             is_new: true,

@@ -37,7 +37,7 @@ impl Partition {
     }
 
     /// Reports that no notification will follow, because the execution was removed from memory.
-    pub(super) fn skip_notification(&mut self, id: ExecutionId, gone: Option<Execution>) {
+    pub(super) fn skip_notification(&mut self, id: ExecutionId, gone: Option<Box<Execution>>) {
         if gone.is_some_and(|gone| gone.notify_end != NotifyEnd::No) {
             self.effects
                 .push(PartitionEffect::EndUntold { execution: id });

@@ -10,17 +10,18 @@
 //! sessions again.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet, VecDeque, btree_map::Entry, hash_map},
     sync::Arc,
 };
 
+use rustc_hash::FxHashMap;
 use tidemill_rows::table::{LeaseRow, QueueRow, lease_key};
 use tidemill_types::{
     ExecutionId, FlowId, StepId, TenantId, Timestamp,
     limits::{LEASE_MS_DEFAULT, LEASE_MS_MAX, LEASE_MS_MIN},
 };
 
-pub(super) use self::{function::Function, grant::key_of_step, late::Claim};
+pub(super) use self::{function::Function, idempotency::key_of_step, late::Claim};
 use self::{
     function::{Name, is_built_in},
     gate::Gate,
@@ -44,6 +45,7 @@ mod components;
 mod function;
 mod gate;
 mod grant;
+mod idempotency;
 mod instance;
 mod large;
 mod last_served;
@@ -118,7 +120,7 @@ pub(super) struct Work {
     queued_of: BTreeMap<FlowId, usize>,
     /// The same for each tenant.
     tenants: TenantBacklogs,
-    leases: BTreeMap<StepId, Lease>,
+    leases: FxHashMap<StepId, Box<Lease>>,
     /// When each lease expires, in lease time: the partition's time minus `paused_ms`.
     deadlines: BTreeSet<(Timestamp, StepId)>,
     /// Total time for which leases were paused. They pause during a jump of the clock, and while the leader is too busy
@@ -254,7 +256,7 @@ impl Work {
     /// Removes a step from its queue, or ends its lease.
     pub fn remove(&mut self, step: StepId, writes: &mut WriteBuffer) {
         if let Some(lease) = self.leases.remove(&step) {
-            self.lease_ended(step, lease, writes);
+            self.lease_ended(step, &lease, writes);
         } else if self.unqueue(step) {
             match self.gated.remove(&step) {
                 Some((_, true)) => {}
@@ -274,26 +276,26 @@ impl Work {
 
     /// Ends the lease of a step if this account has it. Otherwise returns false.
     pub fn end_lease(&mut self, step: StepId, account: &str, writes: &mut WriteBuffer) -> bool {
-        let Entry::Occupied(lease) = self.leases.entry(step) else {
+        let hash_map::Entry::Occupied(lease) = self.leases.entry(step) else {
             return false;
         };
         if *lease.get().row.account != *account {
             return false;
         }
         let lease = lease.remove();
-        self.lease_ended(step, lease, writes);
+        self.lease_ended(step, &lease, writes);
         true
     }
 
-    fn lease_ended(&mut self, step: StepId, lease: Lease, writes: &mut WriteBuffer) {
+    fn lease_ended(&mut self, step: StepId, lease: &Lease, writes: &mut WriteBuffer) {
         writes.delete(lease_key(step));
         self.instances.remove_lease(lease.row.instance, step);
         self.tokens.remove(lease.row.token);
         self.deadlines.remove(&(lease.deadline, step));
-        self.count_returned_task(&lease);
-        if let Some(row) = lease.row.queue {
+        self.count_returned_task(lease);
+        if let Some(row) = &lease.row.queue {
             if is_built_in(&row.component) {
-                let queue = Function::of(&row);
+                let queue = Function::of(row);
                 self.paces
                     .ended_for(&queue, &lease.row.account, lease.bytes);
                 self.open.open_crowded();
@@ -375,20 +377,20 @@ impl Work {
         }
         self.leases.insert(
             step,
-            Lease {
+            Box::new(Lease {
                 row,
                 session,
                 deadline,
                 paused_ms: self.paused_ms,
                 bytes,
-            },
+            }),
         );
     }
 
     /// Renews a lease. Returns false if the worker's account does not have it.
     pub fn renew(&mut self, command: &RenewLease, now: Timestamp) -> bool {
         let task = command.task;
-        let is_held = |lease: &&mut Lease| {
+        let is_held = |lease: &&mut Box<Lease>| {
             let row = &lease.row;
             let queue = row.queue.as_ref();
             row.attempt == task.attempt

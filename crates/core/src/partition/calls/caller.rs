@@ -1,7 +1,6 @@
 //! Runs `subflow` steps. Such a step is `running` without a lease: its calls are rows.
 
 use serde_json::json;
-use sha2::Digest as _;
 use tidemill_expression::lost_integer;
 use tidemill_flow::{Response, Subflow};
 use tidemill_rows::{
@@ -312,8 +311,9 @@ impl Partition {
             .is_some_and(|parent| parent.is_of_notice);
         if self.level >= Feature::Data.level() {
             let (_, step) = self.executions.step(id);
-            let seed = key_of_step(execution, id.step, step).chain_update(call.item.to_be_bytes());
-            message.parent.key_seed = Some(Hash(seed.finalize().into()));
+            let mut source = key_of_step(execution, id.step, step);
+            source.extend(call.item.to_be_bytes());
+            message.parent.key_seed = Some(Hash::of(&source));
         }
         message.parent.wants_output = subflow.wants_output();
         message.traceparent.clone_from(&execution.traceparent);

@@ -3,23 +3,23 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use data_encoding::HEXLOWER;
-use sha2::{Digest, Sha256};
 use tidemill_flow::{Builtin, Join, On};
 use tidemill_rows::{
-    Stored,
+    Hash, Stored,
     journal::{NewRecord, kind},
-    table::{
-        ErrorRow, ExecutionRow, LeaseRow, Message, QueueRow, StepRow, StepState, lease_key,
-        queue_key,
-    },
+    table::{ErrorRow, LeaseRow, Message, QueueRow, StepState, lease_key, queue_key},
 };
 use tidemill_types::{
     StepId, TaskId, Timestamp,
     limits::{JOIN_BYTES_MAX, LEASE_MS_MIN, MACHINE_STEPS_MAX},
 };
 
-use super::{Function, Session, Work, lease_deadline, minus_millis, owner, shares::is_shared};
+use super::{
+    Function, Session, Work,
+    idempotency::{idempotency_key, key_without_input},
+    lease_deadline, minus_millis, owner,
+    shares::is_shared,
+};
 use crate::{
     Culprit, HeldSteps, Turns,
     command::{PartitionEffect, ServedTask, SessionKey, TaskGrant},
@@ -187,69 +187,6 @@ impl Work {
     }
 }
 
-/// Returns the key with which other systems recognise a repeated step.
-///
-/// It follows from the request or occurrence that started the execution, and from the input of the step. So a run that is
-/// repeated after the restore of a backup has the same keys again. A step with another input gets another key, because
-/// its request must not be taken for a repeated one. Headers and metadata do not count: they differ when a webhook is sent
-/// again. `digest` is from [`key_without_input`].
-fn idempotency_key(mut digest: Sha256, inputs: &[(Message, Arc<str>)]) -> String {
-    let mut add = |part: &[u8]| add_part(&mut digest, part);
-    for (message, _) in inputs {
-        add(&message.data);
-        for (name, attachment) in &message.attachments {
-            add(name.as_bytes());
-            add(attachment);
-        }
-    }
-    let digest: [u8; 32] = digest.finalize().into();
-    format!("key_{}", HEXLOWER.encode(&digest[..16]))
-}
-
-fn key_without_input(execution: &ExecutionRow, number: u32, step: &StepRow, node: &str) -> Sha256 {
-    let mut digest = key_of_step(execution, number, step);
-    add_part(&mut digest, node.as_bytes());
-    add_part(&mut digest, &step.place);
-    digest
-}
-
-/// Returns a hash of the step with this number that is the same after a restore.
-pub(in crate::partition) fn key_of_step(
-    execution: &ExecutionRow,
-    number: u32,
-    step: &StepRow,
-) -> Sha256 {
-    let mut digest = Sha256::new()
-        .chain_update(execution.flow.0)
-        .chain_update(execution.version.to_be_bytes());
-    match path_of(step) {
-        // The number depends on which branch ends first. No step has the highest one.
-        Some(path) => digest.update([&u32::MAX.to_be_bytes()[..], &path.to_be_bytes()].concat()),
-        None => digest.update(number.to_be_bytes()),
-    }
-    match execution.parent.as_ref().and_then(|parent| parent.key_seed) {
-        Some(seed) => add_part(&mut digest, &seed.0),
-        None if execution.starter.is_empty() => {
-            let missed = crate::partition::schedule::missed_request(execution);
-            add_part(
-                &mut digest,
-                missed.as_ref().unwrap_or(&execution.request_id).as_bytes(),
-            );
-        }
-        // Another account may use the same request id for work of its own.
-        None => add_part(
-            &mut digest,
-            format!("{}\0{}", execution.request_id, execution.starter).as_bytes(),
-        ),
-    }
-    digest
-}
-
-fn add_part(digest: &mut Sha256, part: &[u8]) {
-    digest.update((part.len() as u64).to_be_bytes());
-    digest.update(part);
-}
-
 impl Partition {
     /// Leases pending steps to workers until the batch is full.
     pub(in crate::partition) fn dispatch(&mut self, rows: &dyn Rows) -> Result<(), Damage> {
@@ -318,7 +255,7 @@ impl Partition {
             step.state = StepState::Running;
             step.attempt += 1;
             step.started_at = Some(now);
-            step.worker = worker.to_string();
+            step.worker = String::from(&*worker);
             step.expired_lease = None;
         });
         let (execution, step) = self.executions.step(id);
@@ -334,7 +271,7 @@ impl Partition {
         let row = LeaseRow {
             queue: Some(queue),
             attempt,
-            worker: worker.to_string(),
+            worker: String::from(&*worker),
             lease_ms,
             timeout_at: node
                 .timeout_ms
@@ -366,12 +303,12 @@ impl Partition {
         let bytes = bytes as u64;
         let mut key_seed = Bytes::new();
         let idempotency_key = if execution.row.keys_follow_request {
-            let digest = key_without_input(&execution.row, id.step, step, &node.id);
+            let source = key_without_input(&execution.row, id.step, step, &node.id);
             // A step has a path only if all nodes know the seed, so all of its attempts get one.
             if node.builtin == Some(Builtin::Http) && path_of(step).is_some() {
-                key_seed = Bytes::copy_from_slice(&digest.clone().finalize());
+                key_seed = Bytes::copy_from_slice(&Hash::of(&source).0);
             }
-            idempotency_key(digest, &inputs)
+            idempotency_key(source, &inputs)
         } else {
             id.to_string()
         };
@@ -422,7 +359,7 @@ impl Partition {
             NewRecord {
                 // The worker chooses its name itself, but not its account.
                 detail: &account,
-                ..NewRecord::of(kind::STEP_STARTED, &format!("worker:{worker}"))
+                ..NewRecord::of(kind::STEP_STARTED, &["worker:", &worker].concat())
             },
         );
         self.effects.push(PartitionEffect::Grant(Box::new(grant)));
