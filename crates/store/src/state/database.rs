@@ -44,6 +44,9 @@ const VERIFY_READAHEAD_BYTES: usize = 2 << 20;
 const BOTTOM_REWRITTEN_AFTER: &str = "bottommost_file_compaction_delay";
 /// The maximum value of that option, in seconds: 136 years.
 const NEVER: &str = "4294967295";
+/// RocksDB searches the place of a row in memory from the last row of the same table, whose keys begin with the same 3
+/// bytes. The rows of a batch are sorted, so the way is short.
+const INSERT_HINTS: &str = "memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.3";
 /// Number of rows in one batch when rows move to the column family of their table.
 const MOVED_TOGETHER: usize = 1_000;
 
@@ -95,7 +98,13 @@ fn database_options(store: &StoreOptions, memory: &SharedMemory) -> Options {
 }
 
 fn family_options(family: Family, store: &StoreOptions, memory: &SharedMemory) -> Options {
-    let mut options = Options::default();
+    let mut options = match family {
+        // RocksDB needs no hint for keys that follow each other directly.
+        Family::Journal => Options::default(),
+        _ => Options::default()
+            .get_options_from_string(INSERT_HINTS)
+            .expect("RocksDB knows this option"),
+    };
     options.set_write_buffer_size(store.state_memory_bytes / MEMORY_SHARE);
     options.set_max_write_buffer_number(4);
     options.set_level_compaction_dynamic_level_bytes(true);
