@@ -105,6 +105,9 @@ impl<K: Ord + Clone> Shares<K> {
     /// Waits for several places at once, for example for the bytes of a message. A request for more places than there
     /// are gets all of them.
     pub async fn take_many(&self, party: K, places: usize) -> Share<K> {
+        if let Some(share) = self.take_uncontended(&party, places) {
+            return share;
+        }
         let mut waiting = self.request(party, places);
         let share = (&mut waiting.answer).await;
         // The request stays in the state until it is answered, and the state lives as long as `self`.
@@ -120,6 +123,9 @@ impl<K: Ord + Clone> Shares<K> {
     /// Takes several places at once if the party may have them now. See [`take_many`](Self::take_many).
     #[must_use]
     pub fn try_take_many(&self, party: K, places: usize) -> Option<Share<K>> {
+        if let Some(share) = self.take_uncontended(&party, places) {
+            return Some(share);
+        }
         let mut waiting = self.request(party, places);
         loop {
             if let Ok(share) = waiting.answer.try_recv() {
@@ -133,6 +139,20 @@ impl<K: Ord + Clone> Shares<K> {
         }
     }
 
+    /// Takes places without the cost of a request, if nobody waits and the party may have them.
+    fn take_uncontended(&self, party: &K, places: usize) -> Option<Share<K>> {
+        let mut state = self.lock();
+        if !state.waiting.is_empty() || !state.may_have(party, places) {
+            return None;
+        }
+        state.hold(party, places);
+        Some(Share {
+            shares: self.clone(),
+            party: party.clone(),
+            places,
+        })
+    }
+
     fn request(&self, party: K, places: usize) -> Waiting<'_, K> {
         let (caller, answer) = oneshot::channel();
         let mut state = self.lock();
@@ -141,11 +161,7 @@ impl<K: Ord + Clone> Shares<K> {
             places: places.min(state.all),
             caller,
         };
-        let entry = state.parties.entry(party.clone()).or_insert(Party {
-            held: 0,
-            waiting: VecDeque::new(),
-            turn,
-        });
+        let entry = state.party(&party);
         if entry.waiting.is_empty() {
             entry.turn = turn;
         }
@@ -208,10 +224,8 @@ impl<K: Ord + Clone> State<K> {
             let first = party.waiting.front()?;
             let by_group = self.held_by_group_of(key);
             let rank = (by_group, party.held, party.turn);
-            let free = room(by_group, self.free, HELD_PER_FREE);
             // A party without places is next even if it has to wait until enough are free.
-            let is_next = (by_group, party.held) == (0, 0)
-                || may_have(party.held, first.places, free, HELD_PER_FREE);
+            let is_next = (by_group, party.held) == (0, 0) || self.may_have(key, first.places);
             if is_next && best.is_none_or(|(first, _)| rank < first) {
                 best = Some((rank, key));
             }
@@ -227,13 +241,34 @@ impl<K: Ord + Clone> State<K> {
         if party.waiting.is_empty() {
             self.waiting.remove(&key);
         }
-        party.held += request.places;
         party.turn = turn;
-        self.free -= request.places;
-        if let Some(group_of) = self.group_of {
-            *self.groups.entry(group_of(&key)).or_default() += request.places;
-        }
+        self.hold(&key, request.places);
         Some((key, request))
+    }
+
+    /// Returns true if these places are free, and within the shares of the party and its group.
+    fn may_have(&self, key: &K, places: usize) -> bool {
+        let held = self.parties.get(key).map_or(0, |party| party.held);
+        let free = room(self.held_by_group_of(key), self.free, HELD_PER_FREE);
+        may_have(held, places, free, HELD_PER_FREE)
+    }
+
+    /// Returns a party, and adds it if it is new.
+    fn party(&mut self, key: &K) -> &mut Party<K> {
+        self.parties.entry(key.clone()).or_insert(Party {
+            held: 0,
+            waiting: VecDeque::new(),
+            turn: 0,
+        })
+    }
+
+    /// Gives free places to a party.
+    fn hold(&mut self, key: &K, places: usize) {
+        self.party(key).held += places;
+        self.free -= places;
+        if let Some(group_of) = self.group_of {
+            *self.groups.entry(group_of(key)).or_default() += places;
+        }
     }
 
     /// Returns how many places the other parties of the same group hold together with this one.
