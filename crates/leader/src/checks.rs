@@ -2,7 +2,7 @@
 //!
 //! Each error names the field and the allowed values. A rejected request changes nothing.
 
-use std::str::FromStr;
+use std::{fmt::Display, str::FromStr};
 
 use bytes::Bytes;
 use serde::de::IgnoredAny;
@@ -38,7 +38,7 @@ pub enum FlowRef {
     Name(String),
 }
 
-impl std::fmt::Display for FlowRef {
+impl Display for FlowRef {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Id(id) => id.fmt(f),
@@ -128,21 +128,25 @@ impl Checks {
     }
 
     /// Checks that the bytes are valid JSON.
-    pub fn json(field: &str, bytes: &[u8]) -> CheckResult<()> {
+    pub fn json(field: impl Display, bytes: &[u8]) -> CheckResult<()> {
         serde_json::from_slice::<IgnoredAny>(bytes)
             .map(|_| ())
-            .map_err(|error| invalid(field, format!("is not JSON: {error}")))
+            .map_err(|error| invalid(field.to_string(), format!("is not JSON: {error}")))
     }
 
     /// Checks a message from a client or a worker. `bytes_max` is the limit for its payload.
-    pub fn message(field: &str, mut message: Message, bytes_max: usize) -> CheckResult<Message> {
+    pub fn message(
+        field: impl Display,
+        mut message: Message,
+        bytes_max: usize,
+    ) -> CheckResult<Message> {
         if let Some(excess) = message.excess(bytes_max) {
-            return Err(invalid(field, format!("has {excess}")));
+            return Err(invalid(field.to_string(), format!("has {excess}")));
         }
         if message.data.is_empty() {
             message.data = Bytes::from_static(NO_DATA);
         } else {
-            Self::json(&format!("{field}.data"), &message.data)?;
+            Self::json(format_args!("{field}.data"), &message.data)?;
         }
         if !message.metadata.is_empty() {
             let field = format!("{field}.metadata");

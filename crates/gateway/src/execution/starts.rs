@@ -167,7 +167,8 @@ fn serve(
                 let bytes = start.encoded_len();
                 bytes_under_way += bytes;
                 work += 1;
-                under_way.push(run_start(Arc::clone(&caller), start, bytes));
+                // Boxed, because the set would copy this large future several times.
+                under_way.push(Box::pin(run_start(Arc::clone(&caller), start, bytes)));
             }
         }
         if rejected.count > 0 {

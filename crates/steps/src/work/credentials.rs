@@ -40,6 +40,7 @@ pub(super) async fn next_message(
         lost_leases,
     } = session.take()?;
     let mut message = WorkResponse {
+        tasks: Vec::with_capacity(tasks.len()),
         results,
         lost_leases,
         ..WorkResponse::default()

@@ -43,7 +43,7 @@ pub(super) fn session_task(node: &crate::Node, mut grant: TaskGrant) -> SessionT
         session: grant.session.session,
         worker_tenant: grant.worker_tenant.0,
         bytes: grant.bytes,
-        connection: grant.connection.to_string(),
+        connection: String::from(&*grant.connection),
         served,
         task: Some(task(grant, address.unwrap_or_default())),
     }
@@ -63,12 +63,12 @@ fn task(grant: TaskGrant, callback_url: String) -> v1::Task {
     }
     v1::Task {
         id: grant.task.to_string(),
-        component: grant.component.to_string(),
-        function: grant.function.to_string(),
+        component: String::from(&*grant.component),
+        function: String::from(&*grant.function),
         flow_id: grant.flow.to_string(),
-        environment: grant.environment.to_string(),
+        environment: String::from(&*grant.environment),
         flow_version: published_version(grant.version),
-        node: grant.node.to_string(),
+        node: String::from(&*grant.node),
         input,
         input_nodes,
         fields: grant.fields,
@@ -90,7 +90,7 @@ fn task(grant: TaskGrant, callback_url: String) -> v1::Task {
         // Added by the worker's gateway when it hands the task out.
         credentials: None,
         settings: None,
-        account: grant.account.to_string(),
+        account: String::from(&*grant.account),
     }
 }
 
@@ -184,10 +184,10 @@ pub(super) fn outcome(
 fn success_of(success: v1::Success, message_bytes_max: usize) -> CheckResult<Outcome> {
     let mut messages = Vec::with_capacity(success.messages.len());
     for (at, output) in success.messages.into_iter().enumerate() {
-        let field = format!("messages[{at}]");
+        let field = format_args!("messages[{at}]");
         let message = output.message.unwrap_or_default();
         messages.push(OutputMessage {
-            message: Checks::message(&field, message, message_bytes_max)?,
+            message: Checks::message(field, message, message_bytes_max)?,
             targets: if output.no_target {
                 Targets::None
             } else if output.targets.is_empty() {
