@@ -29,7 +29,7 @@ use self::{
     committed::WaitingPositions,
     database::LogDatabase,
     mark::SyncMark,
-    tail::{Group, Limits, Reading},
+    tail::{Group, Reading},
     writer::{Command, Writer},
 };
 use crate::{
@@ -74,7 +74,7 @@ pub struct LogShared {
     stop: Arc<FailStop>,
     counters: Arc<Counters>,
     groups: Mutex<BTreeMap<PartitionId, Arc<Group>>>,
-    limits: Limits,
+    tail_bytes_max: usize,
     tail_bytes: Arc<AtomicUsize>,
     committed: Arc<WaitingPositions>,
     queue: Option<SyncSender<Command>>,
@@ -121,7 +121,7 @@ impl LogShared {
             stop,
             counters,
             groups: Mutex::new(groups),
-            limits: Limits::new(options.log_tail_bytes),
+            tail_bytes_max: options.log_tail_bytes,
             tail_bytes,
             committed,
             queue: Some(queue),
@@ -202,7 +202,7 @@ impl LogStore {
             return done(Err(error));
         }
         let mut tail = self.group.tail();
-        match tail.append(&entries, &self.shared.limits) {
+        match tail.append(&entries, self.shared.tail_bytes_max) {
             Ok(written_when) => self.shared.send(Command::Append {
                 group: Arc::clone(&self.group),
                 entries,

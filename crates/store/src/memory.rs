@@ -1,16 +1,21 @@
 //! Memory and threads that all databases of a node share, so that one limit applies to all of them together.
 
+use std::sync::{Arc, Weak};
+
 use rocksdb::{BlockBasedIndexType, BlockBasedOptions, Cache, Env, Options, WriteBufferManager};
 
 use crate::{StoreError, StoreOptions, options};
 
 /// Size of one part of an index or filter. The same as RocksDB's default.
 const METADATA_BLOCK_BYTES: usize = 4096;
+/// Smallest share of a state. Each flush creates a file for each family, so it must not come too often.
+const STATE_SHARE_BYTES_MIN: usize = 4 << 20;
 
 #[derive(Clone)]
 pub struct SharedMemory {
     cache: Cache,
-    state_write_buffers: WriteBufferManager,
+    /// The limit for all states. Each [`StateShare`] has a weak reference, which counts it.
+    state_bytes: Arc<usize>,
     env: Env,
 }
 
@@ -18,12 +23,7 @@ impl SharedMemory {
     pub fn new(options: &StoreOptions) -> Result<Self, StoreError> {
         Ok(Self {
             cache: Cache::new_lru_cache(options.block_cache_bytes),
-            // Writes do not stall at this limit, because the flush that would end the stall may belong to another
-            // partition.
-            state_write_buffers: WriteBufferManager::new_write_buffer_manager(
-                options.state_memory_bytes,
-                false,
-            ),
+            state_bytes: Arc::new(options.state_memory_bytes),
             env: options::environment()?,
         })
     }
@@ -33,8 +33,14 @@ impl SharedMemory {
         options.set_env(&self.env);
     }
 
-    pub fn state_write_buffers(&self) -> &WriteBufferManager {
-        &self.state_write_buffers
+    /// Returns the share of a further state. The shares of the others shrink until it is dropped.
+    pub fn state_share(&self) -> StateShare {
+        StateShare {
+            // The number of memtables decides when writes stall, so the manager need not.
+            write_buffers: WriteBufferManager::new_write_buffer_manager(*self.state_bytes, false),
+            all_bytes: *self.state_bytes,
+            shares: Arc::downgrade(&self.state_bytes),
+        }
     }
 
     /// Returns table options that put blocks, indexes and filters into the shared cache. Outside the cache, their
@@ -56,5 +62,31 @@ impl SharedMemory {
 
     pub fn cache_bytes(&self) -> u64 {
         self.cache.get_usage() as u64
+    }
+}
+
+/// The memory for the rows of one state that are not flushed yet. All open states of a node get the same.
+///
+/// One `WriteBufferManager` for all states does not work. At its limit, RocksDB flushes the database that writes, and not
+/// the one that has the memory. So idle partitions would make a busy one flush after each batch.
+pub struct StateShare {
+    write_buffers: WriteBufferManager,
+    all_bytes: usize,
+    shares: Weak<usize>,
+}
+
+impl StateShare {
+    /// Makes a database flush when it has used up this share.
+    pub fn apply(&self, options: &mut Options) {
+        options.set_write_buffer_manager(&self.write_buffers);
+    }
+
+    /// Adapts the share to the number of states that are open now.
+    pub fn update(&self) {
+        let equal = self.all_bytes / self.shares.weak_count().max(1);
+        let bytes = equal.max(STATE_SHARE_BYTES_MIN).min(self.all_bytes);
+        if bytes != self.write_buffers.get_buffer_size() {
+            self.write_buffers.set_buffer_size(bytes);
+        }
     }
 }

@@ -25,7 +25,8 @@ pub struct StoreOptions {
     pub reserve_bytes: u64,
     /// Maximum size of the block cache, which all partitions share.
     pub block_cache_bytes: usize,
-    /// Maximum memory for rows that are not yet flushed, for all state databases together.
+    /// Maximum memory for rows that are not yet flushed, for all state databases together. Each gets an equal share, but
+    /// at least 4 MiB.
     pub state_memory_bytes: usize,
     /// Maximum memory for log data that is not yet flushed, for all partitions together.
     pub log_memory_bytes: usize,
@@ -47,7 +48,7 @@ impl Default for StoreOptions {
         Self {
             reserve_bytes: 256 * MIB as u64,
             block_cache_bytes: 64 * MIB,
-            state_memory_bytes: 64 * MIB,
+            state_memory_bytes: 128 * MIB,
             log_memory_bytes: 32 * MIB,
             log_tail_bytes: 16 * MIB,
             wal_bytes_max: 64 * MIB as u64,

@@ -150,7 +150,7 @@ options! {
     /// Cache for file blocks, shared by all partitions.
     block_cache_bytes: usize = size(MIB..=usize::MAX), "storage.block_cache" "64MiB";
     /// State in memory before it is written to files, for all partitions.
-    state_memory_bytes: usize = size(MIB..=usize::MAX), "storage.state_memory" "64MiB";
+    state_memory_bytes: usize = size(MIB..=usize::MAX), "storage.state_memory" "128MiB";
     /// Where old records of the journal go, and how many stay on the nodes.
     journal: JournalOptions = Several(JournalOptions::read, JournalOptions::write),
         "journal.archive" "" "Where old records of the journal go before the nodes remove them: a folder that all nodes share, s3://BUCKET/FOLDER, or none.",

@@ -26,6 +26,9 @@ use crate::{LogEntry, StoreError, StoreOptions, file, memory::SharedMemory, opti
 pub const FOLDER: &str = "log";
 const POSITIONS_FAMILY: &str = "default";
 const FAMILY_MEMORY_BYTES: usize = 16 << 20;
+/// A partition takes memory in blocks of this size. With RocksDB's 1 MiB, one entry in each of 28 partitions would use up
+/// the memory of the log.
+const MEMORY_BLOCK_BYTES: usize = 16 << 10;
 /// When level 0 has this many files, RocksDB moves them to level 1.
 const FLUSHED_FILES: i32 = 2;
 /// RocksDB starts a WAL file each time that it flushes memory. So when the WAL reaches its size limit, there can be
@@ -75,6 +78,7 @@ fn family_memory_bytes(store: &StoreOptions) -> usize {
 fn family_options(store: &StoreOptions, memory: &SharedMemory) -> Options {
     let mut options = Options::default();
     options.set_write_buffer_size(family_memory_bytes(store));
+    options.set_arena_block_size(MEMORY_BLOCK_BYTES);
     options.set_max_write_buffer_number(4);
     options.set_num_levels(LEVELS);
     options.set_level_compaction_dynamic_level_bytes(false);

@@ -18,24 +18,8 @@ use crate::{LogEntry, StoreError};
 
 /// Approximate memory that an entry needs in addition to its bytes.
 const ENTRY_OVERHEAD: usize = 64;
-/// One partition may use at most a quarter of the limit for all partitions.
-const GROUP_SHARE: usize = 4;
-
-/// Maximum sizes of the cache, in bytes.
-#[derive(Clone, Copy, Debug)]
-pub struct Limits {
-    all_groups: usize,
-    one_group: usize,
-}
-
-impl Limits {
-    pub fn new(all_groups: usize) -> Self {
-        Self {
-            all_groups,
-            one_group: all_groups / GROUP_SHARE,
-        }
-    }
-}
+/// The partitions get equal shares of the cache, but at most a quarter each.
+const SHARES_MIN: usize = 4;
 
 /// The log of one partition. Its handles and the writer share it.
 pub struct Group {
@@ -154,8 +138,8 @@ impl Tail {
         self.appends
     }
 
-    /// Adds entries to the log. Returns the number of this append.
-    pub fn append(&mut self, entries: &[LogEntry], limits: &Limits) -> Result<u64, StoreError> {
+    /// Adds entries to the log. Returns the number of this append. `bytes_max` limits the caches of all partitions together.
+    pub fn append(&mut self, entries: &[LogEntry], bytes_max: usize) -> Result<u64, StoreError> {
         let mut expected = match (self.last, &self.purged) {
             (Some(last), _) => Some(last.saturating_add(1)),
             (None, Some((purged, _))) => Some(purged.saturating_add(1)),
@@ -185,7 +169,7 @@ impl Tail {
             self.account(cached.cost(), 0);
             self.cache.push_back(cached);
         }
-        self.evict(limits);
+        self.evict(bytes_max);
         Ok(self.appends)
     }
 
@@ -299,10 +283,12 @@ impl Tail {
         })
     }
 
-    fn evict(&mut self, limits: &Limits) {
+    fn evict(&mut self, bytes_max: usize) {
         let written = self.written.load(Ordering::Acquire);
-        while self.cache_bytes > limits.one_group
-            || self.all_groups_bytes.load(Ordering::Relaxed) > limits.all_groups
+        // The log has one reference to the counter, and so has each partition.
+        let partitions = Arc::strong_count(&self.all_groups_bytes) - 1;
+        while self.cache_bytes > bytes_max / partitions.max(SHARES_MIN)
+            || self.all_groups_bytes.load(Ordering::Relaxed) > bytes_max
         {
             let Some(cached) = self.cache.pop_front() else {
                 break;

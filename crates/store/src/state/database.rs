@@ -23,7 +23,11 @@ use super::{
     damage::Damage,
     families::{Families, Family},
 };
-use crate::{StoreError, StoreOptions, file, memory::SharedMemory, options};
+use crate::{
+    StoreError, StoreOptions, file,
+    memory::{SharedMemory, StateShare},
+    options,
+};
 
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
 const BLOCK_BYTES: usize = 8 << 10;
@@ -32,11 +36,13 @@ const BLOCK_BYTES: usize = 8 << 10;
 const ASCENDING_FILE_BYTES: u64 = 8 << 20;
 /// Number of levels. The same as RocksDB's default.
 const LEVELS: usize = 7;
-/// The memory of one family may be half of the limit for all states. With this much memory, rows that are soon deleted
-/// are often never flushed.
-const MEMORY_SHARE: usize = 2;
-/// Size of the filter for new request ids, as a share of the memory that holds them.
-const MEMORY_FILTER_SHARE: f64 = 0.02;
+/// The memory of one family may be a quarter of the limit for all states. With this much memory, rows that are soon
+/// deleted are often never flushed.
+const MEMORY_SHARE: usize = 4;
+/// A family takes memory in blocks of this size. With RocksDB's 1 MiB, a few rows would use up a state's share.
+const MEMORY_BLOCK_BYTES: usize = 64 << 10;
+/// Size of the filter for new request ids: 10 bits for each of 100,000 ids. It counts for the share of an empty state too.
+const MEMORY_FILTER_BYTES: f64 = 125_000.0;
 const VERIFY_READAHEAD_BYTES: usize = 2 << 20;
 /// The RocksDB option for the delay after which a file at the lowest level is rewritten. This rewriting only removes
 /// sequence numbers that no view needs any more. Where keys ascend, many files never change, so it would double the
@@ -79,6 +85,7 @@ pub struct StateDatabase {
     /// `None` only during the drop: the database must be closed before its files are deleted.
     db: Option<DB>,
     families: Families,
+    share: StateShare,
     dir: PathBuf,
     write: WriteOptions,
     write_unless_stalled: WriteOptions,
@@ -89,7 +96,6 @@ pub struct StateDatabase {
 fn database_options(store: &StoreOptions, memory: &SharedMemory) -> Options {
     let mut options = options::database(store);
     memory.apply(&mut options);
-    options.set_write_buffer_manager(memory.state_write_buffers());
     // The rows of a batch are in several families. Without a WAL, only this option ensures that a crash leaves either
     // the whole batch or nothing.
     options.set_atomic_flush(true);
@@ -105,7 +111,9 @@ fn family_options(family: Family, store: &StoreOptions, memory: &SharedMemory) -
             .get_options_from_string(INSERT_HINTS)
             .expect("RocksDB knows this option"),
     };
-    options.set_write_buffer_size(store.state_memory_bytes / MEMORY_SHARE);
+    let memory_bytes = store.state_memory_bytes / MEMORY_SHARE;
+    options.set_write_buffer_size(memory_bytes);
+    options.set_arena_block_size(MEMORY_BLOCK_BYTES.min(memory_bytes / Family::ALL.len()));
     options.set_max_write_buffer_number(4);
     options.set_level_compaction_dynamic_level_bytes(true);
     match family {
@@ -137,7 +145,8 @@ fn family_options(family: Family, store: &StoreOptions, memory: &SharedMemory) -
     if family == Family::Requests {
         // Each start looks for its request id, and nearly all are new. This filter makes that cheap.
         options.set_memtable_whole_key_filtering(true);
-        options.set_memtable_prefix_bloom_ratio(MEMORY_FILTER_SHARE);
+        // RocksDB allows at most a quarter, and lowers a higher ratio.
+        options.set_memtable_prefix_bloom_ratio(MEMORY_FILTER_BYTES / memory_bytes as f64);
     }
     let mut blocks = memory.blocks();
     if family.ascends() {
@@ -166,6 +175,8 @@ impl StateDatabase {
     ) -> Result<Self, StoreError> {
         file::create_dir(&dir)?;
         let mut options = database_options(store, memory);
+        let share = memory.state_share();
+        share.apply(&mut options);
         options.create_if_missing(create);
         options.create_missing_column_families(true);
         if !options::direct_io_works(&dir) {
@@ -185,6 +196,7 @@ impl StateDatabase {
         let database = Self {
             db: Some(db),
             families: Families::new(group),
+            share,
             dir,
             write,
             write_unless_stalled,
@@ -299,6 +311,7 @@ impl StateDatabase {
             Stall::Wait => &self.write,
             Stall::Return => &self.write_unless_stalled,
         };
+        self.share.update();
         match self.db().write_opt(batch, options) {
             Ok(()) => {
                 self.free_journal(changes)?;

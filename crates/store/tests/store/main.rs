@@ -5,6 +5,7 @@ mod kill;
 mod log;
 mod model;
 mod node;
+mod shares;
 mod state;
 mod sync;
 
