@@ -307,11 +307,14 @@ async fn write(
             )));
         }
         let mut response = AttachResponse::default();
+        let tasks = taken
+            .iter()
+            .filter(|event| matches!(event, GatewayEvent::Task(_)));
+        response.tasks.reserve(tasks.count());
         let mut batch = Batch::default();
         for event in taken.drain(..) {
             let bytes = add(node, event, &mut response);
-            batch.admits(bytes);
-            if batch.is_full() {
+            if batch.is_full_with(bytes) {
                 send(outbound, &mut response).await?;
                 batch = Batch::default();
             }

@@ -28,21 +28,20 @@ impl Batch {
         has_room
     }
 
-    /// Returns true if no further item fits.
-    pub fn is_full(&self) -> bool {
+    /// Counts an item that is in the message already. Returns true if no further item fits.
+    pub fn is_full_with(&mut self, bytes: usize) -> bool {
+        self.bytes = self.bytes.saturating_add(bytes);
+        self.items += 1;
         self.items >= ITEMS || self.bytes >= BYTES
     }
 
     /// Removes and returns the first items of the queue, as many as fit.
     pub fn take<T: Size>(&mut self, queue: &mut VecDeque<T>) -> Vec<T> {
-        let mut taken = Vec::new();
-        while let Some(next) = queue.front() {
-            if !self.admits(next.size()) {
-                break;
-            }
-            taken.extend(queue.pop_front());
-        }
-        taken
+        let count = queue
+            .iter()
+            .take_while(|next| self.admits(next.size()))
+            .count();
+        queue.drain(..count).collect()
     }
 }
 
@@ -76,6 +75,13 @@ encoded!(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn item_that_exceeds_the_limit_fills_the_message() {
+        let mut batch = Batch::default();
+        assert!(!batch.is_full_with(1));
+        assert!(batch.is_full_with(BYTES));
+    }
 
     #[test]
     fn message_is_limited_by_its_items_and_bytes() {
