@@ -355,4 +355,6 @@ fn ledger_reads_only_the_latest_occurrences() {
     let shown = shown.as_array().expect("a list").iter();
     let shown: Vec<_> = shown.map(|one| &one["nominal"]).collect();
     assert_eq!(shown, ["latest-1", "latest-0"]);
+    let table = tidemill(&node.endpoint(), &args[..5]);
+    assert!(err(&table).contains("--last 0"), "{}", err(&table));
 }

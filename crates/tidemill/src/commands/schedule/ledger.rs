@@ -75,7 +75,12 @@ impl Ledger {
                 }
                 table
             },
-        )
+        )?;
+        if self.last > 0 && occurrences.len() == self.last {
+            let text = "There may be earlier occurrences: --last 0 lists all.";
+            context.output.note(text);
+        }
+        Ok(())
     }
 }
 
