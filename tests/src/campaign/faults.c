@@ -6,6 +6,8 @@
  *   words[2]  microseconds by which each fsync takes longer
  *   words[3]  writes to files: 0 work, 1 fail with EIO, 2 write half of the data and then fail
  *
+ * A failed fsync creates a folder with the name of that file and the suffix ".failed".
+ *
  * Writes to standard output and standard error always work. The monotonic clock does not change. Waits do not change
  * either: if a deadline uses the wall clock, the library converts it to the real time. */
 #define _GNU_SOURCE
@@ -14,6 +16,7 @@
 #include <fcntl.h>
 #include <pthread.h>
 #include <stdint.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
@@ -23,6 +26,7 @@
 #include <unistd.h>
 
 static volatile int64_t *words;
+static char failed_mark[4096];
 static int (*real_clock)(clockid_t, struct timespec *);
 static int (*real_timedwait)(pthread_cond_t *, pthread_mutex_t *, const struct timespec *);
 static int (*real_fsync)(int);
@@ -43,6 +47,7 @@ __attribute__((constructor)) static void begin(void) {
   const char *path = getenv("TM_FAULTS");
   int fd = path ? open(path, O_RDONLY) : -1;
   if (fd < 0) return;
+  snprintf(failed_mark, sizeof failed_mark, "%s.failed", path);
   void *map = mmap(0, 32, PROT_READ, MAP_SHARED, fd, 0);
   if (map != MAP_FAILED) words = map;
   close(fd);
@@ -86,7 +91,11 @@ int pthread_cond_timedwait(pthread_cond_t *c, pthread_mutex_t *m, const struct t
 static int sync_with(int (*real)(int), int fd) {
   /* In parts, so that a long delay ends when it is switched off. */
   for (int64_t waited = 0; words && waited < words[2]; waited += 10000) usleep(10000);
-  if (words && words[1] == 1) { errno = EIO; return -1; }
+  if (words && words[1] == 1) {
+    mkdir(failed_mark, 0700);
+    errno = EIO;
+    return -1;
+  }
   if (words && words[1] == 2) return 0;
   return real(fd);
 }

@@ -390,12 +390,18 @@ impl Faults {
             Fault::SyncError(n) => {
                 let usual = self.fleet.sync;
                 let member = self.fleet.member(*n)?;
-                if member.should_run && member.node.ended()?.is_none() {
+                let has_continued = member.should_run && member.node.ended()?.is_none();
+                let mut has_failed = false;
+                member.restart(|switches| {
+                    has_failed = switches.take_failed_sync();
+                    switches.sync(usual)
+                })?;
+                // A node that is cut off, or whose partitions have no leader, may have had nothing to write.
+                if !has_failed {
+                    *self.left_out.entry("sync_error").or_default() += 1;
+                } else if has_continued {
                     *self.continued.entry("sync_error").or_default() += 1;
                 }
-                self.fleet
-                    .member(*n)?
-                    .restart(|switches| switches.sync(usual))?;
             }
             // Always restart the node. Failed writes stop at least the affected partition, but the process may
             // continue.

@@ -126,6 +126,12 @@ impl Switches {
         self.set(1, sync as i64)
     }
 
+    /// Returns whether an fsync has failed since the last call.
+    #[must_use]
+    pub fn take_failed_sync(&self) -> bool {
+        fs::remove_dir(format!("{}.failed", self.path.display())).is_ok()
+    }
+
     /// Makes each fsync take longer by this duration.
     ///
     /// # Errors
