@@ -91,6 +91,12 @@ fn rows(bench: &TableOptions) -> Vec<(Scenario, Options)> {
             o.within = Duration::from_millis(1);
         });
     }
+    // Busy partitions compete for the memory and the threads of their nodes. One flow never shows that.
+    row(Scenario::Steps3, 3, 256, &|o| {
+        o.partitions = Some(9);
+        o.all_partitions = true;
+        o.clients_per_connection = 16;
+    });
     row(Scenario::Http, 1, 64, &|_| {});
     row(Scenario::Recovery, 3, 64, &|_| {});
     row(Scenario::History, 1, 256, &|o| o.count = Some(100_000));
