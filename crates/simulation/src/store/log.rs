@@ -22,7 +22,7 @@ use crate::{
     options::Planted,
     run::{self, Notice},
     standing,
-    tail::{Group, Limits, Reading},
+    tail::{Group, Reading},
 };
 
 /// Size of the cache of recent entries. It is small, so that the log is often read from the disk.
@@ -278,7 +278,7 @@ impl LogStore {
                 }
             }
         }
-        let appended = self.group.tail().append(&entries, &Limits::new(TAIL_BYTES));
+        let appended = self.group.tail().append(&entries, TAIL_BYTES);
         match appended {
             Ok(number) => self.shared.send(Command {
                 record: Some(Record::Entries(self.group.id, entries)),
