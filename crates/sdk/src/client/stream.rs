@@ -42,6 +42,7 @@ impl<T> Resuming<T> {
         // Set by the first failure: a healthy stream may be quiet for any time, a failed one must recover in time.
         let mut deadline = None;
         loop {
+            let listening_since = self.open.is_some().then(Instant::now);
             let (reached, error) = match &mut self.open {
                 Some((address, stream)) => match stream.message().await {
                     Ok(answer) => return Ok(answer),
@@ -61,6 +62,10 @@ impl<T> Resuming<T> {
                 }
             };
             self.open = None;
+            // A quiet stream that lasted has recovered too, so this is a new failure.
+            if listening_since.is_some_and(|since| since.elapsed() >= options.attempt_timeout) {
+                (deadline, retries) = (None, Retries::new(client));
+            }
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + options.call_timeout);
             let pause = retries.pause_after(&error);
             let Some(pause) = pause.filter(|pause| Instant::now() + *pause < deadline) else {

@@ -314,6 +314,37 @@ async fn watch_continues_after_a_lost_connection_until_the_execution_ends() {
     assert_eq!(error.kind, ErrorKind::NotFound);
 }
 
+/// Returns the error of a watch whose streams break after some silence. After the last one, the execution is not found.
+async fn error_of_broken_watch(streams: usize, silence: Duration) -> ErrorKind {
+    let node = Node::start();
+    let limit = Duration::from_secs(1);
+    let client = Client::builder([node.endpoint()])
+        .timeout(limit)
+        .attempt_timeout(limit);
+    let client = client.connect().await.expect("connected");
+    let broken = vec![Err(Status::unavailable("the node stops"))];
+    node.state().watches = vec![broken; streams].into();
+    node.state().watch_silence = silence;
+    let mut watch = client.watch_execution(WatchExecutionRequest::default());
+    watch
+        .next()
+        .await
+        .expect_err("no stream has a message")
+        .kind
+}
+
+#[tokio::test]
+async fn quiet_stream_survives_restarts_that_are_further_apart_than_its_timeout() {
+    let error = error_of_broken_watch(2, Duration::from_secs(2)).await;
+    assert_eq!(error, ErrorKind::NotFound);
+}
+
+#[tokio::test]
+async fn stream_that_always_breaks_at_once_is_given_up() {
+    let error = error_of_broken_watch(1_000, Duration::ZERO).await;
+    assert_ne!(error, ErrorKind::NotFound);
+}
+
 fn start_of(bytes: usize) -> StartExecutionRequest {
     StartExecutionRequest {
         message: Some(Message {

@@ -3,6 +3,7 @@
 use std::{
     collections::VecDeque,
     sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
 };
 
 use tidemill_sdk::api::{
@@ -12,7 +13,7 @@ use tidemill_sdk::api::{
     WatchExecutionResponse, WorkRequest, WorkResponse, numbered_answer::Outcome,
 };
 use tokio::sync::mpsc;
-use tokio_stream::{Stream, wrappers::ReceiverStream};
+use tokio_stream::{Stream, StreamExt as _, wrappers::ReceiverStream};
 use tonic::{Status, Streaming};
 
 use crate::server::{Methods, Server, only};
@@ -56,6 +57,8 @@ pub struct State {
     pub streams_of_starts: StreamsOfStarts,
     /// The messages of the next watches, in order. Each list ends the stream or breaks it.
     pub watches: VecDeque<Vec<Result<WatchExecutionResponse, Status>>>,
+    /// How long a watch is quiet before each of these messages.
+    pub watch_silence: Duration,
     pub members: Vec<String>,
 }
 
@@ -223,7 +226,13 @@ impl Mock {
         only(requests).await?;
         let messages = self.state().watches.pop_front();
         let messages = messages.ok_or_else(|| Status::not_found("no such execution"))?;
-        Ok(tokio_stream::iter(messages))
+        let silence = self.state().watch_silence;
+        Ok(
+            tokio_stream::iter(messages).then(move |message| async move {
+                tokio::time::sleep(silence).await;
+                message
+            }),
+        )
     }
 
     async fn work(
