@@ -47,6 +47,7 @@ fn node(mut script: Vec<GetStatusResponse>) -> Server {
                 _ => script.remove(0),
             })
         })
+        .on(|_: Script, _: AddMemberRequest| async { Ok(AddMemberResponse {}) })
         .on(|_: Script, _: SetReplicasRequest| async {
             Ok(SetReplicasResponse { plan_version: 2 })
         })
@@ -69,6 +70,17 @@ fn move_ignores_an_older_plan_and_waits_for_its_end() {
         out(&output),
         "partition 1 is on node 4, and not on node 3\n"
     );
+}
+
+#[test]
+fn add_names_the_next_step_only_if_the_cluster_has_a_plan() {
+    for (status, has_plan) in [(settled(1, 3), true), (GetStatusResponse::default(), false)] {
+        let node = node(vec![status]);
+        let add = ["cluster", "add", "4", "--peer=a:1", "--grpc=a:2"];
+        let output = tidemill(&node.endpoint(), &add);
+        ends(&output, 0);
+        assert_eq!(err(&output).contains("cluster replicas"), has_plan);
+    }
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use serde_json::json;
-use tidemill_sdk::api::{AddMemberRequest, Member};
+use tidemill_sdk::api::{AddMemberRequest, GetStatusRequest, Member};
 
 use super::moves;
 use crate::{context::Context, failure::Failure};
@@ -52,6 +52,16 @@ impl Add {
         context.output.answer(
             json!({ "id": self.id, "added": true }),
             format!("node {}: added", self.id),
-        )
+        )?;
+        // The node is added, so a failure here costs only the hint.
+        if let Ok(status) = context.send(GetStatusRequest::default()).await
+            && status.replicas > 0
+        {
+            context.output.note(format!(
+                "After the last new node, run `tidemill cluster replicas {}` to give each its share of the partitions.",
+                status.replicas
+            ));
+        }
+        Ok(())
     }
 }
