@@ -133,6 +133,33 @@ fn every_dependency_comes_from_crates_io() {
     assert!(elsewhere.is_empty(), "not from crates.io: {elsewhere:?}");
 }
 
+/// Other people's crates may disagree about a version. Ours must not add a further one, which everybody would have to compile.
+#[test]
+fn no_crate_is_doubled_only_for_us() {
+    let lock = std::fs::read_to_string(root().join("Cargo.lock")).expect("Cargo.lock can be read");
+    let lock: toml::Table = lock.parse().expect("Cargo.lock is TOML");
+    let (mut ours, mut theirs) = (BTreeSet::new(), BTreeSet::new());
+    for package in lock["package"].as_array().expect("a list of packages") {
+        let needs = package.get("dependencies").and_then(toml::Value::as_array);
+        let needs = needs.into_iter().flatten().filter_map(toml::Value::as_str);
+        // A version follows the name only if the file has several.
+        let doubled = needs.filter(|name| name.contains(' '));
+        match package.get("source") {
+            Some(_) => theirs.extend(doubled),
+            None => ours.extend(doubled),
+        }
+    }
+    // The version that openraft brings has old rules for time zones.
+    ours.retain(|name| !name.starts_with("chrono-tz "));
+    // The version of the connectors' libraries would add a second `sha2` to builds without them.
+    ours.retain(|name| !name.starts_with("hmac "));
+    let added: Vec<_> = ours.difference(&theirs).collect();
+    assert!(
+        added.is_empty(),
+        "only our crates need {added:?}: use the version that `cargo tree --duplicates` shows for others"
+    );
+}
+
 /// Cargo gives all crates the features that any of them wants. With `raw_value` or `arbitrary_precision`, `serde_json`
 /// reads objects with certain keys as something else. So strangers could hide values from checks.
 #[test]

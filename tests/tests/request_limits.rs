@@ -422,12 +422,7 @@ fn webhook_signature_is_ignored_after_too_many_others() {
     let scheme = SignatureScheme::Stripe;
     let mut mac = Hmac::<sha2::Sha256>::new_from_slice(b"secret").expect("any length");
     mac.update(format!("{SECONDS}.{{}}").as_bytes());
-    let right: String = mac
-        .finalize()
-        .into_bytes()
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
+    let right = data_encoding::HEXLOWER.encode(&mac.finalize().into_bytes());
     let is_accepted = |wrong: usize| {
         let wrong = format!("v1={},", "0".repeat(64)).repeat(wrong);
         let header = format!("t={SECONDS},{wrong}v1={right}");

@@ -3,6 +3,7 @@
 use std::{fs, path::Path};
 
 use anyhow::{Context as _, Result};
+use data_encoding::HEXLOWER;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tidemill_tests::{Cli, Cluster, http, until, workspace::root};
@@ -174,10 +175,7 @@ fn mix(place: &Path, [older, newer]: [&str; 2], partition: u32) -> Result<()> {
     mixed["partitions"][at] = partitions(older)?["partitions"][at].take();
     assert_eq!(mixed["partitions"][at]["partition"], partition);
     let text = mixed.to_string();
-    let sum: String = Sha256::digest(&text)
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect();
+    let sum = HEXLOWER.encode(&Sha256::digest(&text));
     fs::write(path(newer), format!("{text}\nsha256 {sum}\n"))?;
     let [from, to] = [older, newer].map(|name| place.join(format!("files/{name}/{partition}")));
     fs::remove_dir_all(&to)?;

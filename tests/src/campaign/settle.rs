@@ -192,7 +192,7 @@ pub async fn export(client: &Client, folder: &Path) -> Result<PathBuf> {
     let answer = client.send(GetHeadsRequest::default()).await?;
     let path = folder.join(format!("journal-{}.jsonl", answer.node_id));
     let mut file = BufWriter::new(File::create(&path)?);
-    let hex = |bytes: &[u8]| bytes.iter().map(|b| format!("{b:02x}")).collect::<String>();
+    let hex = |bytes: &[u8]| data_encoding::HEXLOWER.encode(bytes);
     let head = |head: &tidemill_sdk::api::Head| json!({"partition": head.partition, "seq": head.seq, "hash": hex(&head.hash)});
     let heads: Vec<_> = answer.heads.iter().map(head).collect();
     let header = json!({"tidemill_journal": 2, "cluster": "campaign", "node_id": answer.node_id, "heads": heads});

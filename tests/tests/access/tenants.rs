@@ -220,8 +220,7 @@ pub(super) fn names(word: &str, flow: FlowId, execution: ExecutionId) -> Vec<Vec
     let mut forms = vec![flow.to_string(), execution.to_string()];
     for id in [flow.0, execution.0] {
         let short = &id[..SHORT_ID_BYTES];
-        let digits = short.iter().map(|byte| format!("{byte:02x}"));
-        forms.push(digits.collect());
+        forms.push(data_encoding::HEXLOWER.encode(short));
         let mut first = [0; 16];
         first[..SHORT_ID_BYTES].copy_from_slice(short);
         forms.extend([FlowId(first).to_string(), ExecutionId(first).to_string()]);
