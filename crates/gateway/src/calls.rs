@@ -48,6 +48,8 @@ const OPEN_REQUEST_BYTES_MAX: usize = 16 * 1024;
 /// The response future of a method.
 type Answer = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 type Handler = Box<dyn Fn(Request<Body>) -> Answer + Send + Sync>;
+/// Answers a known caller. With a type parameter instead, signing in would be compiled again for each method.
+type Serve<G> = Arc<dyn Fn(Caller<G>, Request<Body>) -> Answer + Send + Sync>;
 
 /// The handlers of methods by their paths, such as `/tidemill.v1.FlowService/GetFlow`.
 pub struct Calls {
@@ -75,7 +77,7 @@ impl Calls {
     /// Adds a method with one request and one answer.
     pub fn unary<M: Handle>(self, gateway: &M::Gateway) -> Self {
         let incoming = self.incoming.clone();
-        self.add(M::PATH, M::PERMISSION, gateway, move |caller, request| {
+        let serve: Serve<M::Gateway> = Arc::new(move |caller, request| {
             let request = match M::PERMISSION {
                 // These have places of their own, so that they take none from accounts.
                 FOR_EVERYBODY => request,
@@ -94,7 +96,8 @@ impl Calls {
                 };
                 Ok(unary::serve(request, bytes_max, handler).await)
             })
-        })
+        });
+        self.add(M::PATH, M::PERMISSION, gateway, serve)
     }
 
     /// Adds a method with a stream. `open` gets the messages of the client, of up to `bytes_max` bytes each, and returns
@@ -120,7 +123,7 @@ impl Calls {
         let permission = declared.expect("the API declares the method").permission;
         let (access, incoming) = (Arc::clone(&self.access), self.incoming.clone());
         let streams = self.streams.clone();
-        self.add(path, permission, gateway, move |caller, request| {
+        let serve: Serve<G> = Arc::new(move |caller, request| {
             let caller = match caller.admitted(path, [Some(permission), None]) {
                 Ok(limited) => limited.unwrap_or(caller),
                 Err(status) => return rejected(status),
@@ -150,7 +153,8 @@ impl Calls {
                 response.extensions_mut().insert(Streams);
                 Ok(response)
             })
-        })
+        });
+        self.add(path, permission, gateway, serve)
     }
 
     /// Adds a method that does not belong to the API, such as a health check. Everyone may call it.
@@ -177,12 +181,12 @@ impl Calls {
         path: &'static str,
         permission: &'static str,
         gateway: &G,
-        serve: impl Fn(Caller<G>, Request<Body>) -> Answer + Send + Sync + 'static,
+        serve: Serve<G>,
     ) -> Self {
         // Operators need the status most while this node cannot check tokens, because the catalog has no leader.
         let is_monitoring = path == GetStatusRequest::PATH;
         let (origin, access) = (self.origin, Arc::clone(&self.access));
-        let (gateway, serve) = (gateway.clone(), Arc::new(serve));
+        let gateway = gateway.clone();
         let anonymous = self.anonymous.clone();
         let handler = move |mut request: Request<Body>| -> Answer {
             let gateway = gateway.clone();

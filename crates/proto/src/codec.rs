@@ -1,7 +1,7 @@
 //! Decodes requests, unless they have too many items. An empty item has two bytes on the wire and hundreds in memory, so
 //! the size of a request does not limit its memory.
 
-use std::marker::PhantomData;
+use std::any::Any;
 
 use bytes::{Buf as _, Bytes};
 use prost::{
@@ -12,9 +12,8 @@ use prost_reflect::{Kind, MessageDescriptor};
 use tidemill_types::limits::GRPC_REQUEST_ITEMS_MAX;
 use tonic::{
     Status,
-    codec::{BufferSettings, Codec, DecodeBuf, Decoder},
+    codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
 };
-use tonic_prost::{ProstCodec, ProstEncoder};
 
 use crate::json::descriptor;
 
@@ -23,46 +22,98 @@ const DEPTH_MAX: usize = 100;
 /// A message may keep this many bytes in memory, besides twice its own size.
 const PADDING_BYTES_MAX: usize = 4 * 1024;
 
-/// Encodes answers of type `A`, and decodes requests of type `R`.
-pub(crate) struct LimitedCodec<A, R>(PhantomData<(A, R)>);
+/// A message of any type. With it, the code of tonic is compiled once, instead of once for each method.
+pub(crate) struct AnyMessage(Box<dyn Any + Send + Sync>);
 
-impl<A, R> Default for LimitedCodec<A, R> {
-    fn default() -> Self {
-        Self(PhantomData)
+impl AnyMessage {
+    pub(crate) fn new<M: Message + 'static>(message: M) -> Self {
+        Self(Box::new(message))
+    }
+
+    pub(crate) fn into_inner<M: 'static>(self) -> M {
+        *self
+            .0
+            .downcast()
+            .expect("a call and its codec have the same method")
     }
 }
 
-impl<A: Message + 'static, R: Name + Default + 'static> Codec for LimitedCodec<A, R> {
-    type Encode = A;
-    type Decode = R;
-    type Encoder = ProstEncoder<A>;
+/// Encodes and decodes the messages of one method.
+#[derive(Clone, Copy)]
+pub(crate) struct MethodCodec {
+    encode: fn(AnyMessage, &mut EncodeBuf<'_>),
+    decode: fn(Bytes) -> Result<AnyMessage, Status>,
+}
+
+impl MethodCodec {
+    /// Decodes requests within the limits, and encodes answers.
+    pub(crate) fn of_server<R: Name + Default + 'static, A: Message + 'static>() -> Self {
+        Self {
+            encode: write::<A>,
+            decode: |bytes| decode::<R>(bytes).map(AnyMessage::new),
+        }
+    }
+
+    /// Encodes requests, and decodes answers.
+    pub(crate) fn of_client<R: Message + 'static, A: Message + Default + 'static>() -> Self {
+        Self {
+            encode: write::<R>,
+            decode: |bytes| read::<A>(bytes).map(AnyMessage::new),
+        }
+    }
+}
+
+impl Codec for MethodCodec {
+    type Encode = AnyMessage;
+    type Decode = AnyMessage;
+    type Encoder = Self;
     type Decoder = Self;
 
-    fn encoder(&mut self) -> Self::Encoder {
-        ProstCodec::<A, R>::raw_encoder(BufferSettings::default())
+    fn encoder(&mut self) -> Self {
+        *self
     }
 
     fn decoder(&mut self) -> Self {
-        Self::default()
+        *self
     }
 }
 
-impl<A, R: Name + Default> Decoder for LimitedCodec<A, R> {
-    type Item = R;
+impl Encoder for MethodCodec {
+    type Item = AnyMessage;
     type Error = Status;
 
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<R>, Status> {
-        decode(buffer.copy_to_bytes(buffer.remaining())).map(Some)
+    fn encode(&mut self, message: AnyMessage, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        (self.encode)(message, buffer);
+        Ok(())
     }
+}
+
+impl Decoder for MethodCodec {
+    type Item = AnyMessage;
+    type Error = Status;
+
+    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<AnyMessage>, Status> {
+        (self.decode)(buffer.copy_to_bytes(buffer.remaining())).map(Some)
+    }
+}
+
+fn write<M: Message + 'static>(message: AnyMessage, buffer: &mut EncodeBuf<'_>) {
+    message
+        .into_inner::<M>()
+        .encode(buffer)
+        .expect("the buffer grows");
+}
+
+fn read<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
+    // The specification of gRPC demands this code.
+    M::decode(bytes).map_err(|error| Status::internal(error.to_string()))
 }
 
 /// Decodes a message, unless it has too many items.
 pub(crate) fn decode<R: Name + Default>(bytes: Bytes) -> Result<R, Status> {
     check::<R>(&bytes)?;
-    // The specification of gRPC demands this code.
-    let read = |bytes: Bytes| R::decode(bytes).map_err(|error| Status::internal(error.to_string()));
     let padded = bytes.len().saturating_sub(PADDING_BYTES_MAX);
-    let message = read(bytes)?;
+    let message: R = read(bytes)?;
     // Its fields are slices of `bytes`, so they keep unknown and overwritten fields in memory. Queues do not count those.
     if padded > 0 && padded > 2 * message.encoded_len() {
         return read(message.encode_to_vec().into());

@@ -1,5 +1,6 @@
 //! Calls with one request and one answer. All methods share this code, because a request knows its method.
 
+use futures::TryFutureExt as _;
 use tidemill_api::Method;
 use tonic::{
     Request, Response, Status,
@@ -8,9 +9,8 @@ use tonic::{
     codegen::{self, StdError, http},
     server::{self, UnaryService},
 };
-use tonic_prost::ProstCodec;
 
-use crate::codec::LimitedCodec;
+use crate::codec::{AnyMessage, MethodCodec};
 
 /// The request of a public [`Method`], or of a method between nodes whose service has no streams.
 pub trait Unary: prost::Name + Default + Clone + 'static {
@@ -46,8 +46,11 @@ where
     let ready = client.ready().await;
     ready.map_err(|error| Status::from_error(error.into()))?;
     let path = http::uri::PathAndQuery::from_static(M::PATH);
-    let codec = ProstCodec::<M, M::Answer>::default();
-    client.unary(request, path, codec).await
+    let codec = MethodCodec::of_client::<M, M::Answer>();
+    let answer = client
+        .unary(request.map(AnyMessage::new), path, codec)
+        .await?;
+    Ok(answer.map(AnyMessage::into_inner))
 }
 
 /// Decodes a request, passes it to `answer` and encodes the result. Rejects requests of more than `request_bytes_max`
@@ -55,14 +58,17 @@ where
 pub async fn serve<M, A, F>(
     request: http::Request<Body>,
     request_bytes_max: usize,
-    answer: A,
+    mut answer: A,
 ) -> http::Response<Body>
 where
     M: Unary,
     A: FnMut(Request<M>) -> F,
     F: Future<Output = Result<Response<M::Answer>, Status>>,
 {
-    let codec = LimitedCodec::<M::Answer, M>::default();
+    let answer = move |request: Request<AnyMessage>| {
+        answer(request.map(AnyMessage::into_inner)).map_ok(|answer| answer.map(AnyMessage::new))
+    };
+    let codec = MethodCodec::of_server::<M, M::Answer>();
     let mut server = server::Grpc::new(codec).max_decoding_message_size(request_bytes_max);
     server.unary(Answering(answer), request).await
 }
