@@ -20,8 +20,12 @@ packages := $(CARGO_TARGET_DIR)/dist/packages
 # `tidemill cluster status` shows the commit of a release. Other builds do without it, or each commit would link them again.
 commit = $(shell git describe --always --dirty --exclude='*' --abbrev=10 2> /dev/null)
 
-# Tests use the dev profile: debug assertions check our own code and openraft, and dependencies are optimised. The demo
-# and the benchmarks measure speed, so they use the release profile. .cargo/config.toml tells cargo where RocksDB is, so
+# With huge pages, rustc needs about a sixth less time. Only builds get the variable, because Tidemill reads it too.
+huge_pages := MALLOC_CONF=thp:always,metadata_thp:always
+build := $(huge_pages) cargo build
+
+# Tests use the dev profile: debug assertions check our own code and openraft, and dependencies are optimised. The
+# benchmarks measure speed, so they use the release profile. .cargo/config.toml tells cargo where RocksDB is, so
 # `make` and a plain `cargo` share one build.
 
 .PHONY: help
@@ -49,12 +53,12 @@ console: ## Build the web console, if it has changed; the other builds do this t
 .PHONY: build
 build: deps console ## Build everything for development
 	@echo "== build (dev profile) into $(CARGO_TARGET_DIR)"
-	@cargo build --workspace --bins --examples
+	@$(build) --workspace --bins --examples
 
 .PHONY: release
 release: release-deps console ## Build the tidemill binary for release
 	@echo "== build (release profile) into $(CARGO_TARGET_DIR)"
-	@TIDEMILL_COMMIT=$(commit) cargo build --release -p tidemill
+	@TIDEMILL_COMMIT=$(commit) $(build) --release -p tidemill
 	@echo "built $(release_binary)"
 
 .PHONY: dist
@@ -73,7 +77,7 @@ dist: console ## Build and try all files of a release: wheels, npm and Debian pa
 .PHONY: package
 package: release-deps console ## Build only a Debian package, for machines like this one
 	@echo "== build (dist profile) into $(CARGO_TARGET_DIR)"
-	@TIDEMILL_COMMIT=$(commit) cargo build --profile dist -p tidemill
+	@TIDEMILL_COMMIT=$(commit) $(build) --profile dist -p tidemill
 	@echo "built $$(cluster/package/build.sh $(CARGO_TARGET_DIR)/dist/tidemill $(CARGO_TARGET_DIR)/package)"
 
 .PHONY: test
@@ -82,7 +86,7 @@ test: deps console ## Build and run all tests and doctests (PACKAGE=tidemill-cor
 	@echo "== build for tests into $(CARGO_TARGET_DIR)"
 	@# Bins and tests in one call: the black-box tests start the binary, and one call unifies
 	@# the dependencies' features, so that nothing is compiled twice.
-	@cargo build --workspace --bins --tests --examples
+	@$(build) --workspace --bins --tests --examples
 	@echo "== tests"
 	@TIDEMILL_BIN=$(debug_binary) .ci/test.sh $(if $(PACKAGE),-p $(PACKAGE))
 
@@ -99,7 +103,7 @@ screenshots: build ## Take the pictures in docs/console again, from a server wit
 
 .PHONY: lint
 lint: deps ## Check formatting, clippy, docs, licences and scripts; changes no files
-	@.ci/lint.sh
+	@$(huge_pages) .ci/lint.sh
 
 .PHONY: verify
 verify: lint test ## Run all checks of CI; changes no files
@@ -118,17 +122,17 @@ demo: ## Run 1,000 executions on three local nodes, kill the leader, and verify 
 	@echo "== build (demo profile) into $(CARGO_TARGET_DIR)"
 	@# lz4 would optimise itself whatever the profile says.
 	@eval "$$(.ci/rocksdb.sh demo)"; CFLAGS="$${CFLAGS:-} -O0" \
-		cargo build --profile demo --no-default-features -p tidemill -p tidemill-tests --bin tidemill --bin demo_apis
+		$(build) --profile demo --no-default-features -p tidemill -p tidemill-tests --bin tidemill --bin demo_apis
 	@TIDEMILL_BIN=$(demo_binary) cluster/demo.sh
 
 .PHONY: bench
 bench: release ## Run the load test's standard table in less than 15 minutes (ARGS="bench --repeat 3", ARGS="run steps1 ...")
-	@cargo build --release -p tidemill-loadtest
+	@$(build) --release -p tidemill-loadtest
 	@TIDEMILL_BIN=$(release_binary) $(CARGO_TARGET_DIR)/release/tidemill-loadtest $(if $(ARGS),$(ARGS),bench)
 
 .PHONY: bench-peers
 bench-peers: release ## Compare Tidemill with Restate and etcd (ARGS=--install downloads them; see loadtest/peers)
-	@cargo build --release -p tidemill-loadtest
+	@$(build) --release -p tidemill-loadtest
 	@TIDEMILL_BIN=$(release_binary) TIDEMILL_LOADTEST=$(CARGO_TARGET_DIR)/release/tidemill-loadtest \
 		loadtest/peers/run.sh $(ARGS)
 
@@ -139,7 +143,7 @@ bench-peers: release ## Compare Tidemill with Restate and etcd (ARGS=--install d
 torture: ## Test a cluster with faults: kills, pauses, broken and slow networks, clocks, disks (MINUTES=5 NODES=3 SEED= OLD=)
 	@.ci/deps.sh campaign
 	@.ci/rocksdb.sh > /dev/null
-	@cargo build -p tidemill -p tidemill-tests --bins
+	@$(build) -p tidemill -p tidemill-tests --bins
 	@TIDEMILL_BIN=$${TIDEMILL_BIN:-$(debug_binary)} $(CARGO_TARGET_DIR)/debug/torture --minutes $(or $(MINUTES),5) \
 		--seconds $(or $(SECONDS),60) --nodes $(or $(NODES),3) $(if $(SEED),--seed $(SEED)) $(if $(FROM),--from $(FROM)) \
 		$(if $(OLD),--old $(OLD))
@@ -155,7 +159,7 @@ fuzz: deps ## Fuzz the parsers of external and stored data, one minute for each 
 
 .PHONY: overload
 overload: release ## Load a node with five times its capacity: rejections, throughput, fairness and recovery
-	@cargo build --release -p tidemill-tests --bin overload
+	@$(build) --release -p tidemill-tests --bin overload
 	@TIDEMILL_BIN=$${TIDEMILL_BIN:-$(release_binary)} $(CARGO_TARGET_DIR)/release/overload $(ARGS)
 
 .PHONY: clean

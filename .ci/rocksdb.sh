@@ -105,6 +105,8 @@ TOML
     *) flags="" ;;
   esac
   # Of lz4, the only code in C, this build needs only the headers.
+  # Huge pages for the compilers.
+  export GLIBC_TUNABLES=${GLIBC_TUNABLES:-glibc.malloc.hugetlb=1}
   compile() {
     (cd "$work" && env -u ROCKSDB_LIB_DIR -u ROCKSDB_STATIC -u RUSTC_WRAPPER -u CARGO_TARGET_DIR RUSTFLAGS=--cap-lints=allow \
       CXXFLAGS="$flags -w" CFLAGS=-O0 cargo build --release --quiet --target-dir "$work/target" ${target:+--target "$target"}) >&2
