@@ -25,13 +25,20 @@ processor=${2:-$(uname -m)}
 target=""; [ "$processor" = "$(uname -m)" ] || target=$processor-unknown-linux-gnu
 # The folder's name contains the features, because other features need another library.
 full="$cache/rocksdb-$version-lz4-$processor"
+# Tidemill calls none of these parts, and the linker drops the functions of the C interface that do. If it reports an
+# undefined symbol of RocksDB, take its part from this list. Releases have all parts.
+unused='^tools/|^test_util/transaction|^db/(experimental|repair)|^table/(adaptive|external_table|sst_file_dumper)'
+unused+='|^utilities/(agg_merge|backup|blob_db|cache_dump|cassandra|env_mirror|fault_injection|option_change)'
+unused+='|^utilities/(persistent_cache|secondary_index|simulator_cache|sorted_run)'
+unused+='|^utilities/transactions/(lock|optimistic|pessimistic|transaction_|write_)'
+reduced=$full-$(cksum <<< "$unused" | cut -d ' ' -f 1)
 folder=$full level=2 minutes=6 # -O2 is the level of RocksDB's own Makefile
 if [ "${1:-}" != release ] && [ ! -f "$folder/librocksdb.a" ]; then
-  folder=$folder-quick level=1 minutes=4
+  folder=$reduced-quick level=1 minutes=4
 fi
 is_for_demo=false
-if [ "${1:-}" = demo ] && { [ -f "$full-demo/librocksdb.a" ] || [ ! -f "$folder/librocksdb.a" ]; }; then
-  folder=$full-demo level=0 minutes=2 is_for_demo=true
+if [ "${1:-}" = demo ] && { [ -f "$reduced-demo/librocksdb.a" ] || [ ! -f "$folder/librocksdb.a" ]; }; then
+  folder=$reduced-demo level=0 minutes=2 is_for_demo=true
 fi
 
 # A normal build of RocksDB's 342 sources spends two thirds of its time on reading the same headers. This script
@@ -43,16 +50,6 @@ groups=12
 # Fewer files repeat less work, but each needs several GB of memory, and they keep only a few cores busy.
 memory_kb=$(awk '/^MemAvailable:/ { print $2 }' /proc/meminfo 2> /dev/null || true)
 if $is_for_demo && [ "${memory_kb:-0}" -gt 14000000 ] && [ "$(nproc)" -le 2 ]; then groups=2; fi
-
-# Tidemill calls none of these parts, and the linker drops the functions of the C interface that do. If it reports an
-# undefined symbol of RocksDB, take its part from this list and delete the library. Releases have all parts.
-unused='^util/build_version.cc$'
-if [ "$folder" != "$full" ]; then
-  unused+='|^tools/|^test_util/transaction|^db/(experimental|repair)|^table/(adaptive|external_table|sst_file_dumper)'
-  unused+='|^utilities/(agg_merge|backup|blob_db|cache_dump|cassandra|env_mirror|fault_injection|option_change'
-  unused+='|persistent_cache|secondary_index|simulator_cache|sorted_run)'
-  unused+='|^utilities/transactions/(lock|optimistic|pessimistic|transaction_|write_)'
-fi
 
 # Other systems' sed has no `-i` as on Linux.
 edit() { sed "$2" "$1" > "$1.new" && mv "$1.new" "$1"; }
@@ -82,7 +79,9 @@ TOML
   [ -n "$original" ] || { echo "rocksdb.sh: cannot find the sources of librocksdb-sys" >&2; exit 1; }
   cp -R "$(dirname "$original")" "$work/sys"
   chmod -R u+w "$work/sys"
-  grep -Ev "$unused" "$work/sys/rocksdb_lib_sources.txt" | awk -v groups=$groups -v folder="$work/sys/rocksdb" '
+  left_out='^util/build_version.cc$'
+  [ "$folder" = "$full" ] || left_out+="|$unused"
+  grep -Ev "$left_out" "$work/sys/rocksdb_lib_sources.txt" | awk -v groups=$groups -v folder="$work/sys/rocksdb" '
     NF { sources[count++] = $1 }
     END {
       for (i = 0; i < count; i++) {
@@ -104,16 +103,16 @@ TOML
     aarch64) flags=-march=armv8-a+crc+crypto ;;
     *) flags="" ;;
   esac
-  # Of lz4, the only code in C, this build needs only the headers.
   # Huge pages for the compilers.
   export GLIBC_TUNABLES=${GLIBC_TUNABLES:-glibc.malloc.hugetlb=1}
+  # Of lz4, the only code in C, this build needs only the headers.
   compile() {
     (cd "$work" && env -u ROCKSDB_LIB_DIR -u ROCKSDB_STATIC -u RUSTC_WRAPPER -u CARGO_TARGET_DIR RUSTFLAGS=--cap-lints=allow \
       CXXFLAGS="$flags -w" CFLAGS=-O0 cargo build --release --quiet --target-dir "$work/target" ${target:+--target "$target"}) >&2
   }
   # Without optimisation, clang needs 0.6 of the time of g++. But not each clang can read the C++ library of its system.
   if $is_for_demo && [ -z "${CXX:-}" ] && command -v clang++ > /dev/null; then
-    CXX=clang++ compile 2> /dev/null || { echo "rocksdb.sh: clang++ has failed; trying the default compiler" >&2; compile; }
+    CXX=clang++ compile 2> /dev/null || { echo "rocksdb.sh: the build with clang++ has failed; trying the default compiler" >&2; compile; }
   else
     compile
   fi
