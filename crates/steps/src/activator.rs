@@ -7,6 +7,7 @@
 
 mod hold;
 mod sink;
+mod watchers;
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},

@@ -6,8 +6,6 @@
 //! its request; `tidemill_http_step` decides whether there may be another one.
 
 mod addresses;
-mod authentication;
-mod client;
 mod probe;
 mod site;
 
@@ -32,12 +30,7 @@ use tokio::{
     time::{Instant, interval, sleep, sleep_until, timeout},
 };
 
-pub use self::{
-    authentication::{authentication, authentication_now, for_worker},
-    client::Sender,
-    probe::test_connection,
-    site::unusable,
-};
+pub use self::probe::test_connection;
 use crate::{
     Node,
     work::{Inside, Received, WorkerGateway, linger},

@@ -4,8 +4,10 @@
 
 pub mod activator;
 pub mod agents;
+mod authentication;
 pub mod calls;
 mod copies;
+mod http_client;
 pub mod http_steps;
 pub mod node;
 pub mod oauth;

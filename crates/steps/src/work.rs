@@ -33,7 +33,6 @@ mod session;
 mod sink;
 mod stream;
 mod translate;
-mod watchers;
 mod window;
 
 pub use self::sink::PartitionSink;
@@ -43,7 +42,6 @@ pub use self::{
     ends::ExpectedEnd,
     inside::{Inside, Received},
     stream::{WorkerGateway, Working},
-    watchers::{Watch, Watchers},
 };
 use std::time::Duration;
 

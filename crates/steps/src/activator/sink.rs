@@ -11,8 +11,10 @@ use tidemill_leader::actor::EffectSink;
 use tidemill_types::{FlowId, TenantId};
 use tokio::sync::Notify;
 
-use super::hold::Hold;
-use crate::work::{Watch, Watchers};
+use super::{
+    hold::Hold,
+    watchers::{Watch, Watchers},
+};
 
 #[derive(Default)]
 struct DueFlows {

@@ -11,10 +11,11 @@ use tidemill_proto::v1::{ConnectionCheck, TestConnectionResponse};
 use tidemill_types::{TenantId, limits::HTTP_ERROR_BODY_BYTES_MAX};
 use tokio::time::Instant;
 
-use super::{Sender, authentication::authentication};
 use crate::{
     Node,
     agents::{Relay, relays},
+    authentication::authentication,
+    http_client::Sender,
 };
 
 /// Maximum duration of the test request.

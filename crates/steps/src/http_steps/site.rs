@@ -6,20 +6,20 @@ use std::{
     time::Duration,
 };
 
-use tidemill_access::secrets::{Credentials, CredentialsError, UNREADABLE};
+use tidemill_access::secrets::{Credentials, UNREADABLE};
 use tidemill_http::{Client, Target};
-use tidemill_http_step::{
-    ConnectorSite, Reach, ServedStep, Settings, Site, Token, error_row, fatal,
-};
+use tidemill_http_step::{ConnectorSite, Reach, ServedStep, Settings, Site, Token, error_row};
 use tidemill_proto::v1::Connection;
 use tidemill_rows::table::ErrorRow;
 use tidemill_types::{TenantId, Timestamp};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::{HttpSteps, authentication::authentication, client::client};
+use super::HttpSteps;
 use crate::{
     agents::{MOVED_PAUSE, apart},
+    authentication::{authentication, unusable},
+    http_client::client,
     oauth::MISSING,
 };
 
@@ -147,13 +147,5 @@ impl HttpSteps {
             self.keyless.notify_one();
         }
         lacks_key
-    }
-}
-
-/// Returns the error of a step whose connection cannot be used.
-pub fn unusable(error: CredentialsError) -> ErrorRow {
-    ErrorRow {
-        fatal: !error.is_retryable,
-        ..fatal(error.code, error.message)
     }
 }

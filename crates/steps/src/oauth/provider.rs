@@ -21,7 +21,7 @@ use tidemill_types::{
 };
 
 use super::{ConnectionId, held::Held};
-use crate::{Node, http_steps::Sender};
+use crate::{Node, http_client::Sender};
 
 /// Fields of a request for tokens whose values are secrets.
 const SECRET_FIELDS: [&str; 6] = [

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     Node,
-    http_steps::{authentication_now, for_worker},
+    authentication::{authentication_now, for_worker},
     oauth,
 };
 

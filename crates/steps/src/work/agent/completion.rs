@@ -16,7 +16,7 @@ use tidemill_types::{
 };
 
 use super::{Line, task_id};
-use crate::http_steps::authentication;
+use crate::authentication::authentication;
 
 /// Maximum size of the request that an execution shows. Its parts are much smaller, even if JSON escapes all characters.
 const SHOWN_BYTES_MAX: usize = 2 * HTTP_ERROR_BODY_BYTES_MAX;

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::Line;
 use crate::{
     agents::{MOVED_PAUSE, apart, for_machine},
-    http_steps::{authentication, unusable},
+    authentication::{authentication, unusable},
     work::{
         credentials::{add_settings, fail},
         session::ReceivedTask,

@@ -67,7 +67,7 @@ impl Sender {
 
 /// Returns this node's HTTP client of a connection. Connections with an agent have none: at the node, their addresses
 /// may belong to somebody else.
-pub(super) async fn client(
+pub async fn client(
     node: &Node,
     tenant: TenantId,
     name: &str,

@@ -7,7 +7,9 @@ use secrecy::{ExposeSecret as _, SecretString};
 use tidemill_access::secrets::{Credentials, CredentialsError};
 use tidemill_core::resource::uses_tokens;
 use tidemill_http::{AwsKeys, Credentials as Authentication};
+use tidemill_http_step::fatal;
 use tidemill_proto::v1::TaskCredentials;
+use tidemill_rows::table::ErrorRow;
 use tidemill_types::TenantId;
 
 use crate::{
@@ -146,4 +148,12 @@ pub fn for_worker(authentication: &Authentication) -> TaskCredentials {
         }
     }
     task
+}
+
+/// Returns the error of a step whose connection cannot be used.
+pub fn unusable(error: CredentialsError) -> ErrorRow {
+    ErrorRow {
+        fatal: !error.is_retryable,
+        ..fatal(error.code, error.message)
+    }
 }
