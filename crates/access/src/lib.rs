@@ -6,6 +6,7 @@
 pub mod admin;
 mod admit;
 pub mod agents;
+mod begun_logins;
 mod components;
 pub mod creation;
 mod device;

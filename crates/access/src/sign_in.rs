@@ -31,8 +31,9 @@ use tokio::{
 use tonic::Status;
 
 use super::{
-    Refusal, check, check_somewhere,
-    device::BegunLogins,
+    Refusal,
+    begun_logins::BegunLogins,
+    check, check_somewhere,
     guesses::Guesses,
     log_in::FailedLogins,
     password::Hashing,
