@@ -5,7 +5,7 @@
 
 use std::{
     future::{pending, ready},
-    sync::Arc,
+    sync::{Arc, Mutex, PoisonError},
 };
 
 use tidemill_access::{self as access, Access, Credential, SignedIn};
@@ -29,7 +29,7 @@ use tidemill_types::{
 };
 use tonic::{Response, Status, metadata::MetadataMap};
 
-use super::{GatewayState, calls::Memory};
+use super::GatewayState;
 
 /// Maximum size of a request of methods that never need a large one.
 pub const SMALL_REQUEST_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -112,6 +112,24 @@ impl Gateway for Arc<GatewayState> {
 impl Gateway for Arc<WorkerGateway> {
     fn access(&self) -> Option<&Arc<Access>> {
         Some(&self.node().access)
+    }
+}
+
+/// The memory that the present message of a request uses.
+#[derive(Clone, Default)]
+pub struct Memory(Arc<Mutex<Option<Share<Party>>>>);
+
+impl Memory {
+    /// Returns the memory, because nobody needs the message any more.
+    pub fn release(&self) {
+        self.set(None);
+    }
+
+    pub(crate) fn set(&self, share: Option<Share<Party>>) {
+        let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = std::mem::replace(&mut *held, share);
+        drop(held);
+        drop(before);
     }
 }
 

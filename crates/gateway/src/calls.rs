@@ -36,9 +36,8 @@ use tidemill_shares::Shares;
 use tidemill_types::{agent::MACHINE_PERMISSION, limits::OPEN_STREAMS_MAX};
 use tonic::{Status, body::Body, codegen::Service};
 
-pub use self::incoming::Memory;
 use self::{anonymous::Anonymous, incoming::Incoming};
-use crate::{Caller, Handle, answer, execution::data_or, late::starting, serve::Streams};
+use crate::{Caller, Handle, answer, data_permission::data_or, late::starting};
 
 /// The permission of methods that need no token.
 const FOR_EVERYBODY: &str = "none";
@@ -50,6 +49,10 @@ type Answer = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + 
 type Handler = Box<dyn Fn(Request<Body>) -> Answer + Send + Sync>;
 /// Answers a known caller. With a type parameter instead, signing in would be compiled again for each method.
 type Serve<G> = Arc<dyn Fn(Caller<G>, Request<Body>) -> Answer + Send + Sync>;
+
+/// Marks the response of a method that sends a stream. Its reader may pause for as long as it likes.
+#[derive(Clone, Copy)]
+pub(crate) struct Streams;
 
 /// The handlers of methods by their paths, such as `/tidemill.v1.FlowService/GetFlow`.
 pub struct Calls {

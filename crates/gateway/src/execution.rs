@@ -22,7 +22,6 @@ mod watch;
 
 pub(super) use self::{
     nodes::NodeNames,
-    read::{DATA, data_or},
     rejections::RejectionCache,
     starts::start_many,
     trial::start_at_home,

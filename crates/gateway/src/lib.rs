@@ -13,6 +13,7 @@ pub mod cluster_service;
 mod code;
 mod components;
 mod connection;
+mod data_permission;
 mod execution;
 mod flow;
 mod gather;

@@ -21,7 +21,7 @@ use tidemill_proto::v1::{
 use tidemill_types::{Permissions, Scope, TenantId, account, token::TokenText};
 use tonic::{Code, Status};
 
-use super::{Caller, GatewayState, answer, execution::DATA, journal::record::OWN_SERVICE};
+use super::{Caller, GatewayState, answer, data_permission::DATA, journal::record::OWN_SERVICE};
 
 /// Returns the caller for one request of the server.
 fn with(caller: &Caller, permission: &str) -> Caller {

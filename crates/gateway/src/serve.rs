@@ -33,9 +33,8 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::{Status, TimeoutExpired, body::Body, codegen::Service as _};
 
 pub use self::answers::Answers;
-pub(crate) use self::answers::Streams;
 use self::answers::{Answer, Sends};
-use crate::calls::Port;
+use crate::calls::{Port, Streams};
 
 /// A client of the gRPC port that does not answer a ping within this time is disconnected.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -8,7 +8,6 @@
 
 use std::{
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -28,7 +27,7 @@ use tidemill_types::limits::GRPC_LARGE_MESSAGES_BYTES_MAX;
 use tokio::time::{Sleep, sleep};
 use tonic::{Status, body::Body};
 
-use crate::Caller;
+use crate::{Caller, call::Memory};
 
 /// From this size on, messages count.
 const LARGE_BYTES: usize = 64 * 1024;
@@ -52,24 +51,6 @@ impl Default for Incoming {
             memory: places(GRPC_LARGE_MESSAGES_BYTES_MAX / UNIT_BYTES),
             arriving: places(ARRIVING_MAX),
         }
-    }
-}
-
-/// The memory that the present message of a request uses.
-#[derive(Clone, Default)]
-pub struct Memory(Arc<Mutex<Option<Share<Party>>>>);
-
-impl Memory {
-    /// Returns the memory, because nobody needs the message any more.
-    pub fn release(&self) {
-        self.set(None);
-    }
-
-    fn set(&self, share: Option<Share<Party>>) {
-        let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = std::mem::replace(&mut *held, share);
-        drop(held);
-        drop(before);
     }
 }
 

@@ -19,14 +19,14 @@ use tidemill_rows::{
 use tidemill_types::{ExecutionId, short_id};
 
 use super::read;
-use crate::{Call, Caller, Found, Leader};
+use crate::{Call, Caller, Found, Leader, data_permission::DATA};
 
 impl Call for GetExecutionRequest {
     type Decider = Partition;
     type Checked = ExecutionId;
 
     fn also_needs(&self) -> Option<&'static str> {
-        self.with_message.then_some(read::DATA)
+        self.with_message.then_some(DATA)
     }
 
     async fn check<'a>(&mut self, caller: &'a Caller) -> Found<'a, Self> {

@@ -30,6 +30,7 @@ use tonic::Status;
 use super::read;
 use crate::{
     Caller, GatewayState, Handle, Leader,
+    data_permission::DATA,
     flow::{check_filter, find_home, resolve},
     gather::{OfPartition, ask_all, ask_leader},
     page::{self, Page},
@@ -221,7 +222,7 @@ impl Filter {
     fn has_label(&self, scope: &Scope, row: &ExecutionRow) -> bool {
         self.label.is_empty()
             || (row.label.to_lowercase().contains(&self.label)
-                && scope.has_in(read::DATA, &row.environment))
+                && scope.has_in(DATA, &row.environment))
     }
 
     /// Returns whether only executions match that did not succeed. A small table has these.

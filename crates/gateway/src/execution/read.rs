@@ -18,21 +18,8 @@ use tidemill_rows::{
 use tidemill_types::{ExecutionId, Scope, StepId, limits::PAGE_BYTES_MAX};
 
 use super::nodes::{Names, NodeNames};
+use crate::data_permission::DATA;
 
-/// The permission to read what executions process.
-pub const DATA: &str = "executions.data";
-/// Returns the permission that a caller must keep while they wait for an execution. They see its data if they may when the
-/// call begins. `permission` is the one that the method needs from everybody.
-pub fn data_or(scope: &Scope, permission: &'static str) -> &'static str {
-    if scope.has_somewhere(DATA) {
-        DATA
-    } else {
-        permission
-    }
-}
-
-/// Replaces the text of an error.
-const HIDDEN: &str = "hidden: this needs the permission executions.data";
 /// Maximum number of steps in one scan.
 const STEPS_PER_SCAN: usize = 1_000;
 
@@ -95,64 +82,6 @@ pub(super) fn step(number: u32, row: StepRow, names: &Names) -> CheckResult<v1::
 pub(super) fn execution(scope: &Scope, id: ExecutionId, row: ExecutionRow) -> v1::Execution {
     let with_data = scope.has_in(DATA, &row.environment);
     convert::execution(id, row, with_data)
-}
-
-/// Removes the texts of workers and APIs from steps, unless the caller may read data. An error or the progress of a step
-/// can repeat the data of its messages. The codes of errors stay, because they are names.
-///
-/// Call it last, with everything that the client gets of a step.
-pub(super) fn hide_data(scope: &Scope, environment: &str, steps: &mut [v1::Step]) {
-    if scope.has_in(DATA, environment) {
-        return;
-    }
-    for step in steps {
-        // Every field must be here, so that nobody forgets a new one.
-        let v1::Step {
-            number: _,
-            checkpoints: _,
-            node: _,
-            state: _,
-            attempt: _,
-            worker: _,
-            created_at: _,
-            started_at: _,
-            ended_at: _,
-            due_at: _,
-            error,
-            from_steps: _,
-            absent_agent: _,
-            paused_connection: _,
-            calls: _,
-            input,
-            output,
-            outputs: _,
-            progress,
-            attempts,
-            request,
-            wait,
-        } = step;
-        if let Some(wait) = wait {
-            wait.answer.clear();
-        }
-        input.clear();
-        output.clear();
-        progress.clear();
-        *request = None;
-        for attempt in attempts.iter_mut() {
-            attempt.log.clear();
-        }
-        let of_attempts = attempts.iter_mut().filter_map(|one| one.error.as_mut());
-        for error in error.iter_mut().chain(of_attempts) {
-            let v1::StepError {
-                code: _,
-                message,
-                details,
-                fatal: _,
-            } = error;
-            HIDDEN.clone_into(message);
-            details.clear();
-        }
-    }
 }
 
 /// Reads a message of an execution.

@@ -9,14 +9,14 @@ use tidemill_proto::v1::{RedriveExecutionRequest, RedriveExecutionResponse};
 use tidemill_types::{ExecutionId, limits::EXECUTION_STEPS_MAX};
 
 use super::read;
-use crate::{Call, Caller, Found, Leader};
+use crate::{Call, Caller, Found, Leader, data_permission::DATA};
 
 impl Call for RedriveExecutionRequest {
     type Decider = Partition;
     type Checked = ExecutionId;
 
     fn also_needs(&self) -> Option<&'static str> {
-        self.repair.as_ref().map(|_| read::DATA)
+        self.repair.as_ref().map(|_| DATA)
     }
 
     async fn check<'a>(&mut self, caller: &'a Caller) -> Found<'a, Self> {

@@ -22,11 +22,13 @@ use tidemill_types::{FlowId, Scope};
 use tokio::time::Instant;
 use tonic::{Status, metadata::MetadataMap};
 
-use super::{
-    read,
-    wait::{self, Applied},
+use super::wait::{self, Applied};
+use crate::{
+    Caller, GatewayState, Handle, Leader,
+    call::forward,
+    data_permission::{DATA, data_or},
+    flow::resolve,
 };
-use crate::{Caller, GatewayState, Handle, Leader, call::forward, flow::resolve};
 
 /// How the request ids begin that the server creates for webhook requests, schedules, backfills and calls.
 const OWN_IDS: [&str; 4] = ["hook/", "schedule/", "backfill/flw_", "call/exe_"];
@@ -84,12 +86,12 @@ impl Handle for StartExecutionRequest {
     }
 
     fn waits_with(&self, scope: &Scope) -> Option<&'static str> {
-        (self.wait_ms > 0).then(|| read::data_or(scope, Self::PERMISSION))
+        (self.wait_ms > 0).then(|| data_or(scope, Self::PERMISSION))
     }
 
     /// The request id may be that of somebody else's execution, such as one that a webhook has started.
     fn also_needs(&self) -> Option<&'static str> {
-        self.with_output.then_some(read::DATA)
+        self.with_output.then_some(DATA)
     }
 
     async fn handle(self, caller: &Caller) -> Result<StartExecutionResponse, Status> {

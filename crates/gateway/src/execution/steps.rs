@@ -22,6 +22,7 @@ use tonic::Status;
 use super::{NodeNames, answer::add_addresses, nodes::Names, read};
 use crate::{
     Call, Caller, Found, Leader,
+    data_permission::{DATA, hide_data},
     page::{self, Page},
 };
 
@@ -40,7 +41,7 @@ impl Call for ListStepsRequest {
     type Checked = (ExecutionId, Checked);
 
     fn also_needs(&self) -> Option<&'static str> {
-        (self.with_messages || self.with_logs).then_some(read::DATA)
+        (self.with_messages || self.with_logs).then_some(DATA)
     }
 
     async fn check<'a>(&mut self, caller: &'a Caller) -> Found<'a, Self> {
@@ -80,9 +81,9 @@ impl Call for ListStepsRequest {
             let (row, _) = rows.execution(execution)?;
             add_addresses(&leader, (execution, &row.environment), &mut answer.steps);
         }
-        if !leader.scope.has(read::DATA) {
+        if !leader.scope.has(DATA) {
             let (row, _) = rows.execution(execution)?;
-            read::hide_data(leader.scope, &row.environment, &mut answer.steps);
+            hide_data(leader.scope, &row.environment, &mut answer.steps);
         }
         Ok(answer)
     }
@@ -95,8 +96,8 @@ impl Call for ListStepsRequest {
     ) -> Result<ListStepsResponse, Status> {
         let mut answer = answer?;
         // During an upgrade, the leader may have an older release, which does not hide anything.
-        if !caller.scope.has_somewhere(read::DATA) {
-            read::hide_data(&caller.scope, "", &mut answer.steps);
+        if !caller.scope.has_somewhere(DATA) {
+            hide_data(&caller.scope, "", &mut answer.steps);
         }
         Ok(answer)
     }

@@ -23,7 +23,11 @@ use tokio::{
 use tonic::Status;
 
 use super::read;
-use crate::{Caller, GatewayState, Handle, Leader, call::forward};
+use crate::{
+    Caller, GatewayState, Handle, Leader,
+    call::forward,
+    data_permission::{DATA, data_or},
+};
 
 /// Maximum number of waiting calls that read a large result at once.
 pub const LARGE_RESULTS_MAX: usize = 8;
@@ -34,11 +38,11 @@ impl Handle for WaitExecutionRequest {
     type Gateway = Arc<GatewayState>;
 
     fn waits_with(&self, scope: &Scope) -> Option<&'static str> {
-        Some(read::data_or(scope, Self::PERMISSION))
+        Some(data_or(scope, Self::PERMISSION))
     }
 
     fn also_needs(&self) -> Option<&'static str> {
-        (self.with_output || self.or_reply).then_some(read::DATA)
+        (self.with_output || self.or_reply).then_some(DATA)
     }
 
     async fn handle(self, caller: &Caller) -> Result<WaitExecutionResponse, Status> {

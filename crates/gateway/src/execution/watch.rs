@@ -29,7 +29,7 @@ use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::Status;
 
 use super::read;
-use crate::{Caller, Leader};
+use crate::{Caller, Leader, data_permission::hide_data};
 
 pub const WATCH_PATH: &str = "/tidemill.v1.ExecutionService/WatchExecution";
 /// Maximum number of messages that wait for a slow client. With more, the client would only receive older states.
@@ -141,7 +141,7 @@ async fn send_changes(
                     step.progress = progress.unwrap_or_default();
                     shown.push(step);
                 }
-                read::hide_data(leader.scope, &execution.environment, &mut shown);
+                hide_data(leader.scope, &execution.environment, &mut shown);
                 let is_last = next.is_empty();
                 let message = WatchExecutionResponse {
                     execution: Some(execution.clone()),

@@ -24,7 +24,7 @@ use tonic::{Code, Status};
 
 use crate::{
     Call, Caller, Found, Leader,
-    execution::DATA,
+    data_permission::DATA,
     flow::{HomeFlow, find_home, resolve},
 };
 

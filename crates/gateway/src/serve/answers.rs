@@ -67,10 +67,6 @@ struct Unread {
     is_last: bool,
 }
 
-/// Marks the response of a method that sends a stream. Its reader may pause for as long as it likes.
-#[derive(Clone, Copy)]
-pub(crate) struct Streams;
-
 /// The kind of task: one that ends with its answer, or one that continues.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Sends {
