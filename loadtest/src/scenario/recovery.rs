@@ -32,6 +32,8 @@ const FULL_SHARE: f64 = 0.9;
 const STEP: Duration = Duration::from_millis(50);
 /// Maximum duration of an execution.
 const END_PATIENCE: Duration = Duration::from_secs(60);
+/// Maximum time by which an outage extends the run.
+const OUTAGE_PATIENCE: Duration = Duration::from_secs(30);
 /// Interval between two points of the rate over time.
 const COURSE_STEP: Duration = Duration::from_millis(200);
 
@@ -78,6 +80,11 @@ pub async fn run(name: &str, options: &Options, progress: Progress) -> Result<Ve
         restart_ms = Some(elapsed_ms(killed, Instant::now()));
     }
     sleep((killed + options.duration).saturating_duration_since(Instant::now())).await;
+    // An election may need several rounds. A run that ended before them would not show the length of the outage.
+    if answers.times().first_ack_since(killed).is_none() {
+        answers.ack_since(killed).await?;
+        sleep(RATE_WINDOW).await;
+    }
     running.meter.close();
     let ended = Instant::now();
     // Evaluate before waiting for pending requests: those of the killed node's clients may take long.
@@ -176,6 +183,14 @@ struct AnswerTimes {
     ends: Vec<Instant>,
 }
 
+impl AnswerTimes {
+    /// Ignores requests that were sent before the kill: the leader may have answered them just before it died.
+    fn first_ack_since(&self, killed: Instant) -> Option<Instant> {
+        let of_new = self.acks.iter().filter(|(sent, _)| *sent >= killed);
+        of_new.map(|(_, at)| *at).min()
+    }
+}
+
 /// The load after the kill.
 #[derive(Debug)]
 struct Recovery {
@@ -191,6 +206,20 @@ struct Recovery {
 impl Answers {
     fn times(&self) -> MutexGuard<'_, AnswerTimes> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits until a start that was sent after the kill is acknowledged.
+    async fn ack_since(&self, killed: Instant) -> Result<()> {
+        let deadline = Instant::now() + OUTAGE_PATIENCE;
+        while self.times().first_ack_since(killed).is_none() {
+            ensure!(
+                Instant::now() < deadline,
+                "no start was accepted within {} s of the kill",
+                killed.elapsed().as_secs()
+            );
+            sleep(STEP).await;
+        }
+        Ok(())
     }
 
     #[allow(clippy::cast_precision_loss)] // far below 2^53
@@ -212,9 +241,7 @@ impl Answers {
         acks.push(until);
         let pauses = acks.windows(2).map(|pair| elapsed_ms(pair[0], pair[1]));
         let gap_ms = pauses.fold(0.0, f64::max);
-        // Ignore requests that were sent before the kill: the leader may have answered them just before it died.
-        let of_new = times.acks.iter().filter(|(sent, _)| *sent >= killed);
-        let first_ack = of_new.map(|(_, at)| *at).min();
+        let first_ack = times.first_ack_since(killed);
         let mut full_ms = None;
         // Start at the first acknowledgement. Work that piled up during the outage ends in a burst, and a window with
         // half an outage and half a burst would look like a normal rate.
@@ -250,6 +277,13 @@ impl Answers {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn outage_that_never_ends_fails_the_run() {
+        let error = Answers::default().ack_since(Instant::now()).await;
+        let error = error.expect_err("nothing is acknowledged");
+        assert!(error.to_string().contains("within 30 s"), "{error}");
+    }
 
     #[tokio::test(start_paused = true)]
     async fn recovery_counts_from_the_return_of_the_normal_rate() {
