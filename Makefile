@@ -20,8 +20,8 @@ packages := $(CARGO_TARGET_DIR)/dist/packages
 # `tidemill cluster status` shows the commit of a release. Other builds do without it, or each commit would link them again.
 commit = $(shell git describe --always --dirty --exclude='*' --abbrev=10 2> /dev/null)
 
-# With huge pages, rustc needs about a sixth less time. Only builds get the variable, because Tidemill reads it too.
-huge_pages := MALLOC_CONF=thp:always,metadata_thp:always
+# With huge pages, rustc needs about a sixth less time. Only builds get the variables, because Tidemill reads them too.
+huge_pages := MALLOC_CONF=thp:always,metadata_thp:always GLIBC_TUNABLES=glibc.malloc.hugetlb=1
 build := $(huge_pages) cargo build
 
 # Tests use the dev profile: debug assertions check our own code and openraft, and dependencies are optimised. The
@@ -117,12 +117,12 @@ fix: deps ## Format the code and apply clippy's fixes (changes files)
 .PHONY: demo
 demo: ## Run 1,000 executions on three local nodes, kill the leader, and verify the journal
 	@.ci/deps.sh
-	@# The console waits mostly for downloads, so it is built beside RocksDB.
-	@.ci/console.sh & .ci/rocksdb.sh demo > /dev/null; wait $$!
+	@# The console and the crates wait mostly for downloads, so they come beside RocksDB.
+	@{ .ci/console.sh; cargo fetch --quiet --target "$$(rustc --print host-tuple)"; } & .ci/rocksdb.sh demo > /dev/null; wait $$!
 	@echo "== build (demo profile) into $(CARGO_TARGET_DIR)"
-	@# lz4 would optimise itself whatever the profile says.
-	@eval "$$(.ci/rocksdb.sh demo)"; CFLAGS="$${CFLAGS:-} -O0" \
-		$(build) --profile demo --no-default-features -p tidemill -p tidemill-tests --bin tidemill --bin demo_apis
+	@# lz4 would optimise itself whatever the profile says. The demo needs no warnings, and no cryptography for AVX-512.
+	@eval "$$(.ci/rocksdb.sh demo)"; CFLAGS="$${CFLAGS:-} -O0" RUSTFLAGS="$${RUSTFLAGS:-} --cap-lints=allow" AWS_LC_SYS_SMALL=1 \
+		$(build) --profile demo --no-default-features -p tidemill -p tidemill-test-servers --bin tidemill --bin demo_apis
 	@TIDEMILL_BIN=$(demo_binary) cluster/demo.sh
 
 .PHONY: bench

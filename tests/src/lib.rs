@@ -5,7 +5,6 @@
 //! its files and signals. It waits for conditions, each with a time limit, and sleeps only between two checks of a
 //! condition.
 
-pub mod api;
 pub mod campaign;
 pub mod cli;
 pub mod clock;
@@ -31,7 +30,6 @@ pub mod workspace;
 
 mod binary;
 
-pub use api::{Api, Reaction, Received};
 pub use binary::tidemill_binary;
 pub use cli::{Cli, CliOutput};
 pub use cluster::{Cluster, ClusterBuilder};
@@ -39,5 +37,6 @@ pub use journal::Chain;
 pub use load::Load;
 pub use machines::Machines;
 pub use node::Node;
+pub use tidemill_test_servers::api::{self, Api, Reaction, Received};
 pub use tmpfs::Tmpfs;
 pub use wait::{until, within};

@@ -167,7 +167,10 @@ const LAYERS: &[(&str, &[&str])] = &[
     // Judges the engine, so it must not use the engine's code. It uses only basic types and the public messages.
     ("checker", &["types", "proto"]),
     ("loadtest", &["types", "proto", "sdk", "tests", "checker"]),
-    ("tests", &["types", "proto", "sdk", "checker"]),
+    (
+        "tests",
+        &["types", "proto", "sdk", "checker", "test-servers"],
+    ),
 ];
 
 /// External crates that a crate must not have as normal or build dependencies.
