@@ -16,12 +16,6 @@ use tokio::time::{sleep, timeout};
 
 use crate::admin;
 
-/// The reason that `/ready` gives to every caller while no node has any data. There are no accounts yet, so the text names
-/// no addresses and no paths.
-pub const WITHOUT_DATA: &str = "no node has any data; if the cluster exists already, mount the disks with the \
-                                       data directories and restart the nodes; for a new cluster, run `tidemill cluster \
-                                       create` on the node with the lowest id";
-
 /// Name of the file in the data directory.
 const FILE: &str = "CREATE_CLUSTER";
 /// Interval between two checks whether the cluster exists.

@@ -26,7 +26,6 @@ mod session;
 mod sign_in;
 mod stream;
 mod table;
-mod trusted;
 
 use tidemill_leader::status::{DOMAIN, grpc_code};
 use tidemill_types::{
@@ -44,7 +43,7 @@ pub use self::{
     password::check_password,
     peers::{enforce_everywhere, tenant_of_flow},
     proxies::Proxies,
-    refusal::Refusal,
+    refusal::{Refusal, WITHOUT_DATA},
     session::{
         Cookie, Cookies, accept_cookies, invitation_url, public_url, require_own_page, webhook_url,
     },

@@ -4,6 +4,8 @@
 //! the catalog. All requests that arrive at about the same time share this wait, so strangers with invented tokens
 //! cannot cause load. No rejection is remembered.
 
+mod trusted;
+
 use std::{
     fmt,
     future::pending,
@@ -30,6 +32,7 @@ use tokio::{
 };
 use tonic::Status;
 
+use self::trusted::Trusted;
 use super::{
     Refusal,
     begun_logins::BegunLogins,
@@ -39,7 +42,6 @@ use super::{
     password::Hashing,
     proxies::Proxies,
     table::{KnownToken, Table, TokenHash},
-    trusted::Trusted,
 };
 
 /// How long a request with an unknown token waits until this node has caught up.

@@ -17,7 +17,7 @@ use axum::{
     routing::get,
 };
 use serde::Serialize;
-use tidemill_access::{self as access, Access, creation::WITHOUT_DATA};
+use tidemill_access::{self as access, Access, WITHOUT_DATA};
 use tidemill_api::Method as _;
 use tidemill_node::metrics::Metrics;
 use tidemill_proto::v1::{ClusterProblem, GetStatusRequest};

@@ -12,7 +12,7 @@ const CODE: &str = "python";
 
 /// The tokens and what they allow: of the worker for pushed code, and of the worker for components.
 #[derive(Default)]
-pub(super) struct Trusted([OnceLock<(TokenHash, Scope)>; 2]);
+pub(crate) struct Trusted([OnceLock<(TokenHash, Scope)>; 2]);
 
 impl Trusted {
     /// Returns the caller with this token, if it is a trusted one.
