@@ -49,7 +49,7 @@ use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use self::{
-    answer::{HttpError, accepted, empty, method_not_allowed},
+    answer::{ErrorAnswer, accepted, empty, method_not_allowed},
     body::Body,
     pages::Page,
     permits::Permits,
@@ -117,7 +117,7 @@ async fn handle(State(webhooks): State<Arc<Webhooks>>, parts: Parts, request: Re
                 None => webhooks.answer(flow, found, suffix, request).await,
             }
         }
-        Err(error) => Err(HttpError::bad(error.body_text())),
+        Err(error) => Err(ErrorAnswer::bad(error.body_text())),
     };
     let metrics = &webhooks.metrics;
     let (mut response, kind) = match answer {
@@ -161,13 +161,13 @@ struct Checked {
 }
 
 /// The trigger of a flow, and the caller in the tenant of the flow.
-type Found = Result<(Caller, Arc<Trigger>), HttpError>;
+type Found = Result<(Caller, Arc<Trigger>), ErrorAnswer>;
 
 impl Webhooks {
     /// Finds the flow of a request from this network.
     async fn find(&self, flow: &str, from: IpAddr) -> Found {
         let caller = self.callers.webhook();
-        let mut caller = caller.map_err(|status| HttpError::of(&status, flow, ""))?;
+        let mut caller = caller.map_err(|status| ErrorAnswer::of(&status, flow, ""))?;
         let _permit = self.permits.lookup(from)?;
         let trigger = self.triggers.find(&mut caller, flow).await?;
         Ok((caller, trigger))
@@ -180,7 +180,7 @@ impl Webhooks {
         found: Option<Found>,
         suffix: String,
         request: Request,
-    ) -> Result<(Response, &'static str), HttpError> {
+    ) -> Result<(Response, &'static str), ErrorAnswer> {
         let method = match *request.method() {
             Method::GET => Some(webhook::Method::Get),
             Method::POST => Some(webhook::Method::Post),
@@ -194,7 +194,7 @@ impl Webhooks {
         let id = found.flow;
         let trigger = found.webhook.as_ref();
         let trigger =
-            trigger.ok_or_else(|| self.hidden(&caller, &flow, HttpError::no_webhook()))?;
+            trigger.ok_or_else(|| self.hidden(&caller, &flow, ErrorAnswer::no_webhook()))?;
         // A sender that checks the webhook adds no token. It gets only its own text back.
         let query = request.uri().query().unwrap_or_default();
         if method.is_some()
@@ -216,7 +216,7 @@ impl Webhooks {
         let Some(method) = method else {
             // A `HEAD` request only asks whether the flow accepts requests.
             if trigger.authentication == Authentication::Open && self.is_hidden(caller, &flow) {
-                return Err(HttpError::not_found(&flow));
+                return Err(ErrorAnswer::not_found(&flow));
             }
             return Ok((empty(), "async"));
         };
@@ -228,7 +228,7 @@ impl Webhooks {
         // The body may have taken long to arrive.
         access
             .check_again(credential, CALL, PERMISSION)
-            .map_err(|status| HttpError::of(&status, &flow, ""))?;
+            .map_err(|status| ErrorAnswer::of(&status, &flow, ""))?;
         let held = match trigger.reply {
             Reply::Async => None,
             // Get the permit before the start, so that a rejected request has started nothing.
@@ -243,7 +243,7 @@ impl Webhooks {
         let revoked = access.revoked(credential, CALL, PERMISSION);
         let answered = tokio::select! {
             biased;
-            status = revoked => Err(HttpError::of(&status, &flow, "")),
+            status = revoked => Err(ErrorAnswer::of(&status, &flow, "")),
             answered = reply::wait(caller, &found, &flow, &execution_id, deadline) => answered,
         };
         answered
@@ -253,10 +253,10 @@ impl Webhooks {
 
     /// Returns the error for a request that has started nothing. If the request uses the name of a private flow, the
     /// error is the same as for a name that nobody has.
-    fn hidden(&self, caller: &Caller, flow: &str, error: HttpError) -> HttpError {
+    fn hidden(&self, caller: &Caller, flow: &str, error: ErrorAnswer) -> ErrorAnswer {
         // Senders would not repeat a request after 404.
         if !error.is_temporary() && self.is_hidden(caller, flow) {
-            return HttpError::not_found(flow);
+            return ErrorAnswer::not_found(flow);
         }
         error
     }
@@ -279,7 +279,7 @@ impl Webhooks {
         caller: &mut Caller,
         (flow, environment): (&str, &str),
         token: Option<HeaderValue>,
-    ) -> Result<Option<Credential>, HttpError> {
+    ) -> Result<Option<Credential>, ErrorAnswer> {
         let callers = &self.callers;
         if !callers.access.needs_token() {
             return Ok(None);
@@ -288,17 +288,17 @@ impl Webhooks {
         headers.extend(token.map(|token| (AUTHORIZATION, token)));
         let signed_in = callers.access.sign_in_new(&mut headers).await;
         let signed_in =
-            signed_in.map_err(|refusal| HttpError::of(&Status::from(refusal), flow, ""))?;
+            signed_in.map_err(|refusal| ErrorAnswer::of(&Status::from(refusal), flow, ""))?;
         let scope = signed_in.scope;
         if scope.tenant != caller.scope.tenant {
-            return Err(HttpError::not_found(flow));
+            return Err(ErrorAnswer::not_found(flow));
         }
         let there = Scope {
             permissions: scope.permissions_in(environment),
             ..scope.clone()
         };
         access::check(&there, CALL, PERMISSION)
-            .map_err(|status| HttpError::of(&status, flow, ""))?;
+            .map_err(|status| ErrorAnswer::of(&status, flow, ""))?;
         caller.scope.actor = scope.actor;
         Ok(signed_in.credential)
     }
@@ -312,7 +312,7 @@ impl Webhooks {
         method: webhook::Method,
         suffix: String,
         request: Request,
-    ) -> Result<Checked, HttpError> {
+    ) -> Result<Checked, ErrorAnswer> {
         let node = &caller.gateway.node;
         let config = &node.config;
         let rate_limits = RateLimits {
@@ -339,7 +339,7 @@ impl Webhooks {
         if let Some(signature) = &trigger.signature {
             let secret = secret(config, found, signature)?;
             webhook::verify(signature, &secret, &request, (node.clock)())
-                .map_err(|error| HttpError::forbidden(&error))?;
+                .map_err(|error| ErrorAnswer::forbidden(&error))?;
         }
         let convert = || webhook::message(&request, trigger, bytes_max);
         let message = if request.body.len() <= CONVERTED_AT_ONCE_BYTES
@@ -354,7 +354,7 @@ impl Webhooks {
             };
             let turn = caller.gateway.computing.run(&of_flow, || Ok(convert()));
             let busy = |_| {
-                HttpError::overloaded(
+                ErrorAnswer::overloaded(
                     "bodies",
                     "too many large or compressed requests are being read",
                 )
@@ -381,7 +381,7 @@ impl Webhooks {
         id: FlowId,
         flow: &str,
         checked: Checked,
-    ) -> Result<String, HttpError> {
+    ) -> Result<String, ErrorAnswer> {
         let _permit = self.permits.start(owner(caller, id))?;
         let request_id = checked.request_id;
         let header = |name| {
@@ -405,8 +405,8 @@ impl Webhooks {
         };
         match timeout(START_TIMEOUT, answer(caller, start)).await {
             Ok(Ok(started)) => Ok(started.execution_id),
-            Ok(Err(status)) => Err(HttpError::of(&status, flow, &request_id)),
-            Err(_) => Err(HttpError::unknown(&request_id)),
+            Ok(Err(status)) => Err(ErrorAnswer::of(&status, flow, &request_id)),
+            Err(_) => Err(ErrorAnswer::unknown(&request_id)),
         }
     }
 }
@@ -435,7 +435,7 @@ fn secret(
         flow, environment, ..
     }: &Trigger,
     signature: &WebhookSignature,
-) -> Result<Secret, HttpError> {
+) -> Result<Secret, ErrorAnswer> {
     let (name, text) = if signature.secret.is_empty() {
         let name = match environment.as_str() {
             "" => signature.secret_env.clone(),
@@ -461,17 +461,17 @@ fn secret(
         .and_then(|text| Secret::new(signature.scheme, &text).map_err(|error| error.to_string()));
     secret.map_err(|reason| {
         tracing::error!(flow_id = %flow, secret = name, reason, "webhook secret not usable");
-        HttpError::unavailable(
+        ErrorAnswer::unavailable(
             "this server cannot check signatures of this flow: its operator must set the secret",
         )
     })
 }
 
 /// Returns the request id of the caller, or a new one.
-fn request_id(request: &webhook::Request, trigger: &WebhookTrigger) -> Result<String, HttpError> {
+fn request_id(request: &webhook::Request, trigger: &WebhookTrigger) -> Result<String, ErrorAnswer> {
     let given = request.request_id(trigger).unwrap_or_default();
     if given.chars().count() > REQUEST_ID_CHARS_MAX || given.chars().any(char::is_control) {
-        return Err(HttpError::bad(format!(
+        return Err(ErrorAnswer::bad(format!(
             "the request id must be printable, and at most {REQUEST_ID_CHARS_MAX} characters"
         )));
     }

@@ -56,7 +56,7 @@ fn error_body(error: &str, (request_id, execution_id): (Option<&str>, Option<&st
 
 /// An error response.
 #[derive(Debug)]
-pub(super) struct HttpError {
+pub(super) struct ErrorAnswer {
     status: StatusCode,
     error: String,
     /// The request id for a repeated request. Set only if the request may have started an execution.
@@ -70,7 +70,7 @@ pub(super) struct HttpError {
     close: bool,
 }
 
-impl HttpError {
+impl ErrorAnswer {
     fn new(status: StatusCode, error: impl Into<String>) -> Self {
         Self {
             status,
@@ -256,7 +256,7 @@ impl HttpError {
     }
 }
 
-impl From<WebhookError> for HttpError {
+impl From<WebhookError> for ErrorAnswer {
     fn from(error: WebhookError) -> Self {
         let status = match &error {
             WebhookError::Bad(_) => StatusCode::BAD_REQUEST,

@@ -8,7 +8,7 @@ use futures::StreamExt as _;
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    answer::HttpError,
+    answer::ErrorAnswer,
     permits::{BodyMemory, Permits, Sender},
 };
 
@@ -30,10 +30,10 @@ impl Body {
         body: HttpBody,
         bytes_max: usize,
         permits: &Permits,
-    ) -> Result<Self, HttpError> {
+    ) -> Result<Self, ErrorAnswer> {
         let declared = axum::body::HttpBody::size_hint(&body).lower();
         if declared > u64::try_from(bytes_max).unwrap_or(u64::MAX) {
-            return Err(HttpError::too_large(bytes_max));
+            return Err(ErrorAnswer::too_large(bytes_max));
         }
         let mut memory = BodyMemory::new(sender);
         let mut bytes = BytesMut::new();
@@ -42,13 +42,13 @@ impl Body {
         loop {
             let soon = Instant::now() + PART_TIMEOUT;
             let Ok(part) = timeout_at(end.min(soon), parts.next()).await else {
-                return Err(HttpError::too_slow());
+                return Err(ErrorAnswer::too_slow());
             };
             let Some(part) = part else { break };
             let part =
-                part.map_err(|error| HttpError::bad(format!("the body is incomplete: {error}")))?;
+                part.map_err(|error| ErrorAnswer::bad(format!("the body is incomplete: {error}")))?;
             if bytes.len() + part.len() > bytes_max {
-                return Err(HttpError::too_large(bytes_max));
+                return Err(ErrorAnswer::too_large(bytes_max));
             }
             permits.reserve_memory(&mut memory, bytes.len() + part.len())?;
             bytes.extend_from_slice(&part);
@@ -60,7 +60,7 @@ impl Body {
     }
 
     /// Reserves more memory for the message, which is larger than the body if the body was compressed.
-    pub fn reserve(&mut self, message_bytes: usize, permits: &Permits) -> Result<(), HttpError> {
+    pub fn reserve(&mut self, message_bytes: usize, permits: &Permits) -> Result<(), ErrorAnswer> {
         permits.reserve_memory(&mut self.memory, message_bytes)
     }
 }

@@ -16,7 +16,7 @@ use tidemill_types::{
     },
 };
 
-use super::answer::HttpError;
+use super::answer::ErrorAnswer;
 
 /// Unit of the memory for bodies. Each unit is one place.
 const MEMORY_UNIT_BYTES: usize = 1024;
@@ -99,9 +99,9 @@ impl Permits {
     }
 
     /// Returns a place to look up a flow for a caller, which may need a request to another node.
-    pub fn lookup(&self, caller: IpAddr) -> Result<Share<IpAddr>, HttpError> {
+    pub fn lookup(&self, caller: IpAddr) -> Result<Share<IpAddr>, ErrorAnswer> {
         self.lookups.try_take(caller).ok_or_else(|| {
-            HttpError::overloaded(
+            ErrorAnswer::overloaded(
                 "lookups",
                 "the node is looking up too many flows: try again",
             )
@@ -109,18 +109,18 @@ impl Permits {
     }
 
     /// Returns a place to start an execution of a flow.
-    pub fn start(&self, owner: Owner) -> Result<Share<Owner>, HttpError> {
+    pub fn start(&self, owner: Owner) -> Result<Share<Owner>, ErrorAnswer> {
         self.starts.try_take(owner).ok_or_else(|| {
             let error = "the node is starting too many executions for webhooks: try again";
-            HttpError::overloaded("starts", error)
+            ErrorAnswer::overloaded("starts", error)
         })
     }
 
     /// Returns a place for a request that waits for the response of its flow.
-    pub fn hold(&self, owner: Owner) -> Result<Held, HttpError> {
+    pub fn hold(&self, owner: Owner) -> Result<Held, ErrorAnswer> {
         let place = self.held.try_take(owner).ok_or_else(|| {
             let error = "too many webhook requests wait for their answer: try again";
-            HttpError::overloaded("held", error)
+            ErrorAnswer::overloaded("held", error)
         })?;
         self.held_gauge.add(1.0);
         Ok(Held {
@@ -130,7 +130,7 @@ impl Permits {
     }
 
     /// Increases the reserved memory to at least `bytes`.
-    pub fn reserve_memory(&self, memory: &mut BodyMemory, bytes: usize) -> Result<(), HttpError> {
+    pub fn reserve_memory(&self, memory: &mut BodyMemory, bytes: usize) -> Result<(), ErrorAnswer> {
         let units = bytes.div_ceil(MEMORY_UNIT_BYTES);
         let more = units.saturating_sub(memory.units);
         if more == 0 {
@@ -138,7 +138,7 @@ impl Permits {
         }
         let share = self.bodies.try_take_many(memory.sender, more);
         let share = share.ok_or_else(|| {
-            HttpError::overloaded(
+            ErrorAnswer::overloaded(
                 "bodies",
                 "the node has no memory for more bodies: try again",
             )

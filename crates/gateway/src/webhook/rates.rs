@@ -15,7 +15,7 @@ use tidemill_shares as shares;
 use tidemill_types::{FlowId, TenantId, flow::WebhookRateLimit, limits::WEBHOOK_RATES_MAX};
 use tokio::time::Instant;
 
-use super::answer::HttpError;
+use super::answer::ErrorAnswer;
 
 /// Period of a rate limit that does not set `per`.
 const PER_DEFAULT: Duration = Duration::from_secs(1);
@@ -79,18 +79,18 @@ impl Rates {
     }
 
     /// Checks the limits without counting the request. This avoids reading a body that would then be rejected.
-    pub fn check(&self, owner: Owner, limits: RateLimits, now: Instant) -> Result<(), HttpError> {
+    pub fn check(&self, owner: Owner, limits: RateLimits, now: Instant) -> Result<(), ErrorAnswer> {
         self.lock().check(owner, limits, now)
     }
 
     /// Counts a request, or rejects it.
-    pub fn take(&self, owner: Owner, limits: RateLimits, now: Instant) -> Result<(), HttpError> {
+    pub fn take(&self, owner: Owner, limits: RateLimits, now: Instant) -> Result<(), ErrorAnswer> {
         let mut counted = self.lock();
         counted.check(owner, limits, now)?;
         let Owner { tenant, flow } = owner;
         if let Some(rate) = limits.of_flow() {
             if !counted.flows.has_room(&flow, now) {
-                return Err(HttpError::overloaded(
+                return Err(ErrorAnswer::overloaded(
                     "flows",
                     "too many flows with a rate limit receive requests on this node: try again",
                 ));
@@ -105,7 +105,7 @@ impl Rates {
 }
 
 impl Counted {
-    fn check(&self, owner: Owner, limits: RateLimits, now: Instant) -> Result<(), HttpError> {
+    fn check(&self, owner: Owner, limits: RateLimits, now: Instant) -> Result<(), ErrorAnswer> {
         let of_flow = limits.of_flow();
         let of_flow = of_flow.map(|rate| self.flows.wait(&owner.flow, rate, now));
         let of_tenant = limits.of_tenant();
@@ -123,7 +123,7 @@ impl Counted {
             ),
         ] {
             if let Some(wait) = wait.filter(|wait| !wait.is_zero()) {
-                return Err(HttpError::overloaded(limit, message).retry_after(wait));
+                return Err(ErrorAnswer::overloaded(limit, message).retry_after(wait));
             }
         }
         Ok(())
@@ -155,7 +155,7 @@ mod tests {
         })
     }
 
-    fn retry_after(refused: Result<(), HttpError>) -> String {
+    fn retry_after(refused: Result<(), ErrorAnswer>) -> String {
         let response = refused.expect_err("rejected").into_response();
         assert_eq!(response.status(), 429);
         let header = &response.headers()["retry-after"];

@@ -22,7 +22,7 @@ use tidemill_types::{
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Code;
 
-use super::{answer::HttpError, triggers::Trigger};
+use super::{answer::ErrorAnswer, triggers::Trigger};
 use crate::{Caller, answer};
 
 /// Header with the id of the execution that has answered. The flow cannot change it.
@@ -51,9 +51,9 @@ pub(super) async fn wait(
     flow: &str,
     execution_id: &str,
     deadline: Instant,
-) -> Result<Response, HttpError> {
+) -> Result<Response, ErrorAnswer> {
     let stopping =
-        || HttpError::unavailable("the node is shutting down: repeat the request with this id");
+        || ErrorAnswer::unavailable("the node is shutting down: repeat the request with this id");
     let mut closed = Box::pin(async {
         caller.gateway.node.shutdown.cancelled().await;
         sleep(LAST_WAIT).await;
@@ -73,7 +73,7 @@ pub(super) async fn wait(
             () = &mut closed => return Err(stopping()),
         };
         match answer {
-            Err(_) => return Err(HttpError::no_reply()),
+            Err(_) => return Err(ErrorAnswer::no_reply()),
             Ok(Ok(answer)) => {
                 let reply = answer.reply.iter();
                 let names = reply.flat_map(|reply| reply.headers.keys());
@@ -94,26 +94,26 @@ pub(super) async fn wait(
                     tracing::debug!(execution_id, %error, "waiting for a flow's answer again");
                     let again = timeout_at(deadline, sleep(PAUSE));
                     if again.await.is_err() {
-                        return Err(HttpError::no_reply());
+                        return Err(ErrorAnswer::no_reply());
                     }
                 }
                 // The partition remembers request ids for longer than a short retention.
                 Code::NotFound => {
                     let error = "the execution has ended, and its answer is not kept any more; it does not run again";
-                    return Err(HttpError::ended(StatusCode::CONFLICT, error));
+                    return Err(ErrorAnswer::ended(StatusCode::CONFLICT, error));
                 }
-                _ => return Err(HttpError::of(&error, flow, "")),
+                _ => return Err(ErrorAnswer::of(&error, flow, "")),
             },
         }
     }
 }
 
-fn response(answer: WaitExecutionResponse, execution_id: &str) -> Result<Response, HttpError> {
+fn response(answer: WaitExecutionResponse, execution_id: &str) -> Result<Response, ErrorAnswer> {
     if let Some(reply) = answer.reply {
         return Ok(of_reply(reply, execution_id));
     }
     let execution = answer.execution.unwrap_or_default();
-    let failed = |status, error| Err(HttpError::ended(status, error));
+    let failed = |status, error| Err(ErrorAnswer::ended(status, error));
     match execution.state() {
         ExecutionState::Succeeded if answer.output_truncated => failed(
             StatusCode::INTERNAL_SERVER_ERROR,
@@ -131,7 +131,7 @@ fn response(answer: WaitExecutionResponse, execution_id: &str) -> Result<Respons
         ExecutionState::TimedOut => {
             failed(StatusCode::GATEWAY_TIMEOUT, "the execution ran out of time")
         }
-        ExecutionState::Running | ExecutionState::Unspecified => Err(HttpError::no_reply()),
+        ExecutionState::Running | ExecutionState::Unspecified => Err(ErrorAnswer::no_reply()),
     }
 }
 

@@ -71,7 +71,7 @@ fn every_start_error_has_an_http_status() {
         (AskError::Corrupt(DAMAGE.into()), 500, false),
     ] {
         let text = error.to_string();
-        let response = HttpError::of(&status(error), "f", "r").into_response();
+        let response = ErrorAnswer::of(&status(error), "f", "r").into_response();
         assert_eq!(response.status().as_u16(), code, "{text}");
         assert_eq!(
             response.headers().contains_key(header::RETRY_AFTER),
@@ -86,11 +86,11 @@ fn every_start_error_has_an_http_status() {
     let overloaded = status(AskError::Overloaded {
         retry_after_ms: 1_001,
     });
-    let response = HttpError::of(&overloaded, "f", "r").into_response();
+    let response = ErrorAnswer::of(&overloaded, "f", "r").into_response();
     assert_eq!(response.headers()[header::RETRY_AFTER], "2");
 }
 
-fn status_of(body: Result<Body, HttpError>) -> StatusCode {
+fn status_of(body: Result<Body, ErrorAnswer>) -> StatusCode {
     let error = body.err().expect("must be rejected");
     error.into_response().status()
 }

@@ -23,7 +23,7 @@ use tidemill_rows::table::{
 use tidemill_types::{FlowId, Scope, flow::WebhookTrigger, limits::PLANS_CACHED_MAX};
 use tonic::{Code, Status};
 
-use super::answer::HttpError;
+use super::answer::ErrorAnswer;
 use crate::{Caller, answer, call::stale, flow::resolve};
 
 /// The trigger of an active flow.
@@ -58,11 +58,11 @@ impl Triggers {
     /// Looks into this node's copy of the home partition first, or into its catalog if it has no complete copy.
     /// If the flow is armed there, that is enough: the leader checks it again at the start.
     /// If not, the flow may have become active a moment ago, so this asks the catalog's leader.
-    pub async fn find(&self, caller: &mut Caller, text: &str) -> Result<Arc<Trigger>, HttpError> {
-        let not_found = || HttpError::not_found(text);
+    pub async fn find(&self, caller: &mut Caller, text: &str) -> Result<Arc<Trigger>, ErrorAnswer> {
+        let not_found = || ErrorAnswer::not_found(text);
         let flow = Checks::flow("flow", text).map_err(|_| not_found())?;
         let found = self.of(caller, &flow).await;
-        let found = found.map_err(|status| HttpError::of(&status, text, ""))?;
+        let found = found.map_err(|status| ErrorAnswer::of(&status, text, ""))?;
         found.ok_or_else(not_found)
     }
 
