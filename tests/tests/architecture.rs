@@ -2,7 +2,6 @@
 //! long a file may be. Reads only manifests and sources, and builds nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 
 use serde_json::Value;
 use tidemill_tests::workspace::{self, cargo, files, root};
@@ -297,29 +296,6 @@ const IMPURE: &[&str] = &[
     "hyper",
 ];
 
-/// The files that read the rows of all tenants, in the crates of a node. Handlers of requests must read rows through their `Leader`.
-const SYSTEM_READERS: &[&str] = &[
-    // Every node needs the accounts and tokens of all tenants.
-    "access/src/rows.rs",
-    // The keys of all tenants are replaced together.
-    "access/src/secrets/rows.rs",
-    // Makes the rows of one tenant from them.
-    "gateway/src/call.rs",
-    // Names the executions that a leader has set aside.
-    "gateway/src/health.rs",
-    // The hash chain of the journal contains the records of all tenants.
-    "gateway/src/journal.rs",
-    // A copied cluster cancels the running executions of all tenants.
-    "server/src/boot/copied.rs",
-    "steps/src/activator.rs",
-    // Makes the rows of one tenant from them, to find the flow that a step calls.
-    "steps/src/calls.rs",
-    // The leader of the catalog renews the tokens of all tenants' connections.
-    "steps/src/oauth/rows.rs",
-    // Makes the rows of one tenant from them, to find the environment of a worker.
-    "steps/src/work/environment.rs",
-];
-
 /// Returns the packages of the workspace by their short names (without `tidemill-`).
 fn packages() -> BTreeMap<String, Value> {
     workspace::packages(&["--no-deps"])
@@ -507,42 +483,6 @@ fn long_file_gives_a_reason_for_its_length() {
         "a file has at most 600 lines, or a line `// Long because: …` near its top",
         problems,
     );
-}
-
-#[test]
-fn only_listed_files_read_the_rows_of_all_tenants() {
-    let sources = root().join("crates");
-    let readers = files(&[".rs"]).into_iter().filter_map(|path| {
-        let name = path.strip_prefix(&sources).ok()?.display().to_string();
-        let text = std::fs::read_to_string(&path).expect("a source file is UTF-8");
-        let is_of_node = !name.starts_with("simulation/");
-        let is_test = name.ends_with("tests.rs") || name.contains("tests/");
-        (is_of_node && !is_test && text.contains(".system()")).then_some(name)
-    });
-    assert_eq!(readers.collect::<Vec<_>>(), SYSTEM_READERS);
-}
-
-#[test]
-fn only_listed_parts_of_requests_get_more_permissions_than_their_caller() {
-    let gateway = root().join("crates/gateway/src");
-    let sources = files(&[".rs"]).into_iter();
-    let handlers = sources.filter(|path| path.starts_with(&gateway));
-    let widens = |path: &PathBuf| {
-        let source = std::fs::read_to_string(path).expect("a source file");
-        let code = source.split("#[cfg(test)]").next().unwrap_or_default();
-        let ways = [
-            "permissions: Permissions::",
-            ".permissions.and(",
-            "Scope::open()",
-        ];
-        ways.iter().any(|way| code.contains(way))
-    };
-    let found = handlers.filter(|path| !path.ends_with("tests.rs") && widens(path));
-    let found: Vec<_> = found
-        .map(|path| path.strip_prefix(&gateway).expect("below it").to_owned())
-        .collect();
-    // The page for answers gives a stranger a scope without any permission.
-    assert_eq!(found, ["pages/answer.rs", "parts.rs"].map(PathBuf::from));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Checks the imports inside crates, which the manifests do not show. Reads only sources.
+//! Checks what the manifests do not show: the imports inside crates, and who may bypass a caller's scope. Reads only sources.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,8 +8,44 @@ use tidemill_tests::workspace::{files, root};
 const PARTS_OF_THE_SERVER: [&str; 6] = ["node", "leader", "access", "steps", "gateway", "server"];
 
 /// The crates that decide, store, or know the state of a node.
-const INNER_CRATES: [&str; 7] = [
-    "core", "rows", "store", "replica", "leader", "access", "steps",
+const INNER_CRATES: [&str; 9] = [
+    "core", "rows", "store", "replica", "leader", "access", "steps", "node", "server",
+];
+
+/// The files that read the rows of all tenants, in the crates of a node. Handlers of requests must read rows through their `Leader`.
+const SYSTEM_READERS: &[&str] = &[
+    // Every node needs the accounts and tokens of all tenants.
+    "access/src/rows.rs",
+    // The keys of all tenants are replaced together.
+    "access/src/secrets/rows.rs",
+    // Makes the rows of one tenant from them.
+    "gateway/src/call.rs",
+    // Names the executions that a leader has set aside.
+    "gateway/src/health.rs",
+    // The hash chain of the journal contains the records of all tenants.
+    "gateway/src/journal/heads.rs",
+    "gateway/src/journal/read.rs",
+    "gateway/src/journal.rs",
+    // Opens the rows for everybody else.
+    "leader/src/actor/log.rs",
+    // Checks a whole backup.
+    "server/src/backup/drill.rs",
+    // A copied cluster cancels the running executions of all tenants.
+    "server/src/boot/copied.rs",
+    // Shares the disk between tenants.
+    "server/src/boot/space.rs",
+    // Reads the accounts before the first request.
+    "server/src/boot.rs",
+    // Archives the journal.
+    "server/src/journal.rs",
+    // Starts and stops the flows of all tenants.
+    "steps/src/activator.rs",
+    // Makes the rows of one tenant from them, to find the flow that a step calls.
+    "steps/src/calls.rs",
+    // The leader of the catalog renews the tokens of all tenants' connections.
+    "steps/src/oauth/rows.rs",
+    // Makes the rows of one tenant from them, to find the environment of a worker.
+    "steps/src/work/environment.rs",
 ];
 
 /// Returns the files of a crate by their paths below `src`, without comments and tests.
@@ -25,6 +61,13 @@ fn sources(package: &str) -> Vec<(String, String)> {
         (!name.contains("tests")).then(|| (name, code.join("\n")))
     });
     read.collect()
+}
+
+/// Returns the files of a crate whose code contains one of these texts.
+fn files_with(package: &str, texts: &[&str]) -> Vec<String> {
+    let mut sources = sources(package);
+    sources.retain(|(_, code)| texts.iter().any(|text| code.contains(text)));
+    sources.into_iter().map(|(path, _)| path).collect()
 }
 
 fn first_word(text: &str) -> &str {
@@ -61,12 +104,34 @@ fn inner_names(code: &str) -> BTreeSet<String> {
         // Some files import a crate under its short name.
         let alias = format!("tidemill_{inner} as {inner}");
         let is_renamed = code.contains(&alias) || code.contains(&format!("self as {inner}"));
+        assert!(
+            is_renamed || !code.contains(&format!("tidemill_{inner} as ")),
+            "import tidemill_{inner} under its own name, or as {inner}"
+        );
         let prefix = if is_renamed { "" } else { "tidemill_" };
         let mut names = names_after(&format!("{prefix}{inner}::"), code);
         names.remove("self");
         found.extend(names.iter().map(|name| format!("{inner}::{name}")));
     }
     found
+}
+
+/// Returns the module of each name that `lib.rs` exports.
+fn exports(sources: &[(String, String)]) -> BTreeMap<&str, &str> {
+    let modules: BTreeSet<_> = sources.iter().map(|(path, _)| first_word(path)).collect();
+    let (_, lib) = sources
+        .iter()
+        .find(|(path, _)| path == "lib.rs")
+        .expect("a library");
+    let mut exports = BTreeMap::new();
+    for module in &modules {
+        for before in [' ', ':', '{'] {
+            let names = names_after(&format!("{before}{module}::"), lib);
+            exports.extend(names.difference(&modules).map(|name| (*name, *module)));
+        }
+    }
+    exports.remove("self");
+    exports
 }
 
 /// Some modules of the gateway are parts of the router in `rest`, and use its state and errors.
@@ -83,11 +148,12 @@ fn names_are_found_in_lists_and_in_paths() {
     assert_eq!(names_after("crate::", code), ["a", "b", "d", "f"].into());
 }
 
-/// Names that `lib.rs` exports do not count: `Node` has the state of all modules, and they all use it.
+/// What `node.rs` exports does not count: it has the state of all modules, and they all use it.
 #[test]
 fn modules_of_the_server_import_each_other_in_no_circle() {
     for package in PARTS_OF_THE_SERVER {
         let sources = sources(package);
+        let exports = exports(&sources);
         let mut imports = BTreeMap::<&str, BTreeSet<&str>>::new();
         for (path, code) in &sources {
             let module = part_of(first_word(path));
@@ -95,7 +161,8 @@ fn modules_of_the_server_import_each_other_in_no_circle() {
             let names = &names_after("crate::", code) | &names_after(&to_root, code);
             let others = names
                 .into_iter()
-                .map(part_of)
+                .filter(|name| exports.get(name) != Some(&"node"))
+                .map(|name| part_of(exports.get(name).unwrap_or(&name)))
                 .filter(|name| *name != module);
             imports.entry(module).or_default().extend(others);
         }
@@ -122,9 +189,10 @@ fn rest_sends_public_requests_apart_from_listed_exceptions() {
     for (path, code) in sources("gateway") {
         if ["rest", "oih"].contains(&first_word(&path)) {
             names.extend(inner_names(&code));
-            if code
-                .replace(char::is_whitespace, "")
-                .contains("gateway.node")
+            let code = code.replace(char::is_whitespace, "");
+            if ["gateway.node", ".node.", "callers.access"]
+                .iter()
+                .any(|way| code.contains(way))
             {
                 with_node.push(path);
             }
@@ -138,6 +206,8 @@ fn rest_sends_public_requests_apart_from_listed_exceptions() {
         "rest/flows.rs",
         // Translates between the names and the ids of accounts.
         "rest/owners.rs",
+        // Gives each account its share of the places.
+        "rest.rs",
     ];
     assert_eq!(with_node, may_use_node, "send a public request instead");
     let allowed = [
@@ -155,6 +225,7 @@ fn rest_sends_public_requests_apart_from_listed_exceptions() {
         "leader::route",
         "leader::status",
         "leader::turns",
+        "node::clock",
         "rows::journal",
     ];
     assert_eq!(
@@ -179,6 +250,49 @@ fn command_line_uses_only_listed_parts_of_the_server() {
         "access::secrets",
         // Reads and compares files of resources with the server's own rules.
         "core::resource",
+        // Starts a node, and works with its configuration, certificates and backups.
+        "node::clock",
+        "node::config",
+        "node::tls",
+        "server::Config",
+        "server::OpenPort",
+        "server::Overrides",
+        "server::Running",
+        "server::backup",
+        "server::check_files",
+        "server::check_secrets_key",
+        "server::run",
+        "server::set_commit",
     ];
     assert_eq!(Vec::from_iter(names), allowed, "ask the server instead");
+}
+
+#[test]
+fn only_listed_files_read_the_rows_of_all_tenants() {
+    let ways = [".system()", "snapshot_of(", "rows_of_all_tenants("];
+    let mut readers = BTreeSet::new();
+    for package in PARTS_OF_THE_SERVER.into_iter().chain(["tidemill"]) {
+        let paths = files_with(package, &ways).into_iter();
+        readers.extend(paths.map(|path| format!("{package}/src/{path}")));
+    }
+    assert_eq!(
+        readers,
+        SYSTEM_READERS.iter().map(ToString::to_string).collect()
+    );
+}
+
+#[test]
+fn only_listed_parts_of_requests_get_more_permissions_than_their_caller() {
+    let ways = [
+        "permissions: Permissions::",
+        ".permissions = Permissions::",
+        "scope.permissions = ",
+        ".permissions.and(",
+        "Scope::open()",
+    ];
+    // The page for answers gives a stranger a scope without any permission.
+    assert_eq!(
+        files_with("gateway", &ways),
+        ["pages/answer.rs", "parts.rs"]
+    );
 }

@@ -33,7 +33,10 @@ pub(super) async fn serve(
 }
 
 /// Returns this node's rows of a partition or of the catalog. They contain the journal records of all tenants.
-pub fn rows(node: &Node, partition: PartitionId) -> Option<Box<dyn Rows + Send + Sync>> {
+pub fn rows_of_all_tenants(
+    node: &Node,
+    partition: PartitionId,
+) -> Option<Box<dyn Rows + Send + Sync>> {
     if partition.is_catalog() {
         return Some(Box::new(node.catalog.system().stale()));
     }

@@ -63,7 +63,7 @@ use tonic::{Status, body::Body, service::Routes};
 
 pub use self::{
     call::{Call, Caller, Found, Gateway, Handle, Leader, SMALL_REQUEST_BYTES_MAX, answer},
-    journal::{archived_file, cut as journal_cut, head as journal_head, rows as journal_rows},
+    journal::{archived_file, cut as journal_cut, head as journal_head, rows_of_all_tenants},
 };
 use crate::{calls::Calls, late::starting};
 

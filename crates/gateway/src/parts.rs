@@ -3,7 +3,7 @@
 //! An inner call keeps the caller's permissions: pass the caller to [`answer`]. The functions here are the only
 //! exceptions. They write each of these requests completely, so a caller cannot choose what they do. Each adds the one
 //! permission that its method needs, never more. While somebody logs in, there is no caller yet, so the server itself sends
-//! the requests. A test in `tests/tests/architecture.rs` finds other ways.
+//! the requests. A test in `tests/tests/imports.rs` finds other ways.
 
 use std::sync::Arc;
 

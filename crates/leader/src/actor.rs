@@ -274,7 +274,7 @@ impl<D: Decider> PartitionHandle<D> {
     }
 
     /// Returns access to the rows of all tenants. Handlers of requests must not use it: their `Leader` gives them the
-    /// rows of the caller's tenant. The test `tests/tests/architecture.rs` lists the files that may call this method.
+    /// rows of the caller's tenant. The test `tests/tests/imports.rs` lists the files that may call this method.
     #[must_use]
     pub fn system(&self) -> SystemRows<'_, D> {
         SystemRows(self)

@@ -10,7 +10,7 @@ use std::{sync::Arc, time::Duration};
 
 use tidemill_backup::Archive;
 use tidemill_core::{Rows, journal::ChangeJournal};
-use tidemill_gateway::{archived_file, journal_cut, journal_head, journal_rows};
+use tidemill_gateway::{archived_file, journal_cut, journal_head, rows_of_all_tenants};
 use tidemill_leader::{
     Faults,
     actor::{AskError, PartitionHandle, Supervised},
@@ -300,7 +300,7 @@ impl Keeper<'_> {
         before: JournalHead,
     ) -> Result<Option<file::File>, AskError> {
         let node = self.node;
-        let Some(rows) = journal_rows(node, partition) else {
+        let Some(rows) = rows_of_all_tenants(node, partition) else {
             return Ok(None);
         };
         let head = journal_head(node, partition)?.seq;
@@ -316,13 +316,13 @@ impl Keeper<'_> {
     }
 
     fn cut(&self, partition: PartitionId) -> Result<JournalCutRow, String> {
-        let rows = journal_rows(self.node, partition).ok_or("the partition is not open")?;
+        let rows = rows_of_all_tenants(self.node, partition).ok_or("the partition is not open")?;
         journal_cut(&*rows, partition).map_err(text)
     }
 
     /// Returns the average size of a record and its hash, from some records between these two.
     fn record_bytes(&self, partition: PartitionId, removed: u64, head: u64) -> Result<u64, String> {
-        let rows = journal_rows(self.node, partition).ok_or("the partition is not open")?;
+        let rows = rows_of_all_tenants(self.node, partition).ok_or("the partition is not open")?;
         record_bytes(partition, removed, head, &*rows).map_err(text)
     }
 }

@@ -28,7 +28,7 @@ use tidemill_steps::Node;
 use tidemill_types::{PartitionId, Scope, TenantId};
 use tonic::{Request, Status};
 
-use super::{replicas, rows};
+use super::{replicas, rows_of_all_tenants};
 use crate::{Caller, GatewayState, Handle, SMALL_REQUEST_BYTES_MAX};
 
 impl Handle for GetHeadsRequest {
@@ -128,7 +128,7 @@ fn wire(cut: JournalCutRow) -> JournalCut {
 
 /// Returns the end of a partition's journal, as this node has applied it.
 pub fn head(node: &Node, partition: PartitionId) -> Result<Head, AskError> {
-    let rows = rows(node, partition).ok_or_else(replicas::not_open)?;
+    let rows = rows_of_all_tenants(node, partition).ok_or_else(replicas::not_open)?;
     head_in(&*rows, partition)
 }
 
