@@ -10,7 +10,7 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use tidemill_sdk::api::ExecutionState;
 use tidemill_types::ExecutionId;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{SMALL, message, starts};
 use crate::{
@@ -79,12 +79,9 @@ pub async fn run(name: &str, options: &Options, progress: Progress) -> Result<Ve
         stage.servers.own()?.restart(leader).await?;
         restart_ms = Some(elapsed_ms(killed, Instant::now()));
     }
-    sleep((killed + options.duration).saturating_duration_since(Instant::now())).await;
+    sleep_until(killed + options.duration).await;
     // An election may need several rounds. A run that ended before them would not show the length of the outage.
-    if answers.times().first_ack_since(killed).is_none() {
-        answers.ack_since(killed).await?;
-        sleep(RATE_WINDOW).await;
-    }
+    sleep_until(answers.ack_since(killed).await? + RATE_WINDOW).await;
     running.meter.close();
     let ended = Instant::now();
     // Evaluate before waiting for pending requests: those of the killed node's clients may take long.
@@ -208,10 +205,13 @@ impl Answers {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits until a start that was sent after the kill is acknowledged.
-    async fn ack_since(&self, killed: Instant) -> Result<()> {
+    /// Waits until a start that was sent after the kill is acknowledged, and returns that time.
+    async fn ack_since(&self, killed: Instant) -> Result<Instant> {
         let deadline = Instant::now() + OUTAGE_PATIENCE;
-        while self.times().first_ack_since(killed).is_none() {
+        loop {
+            if let Some(first) = self.times().first_ack_since(killed) {
+                return Ok(first);
+            }
             ensure!(
                 Instant::now() < deadline,
                 "no start was accepted within {} s of the kill",
@@ -219,7 +219,6 @@ impl Answers {
             );
             sleep(STEP).await;
         }
-        Ok(())
     }
 
     #[allow(clippy::cast_precision_loss)] // far below 2^53
