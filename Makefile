@@ -118,12 +118,14 @@ fix: deps ## Format the code and apply clippy's fixes (changes files)
 demo: ## Run 1,000 executions on three local nodes, kill the leader, and verify the journal
 	@.ci/deps.sh
 	@# The console and the crates wait mostly for downloads, so they come beside RocksDB.
-	@{ .ci/console.sh; cargo fetch --quiet --target "$$(rustc --print host-tuple)"; } & .ci/rocksdb.sh demo > /dev/null; wait $$!
+	@{ .ci/console.sh; cargo fetch --quiet --target "$$(rustc --print host-tuple)" || true; } & \
+		failed=0; .ci/rocksdb.sh demo > /dev/null || failed=$$?; wait $$!; exit $$failed
 	@echo "== build (demo profile) into $(CARGO_TARGET_DIR)"
 	@# lz4 would optimise itself whatever the profile says. The demo needs no warnings, and no cryptography for AVX-512.
-	@eval "$$(.ci/rocksdb.sh demo)"; CFLAGS="$${CFLAGS:-} -O0" RUSTFLAGS="$${RUSTFLAGS:-} --cap-lints=allow" AWS_LC_SYS_SMALL=1 \
-		$(build) --profile demo --no-default-features -p tidemill -p tidemill-test-servers --bin tidemill --bin demo_apis
-	@TIDEMILL_BIN=$(demo_binary) cluster/demo.sh
+	@eval "$$(.ci/rocksdb.sh demo)"; CFLAGS="$${CFLAGS:-} -O0" AWS_LC_SYS_SMALL=1 \
+		$(build) --profile demo --config 'build.rustflags=["--cap-lints=allow"]' --no-default-features \
+		-p tidemill -p tidemill-test-servers --bin tidemill --bin demo_apis
+	@TIDEMILL_BIN="$(demo_binary)" cluster/demo.sh
 
 .PHONY: bench
 bench: release ## Run the load test's standard table in less than 15 minutes (ARGS="bench --repeat 3", ARGS="run steps1 ...")

@@ -49,6 +49,11 @@ fi
 groups=12
 # Fewer files repeat less work, but each needs several GB of memory, and they keep only a few cores busy.
 memory_kb=$(awk '/^MemAvailable:/ { print $2 }' /proc/meminfo 2> /dev/null || true)
+# In a container, /proc shows the memory of the host.
+for file in /sys/fs/cgroup/memory.max /sys/fs/cgroup/memory/memory.limit_in_bytes; do
+  limit=$(cat "$file" 2> /dev/null || true)
+  if [[ $limit =~ ^[0-9]+$ ]] && [ $((limit / 1024)) -lt "${memory_kb:-0}" ]; then memory_kb=$((limit / 1024)); fi
+done
 if $is_for_demo && [ "${memory_kb:-0}" -gt 14000000 ] && [ "$(nproc)" -le 2 ]; then groups=2; fi
 
 # Other systems' sed has no `-i` as on Linux.
@@ -108,7 +113,8 @@ TOML
   # Of lz4, the only code in C, this build needs only the headers.
   compile() {
     (cd "$work" && env -u ROCKSDB_LIB_DIR -u ROCKSDB_STATIC -u RUSTC_WRAPPER -u CARGO_TARGET_DIR RUSTFLAGS=--cap-lints=allow \
-      CXXFLAGS="$flags -w" CFLAGS=-O0 cargo build --release --quiet --target-dir "$work/target" ${target:+--target "$target"}) >&2
+      CARGO_BUILD_BUILD_DIR="$work/target" CXXFLAGS="$flags -w" CFLAGS=-O0 \
+      cargo build --release --quiet --target-dir "$work/target" ${target:+--target "$target"}) >&2
   }
   # Without optimisation, clang needs 0.6 of the time of g++. But not each clang can read the C++ library of its system.
   if $is_for_demo && [ -z "${CXX:-}" ] && command -v clang++ > /dev/null; then
@@ -116,7 +122,7 @@ TOML
   else
     compile
   fi
-  built=$(find "$work/target/$target/release/build" -path '*librocksdb-sys*/out/librocksdb.a' | head -n 1)
+  built=$(find "$work/target" -path '*librocksdb-sys*/out/librocksdb.a' | head -n 1)
   [ -n "$built" ] || { echo "rocksdb.sh: the build produced no librocksdb.a" >&2; exit 1; }
   # Renaming the file makes the library appear only when it is complete, even without flock.
   cp "$built" "$folder/librocksdb.a.$$" && mv "$folder/librocksdb.a.$$" "$folder/librocksdb.a"
