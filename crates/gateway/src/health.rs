@@ -1,7 +1,7 @@
 //! Decides what is wrong with the cluster, as this node sees it.
 //!
 //! `tidemill cluster status`, the console, `/ready` and the alerts all show this list. Nobody else may decide what counts as a
-//! problem, how it is called, or what to do about it.
+//! problem, how it is called, or what to do about it. The command only merges the lists of the nodes, and knows who has answered it.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -322,6 +322,7 @@ impl Health {
         // Without a majority, the fault may be on this side.
         if self.reaches_majority() {
             for node in self.silent() {
+                // `cluster status` recognises this sentence, also in older releases.
                 let text = format!("node {node} does not answer the other nodes");
                 found.everywhere(Kind::NodeUnreachable, text);
             }
