@@ -6,9 +6,10 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, ensure};
 use serde_json::{Value, json};
 use tidemill_sdk::api::ExecutionState;
+use tidemill_tests::within;
 use tidemill_types::ExecutionId;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -207,18 +208,12 @@ impl Answers {
 
     /// Waits until a start that was sent after the kill is acknowledged, and returns that time.
     async fn ack_since(&self, killed: Instant) -> Result<Instant> {
-        let deadline = Instant::now() + OUTAGE_PATIENCE;
-        loop {
-            if let Some(first) = self.times().first_ack_since(killed) {
-                return Ok(first);
-            }
-            ensure!(
-                Instant::now() < deadline,
-                "no start was accepted within {} s of the kill",
-                killed.elapsed().as_secs()
-            );
-            sleep(STEP).await;
-        }
+        let first = || async { self.times().first_ack_since(killed) };
+        let first = within(OUTAGE_PATIENCE, "a start is accepted", first).await;
+        first.map_err(|_| {
+            let seconds = killed.elapsed().as_secs();
+            anyhow!("no start was accepted within {seconds} s of the kill")
+        })
     }
 
     #[allow(clippy::cast_precision_loss)] // far below 2^53
