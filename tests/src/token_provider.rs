@@ -1,16 +1,14 @@
 //! An OAuth provider for tests, with an API that accepts its tokens. It accepts each refresh token once and then issues
 //! another one. If a token arrives again, it revokes everything, like many real providers.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use anyhow::Result;
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
+pub use crate::api::form;
 use crate::{Api, Reaction, api::Received};
 
 /// A running provider. `/token` is its token URL, and all other paths belong to the API.
@@ -153,11 +151,4 @@ impl State {
 fn refused() -> Reaction {
     let error: Value = json!({ "error": "invalid_grant", "error_description": "Token is revoked" });
     Reaction::status(400, error)
-}
-
-/// Decodes a form or a query.
-#[must_use]
-pub fn form(text: &str) -> BTreeMap<String, String> {
-    let pairs = url::form_urlencoded::parse(text.as_bytes());
-    pairs.into_owned().collect()
 }

@@ -15,6 +15,13 @@ use tokio::{
     task::JoinSet,
 };
 
+/// Decodes a form or a query.
+#[must_use]
+pub fn form(text: &str) -> BTreeMap<String, String> {
+    let pairs = url::form_urlencoded::parse(text.as_bytes());
+    pairs.into_owned().collect()
+}
+
 /// A request that the API has received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Received {

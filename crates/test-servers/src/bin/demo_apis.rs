@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context as _, Result};
 use serde_json::{Value, json};
-use tidemill_test_servers::api::{Api, Reaction, Received};
+use tidemill_test_servers::api::{Api, Reaction, Received, form};
 
 const PAGES: u64 = 3;
 const ORDERS_PER_PAGE: u64 = 4;
@@ -65,8 +65,7 @@ struct Ledger {
 impl Ledger {
     fn answer(&self, request: &Received) -> Reaction {
         if request.path == "/token" {
-            let mut form = url::form_urlencoded::parse(request.body.as_bytes());
-            if !form.any(|(name, value)| name == "client_secret" && value == self.secret) {
+            if form(&request.body).get("client_secret") != Some(&self.secret) {
                 show("ledger", request, "401: wrong secret");
                 return Reaction::status(401, json!({ "error": "invalid_client" }));
             }
