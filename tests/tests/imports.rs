@@ -58,7 +58,8 @@ fn sources(package: &str) -> Vec<(String, String)> {
         let code: Vec<_> = lines
             .filter(|line| !line.trim().starts_with("//"))
             .collect();
-        (!name.contains("tests")).then(|| (name, code.join("\n")))
+        let is_test = name.ends_with("tests.rs") || name.contains("tests/");
+        (!is_test).then(|| (name, code.join("\n")))
     });
     read.collect()
 }
@@ -148,7 +149,7 @@ fn names_are_found_in_lists_and_in_paths() {
     assert_eq!(names_after("crate::", code), ["a", "b", "d", "f"].into());
 }
 
-/// What `node.rs` exports does not count: it has the state of all modules, and they all use it.
+/// The test ignores the exports of `node.rs`. That file holds the state of all modules, so they all use it.
 #[test]
 fn modules_of_the_server_import_each_other_in_no_circle() {
     for package in PARTS_OF_THE_SERVER {
@@ -271,8 +272,11 @@ fn command_line_uses_only_listed_parts_of_the_server() {
 fn only_listed_files_read_the_rows_of_all_tenants() {
     let ways = [".system()", "snapshot_of(", "rows_of_all_tenants("];
     let mut readers = BTreeSet::new();
-    for package in PARTS_OF_THE_SERVER.into_iter().chain(["tidemill"]) {
-        let paths = files_with(package, &ways).into_iter();
+    let folders = std::fs::read_dir(root().join("crates")).expect("the folder exists");
+    let packages =
+        folders.map(|folder| folder.expect("a folder").file_name().display().to_string());
+    for package in packages.filter(|package| package != "simulation") {
+        let paths = files_with(&package, &ways).into_iter();
         readers.extend(paths.map(|path| format!("{package}/src/{path}")));
     }
     assert_eq!(
