@@ -12,7 +12,7 @@ use axum::{
 use futures::{StreamExt as _, stream};
 use http_body::Body as _;
 use tidemill_leader::turns::{Party, party};
-use tidemill_shares::{Share, Shares};
+use tidemill_shares::{Addresses, Share};
 use tidemill_types::{
     Scope, TenantId,
     address::network,
@@ -24,15 +24,15 @@ use super::{pages::FORM_TIMEOUT, rest::HttpError};
 
 /// The places of a node for requests of strangers.
 pub(super) struct Strangers {
-    receiving: Shares<IpAddr>,
-    serving: Shares<IpAddr>,
+    receiving: Addresses,
+    serving: Addresses,
 }
 
 impl Default for Strangers {
     fn default() -> Self {
         Self {
-            receiving: Shares::new(REST_STRANGERS_RECEIVED_MAX),
-            serving: Shares::new(REST_STRANGERS_MAX),
+            receiving: Addresses::new(REST_STRANGERS_RECEIVED_MAX),
+            serving: Addresses::new(REST_STRANGERS_MAX),
         }
     }
 }
@@ -133,8 +133,8 @@ mod tests {
     async fn number_of_bodies_that_arrive_is_limited() {
         let strangers = Strangers::default();
         let mut arriving = Vec::new();
-        for address in 0..REST_STRANGERS_RECEIVED_MAX as u32 {
-            let mut next = Box::pin(strangers.admit(request(address, unfinished())));
+        for site in 0..REST_STRANGERS_RECEIVED_MAX as u32 {
+            let mut next = Box::pin(strangers.admit(request(site << 8, unfinished())));
             assert!(poll!(&mut next).is_pending());
             arriving.push(next);
         }

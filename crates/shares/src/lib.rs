@@ -7,8 +7,10 @@
 //! A tenant can create many parties, such as flows and accounts, and could take all places with them. So
 //! [`Shares::grouped`] shares the places between groups first, and then between the parties of a group.
 //!
+//! [`Addresses`] keeps a reserve, because a stranger can have many addresses.
 //! [`Queue`] also limits how many requests wait, and [`Rates`] limits how often something happens.
 
+mod addresses;
 mod queue;
 mod rates;
 
@@ -21,6 +23,7 @@ use tidemill_types::sharing::{HELD_PER_FREE, may_have, room};
 use tokio::sync::oneshot;
 
 pub use self::{
+    addresses::Addresses,
     queue::Queue,
     rates::{Bucket, Rate, Rates},
 };

@@ -14,8 +14,7 @@ use axum::{
 };
 use http_body::Frame;
 use tidemill_access::Access;
-use tidemill_shares::{Share, Shares};
-use tidemill_types::address::network;
+use tidemill_shares::{Addresses, Share};
 use tokio::time::timeout;
 use tonic::{Status, body::Body};
 
@@ -28,11 +27,11 @@ const TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The places of a node for calls without a valid token. Addresses share them.
 #[derive(Clone)]
-pub(super) struct Anonymous(Shares<IpAddr>);
+pub(super) struct Anonymous(Addresses);
 
 impl Default for Anonymous {
     fn default() -> Self {
-        Self(Shares::new(CALLS_MAX))
+        Self(Addresses::new(CALLS_MAX))
     }
 }
 
@@ -41,7 +40,7 @@ impl Anonymous {
     pub fn admit(&self, access: &Access, request: &Request<Body>) -> Option<Share<IpAddr>> {
         let unknown = IpAddr::from(Ipv4Addr::UNSPECIFIED);
         self.0
-            .try_take(address_of(access, request).map_or(unknown, network))
+            .try_take(address_of(access, request).unwrap_or(unknown))
     }
 }
 

@@ -72,7 +72,7 @@ async fn rest_requests_over_the_limit_are_rejected() {
         .route("/slow", get(pending::<()>))
         .route("/fast", get(|| async {}));
     let mut router = guarded(Rest::new(HttpCallers::default()), routes);
-    let mut addresses = (0..).map(Ipv4Addr::from_bits);
+    let mut addresses = (0..).map(|site| Ipv4Addr::from_bits(site << 8));
     let mut call = |path: &str| {
         let address = SocketAddr::from((addresses.next().expect("endless"), 1));
         let request = Request::builder()
@@ -105,7 +105,7 @@ async fn strangers_cannot_use_up_the_permits_of_others() {
     });
     let routes = Router::new().route("/login", get(pending::<()>));
     let mut router = guarded(Arc::clone(&rest), routes);
-    let mut addresses = (0..).map(Ipv4Addr::from_bits);
+    let mut addresses = (0..).map(|site| Ipv4Addr::from_bits(site << 8));
     let mut call = || {
         let address = SocketAddr::from((addresses.next().expect("endless"), 1));
         let request = Request::builder()

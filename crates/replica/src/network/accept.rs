@@ -15,8 +15,8 @@ use std::{
 
 use futures::{Stream, future::BoxFuture, stream};
 use rustls::{ServerConfig, pki_types::CertificateDer};
-use tidemill_shares::{Share, Shares};
-use tidemill_types::{address::network, limits::ANSWER_STALLED_MS_MAX};
+use tidemill_shares::{Addresses, Share};
+use tidemill_types::limits::ANSWER_STALLED_MS_MAX;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpStream},
@@ -144,7 +144,7 @@ where
 struct Port {
     listener: TcpListener,
     permits: Arc<Semaphore>,
-    shares: Shares<IpAddr>,
+    shares: Addresses,
     tls: Option<PortTls>,
     plain: Option<Plain>,
     on_notice: Option<OnNotice>,
@@ -181,7 +181,7 @@ impl Port {
         Self {
             listener,
             permits: Arc::new(Semaphore::new(connections_max)),
-            shares: Shares::new(connections_max),
+            shares: Addresses::new(connections_max),
             tls,
             plain: None,
             on_notice: None,
@@ -199,7 +199,7 @@ impl Port {
                     _ => continue,
                 },
             };
-            let Some(share) = self.shares.try_take(network(address.ip())) else {
+            let Some(share) = self.shares.try_take(address.ip()) else {
                 tracing::debug!(%address, "connection closed: its address has too many");
                 continue;
             };
@@ -221,7 +221,7 @@ impl Port {
                     let (mut stream, mut address, mut place) = (stream, address, place);
                     if is_proxy && let Some(client) = proxy::read_client(&mut stream).await? {
                         address = client;
-                        let share = shares.try_take(network(client.ip()));
+                        let share = shares.try_take(client.ip());
                         place._share = share.ok_or(io::ErrorKind::QuotaExceeded)?;
                     }
                     if let Some(on_notice) = on_notice
@@ -424,14 +424,17 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
-    async fn address_with_many_connections_leaves_places_for_others() {
+    /// Returns how many connections of these addresses a port accepts. It must accept one of another address afterwards.
+    async fn accepted_before_another(
+        places: usize,
+        greedy: impl IntoIterator<Item = IpAddr>,
+    ) -> usize {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let to = listener.local_addr().expect("its address");
-        let mut port = Port::new(listener, 8, None);
-        let [greedy, other] = [1, 2].map(|last| IpAddr::from([127, 0, 0, last]));
+        let mut port = Port::new(listener, places, None);
+        let other = IpAddr::from([127, 0, 0, 2]);
         let mut clients = Vec::new();
-        for from in [greedy; 10].into_iter().chain([other]) {
+        for from in greedy.into_iter().chain([other]) {
             let socket = TcpSocket::new_v4().expect("a socket");
             socket.bind((from, 0).into()).expect("a local address");
             clients.push(socket.connect(to).await.expect("a connection"));
@@ -444,6 +447,18 @@ mod tests {
             let next = timeout(Duration::from_secs(20), port.next()).await;
             accepted.push(next.expect("a place is free for the other address"));
         }
-        assert_eq!(accepted.len(), 7);
+        accepted.len() - 1
+    }
+
+    #[tokio::test]
+    async fn address_with_many_connections_leaves_places_for_others() {
+        let greedy = [IpAddr::from([127, 0, 0, 1]); 10];
+        assert_eq!(accepted_before_another(8, greedy).await, 6);
+    }
+
+    #[tokio::test]
+    async fn many_addresses_of_one_site_leave_places_for_others() {
+        let greedy = (1..=20).map(|last| IpAddr::from([127, 0, 1, last]));
+        assert_eq!(accepted_before_another(16, greedy).await, 15);
     }
 }
