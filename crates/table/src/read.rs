@@ -55,7 +55,9 @@ struct Next {
 
 pub struct Files<P> {
     pieces: Arc<P>,
-    /// Held from the download until the file is unpacked, because both need much memory.
+    /// Held from the download of a large file until it is unpacked.
+    fetching: Shares<TenantId>,
+    /// Taken only after the download, so that nobody holds a place while a server is slow.
     unpacking: Shares<TenantId>,
     kept: Kept,
 }
@@ -64,6 +66,7 @@ impl<P: Pieces> Files<P> {
     pub fn new(pieces: Arc<P>) -> Self {
         Self {
             pieces,
+            fetching: Shares::new(TABLE_UNPACKING_MAX),
             unpacking: Shares::new(TABLE_UNPACKING_MAX),
             kept: Kept::default(),
         }
@@ -171,14 +174,21 @@ impl<P: Pieces> Files<P> {
         if source.size() > TABLE_UNPACKED_BYTES_MAX as u64 {
             return Err(unpack::too_large("the file has"));
         }
-        let share = self.unpacking.take(source.call.tenant).await;
+        let tenant = source.call.tenant;
+        // The memory of each step has room for one piece.
+        let memory = if source.size() > WHOLE_PIECE_BYTES as u64 {
+            Some(self.fetching.take(tenant).await)
+        } else {
+            None
+        };
         packed.reserve_exact((source.size() as usize).saturating_sub(packed.len()));
         while !source
             .fetch(packed.len() as u64, WHOLE_PIECE_BYTES, &mut packed)
             .await?
         {}
         let (name, fields) = (name.to_owned(), Arc::clone(fields));
-        on_thread(share, move |stop| {
+        on_thread(self.unpacking.take(tenant).await, move |stop| {
+            let _memory = memory;
             unpack::unpack(packed, name, &fields, stop)
         })
         .await

@@ -119,27 +119,31 @@ async fn silent_store_ends_with_the_timeout() {
 }
 
 #[tokio::test]
-async fn tenant_with_many_packed_files_leaves_room_for_others() {
-    let store = Store::new(gzip(numbers(1).as_bytes()), 8);
+async fn slow_servers_leave_room_for_the_packed_files_of_others() {
+    let small = gzip(numbers(1).as_bytes());
+    let mut large = small.clone();
+    large.resize(10_000_000, 0);
+    let store = Store::new(large, 8);
     let table = Arc::new(Table::new(Arc::clone(&store)));
-    for _ in 0..3 * TABLE_UNPACKING_MAX {
-        let (table, call) = (Arc::clone(&table), file_call("stuck", json!({})).await);
-        tokio::spawn(async move { table.run(&call).await });
-    }
-    while store.stuck.load(Relaxed) < TABLE_UNPACKING_MAX - 1 {
-        yield_now().await;
-    }
-    let other = Call {
-        tenant: TenantId(7),
-        ..file_call("a", json!({})).await
+    let call_of = async |tenant, path| Call {
+        tenant: TenantId(tenant),
+        ..file_call(path, json!({})).await
     };
-    assert!(
-        timeout(Duration::from_secs(60), table.run(&other))
-            .await
-            .unwrap()
-            .is_ok()
-    );
-    assert_eq!(store.stuck.load(Relaxed), TABLE_UNPACKING_MAX - 1);
+    // The first tenant leaves one place for large files, and the second takes it.
+    for (tenant, fetched) in [(5, TABLE_UNPACKING_MAX - 1), (6, TABLE_UNPACKING_MAX)] {
+        for _ in 0..3 * TABLE_UNPACKING_MAX {
+            let (table, call) = (Arc::clone(&table), call_of(tenant, "stuck").await);
+            tokio::spawn(async move { table.run(&call).await });
+        }
+        while store.stuck.load(Relaxed) < fetched {
+            yield_now().await;
+        }
+        assert_eq!(store.stuck.load(Relaxed), fetched);
+    }
+    *store.file.lock().unwrap() = (small.into(), 1);
+    let other = call_of(7, "a").await;
+    let read = timeout(Duration::from_secs(60), table.run(&other)).await;
+    assert!(read.unwrap().is_ok());
 }
 
 const TEXT: &str = "[a0 ,;|\t\"'\r\n=<&\u{feff}üĊ∉😀]{0,6}";
