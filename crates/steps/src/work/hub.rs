@@ -99,6 +99,12 @@ impl Hub {
         self.links.len()
     }
 
+    /// Returns true if the partition with this index is down, while others work.
+    pub fn is_left_out(&self, partition: usize) -> bool {
+        self.links.get(partition).is_some_and(|link| link.is_down())
+            && !self.links.iter().all(|link| link.is_down())
+    }
+
     /// Returns true if workers that do not read their tasks take room from other workers.
     pub fn is_pressed(&self) -> bool {
         self.links.iter().any(|link| link.is_pressed())

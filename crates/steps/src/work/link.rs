@@ -4,6 +4,8 @@
 //! delays workers that send completions. When the leader changes, completions without an answer get the answer `RETRY`,
 //! because their outcome is not known. Then all sessions are sent to the new leader.
 
+mod outage;
+
 use std::{
     collections::{BTreeSet, HashMap, HashSet, VecDeque, hash_map::Entry},
     pin::Pin,
@@ -33,7 +35,7 @@ use tidemill_types::{
     text::truncate,
 };
 use tokio::{
-    sync::{Notify, mpsc},
+    sync::{Notify, mpsc, watch},
     time::sleep,
 };
 use tokio_stream::{Stream, StreamExt as _, wrappers::ReceiverStream};
@@ -93,6 +95,8 @@ struct State {
     /// The keys of `renewals`, oldest first.
     renewals_order: VecDeque<(u64, String)>,
     unanswered: HashMap<String, Unanswered>,
+    /// The tasks whose completions had no room while the partition was down, by session.
+    dropped: HashMap<u64, HashSet<String>>,
     last_marker: u64,
     /// Limits the bytes in flight on the present stream.
     window: Arc<Window>,
@@ -107,6 +111,7 @@ pub(super) struct Link {
     news: Arc<Notify>,
     /// The memory for completions and renewals. Tenants share it, and then their accounts.
     room: Shares<Party>,
+    down: watch::Sender<bool>,
 }
 
 type Responses = Pin<Box<dyn Stream<Item = Result<AttachResponse, Status>> + Send>>;
@@ -126,6 +131,7 @@ impl Link {
             renewals: HashMap::new(),
             renewals_order: VecDeque::new(),
             unanswered: HashMap::new(),
+            dropped: HashMap::new(),
             last_marker: 0,
             window: Window::new(window_bytes, Arc::clone(&news)),
         };
@@ -136,6 +142,7 @@ impl Link {
             state: Mutex::new(state),
             news,
             room: places(COMPLETION_QUEUE_BYTES_MAX / ROOM_UNIT_BYTES),
+            down: watch::Sender::new(false),
         }
     }
 
@@ -175,6 +182,7 @@ impl Link {
         let mut state = self.lock();
         state.sessions.remove(&session);
         state.unsent.remove(&session);
+        state.dropped.remove(&session);
         if state.known.remove(&session) {
             state.gone.push(session);
         }
@@ -195,11 +203,6 @@ impl Link {
     /// Returns true if workers that do not read their tasks take room from other workers.
     pub fn is_pressed(&self) -> bool {
         self.lock().window.is_pressed()
-    }
-
-    async fn room_for(&self, party: Party, bytes: usize) -> Share<Party> {
-        let units = bytes.div_ceil(ROOM_UNIT_BYTES).max(1);
-        self.room.take_many(party, units).await
     }
 
     /// Queues a completion from a worker of this tenant. Waits only for room.
@@ -231,7 +234,9 @@ impl Link {
         }
         let bytes = completion.encoded_len() + sent.encoded_len();
         let party = (TenantId(sent.tenant), sent.account.as_str().into());
-        let room = self.room_for(party, bytes).await;
+        let Some(room) = self.room_for(party, bytes).await else {
+            return self.drop_completion(sent.session, completion.task_id);
+        };
         sent.completion = Some(completion);
         self.lock().completions.push_back(Queued {
             completion: sent,
@@ -269,7 +274,9 @@ impl Link {
     pub async fn renew(&self, tenant: TenantId, session: &Session, mut renewal: Renewal) {
         truncate(&mut renewal.progress, PROGRESS_BYTES_MAX);
         let party = (tenant, Arc::clone(&session.account));
-        let room = self.room_for(party, renewal.encoded_len()).await;
+        let Some(room) = self.room_for(party, renewal.encoded_len()).await else {
+            return;
+        };
         let key = (session.id, renewal.task_id.clone());
         let renewing = Renewing {
             tenant,
@@ -301,14 +308,7 @@ impl Link {
         let partition = node.partition(self.partition);
         let mut leadership = partition.expect("every partition has a link").leadership();
         let mut pause = PAUSE_MIN;
-        loop {
-            let now = *leadership.borrow_and_update();
-            if now.leader.is_none() && !now.is_self {
-                if leadership.changed().await.is_err() {
-                    return;
-                }
-                continue;
-            }
+        while let Some(now) = self.await_leader(&mut leadership).await {
             let opened = self.attach(&node, now).await;
             let ended = match opened {
                 Err(status) => status,

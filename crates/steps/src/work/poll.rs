@@ -21,6 +21,7 @@ use super::{
     credentials,
     environment::check_environment,
     hub::Hub,
+    session::partition_index,
     stream::{Connected, Reports, WorkerGateway, check_hello},
     window::OnWay,
 };
@@ -95,19 +96,31 @@ async fn poll(
         on_way: Vec::new(),
     };
     *poll.connected.has_delivered.get_mut() = false;
-    let completions = reports.completions.iter();
-    let unanswered = completions.map(|(_, c)| c.task_id.clone()).collect();
-    let renewed = reports.renewed_partitions(hub.partitions());
+    // Tasks of other partitions do not wait for an answer that cannot come.
+    let (hopeless, unanswered): (HashSet<_>, _) = reports
+        .completions
+        .iter()
+        .map(|(_, completion)| completion.task_id.clone())
+        .partition(|task| {
+            request.max_tasks > 0 && partition_index(task).is_some_and(|at| hub.is_left_out(at))
+        });
+    let mut renewed = reports.renewed_partitions(hub.partitions());
+    renewed.retain(|partition| !hub.is_left_out(*partition));
     reports.forward(hub, &poll.connected.session).await;
     forwarded();
     let missing = poll.results(unanswered, RESULTS_WAIT).await;
     poll.answer
         .results
-        .extend(missing.into_iter().map(|task_id| CompletionResult {
-            task_id,
-            status: CompletionStatus::Retry.into(),
-            message: "no answer in time".into(),
-        }));
+        .extend(
+            missing
+                .into_iter()
+                .chain(hopeless)
+                .map(|task_id| CompletionResult {
+                    task_id,
+                    status: CompletionStatus::Retry.into(),
+                    message: "no answer in time".into(),
+                }),
+        );
     if request.max_tasks > 0 {
         let wait = Duration::from_millis(request.wait_ms.into());
         tokio::select! {
@@ -169,12 +182,13 @@ impl Poll<'_> {
     /// not be returned.
     async fn tasks(&mut self, max_tasks: u32, wait: Duration) {
         let credits = usize::try_from(max_tasks).unwrap_or(usize::MAX);
-        let count = self.hub.partitions();
+        let mut order: Vec<usize> = (0..self.hub.partitions()).collect();
+        order.retain(|partition| !self.hub.is_left_out(*partition));
+        let count = order.len();
         if count == 0 {
             return;
         }
-        let first = rand::random_range(0..count);
-        let order: Vec<usize> = (0..count).map(|at| (first + at) % count).collect();
+        order.rotate_left(rand::random_range(0..count));
         let turns: Vec<&[usize]> = order.chunks(credits.min(count).max(1)).collect();
         let turns_left = u32::try_from(turns.len()).unwrap_or(u32::MAX);
         for partitions in turns {

@@ -503,7 +503,7 @@ fn instance_number(tenant: TenantId, account: &str, name: &str) -> u64 {
 }
 
 /// Returns the index of the link to a task's partition.
-fn partition_index(task: &str) -> Option<usize> {
+pub(super) fn partition_index(task: &str) -> Option<usize> {
     let task: TaskId = task.parse().ok()?;
     usize::from(task.step.execution.partition().0).checked_sub(1)
 }

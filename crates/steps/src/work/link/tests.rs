@@ -4,6 +4,7 @@ use std::pin::pin;
 
 use futures::poll;
 use tidemill_proto::v1::{ComponentFunction, Hello};
+use tidemill_replica::Leadership;
 use tidemill_types::Scope;
 
 use super::*;
@@ -108,6 +109,32 @@ async fn renewals_wait_for_room_in_the_queue() {
     let request = link.next_request().expect("a request");
     assert!(!request.renewals.is_empty());
     assert!(poll!(&mut late).is_ready());
+}
+
+#[tokio::test(start_paused = true)]
+async fn nobody_waits_for_room_while_the_partition_is_down() {
+    let (link, session) = (link(), Arc::new(session(1)));
+    link.open(&session);
+    let _all = link
+        .room
+        .take_many((TenantId(9), "other".into()), usize::MAX)
+        .await;
+    let (elect, mut leadership) = watch::channel(Leadership::default());
+    let worker = async {
+        link.renew(TENANT, &session, renewal(1, "")).await;
+        let marker = link.send_marker(session.id).await;
+        assert!(link.is_down() && session.take().is_none());
+        elect.send_modify(|now| now.is_self = true);
+        marker
+    };
+    let (_, marker) = tokio::join!(link.await_leader(&mut leadership), worker);
+    let results = session.take().expect("an answer").results;
+    assert_eq!(results.len(), 1);
+    assert_eq!(
+        (&results[0].task_id, results[0].status()),
+        (&marker, CompletionStatus::Retry)
+    );
+    assert!(!link.is_down());
 }
 
 #[tokio::test]
