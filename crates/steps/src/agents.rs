@@ -87,11 +87,18 @@ pub(crate) async fn send_routes(node: &Node) {
     }
 }
 
-/// Counts the absent agents of all tenants while this node leads the first partition. Runs until it is dropped.
+/// Returns the first partition with a leader. All leaders know the same machines.
+pub fn first_led(node: &Node) -> &PartitionHandle<Partition> {
+    let mut partitions = node.partitions.iter();
+    let led = partitions.find(|partition| partition.leadership().borrow().leader.is_some());
+    led.unwrap_or(&node.partitions[0])
+}
+
+/// Counts the absent agents of all tenants while this node leads [`first_led`]. Runs until it is dropped.
 pub(crate) async fn count_absent(node: &Arc<Node>) {
-    let partition = &node.partitions[0];
     loop {
         sleep(COUNT_EVERY).await;
+        let partition = first_led(node);
         let mut joined: BTreeMap<TenantId, Vec<String>> = BTreeMap::new();
         if partition.leadership().borrow().is_self {
             let routes = Arc::clone(&node.access.table().agents.routes);

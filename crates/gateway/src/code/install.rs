@@ -20,7 +20,10 @@ use tidemill_proto::{
     peer::v1::StartTrialRequest,
     v1::{ExecutionState, Message, PushCodeRequest, PushCodeResponse, ServedFunction},
 };
-use tidemill_steps::{agents::presence, work::too_many_watchers};
+use tidemill_steps::{
+    agents::{first_led, presence},
+    work::too_many_watchers,
+};
 use tidemill_types::{
     FlowId, environment::qualified, language::Language, limits::PYTHON_BUILD_MS_MAX,
 };
@@ -158,7 +161,7 @@ fn agent(
 async fn machines(caller: &Caller, agent: &str) -> Result<u32, Status> {
     let node = &caller.gateway.node;
     let names = [agent.to_owned()];
-    let known = presence(node, &node.partitions[0], caller.scope.tenant, &names).await?;
+    let known = presence(node, first_led(node), caller.scope.tenant, &names).await?;
     let known = known.into_iter().next().unwrap_or_default();
     if known.with_code.is_empty() && !known.connected.is_empty() {
         let reason = format!(
