@@ -8,6 +8,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, ensure};
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use tempfile::TempDir;
 
 /// The file that [`Tmpfs::fill`] writes.
@@ -71,6 +72,17 @@ impl Tmpfs {
             }
         }
         Ok(())
+    }
+
+    /// Takes all space except this number of bytes.
+    ///
+    /// # Errors
+    /// If the space cannot be allocated.
+    pub fn leave_free(&self, bytes: u64) -> Result<()> {
+        let stat = statvfs(self.path())?;
+        let taken = (stat.f_bavail * stat.f_frsize).saturating_sub(bytes);
+        let file = fs::File::create(self.filler())?;
+        Ok(fallocate(file, FallocateFlags::empty(), 0, taken)?)
     }
 
     /// Frees the space that [`Self::fill`] used.

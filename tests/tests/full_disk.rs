@@ -7,7 +7,10 @@ use std::{sync::Mutex, time::Duration};
 use anyhow::{Context as _, Result, ensure};
 use tidemill_sdk::{
     ErrorKind,
-    api::{ApplyFlowRequest, GetStatusRequest, Message, StartExecutionRequest, StartTrialRequest},
+    api::{
+        ApplyFlowRequest, ComponentFunction, GetStatusRequest, Hello, Message, PollTasksRequest,
+        StartExecutionRequest, StartTrialRequest,
+    },
 };
 use tidemill_tests::{Cluster, Load, Tmpfs, http, until};
 
@@ -347,4 +350,70 @@ async fn mounted_full_disks_of_followers_make_a_leader_with_room_reject_starts()
         cli.run(&start).await.ok()?.success().ok().map(drop)
     })
     .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mounted_tight_disks_of_followers_hold_steps_and_make_the_journal_warn() -> Result<()> {
+    let mount = || Tmpfs::mount(4 * DISK_BYTES);
+    let disks = [mount()?, mount()?, mount()?];
+    let mut cluster = Cluster::builder(3)
+        .partitions(1)
+        .settings(SETTINGS)
+        .variable("TIDEMILL_JOURNAL_KEEP", "48KiB");
+    for (id, disk) in (1..).zip(&disks) {
+        cluster = cluster.data_root(id, disk.path());
+    }
+    let cluster = cluster.start().await?;
+    let (cli, client) = (cluster.cli(), cluster.client_of(1).await?);
+    cli.run(&["cluster", "replicas", "3"]).await?.success()?;
+    let flow =
+        "name: work\ngraph: {nodes: [{id: a, componentId: test, function: echo}], edges: []}";
+    client.apply_and_start(flow).await?;
+    for _ in 0..300 {
+        let start = StartExecutionRequest {
+            flow: "work".into(),
+            ..StartExecutionRequest::default()
+        };
+        client.start_execution(start).await?;
+    }
+    // Less than half of the reserve, but enough to accept log entries.
+    for disk in &disks[1..] {
+        disk.leave_free(14 << 20)?;
+    }
+    let start = ["execution", "start", "work", "--timeout", "1s"];
+    until("the leader knows of the full disks", async || {
+        let said = cli.run(&start).await.ok()?.stderr;
+        said.contains("the disks of partition 1").then_some(())
+    })
+    .await?;
+    let poll = PollTasksRequest {
+        hello: Some(Hello {
+            serves: vec![ComponentFunction {
+                component: "test".into(),
+                function: String::new(),
+            }],
+            ..Hello::default()
+        }),
+        max_tasks: 1,
+        ..PollTasksRequest::default()
+    };
+    until("the leader warns of the journal", async || {
+        let problems = cluster.status_of(1).await.ok()?.problems;
+        problems
+            .into_iter()
+            .find(|problem| problem.name == "journal_archive")
+    })
+    .await?;
+    ensure!(
+        client.send(poll.clone()).await?.tasks.is_empty(),
+        "a step has begun"
+    );
+    for disk in &disks[1..] {
+        disk.free()?;
+    }
+    until("a step begins", async || {
+        client.send(poll.clone()).await.ok()?.tasks.pop()
+    })
+    .await
+    .map(drop)
 }

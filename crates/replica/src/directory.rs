@@ -489,6 +489,8 @@ impl Directory {
                 .map(|id| id.0.into())
                 .collect(),
             disk_low: self.space.is_low(),
+            disk_tight: self.space.is_tight(),
+            disk_used_percent: self.space.used_percent(),
             disk_hangs: self.disk_hangs.load(Relaxed),
             stopped: self.stopped_ids(),
             wall_clock_us: clock::wall().0,

@@ -60,15 +60,57 @@ impl Replica {
     /// they could not even commit a move. Empty without a plan.
     #[must_use]
     pub fn short_of_space(&self) -> Vec<PartitionId> {
-        let is_short = |id: &PartitionId| {
-            let nodes = self.nodes_of(*id);
-            let low = nodes
-                .iter()
-                .filter(|node| self.directory.is_disk_low(**node));
-            low.count() * 2 >= nodes.len()
-        };
+        self.planned_with(self.directory.space().is_low(), |status| status.disk_low)
+    }
+
+    /// Returns those of them that must begin no steps either.
+    #[must_use]
+    pub fn out_of_space(&self) -> Vec<PartitionId> {
+        self.planned_with(self.directory.space().is_tight(), |status| {
+            status.disk_tight
+        })
+    }
+
+    /// Returns the free part of this node's disk in percent, or less if no majority of the partition's replicas has that much.
+    #[must_use]
+    pub fn free_percent(&self, id: PartitionId) -> u32 {
+        let own = self.directory.space().used_percent();
+        let others = self.of_majority(id, own, |status| status.disk_used_percent);
+        100_u32.saturating_sub(own.max(others))
+    }
+
+    /// Returns the partitions of the plan that have no majority without a problem.
+    fn planned_with(
+        &self,
+        has_it: bool,
+        reports_it: fn(&StatusResponse) -> bool,
+    ) -> Vec<PartitionId> {
         let plan = self.directory.plan();
         let ids = plan.iter().flat_map(|plan| plan.partitions.keys().copied());
-        ids.filter(is_short).collect()
+        ids.filter(|id| self.of_majority(*id, has_it, reports_it))
+            .collect()
+    }
+
+    /// Returns the lowest value that a majority of a partition's replicas does not exceed. Silent nodes count with the default.
+    fn of_majority<T: Copy + Default + Ord>(
+        &self,
+        id: PartitionId,
+        own: T,
+        reported: fn(&StatusResponse) -> T,
+    ) -> T {
+        let value = |node: &NodeId| {
+            if *node == self.directory.node() {
+                return own;
+            }
+            self.directory
+                .reports
+                .all()
+                .get(node)
+                .map(reported)
+                .unwrap_or_default()
+        };
+        let mut values: Vec<T> = self.nodes_of(id).iter().map(value).collect();
+        values.sort_unstable();
+        values.get(values.len() / 2).copied().unwrap_or_default()
     }
 }

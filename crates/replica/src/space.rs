@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -19,7 +19,9 @@ pub(crate) const INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Default)]
 pub(crate) struct SpaceWatch {
     low: AtomicBool,
+    tight: AtomicBool,
     critical: AtomicBool,
+    used_percent: AtomicU32,
 }
 
 impl SpaceWatch {
@@ -27,6 +29,16 @@ impl SpaceWatch {
     /// new work.
     pub fn is_low(&self) -> bool {
         self.low.load(Relaxed)
+    }
+
+    /// Returns whether the disk is so full that no steps may begin.
+    pub fn is_tight(&self) -> bool {
+        self.tight.load(Relaxed)
+    }
+
+    /// Returns the part of the disk that is not free, rounded up.
+    pub fn used_percent(&self) -> u32 {
+        self.used_percent.load(Relaxed)
     }
 
     /// Returns whether the disk is so full that this node must also reject log entries.
@@ -42,6 +54,10 @@ impl SpaceWatch {
             match store.space() {
                 Ok(space) => {
                     self.low.store(space.low, Relaxed);
+                    self.tight.store(space.tight, Relaxed);
+                    let free_percent = space.free.saturating_mul(100) / space.size.max(1);
+                    let used = u32::try_from(100_u64.saturating_sub(free_percent));
+                    self.used_percent.store(used.unwrap_or_default(), Relaxed);
                     let was_critical = self.critical.swap(space.critical, Relaxed);
                     let free = space.free;
                     if space.critical && !was_critical {

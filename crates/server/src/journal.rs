@@ -45,9 +45,9 @@ const SAMPLES: u64 = 32;
 /// The journal may use this part of the disk at most, even if `journal.keep` is larger.
 const DISK_SHARE: u64 = 4;
 /// Without an archive, records are removed only while less than this part of the disk is free, in percent.
-const REMOVED_BELOW_PERCENT: u64 = 15;
+const REMOVED_BELOW_PERCENT: u32 = 15;
 /// Without an archive, the node warns while less than this part of the disk is free, in percent.
-const WARNED_BELOW_PERCENT: u64 = 30;
+const WARNED_BELOW_PERCENT: u32 = 30;
 /// Records are removed when they are at least this part of those that stay. Otherwise, each look would remove a few.
 const REMOVED_TOGETHER: u64 = 10;
 /// Without an archive, one look removes this part of the journal.
@@ -228,7 +228,7 @@ impl Keeper<'_> {
             check_place(archive, &cut.file).await?;
             unarchived = false;
         } else if node.config.journal.archive == JournalArchive::NotChosen {
-            let free_percent = space.free.saturating_mul(100) / space.size.max(1);
+            let free_percent = node.replica.free_percent(partition);
             if free_percent >= WARNED_BELOW_PERCENT {
                 return Ok(());
             }

@@ -53,7 +53,9 @@ const HALF_ERASED_PER_MILLE: u64 = 50;
 /// Free space on the disk.
 pub(crate) struct Space {
     pub free: u64,
+    pub size: u64,
     pub low: bool,
+    pub tight: bool,
     pub critical: bool,
 }
 
@@ -160,7 +162,9 @@ impl NodeStore {
         let full = self.disk.is_full();
         Ok(Space {
             free: if full { 0 } else { 1 << 30 },
+            size: 1 << 30,
             low: full,
+            tight: full,
             critical: full,
         })
     }

@@ -29,6 +29,8 @@ struct Limited {
     holds_steps: bool,
     /// The partitions whose replicas on other nodes have too little space.
     partitions: Vec<PartitionId>,
+    /// Those of them in which no steps begin.
+    held: Vec<PartitionId>,
 }
 
 impl DiskSpace {
@@ -43,9 +45,11 @@ impl DiskSpace {
     }
 
     /// Sets the partitions that reject new work, because the disks of too many of their replicas are nearly full.
-    pub fn limit_partitions(&self, partitions: Vec<PartitionId>) {
+    /// In those that are also in `held`, no steps begin.
+    pub fn limit_partitions(&self, partitions: Vec<PartitionId>, held: Vec<PartitionId>) {
         let mut limited = self.limited.write().unwrap_or_else(PoisonError::into_inner);
         limited.partitions = partitions;
+        limited.held = held;
         self.publish(&limited);
     }
 
@@ -77,7 +81,7 @@ impl DiskSpace {
     }
 
     /// Returns the steps that may not begin.
-    pub(super) fn held_steps(&self) -> HeldSteps {
+    pub(super) fn held_steps(&self, partition: PartitionId) -> HeldSteps {
         if self.is_tight.load(Relaxed) || self.is_copy.load(Relaxed) {
             return HeldSteps::All;
         }
@@ -85,7 +89,9 @@ impl DiskSpace {
             return HeldSteps::None;
         }
         let limited = self.limited.read().unwrap_or_else(PoisonError::into_inner);
-        if limited.holds_steps {
+        if limited.held.contains(&partition) {
+            HeldSteps::All
+        } else if limited.holds_steps {
             HeldSteps::Of(Arc::clone(&limited.owners))
         } else {
             HeldSteps::None

@@ -151,7 +151,12 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
             let level = self.io.actor.log.level();
             self.proposer.decider.set_level(level);
         }
-        let held = self.io.actor.options.disk.held_steps();
+        let held = self
+            .io
+            .actor
+            .options
+            .disk
+            .held_steps(self.io.actor.partition);
         self.proposer.decider.hold_steps(held);
         let node_time = (self.io.actor.options.clock)();
         let steady = begun - self.begun;

@@ -104,7 +104,8 @@ pub(super) fn watch_space(
 impl Watch {
     async fn check(&mut self, space: Space) {
         let free = space.free;
-        self.disk.limit_partitions(self.replica.short_of_space());
+        self.disk
+            .limit_partitions(self.replica.short_of_space(), self.replica.out_of_space());
         self.disk.is_tight.store(space.tight, Relaxed);
         let was = self.disk.is_low.swap(space.low, Relaxed);
         if space.low && !was {
