@@ -107,14 +107,31 @@ async fn backup_with_other_keys_is_restored_only_after_a_decision() -> Result<()
     backup["level"] = json!(19);
     let sum = Sha256::digest(backup.to_string());
     std::fs::write(manifest, format!("{backup}\nsha256 {sum:x}\n"))?;
+    check_that_a_decision_is_needed(&place).await
+}
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backup_whose_keys_one_api_has_forgotten_is_restored_only_after_a_decision() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let [file, place] =
+        ["shop.yaml", "backups"].map(|name| folder.path().join(name).display().to_string());
+    let shop = "{name: shop, baseUrl: 'https://shop.example', idempotencyHeader: key, idempotencyTime: 1ms}";
+    std::fs::write(&file, shop)?;
+    let old = Cluster::builder(1).partitions(1).start().await?;
+    old.cli().run(&["apply", "-f", &file]).await?.success()?;
+    old.cli().json(&["backup", "create", &place]).await?;
+    drop(old);
+    check_that_a_decision_is_needed(&place).await
+}
+
+async fn check_that_a_decision_is_needed(place: &str) -> Result<()> {
     for decision in [
         &["--accept-duplicates"][..],
         &["--cancel-running", "--pause-schedules"],
     ] {
         let new = Cluster::builder(1).partitions(1).prepare()?;
         let config = new.node(1).config.display().to_string();
-        let restore = ["backup", "restore", &place, "--config", &config];
+        let restore = ["backup", "restore", place, "--config", &config];
         let half = [&restore[..], &["--cancel-running"]].concat();
         let refused = new.cli().run(&half).await?;
         let error = &refused.stderr;

@@ -120,7 +120,7 @@ pub(super) fn forget_tokens(state: &StateStore, partition: PartitionId) -> anyho
     Ok(state.write(&changes)?)
 }
 
-fn rows(
+pub(super) fn rows(
     state: &StateStore,
     partition: PartitionId,
     table: Table,

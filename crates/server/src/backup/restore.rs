@@ -3,14 +3,17 @@
 use std::path::PathBuf;
 
 use anyhow::{Context as _, bail, ensure};
+use tidemill_core::resource;
 use tidemill_node::config::{ClusterStart, Config};
+use tidemill_proto::v1::resource::Spec;
 use tidemill_replica::{Member, remember_former_members, restore_partition};
 use tidemill_rows::{
     Stored as _,
+    key::Table,
     table::{SealsRow, seals_key},
 };
-use tidemill_store::{FORMAT, StoreIdentity, StoreOptions, UnfinishedDirectory};
-use tidemill_types::{PartitionId, TenantId, level::Levels};
+use tidemill_store::{FORMAT, StateStore, StoreIdentity, StoreOptions, UnfinishedDirectory};
+use tidemill_types::{PartitionId, TenantId, duration::FlowDuration, level::Levels};
 use tokio::task::spawn_blocking;
 
 use super::quiet;
@@ -42,6 +45,8 @@ pub struct Restoration {
     is_copy: bool,
     awaits_old_cluster: bool,
     old_cluster_ended: bool,
+    /// The age of the backup, if APIs must still know the idempotency keys from that time.
+    keys_age_ms: Option<u64>,
 }
 
 impl Restoration {
@@ -92,6 +97,7 @@ impl Restoration {
             is_copy: false,
             awaits_old_cluster: false,
             old_cluster_ended: false,
+            keys_age_ms: None,
         })
     }
 
@@ -110,6 +116,15 @@ impl Restoration {
     pub fn old_cluster_ended(self) -> Self {
         Self {
             old_cluster_ended: true,
+            ..self
+        }
+    }
+
+    /// Lets [`Self::finish`] fail if a connection has a shorter `idempotencyTime` than this age of the backup.
+    #[must_use]
+    pub fn rely_on_keys(self, age_ms: u64) -> Self {
+        Self {
+            keys_age_ms: Some(age_ms),
             ..self
         }
     }
@@ -169,6 +184,9 @@ impl Restoration {
                 remember_former_members(store.dir(), &former, self.old_cluster_ended)?;
             }
             let state = store.state(partition)?;
+            if let Some(age_ms) = self.keys_age_ms.filter(|_| partition.is_catalog()) {
+                check_idempotency_times(&state, age_ms)?;
+            }
             if self.pauses_schedules {
                 quiet::pause_schedules(&state, partition)?;
             }
@@ -195,6 +213,25 @@ impl Restoration {
         self.directory.finish()?;
         Ok(())
     }
+}
+
+/// Checks that the APIs of all connections remember their idempotency keys for this time.
+fn check_idempotency_times(catalog: &StateStore, age_ms: u64) -> anyhow::Result<()> {
+    for (_, value) in quiet::rows(catalog, PartitionId::CATALOG, Table::Resource)? {
+        let found = resource::from_row(value)?;
+        if let Some(Spec::Connection(connection)) = &found.spec
+            && let Ok(time) = connection.idempotency_time.parse::<FlowDuration>()
+            && time.ms < age_ms
+        {
+            bail!(
+                "APIs may carry out repeated requests twice: the backup is older than the idempotencyTime of the connection \
+                 {:?}, {time}. Add --cancel-running --pause-schedules, and compare with the APIs by hand; or add \
+                 --accept-duplicates",
+                found.name
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Returns the node as the first member of its new cluster.

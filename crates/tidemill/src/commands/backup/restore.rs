@@ -35,7 +35,8 @@ pub struct Restore {
     #[arg(long)]
     cancel_running: bool,
     /// Go on although APIs may not recognise repeated requests, and may carry them out twice. Necessary for a backup that is
-    /// older than 24 hours or has other idempotency keys, unless you pause schedules and cancel what runs.
+    /// older than 24 hours or than the idempotencyTime of a connection, or has other idempotency keys, unless you pause
+    /// schedules and cancel what runs.
     #[arg(long)]
     accept_duplicates: bool,
     /// Make a copy that does nothing by itself, to run beside the old cluster: also pause schedules, cancel what runs, delete
@@ -70,6 +71,9 @@ impl Restore {
             ));
         }
         let adapt = |mut restoration: Restoration| {
+            if repeats_work && !self.accept_duplicates {
+                restoration = restoration.rely_on_keys(clock::now().millis_since(backup.taken_at));
+            }
             if self.pause_schedules {
                 restoration = restoration.pause_schedules();
             }
