@@ -109,6 +109,12 @@ pub async fn copy_all(gateway: &Arc<GatewayState>) -> Result<Vec<CopiedPartition
             Ok(Ok(_)) | Err(_) => {}
         }
     }
+    let mut ids = (1..=node.partition_count()).map(PartitionId);
+    if let Some(id) = ids.find(|id| node.replica.is_down(*id)) {
+        let why =
+            format!("partition {id} has no leader: `tidemill cluster status` shows its nodes");
+        return Err(unavailable(why).into());
+    }
     let why =
         "the partitions could not be copied in time: look at the load and the disks of the nodes";
     Err(unavailable(why.into()).into())
