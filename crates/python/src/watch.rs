@@ -51,8 +51,8 @@ pub(crate) use self::{
 use self::{
     disk::Used,
     machine::{
-        Machine, Seen, deleted_bytes, has_hidden_child, has_more_watches, memory, open_files,
-        page_tables, shown_by, written,
+        Machine, Seen, deleted_bytes, has_hidden_child, has_hidden_files, has_more_watches, memory,
+        open_files, page_tables, shown_by, written,
     },
     priority::Busy,
     rest::Work,
@@ -416,7 +416,15 @@ impl Entry {
         }
         if !is_idle && let Some(place) = &self.place {
             // As the disk fills up, the runs that have written the most end first.
-            let room = place.room().max(PYTHON_WRITTEN_BYTES_MIN);
+            let room = place.room();
+            if room == 0
+                && shown
+                    .iter()
+                    .any(|(id, _)| has_hidden_files(*id, place.name()))
+            {
+                return excess("kept files of unknown size, while the disk is nearly full".into());
+            }
+            let room = room.max(PYTHON_WRITTEN_BYTES_MIN);
             if on_disk > room {
                 let room_mib = room / MIB;
                 return excess(format!(

@@ -2,9 +2,10 @@
 
 use std::{
     collections::{HashMap, HashSet},
+    ffi::OsStr,
     fs,
     io::ErrorKind,
-    os::unix::fs::MetadataExt as _,
+    os::unix::fs::{FileTypeExt as _, MetadataExt as _},
     path::Path,
     sync::Arc,
     thread,
@@ -385,9 +386,7 @@ pub(super) fn has_more_watches(ids: impl Iterator<Item = u32>, most: u64) -> boo
     ids.flat_map(descriptors)
         .filter(|(_, link)| is_epoll(link))
         .any(|(id, link)| {
-            let path = Path::new(&format!("/proc/{id}/fdinfo")).join(link.file_name());
-            let text = fs::read_to_string(path).unwrap_or_default();
-            watches += text.matches("tfd:").count() as u64;
+            watches += description(id, &link).matches("tfd:").count() as u64;
             watches > most
         })
 }
@@ -403,6 +402,39 @@ pub(super) fn deleted_bytes(ids: impl Iterator<Item = u32>) -> u64 {
         .map(|file| ((file.dev(), file.ino()), file.blocks()))
         .collect();
     blocks.values().sum::<u64>() * 512
+}
+
+/// Returns whether a process keeps files whose size nobody can measure: they wait in a socket, or they are deleted from this
+/// folder and only mapped.
+pub(super) fn has_hidden_files(id: u32, folder: &OsStr) -> bool {
+    let mut open = HashSet::new();
+    for (_, link) in descriptors(id) {
+        let Ok(file) = fs::metadata(link.path()) else {
+            continue;
+        };
+        if !file.file_type().is_socket() {
+            open.insert(file.ino());
+        } else if description(id, &link)
+            .lines()
+            .any(|line| line.starts_with("scm_fds:") && line != "scm_fds: 0")
+        {
+            return true;
+        }
+    }
+    // Names of files need not be valid UTF-8.
+    let maps = fs::read(format!("/proc/{id}/maps")).unwrap_or_default();
+    let folder = folder.to_string_lossy();
+    String::from_utf8_lossy(&maps)
+        .lines()
+        .filter(|line| line.ends_with(" (deleted)") && line.contains(&*folder))
+        .filter_map(|line| line.split_whitespace().nth(4)?.parse().ok())
+        .any(|inode| !open.contains(&inode))
+}
+
+/// Returns what the kernel says about an open file.
+fn description(id: u32, link: &fs::DirEntry) -> String {
+    let path = Path::new(&format!("/proc/{id}/fdinfo")).join(link.file_name());
+    fs::read_to_string(path).unwrap_or_default()
 }
 
 /// Returns how many bytes of memory a process uses. Of what several processes share, each one has a part.

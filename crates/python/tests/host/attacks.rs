@@ -210,6 +210,21 @@ async fn run_with_many_files_ends_when_the_disk_is_nearly_full() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn run_that_hides_files_ends_when_the_disk_is_nearly_full() {
+    for hide in [
+        "pair = socket.socketpair(); socket.send_fds(pair[0], [b'x'], [file.fileno()])",
+        "ctypes.CDLL(None).mmap(None, 4096, 1, 2, file.fileno(), ctypes.c_long(0))",
+    ] {
+        let attack = format!(
+            "    import ctypes, socket, tempfile\n    \
+             with tempfile.TemporaryFile(dir='.') as file: {hide}\n    time.sleep(1000)"
+        );
+        let workshop = Workshop::with(false, env!("CARGO_BIN_EXE_python-unconfined"), u64::MAX);
+        assert_ended_in(workshop, &attack, "PYTHON_LIMIT", "files of unknown size").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn run_cannot_use_up_the_files_of_the_disk() {
     let attack =
         "    for number in range(51000): open(str(number), 'w').close()\n    time.sleep(1000)";
