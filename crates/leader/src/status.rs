@@ -1,10 +1,14 @@
 //! Converts errors to gRPC statuses.
 
-use std::{collections::HashMap, time::Duration};
+use std::{
+    collections::HashMap,
+    fmt::{self, Write as _},
+    time::Duration,
+};
 
 use tidemill_core::Rejection;
-use tidemill_types::ErrorClass;
-use tonic::{Code, Status};
+use tidemill_types::{ErrorClass, text::truncated};
+use tonic::{Code, Status, codegen::http::HeaderMap};
 use tonic_types::{ErrorDetails, FieldViolation, StatusExt as _};
 
 use crate::actor::AskError;
@@ -20,10 +24,16 @@ const BACKLOG_RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Maximum size of the problems in a status. They travel in a header, as Base64, and Python's gRPC accepts only 8 KiB of headers
 /// for certain.
 const VIOLATIONS_BYTES_MAX: usize = 5 * 1024;
+/// Maximum size of a problem's field, and of its text. Both may repeat the caller's input.
+const VIOLATION_TEXT_BYTES_MAX: usize = 2 * 1024;
+/// Maximum size of a status as headers. Nodes and clients accept 16 KiB, and more can break a connection with all its calls.
+const STATUS_BYTES_MAX: usize = 15 * 1024;
+/// A message of this size fits whatever its characters are.
+const MESSAGE_BYTES_SAFE: usize = 1024;
 
 /// Converts an error to a status with details.
 pub fn status(error: AskError) -> Status {
-    let message = error.to_string();
+    let message = shortened(&error, STATUS_BYTES_MAX);
     let code = grpc_code(error.class());
     let mut details = ErrorDetails::new();
     match error {
@@ -43,12 +53,12 @@ pub fn status(error: AskError) -> Status {
             details.set_error_info(rejection.code(), DOMAIN, metadata);
             match rejection {
                 Rejection::Invalid { field, reason } => {
-                    details.add_bad_request_violation(field, reason);
+                    details.set_bad_request(vec![violation(&field, &reason)]);
                 }
                 Rejection::InvalidDocument(problems) => {
                     let all = problems.into_iter().map(|problem| FieldViolation {
                         reason: problem.code.to_owned(),
-                        ..FieldViolation::new(problem.pointer, problem.message)
+                        ..violation(&problem.pointer, &problem.message)
                     });
                     details.set_bad_request(that_fit(all));
                 }
@@ -111,7 +121,48 @@ pub fn status(error: AskError) -> Status {
             details.set_error_info("TM0204", DOMAIN, HashMap::new());
         }
     }
+    fitting(code, message, details)
+}
+
+/// Creates a status, with as much of the message as fits into its headers.
+fn fitting(code: Code, mut message: String, details: ErrorDetails) -> Status {
+    while message.len() > MESSAGE_BYTES_SAFE {
+        let status = Status::with_error_details(code, &message, details.clone());
+        if header_bytes(&status) <= STATUS_BYTES_MAX {
+            return status;
+        }
+        message = shortened(&message, message.len() / 4 * 3);
+    }
     Status::with_error_details(code, message, details)
+}
+
+fn header_bytes(status: &Status) -> usize {
+    let mut headers = HeaderMap::new();
+    // Cannot fail, because all texts are encoded.
+    let _ = status.add_header(&mut headers);
+    headers.values().map(|value| value.len()).sum()
+}
+
+fn violation(field: &str, text: &str) -> FieldViolation {
+    let [field, text] = [field, text].map(|text| shortened(&text, VIOLATION_TEXT_BYTES_MAX));
+    FieldViolation::new(field, text)
+}
+
+/// Formats a value, but stops after `bytes_max` bytes, and then adds an ellipsis.
+fn shortened(value: &dyn fmt::Display, bytes_max: usize) -> String {
+    struct Limited(String, usize);
+    impl fmt::Write for Limited {
+        fn write_str(&mut self, part: &str) -> fmt::Result {
+            let fits = truncated(part, self.1 - self.0.len());
+            self.0.push_str(fits);
+            (fits.len() == part.len()).then_some(()).ok_or(fmt::Error)
+        }
+    }
+    let mut text = Limited(String::new(), bytes_max);
+    if write!(text, "{value}").is_err() {
+        text.0.push('…');
+    }
+    text.0
 }
 
 /// Returns the problems that fit into a status. If some are left out, the last one says how many.
@@ -151,7 +202,7 @@ pub fn start_rejected(reason: &str) -> Status {
         .unwrap_or("TM0117");
     let details = ErrorDetails::with_error_info(code, DOMAIN, HashMap::new());
     let message = format!("the flow was not started: {reason}");
-    Status::with_error_details(Code::FailedPrecondition, message, details)
+    fitting(Code::FailedPrecondition, message, details)
 }
 
 pub const fn grpc_code(class: ErrorClass) -> Code {

@@ -34,7 +34,7 @@ pub(super) const MARKED: &str = "{name: marker-flow, description: marker, \
                       graph: {nodes: [{id: marker, componentId: marker, function: marker}]}}";
 
 /// Methods whose requests name nothing that belongs to a tenant.
-const NAMELESS: &[&str] = &[
+pub(super) const NAMELESS: &[&str] = &[
     "AddMember",
     "EvaluateExpression",
     "GetAuthority",
@@ -520,5 +520,34 @@ async fn tenant_is_deleted_with_its_accounts_when_nothing_else_is_left() -> Resu
             .is_ok_and(|list| list.contains("default") && !list.contains("acme")),
         "{listed:?}"
     );
+    Ok(())
+}
+
+/// A larger error would break the connection between two nodes, with the calls of all tenants.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_error_about_a_long_name_fits_into_headers() -> Result<()> {
+    let guarded = Guarded::start().await?;
+    let (channels, token) = (
+        guarded.channels()?,
+        guarded.limited("ada", Vec::new()).await?,
+    );
+    for name in [
+        "\u{7f}".repeat(5_000),
+        "é".repeat(20_000),
+        "a".repeat(40_000),
+    ] {
+        for call in naming(&name) {
+            let answered = answer(&channels[0], &call, &token)
+                .await
+                .context(call.path)?;
+            ensure!(
+                !["Unavailable", "Unknown"]
+                    .iter()
+                    .any(|code| answered.starts_with(code)),
+                "{}: {answered}",
+                call.path
+            );
+        }
+    }
     Ok(())
 }
