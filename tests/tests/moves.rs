@@ -153,6 +153,12 @@ async fn moves_survive_lost_nodes_and_repair_a_lost_replica() -> Result<()> {
         })
         .await?;
     }
+    let tail = cluster.cli().run(&["journal", "tail"]).await?.success()?;
+    ensure!(
+        tail.stderr.contains("no leader of partition 1"),
+        "{}",
+        tail.stderr
+    );
     run(&cluster, "move 1 --from 1 --to 5 --no-wait").await?;
 
     // The target is lost, so the operator cancels the move.

@@ -58,7 +58,10 @@ impl Handle for GetHeadsRequest {
         for cut in heads.iter_mut().filter_map(|head| head.cut.as_mut()) {
             cut.archive = archive_seen_by(node, caller.scope.tenant).unwrap_or_default();
         }
+        let wanted = (0..=node.partition_count()).filter(is_wanted);
+        let leaderless = wanted.filter(|id| replicas::leader(node, PartitionId(*id)).is_none());
         Ok(GetHeadsResponse {
+            leaderless: leaderless.map(u32::from).collect(),
             node_id: node.replica.node().0,
             heads,
             cluster: node.config.cluster_name.clone(),

@@ -8,12 +8,11 @@ use tidemill_leader::{
 };
 use tidemill_replica::{Group, PeerChannel};
 use tidemill_steps::Node;
-use tidemill_types::PartitionId;
+use tidemill_types::{NodeId, PartitionId};
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-/// Maximum number of readers that wait for other nodes. A connection between two nodes carries 4,096 calls at a time, and
-/// starts need it too.
+/// Maximum number of readers that wait for other nodes.
 pub const ASKED_MAX: usize = 1_024;
 /// Maximum time until another node answers. It includes the time for which that node waits for a new record.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
@@ -47,14 +46,22 @@ pub(super) fn not_open() -> AskError {
     AskError::Unavailable("the partition is not open on this node".into())
 }
 
+/// Returns the leader of a partition or of the catalog, if this node knows one.
+pub(super) fn leader(node: &Node, partition: PartitionId) -> Option<NodeId> {
+    let leadership = match node.partition(partition) {
+        Some(partition) => partition.leadership(),
+        None => node.catalog.leadership(),
+    };
+    leadership.borrow().leader
+}
+
 /// Asks the other nodes with a complete replica, until one answers. The leader comes first, because it has the most records.
 pub(super) async fn ask_others<T, F: Future<Output = Result<T, Status>>>(
     node: &Node,
     partition: PartitionId,
     ask: impl Fn(PeerChannel) -> F,
 ) -> Result<T, Status> {
-    let handle = node.partition(partition);
-    let leader = handle.and_then(|handle| handle.leadership().borrow().leader);
+    let leader = leader(node, partition);
     let mut others = node.replica.nodes_of(partition);
     others.retain(|other| *other != node.replica.node());
     others.sort_by_key(|other| Some(*other) != leader);

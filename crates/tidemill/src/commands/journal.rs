@@ -2,13 +2,33 @@
 
 use clap::Subcommand;
 
-use tidemill_sdk::api::Head;
+use tidemill_sdk::{
+    Client,
+    api::{GetHeadsRequest, GetHeadsResponse, Head},
+};
 
 use crate::{context::Context, failure::Failure, views::short_time};
 
 mod export;
 mod tail;
 mod verify;
+
+/// Returns where the journals end, and warns of those that may be incomplete. That is no error: the last replica of a partition
+/// is still worth reading.
+async fn heads(
+    context: &Context,
+    client: &Client,
+    request: GetHeadsRequest,
+) -> Result<GetHeadsResponse, Failure> {
+    let answer = client.send(request).await?;
+    for partition in &answer.leaderless {
+        context.output.note(format!(
+            "Warning: node {} knows no leader of partition {partition}, so its newest records may be missing.",
+            answer.node_id
+        ));
+    }
+    Ok(answer)
+}
 
 /// Says which records of a partition the nodes have removed, and where they are. Returns `None` if the nodes have all.
 fn removed(head: &Head) -> Option<String> {

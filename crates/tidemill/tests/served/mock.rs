@@ -153,7 +153,7 @@ impl Node {
                     heads: heads.collect(),
                     // Like an older release, so that the export must ask for the status.
                     cluster: String::new(),
-                    absent: Vec::new(),
+                    ..GetHeadsResponse::default()
                 })
             })
             .on_stream("/tidemill.v1.ExecutionService/WatchExecution", watch)

@@ -76,7 +76,7 @@ async fn write(context: &Context, client: &Client, path: &Path) -> Result<u64, F
 }
 
 async fn export(context: &Context, client: &Client, out: &mut impl Write) -> Result<u64, Failure> {
-    let mut heads = client.send(GetHeadsRequest::default()).await?;
+    let mut heads = super::heads(context, client, GetHeadsRequest::default()).await?;
     if heads.cluster.is_empty() {
         heads.cluster = client.send(GetStatusRequest {}).await?.cluster;
     }

@@ -60,7 +60,7 @@ impl Tail {
             partition: self.partition,
             ..GetHeadsRequest::default()
         };
-        let heads = client.send(request).await?.heads;
+        let heads = super::heads(context, &client, request).await?.heads;
         let wanted: Vec<Head> = heads
             .into_iter()
             .filter(|head| self.partition.is_none_or(|only| only == head.partition))

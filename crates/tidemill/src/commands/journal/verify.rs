@@ -73,13 +73,12 @@ struct Node {
 
 impl Node {
     /// With `own_replicas`, leaves out the partitions that the node would read from other nodes.
-    async fn of(client: Client, own_replicas: bool) -> Result<Self, Failure> {
-        let answer = client
-            .send(GetHeadsRequest {
-                own_replicas,
-                partition: None,
-            })
-            .await?;
+    async fn of(context: &Context, client: Client, own_replicas: bool) -> Result<Self, Failure> {
+        let request = GetHeadsRequest {
+            own_replicas,
+            partition: None,
+        };
+        let answer = super::heads(context, &client, request).await?;
         let heads = answer.heads.into_iter();
         Ok(Self {
             id: answer.node_id,
@@ -100,7 +99,8 @@ impl Verify {
         let client = context.client().await?;
         let mut members = match client.send(GetStatusRequest {}).await {
             Err(error) if error.kind == ErrorKind::NotAllowed => {
-                let node = Node::of(context.client_of(&error.endpoint).await?, false).await?;
+                let node =
+                    Node::of(context, context.client_of(&error.endpoint).await?, false).await?;
                 context.output.note(format!(
                     "only node {} is verified: without the permission cluster.read, name each other node with --endpoint",
                     node.id
@@ -112,7 +112,8 @@ impl Verify {
         members.sort_by_key(|member| member.id);
         let mut nodes = Vec::new();
         for member in members {
-            let node = async { Node::of(context.client_of(&member.grpc).await?, true).await };
+            let node =
+                async { Node::of(context, context.client_of(&member.grpc).await?, true).await };
             match node.await {
                 Ok(node) if node.id == member.id => nodes.push(node),
                 Ok(other) => {
@@ -258,7 +259,11 @@ async fn walk_all(
 
 /// Returns whether a replica has moved to another node since the heads were read.
 async fn has_left(node: &Node, partition: u32) -> bool {
-    let now = Node::of(node.client.clone(), true).await;
+    let request = GetHeadsRequest {
+        own_replicas: true,
+        partition: Some(partition),
+    };
+    let now = node.client.send(request).await;
     !node.absent.contains(&partition) && now.is_ok_and(|now| now.absent.contains(&partition))
 }
 
