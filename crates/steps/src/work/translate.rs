@@ -18,7 +18,10 @@ use tidemill_rows::{
 };
 use tidemill_types::{
     TaskId, TenantId,
-    limits::{ERROR_MESSAGE_BYTES_MAX, NODE_STATE_BYTES_MAX},
+    limits::{
+        CHECKPOINT_NAME_CHARS_MAX, ERROR_MESSAGE_BYTES_MAX, FLOW_NODE_ID_CHARS_MAX,
+        NODE_STATE_BYTES_MAX,
+    },
     text::truncate,
 };
 
@@ -171,10 +174,14 @@ pub(super) fn outcome(
         Some(completion::Outcome::Rebound(v1::Rebound {
             after_ms,
             checkpoint: name,
-        })) => Ok(match name.is_empty() {
-            true => Outcome::Rebound { after_ms },
-            false => Outcome::Sleep { name, after_ms },
-        }),
+        })) => {
+            Checks::text("rebound.checkpoint", &name, CHECKPOINT_NAME_CHARS_MAX)
+                .map_err(|error| error.to_string())?;
+            Ok(match name.is_empty() {
+                true => Outcome::Rebound { after_ms },
+                false => Outcome::Sleep { name, after_ms },
+            })
+        }
         Some(completion::Outcome::Success(success)) => {
             success_of(success, message_bytes_max).map_err(|error| error.to_string())
         }
@@ -193,6 +200,10 @@ fn success_of(success: v1::Success, message_bytes_max: usize) -> CheckResult<Out
             } else if output.targets.is_empty() {
                 Targets::All
             } else {
+                let field = format!("{field}.targets");
+                for name in &output.targets {
+                    Checks::text(&field, name, FLOW_NODE_ID_CHARS_MAX)?;
+                }
                 Targets::Named(output.targets)
             },
         });
@@ -274,6 +285,17 @@ mod tests {
             }],
             ..v1::Success::default()
         })
+    }
+
+    #[test]
+    fn long_name_of_a_target_does_not_reach_the_leader() {
+        let named = |chars| outcome(Some(success("1", &[&"a".repeat(chars)], false)), 100);
+        assert!(named(FLOW_NODE_ID_CHARS_MAX).is_ok());
+        let error = named(FLOW_NODE_ID_CHARS_MAX + 1).expect_err("too long");
+        assert!(
+            error.starts_with("messages[0].targets: is too long"),
+            "{error}"
+        );
     }
 
     #[test]
