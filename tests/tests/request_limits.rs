@@ -92,6 +92,12 @@ async fn client_requests_are_rejected_over_their_limits() -> Result<()> {
     };
     let limits = [PAGE_SIZE_MAX, PAGE_SIZE_MAX + 1];
     check_limit(&client, "count", preview, limits).await?;
+    let resource = |bytes| api::GetResourceRequest {
+        kind: "user".into(),
+        name: "n".repeat(bytes),
+    };
+    let limits = [FLOW_DOCUMENT_BYTES_MAX, 2 * FLOW_DOCUMENT_BYTES_MAX];
+    check_limit(&client, "request", resource, limits).await?;
     pages(&client).await?;
     sizes(&cluster, &client).await
 }

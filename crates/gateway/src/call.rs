@@ -8,12 +8,13 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
+use prost::Message as _;
 use tidemill_access::{self as access, Access, Credential, SignedIn};
 use tidemill_api::Method;
 use tidemill_core::Decider;
 use tidemill_leader::{
-    actor::{PartitionHandle, Supervised},
-    checks::{CheckResult, Checks},
+    actor::{AskError, PartitionHandle, Supervised},
+    checks::{CheckResult, Checks, invalid},
     peer::with_scope,
     route::{CallKind, Origin},
     scoped::Scoped,
@@ -25,14 +26,22 @@ use tidemill_shares::Share;
 use tidemill_steps::work::{WorkerGateway, too_many_watchers};
 use tidemill_types::{
     PartitionId, Permissions, Scope, Timestamp,
-    limits::{ANSWER_BYTES_MAX, GRPC_REQUEST_BYTES_MAX},
+    limits::{ANSWER_BYTES_MAX, FLOW_DOCUMENT_BYTES_MAX, GRPC_REQUEST_BYTES_MAX},
 };
+use tokio_util::task::AbortOnDropHandle;
 use tonic::{Response, Status, metadata::MetadataMap};
+use tracing::Instrument as _;
 
 use super::GatewayState;
 
 /// Maximum size of a request of methods that never need a large one.
 pub const SMALL_REQUEST_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Maximum size of a request to the catalog. Its leader handles the requests of all tenants one after the other.
+const CATALOG_REQUEST_BYTES_MAX: usize = 2 * FLOW_DOCUMENT_BYTES_MAX;
+/// Maximum total size of the answers of other nodes that wait for paused calls.
+pub(crate) const PAUSED_ANSWERS_BYTES_MAX: usize = 256 * 1024 * 1024;
+/// A smaller answer needs less memory than its call, so it does not count.
+const PAUSED_ANSWER_BYTES_FREE: usize = 4 * 1024;
 
 /// The caller of a request, and the part of this node that answers it.
 #[derive(Clone)]
@@ -48,6 +57,8 @@ pub struct Caller<G = Arc<GatewayState>> {
     pub login: Option<Arc<str>>,
     /// The memory that the request uses, if it is large.
     pub memory: Memory,
+    /// Nobody polls the call while its client reads nothing, because it is part of a stream.
+    pub may_pause: bool,
 }
 
 impl<G: Clone> Caller<G> {
@@ -66,6 +77,7 @@ impl<G: Clone> Caller<G> {
             expires_at,
             login,
             memory: Memory::default(),
+            may_pause: false,
         }
     }
 
@@ -93,6 +105,38 @@ impl Caller {
     /// Runs something that computes when it is this caller's turn, outside of the threads that answer requests.
     pub async fn compute<T>(&self, work: impl FnOnce() -> CheckResult<T>) -> CheckResult<T> {
         self.gateway.computing.run(&self.scope, work).await
+    }
+
+    /// Sends a request to the same method of the leader's node.
+    pub(super) async fn forward<M: Method>(
+        &self,
+        channel: PeerChannel,
+        request: M,
+    ) -> Result<M::Answer, Status> {
+        if !self.may_pause {
+            return forward(channel, &self.scope, request).await;
+        }
+        // An unread answer would block the connection for all tenants, so a task of its own reads it.
+        let (scope, memory) = (self.scope.clone(), self.gateway.paused_answers.clone());
+        let read = async move {
+            let answer = forward(channel, &scope, request).await?;
+            let bytes = answer.encoded_len();
+            if bytes <= PAUSED_ANSWER_BYTES_FREE {
+                return Ok((answer, None));
+            }
+            match memory.try_take_many(party(&scope), bytes) {
+                Some(share) => Ok((answer, Some(share))),
+                None if M::IS_WRITE => Err(AskError::Unknown.into()),
+                None => Err(AskError::Overloaded {
+                    retry_after_ms: 1_000,
+                }
+                .into()),
+            }
+        };
+        let read = AbortOnDropHandle::new(tokio::spawn(read.in_current_span()));
+        read.await
+            .map_err(|_| AskError::Unknown)?
+            .map(|(answer, _)| answer)
     }
 }
 
@@ -254,13 +298,19 @@ impl<C: Call> Handle for C {
 
     async fn handle(mut self, caller: &Caller) -> Result<C::Answer, Status> {
         let (partition, checked) = self.check(caller).await?;
+        if partition.partition().is_catalog() && self.encoded_len() > CATALOG_REQUEST_BYTES_MAX {
+            let bytes = self.encoded_len();
+            let reason =
+                format!("has {bytes} bytes, at most {CATALOG_REQUEST_BYTES_MAX} are allowed");
+            return Err(invalid("request", reason).into());
+        }
         let kind = if C::IS_WRITE {
             CallKind::Write
         } else {
             CallKind::Read
         };
         let local = |partition| self.serve(&checked, Leader::new(caller, partition));
-        let remote = |channel| forward(channel, &caller.scope, self.clone());
+        let remote = |channel| caller.forward(channel, self.clone());
         let node = &caller.gateway.node;
         let answer = node
             .on_leader(caller.origin, kind, partition, local, remote)
@@ -275,8 +325,7 @@ impl<C: Call> Handle for C {
     }
 }
 
-/// Sends a request to the same method of the leader's node.
-pub(super) async fn forward<M: Method>(
+async fn forward<M: Method>(
     channel: PeerChannel,
     scope: &Scope,
     request: M,

@@ -39,7 +39,6 @@ use tonic::{Code, Status};
 
 use crate::{
     Caller, GatewayState, Handle, Leader, SMALL_REQUEST_BYTES_MAX,
-    call::forward,
     flow::{SWITCH_WAIT, api_flow, not_started, settled},
     parts,
     resource::require_settings,
@@ -106,7 +105,7 @@ async fn ask_catalog(
 ) -> Result<PushCodeResponse, Status> {
     let node = &caller.gateway.node;
     let local = |catalog| push(Leader::new(caller, catalog), request);
-    let remote = |channel| forward(channel, &caller.scope, request.clone());
+    let remote = |channel| caller.forward(channel, request.clone());
     let pushed = node
         .on_leader(caller.origin, CallKind::Write, &node.catalog, local, remote)
         .await;

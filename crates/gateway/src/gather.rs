@@ -10,7 +10,7 @@ use tidemill_leader::{
 use tidemill_types::PartitionId;
 use tonic::Status;
 
-use super::{Caller, Leader, call::forward};
+use super::{Caller, Leader};
 
 /// A request with a field `partition`.
 pub(super) trait OfPartition: Method {
@@ -32,7 +32,7 @@ pub(super) async fn ask_leader<M: OfPartition>(
     let unknown = || invalid("partition", "must be the number of a partition, from 1");
     let home = id.and_then(|id| node.partition(id)).ok_or_else(unknown)?;
     let local = |home| request.serve(Leader::new(caller, home));
-    let remote = |channel| forward(channel, &caller.scope, request.clone());
+    let remote = |channel| caller.forward(channel, request.clone());
     node.on_leader(caller.origin, CallKind::Read, home, local, remote)
         .await
 }

@@ -85,6 +85,8 @@ pub struct GatewayState {
     pub waiting: Shares<Party>,
     /// Turns for waiting calls to read a large result.
     large_results: Shares<Party>,
+    /// Memory for answers of other nodes that wait for the client of a stream.
+    paused_answers: Shares<Party>,
     /// Places for tests of connections, which hold a socket each.
     testing: Shares<Party>,
     /// Places for pushes of code, which keep their file while workers install its packages.
@@ -113,6 +115,7 @@ impl GatewayState {
             lists: Turns::new(LISTS_READ_AT_ONCE_MAX),
             computing: Turns::new(COMPUTED_AT_ONCE_MAX),
             waiting: places(WAITING_CALLS_MAX),
+            paused_answers: places(call::PAUSED_ANSWERS_BYTES_MAX),
             large_results: places(execution::LARGE_RESULTS_MAX),
             testing: places(connection::TESTS_MAX),
             pushing: places(code::PUSHES_MAX),
@@ -299,7 +302,9 @@ pub fn peer_routes(gateway: &Arc<GatewayState>, access: &Arc<Access>) -> Routes 
     });
     let node = Arc::clone(&gateway.node);
     let work = PartitionWorkServiceServer::new(PeerService { node });
-    Routes::from(router).add_service(work.max_decoding_message_size(WORK_MESSAGE_BYTES_MAX))
+    // Gateways add their own fields to the largest completion. If it did not fit, all workers would lose the stream.
+    let bytes_max = WORK_MESSAGE_BYTES_MAX + SMALL_REQUEST_BYTES_MAX;
+    Routes::from(router).add_service(work.max_decoding_message_size(bytes_max))
 }
 
 /// Lists the calls that only nodes make.

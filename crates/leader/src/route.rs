@@ -6,7 +6,7 @@ use tidemill_core::Decider;
 use tidemill_node::request::ANSWERED_BY;
 use tidemill_replica::PeerChannel;
 use tokio::time::{Instant, timeout, timeout_at};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::{
     Node,
@@ -33,6 +33,8 @@ pub enum Origin {
 pub enum CallKind {
     Read,
     Write,
+    /// A read whose answer is a stream. The client decides how fast it is read.
+    Watch,
 }
 
 /// Remembers whether the answer to an earlier attempt was lost.
@@ -87,6 +89,10 @@ impl Node {
         }
         let mut deadline = Instant::now() + LEADER_WAIT;
         let mut leadership = partition.leadership();
+        let channel_to = |node| match kind {
+            CallKind::Read | CallKind::Write => self.replica.peer_channel(node),
+            CallKind::Watch => self.replica.watch_channel(node),
+        };
         let mut lost = LostReply::default();
         loop {
             let now = *leadership.borrow_and_update();
@@ -102,9 +108,7 @@ impl Node {
                     Err(AskError::Corrupt(_)) if is_out_here() => {}
                     Err(error) => return Err(lost.outcome(status(error))),
                 }
-            } else if let Some(channel) =
-                now.leader.and_then(|node| self.replica.peer_channel(node))
-            {
+            } else if let Some(channel) = now.leader.and_then(channel_to) {
                 let answer = tokio::select! {
                     // Boxed, so that calls which stay on this node do not carry this large future.
                     answer = Box::pin(remote(channel)) => answer,
@@ -130,6 +134,10 @@ impl Node {
                     }
                     Err(error) if is_not_leader(&error) => {}
                     Err(error) if code_of(&error).is_some() => return Err(lost.outcome(error)),
+                    // The request is too large, and would be so again.
+                    Err(error) if error.code() == Code::OutOfRange => {
+                        return Err(lost.outcome(error));
+                    }
                     Err(error) => {
                         tracing::debug!(partition = %partition.partition(), leader = ?now.leader, %error, "forwarded call failed");
                         lost.may_have_happened |= kind == CallKind::Write;

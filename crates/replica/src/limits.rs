@@ -30,13 +30,14 @@ pub(crate) const APPENDS_IN_FLIGHT_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub(crate) const SNAPSHOT_CHUNK_BYTES: usize = 1024 * 1024;
 /// Maximum number of heartbeats that wait to be sent to one node. Each partition has one at a time.
 pub(crate) const HEARTBEATS_WAITING_MAX: usize = 1_024;
-/// Maximum number of requests at the same time on one connection to the peer port.
-pub(crate) const PEER_STREAMS_MAX: u32 = 4_096;
+/// Maximum number of requests at the same time on one connection to the peer port. Tenants have no shares of them, so it is far
+/// above the limits that they do share, such as that of waiting calls.
+pub(crate) const PEER_STREAMS_MAX: u32 = 1024 * 1024;
 /// Maximum time to connect to another node.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum time for a TLS handshake and the first byte of the first request.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of connections to the peer port. Each other node has two, and at times a few more.
+/// Maximum number of connections to the peer port. Each other node has three, and at times a few more.
 pub(crate) const PEER_CONNECTIONS_MAX: usize = 1_024;
 /// Maximum number of partitions in a cluster. The higher 16-bit numbers are reserved.
 pub(crate) const PARTITIONS_MAX: u16 = 1_024;

@@ -1,5 +1,5 @@
-//! The network between nodes. A node has two connections to each other node: one for Raft, and one for the server's own
-//! services.
+//! The network between nodes. A node has up to three connections to each other node: for Raft, for the server's own
+//! services, and for the streams of clients.
 //!
 //! In the Raft connection, each partition has its own append stream. A single stream for all partitions would save
 //! nothing, because HTTP/2 already combines streams, and one slow partition would delay the others. Heartbeats of

@@ -394,6 +394,13 @@ impl Replica {
         Some(link.calls.clone())
     }
 
+    /// Returns another such connection, on which a stream that nobody reads delays no other one.
+    #[must_use]
+    pub fn watch_channel(&self, node: NodeId) -> Option<PeerChannel> {
+        let peer = self.directory.peer(node)?;
+        Some(self.directory.peers().link(node.0, &peer).watches.clone())
+    }
+
     /// Returns the statistics of all partitions and connections.
     #[must_use]
     pub fn stats(&self) -> ReplicaStats {

@@ -25,7 +25,6 @@ use tonic::{Status, metadata::MetadataMap};
 use super::wait::{self, Applied};
 use crate::{
     Caller, GatewayState, Handle, Leader,
-    call::forward,
     data_permission::{DATA, data_or},
     flow::resolve,
 };
@@ -161,7 +160,7 @@ async fn at_home(
             by_hand: checked.trigger == ExecutionTrigger::Manual,
             by_webhook: checked.trigger == ExecutionTrigger::Webhook,
         };
-        forward(channel, &caller.scope, request)
+        caller.forward(channel, request)
     };
     node.on_leader(caller.origin, CallKind::Write, home, local, remote)
         .await

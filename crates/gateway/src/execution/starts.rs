@@ -94,7 +94,10 @@ fn serve(
     caller: Caller,
     mut inbound: Inbound<StartExecutionsRequest>,
 ) -> impl Stream<Item = Result<StartExecutionsResponse, Status>> + Send + Unpin {
-    let caller = Arc::new(caller);
+    let caller = Arc::new(Caller {
+        may_pause: true,
+        ..caller
+    });
     let gateway = Arc::clone(&caller.gateway);
     let mut under_way = FuturesUnordered::new();
     let mut message = Vec::new().into_iter();

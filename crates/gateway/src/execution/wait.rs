@@ -25,7 +25,6 @@ use tonic::Status;
 use super::read;
 use crate::{
     Caller, GatewayState, Handle, Leader,
-    call::forward,
     data_permission::{DATA, data_or},
 };
 
@@ -60,7 +59,7 @@ impl Handle for WaitExecutionRequest {
                 timeout_ms: remaining_ms(deadline),
                 ..request.clone()
             };
-            forward(channel, &caller.scope, request)
+            caller.forward(channel, request)
         };
         node.on_leader(caller.origin, CallKind::Read, home, local, remote)
             .await

@@ -58,7 +58,7 @@ pub async fn watch(
             Ok(Box::pin(changes) as Watching)
         }
     };
-    node.on_leader(caller.origin, CallKind::Read, home, local, remote)
+    node.on_leader(caller.origin, CallKind::Watch, home, local, remote)
         .await
 }
 

@@ -225,6 +225,8 @@ pub(crate) struct Link {
     channel: PeerChannel,
     /// The connection for the server's services. It is separate, so that no heartbeat waits behind a long answer.
     pub calls: PeerChannel,
+    /// The connection for streams that clients read as slowly as they like.
+    pub watches: PeerChannel,
     /// Heartbeats to send. One message can contain those of several partitions.
     pub heartbeats: mpsc::Sender<Due>,
     pub counters: Arc<LinkCounters>,
@@ -345,7 +347,7 @@ impl Peers {
         node: Option<NodeId>,
     ) -> Result<PeerChannel, tonic::transport::Error> {
         Ok(InterceptedService::new(
-            self.connect_lazily(address, node)?,
+            self.connect_lazily(address, node, WINDOWS)?,
             self.identity.clone(),
         ))
     }
@@ -361,16 +363,17 @@ impl Peers {
         }
         // A connection runs on the runtime on which it is created. The first caller is often a gateway, so select the
         // right runtime here.
-        let connect = |on: &Handle| {
+        let connect = |on: &Handle, windows| {
             let _on = on.enter();
             // The address was checked when the member was added. If an invalid address gets here anyway, calls fail as
             // if no node listened there.
             let channel = self
-                .connect_lazily(address, Some(NodeId(target)))
+                .connect_lazily(address, Some(NodeId(target)), windows)
                 .unwrap_or_else(|_| Endpoint::from_static("http://127.0.0.1:0").connect_lazy());
             InterceptedService::new(channel, self.identity.to(target, peer.directory))
         };
-        let (channel, calls) = (connect(&self.raft), connect(&self.calls));
+        let (channel, calls) = (connect(&self.raft, WINDOWS), connect(&self.calls, WINDOWS));
+        let watches = connect(&self.calls, WATCH_WINDOWS);
         let _raft = self.raft.enter();
         let (heartbeats, due) = mpsc::channel(HEARTBEATS_WAITING_MAX);
         let counters = Arc::new(LinkCounters::default());
@@ -387,6 +390,7 @@ impl Peers {
             directory: peer.directory,
             channel,
             calls,
+            watches,
             heartbeats,
             counters,
             successor: OnceLock::new(),
@@ -403,6 +407,7 @@ impl Peers {
         &self,
         address: &str,
         node: Option<NodeId>,
+        windows: Windows,
     ) -> Result<Channel, tonic::transport::Error> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?
             .connect_timeout(CONNECT_TIMEOUT)
@@ -411,8 +416,8 @@ impl Peers {
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE)
             .keep_alive_while_idle(true)
-            .initial_stream_window_size(STREAM_WINDOW)
-            .initial_connection_window_size(CONNECTION_WINDOW);
+            .initial_stream_window_size(windows.stream)
+            .initial_connection_window_size(windows.connection);
         let Some(tls) = &self.tls else {
             return Ok(endpoint.connect_lazy());
         };
@@ -447,10 +452,23 @@ impl Peers {
     }
 }
 
-/// Sizes of the HTTP/2 windows, in bytes. A normal append message is smaller, so it is sent without waiting for the
-/// receiver.
-const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
-const CONNECTION_WINDOW: u32 = 16 * 1024 * 1024;
+/// Sizes of the HTTP/2 windows, in bytes.
+#[derive(Clone, Copy)]
+struct Windows {
+    stream: u32,
+    connection: u32,
+}
+
+/// A normal append message is smaller, so it is sent without waiting for the receiver.
+const WINDOWS: Windows = Windows {
+    stream: 4 * 1024 * 1024,
+    connection: 16 * 1024 * 1024,
+};
+/// An unread stream keeps its part of the connection's window. This one has room for 131,000, more than a node accepts.
+const WATCH_WINDOWS: Windows = Windows {
+    stream: 16 * 1024,
+    connection: i32::MAX.unsigned_abs(),
+};
 
 #[cfg(test)]
 mod tests {
