@@ -67,7 +67,7 @@ else
 fi
 rmdir "$probe"
 unshare --mount --net --pid --fork bash -c 'ip link add name a type bridge && ip link add name b type veth peer name c' 2> /dev/null ||
-  skip machines_ "tests of the guides on several machines (machines_*), because this user cannot create networks; run them as root"
+  skip namespaces_ "tests of the guides on several machines (namespaces_*), because this user cannot create networks; run them as root"
 if TIDEMILL_HELM=$(.ci/helm.sh); then
   export TIDEMILL_HELM
 else

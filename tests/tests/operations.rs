@@ -218,7 +218,7 @@ fn is_left_out(block: &Block) -> bool {
 }
 
 #[test]
-fn machines_run_the_commands_of_the_operations_guide() -> Result<()> {
+fn namespaces_run_the_commands_of_the_operations_guide() -> Result<()> {
     let mut reader = Reader::begin(4)?;
     reader.follow("Operations")?;
     reader.run("cluster/cluster.sh wipe")?;
