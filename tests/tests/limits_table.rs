@@ -8,16 +8,8 @@ use tidemill_tests::workspace::{files, root};
 /// Content of the last column if no test reaches the limit.
 const NOT_REACHED: &str = "not reached by a test";
 
-/// The crates of a node in which callers can use up something.
-const CRATES: [&str; 7] = [
-    "access",
-    "gateway",
-    "http",
-    "http-step",
-    "leader",
-    "replica",
-    "steps",
-];
+/// The crates that need no scan: the one that implements shares, and the command line, which has only one caller.
+const SKIPPED: [&str; 2] = ["shares/", "tidemill/"];
 
 /// The files that may use a plain semaphore, and why. It serves in the order of arrival, so one caller can use it up: whatever
 /// callers share needs `tidemill_shares`.
@@ -25,6 +17,14 @@ const SEMAPHORES: &[(&str, &str)] = &[
     (
         "leader/src/actor.rs",
         "tenants have got their shares of this room before, in `admission.rs`",
+    ),
+    (
+        "mail/src/sockets.rs",
+        "each connection has a semaphore of its own",
+    ),
+    (
+        "oih-components/src/packages.rs",
+        "each component waits for at most one installation",
     ),
     (
         "replica/src/network/accept.rs",
@@ -52,6 +52,8 @@ const SEMAPHORES: &[(&str, &str)] = &[
 const SHARED: &[(&str, &str)] = &[
     ("access/src/password.rs", "passwords of strangers"),
     ("access/src/password.rs", "passwords of people"),
+    ("files/src/pool.rs", "connections to file stores"),
+    ("files/src/pool.rs", "sockets of a connection"),
     ("gateway/src/calls.rs", "open gRPC streams"),
     (
         "gateway/src/calls/anonymous.rs",
@@ -64,6 +66,7 @@ const SHARED: &[(&str, &str)] = &[
     ("gateway/src/lib.rs", "expressions, documents and schedules"),
     ("gateway/src/lib.rs", "calls that wait for executions"),
     ("gateway/src/lib.rs", "waiting calls that read"),
+    ("gateway/src/lib.rs", "answers of other nodes"),
     ("gateway/src/lib.rs", "tests of connections"),
     ("gateway/src/lib.rs", "pushes of code"),
     (
@@ -90,12 +93,21 @@ const SHARED: &[(&str, &str)] = &[
     ("http/src/room.rs", "connections to APIs that stay open"),
     ("leader/src/actor.rs", "its large commands"),
     ("leader/src/turns.rs", "lists that a node reads"),
+    ("mail/src/sockets.rs", "sockets of a connection"),
+    ("oih-components/src/host.rs", "processes of components"),
+    (
+        "oih-components/src/packages.rs",
+        "installations of the packages",
+    ),
     ("replica/src/network/accept.rs", "connections to a port"),
     ("http-step/src/memory.rs", "requests of `http` steps"),
     ("http-step/src/plans.rs", "threads for slow expressions"),
+    ("sql/src/large.rs", "results of `sql` steps"),
     ("steps/src/oauth/renew.rs", "renewals of the tokens"),
     ("steps/src/work/hub.rs", "sessions of workers"),
     ("steps/src/work/link.rs", "completions and renewals"),
+    ("table/src/read.rs", "packed tables"),
+    ("table/src/threads.rs", "threads that read and write tables"),
 ];
 
 fn read(path: &str) -> String {
@@ -218,16 +230,14 @@ fn tests_in_the_limits_table_exist() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-/// Returns the files of [`CRATES`] whose code, without its tests, contains one of these texts.
+/// Returns the files outside of [`SKIPPED`] whose code, without its tests, contains one of these texts.
 fn files_with(texts: &[&str]) -> BTreeSet<String> {
     let crates = root().join("crates");
     let named = files(&[".rs"]).into_iter().filter_map(|path| {
         let name = path.strip_prefix(&crates).ok()?.display().to_string();
         let is_test = name.ends_with("tests.rs") || name.contains("/tests/");
-        let is_of_node = CRATES
-            .iter()
-            .any(|one| name.starts_with(&format!("{one}/src/")));
-        (is_of_node && !is_test).then_some((name, path))
+        let is_skipped = SKIPPED.iter().any(|one| name.starts_with(one));
+        (name.contains("/src/") && !is_skipped && !is_test).then_some((name, path))
     });
     let found = named.filter(|(_, path)| {
         let source = std::fs::read_to_string(path).expect("a source file is UTF-8");
@@ -253,12 +263,22 @@ fn table_of_what_callers_share_is_complete() {
     let mut places = files_with(&[
         "Shares::new(",
         "Shares::grouped(",
+        "Addresses::new(",
         "Queue::new(",
         " places(",
         "(places(",
     ]);
-    // Their semaphores have a row too.
-    places.extend(["leader/src/actor.rs", "steps/src/oauth/renew.rs"].map(str::to_owned));
+    // Their semaphores and counters have a row too.
+    places.extend(
+        [
+            "files/src/pool.rs",
+            "leader/src/actor.rs",
+            "mail/src/sockets.rs",
+            "oih-components/src/packages.rs",
+            "steps/src/oauth/renew.rs",
+        ]
+        .map(str::to_owned),
+    );
     assert_eq!(places, files_of(SHARED));
     let text = read("docs/limits.md");
     let (_, section) = text
