@@ -4,11 +4,12 @@
 use std::{os::unix::fs::PermissionsExt as _, path::Path, process::Command, time::Duration};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use futures::future::try_join_all;
 use serde_json::json;
 use tidemill_proto::json::{from_json, to_json};
 use tidemill_sdk::{
     ErrorKind,
-    api::{ApplyResourceRequest, Resource, StartExecutionRequest},
+    api::{ApplyResourceRequest, ExecutionState, Resource, StartExecutionRequest},
 };
 use tidemill_tests::{
     Api, Cli, Cluster, Reaction,
@@ -339,6 +340,7 @@ async fn secret_reaches_its_api_until_it_is_revoked_and_survives_a_new_key() -> 
     );
 
     // A node with a wrong key reports it when it starts, and the check does so before.
+    apply(&cli, &self::document(&api, "store", "s3cret")).await?;
     std::fs::write(&file, KEYS[2])?;
     let output = cli.run(&check).await?;
     ensure!(
@@ -359,6 +361,38 @@ async fn secret_reaches_its_api_until_it_is_revoked_and_survives_a_new_key() -> 
         let metrics = metrics(&cluster.node(id).http).await?;
         let fault = metrics["tidemill_secrets_fault_state"];
         ensure!(fault == expected, "node {id}: {fault}");
+    }
+    other_nodes_run_the_steps(&cluster, &api).await
+}
+
+/// Runs steps with a secret until node 3, which has a wrong key, has received one. Each step has only one attempt.
+async fn other_nodes_run_the_steps(cluster: &Cluster, api: &Api) -> Result<()> {
+    let client = cluster.client().await?;
+    let flow = "{name: order, graph: {nodes: [{id: call, componentId: http, function: request,
+        connection: store, retry: {maxAttempts: 1}, fields: {method: POST, path: /orders}}]}}";
+    client.apply_and_start(flow).await?;
+    let request = StartExecutionRequest {
+        flow: "order".into(),
+        ..StartExecutionRequest::default()
+    };
+    let (before, mut started) = (api.received().len(), 0);
+    let node = cluster.node(3);
+    while !node.log_text().contains("lacks the key for their secrets") {
+        ensure!(started < 3_000, "node 3 receives no step");
+        let runs = (0..12).map(|_| client.run(request.clone(), Duration::from_secs(60)));
+        for ran in try_join_all(runs).await? {
+            let execution = ran.execution.context("an execution")?;
+            ensure!(
+                execution.state() == ExecutionState::Succeeded,
+                "{execution:?}"
+            );
+            started += 1;
+        }
+    }
+    let received = api.received().split_off(before);
+    ensure!(received.len() == started, "{} of {started}", received.len());
+    for request in received {
+        ensure!(request.headers["authorization"] == "Bearer s3cret");
     }
     Ok(())
 }

@@ -25,8 +25,20 @@ const OWN_ANSWER: &str =
     "{\"headers\": {\"content-type\": $headers.`content-type`}, \"attachment\": \"payload\"}";
 const PYTHON: &str = r#"
 def workflow(_request, settings):
+    if "order" in _request:
+        return {"order": _request["order"]}
     return {"status_code": 200, "headers": {"Content-Type": "image/png"}, "body": _request["body"]}
 "#;
+const JAVASCRIPT: &str = "
+export default function (request, settings) {
+  if ('order' in request) return { order: request.order }
+  return { statusCode: 200, headers: { 'Content-Type': 'image/png' }, body: request.body }
+}
+";
+/// The parts that run pushed code.
+const CODE: [&str; 2] = ["python", "javascript"];
+/// The flow that the part `subflow` calls.
+const CALLED: &str = "{name: called, graph: {nodes: [{id: a, componentId: log, function: write}]}}";
 
 /// Returns a part that returns the file that it receives.
 fn node(part: &str, id: &str) -> Value {
@@ -36,6 +48,11 @@ fn node(part: &str, id: &str) -> Value {
             json!({ "method": "POST", "path": "/echo", "attachment": "payload" }),
         ),
         "python" => ("workflow", json!({ "file": "echo.py", "source": PYTHON })),
+        "javascript" => (
+            "workflow",
+            json!({ "file": "echo.mjs", "source": JAVASCRIPT }),
+        ),
+        "subflow" => ("run", json!({ "flow": "called" })),
         "transform" => ("jsonata", json!({ "expression": "$" })),
         "wait" => ("delay", json!({ "duration": "1ms" })),
         _ => ("write", json!({ "message": "a file" })),
@@ -49,7 +66,9 @@ fn node(part: &str, id: &str) -> Value {
 }
 
 fn flow(name: &str, parts: [&str; 2]) -> String {
-    let has_answer = parts.iter().any(|part| ["http", "python"].contains(part));
+    let has_answer = parts
+        .iter()
+        .any(|part| *part == "http" || CODE.contains(part));
     let answer = if has_answer { ANSWER } else { OWN_ANSWER };
     json!({
         "name": name,
@@ -106,7 +125,16 @@ async fn file_passes_through_each_pair_of_parts() -> Result<()> {
         ..ApplyResourceRequest::default()
     };
     client.send(request).await?;
-    let parts = ["http", "python", "transform", "wait", "log"];
+    client.apply_and_start(CALLED).await?;
+    let parts = [
+        "http",
+        "python",
+        "javascript",
+        "subflow",
+        "transform",
+        "wait",
+        "log",
+    ];
     let http = Http::default();
     let mut failed = Vec::new();
     for first in parts {
@@ -126,6 +154,16 @@ async fn file_passes_through_each_pair_of_parts() -> Result<()> {
             if !is_same {
                 let body = String::from_utf8_lossy(&answer.body).into_owned();
                 failed.push(format!("{name}: {}: {body}", answer.head));
+            }
+            // Code receives the keys of the data from another node, as it does from a webhook.
+            if CODE.contains(&second) {
+                let headers = [("content-type", "application/json")];
+                let order = br#"{"order": 7}"#.as_slice();
+                let answer = http.send(address, &line, &headers, order).await?;
+                if answer.status != 200 || answer.json() != json!({ "order": 7 }) {
+                    let body = String::from_utf8_lossy(&answer.body).into_owned();
+                    failed.push(format!("{name} with JSON: {}: {body}", answer.head));
+                }
             }
         }
     }

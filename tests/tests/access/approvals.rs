@@ -87,7 +87,7 @@ async fn logged_in(guarded: &Guarded, name: &str, role: &str) -> Result<String> 
         .to_owned())
 }
 
-async fn waiting_step(client: &Client, execution: &str, number: u32) -> Result<Step> {
+pub(super) async fn waiting_step(client: &Client, execution: &str, number: u32) -> Result<Step> {
     until("the step waits", || async {
         let request = ListStepsRequest {
             execution_id: execution.to_owned(),

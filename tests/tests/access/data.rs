@@ -5,15 +5,17 @@ use serde_json::json;
 use tidemill_sdk::{
     Outcome, TaskContext, TaskError, Worker,
     api::{
-        BackfillScheduleRequest, GetExecutionRequest, GetHeadsRequest, ListExecutionsRequest,
-        Message, RedriveExecutionRequest, StepRepair, WaitExecutionRequest,
+        AnswerStepRequest, BackfillScheduleRequest, Connection, GetExecutionRequest,
+        GetHeadsRequest, ListCheckpointsRequest, ListExecutionsRequest, Message,
+        RedriveExecutionRequest, SendSignalRequest, StepRepair, WaitExecutionRequest,
     },
 };
-use tidemill_tests::Chain;
-use tidemill_types::Timestamp;
+use tidemill_tests::{Api, Chain, Reaction};
+use tidemill_types::{StepId, TaskId, Timestamp};
 
 use super::{
-    tenants::{answer, naming},
+    approvals::waiting_step,
+    tenants::{NAMELESS, answer, calling, naming},
     *,
 };
 
@@ -30,6 +32,13 @@ const RUNNING: &str =
 
 const SCHEDULED: &str = "{name: scheduled, trigger: {schedule: {every: 1h}}, graph: {
     nodes: [{id: a, componentId: log, function: write}]}}";
+/// Puts data into a label, a concurrency key, a request, an approval and a signal.
+const WAITING: &str = "{name: waiting, label: '{% customer %}', concurrency: {key: '{% customer %}'}, graph: {
+    nodes: [{id: ask, componentId: http, function: request, connection: chat, waitFor: {form: {customer: string}},
+             fields: {method: POST, idempotent: true, path: '/to/{% customer %}', headers: {x-customer: '{% customer %}'},
+                      body: {customer: '{% customer %}', url: '{% $callbackUrl %}'}}},
+            {id: paid, componentId: wait, function: message, waitFor: {signal: paid, key: '{% customer %}'}}],
+    edges: [{source: ask, target: paid}]}}";
 
 fn speak(task: &TaskContext) {
     task.log(CANARY);
@@ -51,6 +60,8 @@ fn worker(endpoints: Vec<String>, token: Token) -> tidemill_sdk::WorkerBuilder {
             Err::<Outcome, _>(error.with_details(json!({ "customer": CANARY })))
         })
         .function("w", "slow", async |task: TaskContext| {
+            task.step(CANARY, |_| async { Ok(CANARY.to_owned()) })
+                .await?;
             speak(&task);
             task.lease_lost().await;
             Ok(Outcome::none())
@@ -72,6 +83,66 @@ async fn start(client: &Client, flow: &str) -> Result<String> {
     Ok(client.send(start).await?.execution_id)
 }
 
+/// Returns three executions of [`WAITING`]: one has ended, one waits for its signal, and one for its turn.
+async fn start_waiting(admin: &Client) -> Result<Vec<String>> {
+    let customer = json!({ "customer": CANARY });
+    let mut executions = Vec::new();
+    for _ in 0..3 {
+        executions.push(admin.start("waiting", &customer).await?.execution_id);
+    }
+    // The flow keeps the signal until the first execution takes it.
+    let signal = SendSignalRequest {
+        flow: "waiting".into(),
+        name: "paid".into(),
+        key: CANARY.into(),
+        data: customer.to_string().into(),
+        request_id: format!("{CANARY}-signal"),
+        ..SendSignalRequest::default()
+    };
+    admin.send(signal).await?;
+    for execution in &executions[..2] {
+        let sent = waiting_step(admin, execution, 0).await?.request;
+        ensure!(format!("{sent:?}").contains(CANARY), "{sent:?}");
+        let approval = AnswerStepRequest {
+            execution_id: execution.clone(),
+            step: Some(0),
+            data: customer.to_string().into(),
+            request_id: format!("{CANARY}-{execution}"),
+            ..AnswerStepRequest::default()
+        };
+        admin.send(approval).await?;
+    }
+    waiting_step(admin, &executions[1], 1).await?;
+    Ok(executions)
+}
+
+/// Returns calls that read these executions, and that end although the executions may run.
+fn reading(executions: &[String]) -> Result<Vec<Call>> {
+    let mut calls = Vec::new();
+    for id in executions {
+        let step = StepId {
+            execution: id.parse()?,
+            step: 0,
+        };
+        let task = TaskId { step, attempt: 1 }.to_string();
+        calls.extend([
+            calling::<GetExecutionRequest>(json!({ "executionId": id })),
+            calling::<ListStepsRequest>(json!({ "executionId": id })),
+            calling::<AnswerStepRequest>(json!({ "executionId": id, "step": 0, "onlyShow": true })),
+            calling::<ListCheckpointsRequest>(json!({ "taskId": task })),
+        ]);
+    }
+    Ok(calls)
+}
+
+/// Returns calls of the methods that [`naming`] leaves out, except `LogOut`: later calls need the token.
+fn nameless() -> impl Iterator<Item = Call> {
+    calls().into_iter().filter(|one| {
+        let method = one.path.rsplit('/').next().unwrap_or_default();
+        NAMELESS.contains(&method) && method != "LogOut"
+    })
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn viewer_reads_no_data_in_any_answer() -> Result<()> {
     let guarded = Guarded::start().await?;
@@ -79,10 +150,17 @@ async fn viewer_reads_no_data_in_any_answer() -> Result<()> {
     let worker = worker(guarded.cluster.endpoints(), token);
     let (stop_worker, stopped) = tokio::sync::oneshot::channel::<()>();
     let worker = tokio::spawn(worker.run_until(async { drop(stopped.await) }));
-    let mut names = ["failing", "running", "scheduled"]
+    let chat = Api::start(|_, _| Reaction::ok(json!({ "customer": CANARY }))).await?;
+    let connection = Connection {
+        base_url: chat.url.clone(),
+        networks: vec!["127.0.0.0/8".into()],
+        ..Connection::default()
+    };
+    guarded.apply("chat", connection.into()).await?;
+    let mut names = ["failing", "running", "scheduled", "waiting"]
         .map(str::to_owned)
         .to_vec();
-    for document in [FAILING, RUNNING, SCHEDULED] {
+    for document in [FAILING, RUNNING, SCHEDULED, WAITING] {
         let flow = guarded.admin.apply_and_start(document).await?;
         names.push(flow.id);
     }
@@ -128,11 +206,11 @@ async fn viewer_reads_no_data_in_any_answer() -> Result<()> {
         message,
         permission: "",
     };
-    let mut calls: Vec<Call> = [&failed, &running]
-        .iter()
-        .map(|execution| of(ListStepsRequest::PATH, steps(execution).encode_to_vec()))
-        .collect();
-    names.push(failed.clone());
+    let mut executions = start_waiting(&guarded.admin).await?;
+    names.extend([failed.clone(), executions[0].clone()]);
+    executions.extend([failed, running.clone()]);
+    let mut calls = reading(&executions)?;
+    calls.extend(nameless());
     calls.extend(names.iter().flat_map(|name| naming(name)));
     let replied = WaitExecutionRequest {
         execution_id: running.clone(),

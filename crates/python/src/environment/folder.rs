@@ -277,6 +277,34 @@ mod tests {
         assert_eq!(fs::read_dir(&environment).expect("read").count(), 1);
     }
 
+    #[tokio::test]
+    async fn running_process_deletes_unused_environments_once_a_day() {
+        let root = tempfile::tempdir().expect("a folder");
+        let folder = Folder::open(root.path().to_owned());
+        let (used, old) = (root.path().join(ID), root.path().join(ID.replace('0', "1")));
+        fs::create_dir(&used).expect("created");
+        fs::create_dir(&old).expect("created");
+        File::create(used.join(READY)).expect("marked");
+        let mark = File::create(old.join(READY)).expect("marked");
+        mark.set_modified(std::time::UNIX_EPOCH).expect("old");
+        let swept = || *folder.swept.lock().expect("a lock");
+        let opened = swept();
+        folder.sweep();
+        assert_eq!(swept(), opened);
+
+        *folder.swept.lock().expect("a lock") = opened.checked_sub(SWEEP_EVERY).expect("yesterday");
+        folder.sweep();
+        assert!(swept() >= opened);
+        let deleted = async {
+            while old.exists() || root.path().join(UNUSED).exists() {
+                tokio::task::yield_now().await;
+            }
+        };
+        let deleted = tokio::time::timeout(Duration::from_secs(60), deleted);
+        deleted.await.expect("the old environment is deleted");
+        assert!(exists(&used));
+    }
+
     #[test]
     fn only_unused_environments_are_taken_away() {
         let root = tempfile::tempdir().expect("a folder");
