@@ -185,7 +185,37 @@ async fn directories_of_different_backups_are_rejected() -> Result<()> {
     all_exist(&cluster.client().await?, &tuesday).await?;
     stop_all(&mut cluster).await?;
 
-    // Restore only nodes 1 and 2. They are the majority, so node 3 with its newer data must stop.
+    // Restore nodes 1 and 2 while node 3 runs. They must wait, so that its newer data can win.
+    restore(&cluster, 3, "tuesday")?;
+    cluster.node_mut(3).launch()?;
+    until("node 3 answers", async || cluster.status_of(3).await.ok()).await?;
+    for id in 1..=2 {
+        restore(&cluster, id, "monday")?;
+        cluster.node_mut(id).launch()?;
+    }
+    for id in 1..=2 {
+        until("the node knows of its old copy", async || {
+            not_ready_because(&cluster, id, "is an old copy").await
+        })
+        .await?;
+    }
+    stop_all(&mut cluster).await?;
+    for id in 1..=3 {
+        cluster
+            .node_mut(id)
+            .set_variable("TIDEMILL_RAFT_ACCEPT_OLD_COPIES", Some("true"));
+    }
+    start_all(&mut cluster).await?;
+    for id in 1..=3 {
+        cluster.node_mut(id).await_ready().await?;
+        cluster
+            .node_mut(id)
+            .set_variable("TIDEMILL_RAFT_ACCEPT_OLD_COPIES", None);
+    }
+    all_exist(&cluster.client().await?, &tuesday).await?;
+    stop_all(&mut cluster).await?;
+
+    // Restore them while node 3 is down. They are the majority, so node 3 with its newer data must stop.
     restore(&cluster, 3, "tuesday")?;
     for id in 1..=2 {
         restore(&cluster, id, "monday")?;

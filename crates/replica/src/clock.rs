@@ -7,7 +7,7 @@ use futures::future::join_all;
 use tidemill_types::{NodeId, Timestamp};
 use tokio::time::Instant;
 
-use crate::{directory::Directory, handover::ask};
+use crate::{directory::Directory, handover::ask, old_copies};
 
 /// Returns the time of this machine's wall clock.
 #[allow(clippy::disallowed_methods)] // the only use in this crate
@@ -41,6 +41,7 @@ pub(crate) async fn of_others(directory: &Directory) -> Vec<OthersClock> {
             directory.reports.all().remove(&id);
             return None;
         };
+        old_copies::check_own(directory, &status);
         let wall_us = status.wall_clock_us;
         directory.reports.all().insert(id, status);
         // Nodes of older releases do not report their time.

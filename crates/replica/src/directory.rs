@@ -481,6 +481,7 @@ impl Directory {
                     group: group.id().0.into(),
                     leader: group.leadership().borrow().leader.map_or(0, |node| node.0),
                     started_with: group.shared().started_with().map(log_id_to_wire),
+                    acknowledged: group.shared().acknowledged.known().into_iter().collect(),
                 })
                 .collect(),
             led: self

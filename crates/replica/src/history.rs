@@ -67,7 +67,8 @@ pub(crate) fn mark(journal: JournalHead) -> u64 {
     u64::from_be_bytes(first.try_into().expect("8 bytes"))
 }
 
-const REMEDY: &str = "the data on this node is of another history: replace this node, or if most nodes have old copies, \
+const REMEDY: &str = "the data on this node is of another history. If other nodes went back to old copies, only this one has \
+                      the newest work, so copy its data directory before you replace it: \
                       see \"Start from copies of disks\" in docs/operations.md";
 
 /// Returns the text for a batch that does not continue the journal of this replica.
@@ -88,7 +89,7 @@ pub(crate) fn forgotten(member: u64, acknowledged: u64, last: u64) -> String {
     let member = node_of(member).0;
     format!(
         "node {member} has acknowledged entry {acknowledged}, but its log ends with entry {last}, so its data directory \
-         is an old copy; if most nodes have one, see \"Start from copies of disks\" in docs/operations.md, or else \
+         is an old copy; if most replicas have one, see \"Start from copies of disks\" in docs/operations.md, or else \
          replace the node: {}",
         standing::replacement(member)
     )

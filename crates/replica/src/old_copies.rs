@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use futures::future::join_all;
+use tidemill_proto::peer::v1::StatusResponse;
 use tidemill_types::NodeId;
 
 use crate::{
@@ -22,6 +23,19 @@ pub(crate) async fn compare(directory: Arc<Directory>, copies: OldCopies) {
         waiting.retain(|group| group.shared().awaits_copies());
         if !waiting.is_empty() {
             compare_once(&directory, &copies, &waiting).await;
+        }
+    }
+}
+
+/// Looks in the status of another node whether this one has an old copy, although nobody has said so.
+pub(crate) fn check_own(directory: &Directory, status: &StatusResponse) {
+    for group in directory.all() {
+        let (id, replica) = (u32::from(group.id().0), group.replica());
+        let log = status.leaders.iter().find(|log| log.group == id);
+        if let Some(acknowledged) = log.and_then(|log| log.acknowledged.get(&replica))
+            && !status.stopped.contains(&id)
+        {
+            group.shared().check_own_copy(replica, *acknowledged);
         }
     }
 }

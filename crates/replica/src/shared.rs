@@ -51,8 +51,12 @@ struct Position {
 /// This node's knowledge about copies of data directories from different moments.
 #[derive(Clone, Copy, Debug, Default)]
 enum Copies {
-    /// The cluster does not start from such copies.
+    /// The partition has had no leader since the start, so this node may still turn out to have an old copy.
     #[default]
+    Unconfirmed,
+    /// Another node knows that this one has an old copy. It votes for nobody, until a leader accepts it.
+    Old,
+    /// The cluster does not start from such copies.
     None,
     /// The newest copy is not known yet, so there must be no election.
     Unknown,
@@ -230,8 +234,8 @@ impl Shared {
     /// Returns whether a candidate whose log ends with this entry can have everything that any copy has.
     pub fn has_newest_copy(&self, last: Option<LogId>) -> bool {
         match *lock(&self.copies) {
-            Copies::None => true,
-            Copies::Unknown => false,
+            Copies::Unconfirmed | Copies::None => true,
+            Copies::Old | Copies::Unknown => false,
             Copies::NewestEndsWith(newest) => last >= newest,
         }
     }
@@ -458,6 +462,17 @@ impl Shared {
         false
     }
 
+    /// Compares this node's log with how much it has acknowledged, as another node remembers it. Otherwise, two old copies
+    /// could elect each other while that node runs. After the first leader, the other node may be the one that is wrong.
+    pub fn check_own_copy(&self, node: u64, acknowledged: u64) {
+        let mut copies = lock(&self.copies);
+        if matches!(*copies, Copies::Unconfirmed)
+            && !self.is_complete(node, acknowledged, self.last_index())
+        {
+            *copies = Copies::Old;
+        }
+    }
+
     /// Records why a member cannot take part in elections. Logs only news.
     pub fn prevent_election(&self, why: String) {
         let mut outdated = lock(&self.outdated);
@@ -473,6 +488,10 @@ impl Shared {
     }
 
     pub fn forget_outdated(&self) {
+        let mut copies = lock(&self.copies);
+        if matches!(*copies, Copies::Unconfirmed | Copies::Old) {
+            *copies = Copies::None;
+        }
         *lock(&self.outdated) = None;
     }
 
@@ -629,6 +648,19 @@ mod tests {
             let last = Some(log_id(term, index));
             assert_eq!(shared.has_newest_copy(last), may_lead, "{term} {index}");
         }
+    }
+
+    #[test]
+    fn replica_that_learns_of_its_old_copy_before_any_leader_does_not_vote() {
+        let shared = replica();
+        let last = shared.last_index();
+        shared.check_own_copy(NODE, last);
+        assert!(shared.has_newest_copy(None));
+        shared.check_own_copy(NODE, last + 1);
+        assert!(!shared.has_newest_copy(Some(log_id(9, 9_000))));
+        shared.forget_outdated();
+        shared.check_own_copy(NODE, last + 1);
+        assert!(shared.has_newest_copy(None) && shared.outdated().is_none());
     }
 
     fn contradiction(shared: &Shared, term: u64, report: &Report) -> Option<String> {
