@@ -14,6 +14,7 @@ use tidemill_types::{ExecutionId, Timestamp, limits::TRANSFORM_FUEL_MAX};
 
 use super::{
     Partition,
+    budget::fuel_of_bytes,
     routing::{parse, provide},
     steps::error,
 };
@@ -26,6 +27,8 @@ pub(super) fn respond(
     now: Timestamp,
     fuel: &mut u64,
 ) -> Result<Message, ErrorRow> {
+    // A constant body is copied, written and dropped, also if the execution has its response already.
+    *fuel += 3 * fuel_of_bytes(node.fields_json.len());
     let default = Respond::default();
     let fields = node.respond.as_ref().unwrap_or(&default);
     let answer = match &node.expression {
@@ -63,6 +66,7 @@ pub(super) fn respond(
         None if answer.attachment.is_some() => Bytes::from_static(b"null"),
         None => message.data.clone(),
     };
+    *fuel += fuel_of_bytes(data.len());
     Ok(Message {
         data,
         headers: answer.headers,

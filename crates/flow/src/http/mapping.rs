@@ -9,9 +9,16 @@ use tidemill_types::Timestamp;
 use super::{field::Field, scope::Scope};
 use crate::read::fields::Reader;
 
+/// Number of bytes that count as one unit of fuel. It is low, because a few bytes of JSON can be a value of their own.
+const BYTES_PER_FUEL: usize = 4;
+
 /// A value whose texts can contain expressions, written as in the fields of `http`. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Mapping(Arc<Field>);
+pub struct Mapping {
+    field: Arc<Field>,
+    /// Its size as JSON. Each evaluation copies its constants.
+    bytes: usize,
+}
 
 /// The variable `$response` of a [`Mapping`].
 #[derive(Clone, Debug)]
@@ -30,7 +37,15 @@ impl Mapping {
         pointer: &str,
         variables: &[&str],
     ) -> Self {
-        Self(Arc::new(Field::read(reader, value, pointer, variables)))
+        Self {
+            field: Arc::new(Field::read(reader, value, pointer, variables)),
+            bytes: value.to_string().len(),
+        }
+    }
+
+    /// Returns the fuel of an evaluation, with that for copying constants and variables.
+    const fn fuel(&self, scope: &Scope<'_>) -> u64 {
+        scope.fuel_spent() + ((self.bytes + scope.variable_bytes) / BYTES_PER_FUEL) as u64
     }
 
     /// Returns the value for a message, or `None` if it is a single expression that returns nothing. `at` is the time that
@@ -49,8 +64,8 @@ impl Mapping {
         if let Some(Response { value, is_rounded }) = response {
             scope.set_response(value, is_rounded);
         }
-        let value = self.0.value(&mut scope);
-        *fuel += scope.fuel_spent();
+        let value = self.field.value(&mut scope);
+        *fuel += self.fuel(&scope);
         value.map_err(|invalid| format!("{pointer}{}: {}", invalid.pointer, invalid.message))
     }
 
@@ -66,8 +81,8 @@ impl Mapping {
         fuel: &mut u64,
     ) -> Result<Vec<Value>, String> {
         let mut scope = Scope::at(message, at);
-        let items = self.0.items(&mut scope);
-        *fuel += scope.fuel_spent();
+        let items = self.field.items(&mut scope);
+        *fuel += self.fuel(&scope);
         items.map_err(|invalid| format!("{pointer}{}: {}", invalid.pointer, invalid.message))
     }
 }

@@ -73,6 +73,8 @@ pub(crate) struct Scope<'m> {
     callback_url: Option<Value>,
     limits: Limits,
     fuel_spent: u64,
+    /// The size of the headers and metadata that expressions have needed.
+    pub variable_bytes: usize,
 }
 
 impl<'m> Scope<'m> {
@@ -94,6 +96,7 @@ impl<'m> Scope<'m> {
             callback_url: None,
             limits: mapping_limits(time),
             fuel_spent: 0,
+            variable_bytes: 0,
         }
     }
 
@@ -137,7 +140,8 @@ impl<'m> Scope<'m> {
             self.data = Some(parse(&self.message.data, "data")?);
             self.limits.input_is_rounded |= lost_integer(&self.message.data).is_some();
         }
-        self.variables
+        self.variable_bytes += self
+            .variables
             .provide(expression, self.message)
             .map_err(|error| Invalid::new(format!("the metadata is not JSON: {error}")))?;
         self.limits.input_is_rounded |= self.variables.is_rounded();

@@ -387,3 +387,21 @@ fn conditions_of_one_step_share_a_fuel_limit() {
         bench.fuel_max
     );
 }
+
+#[test]
+fn large_constants_cost_fuel_in_each_step() {
+    let constant = json!({ "a": "x".repeat(160_000), "z": "{% $error('no') %}" });
+    for node in [
+        json!({ "id": "a", "componentId": "respond", "function": "reply", "fields": { "body": constant["a"] } }),
+        json!({ "id": "a", "componentId": "subflow", "function": "run", "fields": { "flow": "other", "data": constant } }),
+    ] {
+        let mut bench = Bench::new();
+        let flow = bench.arm(&json!({ "name": "f", "graph": { "nodes": [node] } }).to_string());
+        // The first start may compile the flow, which costs fuel too.
+        for _ in 0..2 {
+            bench.fuel_max = 0;
+            bench.start(flow, json!(1));
+        }
+        assert!(bench.fuel_max >= 10_000, "{}", bench.fuel_max);
+    }
+}
