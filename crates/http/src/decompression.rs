@@ -9,12 +9,14 @@ use bytes::Bytes;
 use flate2::bufread::{DeflateDecoder, GzDecoder, ZlibDecoder};
 use http::{
     HeaderMap,
-    header::{CONTENT_ENCODING, CONTENT_LENGTH},
+    header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_RANGE},
 };
 use tidemill_types::limits::WEBHOOK_GZIP_PARTS_MAX;
 
 /// Bodies up to this size are decompressed at once. Larger ones use another thread, so that nobody else waits.
 const SMALL_BYTES: usize = 4 * 1024;
+/// The first bytes of each part of gzip (RFC 1952).
+const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b];
 
 /// The result of decompressing a body.
 pub(crate) enum Decompressed {
@@ -22,6 +24,8 @@ pub(crate) enum Decompressed {
     Whole(Bytes),
     /// The body is not compressed, or not in the way that its headers say.
     Unchanged(Bytes),
+    /// The body begins as gzip, but it is cut or damaged.
+    Broken,
     /// The decompressed body exceeds the limit.
     TooLarge,
 }
@@ -51,6 +55,14 @@ pub(crate) async fn decompressed(
             headers.remove(CONTENT_ENCODING);
             headers.remove(CONTENT_LENGTH);
             Decompressed::Whole(bytes.into())
+        }
+        // A range of a compressed file is incomplete on purpose.
+        Err(_)
+            if matches!(coding, Coding::Gzip)
+                && body.starts_with(GZIP_MAGIC)
+                && !headers.contains_key(CONTENT_RANGE) =>
+        {
+            Decompressed::Broken
         }
         Err(_) => Decompressed::Unchanged(body),
     }
@@ -104,7 +116,7 @@ impl Coding {
                     let room = most - bytes.len() as u64;
                     part.by_ref().take(room).read_to_end(&mut bytes)?;
                     rest = part.into_inner();
-                    if rest.is_empty() || bytes.len() > bytes_max {
+                    if rest.trim_ascii().is_empty() || bytes.len() > bytes_max {
                         return Ok(bytes);
                     }
                 }

@@ -296,6 +296,10 @@ impl Client {
                             answer.body = body;
                             return Ok(answer);
                         }
+                        Decompressed::Broken => {
+                            let reason = "its compressed body is cut or damaged";
+                            break Failure::new(Stage::Body { status }, reason);
+                        }
                         Decompressed::TooLarge => {
                             let reason = format!("its body has more than {bytes_max} bytes");
                             break Failure::new(Stage::TooLarge { status }, reason);

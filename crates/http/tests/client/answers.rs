@@ -36,6 +36,16 @@ async fn compressed_answer_is_decompressed() {
 }
 
 #[tokio::test]
+async fn compressed_answer_that_breaks_off_is_incomplete() {
+    let body = gzip(100, b"id,name\n");
+    for length in 2..body.len() {
+        let cut = answer(200, &["content-encoding: gzip"], body[..length].to_vec());
+        let failure = exchange(cut).await.expect_err("a part is missing");
+        assert_eq!(failure.stage, Stage::Body { status: 200 }, "{length}");
+    }
+}
+
+#[tokio::test]
 async fn answer_is_limited_after_decompression() {
     // 256 MiB in 256 KB.
     let bomb = gzip(256, &vec![0; 1024 * 1024]);
