@@ -58,7 +58,10 @@ fn node(part: &str, id: &str) -> Value {
         _ => ("write", json!({ "message": "a file" })),
     };
     let connection = if part == "http" { "echo" } else { "" };
-    let mut node = json!({ "id": id, "componentId": part, "function": function, "fields": fields });
+    // One component runs both languages.
+    let component = if part == "javascript" { "python" } else { part };
+    let mut node =
+        json!({ "id": id, "componentId": component, "function": function, "fields": fields });
     if !connection.is_empty() {
         node["connection"] = connection.into();
     }

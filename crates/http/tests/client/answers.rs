@@ -39,7 +39,7 @@ async fn compressed_answer_is_decompressed() {
 async fn compressed_answer_that_breaks_off_is_incomplete() {
     let body = gzip(100, b"id,name\n");
     for length in 2..body.len() {
-        let cut = answer(200, &["content-encoding: gzip"], body[..length].to_vec());
+        let cut = answer(200, &["content-encoding: gzip"], &body[..length]);
         let failure = exchange(cut).await.expect_err("a part is missing");
         assert_eq!(failure.stage, Stage::Body { status: 200 }, "{length}");
     }

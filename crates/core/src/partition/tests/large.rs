@@ -401,6 +401,8 @@ fn large_constants_cost_fuel_in_each_step() {
         for _ in 0..2 {
             bench.fuel_max = 0;
             bench.start(flow, json!(1));
+            // An expensive step waits for the next tick.
+            bench.advance(0);
         }
         assert!(bench.fuel_max >= 10_000, "{}", bench.fuel_max);
     }
