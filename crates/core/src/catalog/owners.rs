@@ -159,6 +159,38 @@ impl Catalog {
         Ok(owners)
     }
 
+    /// Rejects a request that names the owners for a new flow, if the flow exists with others. The caller would take it for private.
+    pub(super) fn require_owners(
+        &self,
+        row: &FlowRow,
+        given: &[FlowOwner],
+        rows: &dyn Rows,
+    ) -> Result<(), DecideError> {
+        if given.is_empty() {
+            return Ok(());
+        }
+        let given = given.iter().map(|owner| account_of("owners", owner));
+        let given = given.collect::<Result<BTreeSet<_>, _>>()?;
+        let owners = self.existing_owners(row, rows)?;
+        let tenant = (!owners.is_private).then_some(None);
+        if given
+            == owners
+                .accounts
+                .into_iter()
+                .map(Some)
+                .chain(tenant)
+                .collect()
+        {
+            return Ok(());
+        }
+        let reason = format!(
+            "the flow {:?} exists with other owners: show or change them with `tidemill flow owners`, name none to keep them, or \
+             choose another name",
+            row.name
+        );
+        Err(Rejection::invalid("owners", reason).into())
+    }
+
     /// Returns the owners of a flow without deleted accounts. Private flows have none, because the deletion removes them.
     fn existing_owners(&self, row: &FlowRow, rows: &dyn Rows) -> Result<FlowOwners, Damage> {
         let mut owners = row.owners.clone();

@@ -179,7 +179,9 @@ fn private_flow_is_rejected_like_one_that_never_existed() {
         })
     );
     assert_eq!(bench.kinds().len(), records, "nothing has changed");
-    let same = bench.apply_owned(&ada, None, &[]).expect("the owner's");
+    let same = bench
+        .apply_owned(&ada, None, &["user:ada"])
+        .expect("the owner's");
     assert_eq!((same.flow, same.created), (flow, false));
 }
 
@@ -233,9 +235,10 @@ fn nobody_takes_a_flow_away_from_its_other_owners() {
         let error = rejected.expect_err("somebody else's flow");
         assert_eq!(error.code(), "TM0118", "{error}");
     }
-    // The owners in these requests count only for new flows.
+    // These requests never change owners, and must not seem to.
     let applied = bench.apply_owned(&eve, Some(flow), &["user:eve"]);
-    assert!(!applied.expect("the same draft").created);
+    let error = applied.expect_err("other owners").to_string();
+    assert!(error.contains("exists with other owners"), "{error}");
     assert_eq!(bench.row().owners, owners);
 
     // A creator who has left is an owner like all others.

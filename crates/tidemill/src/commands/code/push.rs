@@ -53,7 +53,8 @@ pub struct Push {
     /// File with settings, in TOML or JSON. Settings that it does not name stay as they are.
     #[arg(long, value_name = "FILE")]
     settings: Option<String>,
-    /// Owner of a new flow, instead of you and the tenant: user:NAME, service:NAME or tenant.
+    /// Owner of a new flow, instead of you and the tenant: user:NAME, service:NAME or tenant. An existing flow must
+    /// have exactly these owners.
     #[arg(long = "owner", value_parser = owner, value_name = "OWNER")]
     owners: Vec<FlowOwner>,
     /// Id of the flow node that gets the code, if several run code.

@@ -48,7 +48,8 @@ pub struct Apply {
     /// Start even if no worker serves the flow's components.
     #[arg(long, requires = "start")]
     without_workers: bool,
-    /// Owner of flows that do not exist yet, instead of you and the tenant: user:NAME, service:NAME or tenant.
+    /// Owner of flows that do not exist yet, instead of you and the tenant: user:NAME, service:NAME or tenant. An existing flow must
+    /// have exactly these owners.
     #[arg(long = "owner", value_parser = owner, value_name = "OWNER")]
     owners: Vec<FlowOwner>,
 }
