@@ -285,23 +285,26 @@ impl Partition {
         {
             let number = step.message_of(input);
             let row = self.message(id.execution, number, rows)?;
+            self.spend(fuel_of_rows(row.attachments.len()));
             let number = Some(number);
             return Ok(Ok(Input { row, number }));
         }
         let limit = self.config.message_bytes_max;
         let count = step.inputs.len();
         let mut messages = Vec::with_capacity(count);
-        let mut bytes = 0;
+        let (mut bytes, mut files) = (0, 0);
         for input in &step.inputs {
             let message = self.message(id.execution, input.message, rows)?;
             bytes += message.payload_len() + 1;
+            files += message.attachments.len();
             if bytes > limit + MESSAGE_HEAD_BYTES_MAX {
+                self.spend(fuel_of_rows(count + files) + fuel_of_bytes(bytes));
                 return Ok(Err(join_too_large(count, limit)));
             }
             messages.push(message);
         }
         let all = joined_message(messages);
-        self.spend(fuel_of_rows(count) + fuel_of_bytes(bytes));
+        self.spend(fuel_of_rows(count + files) + fuel_of_bytes(bytes));
         if !all.is_within(limit) {
             return Ok(Err(join_too_large(count, limit)));
         }
