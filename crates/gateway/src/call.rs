@@ -22,7 +22,7 @@ use tidemill_leader::{
 };
 use tidemill_proto::unary;
 use tidemill_replica::PeerChannel;
-use tidemill_shares::Share;
+use tidemill_shares::{Share, Shares};
 use tidemill_steps::work::{WorkerGateway, too_many_watchers};
 use tidemill_types::{
     PartitionId, Permissions, Scope, Timestamp,
@@ -41,7 +41,7 @@ const CATALOG_REQUEST_BYTES_MAX: usize = 2 * FLOW_DOCUMENT_BYTES_MAX;
 /// Maximum total size of the answers of other nodes that wait for paused calls.
 pub(crate) const PAUSED_ANSWERS_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// A smaller answer needs less memory than its call, so it does not count.
-const PAUSED_ANSWER_BYTES_FREE: usize = 4 * 1024;
+const HELD_ANSWER_BYTES_FREE: usize = 4 * 1024;
 
 /// The caller of a request, and the part of this node that answers it.
 #[derive(Clone)]
@@ -120,23 +120,32 @@ impl Caller {
         let (scope, memory) = (self.scope.clone(), self.gateway.paused_answers.clone());
         let read = async move {
             let answer = forward(channel, &scope, request).await?;
-            let bytes = answer.encoded_len();
-            if bytes <= PAUSED_ANSWER_BYTES_FREE {
-                return Ok((answer, None));
-            }
-            match memory.try_take_many(party(&scope), bytes) {
-                Some(share) => Ok((answer, Some(share))),
-                None if M::IS_WRITE => Err(AskError::Unknown.into()),
-                None => Err(AskError::Overloaded {
-                    retry_after_ms: 1_000,
-                }
-                .into()),
-            }
+            hold::<M>(&memory, &scope, &answer).map(|share| (answer, share))
         };
         let read = AbortOnDropHandle::new(tokio::spawn(read.in_current_span()));
         read.await
             .map_err(|_| AskError::Unknown)?
             .map(|(answer, _)| answer)
+    }
+}
+
+/// Counts the memory of an answer that has to wait, or rejects it.
+pub(crate) fn hold<M: Method>(
+    memory: &Shares<Party>,
+    scope: &Scope,
+    answer: &M::Answer,
+) -> Result<Option<Share<Party>>, Status> {
+    let bytes = answer.encoded_len();
+    if bytes <= HELD_ANSWER_BYTES_FREE {
+        return Ok(None);
+    }
+    match memory.try_take_many(party(scope), bytes) {
+        Some(share) => Ok(Some(share)),
+        None if M::IS_WRITE => Err(AskError::Unknown.into()),
+        None => Err(AskError::Overloaded {
+            retry_after_ms: 1_000,
+        }
+        .into()),
     }
 }
 

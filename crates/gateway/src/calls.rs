@@ -5,6 +5,7 @@
 //! enough.
 
 mod anonymous;
+mod forwarded;
 mod incoming;
 
 use std::{
@@ -37,7 +38,7 @@ use tidemill_types::{agent::MACHINE_PERMISSION, limits::OPEN_STREAMS_MAX};
 use tonic::{Status, body::Body, codegen::Service};
 
 use self::{anonymous::Anonymous, incoming::Incoming};
-use crate::{Caller, Handle, answer, data_permission::data_or, late::starting};
+use crate::{Caller, Handle, answer, call::hold, data_permission::data_or, late::starting};
 
 /// The permission of methods that need no token.
 const FOR_EVERYBODY: &str = "none";
@@ -61,6 +62,8 @@ pub struct Calls {
     incoming: Incoming,
     anonymous: Anonymous,
     streams: Shares<Party>,
+    /// The memory of answers to other nodes.
+    forwarded: Shares<Party>,
     handlers: HashMap<&'static str, Handler>,
 }
 
@@ -73,31 +76,41 @@ impl Calls {
             incoming: Incoming::default(),
             anonymous: Anonymous::default(),
             streams: places(OPEN_STREAMS_MAX),
+            forwarded: places(forwarded::BYTES_MAX),
             handlers: HashMap::new(),
         }
     }
 
     /// Adds a method with one request and one answer.
     pub fn unary<M: Handle>(self, gateway: &M::Gateway) -> Self {
-        let incoming = self.incoming.clone();
+        let (incoming, forwarded) = (self.incoming.clone(), self.forwarded.clone());
         let serve: Serve<M::Gateway> = Arc::new(move |caller, request| {
             let request = match M::PERMISSION {
                 // These have places of their own, so that they take none from accounts.
                 FOR_EVERYBODY => request,
                 _ => incoming.limit(&caller, request, false),
             };
+            let memory = (caller.origin == Origin::Peer).then(|| forwarded.clone());
             Box::pin(async move {
-                let caller = &caller;
+                let (caller, memory) = (&caller, &memory);
                 let handler = |request: tonic::Request<M>| async move {
                     let (headers, _, mut request) = request.into_parts();
                     request.receive(&headers, caller.origin)?;
-                    answer(caller, request).await.map(tonic::Response::new)
+                    let mut response = tonic::Response::new(answer(caller, request).await?);
+                    if let Some(memory) = memory
+                        && let Some(share) = hold::<M>(memory, &caller.scope, response.get_ref())?
+                    {
+                        response.extensions_mut().insert(Arc::new(share));
+                    }
+                    Ok(response)
                 };
                 let bytes_max = match M::PERMISSION {
                     FOR_EVERYBODY => OPEN_REQUEST_BYTES_MAX,
                     _ => M::BYTES_MAX,
                 };
-                Ok(unary::serve(request, bytes_max, handler).await)
+                Ok(forwarded::keep_share(
+                    unary::serve(request, bytes_max, handler).await,
+                ))
             })
         });
         self.add(M::PATH, M::PERMISSION, gateway, serve)
