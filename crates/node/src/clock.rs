@@ -1,6 +1,7 @@
 //! The node's time. The server reads the wall clock only here, so that tests can replace it.
 
 mod compare;
+mod confirm;
 
 use std::{
     sync::{
@@ -17,6 +18,7 @@ use tidemill_types::Timestamp;
 use tokio::time::Instant;
 
 pub use self::compare::{compare, compare_once};
+use self::confirm::Confirmation;
 
 /// A function that returns the current time.
 pub type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
@@ -52,6 +54,7 @@ pub struct ProcessClock {
     clock: Mutex<NodeClock>,
     /// Whether the server log says that the clocks of two nodes differ.
     is_undecided: AtomicBool,
+    confirmation: Mutex<Confirmation>,
 }
 
 impl ProcessClock {
@@ -61,6 +64,7 @@ impl ProcessClock {
             suspended: suspended(),
             clock: Mutex::new(NodeClock::new(now(), Duration::ZERO)),
             is_undecided: AtomicBool::new(false),
+            confirmation: Mutex::default(),
         })
     }
 

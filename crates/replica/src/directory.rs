@@ -56,6 +56,8 @@ pub(crate) struct Directory {
     stopped: RwLock<BTreeMap<PartitionId, StoppedGroup>>,
     store: RwLock<Option<Arc<NodeStore>>>,
     clock_wrong: AtomicBool,
+    /// See [`Replica::set_awaits_clocks`](crate::Replica::set_awaits_clocks).
+    pub awaits_clocks: AtomicBool,
     /// See [`crate::hanging`].
     pub disk_hangs: AtomicBool,
     far_clocks: RwLock<Vec<(NodeId, i64)>>,
@@ -105,6 +107,7 @@ impl Directory {
             stopped: RwLock::new(BTreeMap::new()),
             store: RwLock::new(Some(store)),
             clock_wrong: AtomicBool::new(false),
+            awaits_clocks: AtomicBool::new(false),
             disk_hangs: AtomicBool::new(false),
             far_clocks: RwLock::default(),
             opening: tokio::sync::Mutex::new(()),

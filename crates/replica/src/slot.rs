@@ -1,6 +1,6 @@
 //! A partition as the layers above see it, while its replicas come to this node and leave it.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use tidemill_types::PartitionId;
 use tokio::sync::watch;
@@ -17,6 +17,11 @@ pub struct Slot {
 }
 
 impl Replica {
+    /// Says whether the leaders on this node must wait, because too few nodes have confirmed its time since its start.
+    pub fn set_awaits_clocks(&self, awaits: bool) {
+        self.directory.awaits_clocks.store(awaits, Relaxed);
+    }
+
     /// Returns the place of a partition on this node.
     #[must_use]
     pub fn slot(&self, id: PartitionId) -> Slot {
@@ -57,6 +62,12 @@ impl Slot {
     #[must_use]
     pub fn fault(&self) -> Option<String> {
         self.directory.fault(self.id)
+    }
+
+    /// See [`Replica::set_awaits_clocks`].
+    #[must_use]
+    pub fn awaits_clocks(&self) -> bool {
+        self.directory.awaits_clocks.load(Relaxed)
     }
 
     /// See [`Replica::level`].

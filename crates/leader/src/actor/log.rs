@@ -71,7 +71,8 @@ impl PartitionLog for Slot {
     }
 
     fn start_epoch(&self) -> BoxFuture<'static, Result<Epoch, ProposeError>> {
-        let group = self.group().ok_or(ProposeError::NotLeader { leader: None });
+        let group = self.group().filter(|_| !self.awaits_clocks());
+        let group = group.ok_or(ProposeError::NotLeader { leader: None });
         Box::pin(async move { group?.start_epoch().await })
     }
 

@@ -1,6 +1,9 @@
 //! Detects a wrong wall clock on this node by comparing it with the clocks of the other nodes.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, PoisonError},
+    time::Duration,
+};
 
 use tidemill_replica::Replica;
 use tidemill_types::NodeId;
@@ -53,6 +56,27 @@ pub async fn compare_once(replica: &Replica, clock: &ProcessClock) -> i64 {
     let difference_us = ahead_of_median(differences.iter().map(|(_, us)| *us).collect());
     replica.set_far_clocks(far(&differences, difference_us));
     note_wrong(replica, ahead_ms);
+    let own = (replica.node(), super::now());
+    let walls = others
+        .iter()
+        .map(|other| (other.node, other.wall))
+        .chain([own]);
+    let mut confirmation = clock
+        .confirmation
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner);
+    if !confirmation.is_done {
+        let wall_of = |id| {
+            walls
+                .clone()
+                .find(|(node, _)| *node == id)
+                .map(|(_, wall)| wall)
+        };
+        let voters = replica.members().into_iter().filter(|member| member.voter);
+        let voters: Vec<_> = voters.map(|voter| wall_of(voter.id)).collect();
+        confirmation.note(clock.now(), &voters, clock.elapsed());
+        replica.set_awaits_clocks(!confirmation.is_done);
+    }
     difference_us
 }
 

@@ -1,0 +1,62 @@
+//! After a start, a node's time is only that of its own wall clock. If that is far ahead, its leaders would end all waits and
+//! timeouts at once. So they wait until most members confirm the time. The majority of a partition is not enough: it may be two of nine.
+
+use std::time::Duration;
+
+use tidemill_types::{
+    Timestamp,
+    limits::{CLOCK_FAR_JUMP_LASTING_MS, CLOCK_FAR_JUMP_MS},
+};
+
+/// How long a node waits for further members, if most of them answer but disagree.
+const DISAGREEMENT_MAX: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+pub(super) struct Confirmation {
+    /// The time is confirmed, or the node has given up waiting.
+    pub is_done: bool,
+    disagreed_at: Option<Duration>,
+}
+
+impl Confirmation {
+    /// Compares the node's time with the wall clocks of all voters. `None` is one that does not answer.
+    pub fn note(&mut self, time: Timestamp, voters: &[Option<Timestamp>], since_start: Duration) {
+        let heard = voters.iter().flatten();
+        let confirming = heard
+            .clone()
+            .filter(|wall| time <= wall.plus_millis(CLOCK_FAR_JUMP_MS));
+        let half = voters.len() / 2;
+        self.is_done = if confirming.count() > half {
+            true
+        } else if heard.count() > half {
+            let since = self.disagreed_at.get_or_insert_with(|| {
+                tracing::warn!("this node's time is ahead of other clocks: its leaders wait up to a minute for more nodes");
+                since_start
+            });
+            since_start >= *since + DISAGREEMENT_MAX
+        } else {
+            since_start >= Duration::from_millis(CLOCK_FAR_JUMP_LASTING_MS)
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_waits_for_most_clocks_but_not_for_ever() {
+        let (right, ahead) = (Timestamp(0), Timestamp(0).plus_millis(3_600_000));
+        let waits_seconds = |time, heard: &[Timestamp]| {
+            let voters: Vec<_> = (0..5).map(|at| heard.get(at).copied()).collect();
+            let mut confirmation = Confirmation::default();
+            (0..1_000).find(|second| {
+                confirmation.note(time, &voters, Duration::from_secs(*second));
+                confirmation.is_done
+            })
+        };
+        assert_eq!(waits_seconds(right, &[ahead, ahead, right]), Some(0));
+        assert_eq!(waits_seconds(ahead, &[ahead, ahead, right]), Some(60));
+        assert_eq!(waits_seconds(ahead, &[ahead, ahead]), Some(600));
+    }
+}
