@@ -338,3 +338,47 @@ async fn removed_node_reports_its_removal_and_its_id_is_never_reused() -> Result
     ensure!(members.len() == 2, "{members:?}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn snapshot_of_another_history_does_not_replace_the_only_copy_of_work() -> Result<()> {
+    let short_log = "[raft]\nsnapshot_entries = 10\nsnapshot_keep = 5";
+    let mut cluster = Cluster::builder(3)
+        .partitions(1)
+        .settings(short_log)
+        .start()
+        .await?;
+    prepare(&cluster).await?;
+    stop_all(&mut cluster).await?;
+    back_up(&cluster, "monday")?;
+    start_all(&mut cluster).await?;
+    for node in &mut cluster.nodes {
+        node.await_ready().await?;
+    }
+    start(&cluster.client().await?, 40).await?;
+    cluster.verified_journal().await?;
+    cluster.node_mut(3).terminate().await?;
+    for id in 1..=2 {
+        cluster.node_mut(id).kill()?;
+        restore(&cluster, id, "monday")?;
+    }
+    // With later terms and a short log, only the snapshot shows the difference.
+    for _ in 0..6 {
+        for id in 1..=2 {
+            cluster.node_mut(id).kill()?;
+            cluster.node_mut(id).launch()?;
+        }
+        for id in 1..=2 {
+            cluster.node_mut(id).await_ready().await?;
+        }
+        start(&cluster.client().await?, 40).await?;
+    }
+    cluster.node_mut(3).launch()?;
+    until("node 3 rejects the snapshot", async || {
+        cluster
+            .node(3)
+            .log_text()
+            .contains("the leader's snapshot lacks record")
+            .then_some(())
+    })
+    .await
+}

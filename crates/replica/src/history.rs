@@ -84,6 +84,14 @@ pub(crate) fn journals_differ_at(applied: u64) -> String {
     format!("the journal after entry {applied} differs from the leader's; {REMEDY}")
 }
 
+/// Returns the text for a snapshot that does not continue the journal of this replica.
+pub(crate) fn snapshot_lacks(own: JournalHead) -> String {
+    format!(
+        "the leader's snapshot lacks record {} ({}) of the journal here; {REMEDY}",
+        own.seq, own.hash
+    )
+}
+
 /// Returns the text for a member whose log ends before an entry that it has acknowledged.
 pub(crate) fn forgotten(member: u64, acknowledged: u64, last: u64) -> String {
     let member = node_of(member).0;

@@ -428,10 +428,21 @@ impl Shared {
         if !self.is_severed()
             && let Some(why) = self.contradiction(node, leader, report)
         {
-            self.severed.store(true, Relaxed);
-            self.set_fault(why);
+            self.sever(why);
         }
         !self.is_severed()
+    }
+
+    /// Stops the replica permanently, because its history differs.
+    pub fn sever(&self, why: String) {
+        self.severed.store(true, Relaxed);
+        self.set_fault(why);
+    }
+
+    /// Returns the last record of the journal here, if there is one, and a snapshot up to this entry would replace it.
+    pub fn journal_before(&self, last: Option<LogId>) -> Option<JournalHead> {
+        let Position { id, journal } = *lock(&self.applied_to);
+        (journal.seq > 0 && id < last).then_some(journal)
     }
 
     /// Returns whether this node may vote for a candidate. If one of them has an old copy of its data directory, the new

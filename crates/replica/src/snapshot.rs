@@ -14,7 +14,11 @@ use std::{
     },
 };
 
-use tidemill_store::{CheckpointFiles, StateStore, StoreError, verify_checkpoint};
+use tidemill_rows::journal::{JournalHead, journal_key};
+use tidemill_store::{
+    CheckpointFiles, StateStore, StoreError, first_in_checkpoint, verify_checkpoint,
+};
+use tidemill_types::PartitionId;
 
 use crate::log::io_error;
 
@@ -79,6 +83,14 @@ impl SnapshotDir {
 
     pub fn path(&self) -> &Path {
         &self.0
+    }
+
+    /// Returns whether the journal of the snapshot contains the record `own`, or has been trimmed beyond it. Blocks.
+    pub fn continues(&self, group: PartitionId, own: JournalHead) -> Result<bool, StoreError> {
+        let [from, to] = [own.seq, u64::MAX].map(|seq| journal_key(group, seq));
+        let first = first_in_checkpoint(&self.0, &from, &to)?;
+        let first = first.and_then(|(key, value)| JournalHead::of_row(&key, value));
+        Ok(first.is_some_and(|first| first.seq > own.seq || first == own))
     }
 
     /// Verifies the checksums of all rows. Blocks.

@@ -30,7 +30,7 @@ pub use options::{OnFailStop, StoreOptions};
 pub use space::Space;
 pub use state::{
     CHECKPOINT_LIST, CheckpointFile, CheckpointFiles, LinkedCheckpoint, StateStore, StateView,
-    Verified, verify_checkpoint,
+    Verified, first_in_checkpoint, verify_checkpoint,
 };
 pub use stats::{SYNC_BOUNDS_MICROS, StoreStats};
 pub use unfinished::UnfinishedDirectory;

@@ -26,7 +26,7 @@ use tidemill_types::PartitionId;
 
 pub use self::{
     checkpoint::{
-        CHECKPOINT_LIST, CheckpointFile, CheckpointFiles, LinkedCheckpoint,
+        CHECKPOINT_LIST, CheckpointFile, CheckpointFiles, LinkedCheckpoint, first_in_checkpoint,
         verify as verify_checkpoint,
     },
     database::Verified,

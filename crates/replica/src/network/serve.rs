@@ -41,7 +41,7 @@ fn fatal(error: &Fatal<Types>) -> Status {
     Status::unavailable(format!("the partition has stopped on this node: {error}"))
 }
 
-fn of_other_history() -> Status {
+pub(super) fn of_other_history() -> Status {
     Status::unavailable("the replica on this node is of another history")
 }
 
@@ -272,6 +272,9 @@ impl PeerService for PeerServer {
         let group = self
             .replica(incoming.group.0.into(), incoming.generation)
             .await?;
+        if group.shared().is_severed() {
+            return Err(of_other_history());
+        }
         let vote = incoming.vote;
         let own: VoteOf<Types> = group.raft().metrics().borrow_watched().vote;
         if own.leader_id.term > vote.leader_id.term {
@@ -285,7 +288,7 @@ impl PeerService for PeerServer {
             .directory
             .dir()
             .ok_or_else(|| Status::unavailable("the replica is shutting down"))?;
-        let snapshot = incoming.receive(&dir).await.inspect_err(|status| {
+        let snapshot = incoming.receive(&dir, group.shared()).await.inspect_err(|status| {
             let reason = status.message();
             tracing::warn!(partition = %group.id(), reason, "the snapshot has not arrived; the leader sends it again");
         })?;

@@ -26,12 +26,14 @@ use crate::{
         log_id_from_wire, log_id_to_wire, stored_membership_from_wire, stored_membership_to_wire,
         vote_from_wire, vote_to_wire,
     },
+    history,
     limits::{
         NAME_CHARS_MAX, SNAPSHOT_CHUNK_BYTES, SNAPSHOT_FILES_MAX, SNAPSHOT_PART_TIMEOUT,
         part_timeout,
     },
     platform::run_blocking,
     raft::{SnapshotMeta, Types},
+    shared::Shared,
     snapshot::{SnapshotDir, SnapshotSource},
 };
 
@@ -184,9 +186,12 @@ impl Incoming {
 
     /// Receives the files into a directory below `dir`. Verifies the checksums of the files, and of the rows in them:
     /// nodes of an older release may send rows that are damaged on their disks.
+    ///
+    /// Stops the replica if the snapshot is of another history, because this one may be the only copy of acknowledged work.
     pub async fn receive(
         mut self,
         dir: &Path,
+        shared: &Shared,
     ) -> Result<SnapshotOf<Types, SnapshotSource>, Status> {
         let made = SnapshotDir::temporary(dir);
         tokio::fs::create_dir_all(made.path())
@@ -224,12 +229,19 @@ impl Incoming {
         if !left.is_empty() || next(&mut self.parts, self.part_timeout).await?.is_some() {
             return Err(refused("there are more bytes than files"));
         }
+        let (group, own) = (self.group, shared.journal_before(self.meta.last_log_id));
         let (made, verified) = run_blocking(move || {
-            let verified = made.verify();
+            let verified = made
+                .verify()
+                .and_then(|()| own.map_or(Ok(true), |own| made.continues(group, own)));
             (made, verified)
         })
         .await
         .map_err(|error| io_status(&error))?;
+        if let (Ok(false), Some(own)) = (&verified, own) {
+            shared.sever(history::snapshot_lacks(own));
+            return Err(super::serve::of_other_history());
+        }
         if let Err(error) = verified {
             tracing::error!(partition = %self.group, %error, "rejected a damaged snapshot: the state of the leader that sent it is damaged");
             return Err(Status::data_loss(format!("snapshot: {error}")));

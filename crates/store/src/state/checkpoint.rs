@@ -7,6 +7,7 @@ use std::{
     sync::Arc,
 };
 
+use bytes::Bytes;
 use rocksdb::{
     BlockBasedOptions, ColumnFamilyDescriptor, DB, Options, ReadOptions, checkpoint::Checkpoint,
 };
@@ -191,18 +192,7 @@ fn is_plain_name(name: &str) -> bool {
 /// [`StoreError::Corrupt`] if anything is damaged.
 pub fn verify(dir: &Path) -> Result<Verified, StoreError> {
     let failed = |error| StoreError::rocksdb(format!("verify {}", dir.display()), &error);
-    let mut options = Options::default();
-    options.set_max_open_files(OPEN_FILES_MAX);
-    let names = DB::list_cf(&options, dir).map_err(failed)?;
-    let mut blocks = BlockBasedOptions::default();
-    blocks.disable_cache();
-    let descriptors = names.iter().map(|name| {
-        let mut options = Options::default();
-        options.set_block_based_table_factory(&blocks);
-        ColumnFamilyDescriptor::new(name, options)
-    });
-    let db =
-        DB::open_cf_descriptors_read_only(&options, dir, descriptors, false).map_err(failed)?;
+    let (db, names) = open(dir).map_err(failed)?;
     let mut verified = Verified::default();
     for name in &names {
         let family = db.cf_handle(name).expect("opened with the database");
@@ -215,6 +205,47 @@ pub fn verify(dir: &Path) -> Result<Verified, StoreError> {
         verified += database::read_all(&db, family, options).map_err(failed)?;
     }
     Ok(verified)
+}
+
+/// Returns the first row in `from..to` of the checkpoint in `dir`. Both keys must be of the same table. Waits for the disk.
+///
+/// # Errors
+/// [`StoreError::Corrupt`] if anything is damaged.
+pub fn first_in_checkpoint(
+    dir: &Path,
+    from: &[u8],
+    to: &[u8],
+) -> Result<Option<(Bytes, Bytes)>, StoreError> {
+    let failed = |error| StoreError::rocksdb(format!("read {}", dir.display()), &error);
+    let (db, names) = open(dir).map_err(failed)?;
+    for name in &names {
+        let mut rows = db.raw_iterator_cf(db.cf_handle(name).expect("opened with the database"));
+        rows.seek(from);
+        rows.status().map_err(failed)?;
+        if let Some((key, value)) = rows.item().filter(|(key, _)| *key < to) {
+            return Ok(Some((
+                Bytes::copy_from_slice(key),
+                Bytes::copy_from_slice(value),
+            )));
+        }
+    }
+    Ok(None)
+}
+
+/// Opens a checkpoint for reading, without any cache. Also returns the names of its column families.
+fn open(dir: &Path) -> Result<(DB, Vec<String>), rocksdb::Error> {
+    let mut options = Options::default();
+    options.set_max_open_files(OPEN_FILES_MAX);
+    let names = DB::list_cf(&options, dir)?;
+    let mut blocks = BlockBasedOptions::default();
+    blocks.disable_cache();
+    let descriptors = names.iter().map(|name| {
+        let mut options = Options::default();
+        options.set_block_based_table_factory(&blocks);
+        ColumnFamilyDescriptor::new(name, options)
+    });
+    let db = DB::open_cf_descriptors_read_only(&options, dir, descriptors, false)?;
+    Ok((db, names))
 }
 
 /// Writes the list of all files in `dir`, and returns it.
