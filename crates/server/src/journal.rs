@@ -366,7 +366,7 @@ async fn check_place(archive: &Archive, last_file: &str) -> Result<(), String> {
 fn lacks(file: &str) -> String {
     format!(
         "the journal's archive lacks the file {file}, which this cluster has written. It must be mounted, and all nodes must \
-         use the same archive. If it is lost for good, set `journal.lost_until`"
+         use the same archive. If it is lost for good, set `journal.lost_until` to the day in the name of that file, or later"
     )
 }
 

@@ -200,7 +200,10 @@ async fn update_home(node: Arc<Node>, flow: FlowId, before: Option<Retry>) -> Op
         Ok(None) | Err(AskError::NotLeader { .. }) => return None,
         Ok(Some(wait)) => wait,
         Err(error) => {
-            tracing::warn!(flow_id = %flow, %error, "cannot arm or disarm the flow yet, trying again");
+            // A partition without a leader can have thousands of such flows.
+            if retry.pause == Retry::now().pause {
+                tracing::warn!(flow_id = %flow, %error, "cannot arm or disarm the flow yet, trying again");
+            }
             let wait = retry.pause;
             retry.pause = (wait * 2).min(PAUSE_MAX);
             wait

@@ -27,6 +27,9 @@ pub(super) fn check_environment(node: &Node, scope: &Scope, name: &str) -> Check
     }
     let name = environment::stored(name);
     if !name.is_empty() {
+        if !environment::is_name(name) {
+            return Err(invalid(FIELD, environment::NAME_RULE));
+        }
         // An older leader would send the steps of `default` to this worker.
         if !node.replica.has(Feature::Environments) {
             let reason = "a node of the cluster has an older release, which knows no environments";
