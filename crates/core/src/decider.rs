@@ -8,7 +8,7 @@ use tidemill_types::{
 };
 
 use crate::{
-    Culprit, HeldSteps, Owner, Rejection,
+    Culprit, HeldSteps, Lane, Owner, Rejection,
     journal::ChangeJournal,
     write_buffer::{Damage, Rows},
 };
@@ -91,6 +91,11 @@ pub trait Decider: Sized {
     /// Returns the owner of the new work that a command starts. It is rejected early when the queue is long or the disk is
     /// nearly full. `None` means that the command continues or ends existing work, which frees resources.
     fn new_work(command: &Self::Command) -> Option<Owner>;
+
+    /// Returns where a command waits in the leader's queue.
+    fn lane(command: &Self::Command) -> Lane {
+        Self::new_work(command).map_or(Lane::Shared, Lane::NewWork)
+    }
 
     /// Returns the command that reports a forward jump of the partition's time, or `None` if the decider does not need
     /// it.

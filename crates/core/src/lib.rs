@@ -28,7 +28,7 @@ pub mod write_buffer;
 
 pub use catalog::Catalog;
 pub use clock::{ClockNotice, GroupClock, NodeClock};
-pub use command_queue::CommandQueue;
+pub use command_queue::{CommandQueue, Lane};
 pub use decider::{DecideError, Decider};
 pub use disk_shares::{DiskUse, HeldSteps, OverShare};
 pub use owners::Owned;

@@ -29,6 +29,7 @@ mod execution;
 mod failure;
 mod forget;
 mod input;
+mod lane;
 mod logs;
 mod node_state;
 mod plans;
@@ -97,8 +98,8 @@ pub use self::{
     transform::{ExpressionProblem, try_expression},
 };
 use crate::{
-    Culprit, DecideError, Decider, HeldSteps, Owner,
-    command::{CompletionStatus, PartitionCommand, PartitionEffect, PartitionReply, StartTrial},
+    Culprit, DecideError, Decider, HeldSteps, Lane, Owner,
+    command::{CompletionStatus, PartitionCommand, PartitionEffect, PartitionReply},
     journal::{self, ChangeJournal},
     jumps::Jumps,
     quarantine::{Aside, contain},
@@ -320,19 +321,14 @@ impl Decider for Partition {
     }
 
     fn new_work(command: &PartitionCommand) -> Option<Owner> {
-        match command {
-            PartitionCommand::Start(start)
-            | PartitionCommand::StartTrial(StartTrial { start, .. }) => {
-                Some(Owner::of(&start.scope, start.flow))
-            }
-            PartitionCommand::Signal(signal) => Some(Owner::of(&signal.scope, signal.flow)),
-            PartitionCommand::Backfill(backfill) => Some(Owner::of(&backfill.scope, backfill.flow)),
-            // The command does not contain the flow. So all redrives of a tenant count as work of the same flow.
-            PartitionCommand::Redrive(redrive) | PartitionCommand::Repair(redrive, _) => {
-                Some(Owner::of(&redrive.scope, FlowId::default()))
-            }
+        match lane::of(command) {
+            Lane::NewWork(owner) => Some(owner),
             _ => None,
         }
+    }
+
+    fn lane(command: &PartitionCommand) -> Lane {
+        lane::of(command)
     }
 
     fn clock_jumped(by_ms: u64) -> Option<PartitionCommand> {

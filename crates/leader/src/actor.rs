@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use thiserror::Error;
-use tidemill_core::{Decider, Owner, Rejection, Rows, RowsError};
+use tidemill_core::{Decider, Lane, Rejection, Rows, RowsError};
 use tidemill_node::{clock::Clock, metrics::Metrics};
 use tidemill_replica::{Leadership, ReadError};
 use tidemill_rows::Key;
@@ -144,9 +144,7 @@ struct Envelope<D: Decider> {
     _room: Option<OwnedSemaphorePermit>,
     /// When the command arrived.
     at: Instant,
-    /// The flow that the command belongs to, if the command is new work.
-    owner: Option<Owner>,
-    /// The permit of the command, if it is new work from a caller.
+    /// The permit of the command, if it belongs to a tenant.
     _permit: Option<Permit>,
 }
 
@@ -158,7 +156,6 @@ impl<D: Decider> Envelope<D> {
             reply: None,
             _room: None,
             at: Instant::now(),
-            owner: None,
             _permit: None,
         }
     }
@@ -179,6 +176,8 @@ struct Shared<D: Decider> {
     aside: mpsc::Sender<oneshot::Sender<()>>,
     room: Arc<Semaphore>,
     admission: Arc<Admission>,
+    /// Counts progress separately, so that a flood of starts leaves places for it.
+    progress: Arc<Admission>,
     /// Why the partition has stopped on this node, if it has.
     fault: watch::Receiver<Option<String>>,
     disk: Arc<DiskSpace>,
@@ -227,6 +226,7 @@ pub fn spawn<D: Supervised>(
             room: Arc::new(Semaphore::new(MAILBOX_BYTES_MAX / ROOM_UNIT_BYTES)),
             fault,
             admission: Arc::clone(&admission),
+            progress: Admission::new(),
             disk: Arc::clone(&options.disk),
             stop: options.stop.clone(),
             metrics: Arc::clone(&options.metrics),
@@ -328,15 +328,46 @@ impl<D: Supervised> PartitionHandle<D> {
     /// [`AskError`]. After [`AskError::Unknown`], the caller may repeat the command if it has a request id.
     pub async fn ask(&self, command: D::Command) -> Result<D::Reply, AskError> {
         self.check()?;
+        if let Some(owner) = D::new_work(&command)
+            && let Some(reason) = self.shared.disk.rejects(self.partition(), owner)
+        {
+            self.shared.metrics.commands_shed.with(&["disk"]).add(1);
+            return Err(AskError::Unavailable(reason));
+        }
+        let (reply, answer) = oneshot::channel();
+        self.admit(command, Some(reply))?;
+        // The actor has dropped the command without a reply, so the outcome is not known.
+        answer.await.unwrap_or(Err(AskError::Unknown))
+    }
+
+    /// Sends a command that its sender repeats until it has an effect. Drops it if its owner has used up its share of the queue,
+    /// so that the copies cannot pile up.
+    ///
+    /// # Errors
+    /// [`AskError`] if this node does not lead the partition.
+    pub fn offer(&self, command: D::Command) -> Result<(), AskError> {
+        self.check()?;
+        match self.admit(command, None) {
+            Err(AskError::Overloaded { .. }) => Ok(()),
+            sent => sent,
+        }
+    }
+
+    /// Puts a command into the mailbox, if its owner has a place there.
+    fn admit(
+        &self,
+        command: D::Command,
+        reply: Option<epoch_io::Caller<D>>,
+    ) -> Result<(), AskError> {
         let at = Instant::now();
         let mut permit = None;
-        let owner = D::new_work(&command);
-        if let Some(owner) = owner {
-            if let Some(reason) = self.shared.disk.rejects(self.partition(), owner) {
-                self.shared.metrics.commands_shed.with(&["disk"]).add(1);
-                return Err(AskError::Unavailable(reason));
-            }
-            let admitted = self.shared.admission.admit(owner, at);
+        let admission = &self.shared.admission;
+        let admitted = match D::lane(&command) {
+            Lane::NewWork(owner) => Some(admission.admit(owner, at)),
+            Lane::Progress(tenant) => Some(self.shared.progress.admit_progress(tenant)),
+            Lane::Shared => None,
+        };
+        if let Some(admitted) = admitted {
             permit = Some(admitted.map_err(|reason| self.overloaded(reason.label()))?);
         }
         let room = match room_units(D::weight(&command)) {
@@ -350,22 +381,18 @@ impl<D: Supervised> PartitionHandle<D> {
                 Some(room.ok_or_else(|| self.overloaded("bytes"))?)
             }
         };
-        let (reply, answer) = oneshot::channel();
         let envelope = Envelope {
             command,
-            reply: Some(reply),
+            reply,
             _room: room,
             at,
-            owner,
             _permit: permit,
         };
         match self.shared.mailbox.try_send(envelope) {
-            Ok(()) => {}
-            Err(mpsc::error::TrySendError::Full(_)) => return Err(self.overloaded("queue")),
-            Err(mpsc::error::TrySendError::Closed(_)) => return Err(stopped()),
+            Ok(()) => Ok(()),
+            Err(mpsc::error::TrySendError::Full(_)) => Err(self.overloaded("queue")),
+            Err(mpsc::error::TrySendError::Closed(_)) => Err(stopped()),
         }
-        // The actor has dropped the command without a reply, so the outcome is not known.
-        answer.await.unwrap_or(Err(AskError::Unknown))
     }
 
     /// Sends a command that needs no reply. Waits only for room in the mailbox.

@@ -152,9 +152,7 @@ impl PeerCall<Node> for DeliverCallsRequest {
             // These partitions send their answers as requests of their own.
             let partition = node.named_partition(self.partition)?;
             for message in packet {
-                partition
-                    .tell(PartitionCommand::Call(Box::new(message)))
-                    .await?;
+                partition.offer(PartitionCommand::Call(Box::new(message)))?;
             }
         }
         let answers = answers.iter().map(CallMessage::to_bytes).collect();

@@ -19,7 +19,7 @@ use std::{
 
 use tidemill_core::{CommandQueue, Decider, Owner};
 use tidemill_types::{
-    TenantId,
+    FlowId, TenantId,
     limits::{MAILBOX_COMMANDS_MAX, MAILBOX_OVERLOAD_COMMANDS_MIN, MAILBOX_WAIT_MS_MAX},
 };
 use tokio::time::Instant;
@@ -160,6 +160,15 @@ impl Admission {
             owner: counter,
             room: 0,
         })
+    }
+
+    /// Admits progress of a tenant by the same rules, except that its time stands still: it is never rejected for its wait.
+    pub(super) fn admit_progress(
+        self: &Arc<Self>,
+        tenant: TenantId,
+    ) -> Result<Permit, RejectReason> {
+        let flow = FlowId::default();
+        self.admit(Owner { tenant, flow }, self.begun)
     }
 
     /// Returns how long the oldest new work has been waiting.

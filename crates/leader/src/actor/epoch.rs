@@ -182,6 +182,9 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
             may_tick: !self.io.stopping && ticks_after.is_none_or(|after| begun >= after),
         };
         self.proposer.decide(turn, &mut self.io)?;
+        if self.io.decided > 0 {
+            self.io.queue.pass_turn();
+        }
         self.io.actor.admission.publish(&self.io.queue);
         let busy = begun.elapsed();
         if busy >= BUSY {
@@ -215,7 +218,7 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
 
     fn take_in(&mut self) {
         for envelope in self.incoming.drain(..) {
-            self.io.queue.push(envelope.owner, envelope);
+            self.io.queue.push(D::lane(&envelope.command), envelope);
         }
     }
 

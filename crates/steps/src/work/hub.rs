@@ -253,10 +253,10 @@ impl Hub {
         link.complete_served(completion).await;
     }
 
-    /// Sends a marker to a partition's leader, behind everything that was sent before. When its answer arrives, all
+    /// Sends a marker to a partition's leader, behind all sessions and the reports of its tenant. When its answer arrives, all
     /// tasks that the leader has sent before have arrived too. Returns the task id of the marker.
     pub async fn send_marker(&self, session: &Session, partition: usize) -> String {
-        self.links[partition].send_marker(session.id).await
+        self.links[partition].send_marker(session).await
     }
 
     /// Forwards the renewal of a lease to the partition's leader. `tenant` is that of the task.

@@ -247,7 +247,7 @@ impl Link {
     }
 
     /// Queues a marker, which is a completion of a task that does not exist. Returns the id of that task.
-    pub async fn send_marker(&self, session: u64) -> String {
+    pub async fn send_marker(&self, session: &Session) -> String {
         let number = {
             let mut state = self.lock();
             state.last_marker += 1;
@@ -266,7 +266,7 @@ impl Link {
             outcome: Some(completion::Outcome::Error(StepError::default())),
             ..Completion::default()
         };
-        self.complete(TenantId::DEFAULT, session, completion).await;
+        self.complete(session.tenant, session.id, completion).await;
         task.to_string()
     }
 

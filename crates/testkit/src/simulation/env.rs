@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use tidemill_core::command::{CatalogCommand, PartitionCommand, TaskGrant};
 use tidemill_core::{
-    Catalog, Decider as _, Owner, Partition, Rejection,
+    Catalog, Decider as _, Lane, Partition, Rejection,
     command::{CatalogReply, PartitionReply},
 };
 use tidemill_rows::table::CallMessage;
@@ -29,11 +29,11 @@ pub enum Command {
 }
 
 impl Command {
-    /// Returns the owner of the new work that the command starts, if it does.
-    pub fn new_work(&self) -> Option<Owner> {
+    /// Returns where the command waits.
+    pub fn lane(&self) -> Lane {
         match self {
-            Self::Catalog(command) => Catalog::new_work(command),
-            Self::Partition(command) => Partition::new_work(command),
+            Self::Catalog(command) => Catalog::lane(command),
+            Self::Partition(command) => Partition::lane(command),
         }
     }
 }

@@ -36,8 +36,10 @@ impl<D: Simulated> Group<D> {
             env.answer(envelope.origin, Answer::Unavailable);
             return;
         }
-        let owner = envelope.command.new_work();
-        self.actors[node].mailbox.push(owner, envelope);
+        let lane = envelope.command.lane();
+        self.actors[node].mailbox.push(lane, envelope);
+        // Any tenant may have the turn at any moment.
+        self.actors[node].mailbox.pass_turn();
         let ms = env.random.between(0, 2);
         self.wake(env, node, ms);
     }

@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use tidemill_core::{Culprit, Damage, DecideError, command::Restarted};
+use tidemill_core::{Culprit, Damage, DecideError, Owner, command::Restarted};
 use tidemill_rows::{
     BatchWriter, Change, EncodedBatch, Epoch,
     journal::JournalHead,

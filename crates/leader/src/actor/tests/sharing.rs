@@ -108,6 +108,25 @@ async fn tenants_take_turns_before_their_flows() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn repeated_offers_do_not_pile_up() {
+    let fixture = busy().await;
+    for _ in 0..100 {
+        for _ in 0..128 {
+            fixture.handle.offer(Add::one("a1")).expect("a leader");
+        }
+        tokio::time::advance(Duration::from_secs(1)).await;
+    }
+    let asks = wait_for(&fixture, "b2", 1).await;
+    fixture.log.release_epochs();
+    all_done(asks).await;
+    assert_eq!(fixture.state.order.lock().expect("not poisoned")[1], "b2");
+    assert_eq!(
+        fixture.metrics.commands_shed.with(&["wait"]).get(),
+        99 * 128
+    );
+}
+
+#[tokio::test(start_paused = true)]
 async fn progress_goes_first_but_does_not_block_new_work() {
     let fixture = busy().await;
     let asks = wait_for(&fixture, "n", 3).await;

@@ -122,7 +122,7 @@ async fn nobody_waits_for_room_while_the_partition_is_down() {
     let (elect, mut leadership) = watch::channel(Leadership::default());
     let worker = async {
         link.renew(TENANT, &session, renewal(1, "")).await;
-        let marker = link.send_marker(session.id).await;
+        let marker = link.send_marker(&session).await;
         assert!(link.is_down() && session.take().is_none());
         elect.send_modify(|now| now.is_self = true);
         marker
