@@ -9,6 +9,7 @@ use tidemill_tests::{
     campaign::tools::{Switches, Tools},
     http, within,
 };
+use tidemill_types::FlowId;
 use tokio::time::{Instant, timeout};
 
 const HOUR_MS: i64 = 60 * 60 * 1_000;
@@ -157,5 +158,38 @@ async fn leader_transfers_leadership_when_its_clock_is_wrong() -> Result<()> {
     })
     .await?;
     cluster.verified_journal().await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn few_nodes_that_start_first_with_wrong_clocks_end_no_wait() -> Result<()> {
+    let (mut cluster, clocks, _folder) = start(5).await?;
+    let cli = cluster.cli();
+    cli.run(&["cluster", "replicas", "3"]).await?.success()?;
+    let long = NAP.replace("1s", "1d");
+    let flow = cluster.client().await?.apply_and_start(&long).await?;
+    let home = usize::from(flow.id.parse::<FlowId>()?.partition().0);
+    let started = cli.json(&["execution", "start", "nap"]).await?;
+    let first = cluster.status_of(1).await?.partitions[home].nodes[..2].to_vec();
+    for node in &mut cluster.nodes {
+        node.kill()?;
+    }
+    for id in &first {
+        clocks[usize::try_from(*id)? - 1].skew_ms(3 * DAY_MS)?;
+        cluster.node_mut(*id).launch()?;
+    }
+    within(PATIENCE, "the two nodes elect a leader", async || {
+        let partitions = cluster.status_of(first[0]).await.ok()?.partitions;
+        (partitions.get(home)?.leader != 0).then_some(())
+    })
+    .await?;
+    for id in (1..=5).filter(|id| !first.contains(id)) {
+        cluster.node_mut(id).launch()?;
+    }
+    cluster.client().await?.apply_and_start(NAP).await?;
+    nap(&cli).await?;
+    let id = started["id"].as_str().context("an id")?;
+    let waiting = cli.json(&["execution", "get", id]).await?;
+    ensure!(waiting["state"] == "running", "{waiting}");
     Ok(())
 }

@@ -160,6 +160,9 @@ async fn file_passes_through_each_pair_of_parts() -> Result<()> {
             }
             // Code receives the keys of the data from another node, as it does from a webhook.
             if CODE.contains(&second) {
+                let without_file = flow(&name, [first, second])
+                    .replace(r#""attachment":"payload""#, r#""body":"{% $ %}""#);
+                client.apply_and_start(&without_file).await?;
                 let headers = [("content-type", "application/json")];
                 let order = br#"{"order": 7}"#.as_slice();
                 let answer = http.send(address, &line, &headers, order).await?;
