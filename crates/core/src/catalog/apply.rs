@@ -86,7 +86,7 @@ impl Catalog {
             Some((id, None)) => return Err(Rejection::FlowNotFound(id.to_string()).into()),
             Some((_, Some(FlowIn { flow: id, row, .. }))) => {
                 check_revision(command.expected_revision, row.revision)?;
-                self.require_owners(&row, &command.owners, rows)?;
+                self.require_owners(scope, &row, &command.owners, rows)?;
                 let request_id = &command.request_id;
                 self.replace_draft(scope, id, row, draft, request_id, rows)?
             }

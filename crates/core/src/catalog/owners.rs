@@ -162,6 +162,7 @@ impl Catalog {
     /// Rejects a request that names the owners for a new flow, if the flow exists with others. The caller would take it for private.
     pub(super) fn require_owners(
         &self,
+        scope: &Scope,
         row: &FlowRow,
         given: &[FlowOwner],
         rows: &dyn Rows,
@@ -172,6 +173,15 @@ impl Catalog {
         let given = given.iter().map(|owner| account_of("owners", owner));
         let given = given.collect::<Result<BTreeSet<_>, _>>()?;
         let owners = self.existing_owners(row, rows)?;
+        // Somebody may have prepared the flow and given it away, while code of theirs still waits for its secrets.
+        if owners.is_private && row.creator.is_empty() && scope.is_account() {
+            let reason = format!(
+                "the flow {:?} exists, and was created by somebody who has left its owners: choose another name, or check \
+                 its versions and running executions, and then name no owners",
+                row.name
+            );
+            return Err(Rejection::invalid("owners", reason).into());
+        }
         let tenant = (!owners.is_private).then_some(None);
         if given
             == owners

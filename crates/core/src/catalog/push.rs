@@ -72,7 +72,7 @@ impl Catalog {
         let request_id = &request.request_id;
         let (drafted, environment) = match self.find(scope, &request.flow, rows) {
             Ok(found) => {
-                self.require_owners(&found.row, &request.owners, rows)?;
+                self.require_owners(scope, &found.row, &request.owners, rows)?;
                 let id = found.flow;
                 let mut document = parse_draft(id, &self.draft(id, rows)?)?;
                 let replaced = code.replace_in(&mut document, &request.node);

@@ -258,6 +258,9 @@ fn nobody_takes_a_flow_away_from_its_other_owners() {
     let private = bench.change_owners(&admin, &[], &["tenant", "user:ada", "user:eve"]);
     assert!(private.expect("accepted").changed);
     assert_eq!(bench.row().owners.accounts, ["user:bob"]);
+    let inherited = bench.apply_owned(&developer("bob"), None, &["user:bob"]);
+    let error = inherited.expect_err("it is not new").to_string();
+    assert!(error.contains("has left its owners"), "{error}");
 }
 
 #[test]
