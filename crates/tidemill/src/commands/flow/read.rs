@@ -46,6 +46,9 @@ fn check(name: &str, text: &str) -> FlowFile {
     let (resources, flows): (Vec<_>, Vec<_>) = values
         .into_iter()
         .partition(|(_, value)| is_resource(value));
+    for (place, value) in &flows {
+        file.add(ignored_owners(value).into_iter().collect(), place);
+    }
     if !resources.is_empty() {
         file.resources = resources.len();
         for (place, value) in flows {
@@ -76,6 +79,18 @@ fn check(name: &str, text: &str) -> FlowFile {
         }
     }
     file
+}
+
+/// Returns a warning if a document looks like that of a private flow.
+fn ignored_owners(document: &serde_json::Value) -> Option<flow::Problem> {
+    let owners = document.get("owners")?;
+    let is_open = |owners: &Vec<serde_json::Value>| {
+        owners.is_empty() || owners.iter().any(|owner| owner["type"] == "tenant")
+    };
+    let message =
+        "is ignored, so it does not make the flow private: use `tidemill flow apply --owner`";
+    (!owners.as_array().is_some_and(is_open))
+        .then(|| flow::Problem::warning("/owners", flow::code::SERVER_MANAGED, message))
 }
 
 impl FlowFile {
@@ -118,6 +133,17 @@ mod tests {
         );
         assert!(file.errors.len() >= 2, "all problems at once: {file:?}");
         assert_eq!(file.errors[0].file, "x");
+    }
+
+    #[test]
+    fn owners_in_a_file_get_a_warning_unless_the_tenant_is_one() {
+        for (kind, warnings) in [("user", 1), ("tenant", 0)] {
+            let text = GOOD.replace(
+                "name: a",
+                &format!("owners: [{{id: a, type: {kind}}}], name: a"),
+            );
+            assert_eq!(check("x", &text).warnings.len(), warnings);
+        }
     }
 
     #[test]
