@@ -180,6 +180,17 @@ async fn oih_client_logs_in_manages_accounts_and_logs_out() -> Result<()> {
         let (status, error) = oih.call(line, &bob, json!({})).await?;
         ensure!(status == 403, "{line}: {status} {error}");
     }
+    for (line, body) in [
+        ("PATCH /api/v1/users/me", json!({ "password": PASSWORD })),
+        ("PATCH /api/v1/users/me", json!({ "status": "DISABLED" })),
+        (
+            "POST /api/v1/tokens",
+            json!({ "accountId": "ada", "permissions": ["flows.read"] }),
+        ),
+    ] {
+        let (status, error) = oih.call(line, &ada, body).await?;
+        ensure!(status == 400, "{line}: {status} {error}");
+    }
     let name = json!({ "lastname": "Ross", "roles": ["admin"] });
     oih.ok("PATCH /api/v1/users/me", &bob, name).await?;
     let shown = oih

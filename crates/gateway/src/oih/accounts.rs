@@ -349,12 +349,30 @@ fn show(resource: &Resource, tenant: &str) -> Value {
     shown
 }
 
+/// Returns true if a document has no status, or the usual one.
+pub(super) fn stays_active(body: &Value) -> bool {
+    body["status"].is_null() || body["status"] == "ACTIVE"
+}
+
+/// Rejects keys that take access away, if they have the wrong type. They would have no effect.
+fn check_types(body: &Value) -> Result<(), HttpError> {
+    let texts = ["status", "password"].map(|key| (key, body[key].is_string(), "a text"));
+    let lists = ["roles", "permissions"].map(|key| (key, body[key].is_array(), "a list"));
+    for (key, fits, expected) in texts.into_iter().chain(lists) {
+        if !fits && !body[key].is_null() {
+            return Err(HttpError::bad(format!("{key} must be {expected}")));
+        }
+    }
+    Ok(())
+}
+
 /// Changes a resource as a document says. Ignores unknown keys, because OIH's clients send back what they have
 /// received.
 pub(super) fn update(resource: &mut Resource, body: &Value, tenant: &str) -> Result<(), HttpError> {
     let Resource {
         name, labels, spec, ..
     } = resource;
+    check_types(body)?;
     let key = spec.as_ref().map_or("name", name_key);
     for (key, own) in [(key, name.as_str()), ("tenant", tenant)] {
         let text = body[key].as_str().unwrap_or_default();
@@ -415,6 +433,11 @@ pub(super) fn update(resource: &mut Resource, body: &Value, tenant: &str) -> Res
             }
         }
         Some(Spec::Tenant(tenant)) => {
+            if !stays_active(body) {
+                return Err(HttpError::bad(
+                    "status must be ACTIVE: a tenant cannot be disabled, but its accounts can",
+                ));
+            }
             if let Some(text) = body["description"].as_str() {
                 text.clone_into(&mut tenant.description);
             }
@@ -426,7 +449,7 @@ pub(super) fn update(resource: &mut Resource, body: &Value, tenant: &str) -> Res
 
 #[cfg(test)]
 mod tests {
-    use tidemill_proto::v1::{Role, Token, User};
+    use tidemill_proto::v1::{Role, Tenant, Token, User};
 
     use super::*;
 
@@ -491,6 +514,13 @@ mod tests {
         for (mut resource, body, status) in [
             (user(), json!({ "username": "bob" }), 400),
             (user(), json!({ "tenant": "acme" }), 400),
+            (user(), json!({ "roles": "viewer" }), 400),
+            (user(), json!({ "status": false }), 400),
+            (
+                resource("t", Tenant::default()),
+                json!({ "status": "DISABLED" }),
+                400,
+            ),
             (user(), json!({ "status": "PENDING" }), 400),
             (user(), json!({ "permissions": ["flows.read"] }), 400),
             (resource("t", Token::default()), json!({}), 501),

@@ -78,7 +78,8 @@ pub(super) async fn account(caller: &Caller) -> Result<Value, HttpError> {
     Ok(shown)
 }
 
-/// `PATCH /api/v1/users/me`: changes the caller's own name. Like OIH, ignores everything else.
+/// `PATCH /api/v1/users/me`: changes the caller's own name. Like OIH, ignores everything else, unless the caller would
+/// believe that somebody is locked out.
 pub(super) async fn change_me(
     caller: Caller,
     query: Query,
@@ -89,6 +90,11 @@ pub(super) async fn change_me(
     let Some(user) = caller.scope.actor.strip_prefix(USER) else {
         return Err(HttpError::bad("only users can change their names"));
     };
+    if !body["password"].is_null() || !accounts::stays_active(&body) {
+        return Err(HttpError::bad(
+            "only firstname and lastname can be changed here: administrators change password and status at /api/v1/users/NAME",
+        ));
+    }
     let names = json!({ "firstname": body["firstname"], "lastname": body["lastname"] });
     let mut named = parts::resource(&caller, "user", user).await?;
     accounts::update(&mut named, &names, &tenant(&caller))?;

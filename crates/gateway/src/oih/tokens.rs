@@ -51,6 +51,10 @@ pub(super) async fn create(
                        customPermissions, and give the account a role with them";
         return Err(HttpError::bad(message));
     }
+    if !body["permissions"].is_null() && body["permissions"] != json!([]) {
+        let message = "this token would have all permissions of its account: leave out permissions, or use `tidemill token create`";
+        return Err(HttpError::bad(message));
+    }
     let account = text("accountId");
     let owner = match account.strip_prefix(SERVICE) {
         Some(name) => Owner::ServiceAccount(name.to_owned()),
