@@ -34,8 +34,16 @@ pub(crate) fn check_own(directory: &Directory, status: &StatusResponse) {
         let log = status.leaders.iter().find(|log| log.group == id);
         if let Some(acknowledged) = log.and_then(|log| log.acknowledged.get(&replica))
             && !status.stopped.contains(&id)
+            && group.shared().check_own_copy(replica, *acknowledged)
         {
-            group.shared().check_own_copy(replica, *acknowledged);
+            // All replicas have one directory, and the newer ones of the other partitions may be down.
+            let why = format!(
+                "in partition {id}, {}",
+                group.shared().outdated().unwrap_or_default()
+            );
+            for other in directory.all() {
+                other.shared().suspect_copy(&why);
+            }
         }
     }
 }

@@ -475,12 +475,23 @@ impl Shared {
 
     /// Compares this node's log with how much it has acknowledged, as another node remembers it. Otherwise, two old copies
     /// could elect each other while that node runs. After the first leader, the other node may be the one that is wrong.
-    pub fn check_own_copy(&self, node: u64, acknowledged: u64) {
+    /// Returns true if this call has found the copy to be old.
+    pub fn check_own_copy(&self, node: u64, acknowledged: u64) -> bool {
         let mut copies = lock(&self.copies);
-        if matches!(*copies, Copies::Unconfirmed)
-            && !self.is_complete(node, acknowledged, self.last_index())
-        {
+        let is_old = matches!(*copies, Copies::Unconfirmed)
+            && !self.is_complete(node, acknowledged, self.last_index());
+        if is_old {
             *copies = Copies::Old;
+        }
+        is_old
+    }
+
+    /// Votes for nobody until the first leader, because another replica on this node has an old copy.
+    pub fn suspect_copy(&self, why: &str) {
+        let mut copies = lock(&self.copies);
+        if matches!(*copies, Copies::Unconfirmed) {
+            *copies = Copies::Old;
+            self.prevent_election(why.to_owned());
         }
     }
 
@@ -671,7 +682,11 @@ mod tests {
         assert!(!shared.has_newest_copy(Some(log_id(9, 9_000))));
         shared.forget_outdated();
         shared.check_own_copy(NODE, last + 1);
+        shared.suspect_copy("late");
         assert!(shared.has_newest_copy(None) && shared.outdated().is_none());
+        let beside = replica();
+        beside.suspect_copy("early");
+        assert!(!beside.has_newest_copy(None));
     }
 
     fn contradiction(shared: &Shared, term: u64, report: &Report) -> Option<String> {
