@@ -359,18 +359,27 @@ async fn snapshot_of_another_history_does_not_replace_the_only_copy_of_work() ->
     cluster.node_mut(3).terminate().await?;
     for id in 1..=2 {
         cluster.node_mut(id).kill()?;
-        restore(&cluster, id, "monday")?;
     }
     // With later terms and a short log, only the snapshot shows the difference.
-    for _ in 0..6 {
+    for round in 0..6 {
         for id in 1..=2 {
-            cluster.node_mut(id).kill()?;
+            if round == 0 {
+                restore(&cluster, id, "monday")?;
+            } else {
+                cluster.node_mut(id).kill()?;
+            }
             cluster.node_mut(id).launch()?;
         }
         for id in 1..=2 {
             cluster.node_mut(id).await_ready().await?;
         }
-        start(&cluster.client().await?, 40).await?;
+        let client = cluster.client().await?;
+        start(&client, 40).await?;
+        for flow in 0..5 {
+            client
+                .apply_and_start(&FLOW.replace("kept", &format!("f{round}{flow}")))
+                .await?;
+        }
     }
     cluster.node_mut(3).launch()?;
     until("node 3 rejects the snapshot", async || {
