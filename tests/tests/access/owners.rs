@@ -171,16 +171,15 @@ async fn developer_cannot_take_a_shared_flow_away_from_others() -> Result<()> {
     let node = &guarded.cluster.nodes[0];
     let answer = http::send(&node.http, &line, &headers, only_eve).await?;
     ensure!(answer.status == 403, "{}", answer.status);
-    // With a new draft, and with code. The owners in these requests count only for new flows.
+    // With a new draft, and with code. The owners in these requests change none.
     let client = Client::builder(guarded.cluster.endpoints()).token(Token::new(&eve)?);
     let client = client.connect().await?;
     let owners = vec![owner("user", "eve")];
-    client
-        .send(ApplyFlowRequest {
-            owners: owners.clone(),
-            ..apply
-        })
-        .await?;
+    let apply = ApplyFlowRequest {
+        owners: owners.clone(),
+        ..apply
+    };
+    ensure!(client.send(apply).await.is_err());
     let push = PushCodeRequest {
         flow: flow.clone(),
         file: "mine.py".into(),
@@ -190,8 +189,8 @@ async fn developer_cannot_take_a_shared_flow_away_from_others() -> Result<()> {
         owners,
         ..PushCodeRequest::default()
     };
-    // The flow has no code that this could replace.
-    ensure!(client.send(push).await.is_err());
+    let error = client.send(push).await.err().context("an error")?;
+    ensure!(error.to_string().contains("other owners"), "{error}");
 
     let request = GetFlowRequest { flow };
     let owners = guarded.admin.send(request).await?.flow.context("a flow")?;
