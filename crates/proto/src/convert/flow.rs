@@ -36,7 +36,8 @@ pub fn flow_status_filter(number: i32) -> Result<Option<FlowStatus>, i32> {
 }
 
 /// The texts of a flow that its row holds only inside the document.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, serde::Deserialize)]
+#[serde(default)]
 pub struct FlowText {
     /// Description for people.
     pub description: String,
@@ -48,18 +49,8 @@ impl FlowText {
     /// Reads the texts from a canonical document. Missing texts stay empty.
     #[must_use]
     pub fn of(document: &[u8]) -> Self {
-        let Ok(value) = serde_json::from_slice::<serde_json::Value>(document) else {
-            return Self::default();
-        };
-        let labels = value.get("labels").and_then(|labels| labels.as_object());
-        Self {
-            description: value["description"].as_str().unwrap_or_default().to_owned(),
-            labels: labels
-                .into_iter()
-                .flatten()
-                .filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())))
-                .collect(),
-        }
+        // Each look-up of a flow comes here, so the graph is only skipped.
+        serde_json::from_slice(document).unwrap_or_default()
     }
 }
 
