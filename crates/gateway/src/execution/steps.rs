@@ -199,7 +199,7 @@ fn step_with_messages(
     let sent = match row.request.checked_sub(1) {
         Some(number) => {
             let message = read::message(rows, id, number)?;
-            *bytes += message.payload_len();
+            *bytes += read::memory_of(&message);
             Some(message)
         }
         None => None,
@@ -276,7 +276,7 @@ fn read_messages(
                 break;
             }
             let message = read::message(rows, id, number)?;
-            *bytes += message.payload_len();
+            *bytes += read::memory_of(&message);
             messages.push(message);
         }
         Ok(messages)
