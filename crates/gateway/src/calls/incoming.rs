@@ -16,6 +16,7 @@ use axum::{
     body::{Bytes, HttpBody},
     http::Request,
 };
+use futures::future::BoxFuture;
 use http_body::Frame;
 use tidemill_leader::{
     route::Origin,
@@ -24,7 +25,7 @@ use tidemill_leader::{
 use tidemill_proto::stream::HEAD_BYTES;
 use tidemill_shares::{Share, Shares};
 use tidemill_types::limits::GRPC_LARGE_MESSAGES_BYTES_MAX;
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Sleep, sleep, timeout};
 use tonic::{Status, body::Body};
 
 use crate::{Caller, call::Memory};
@@ -35,6 +36,8 @@ const LARGE_BYTES: usize = 64 * 1024;
 const UNIT_BYTES: usize = 1024;
 /// Maximum time until a large message has arrived. Otherwise, a client could send one byte now and then forever.
 const ARRIVAL_MAX: Duration = Duration::from_secs(5 * 60);
+/// How long a call waits for memory. Its unread bytes fill the window of its connection, which the calls with memory may need.
+const MEMORY_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Maximum number of requests for whose message a node waits.
 const ARRIVING_MAX: usize = 16_384;
 
@@ -108,7 +111,7 @@ enum Arrival {
 /// A large message that has not arrived completely.
 struct Large {
     /// Waits for memory. `None` if the message has it.
-    waits: Option<Pin<Box<dyn Future<Output = Share<Party>> + Send>>>,
+    waits: Option<BoxFuture<'static, Option<Share<Party>>>>,
     late: Pin<Box<Sleep>>,
 }
 
@@ -196,7 +199,10 @@ impl Limited {
             if let Some(waits) = &mut large.waits {
                 // The reader has finished with the message before this one.
                 self.memory.release();
-                let share = ready!(waits.as_mut().poll(context));
+                let Some(share) = ready!(waits.as_mut().poll(context)) else {
+                    self.large = None;
+                    return Poll::Ready(Some(Err(super::overloaded())));
+                };
                 self.memory.set(Some(share));
                 large.waits = None;
             }
@@ -215,10 +221,15 @@ impl Limited {
             if let Some(bytes) = begun.filter(|bytes| *bytes > LARGE_BYTES) {
                 let (places, party) = (self.places.memory.clone(), self.party.clone());
                 let units = bytes.div_ceil(UNIT_BYTES);
+                let wait = if self.is_stream {
+                    ARRIVAL_MAX
+                } else {
+                    MEMORY_WAIT_MAX
+                };
                 self.large = Some(Large {
-                    waits: Some(Box::pin(
-                        async move { places.take_many(party, units).await },
-                    )),
+                    waits: Some(Box::pin(async move {
+                        timeout(wait, places.take_many(party, units)).await.ok()
+                    })),
                     late: Box::pin(sleep(ARRIVAL_MAX)),
                 });
             }
@@ -303,6 +314,17 @@ mod tests {
         let held: Vec<_> = std::iter::from_fn(|| wait("service:eve")).collect();
         assert_eq!(held.len(), ARRIVING_MAX / 16 * 9);
         assert!(wait("service:other").is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn call_without_memory_is_rejected_so_that_its_connection_goes_on() {
+        let (incoming, eve) = (Incoming::default(), caller("service:eve"));
+        let _all = incoming.memory.try_take_many(party(&eve.scope), usize::MAX);
+        let mut body = limited(&incoming, &eve, vec![beginning(MIB)], false);
+        assert!(arrives(&mut body));
+        let next = std::future::poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
+        let error = next.expect("a frame").expect_err("no memory");
+        assert_eq!(error.code(), tonic::Code::ResourceExhausted);
     }
 
     #[tokio::test]
