@@ -16,6 +16,7 @@ use tidemill_leader::{
     actor::{AskError, PartitionHandle, Supervised},
     checks::{CheckResult, Checks, invalid},
     peer::with_scope,
+    processor,
     route::{CallKind, Origin},
     scoped::Scoped,
     turns::{Party, party},
@@ -113,7 +114,7 @@ impl Caller {
         channel: PeerChannel,
         request: M,
     ) -> Result<M::Answer, Status> {
-        if !self.may_pause {
+        if !self.may_pause && !processor::has_turn() {
             return forward(channel, &self.scope, request).await;
         }
         // An unread answer would block the connection for all tenants, so a task of its own reads it.
@@ -264,6 +265,7 @@ pub async fn answer<M: Handle>(
     caller: &Caller<M::Gateway>,
     mut request: M,
 ) -> Result<M::Answer, Status> {
+    processor::enter(&caller.scope).await;
     let limited = caller.admitted(M::PATH, [Some(M::PERMISSION), request.also_needs()])?;
     let caller = limited.as_ref().unwrap_or(caller);
     let access = caller.gateway.access();

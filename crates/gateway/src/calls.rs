@@ -24,6 +24,7 @@ use tidemill_api::{METHODS, Method as _};
 use tidemill_leader::{
     actor::AskError,
     peer::forwarded_scope,
+    processor,
     route::Origin,
     turns::{Party, party, places},
 };
@@ -93,6 +94,7 @@ impl Calls {
             let memory = (caller.origin == Origin::Peer).then(|| forwarded.clone());
             Box::pin(async move {
                 let (caller, memory) = (&caller, &memory);
+                processor::enter(&caller.scope).await;
                 let handler = |request: tonic::Request<M>| async move {
                     let (headers, _, mut request) = request.into_parts();
                     request.receive(&headers, caller.origin)?;
@@ -153,8 +155,10 @@ impl Calls {
             };
             let revoked = access.revoked(caller.credential, path, kept);
             let request = incoming.limit(&caller, request, true);
+            let scope = caller.scope.clone();
             let opened = open(caller, Inbound::new(request.into_body(), bytes_max));
             let call = async move {
+                processor::enter(&scope).await;
                 let keep_place = move |_: &_| {
                     let _place = &place;
                 };

@@ -46,6 +46,7 @@ use axum::{
 use tidemill_access::{Access, Cookies, Refusal, SignedIn, require_own_page};
 use tidemill_leader::{
     peer::PeerCalls,
+    processor::{self, Meter},
     route::Origin,
     turns::{Party, Turns, places},
 };
@@ -141,6 +142,7 @@ impl HttpCallers {
     async fn caller(&self, headers: &mut HeaderMap) -> Result<Caller, Status> {
         let gateway = self.gateway.get().cloned().ok_or_else(starting)?;
         let signed_in = self.access.sign_in_new(headers).await?;
+        processor::enter(&signed_in.scope).await;
         Ok(Caller::new(gateway, Origin::Client, signed_in))
     }
 
@@ -296,7 +298,11 @@ pub fn peer_routes(gateway: &Arc<GatewayState>, access: &Arc<Access>) -> Routes 
             let (internal, forwarded) = &*calls;
             match internal.get(request.uri().path()) {
                 Some(handler) => handler(request.map(Body::new)).await,
-                None => forwarded.answer(request.map(Body::new)).await,
+                None => {
+                    let mut answer = std::pin::pin!(forwarded.answer(request.map(Body::new)));
+                    let mut meter = Meter::default();
+                    std::future::poll_fn(|context| meter.poll(answer.as_mut(), context)).await
+                }
             }
         }
     });

@@ -10,6 +10,7 @@ pub mod balance;
 pub mod checks;
 pub mod node;
 pub mod peer;
+pub mod processor;
 pub mod route;
 pub mod rows;
 pub mod scoped;

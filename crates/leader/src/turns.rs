@@ -14,7 +14,7 @@ use tidemill_shares::Shares;
 use tidemill_types::{Scope, TenantId, limits::TURN_WAIT_MS_MAX};
 use tokio::{task::block_in_place, time::timeout};
 
-use crate::{actor::AskError, checks::CheckResult};
+use crate::{actor::AskError, checks::CheckResult, processor};
 
 /// When the caller should try again after it has waited in vain.
 const RETRY_AFTER_MS: u64 = 1_000;
@@ -70,7 +70,7 @@ impl Turns {
         let _turn = turn.map_err(|_| AskError::Overloaded {
             retry_after_ms: RETRY_AFTER_MS,
         })?;
-        block_in_place(work)
+        block_in_place(|| processor::exempt(work))
     }
 
     fn accounts(&self, tenant: TenantId) -> Accounts {

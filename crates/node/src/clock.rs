@@ -34,13 +34,21 @@ pub fn now() -> Timestamp {
     Timestamp(i64::try_from(since.as_micros()).unwrap_or(i64::MAX))
 }
 
+/// Returns the processor time that the present thread has used.
+#[must_use]
+pub fn thread_time() -> Duration {
+    read(ClockId::ThreadCPUTime)
+}
+
+fn read(clock: ClockId) -> Duration {
+    let time = clock_gettime(clock);
+    let seconds = u64::try_from(time.tv_sec).unwrap_or_default();
+    Duration::new(seconds, u32::try_from(time.tv_nsec).unwrap_or_default())
+}
+
 /// Returns for how long the machine has been suspended since it was started.
 fn suspended() -> Duration {
-    let [with, without] = [ClockId::Boottime, ClockId::Monotonic].map(|clock| {
-        let time = clock_gettime(clock);
-        let seconds = u64::try_from(time.tv_sec).unwrap_or_default();
-        Duration::new(seconds, u32::try_from(time.tv_nsec).unwrap_or_default())
-    });
+    let [with, without] = [ClockId::Boottime, ClockId::Monotonic].map(read);
     // The two readings are not from exactly the same moment.
     Duration::from_secs(with.saturating_sub(without).as_secs())
 }

@@ -24,6 +24,7 @@ use std::{
 use axum::body::{Bytes, HttpBody};
 use http_body::{Frame, SizeHint};
 use hyper::rt::Executor;
+use tidemill_leader::processor::Meter;
 use tidemill_node::metrics::Metrics;
 use tidemill_types::{
     address::site,
@@ -128,9 +129,10 @@ impl Answers {
     pub(super) async fn send<F: Future>(&self, task: F, sends: Sends) -> Option<F::Output> {
         let mut task = pin!(task);
         let mut place: Option<Place> = None;
+        let mut meter = Meter::default();
         poll_fn(|context| {
             POLLED.set(None);
-            if let Poll::Ready(output) = task.as_mut().poll(context) {
+            if let Poll::Ready(output) = meter.poll(task.as_mut(), context) {
                 return Poll::Ready(Some(output));
             }
             match POLLED.take() {
