@@ -133,6 +133,8 @@ pub struct PartitionConfig {
     pub journal_salts: SaltSeed,
     /// The build of the server. What another build has set aside, this one tries again.
     pub build: String,
+    /// The rows may be those of an old copy of a disk, so the tasks of their leases may have run and ended since.
+    pub may_be_old: bool,
 }
 
 impl Default for PartitionConfig {
@@ -151,6 +153,7 @@ impl Default for PartitionConfig {
             messages_kept_bytes_max: MESSAGES_KEPT_BYTES_MAX,
             journal_salts: SaltSeed::default(),
             build: String::new(),
+            may_be_old: false,
         }
     }
 }

@@ -399,6 +399,7 @@ impl Config {
             backlog_max: self.backlog,
             journal_salts: SaltSeed(rand::random()),
             build: crate::build_id::build_id().to_owned(),
+            may_be_old: self.accept_old_copies.is_some(),
             ..PartitionConfig::default()
         }
     }

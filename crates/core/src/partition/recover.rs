@@ -18,7 +18,10 @@ impl Partition {
         for (key, value) in self.writes.scan_prefix(rows, &lease_prefix)? {
             let step = step_of_key(&key).ok_or_else(|| Damage::Missing("a lease's step".into()))?;
             match LeaseRow::from_bytes(value) {
-                Ok(row) => self.work.recover_lease(step, row, now),
+                Ok(mut row) => {
+                    row.was_restored |= self.config.may_be_old;
+                    self.work.recover_lease(step, row, now);
+                }
                 Err(damage) => self.leave_damaged(step, damage.into(), rows)?,
             }
         }

@@ -8,7 +8,7 @@ use tidemill_types::limits::{
 use super::*;
 
 /// A flow with one `http` node. Its message continues to a worker step.
-fn flow(fields: &str) -> String {
+pub(super) fn flow(fields: &str) -> String {
     flow_of("shop", fields)
 }
 

@@ -375,3 +375,18 @@ fn task_that_nobody_has_seen_goes_to_another_worker_at_once() {
     assert_eq!(again.task.step, lost.step);
     assert!(!again.may_have_run, "its worker has never had it");
 }
+
+#[test]
+fn task_in_an_old_copy_may_have_run_although_its_worker_lacks_it() {
+    for may_be_old in [false, true] {
+        let mut bench = Bench::new();
+        let flow = bench.arm(super::served::flow("").as_str());
+        bench.node_worker(1, 1, 1, &[]);
+        bench.start(flow, json!(1));
+        bench.take();
+        bench.config.may_be_old = may_be_old;
+        bench.fail_over();
+        bench.node_worker(1, 1, 1, &[]);
+        assert_eq!(bench.take().may_have_run, may_be_old);
+    }
+}
