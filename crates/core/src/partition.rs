@@ -438,6 +438,7 @@ impl Decider for Partition {
             return;
         }
         self.builtins.release_held();
+        self.timers.release_held(&held);
         let is_holding = !matches!(held, HeldSteps::None);
         self.work.hold_others(is_holding);
         self.dispatch_waits |= self.work.may_match();

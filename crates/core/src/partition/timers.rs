@@ -12,16 +12,16 @@ use tidemill_rows::{
     Key,
     journal::{NewRecord, kind},
     table::{
-        ExecutionState, StepState, Timer, TimerKind, owner_of_timer_value, request_timer_value,
-        timer_key, timer_key_in, timer_of_key, timer_value,
+        ExecutionState, SignalKind, StepState, Timer, TimerKind, owner_of_timer_value,
+        request_timer_value, signal_of_key, timer_key, timer_key_in, timer_of_key, timer_value,
     },
 };
 use tidemill_types::{ExecutionId, FlowId, Timestamp, limits::TIMERS_LOADED_MAX};
 
 use self::ahead::Ahead;
-use super::{Partition, SYSTEM, disk_use::owner_of};
+use super::{Partition, SYSTEM, budget::fuel_of_rows, disk_use::owner_of};
 use crate::{
-    Culprit, Owner, TenantTurns,
+    Culprit, HeldSteps, Owner, TenantTurns,
     write_buffer::{Damage, Rows, WriteBuffer},
 };
 
@@ -54,6 +54,8 @@ pub(super) struct Timers {
     due: BTreeSet<Timer>,
     /// Timers of schedules that may not start anything at present.
     busy: BTreeMap<Timer, Owner>,
+    /// Due timers that wait for space on the disk.
+    held: BTreeMap<Timer, Owner>,
     /// When the timers in `busy` join `turns` again.
     busy_until: Timestamp,
     ahead: Ahead,
@@ -100,6 +102,7 @@ impl Default for Timers {
             turns: TenantTurns::default(),
             due: BTreeSet::new(),
             busy: BTreeMap::new(),
+            held: BTreeMap::new(),
             busy_until: Timestamp::default(),
             ahead: Ahead::default(),
         }
@@ -186,6 +189,7 @@ impl Timers {
         self.due.remove(&timer);
         self.near.remove(&timer);
         self.busy.remove(&timer);
+        self.held.remove(&timer);
     }
 
     /// Lets a due timer join the turns.
@@ -211,6 +215,17 @@ impl Timers {
             for (timer, owner) in std::mem::take(&mut self.busy) {
                 self.join(timer, owner);
             }
+        }
+    }
+
+    /// Lets the timers try again that wait for space, unless their owners are still held.
+    pub fn release_held(&mut self, held: &HeldSteps) {
+        let free: BTreeMap<_, _>;
+        (self.held, free) = std::mem::take(&mut self.held)
+            .into_iter()
+            .partition(|(_, owner)| held.contains(*owner));
+        for (timer, owner) in free {
+            self.join(timer, owner);
         }
     }
 
@@ -348,10 +363,31 @@ impl Partition {
             TimerKind::Retire | TimerKind::ForgetRequest => false,
             kind => !kind.is_of_flow() && !self.is_readable(id, rows)?,
         };
-        if stays {
+        if stays || self.waits_for_space(timer, rows)? {
             return Ok(());
         }
         self.fire(timer, rows)
+    }
+
+    /// Holds a timer that may store messages, while the steps of its flow are held. Thousands of steps can each store a signal,
+    /// or a copy of their input.
+    fn waits_for_space(&mut self, timer: Timer, rows: &dyn Rows) -> Result<bool, Damage> {
+        let id = timer.step.execution;
+        let owner = match timer.kind {
+            _ if matches!(self.held, HeldSteps::None) => None,
+            TimerKind::Wait if self.hydrate(id, rows)? => Some(owner_of(&self.executions[id].row)),
+            TimerKind::ForgetRequest => self
+                .request_of_timer(timer, rows)?
+                .filter(|(_, key)| matches!(signal_of_key(key), Some((SignalKind::OnWay, _))))
+                .map(|(owner, _)| owner),
+            _ => None,
+        };
+        let Some(owner) = owner.filter(|owner| self.held.contains(*owner)) else {
+            return Ok(false);
+        };
+        self.spend(fuel_of_rows(1));
+        self.timers.held.insert(timer, owner);
+        Ok(true)
     }
 
     /// Lets a schedule wait while a request could not start its flow either. Nothing is written meanwhile, and `catchUp`

@@ -103,6 +103,30 @@ fn early_signals_are_kept_in_order_for_one_step_each_until_their_time_is_over() 
 }
 
 #[test]
+fn signals_and_timeouts_for_many_steps_wait_for_space() {
+    let (mut bench, flow) = bench();
+    let paid: Vec<_> = (0..40).map(|_| bench.await_payment(flow, 7)).collect();
+    let ids = [paid[39], bench.await_payment(flow, 8)];
+    let large = json!("x".repeat(1_000_000));
+    assert_eq!(bench.signal(flow, ["paid", "7"], large, "a"), Ok(true));
+    let mut states = |held, hours: u64| {
+        bench.partition.hold_steps(held);
+        for _ in 0..60 {
+            bench.advance(hours * HOUR_MS / 60);
+        }
+        ids.map(|id| bench.state(id))
+    };
+    use {
+        crate::HeldSteps,
+        ExecutionState::{Failed, Running, Succeeded},
+    };
+    assert_eq!(states(HeldSteps::All, 1), [Running, Running]);
+    assert_eq!(states(HeldSteps::None, 1), [Succeeded, Running]);
+    assert_eq!(states(HeldSteps::All, 48), [Succeeded, Running]);
+    assert_eq!(states(HeldSteps::None, 1), [Succeeded, Failed]);
+}
+
+#[test]
 fn step_that_has_ended_takes_no_signal() {
     let (mut bench, flow) = bench();
     let timed_out = bench.await_payment(flow, 7);
