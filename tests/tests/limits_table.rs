@@ -15,6 +15,10 @@ const SKIPPED: [&str; 2] = ["shares/", "tidemill/"];
 /// callers share needs `tidemill_shares`.
 const SEMAPHORES: &[(&str, &str)] = &[
     (
+        "leader/src/turns/processor.rs",
+        "each account and each tenant has its own",
+    ),
+    (
         "leader/src/actor.rs",
         "tenants have got their shares of this room before, in `admission.rs`",
     ),

@@ -10,7 +10,6 @@ pub mod balance;
 pub mod checks;
 pub mod node;
 pub mod peer;
-pub mod processor;
 pub mod route;
 pub mod rows;
 pub mod scoped;
@@ -18,3 +17,4 @@ pub mod status;
 pub mod turns;
 
 pub use node::{Faults, Node};
+pub use turns::processor;

@@ -4,6 +4,8 @@
 //! a few turns exist. Tenants share them, and the accounts of a tenant share its part: nobody waits for all requests of
 //! somebody else. See [`Shares`].
 
+pub mod processor;
+
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, PoisonError},
@@ -14,7 +16,7 @@ use tidemill_shares::Shares;
 use tidemill_types::{Scope, TenantId, limits::TURN_WAIT_MS_MAX};
 use tokio::{task::block_in_place, time::timeout};
 
-use crate::{actor::AskError, checks::CheckResult, processor};
+use crate::{actor::AskError, checks::CheckResult};
 
 /// When the caller should try again after it has waited in vain.
 const RETRY_AFTER_MS: u64 = 1_000;

@@ -28,7 +28,7 @@ use tokio::{
     task::block_in_place,
 };
 
-use crate::turns::{Party, party};
+use super::{Party, party};
 
 /// A poll is expensive from this processor time on.
 const EXPENSIVE: Duration = Duration::from_millis(10);
@@ -195,7 +195,7 @@ pub fn has_turn() -> bool {
 }
 
 /// Runs work that has a turn of its own. It holds up no other request of the account.
-pub(crate) fn exempt<T>(work: impl FnOnce() -> T) -> T {
+pub(super) fn exempt<T>(work: impl FnOnce() -> T) -> T {
     drop(POLLED.with_borrow_mut(|polled| polled.as_mut()?.turn.take()));
     let before = thread_time();
     let output = work();
