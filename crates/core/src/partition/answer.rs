@@ -89,7 +89,8 @@ impl Partition {
             }
             return Err(Rejection::AlreadyAnswered { step: id, by, at }.into());
         }
-        if data.len() > SMALL_BYTES {
+        // `output` can make a large message of a small answer.
+        if data.len() > SMALL_BYTES || wait_for.output.is_some() {
             self.check_disk(execution)?;
         }
         // Names of accounts mean something only in their own tenant.

@@ -16,7 +16,7 @@ use tidemill_rows::{
     key::{self, Table, after, after_prefix},
     table::{CallId, CallKind, CallMessage, CallRow, call_of_key, execution_of_key},
 };
-use tidemill_types::{FlowId, PartitionId};
+use tidemill_types::{ExecutionId, FlowId, PartitionId};
 
 pub(super) use self::outbox::Outbox;
 use self::outbox::{Item, Route};
@@ -25,7 +25,7 @@ use super::{
     budget::{fuel_of_bytes, fuel_of_rows},
 };
 use crate::{
-    Culprit, Owner,
+    Culprit, HeldSteps, Owner,
     command::PartitionEffect,
     write_buffer::{Damage, Rows},
 };
@@ -74,11 +74,23 @@ impl Partition {
                 }
                 Ok(())
             }
+            (CallKind::Ended, _) if self.lacks_space(message.parent.call.execution, rows)? => {
+                self.send(message.answer(CallKind::Postponed));
+                Ok(())
+            }
             _ => {
                 let culprit = Culprit::Execution(message.parent.call.execution);
                 self.work_on(culprit, |partition| partition.hear_answer(message, rows))
             }
         }
+    }
+
+    /// Returns true if an execution would store a result, but its steps wait for space on the disk.
+    fn lacks_space(&mut self, id: ExecutionId, rows: &dyn Rows) -> Result<bool, Damage> {
+        Ok(!matches!(self.held, HeldSteps::None)
+            && self.hydrate(id, rows)?
+            && !self.executions[id].row.state.is_ended()
+            && self.check_disk(id).is_err())
     }
 
     /// Sends the messages that are due, until the batch is full.

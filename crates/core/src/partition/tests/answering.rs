@@ -446,3 +446,12 @@ fn flow_that_waits_for_disk_space_takes_only_small_answers() {
     assert!(matches!(large, Err(Rejection::DiskFull(_))), "{large:?}");
     assert_eq!(bench.answer(step, json!({"ok": true})), Ok(true));
 }
+
+#[test]
+fn flow_that_waits_for_disk_space_computes_no_output_of_an_answer() {
+    let mut bench = Bench::with_worker(1);
+    let step = bench.asking(ONLY_WAIT, "output: '{% [$, 1] %}'");
+    bench.partition.hold_steps(crate::HeldSteps::All);
+    let small = bench.answer(step, json!(1));
+    assert!(matches!(small, Err(Rejection::DiskFull(_))), "{small:?}");
+}
