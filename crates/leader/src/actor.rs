@@ -330,6 +330,7 @@ impl<D: Supervised> PartitionHandle<D> {
         self.check()?;
         if let Some(owner) = D::new_work(&command)
             && let Some(reason) = self.shared.disk.rejects(self.partition(), owner)
+            && !D::is_remedy(&command)
         {
             self.shared.metrics.commands_shed.with(&["disk"]).add(1);
             return Err(AskError::Unavailable(reason));

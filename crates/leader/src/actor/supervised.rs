@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use sha2::{Digest, Sha256};
+use tidemill_api::v1::resource::Spec;
 use tidemill_core::{
     Catalog, Decider, Partition,
     command::{
@@ -40,6 +41,11 @@ pub trait Supervised:
 
     /// Returns the approximate size of the command's payload in bytes.
     fn weight(command: &Self::Command) -> usize;
+
+    /// Returns true for new work that an operator needs while the disk is nearly full.
+    fn is_remedy(_command: &Self::Command) -> bool {
+        false
+    }
 
     /// Returns the command that records a panic in the journal, or `None` if this decider does not record panics.
     fn restarted(panic: Restarted) -> Option<Self::Command>;
@@ -295,6 +301,24 @@ impl Supervised for Partition {
 }
 
 impl Supervised for Catalog {
+    /// People must be able to log in, and to lock somebody out.
+    fn is_remedy(command: &CatalogCommand) -> bool {
+        let CatalogCommand::ApplyResource { request, .. } = command else {
+            return false;
+        };
+        match request
+            .resource
+            .as_ref()
+            .and_then(|resource| resource.spec.as_ref())
+        {
+            Some(Spec::Token(token)) => token.temporary,
+            Some(Spec::User(user)) => user.disabled,
+            Some(Spec::ServiceAccount(account)) => account.disabled,
+            Some(Spec::Connection(connection)) => connection.disabled,
+            _ => false,
+        }
+    }
+
     fn name(command: &CatalogCommand) -> &'static str {
         match command {
             CatalogCommand::Apply(_) => "apply",
