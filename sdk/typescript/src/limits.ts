@@ -32,6 +32,8 @@ export const LOG_BYTES_MAX = 256 * 1024
 export const ERROR_TEXT_BYTES_MAX = 4 * 1024
 /** A larger completion could end the stream each time it is sent. The server's limit for a result is lower. */
 export const COMPLETION_BYTES_MAX = 32 * 1024 * 1024
+/** The server ends a stream with 500,000 items in one request. This leaves room for the rest of it. */
+export const COMPLETION_ITEMS_MAX = 400_000
 export const COMPLETIONS_PER_MESSAGE_MAX = 256
 /** A message with this many bytes gets no further completion. */
 export const COMPLETION_BYTES_PER_MESSAGE = 512 * 1024

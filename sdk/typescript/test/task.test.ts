@@ -63,6 +63,8 @@ test('anything that a function throws becomes an error within the limits', async
   assert.match((await errorOf(() => raise(new Fatal('A', 'b', new Map()))))!.message, /details is an instance of Map/)
   const attachments = { file: new Uint8Array(33 << 20) }
   assert.equal((await errorOf((_, task) => task.send(1, { attachments })))?.code, 'RESULT_TOO_LARGE')
+  const headers = Object.fromEntries(Array.from({ length: 400_000 }, (_, at) => [`h${at}`, '']))
+  assert.equal((await errorOf((_, task) => task.send(1, { headers })))?.code, 'RESULT_TOO_LARGE')
   const { log } = await runFunction((_, task) => [1, 2, 3].forEach(() => task.log('x'.repeat(100_000))), null)
   assert.equal(log.trimEnd().length, 256 * 1024)
 })

@@ -8,12 +8,40 @@ use std::{
 };
 
 use prost::Message as _;
-use tidemill_proto::v1::Completion;
+use tidemill_proto::v1::{Completion, StepError, completion};
+use tidemill_types::limits::{GRPC_REQUEST_ITEMS_MAX, WORK_MESSAGE_BYTES_MAX};
 use tokio::time::Instant;
 
 use crate::limits::{
     COMPLETION_BYTES_PER_MESSAGE, COMPLETIONS_PER_MESSAGE_MAX, RESEND_AFTER, RETRY_PAUSE,
 };
+
+/// Limits of one completion. They leave room for the rest of its request.
+const ITEMS_MAX: usize = GRPC_REQUEST_ITEMS_MAX / 5 * 4;
+const BYTES_MAX: usize = WORK_MESSAGE_BYTES_MAX - COMPLETION_BYTES_PER_MESSAGE;
+
+/// Replaces a result for which the server would end the stream. It would be sent again for ever, and block all others.
+fn fail_if_too_large(done: &mut Completion) {
+    let mut items = 0;
+    if let Some(completion::Outcome::Success(success)) = &done.outcome {
+        for output in &success.messages {
+            let parts = output.message.as_ref().map_or(0, |message| {
+                message.headers.len() + message.attachments.len()
+            });
+            items += 1 + output.targets.len() + parts;
+        }
+    }
+    if items > ITEMS_MAX || done.encoded_len() > BYTES_MAX {
+        done.outcome = Some(completion::Outcome::Error(StepError {
+            code: "RESULT_TOO_LARGE".into(),
+            message: format!(
+                "a result may have {BYTES_MAX} bytes, and {ITEMS_MAX} messages, headers, attachments and targets in all"
+            ),
+            fatal: true,
+            ..StepError::default()
+        }));
+    }
+}
 
 #[derive(Debug)]
 struct Pending {
@@ -50,7 +78,8 @@ impl Outbox {
     }
 
     /// Stores a completion and queues it.
-    pub(super) fn put(&mut self, completion: Completion) {
+    pub(super) fn put(&mut self, mut completion: Completion) {
+        fail_if_too_large(&mut completion);
         let task_id = completion.task_id.clone();
         let due = None;
         let old = self
@@ -146,6 +175,18 @@ mod tests {
             task_id.to_owned(),
             Ok(Outcome::json(json!("x".repeat(1000)))),
         )
+    }
+
+    #[test]
+    fn result_that_no_server_accepts_fails_its_step() {
+        let mut many = done("a");
+        if let Some(completion::Outcome::Success(success)) = &mut many.outcome {
+            success.messages[0].targets = vec![String::new(); ITEMS_MAX];
+        }
+        let mut outbox = Outbox::default();
+        outbox.put(many);
+        let sent = outbox.batch(Instant::now()).remove(0).outcome;
+        assert!(matches!(sent, Some(completion::Outcome::Error(error)) if error.fatal));
     }
 
     #[test]

@@ -4,7 +4,7 @@ import { create } from '@bufbuild/protobuf'
 import { StepErrorSchema } from '../generated/tidemill/v1/execution_pb.js'
 import * as wire from '../generated/tidemill/v1/worker_pb.js'
 import { encode, NotJson, segment, truncate } from '../json.js'
-import { COMPLETION_BYTES_MAX, ERROR_TEXT_BYTES_MAX } from '../limits.js'
+import { COMPLETION_BYTES_MAX, COMPLETION_ITEMS_MAX, ERROR_TEXT_BYTES_MAX } from '../limits.js'
 import { Fatal, Retryable } from './errors.js'
 import { describe, type Ending } from './steps.js'
 import { Task, type Host } from './task.js'
@@ -58,8 +58,19 @@ export async function runHandler(handler: Handler, raw: wire.Task, host: Host): 
   if (sizeOf(completion) > COMPLETION_BYTES_MAX) {
     const message = 'the result is larger than 32 MiB: store the data elsewhere, and return its address'
     completion.outcome = failure(new Fatal('RESULT_TOO_LARGE', message))
+  } else if (itemsOf(completion) > COMPLETION_ITEMS_MAX) {
+    const message = 'a result may have 400,000 messages, headers, attachments and targets in all'
+    completion.outcome = failure(new Fatal('RESULT_TOO_LARGE', message))
   }
   return completion
+}
+
+function itemsOf({ outcome }: wire.Completion): number {
+  let items = 0
+  for (const { message, targets } of outcome.case === 'success' ? outcome.value.messages : []) {
+    items += 1 + targets.length + Object.keys(message!.headers).length + Object.keys(message!.attachments).length
+  }
+  return items
 }
 
 /** Returns about the number of bytes on the wire, at less cost than encoding. */
