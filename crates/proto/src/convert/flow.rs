@@ -36,8 +36,7 @@ pub fn flow_status_filter(number: i32) -> Result<Option<FlowStatus>, i32> {
 }
 
 /// The texts of a flow that its row holds only inside the document.
-#[derive(Clone, Debug, Default, serde::Deserialize)]
-#[serde(default)]
+#[derive(Clone, Debug, Default)]
 pub struct FlowText {
     /// Description for people.
     pub description: String,
@@ -49,8 +48,23 @@ impl FlowText {
     /// Reads the texts from a canonical document. Missing texts stay empty.
     #[must_use]
     pub fn of(document: &[u8]) -> Self {
-        // Each look-up of a flow comes here, so the graph is only skipped.
-        serde_json::from_slice(document).unwrap_or_default()
+        /// Each look-up of a flow comes here, so the graph is only skipped.
+        #[derive(Default, serde::Deserialize)]
+        #[serde(default)]
+        struct Keys {
+            description: serde_json::Value,
+            labels: serde_json::Value,
+        }
+        let keys: Keys = serde_json::from_slice(document).unwrap_or_default();
+        let labels = keys.labels.as_object();
+        Self {
+            description: keys.description.as_str().unwrap_or_default().to_owned(),
+            labels: labels
+                .into_iter()
+                .flatten()
+                .filter_map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned())))
+                .collect(),
+        }
     }
 }
 
