@@ -48,6 +48,16 @@ async fn mounted_full_disk_blocks_writes_until_it_has_space_again() -> Result<()
         ..StartExecutionRequest::default()
     };
     let waiting = client.start_execution(request).await?.execution_id;
+    // Steps wait for space without trying to write. But the removal of this execution tries it.
+    let brief = WAIT
+        .replace("2s", "1ms")
+        .replace("name: wait", "name: brief\nretention: 2s");
+    let request = StartExecutionRequest {
+        flow: client.apply_and_start(&brief).await?.id,
+        wait_ms: 30_000,
+        ..StartExecutionRequest::default()
+    };
+    client.start_execution(request).await?;
     disk.fill()?;
     until("the node reports that its disk is full", async || {
         let status = client.send(GetStatusRequest {}).await.ok()?;
