@@ -15,7 +15,7 @@ const SKIPPED: [&str; 2] = ["shares/", "tidemill/"];
 /// callers share needs `tidemill_shares`.
 const SEMAPHORES: &[(&str, &str)] = &[
     (
-        "leader/src/turns/processor.rs",
+        "leader/src/turns/debts.rs",
         "each account and each tenant has its own",
     ),
     (

@@ -4,6 +4,7 @@
 //! a few turns exist. Tenants share them, and the accounts of a tenant share its part: nobody waits for all requests of
 //! somebody else. See [`Shares`].
 
+mod debts;
 pub mod processor;
 
 use std::{

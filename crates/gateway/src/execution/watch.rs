@@ -72,7 +72,7 @@ async fn local(
     let rows = Leader::new(&caller, home.clone()).read().await?;
     rows.execution(id)?;
     let (sender, receiver) = mpsc::channel(QUEUE);
-    tokio::spawn(async move {
+    tidemill_leader::processor::spawn(async move {
         let leader = Leader::new(&caller, home);
         let gone = sender.clone();
         let ended = tokio::select! {

@@ -75,7 +75,7 @@ pub fn read(caller: Caller, request: ReadJournalRequest) -> Result<Reading, Stat
     let Caller { gateway, scope, .. } = caller;
     let reader = check(&request, &gateway.node, scope.tenant)?;
     let (sender, receiver) = mpsc::channel(QUEUE);
-    tokio::spawn(async move {
+    tidemill_leader::processor::spawn(async move {
         let node = &gateway.node;
         let gone = sender.clone();
         let ended = tokio::select! {

@@ -1,19 +1,18 @@
 //! Keeps expensive requests off the threads that answer all others.
 //!
 //! Work that is known to take long has [turns](crate::turns). But with the right input, nearly any request can be expensive. So
-//! each poll of a request is measured. After an expensive one, the requests of that account take turns for a while, and the other
+//! each poll of a request is measured. While an account or its tenant has used too much, its requests take turns, and the other
 //! tasks of their thread move to another one. A request holds its turn only during a poll, never while it waits.
 //!
 //! The state belongs to the process, like the threads that it protects.
 
 use std::{
     cell::{Cell, RefCell},
-    collections::BTreeMap,
     future::poll_fn,
     pin::Pin,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        Arc, LazyLock, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, Ordering::Relaxed},
     },
     task::{Context, Poll, ready},
     time::{Duration, Instant},
@@ -25,31 +24,28 @@ use tidemill_types::Scope;
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
     sync::{OwnedSemaphorePermit, Semaphore},
-    task::block_in_place,
+    task::{JoinHandle, block_in_place},
 };
 
-use super::{Party, party};
+use super::{Party, debts::Debts, party};
 
-/// A poll is expensive from this processor time on.
-const EXPENSIVE: Duration = Duration::from_millis(10);
-/// After it, the account takes turns for this many times its cost. So it gets at most this part of a thread without turns.
-const WATCHED_PER_COST: u32 = 10;
+/// A poll is charged if as many of them as there are ready tasks would take this long. So a node that keeps up charges only those
+/// of a millisecond, and cheaper ones never pay for a turn.
+const DELAY_MAX: Duration = Duration::from_millis(256);
+/// Size of the queue of each of tokio's threads. Only the number of further tasks is known.
+const READY_UNSEEN: u32 = 256;
+/// A shorter poll costs less than a turn would.
+const CHARGED_MIN: Duration = Duration::from_micros(100);
 /// Reading the processor time needs a system call, so a reading is used for this long.
 const READING_AGE_MAX: Duration = Duration::from_millis(1);
 
 /// The turn of an account, and that of its tenant.
 type Turn = [OwnedSemaphorePermit; 2];
 
-/// An account whose requests take turns.
-struct Watched {
-    until: Instant,
-    of_account: Arc<Semaphore>,
-    of_tenant: Arc<Semaphore>,
-}
-
-static WATCHED: Mutex<BTreeMap<Party, Watched>> = Mutex::new(BTreeMap::new());
-/// Saves the lock while no account is watched.
-static IS_ANY_WATCHED: AtomicBool = AtomicBool::new(false);
+static DEBTS: Mutex<Debts> = Mutex::new(Debts::NONE);
+static BEGUN: LazyLock<Instant> = LazyLock::new(Instant::now);
+/// The milliseconds after [`BEGUN`] from which nobody needs a turn. It saves the lock.
+static TURNS_UNTIL_MS: AtomicU64 = AtomicU64::new(0);
 
 /// The request that a thread polls.
 struct Polled {
@@ -73,40 +69,49 @@ impl Drop for Polling {
     }
 }
 
-fn lock() -> MutexGuard<'static, BTreeMap<Party, Watched>> {
-    WATCHED.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock() -> MutexGuard<'static, Debts> {
+    DEBTS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Returns the turns that an account needs, if it is watched.
-fn turns_of(party: &Party) -> Option<[Arc<Semaphore>; 2]> {
-    if !IS_ANY_WATCHED.load(Relaxed) {
+fn millis(at: Instant) -> u64 {
+    at.saturating_duration_since(*BEGUN).as_millis() as u64
+}
+
+/// Returns the turns of an account, if it needs one.
+fn turns_of(party: &Party) -> Option<Arc<Semaphore>> {
+    let now = Instant::now();
+    if millis(now) >= TURNS_UNTIL_MS.load(Relaxed) {
         return None;
     }
-    let (mut all, now) = (lock(), Instant::now());
-    // Turns that are in use must stay, in case the account is watched again.
-    all.retain(|_, one| now < one.until || Arc::strong_count(&one.of_account) > 1);
-    IS_ANY_WATCHED.store(!all.is_empty(), Relaxed);
-    let one = all.get(party).filter(|one| now < one.until)?;
-    Some([&one.of_account, &one.of_tenant].map(Arc::clone))
+    lock().turns_of_account(party, now)
 }
 
-fn watch(party: &Party, cost: Duration) {
-    let runtime = Handle::current();
-    if runtime.runtime_flavor() != RuntimeFlavor::MultiThread {
+async fn take_turn(party: Party, of_account: Arc<Semaphore>) -> Turn {
+    let of_account = of_account.acquire_owned().await;
+    let of_tenant = lock().turns_of_tenant(&party, Instant::now());
+    [of_account, of_tenant.acquire_owned().await].map(|turn| turn.expect("never closed"))
+}
+
+/// Charges a poll that has lasted this long. `used` reads its processor time: the wall clock alone would blame an account for a
+/// busy machine.
+fn charge(party: &Party, lasted: Duration, used: impl FnOnce() -> Duration) {
+    if lasted < CHARGED_MIN {
         return;
     }
-    let turns = || Arc::new(Semaphore::new(runtime.metrics().num_workers().div_ceil(2)));
-    let (mut all, until) = (lock(), Instant::now() + cost * WATCHED_PER_COST);
-    let colleague = all.iter().find(|((tenant, _), _)| *tenant == party.0);
-    let of_tenant = colleague.map_or_else(turns, |(_, one)| Arc::clone(&one.of_tenant));
-    let new = || Watched {
-        until,
-        of_account: turns(),
-        of_tenant,
-    };
-    let one = all.entry(party.clone()).or_insert_with(new);
-    one.until = one.until.max(until);
-    IS_ANY_WATCHED.store(true, Relaxed);
+    let runtime = Handle::current();
+    let metrics = runtime.metrics();
+    let threads = metrics.num_workers();
+    let ready = u32::try_from(metrics.global_queue_depth() / threads).unwrap_or(u32::MAX);
+    let least = DELAY_MAX / ready.saturating_add(READY_UNSEEN);
+    if lasted < least || runtime.runtime_flavor() != RuntimeFlavor::MultiThread {
+        return;
+    }
+    let cost = used().min(lasted);
+    if cost >= least {
+        let now = Instant::now();
+        let needs_turns = lock().charge(party, cost, threads.div_ceil(2), now);
+        TURNS_UNTIL_MS.fetch_max(millis(now + needs_turns), Relaxed);
+    }
 }
 
 /// Measures the polls of one task that answers requests.
@@ -124,12 +129,10 @@ impl Meter {
         context: &mut Context<'_>,
     ) -> Poll<F::Output> {
         if self.waits.is_none()
-            && let Some([account, tenant]) = self.party.as_ref().and_then(turns_of)
+            && let Some(party) = &self.party
+            && let Some(turns) = turns_of(party)
         {
-            self.waits = Some(Box::pin(async {
-                let turn = [account.acquire_owned().await, tenant.acquire_owned().await];
-                turn.map(|turn| turn.expect("never closed"))
-            }));
+            self.waits = Some(Box::pin(take_turn(party.clone(), turns)));
         }
         let Some(waits) = &mut self.waits else {
             return self.measure(None, || task.poll(context));
@@ -154,19 +157,21 @@ impl Meter {
         }));
         let output = poll();
         if let Some(polled) = POLLED.take() {
-            // The wall clock alone would blame an account for a busy machine.
-            if begun.elapsed() >= EXPENSIVE
-                && let Some(party) = &polled.party
-            {
-                let cost = thread_time().saturating_sub(reading.1 + polled.exempt);
-                if cost >= EXPENSIVE {
-                    watch(party, cost);
-                }
+            if let Some(party) = &polled.party {
+                let used = || thread_time().saturating_sub(reading.1 + polled.exempt);
+                charge(party, begun.elapsed(), used);
             }
             self.party = polled.party;
         }
         output
     }
+}
+
+/// Starts a task for the account of the present one, with a [`Meter`] of its own.
+pub fn spawn<F: Future<Output: Send> + Send + 'static>(task: F) -> JoinHandle<F::Output> {
+    let party = POLLED.with_borrow(|polled| polled.as_ref()?.party.clone());
+    let (mut meter, mut task) = (Meter { party, waits: None }, Box::pin(task));
+    tokio::spawn(poll_fn(move |context| meter.poll(task.as_mut(), context)))
 }
 
 /// Names the account for which the present task works, and waits for its turn if it needs one. Does nothing outside a [`Meter`].
@@ -209,10 +214,9 @@ pub(super) fn exempt<T>(work: impl FnOnce() -> T) -> T {
 
 #[cfg(test)]
 mod tests {
-    use std::{pin::pin, sync::mpsc::sync_channel};
+    use std::sync::mpsc::sync_channel;
 
     use tidemill_types::TenantId;
-    use tokio::task::JoinHandle;
 
     use super::*;
 
@@ -225,33 +229,36 @@ mod tests {
 
     /// Runs a request. Returns whether it has needed a turn.
     fn request(tenant: u32, work: impl FnOnce() + Send + 'static) -> JoinHandle<bool> {
-        tokio::spawn(async move {
-            let mut task = pin!(async {
-                enter(&scope(tenant)).await;
-                work();
-                has_turn()
-            });
-            let mut meter = Meter::default();
-            poll_fn(|context| meter.poll(task.as_mut(), context)).await
+        spawn(async move {
+            enter(&scope(tenant)).await;
+            work();
+            has_turn()
         })
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn only_expensive_work_without_a_turn_lets_its_account_be_watched() {
         let compute = || {
-            let until = thread_time() + EXPENSIVE * 50;
+            let until = thread_time() + Duration::from_millis(500);
             while thread_time() < until {}
         };
-        let is_watched = || lock().contains_key(&party(&scope(1)));
+        let begun = Instant::now();
+        let is_watched = || lock().turns_of_account(&party(&scope(1)), begun).is_some();
         request(1, move || exempt(compute)).await.expect("done");
-        assert!(!is_watched());
+        assert!(turns_of(&party(&scope(1))).is_none());
         request(1, compute).await.expect("done");
         assert!(is_watched());
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn expensive_requests_leave_the_threads_to_others() {
-        watch(&party(&scope(2)), Duration::from_secs(600));
+        let long = Duration::from_secs(600);
+        charge(&party(&scope(2)), long, || long);
+        let stream = spawn(async {
+            enter(&scope(2)).await;
+            spawn(async { has_turn() }).await.expect("done")
+        });
+        assert!(stream.await.expect("done"), "tasks inherit their account");
         let (meet, met) = sync_channel(0);
         let first = request(2, move || {
             (0..2).for_each(|_| meet.send(()).expect("received"))

@@ -171,7 +171,7 @@ impl WorkerGateway {
             renewing: Arc::default(),
             error: watch::Sender::default(),
         };
-        tokio::spawn(line.run(welcome, inbound));
+        tidemill_leader::processor::spawn(line.run(welcome, inbound));
         Ok(Box::pin(delivery))
     }
 }

@@ -97,7 +97,7 @@ impl WorkerGateway {
         let connected = connected.map_err(status)?;
         let (sender, delivery) = Delivery::new();
         let (node, scope) = (Arc::clone(node), scope.clone());
-        tokio::spawn(async move {
+        tidemill_leader::processor::spawn(async move {
             let serves = &connected.session.hello.serves;
             let send_ping = || async {
                 let ping = WorkResponse {
