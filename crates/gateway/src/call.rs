@@ -143,11 +143,14 @@ pub(crate) fn hold<M: Method>(
     match memory.try_take_many(party(scope), bytes) {
         Some(share) => Ok(Some(share)),
         None if M::IS_WRITE => Err(AskError::Unknown.into()),
-        None => Err(AskError::Overloaded {
-            retry_after_ms: 1_000,
-        }
-        .into()),
+        None => Err(overloaded()),
     }
+}
+
+/// Returns the error for a call that finds no place or memory.
+pub(crate) fn overloaded() -> Status {
+    let retry_after_ms = 1_000;
+    AskError::Overloaded { retry_after_ms }.into()
 }
 
 /// The part of a node that answers a request.

@@ -22,7 +22,6 @@ use futures::{Stream, StreamExt as _};
 use tidemill_access::{self as access, Access, Refusal, SignedIn, until_revoked};
 use tidemill_api::{METHODS, Method as _};
 use tidemill_leader::{
-    actor::AskError,
     peer::forwarded_scope,
     processor,
     route::Origin,
@@ -39,7 +38,12 @@ use tidemill_types::{agent::MACHINE_PERMISSION, limits::OPEN_STREAMS_MAX};
 use tonic::{Status, body::Body, codegen::Service};
 
 use self::{anonymous::Anonymous, incoming::Incoming};
-use crate::{Caller, Handle, answer, call::hold, data_permission::data_or, late::starting};
+use crate::{
+    Caller, Handle, answer,
+    call::{hold, overloaded},
+    data_permission::data_or,
+    late::starting,
+};
 
 /// The permission of methods that need no token.
 const FOR_EVERYBODY: &str = "none";
@@ -269,11 +273,6 @@ impl Calls {
     pub async fn answer(&self, request: Request<Body>) -> Response<Body> {
         serve(self.handlers.get(request.uri().path()), request).await
     }
-}
-
-fn overloaded() -> Status {
-    let retry_after_ms = 1_000;
-    AskError::Overloaded { retry_after_ms }.into()
 }
 
 fn rejected(status: Status) -> Answer {
