@@ -328,10 +328,7 @@ impl<D: Supervised> PartitionHandle<D> {
     /// [`AskError`]. After [`AskError::Unknown`], the caller may repeat the command if it has a request id.
     pub async fn ask(&self, command: D::Command) -> Result<D::Reply, AskError> {
         self.check()?;
-        if let Some(owner) = D::new_work(&command)
-            && let Some(reason) = self.shared.disk.rejects(self.partition(), owner)
-            && !D::is_remedy(&command)
-        {
+        if let Some(reason) = self.lacks_space(&command) {
             self.shared.metrics.commands_shed.with(&["disk"]).add(1);
             return Err(AskError::Unavailable(reason));
         }
@@ -339,6 +336,15 @@ impl<D: Supervised> PartitionHandle<D> {
         self.admit(command, Some(reply))?;
         // The actor has dropped the command without a reply, so the outcome is not known.
         answer.await.unwrap_or(Err(AskError::Unknown))
+    }
+
+    /// Returns why the disk has no space for a command, if that is so.
+    fn lacks_space(&self, command: &D::Command) -> Option<String> {
+        let (disk, owner) = (&self.shared.disk, D::new_work(command)?);
+        let rejected = disk
+            .rejects(self.partition(), owner)
+            .filter(|_| !D::is_remedy(command));
+        rejected.or_else(|| disk.ration(owner.tenant, D::ration(command)?))
     }
 
     /// Sends a command that its sender repeats until it has an effect. Drops it if its owner has used up its share of the queue,

@@ -1,12 +1,22 @@
 //! How full the node's disk is, and who must wait because of that.
 
-use std::sync::{
-    Arc, PoisonError, RwLock,
-    atomic::{AtomicBool, Ordering::Relaxed},
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex, PoisonError, RwLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
 };
 
 use tidemill_core::{HeldSteps, OverShare, Owner};
-use tidemill_types::PartitionId;
+use tidemill_types::{PartitionId, TenantId};
+use tokio::time::Instant;
+
+/// While space is rationed, a tenant may make this many changes of one kind at once.
+const RATION: u32 = 500;
+/// Then it gets another one after this time.
+const RATION_EVERY: Duration = Duration::from_secs(10);
 
 /// How full the node's disk is. The actors of all partitions share it.
 #[derive(Debug, Default)]
@@ -17,6 +27,10 @@ pub struct DiskSpace {
     pub is_tight: AtomicBool,
     /// No steps begin, because the cluster is a copy whose running executions are being cancelled.
     pub is_copy: AtomicBool,
+    /// Changes of the catalog are rationed. Each leaves a record in the journal, which counts for nobody and cannot be deleted.
+    pub is_rationed: AtomicBool,
+    /// When the ration of a tenant for a kind of change is whole again.
+    rations: Mutex<BTreeMap<(TenantId, &'static str), Instant>>,
     /// True while somebody must wait. Usually nobody does, and then this saves the lock.
     has_limited: AtomicBool,
     limited: RwLock<Limited>,
@@ -80,6 +94,25 @@ impl DiskSpace {
         ))
     }
 
+    /// Counts a change of this kind. Returns why it is rejected, if it is.
+    pub(super) fn ration(&self, tenant: TenantId, kind: &'static str) -> Option<String> {
+        if !self.is_rationed.load(Relaxed) {
+            return None;
+        }
+        let now = Instant::now();
+        let mut rations = self.rations.lock().unwrap_or_else(PoisonError::into_inner);
+        let whole_at = rations.entry((tenant, kind)).or_insert(now);
+        let later = now.max(*whole_at) + RATION_EVERY;
+        if later > now + RATION_EVERY * RATION {
+            let seconds = RATION_EVERY.as_secs();
+            return Some(format!(
+                "the disk is nearly full, so this tenant can make only one such change in {seconds} s: ask the operator for more space"
+            ));
+        }
+        *whole_at = later;
+        None
+    }
+
     /// Returns the steps that may not begin.
     pub(super) fn held_steps(&self, partition: PartitionId) -> HeldSteps {
         if self.is_tight.load(Relaxed) || self.is_copy.load(Relaxed) {
@@ -96,5 +129,32 @@ impl DiskSpace {
         } else {
             HeldSteps::None
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn each_tenant_has_a_ration_for_each_kind_of_change() {
+        let disk = DiskSpace::default();
+        let accepted = |tenant, kind| {
+            (0..1_000)
+                .filter(|_| disk.ration(TenantId(tenant), kind).is_none())
+                .count()
+        };
+        assert_eq!(accepted(1, "event"), 1_000);
+        disk.is_rationed.store(true, Relaxed);
+        assert_eq!(
+            [
+                accepted(1, "event"),
+                accepted(1, "apply"),
+                accepted(2, "event")
+            ],
+            [500; 3]
+        );
+        tokio::time::advance(RATION_EVERY * 3).await;
+        assert_eq!(accepted(1, "event"), 3);
     }
 }

@@ -47,6 +47,11 @@ pub trait Supervised:
         false
     }
 
+    /// Returns the ration that new work uses while disk space is scarce. It needs none if it counts for a flow.
+    fn ration(_command: &Self::Command) -> Option<&'static str> {
+        None
+    }
+
     /// Returns the command that records a panic in the journal, or `None` if this decider does not record panics.
     fn restarted(panic: Restarted) -> Option<Self::Command>;
 
@@ -316,6 +321,20 @@ impl Supervised for Catalog {
             Some(Spec::ServiceAccount(account)) => account.disabled,
             Some(Spec::Connection(connection)) => connection.disabled,
             _ => false,
+        }
+    }
+
+    fn ration(command: &CatalogCommand) -> Option<&'static str> {
+        match command {
+            // A flood of events must not prevent backups, nor one of logins shut colleagues out.
+            CatalogCommand::RecordEvent { request, .. } if request.service == "tidemill" => {
+                Some("own_event")
+            }
+            CatalogCommand::ApplyResource { request, .. } if Self::is_remedy(command) => {
+                let is_login = matches!(request.resource.as_ref()?.spec, Some(Spec::Token(_)));
+                (!is_login).then_some("disable")
+            }
+            _ => Some(Self::name(command)),
         }
     }
 

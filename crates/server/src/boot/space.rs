@@ -2,6 +2,7 @@
 //!
 //! | free space | what waits |
 //! |---|---|
+//! | below 5 times the reserve | changes of the catalog beyond a ration for each tenant |
 //! | below 4 times the reserve | starts of flows that store more than their share |
 //! | below 3 times the reserve | starts of tenants that store more than their share |
 //! | below 2 times the reserve | the steps of these flows and tenants |
@@ -106,6 +107,8 @@ impl Watch {
         let free = space.free;
         self.disk
             .limit_partitions(self.replica.short_of_space(), self.replica.out_of_space());
+        let is_rationed = free < space.reserve.saturating_mul(5);
+        self.disk.is_rationed.store(is_rationed, Relaxed);
         self.disk.is_tight.store(space.tight, Relaxed);
         let was = self.disk.is_low.swap(space.low, Relaxed);
         if space.low && !was {
