@@ -19,7 +19,11 @@ impl Partition {
             let step = step_of_key(&key).ok_or_else(|| Damage::Missing("a lease's step".into()))?;
             match LeaseRow::from_bytes(value) {
                 Ok(mut row) => {
-                    row.was_restored |= self.config.may_be_old;
+                    // The worker may return only after the next restart, so the mark must be stored.
+                    if self.config.may_be_old && !row.was_restored {
+                        row.was_restored = true;
+                        self.writes.put(key, row.to_bytes());
+                    }
                     self.work.recover_lease(step, row, now);
                 }
                 Err(damage) => self.leave_damaged(step, damage.into(), rows)?,

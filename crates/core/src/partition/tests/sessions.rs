@@ -386,6 +386,10 @@ fn task_in_an_old_copy_may_have_run_although_its_worker_lacks_it() {
         bench.take();
         bench.config.may_be_old = may_be_old;
         bench.fail_over();
+        bench.advance(1);
+        // The worker returns only after the operator has removed the option.
+        bench.config.may_be_old = false;
+        bench.fail_over();
         bench.node_worker(1, 1, 1, &[]);
         assert_eq!(bench.take().may_have_run, may_be_old);
     }
