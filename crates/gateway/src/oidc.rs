@@ -330,7 +330,10 @@ impl SignOn {
             return Err(Failure::Disabled);
         }
         if connect.is_some() {
-            let text = format!("You can now log in with {}.", self.options().name);
+            let text = format!(
+                "You can now log in with {}. After a new password, connect again.",
+                self.options().name
+            );
             let link = Some((pending.next.as_str(), "Continue"));
             return Ok(message(
                 StatusCode::OK,

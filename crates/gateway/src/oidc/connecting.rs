@@ -33,7 +33,7 @@ impl Connecting {
 
     /// Returns whether the user is still logged in, and with all permissions of the account.
     ///
-    /// A person who is connected gets all of them, and keeps them when the user gets a new password. So a login that
+    /// A person who is connected gets all of them. So a login that
     /// has fewer permissions, or that has ended in the meantime, must not connect anybody.
     pub async fn is_logged_in(&self, gateway: &Arc<GatewayState>) -> Result<bool, Status> {
         let tenant = TenantId(self.tenant);

@@ -78,7 +78,15 @@ fn check(
             return Err(Rejection::invalid("identity", reason).into());
         }
         (Some(name), _) => name,
-        (None, Some(name)) => name.clone(),
+        (None, Some(name)) => {
+            // Replacing the password is what undoes this.
+            let user = resources.get::<User>(name)?;
+            if user.is_some_and(|user| user.password_hash.is_empty()) {
+                let reason = "only a user with a password can be connected: ask an administrator for an invitation";
+                return Err(Rejection::invalid("identity", reason).into());
+            }
+            name.clone()
+        }
         (None, None) if identity.grants.is_empty() => return Ok(None),
         (None, None) => {
             let user = User {

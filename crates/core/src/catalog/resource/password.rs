@@ -67,6 +67,13 @@ impl Catalog {
         // The password gives all permissions of the user, so the caller must have them.
         let change = [Some(&before), Some(&after)];
         check_rules(scope, resources, change, &[])?;
+        // Whoever had the old password, or a login, may have connected their own account at the provider.
+        if matches!(&before.spec, Some(Spec::User(user)) if !user.password_hash.is_empty())
+            && let Some(Spec::User(user)) = &mut after.spec
+            && user.identity.take().is_some()
+        {
+            check_rules(scope, resources, [Some(&before), Some(&after)], &[])?;
+        }
         for login in temporary_tokens(resources, &id)? {
             self.write_resource(scope, &request_id, Some(&login), None, rows)?;
         }

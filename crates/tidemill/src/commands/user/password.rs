@@ -42,6 +42,7 @@ impl Password {
             ..SetPasswordRequest::default()
         };
         context.send(request).await?;
+        context.output.note("Logins have ended, but other tokens stay valid. If this has replaced a password, single sign-on must be connected again.");
         let text = format!("{} has a new password", self.user);
         context.output.answer(json!({ "user": self.user }), text)
     }

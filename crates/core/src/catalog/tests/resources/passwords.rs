@@ -22,7 +22,7 @@ fn login(owner: &str, end: i64) -> Token {
 }
 
 impl Bench {
-    fn set_password(
+    pub(super) fn set_password(
         &mut self,
         scope: Scope,
         user: &str,

@@ -126,6 +126,7 @@ fn user_connects_one_person_whom_nobody_else_has() {
     let mut bench = Bench::new();
     for name in ["bob", "eve"] {
         bench.store(name, user(&["viewer"])).expect("created");
+        bench.set_password(Scope::open(), name, 1).expect("set");
     }
     bench.admit(connect("1", "bob")).expect("connected");
     assert_eq!(bench.identity("bob"), identity("1", &[]));
@@ -140,6 +141,22 @@ fn user_connects_one_person_whom_nobody_else_has() {
     bench.remove("user", "bob").expect("deleted");
     bench.admit(connect("2", "eve")).expect("connected");
     assert_eq!(bench.identity("eve"), identity("2", &[]));
+}
+
+#[test]
+fn nobody_stays_connected_when_the_password_is_replaced() {
+    let mut bench = Bench::new();
+    bench.admit(person("1", &["viewer"])).expect("admitted");
+    assert_eq!(pointers(bench.admit(connect("thief", "ada"))), ["identity"]);
+    bench.set_password(Scope::open(), "ada", 1).expect("set");
+    assert_eq!(bench.identity("ada"), identity("1", &["viewer"]));
+    bench.admit(connect("thief", "ada")).expect("connected");
+    bench.set_password(Scope::open(), "ada", 2).expect("set");
+    assert_eq!(
+        bench.admit(person("thief", &[])),
+        Ok(CatalogReply::default())
+    );
+    assert_eq!(bench.identity("ada"), None);
 }
 
 #[test]
