@@ -234,6 +234,7 @@ tests:
       - {series: 'tidemill_problem_count{instance="a", problem="journal_archive"}', values: 1+0x20}
       - {series: 'tidemill_problem_count{instance="a", problem="other_cluster"}', values: 1+0x20}
       - {series: 'tidemill_problem_count{instance="a", problem="work_set_aside"}', values: 1+0x20}
+      - {series: 'tidemill_problem_count{instance="a", problem="schedules_paused"}', values: 1+0x20}
       - {series: 'tidemill_actor_panics_total{instance="a", partition="1"}', values: 0+0x5 1+0x20}
     promql_expr_test:
       - eval_time: 20m
@@ -245,5 +246,6 @@ tests:
           - {labels: '{alertname="TidemillLeaderChanges"}', value: 1}
           - {labels: '{alertname="TidemillOtherCluster"}', value: 1}
           - {labels: '{alertname="TidemillPartitionStopped"}', value: 1}
+          - {labels: '{alertname="TidemillSchedulesPaused"}', value: 1}
           - {labels: '{alertname="TidemillSecretsKeyWrong"}', value: 1}
           - {labels: '{alertname="TidemillWorkSetAside"}', value: 1}

@@ -232,6 +232,14 @@ groups:
           summary: "Executions or schedules stand still, because Tidemill has failed on them. `tidemill cluster status` names them."
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillworksetaside
 
+      - alert: TidemillSchedulesPaused
+        expr: max(tidemill_problem_count{problem="schedules_paused"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Schedules are still paused after a restore. `tidemill cluster status` names their tenants."
+          runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillschedulespaused
+
       - alert: TidemillBug
         expr: increase(tidemill_actor_panics_total[1h]) > 0
         labels: {severity: warning}

@@ -12,7 +12,7 @@ use tidemill_sdk::{
     MessageJson as _,
     api::{ExecutionState, Message, StartExecutionRequest},
 };
-use tidemill_tests::{Api, Cluster, Reaction};
+use tidemill_tests::{Api, Cluster, Reaction, within};
 
 /// Each lookup has another answer. The requests after it use different parts of it.
 const FILE: &str = r#"
@@ -122,6 +122,50 @@ async fn backup_whose_keys_one_api_has_forgotten_is_restored_only_after_a_decisi
     old.cli().json(&["backup", "create", &place]).await?;
     drop(old);
     check_that_a_decision_is_needed(&place).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn schedules_that_a_restore_has_paused_are_a_problem_until_they_resume() -> Result<()> {
+    const NIGHTLY: &str = "{name: nightly, cron: '0 3 * * *', graph: {nodes: [{id: a, componentId: c, function: f}], edges: []}}";
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().display().to_string();
+    let old = Cluster::builder(1).partitions(1).start().await?;
+    old.client().await?.apply_and_start(NIGHTLY).await?;
+    old.cli().json(&["backup", "create", &place]).await?;
+    drop(old);
+    let mut new = Cluster::builder(1)
+        .partitions(1)
+        .name("restored")
+        .prepare()?;
+    let config = new.node(1).config.display().to_string();
+    let restore = [
+        "backup",
+        "restore",
+        &place,
+        "--config",
+        &config,
+        "--pause-schedules",
+    ];
+    new.cli().run(&restore).await?.success()?;
+    new.restart(1).await?;
+    let is_named = async || {
+        let problems = new.status_of(1).await.ok()?.problems;
+        Some(problems.iter().any(|problem| {
+            problem
+                .text
+                .contains("(1 of the tenant default in the environment default)")
+        }))
+    };
+    let patience = Duration::from_secs(60);
+    within(patience, "the status names it", async || {
+        is_named().await?.then_some(())
+    })
+    .await?;
+    new.cli().json(&["schedule", "resume", "nightly"]).await?;
+    within(patience, "the problem ends", async || {
+        (!is_named().await?).then_some(())
+    })
+    .await
 }
 
 async fn check_that_a_decision_is_needed(place: &str) -> Result<()> {

@@ -3,6 +3,8 @@
 //! `tidemill cluster status`, the console, `/ready` and the alerts all show this list. Nobody else may decide what counts as a
 //! problem, how it is called, or what to do about it. The command only merges the lists of the nodes, and knows who has answered it.
 
+mod paused;
+
 use std::{
     sync::{Arc, OnceLock},
     time::Duration,
@@ -29,6 +31,7 @@ use tidemill_types::{NodeId, PartitionId, duration::FlowDuration, limits::CLOCK_
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 
+pub use self::paused::{PAUSED_BY_RESTORE, PausedSchedules};
 use crate::GatewayState;
 
 /// How long a node may take to apply the entries that were committed when somebody asks. After that, it is behind.
@@ -104,6 +107,8 @@ kinds! {
     JournalArchive "journal_archive" false false "see docs/operations.md, \"Archive the journal\"";
     WorkSetAside "work_set_aside" false false
         "report a bug with the server log, then cancel or restart it (docs/operations.md, \"Work that is set aside\")";
+    SchedulesPaused "schedules_paused" false false
+        "tell these tenants to run `tidemill schedule resume FLOW` there, or to stop the flows";
     SettingsDiffer "settings_differ" false false
         "use the same value in every node.toml, and restart one node after the other";
 }
@@ -122,6 +127,7 @@ pub struct Health {
     /// Set when the node has joined its cluster.
     pub gateway: Arc<OnceLock<Arc<GatewayState>>>,
     pub shutdown: CancellationToken,
+    pub paused: PausedSchedules,
 }
 
 /// The problems that were found so far.
@@ -204,6 +210,9 @@ impl Health {
             if let Some(text) = set_aside(partition.partition(), &partition.system().stale()) {
                 found.everywhere(Kind::WorkSetAside, text);
             }
+        }
+        for text in self.paused.texts(node).await {
+            found.everywhere(Kind::SchedulesPaused, text);
         }
         let checks = (0..=node.partition_count()).map(|id| self.check(PartitionId(id)));
         let checks = futures::future::join_all(checks);
@@ -345,7 +354,10 @@ impl Health {
         }
         let (jumped, differs) = (&self.metrics.clock_ahead, &self.metrics.clock_difference);
         let is_wrong = self.replica.is_clock_wrong();
-        if let Some((kind, text)) = check_clock(is_wrong, jumped.get(), differs.get()) {
+        if is_wrong && self.replica.slot(PartitionId::CATALOG).awaits_clocks() {
+            let text = "it leads nothing, because it has started with a wall clock ahead of another node's, and too few run to tell which is right";
+            found.here(Kind::ClockWrong, text);
+        } else if let Some((kind, text)) = check_clock(is_wrong, jumped.get(), differs.get()) {
             found.here(kind, text);
         }
         if let Some(own) = &self.certificate {

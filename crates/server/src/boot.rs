@@ -219,6 +219,7 @@ pub async fn start_unless(
         certificate: certificates.as_ref().map(Certificates::own),
         certificate_fault: certificates.as_ref().map(Certificates::fault),
         key_source: config.secrets.clone(),
+        paused: Default::default(),
         gateway: Arc::clone(&callers.gateway),
         shutdown: shutdown.clone(),
     });

@@ -2,6 +2,7 @@
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use tidemill_gateway::health::PAUSED_BY_RESTORE;
 use tidemill_leader::rows::prefix_range;
 use tidemill_node::clock;
 use tidemill_proto::v1::{Alert, resource::Spec};
@@ -17,13 +18,17 @@ use tidemill_rows::{
 use tidemill_store::StateStore;
 use tidemill_types::{FlowId, PartitionId};
 
-/// The reason of the pause, as people see it in the list of schedules.
-const PAUSED: &str = "restored from a backup";
+/// Why the schedules of a copy are paused. Unlike after a restore, that is no problem.
+const COPIED: &str = "this cluster is a copy";
 /// Why a connection has no tokens, as people see it in the errors of its steps.
 const FORGOTTEN: &str = "this cluster is a copy, and its tokens belong to the old cluster";
 
 /// Pauses the schedules of a partition, like the leader would do it. `tidemill schedule resume` continues them.
-pub(super) fn pause_schedules(state: &StateStore, partition: PartitionId) -> anyhow::Result<()> {
+pub(super) fn pause_schedules(
+    state: &StateStore,
+    partition: PartitionId,
+    is_copy: bool,
+) -> anyhow::Result<()> {
     let now = clock::now();
     let mut changes = Vec::new();
     for (key, value) in rows(state, partition, Table::Schedule)? {
@@ -42,7 +47,7 @@ pub(super) fn pause_schedules(state: &StateStore, partition: PartitionId) -> any
         };
         let known = ScheduleControlRow {
             paused_at: Some(now),
-            reason: PAUSED.to_owned(),
+            reason: if is_copy { COPIED } else { PAUSED_BY_RESTORE }.to_owned(),
             ..known
         };
         changes.push(Mutation::Put {
@@ -174,10 +179,10 @@ mod tests {
             put(schedule_control_key(flow(2)), paused.to_bytes()),
         ];
         state.write(&rows).expect("written");
-        pause_schedules(&state, partition).expect("paused");
+        pause_schedules(&state, partition, false).expect("paused");
 
         let read = |key: Key| state.get(&key).expect("read").expect("a row");
-        for (number, reason) in [(1, PAUSED), (2, "holidays")] {
+        for (number, reason) in [(1, PAUSED_BY_RESTORE), (2, "holidays")] {
             let row = ScheduleRow::from_bytes(read(schedule_key(flow(number)))).expect("a row");
             let control = read(schedule_control_key(flow(number)));
             let control = ScheduleControlRow::from_bytes(control).expect("a row");

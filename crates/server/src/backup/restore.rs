@@ -188,7 +188,7 @@ impl Restoration {
                 check_idempotency_times(&state, age_ms)?;
             }
             if self.pauses_schedules {
-                quiet::pause_schedules(&state, partition)?;
+                quiet::pause_schedules(&state, partition, self.is_copy)?;
             }
             if self.cancels_running {
                 quiet::stop_backfills(&state, partition)?;

@@ -105,7 +105,7 @@ impl Restore {
             ),
         )?;
         let schedules = if self.pause_schedules || self.copy {
-            "All schedules are paused."
+            "All schedules are paused, in all tenants and environments."
         } else {
             "Schedules make up for what they missed, as their catchUp says; --pause-schedules prevents that."
         };

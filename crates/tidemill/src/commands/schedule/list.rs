@@ -77,7 +77,11 @@ fn table(schedules: &[ListedSchedule]) -> Table {
             cron => cron,
         };
         let next = if schedule.paused_at.is_some() {
-            Cell::styled("paused", Style::Yellow)
+            let text = match schedule.paused_reason.as_str() {
+                "" => "paused".to_owned(),
+                reason => format!("paused: {reason}"),
+            };
+            Cell::styled(text, Style::Yellow)
         } else {
             short_time(schedule.next_at.as_ref()).into()
         };
