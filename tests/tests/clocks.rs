@@ -193,3 +193,31 @@ async fn few_nodes_that_start_first_with_wrong_clocks_end_no_wait() -> Result<()
     ensure!(waiting["state"] == "running", "{waiting}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_that_starts_ahead_of_the_only_other_one_lets_it_lead() -> Result<()> {
+    let (mut cluster, clocks, _folder) = start(3).await?;
+    for id in [2, 3] {
+        cluster.node_mut(id).kill()?;
+    }
+    clocks[1].skew_ms(3 * DAY_MS)?;
+    cluster.node_mut(2).launch()?;
+    let address = &cluster.node(2).http;
+    within(PATIENCE, "the node says why it waits", async || {
+        let (_, body) = http::get(address, "/ready").await.ok()?;
+        body.contains("leads nothing").then_some(())
+    })
+    .await?;
+    for partition in cluster.groups() {
+        within(PATIENCE, "the other node leads", async || {
+            (cluster.leader_of(partition).await.ok()? == 1).then_some(())
+        })
+        .await?;
+    }
+    nap(&cluster.cli()).await?;
+    clocks[1].skew_ms(0)?;
+    within(PATIENCE, "the node is ready again", async || {
+        matches!(http::get(address, "/ready").await, Ok((200, _))).then_some(())
+    })
+    .await
+}

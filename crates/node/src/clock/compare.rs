@@ -55,7 +55,6 @@ pub async fn compare_once(replica: &Replica, clock: &ProcessClock) -> i64 {
     let differences: Vec<(NodeId, i64)> = differences.collect();
     let difference_us = ahead_of_median(differences.iter().map(|(_, us)| *us).collect());
     replica.set_far_clocks(far(&differences, difference_us));
-    note_wrong(replica, ahead_ms);
     let own = (replica.node(), super::now());
     let walls = others
         .iter()
@@ -77,6 +76,7 @@ pub async fn compare_once(replica: &Replica, clock: &ProcessClock) -> i64 {
         confirmation.note(clock.now(), &voters, clock.elapsed());
         replica.set_awaits_clocks(!confirmation.is_done);
     }
+    note_wrong(replica, ahead_ms, confirmation.is_contradicted);
     difference_us
 }
 
@@ -115,13 +115,17 @@ fn ahead_of_median(mut differences: Vec<i64>) -> i64 {
 }
 
 /// Records whether this node's clock is wrong, and logs each change.
-fn note_wrong(replica: &Replica, ahead_ms: i64) {
-    let is_wrong = ahead_ms != 0;
+fn note_wrong(replica: &Replica, ahead_ms: i64, is_contradicted: bool) {
+    let is_wrong = ahead_ms != 0 || is_contradicted;
     if is_wrong == replica.is_clock_wrong() {
         return;
     }
     replica.set_clock_wrong(is_wrong);
-    if is_wrong {
+    if is_contradicted {
+        tracing::warn!(
+            "this node has started with a clock that is ahead of others: it leads nothing until most nodes confirm its time"
+        );
+    } else if is_wrong {
         tracing::warn!(
             ahead_ms,
             "this node's wall clock is wrong: most nodes have another time; this node uses their time and transfers its leaderships"

@@ -8,14 +8,12 @@ use tidemill_types::{
     limits::{CLOCK_FAR_JUMP_LASTING_MS, CLOCK_FAR_JUMP_MS},
 };
 
-/// How long a node waits for further members, if most of them answer but disagree.
-const DISAGREEMENT_MAX: Duration = Duration::from_secs(60);
-
 #[derive(Default)]
 pub(super) struct Confirmation {
     /// The time is confirmed, or the node has given up waiting.
     pub is_done: bool,
-    disagreed_at: Option<Duration>,
+    /// Most members have answered, but too few confirm the time. Then the node never gives up: one with an earlier clock can lead.
+    pub is_contradicted: bool,
 }
 
 impl Confirmation {
@@ -26,17 +24,12 @@ impl Confirmation {
             .clone()
             .filter(|wall| time <= wall.plus_millis(CLOCK_FAR_JUMP_MS));
         let half = voters.len() / 2;
-        self.is_done = if confirming.count() > half {
-            true
-        } else if heard.count() > half {
-            let since = self.disagreed_at.get_or_insert_with(|| {
-                tracing::warn!("this node's time is ahead of other clocks: its leaders wait up to a minute for more nodes");
-                since_start
-            });
-            since_start >= *since + DISAGREEMENT_MAX
-        } else {
-            since_start >= Duration::from_millis(CLOCK_FAR_JUMP_LASTING_MS)
-        };
+        let has_majority = heard.count() > half;
+        let gives_up = !has_majority
+            && !self.is_contradicted
+            && since_start >= Duration::from_millis(CLOCK_FAR_JUMP_LASTING_MS);
+        self.is_done = confirming.count() > half || gives_up;
+        self.is_contradicted = !self.is_done && (self.is_contradicted || has_majority);
     }
 }
 
@@ -45,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn node_waits_for_most_clocks_but_not_for_ever() {
+    fn node_waits_for_most_clocks_and_gives_up_only_if_they_are_silent() {
         let (right, ahead) = (Timestamp(0), Timestamp(0).plus_millis(3_600_000));
         let waits_seconds = |time, heard: &[Timestamp]| {
             let voters: Vec<_> = (0..5).map(|at| heard.get(at).copied()).collect();
@@ -56,7 +49,7 @@ mod tests {
             })
         };
         assert_eq!(waits_seconds(right, &[ahead, ahead, right]), Some(0));
-        assert_eq!(waits_seconds(ahead, &[ahead, ahead, right]), Some(60));
+        assert_eq!(waits_seconds(ahead, &[ahead, ahead, right]), None);
         assert_eq!(waits_seconds(ahead, &[ahead, ahead]), Some(600));
     }
 }
