@@ -134,6 +134,11 @@ async fn restored_cluster_continues_with_everything_that_was_acknowledged() -> R
         records().any(|record| record.detail.contains("backup.started")),
         "the journal does not name the backup"
     );
+    let restores = records().filter(|record| record.detail.contains("backup.restored"));
+    ensure!(
+        restores.count() == 1,
+        "the journal must name the restore once"
+    );
     // By default, a schedule makes up for only one of the occurrences that it missed.
     let flow: FlowId = flow.parse()?;
     let ledgers = ledger::verified_seconds(&client, &[flow], &chains).await?;

@@ -11,7 +11,10 @@ use serde_json::json;
 use tidemill_access::{Lifetime, SignedIn, new_login_name};
 use tidemill_api::{Kind as _, Method as _};
 use tidemill_core::resource::{self, declared};
-use tidemill_leader::{actor::AskError, route::Origin};
+use tidemill_leader::{
+    actor::{AskError, OWN_SERVICE},
+    route::Origin,
+};
 use tidemill_proto::v1::{
     ApplyResourceRequest, CreateTokenRequest, DeleteResourceRequest, Flow, GetFlowRequest,
     GetResourceRequest, GetTaskFieldsRequest, GetTaskFieldsResponse, ListComponentsRequest,
@@ -21,7 +24,7 @@ use tidemill_proto::v1::{
 use tidemill_types::{Permissions, Scope, TenantId, account, token::TokenText};
 use tonic::{Code, Status};
 
-use super::{Caller, GatewayState, answer, data_permission::DATA, journal::record::OWN_SERVICE};
+use super::{Caller, GatewayState, answer, data_permission::DATA};
 
 /// Returns the caller for one request of the server.
 fn with(caller: &Caller, permission: &str) -> Caller {

@@ -44,7 +44,7 @@ use self::admission::{Admission, Permit};
 pub use self::{
     disk_space::DiskSpace,
     log::{PartitionLog, SharedRows, snapshot_of},
-    supervised::{Sequences, Supervised},
+    supervised::{OWN_SERVICE, Sequences, Supervised, digest_of},
 };
 
 /// Why a command or a read failed.

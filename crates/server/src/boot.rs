@@ -10,6 +10,7 @@
 pub(crate) mod copied;
 mod levels;
 mod needed_key;
+pub(crate) mod restored;
 mod space;
 mod syncs;
 
@@ -330,6 +331,9 @@ pub async fn start_unless(
         partitions.push(deciders.spawn::<Partition>(log(id), config.partition(), sink as _));
     }
     let deciders = deciders.tasks;
+    if let Some(record) = restored::record_restore(&config.data_dir, &catalog) {
+        ports.push(spawn_until(close.clone(), record));
+    }
     if let Some(copied) = copied {
         let cancel = copied.cancel_running(partitions.clone());
         ports.push(spawn_until(close.clone(), cancel));

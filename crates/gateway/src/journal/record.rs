@@ -2,7 +2,10 @@
 
 use serde_json::Value;
 use tidemill_core::{Catalog, command::CatalogCommand, resource::visible};
-use tidemill_leader::checks::{CheckResult, Checks, invalid};
+use tidemill_leader::{
+    actor::OWN_SERVICE,
+    checks::{CheckResult, Checks, invalid},
+};
 use tidemill_proto::v1::{RecordEventRequest, RecordEventResponse};
 use tidemill_types::limits::{EVENT_BYTES_MAX, EVENT_NAME_CHARS_MAX};
 
@@ -11,9 +14,6 @@ use crate::{Call, Caller, Found, Leader};
 /// The services of events that only Tidemill itself records, so that nobody can forge them. The names of their events begin
 /// with the service and a dot.
 pub const RESERVED: [&str; 2] = ["flowrepo", "iam"];
-
-/// The service of the events that a node records in the name of a caller, such as the start of a backup.
-pub const OWN_SERVICE: &str = "tidemill";
 
 impl Call for RecordEventRequest {
     type Decider = Catalog;

@@ -305,6 +305,9 @@ impl Supervised for Partition {
     }
 }
 
+/// The service of the events that a node itself records, such as the start of a backup.
+pub const OWN_SERVICE: &str = "tidemill";
+
 impl Supervised for Catalog {
     /// People must be able to log in, and to lock somebody out.
     fn is_remedy(command: &CatalogCommand) -> bool {
@@ -327,7 +330,7 @@ impl Supervised for Catalog {
     fn ration(command: &CatalogCommand) -> Option<&'static str> {
         match command {
             // A flood of events must not prevent backups, nor one of logins shut colleagues out.
-            CatalogCommand::RecordEvent { request, .. } if request.service == "tidemill" => {
+            CatalogCommand::RecordEvent { request, .. } if request.service == OWN_SERVICE => {
                 Some("own_event")
             }
             CatalogCommand::ApplyResource { request, .. } if Self::is_remedy(command) => {

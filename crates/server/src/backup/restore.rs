@@ -3,8 +3,12 @@
 use std::path::PathBuf;
 
 use anyhow::{Context as _, bail, ensure};
+use serde_json::json;
 use tidemill_core::resource;
-use tidemill_node::config::{ClusterStart, Config};
+use tidemill_node::{
+    clock,
+    config::{ClusterStart, Config},
+};
 use tidemill_proto::v1::resource::Spec;
 use tidemill_replica::{Member, remember_former_members, restore_partition};
 use tidemill_rows::{
@@ -17,7 +21,7 @@ use tidemill_types::{PartitionId, TenantId, duration::FlowDuration, level::Level
 use tokio::task::spawn_blocking;
 
 use super::quiet;
-use crate::boot::copied::cancel_at_start;
+use crate::boot::{copied::cancel_at_start, restored::record_at_start};
 
 /// The requirements of a backup for the node that restores it.
 #[derive(Clone, Copy, Debug)]
@@ -47,6 +51,8 @@ pub struct Restoration {
     old_cluster_ended: bool,
     /// The age of the backup, if APIs must still know the idempotency keys from that time.
     keys_age_ms: Option<u64>,
+    /// The name of the backup for the journal.
+    backup: Option<String>,
 }
 
 impl Restoration {
@@ -98,6 +104,7 @@ impl Restoration {
             awaits_old_cluster: false,
             old_cluster_ended: false,
             keys_age_ms: None,
+            backup: None,
         })
     }
 
@@ -107,6 +114,15 @@ impl Restoration {
     pub fn replace(self, old_cluster: &str) -> Self {
         Self {
             awaits_old_cluster: self.identity.cluster == old_cluster,
+            ..self
+        }
+    }
+
+    /// Lets the node record in the journal that it comes from this backup.
+    #[must_use]
+    pub fn record(self, backup: &str) -> Self {
+        Self {
+            backup: Some(backup.to_owned()),
             ..self
         }
     }
@@ -208,6 +224,11 @@ impl Restoration {
         drop(catalog);
         if self.cancels_running {
             cancel_at_start(store.dir())?;
+        }
+        if let Some(backup) = &self.backup {
+            let payload =
+                json!({ "backup": backup, "at": clock::now().to_string(), "copy": self.is_copy });
+            record_at_start(store.dir(), &payload)?;
         }
         drop(store);
         self.directory.finish()?;

@@ -86,7 +86,7 @@ impl Restore {
             if self.old_cluster_ended {
                 restoration = restoration.old_cluster_ended();
             }
-            restoration
+            restoration.record(&backup.name)
         };
         fill_data_dir(&backups, &backup, &config, adapt).await?;
         let (dir, cluster) = (config.data_dir.display(), &config.cluster_name);
