@@ -22,6 +22,8 @@ const SYSTEM_READERS: &[&str] = &[
     "gateway/src/call.rs",
     // Names the executions that a leader has set aside.
     "gateway/src/health.rs",
+    // Counts the schedules that a restore has paused.
+    "gateway/src/health/paused.rs",
     // The hash chain of the journal contains the records of all tenants.
     "gateway/src/journal/heads.rs",
     "gateway/src/journal/read.rs",
