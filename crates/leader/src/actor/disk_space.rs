@@ -10,13 +10,15 @@ use std::{
 };
 
 use tidemill_core::{HeldSteps, OverShare, Owner};
+use tidemill_shares::{Bucket, Rate};
 use tidemill_types::{PartitionId, TenantId};
 use tokio::time::Instant;
 
-/// While space is rationed, a tenant may make this many changes of one kind at once.
-const RATION: u32 = 500;
-/// Then it gets another one after this time.
-const RATION_EVERY: Duration = Duration::from_secs(10);
+/// How many changes of one kind a tenant may make while space is rationed.
+const RATION: Rate = Rate {
+    burst: 500,
+    every: Duration::from_secs(10),
+};
 
 /// How full the node's disk is. The actors of all partitions share it.
 #[derive(Debug, Default)]
@@ -29,8 +31,8 @@ pub struct DiskSpace {
     pub is_copy: AtomicBool,
     /// Changes of the catalog are rationed. Each leaves a record in the journal, which counts for nobody and cannot be deleted.
     pub is_rationed: AtomicBool,
-    /// When the ration of a tenant for a kind of change is whole again.
-    rations: Mutex<BTreeMap<(TenantId, &'static str), Instant>>,
+    /// The recent changes, by tenant and kind.
+    rations: Mutex<BTreeMap<(TenantId, &'static str), Bucket>>,
     /// True while somebody must wait. Usually nobody does, and then this saves the lock.
     has_limited: AtomicBool,
     limited: RwLock<Limited>,
@@ -101,15 +103,14 @@ impl DiskSpace {
         }
         let now = Instant::now();
         let mut rations = self.rations.lock().unwrap_or_else(PoisonError::into_inner);
-        let whole_at = rations.entry((tenant, kind)).or_insert(now);
-        let later = now.max(*whole_at) + RATION_EVERY;
-        if later > now + RATION_EVERY * RATION {
-            let seconds = RATION_EVERY.as_secs();
+        let bucket = rations.entry((tenant, kind)).or_insert(Bucket::full(now));
+        if !bucket.wait(RATION, now).is_zero() {
+            let seconds = RATION.every.as_secs();
             return Some(format!(
                 "the disk is nearly full, so this tenant can make only one such change in {seconds} s: ask the operator for more space"
             ));
         }
-        *whole_at = later;
+        *bucket = bucket.count(RATION, now);
         None
     }
 
@@ -154,7 +155,7 @@ mod tests {
             ],
             [500; 3]
         );
-        tokio::time::advance(RATION_EVERY * 3).await;
+        tokio::time::advance(RATION.every * 3).await;
         assert_eq!(accepted(1, "event"), 3);
     }
 }
