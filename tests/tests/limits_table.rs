@@ -43,10 +43,6 @@ const SEMAPHORES: &[(&str, &str)] = &[
         "the leaders have shared the steps out before; only the few beyond the node's credits wait here",
     ),
     (
-        "steps/src/oauth/renew.rs",
-        "tenants have a limit of their own, much lower than that of all",
-    ),
-    (
         "steps/src/work/attach.rs",
         "counts the messages of one other node, which a leader answers in milliseconds",
     ),
@@ -279,7 +275,6 @@ fn table_of_what_callers_share_is_complete() {
             "leader/src/actor.rs",
             "mail/src/sockets.rs",
             "oih-components/src/packages.rs",
-            "steps/src/oauth/renew.rs",
         ]
         .map(str::to_owned),
     );

@@ -18,14 +18,14 @@ use tidemill_core::{
     renewal::{ProviderAnswer, Renewal, RenewalStep, Usable, usable},
 };
 use tidemill_leader::{actor::AskError, checks::CheckResult};
-use tidemill_proto::peer::v1::StoreTokensResponse;
+use tidemill_proto::{peer::v1::StoreTokensResponse, v1::Connection};
 use tidemill_rows::table::ConnectionTokenRow;
+use tidemill_shares::{Share, Shares};
 use tidemill_types::{
-    TenantId,
+    TenantId, environment,
     limits::{CONNECTION_RENEWALS_MAX, CONNECTION_RENEWALS_PER_TENANT_MAX},
 };
 use tokio::{
-    sync::Semaphore,
     task::JoinHandle,
     time::{Instant, sleep, timeout},
 };
@@ -55,19 +55,22 @@ const KEPT_MAX: Duration = Duration::from_secs(10 * 60);
 /// A renewal that several callers can wait for.
 type Running = Shared<BoxFuture<'static, CheckResult<()>>>;
 
+/// An environment, and the agent or host that its connections ask for tokens. If that is silent, all of them wait for it.
+type Source = (String, String);
+
 /// The renewals that run on this node, at most one for each connection.
 pub(super) struct Renewals {
     running: Mutex<HashMap<ConnectionId, Running>>,
-    permits: Semaphore,
+    permits: Shares<TenantId>,
     /// Bounded by the number of tenants.
-    of_tenants: Mutex<HashMap<TenantId, Arc<Semaphore>>>,
+    of_tenants: Mutex<HashMap<TenantId, Shares<Source>>>,
 }
 
 impl Default for Renewals {
     fn default() -> Self {
         Self {
             running: Mutex::default(),
-            permits: Semaphore::new(CONNECTION_RENEWALS_MAX),
+            permits: Shares::new(CONNECTION_RENEWALS_MAX),
             of_tenants: Mutex::default(),
         }
     }
@@ -78,11 +81,35 @@ impl Renewals {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn of_tenant(&self, tenant: TenantId) -> Arc<Semaphore> {
+    fn of_tenant(&self, tenant: TenantId) -> Shares<Source> {
         let all = self.of_tenants.lock();
         let mut all = all.unwrap_or_else(PoisonError::into_inner);
-        let new = || Arc::new(Semaphore::new(CONNECTION_RENEWALS_PER_TENANT_MAX));
-        Arc::clone(all.entry(tenant).or_insert_with(new))
+        let environment_of = |(environment, _): &Source| (environment.clone(), String::new());
+        let new = || Shares::grouped(CONNECTION_RENEWALS_PER_TENANT_MAX, environment_of);
+        all.entry(tenant).or_insert_with(new).clone()
+    }
+
+    /// Waits until the tokens of a connection may be renewed.
+    async fn place(
+        &self,
+        id: &ConnectionId,
+        connection: &Connection,
+    ) -> (Share<Source>, Share<TenantId>) {
+        let (_, environment) = environment::split(&id.name).unwrap_or_default();
+        let token_url = connection.auth.as_ref().map_or("", |auth| &auth.token_url);
+        let host = [token_url, &connection.base_url]
+            .into_iter()
+            .find_map(|url| url.split('/').nth(2));
+        let asked = if connection.agent.is_empty() {
+            host.unwrap_or_default()
+        } else {
+            &connection.agent
+        };
+        let of_tenant = self
+            .of_tenant(id.tenant)
+            .take((environment.to_owned(), asked.to_owned()))
+            .await;
+        (of_tenant, self.permits.take(id.tenant).await)
     }
 }
 
@@ -178,10 +205,9 @@ async fn run(node: Arc<Node>, id: ConnectionId, refused: u64) -> CheckResult<()>
         node: Arc::clone(&node),
         id: id.clone(),
     };
-    let of_tenant = node.tokens.renewals.of_tenant(id.tenant);
-    // Cannot fail: the semaphores are never closed.
-    let _of_tenant = of_tenant.acquire().await;
-    let _permit = node.tokens.renewals.permits.acquire().await;
+    let found = node.credentials(id.tenant, &id.name);
+    let found = found.map_err(|error| AskError::Unavailable(error.message))?;
+    let _place = node.tokens.renewals.place(&id, &found.connection).await;
     renew(&node, &id, refused).await
 }
 
@@ -353,4 +379,29 @@ pub(super) async fn ask(
     };
     let command = CatalogCommand::ChangeTokens(command);
     node.catalog.ask(command).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn silent_provider_leaves_places_for_other_hosts_and_environments() {
+        let renewals = Renewals::default();
+        let place = |name: &str, host: usize| {
+            let id = ConnectionId {
+                tenant: TenantId::DEFAULT,
+                name: name.into(),
+            };
+            let connection = Connection {
+                base_url: format!("https://{host}.example/api"),
+                ..Connection::default()
+            };
+            renewals.place(&id, &connection).now_or_never()
+        };
+        let mut held: Vec<_> = std::iter::from_fn(|| place("shop@staging", 0)).collect();
+        assert!(place("crm@staging", 1).is_some());
+        held.extend((1..100).filter_map(|host| place("crm@staging", host)));
+        assert!(place("shop", 0).is_some());
+    }
 }
