@@ -39,9 +39,21 @@ class Fatal extends Error {
 }
 
 const isObject = (value) => typeof value === "object" && value !== null && !Array.isArray(value);
-const parse = (text, otherwise) => (text ? JSON.parse(text) : null) ?? otherwise;
+const parse = (text, otherwise) => (text ? JSON.parse(keepDigits(text)) : null) ?? otherwise;
 const print = (line) => void process.stderr.write(`${line}\n`);
 const note = (text) => print(`Tidemill: ${text}`);
+
+/** Quotes the whole numbers that JavaScript would round. Most are ids, which must not become those of other records. */
+function keepDigits(json) {
+  if (!/\d{16}/.test(json)) return json;
+  let isInText = false;
+  const kept = json.replace(/\\.|"|-?\d[\d.eE+-]*/g, (token) => {
+    if (token === '"') isInText = !isInText;
+    return !isInText && /^-?\d{16,}$/.test(token) && String(Number(token)) !== token ? `"${token}"` : token;
+  });
+  if (kept.length > json.length) note("whole numbers that JavaScript would round arrive as texts");
+  return kept;
+}
 
 // Packages come from the component's folder and from its installation, never from folders above them.
 const pathsAbove = Module._nodeModulePaths;
@@ -106,6 +118,7 @@ class Step {
   bytes = 0;
   hasReturned = false;
   hasEnded = false;
+  isLast = false;
   /** The time of the last event. */
   activeAt = performance.now();
   apiKey = randomUUID();
@@ -266,7 +279,7 @@ class Step {
   }
 
   /** Answers the host. `isLast` asks it to end this process, in which the function may still run. */
-  finish(isLast = false) {
+  finish(isLast = this.isLast) {
     if (current !== this) return;
     current = null;
     clearInterval(this.looking);
@@ -309,6 +322,22 @@ const snapshots = http.createServer((request, response) => {
 });
 
 diagnostics.subscribe("http.client.request.start", ({ request }) => current?.requests.add(request));
+// The timer of a step that has ended must not fail the next one.
+globalThis.setTimeout = new Proxy(setTimeout, {
+  apply(original, self, [callback, ...rest]) {
+    const step = current;
+    function guarded(...values) {
+      try {
+        return callback.apply(this, values);
+      } catch (error) {
+        if (!current || current === step) throw error;
+        note(`a timer of an earlier step has failed: ${error?.stack ?? error}`);
+        current.isLast = true;
+      }
+    }
+    return original.call(self, step && typeof callback === "function" ? guarded : callback, ...rest);
+  },
+});
 // Components were written when Node only warned of this.
 process.on("unhandledRejection", (error) => note(`nobody handles a rejected promise: ${error?.stack ?? error}`));
 process.on("uncaughtException", (error) => {
@@ -316,6 +345,7 @@ process.on("uncaughtException", (error) => {
     print(util.inspect(error));
     process.exit(1);
   }
+  if (current.workBefore > idleWork) note("this error may come from work that an earlier step has left behind");
   current.fail(error);
   current?.finish(true);
 });
@@ -348,7 +378,7 @@ snapshots.unref().listen(0, "127.0.0.1", () => {
     chunks.push(chunk);
     bytes += chunk.length;
     if (bytes < 4 || bytes < 4 + Buffer.concat(chunks, 4).readUInt32BE()) return;
-    const request = JSON.parse(Buffer.concat(chunks).toString("utf8", 4));
+    const request = parse(Buffer.concat(chunks).toString("utf8", 4));
     [chunks, bytes] = [[], 0];
     begin(request);
   });

@@ -205,3 +205,30 @@ async fn old_tls_is_only_for_steps_that_ask_for_it() {
         json!([["TLSv1.2", false]])
     );
 }
+
+#[tokio::test]
+async fn large_ids_keep_their_digits() {
+    let text = "\" 1234567890123456789 \\";
+    let input = json!({ "data": [text, -1_234_567_890_123_456_789_i64, 1_234_567_890_123_456_u64, 0.123_456_789_012_345_6] });
+    let result = once("return msg;", input.clone()).await;
+    let mut expected = input["data"].clone();
+    expected[1] = json!("-1234567890123456789");
+    assert_eq!(data(&result)[0], expected);
+    assert!(log(&result).contains("arrive as texts"), "{result}");
+}
+
+#[tokio::test]
+async fn timer_of_an_earlier_step_does_not_fail_the_next_one() {
+    let body = "if (global.timer) await new Promise((go) => { global.go = go; timer.ref().refresh(); });
+        else global.timer = setTimeout(() => { if (global.go) { setImmediate(go); throw new Error('late'); } }, 1);
+        return {data: 1};";
+    let site = Site::new(&[("f", body)]);
+    let host = site.host().await;
+    run(&host, "f", json!({})).await;
+    let result = run(&host, "f", json!({})).await;
+    assert_eq!(data(&result), json!([1]));
+    assert!(
+        log(&result).contains("timer of an earlier step"),
+        "{result}"
+    );
+}
