@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use tidemill_api::Kind as _;
 use tidemill_core::{Catalog, Rejection, command::CatalogCommand};
 use tidemill_flow::{Builtin, parse_value, schedule::Schedule};
@@ -204,7 +204,7 @@ async fn check_workers(
     }
 }
 
-/// Describes how the nodes, the edges and the webhook of two versions differ.
+/// Describes how two versions differ, except for their schedules.
 fn differences(old: &FlowDocument, new: &FlowDocument) -> Vec<String> {
     let [before, after] = [old, new].map(|document| {
         let nodes = document.graph.nodes.iter();
@@ -231,9 +231,37 @@ fn differences(old: &FlowDocument, new: &FlowDocument) -> Vec<String> {
         notes.push("the edges change".to_owned());
     }
     if old.webhook() != new.webhook() {
-        notes.push("the webhook changes".to_owned());
+        let [before, after] = [old, new].map(|document| json!(document.webhook()));
+        notes.push(match (&before, &after) {
+            (Value::Null, _) => "the flow gets a webhook".to_owned(),
+            (_, Value::Null) => "the flow loses its webhook".to_owned(),
+            _ => format!(
+                "the webhook changes: {}",
+                listed(&changed_fields(&before, &after))
+            ),
+        });
+    }
+    let [before, after] = [old, new].map(|document| json!(document));
+    let mut others = changed_fields(&before, &after);
+    others.retain(|field| !["graph", "trigger", "cron"].contains(field));
+    others.extend((old.trigger.tool != new.trigger.tool).then_some("trigger.tool"));
+    if !others.is_empty() {
+        notes.push(format!("changed settings: {}", listed(&others)));
     }
     notes
+}
+
+/// Names the fields in which two objects differ. Their values may be secret.
+fn changed_fields<'a>(before: &'a Value, after: &'a Value) -> Vec<&'a str> {
+    let fields = [before, after]
+        .into_iter()
+        .filter_map(Value::as_object)
+        .flatten();
+    let names: BTreeSet<&str> = fields.map(|(name, _)| name.as_str()).collect();
+    names
+        .into_iter()
+        .filter(|name| before[name] != after[name])
+        .collect()
 }
 
 fn listed(names: &[&str]) -> String {
@@ -296,4 +324,26 @@ async fn compare_connection(caller: &Caller, name: &str, environments: [&str; 2]
         })
     };
     [0, 1].into_iter().filter_map(only_in).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plan_names_changes_outside_the_graph() {
+        let graph =
+            json!({ "nodes": [{ "id": "a", "componentId": "c", "function": "f" }], "edges": [] });
+        let old =
+            json!({ "graph": graph, "trigger": { "webhook": { "authentication": "token" } } });
+        let new = json!({ "graph": graph, "timeout": "1s" });
+        let [old, new] = [old, new].map(|document| parse_value(&document).expect("valid"));
+        assert_eq!(
+            differences(&old, &new),
+            [
+                "the webhook changes: authentication",
+                "changed settings: timeout"
+            ]
+        );
+    }
 }
