@@ -289,7 +289,13 @@ impl<S: Site> Attempt<'_, S> {
                 self.rates.accepted(step.tenant(), &step.connection);
                 self.answered(step.tenant(), prepared, answer, sent).await
             }
-            Some(Outcome::Retry { problem, after, .. }) => self.retry(step, problem, after),
+            Some(Outcome::Retry { problem, after, .. }) => {
+                // The attempt that was lost with its node could not report this.
+                if step.task.may_have_run && !prepared.request.is_harmless() {
+                    sent.abandoned();
+                }
+                self.retry(step, problem, after)
+            }
             // The token was issued a moment ago, so there is no newer one. Perhaps some servers of the API do not know
             // it yet.
             Some(Outcome::Expired(problem))
@@ -319,16 +325,16 @@ impl<S: Site> Attempt<'_, S> {
         let request = &prepared.request;
         let sending = prepared.client.send(request, &prepared.authentication);
         let outcome = tokio::select! {
-            outcome = sending => outcome,
-            // A node that is stopped has waited before, as long as its configuration allows.
-            () = self.site.shutdown().cancelled() => {
-                if request.judge(Event::Abandoned) == Verdict::Unknown {
-                    return Err(error_row(request.abandoned(), true));
-                }
-                sent.abandoned();
-                return Ok(None);
-            }
-        };
+                    outcome = sending => outcome,
+                    // A node that is stopped has waited before, as long as its configuration allows.
+                    () = self.site.shutdown().cancelled() => {
+                        if request.judge(Event::Abandoned) == Verdict::Unknown {
+                            return Err(error_row(request.abandoned(), true));
+                        }
+        if !request.is_harmless() {                 sent.abandoned(); }
+                        return Ok(None);
+                    }
+                };
         let took = begun.elapsed();
         self.site.observe(took);
         sent.ended(&outcome, took);

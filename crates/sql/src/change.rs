@@ -14,7 +14,7 @@ use crate::{
 };
 
 const ADVICE: &str = "Look into the database before you run the step again. With `idempotencyTable` in the connection, \
-                      Tidemill finds that out itself";
+                      Tidemill finds that out itself for future steps, but not for this one";
 
 pub trait Change: Sync {
     /// Returns whether a second run leaves the same data.
@@ -64,6 +64,8 @@ pub async fn run(
         Err(fault) if !is_committing || is_rolled_back(&fault) => Err(fault),
         Err(fault) if is_protected => Err(Fault {
             verdict: Verdict::Retry,
+            code: "SQL_COMMIT_UNCONFIRMED",
+            message: format!("COMMIT was sent, but not confirmed ({})", fault.message),
             ..fault
         }),
         Err(fault) => {

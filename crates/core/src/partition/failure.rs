@@ -74,6 +74,7 @@ impl Partition {
             step.failures = failures;
             step.completed_attempt = completed_attempt;
         });
+        let error = self.with_doubt(id, error);
         if self.has_error_edge(id) {
             let actor = actor.to_owned();
             self.failed.push_back(FailedStep { id, error, actor });

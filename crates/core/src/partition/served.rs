@@ -7,14 +7,14 @@ use tidemill_flow::{Builtin, NodeIndex, On};
 use tidemill_rows::{
     Stored as _,
     journal::{NewRecord, kind},
-    table::{StepState, queue_key},
+    table::{ErrorRow, REQUEST_SUCCEEDED, StepState, queue_key},
 };
 use tidemill_types::{
     ExecutionId, StepId,
     limits::{EXECUTION_STEPS_MAX, PAGE_WAITS_AT_STEPS, STEP_PLACE_BYTES_MAX},
 };
 
-use super::{Partition, complete::with_targets, steps::error};
+use super::{Partition, complete::with_targets, failure::bounded, steps::error};
 use crate::{
     command::{CompletionStatus, OutputMessage, SentRequest, ServedOutcome, Targets},
     write_buffer::{Damage, Rows},
@@ -79,6 +79,25 @@ impl Partition {
             }
         });
         Ok(())
+    }
+
+    /// Returns the error of a step without further attempts. The last one says nothing about an earlier one whose answer was lost.
+    /// The error does not become fatal, so a redrive keeps the protection.
+    pub(super) fn with_doubt(&self, id: StepId, mut error: ErrorRow) -> ErrorRow {
+        let (execution, step) = self.executions.step(id);
+        if error.fatal || [0, REQUEST_SUCCEEDED].contains(&step.protection) {
+            return error;
+        }
+        error.message = format!(
+            "an attempt may have taken effect, and none is left to find out. A redrive does that. The last one failed with {}: {}",
+            error.code, error.message
+        );
+        error.code = match execution.node(step.node).builtin {
+            Some(Builtin::Http) => "HTTP_OUTCOME_UNKNOWN",
+            _ => "OUTCOME_UNKNOWN",
+        }
+        .into();
+        bounded(error)
     }
 
     /// Starts no steps of a step's connection for this time.

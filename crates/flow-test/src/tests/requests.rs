@@ -74,6 +74,21 @@ async fn failed_retry_settles_an_earlier_request_only_if_the_api_has_judged_it()
 }
 
 #[tokio::test]
+async fn lost_answer_stays_unknown_when_the_attempts_run_out() {
+    let connection = "---\n{name: api, baseUrl: {env: URL}, idempotencyHeader: key}";
+    for (method, first, error) in [
+        ("POST", "noAnswer", "HTTP_OUTCOME_UNKNOWN"),
+        ("POST", "notConnected", "HTTP_NOT_CONNECTED"),
+        ("GET", "noAnswer", "HTTP_NOT_CONNECTED"),
+    ] {
+        let test = format!(
+            "nodes: {{a: [{{failure: {first}}}, {{failure: notConnected, times: 2}}]}}, expect: {{error: {error}}}"
+        );
+        passes(&(request(&format!("method: {method}")) + connection), &test).await;
+    }
+}
+
+#[tokio::test]
 async fn request_shows_its_query_its_headers_and_its_body() {
     let flow = request("method: POST, query: {n: 1, tag: [a, b]}, headers: {x-a: b}, form: {c: d}");
     let sent = "query: {n: 1, tag: [a, b]}, headers: {x-a: b}, body: {c: d}";

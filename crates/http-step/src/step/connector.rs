@@ -141,7 +141,10 @@ impl<S: ConnectorSite> Attempt<'_, S> {
                  failed. To go on, skip the step",
             )),
             Verdict::Retry
-                if !plan.is_harmless() && has_table(&call) && fault.code != "NOT_CONNECTED" =>
+                if fault.code == "SQL_COMMIT_UNCONFIRMED"
+                    || (!plan.is_harmless()
+                        && has_table(&call)
+                        && (call.may_have_run || fault.code == "INTERRUPTED")) =>
             {
                 // Only the same table in the same database makes the next attempt harmless.
                 shown.abandoned();

@@ -359,7 +359,7 @@ fn step_remembers_what_protected_its_first_request_until_a_person_knows_its_fate
         bench.fail_after(grant.task, json!(1), protection, false);
         bench.advance(60_000);
     }
-    // The last error does not say that the first request may have taken effect.
+    // The attempts have only run out, so the key still protects the next one.
     bench.redrive(id, "one");
     let grant = bench.take();
     assert_eq!(grant.served.expect("a task for a node").protection, 7);
