@@ -23,6 +23,11 @@ const RENEW_CODE_EVERY: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The same if it has got no answer at all.
 const RESEND_AFTER: Duration = Duration::from_secs(60);
+/// It also gets a millisecond for this many bytes, so that copies do not fill a slow line.
+const BYTES_PER_MS: usize = 8;
+/// The node gets a message at least this often. After 5 s without one it would send a ping, which may wait too long behind a large
+/// task on a slow line.
+const QUIET_MAX: Duration = Duration::from_secs(3);
 /// A message accepts no further completion when it has reached this size.
 const MESSAGE_BYTES: usize = 1024 * 1024;
 
@@ -52,6 +57,7 @@ pub(super) struct Tasks {
     credits_sent: [u32; 2],
     /// When to renew the leases. `None` means now.
     renew_at: Option<Instant>,
+    sent_at: Instant,
 }
 
 impl Tasks {
@@ -65,6 +71,7 @@ impl Tasks {
             wants_code: true,
             credits_sent: [0; 2],
             renew_at: None,
+            sent_at: Instant::now(),
         }
     }
 
@@ -208,6 +215,7 @@ impl Tasks {
     pub fn has_news(&self) -> bool {
         self.credits() != self.credits_sent
             || self.renew_at.is_none()
+            || self.sent_at.elapsed() >= QUIET_MAX
             || self.ended.values().any(|ended| ended.due.is_none())
     }
 
@@ -220,7 +228,7 @@ impl Tasks {
             code_credits: changed(1),
             ..RunAgentRequest::default()
         };
-        self.credits_sent = credits;
+        (self.credits_sent, self.sent_at) = (credits, now);
         if self.renew_at.is_none() {
             let every = if self.runs_code() {
                 RENEW_CODE_EVERY
@@ -236,7 +244,8 @@ impl Tasks {
                 break;
             }
             bytes += ended.bytes;
-            ended.due = Some(now + RESEND_AFTER);
+            ended.due =
+                Some(now + RESEND_AFTER + Duration::from_millis((bytes / BYTES_PER_MS) as u64));
             request.completions.push(ended.completion.clone());
         }
         request

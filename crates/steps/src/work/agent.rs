@@ -271,6 +271,7 @@ impl Line {
                 ended = self.write() => ended,
                 ended = self.pass_on(asked) => ended,
                 () = self.report() => Ok(()),
+                () = self.show_life() => Ok(()),
             }
         };
         // The stream may end at any moment: with its next one, the machine says which tasks have arrived.
@@ -481,6 +482,17 @@ impl Line {
             .await?;
         }
         Err(Status::aborted("the machine has opened a newer stream"))
+    }
+
+    /// Sends empty messages until it is dropped. After 5 s without one, the machine would send a ping, which may wait too long behind
+    /// a large result on a slow line.
+    async fn show_life(&self) {
+        const EVERY: Duration = Duration::from_secs(3);
+        loop {
+            sleep(EVERY).await;
+            // If there is no room, other messages are on their way.
+            let _ = self.sender.try_send(Ok(Default::default()));
+        }
     }
 
     /// Keeps the state of the machine in the catalog up to date. Runs until it is dropped.
