@@ -212,7 +212,14 @@ impl Folder {
     /// Returns the settings. Without a file, they have their defaults and no endpoints.
     pub(crate) fn settings(&self) -> Result<Settings, AgentError> {
         let text = self.read(SETTINGS)?.unwrap_or_default();
-        Settings::parse(&text).map_err(|reason| self.error(SETTINGS, reason))
+        let settings = Settings::parse(&text).map_err(|reason| self.error(SETTINGS, reason))?;
+        let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        let own = real(self.path());
+        let mut allowed = settings.folders.iter().map(|folder| real(folder));
+        match allowed.find(|folder| own.starts_with(folder) || folder.starts_with(&own)) {
+None => Ok(settings),
+Some(folder) => Err(self.error(SETTINGS, format!("folders: {} overlaps the folder of the agent, so flows could read its token or change it: move one of them", folder.display()))),
+}
     }
 
     /// Returns the settings and the token of a machine that has joined.
@@ -285,6 +292,27 @@ mod tests {
         ] {
             let error = Settings::parse(text).err().expect(text);
             assert!(error.contains(part) && !error.contains("s3cret"), "{error}");
+        }
+    }
+
+    #[test]
+    fn allowed_folders_contain_nothing_of_the_agent() {
+        let place = tempfile::tempdir().expect("a folder");
+        let folder = Folder::new(place.path().join("own"));
+        folder.set_endpoints(&[]).expect("written");
+        for (name, is_valid) in [
+            ("", false),
+            ("own/..", false),
+            ("own/python", false),
+            ("owned", true),
+        ] {
+            folder
+                .write(
+                    SETTINGS,
+                    &format!("folders = [{:?}]", place.path().join(name)),
+                )
+                .expect("written");
+            assert_eq!(folder.settings().is_ok(), is_valid, "{name}");
         }
     }
 

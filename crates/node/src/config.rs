@@ -238,7 +238,41 @@ impl Config {
             None => (String::new(), "(no file)".to_owned()),
             Some(path) => (Self::text_of(path)?, path.display().to_string()),
         };
-        Self::parse(&text, &name, overrides)
+        let config = Self::parse(&text, &name, overrides)?;
+        config.check_folders(file)?;
+        Ok(config)
+    }
+
+    /// Fails if flows could reach the node's own files.
+    fn check_folders(&self, file: Option<&Path>) -> Result<(), ConfigError> {
+        let real = |path: &Path| {
+            path.canonicalize()
+                .or_else(|_| std::path::absolute(path))
+                .ok()
+        };
+        let secrets = match &self.secrets {
+            Some(KeySource::File(path)) => Some(&**path),
+            _ => None,
+        };
+        let key = self.tls.as_ref().map(|tls| &*tls.key);
+        let own = [
+            Some(&*self.data_dir),
+            file,
+            secrets,
+            key,
+            self.first_admin_token_file.as_deref(),
+        ];
+        for folder in self.folders.iter().filter_map(|folder| real(folder)) {
+            let mut own = own.into_iter().flatten().filter_map(real);
+            if let Some(own) = own.find(|own| own.starts_with(&folder) || folder.starts_with(own)) {
+                let (folder, own) = (folder.display(), own.display());
+                let problem = format!(
+                    "files.folders: {folder} would let flows read and change {own}: move one of them"
+                );
+                return Err(ConfigError::Problems(vec![problem]));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the data directory that a file names. Does not check the other values, because the node may get some of

@@ -526,3 +526,25 @@ fn missing_file_is_reported_with_its_path() {
     let error = Config::load(Some(Path::new("/nowhere/node.toml")), &Overrides::default());
     assert!(matches!(error, Err(ConfigError::File { file, .. }) if file == "/nowhere/node.toml"));
 }
+
+#[test]
+fn allowed_folders_contain_nothing_of_the_node() {
+    for (folder, is_valid) in [
+        ("/a", false),
+        ("/a/data/log", false),
+        ("/b", false),
+        ("/a/database", true),
+    ] {
+        let config = Config {
+            folders: vec![folder.into()],
+            ..Config::dev("/a/data")
+        };
+        assert_eq!(
+            config
+                .check_folders(Some(Path::new("/b/node.toml")))
+                .is_ok(),
+            is_valid,
+            "{folder}"
+        );
+    }
+}
