@@ -11,6 +11,7 @@ pub mod commands;
 mod folder;
 mod join;
 mod line;
+mod rotated;
 mod run;
 mod site;
 mod upgrade;

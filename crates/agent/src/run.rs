@@ -7,6 +7,7 @@ mod tasks;
 
 use std::{pin::pin, sync::Arc, time::Duration};
 
+use futures::{StreamExt as _, stream::FuturesUnordered};
 use sha2::{Digest as _, Sha256};
 use tidemill_proto::{
     convert::timestamp,
@@ -21,7 +22,6 @@ use tidemill_types::{
 };
 use tokio::{
     sync::mpsc,
-    task::JoinSet,
     time::{Instant, MissedTickBehavior, interval, sleep, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
@@ -311,7 +311,7 @@ impl Agent<'_> {
         let is_draining = self.is_draining();
         let is_leaving = is_last || is_draining;
         self.tasks.begin_stream(!is_leaving);
-        let mut answering = JoinSet::new();
+        let mut answering = FuturesUnordered::new();
         let mut answers = Vec::new();
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -322,13 +322,14 @@ impl Agent<'_> {
             &welcome,
             self.settings.renew_token_after
         ));
-        loop {
+        let mut was_asked = false;
+        let left = loop {
             let has_answered = answering.is_empty() && answers.is_empty();
             if is_leaving && self.tasks.is_empty() && has_answered {
-                return Ok(Left::ForGood);
+                break Left::ForGood;
             }
             if self.is_draining() != is_draining && has_answered {
-                return Ok(Left::ForAnother);
+                break Left::ForAnother;
             }
             self.tasks.wants_code = !self.upgrades.is_ready();
             let has_news = self.tasks.has_news() || !answers.is_empty();
@@ -336,31 +337,40 @@ impl Agent<'_> {
                 message = incoming.message() => {
                     let mut message = message?.ok_or_else(|| Status::unavailable("the node has ended the stream"))?;
                     for request in std::mem::take(&mut message.requests) {
+                        was_asked = true;
                         if !request.upgrade.is_empty() {
                             let upgrade = Some(self.upgrades.answer(request.upgrade));
                             answers.push(AgentAnswer { id: request.id, upgrade, ..AgentAnswer::default() });
                             continue;
                         }
                         let machine = self.tasks.machine();
-                        answering.spawn(async move { machine.answer(request).await });
+                        // It outlasts the stream, because its answer may contain the only valid token.
+                        answering.push(tokio::spawn(async move { machine.answer(request).await }));
                     }
                     self.tasks.receive(message);
                 }
                 () = self.tasks.collect() => {}
-                Some(answer) = answering.join_next() => answers.extend(answer),
+                Some(answer) = answering.next() => answers.extend(answer),
                 // If the stream has ended, `incoming` returns the reason.
                 Ok(permit) = outgoing.reserve(), if has_news => {
                     permit.send(RunAgentRequest { answers: std::mem::take(&mut answers), ..self.tasks.next_request() });
                 }
                 _ = ticks.tick() => self.tasks.tick(),
                 // Tasks may be on their way. The next stream tells the cluster that they have not arrived.
-                () = self.finishing.cancelled(), if !is_last && has_answered => return Ok(Left::ForAnother),
+                () = self.finishing.cancelled(), if !is_last && has_answered => break Left::ForAnother,
                 token = &mut renewal => {
                     self.token = token;
-                    return Ok(Left::ForAnother);
+                    break Left::ForAnother;
                 }
             }
+        };
+        if was_asked {
+            // Nobody confirms an answer. But the node ends the stream only after it has read all of it.
+            drop(outgoing);
+            let ended = async { while let Ok(Some(_)) = incoming.message().await {} };
+            let _ = timeout(FLUSH_MAX, ended).await;
         }
+        Ok(left)
     }
 }
 

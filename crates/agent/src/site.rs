@@ -32,6 +32,7 @@ use crate::{
     RELEASE,
     code::Code,
     line::{call_within, signed},
+    rotated::Rotated,
 };
 
 /// Maximum time for a call with a large answer, on a slow line.
@@ -41,6 +42,7 @@ const DOWNLOAD_MAX: Duration = Duration::from_secs(120);
 pub(crate) struct Machine {
     attempts: Attempts,
     clients: Clients,
+    rotated: Rotated,
     allow: Vec<Network>,
     /// The folders that connections with `file:///` may use.
     pub folders: Arc<[PathBuf]>,
@@ -74,6 +76,7 @@ impl Machine {
             allow,
             folders: Arc::default(),
             code: None,
+            rotated: Rotated::default(),
             line: watch::Sender::new(None),
             finishing: CancellationToken::new(),
             shutdown: CancellationToken::new(),
@@ -150,7 +153,11 @@ impl Machine {
     }
 
     /// Sends a request that belongs to no step, once.
-    pub async fn answer(&self, mut sent: AgentRequest) -> AgentAnswer {
+    pub async fn answer(&self, sent: AgentRequest) -> AgentAnswer {
+        self.rotated.answer(sent.clone(), self.send(sent)).await
+    }
+
+    async fn send(&self, mut sent: AgentRequest) -> AgentAnswer {
         let (id, connection) = (sent.id, sent.connection.take().unwrap_or_default());
         let unsent = |reason: String| Failure {
             stage: Stage::Request,

@@ -326,3 +326,26 @@ async fn folder_belongs_to_one_process_and_one_machine_until_that_is_removed() -
     ensure!(refused.contains("was used already"), "{refused}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn agent_that_stops_delivers_the_tokens_that_it_has_asked_for() -> Result<()> {
+    let (api, _gate) = erp(true).await?;
+    let (gate, is_open) = watch::channel(false);
+    let tokens = json!({ "access_token": "access", "refresh_token": "second" });
+    let provider = Api::start(move |_, _| Reaction::When(is_open.clone(), tokens.clone())).await?;
+    let auth = json!({ "type": "oauth2", "grant": "clientCredentials", "tokenUrl": provider.url, "clientId": "a", "clientSecret": SECRET });
+    let site = Site::start(1, &api, auth).await?;
+    let mut machine = site
+        .join("warehouse", "server-1", &site.cluster.node(1).grpc)
+        .await?;
+    let ids = site.order(0..1).await?;
+    until("the provider is asked", async || provider.received().pop()).await?;
+    machine.signal(Signal::TERM)?;
+    machine.await_log("the agent stops").await?;
+    gate.send(true)?;
+    machine.await_end().await?;
+    machine.run()?;
+    site.all_succeed(&ids).await?;
+    ensure!(provider.received().len() == 1);
+    Ok(())
+}
