@@ -1,6 +1,12 @@
 //! The function `list`. Each page lists the folder again, so it needs nothing but the last name of the page before.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -58,10 +64,24 @@ pub async fn list(pool: &Pool, call: &Call) -> Result<Reply, Fault> {
         Store::Folder(_) | Store::Sftp(_) => STILL_DEFAULT,
     });
     let wanted = pattern.name().to_owned();
-    let is_wanted = move |name: &str| !name.starts_with(TEMPORARY) && path::matches(&wanted, name);
+    // A share that is not mounted looks like a base without any entry.
+    let is_base = matches!(lease.store, Store::Folder(_)) && pattern.folder().is_empty();
+    let may_be_unmounted = Arc::new(AtomicBool::new(is_base));
+    let is_empty = Arc::clone(&may_be_unmounted);
+    let is_wanted = move |name: &str| {
+        is_empty.store(false, Relaxed);
+        !name.starts_with(TEMPORARY) && path::matches(&wanted, name)
+    };
     let files = lease.store.list(pattern.folder(), is_wanted).await;
     let files = lease.end(files)?;
 
+    let has_place = call
+        .place
+        .as_ref()
+        .is_some_and(|place| Place::from_json(place).is_ok());
+    if has_place && may_be_unmounted.load(Relaxed) {
+        return Ok(json!([]).into());
+    }
     let call = call.clone();
     blocking(move || match new {
         Some(new) => new_files(&call, &pattern, &files, new.from, still),

@@ -35,6 +35,19 @@ async fn file_that_is_still_being_uploaded_is_not_returned() {
 }
 
 #[tokio::test]
+async fn share_that_is_not_mounted_forgets_nothing() {
+    let ((_share, mounted), (_empty, unmounted)) = (start().await, start().await);
+    let (fields, place) = (json!({"new": {"from": "start"}}), &mut None);
+    mounted.write("a", "").await;
+    let mut returned = Vec::new();
+    for minute in 0..5 {
+        returned.extend(mounted.poll(&fields, place, minute * 60).await.0);
+        unmounted.poll(&fields, place, minute * 60).await;
+    }
+    assert_eq!(returned, ["a"]);
+}
+
+#[tokio::test]
 async fn place_can_be_set_to_start_or_now() {
     let (_folder, rig) = start().await;
     let fields = json!({"new": {"from": "now", "still": "0s"}});
