@@ -6,6 +6,7 @@
 // as JSON text inside them, so the host never parses it. The component can change everything here: the host trusts nothing.
 "use strict";
 
+const { AsyncLocalStorage } = require("node:async_hooks");
 const { randomUUID } = require("node:crypto");
 const diagnostics = require("node:diagnostics_channel");
 const { EventEmitter } = require("node:events");
@@ -29,6 +30,8 @@ const IGNORED_SETTINGS = ["idLinking", "storeRawRecord", "governance", "applyPol
 
 /** The step that runs now, or null. */
 let current = null;
+/** The step that has begun the present work. */
+const origin = new AsyncLocalStorage();
 
 /** An error that another attempt would have too. */
 class Fatal extends Error {
@@ -338,8 +341,14 @@ globalThis.setTimeout = new Proxy(setTimeout, {
     return original.call(self, step && typeof callback === "function" ? guarded : callback, ...rest);
   },
 });
-// Components were written when Node only warned of this.
-process.on("unhandledRejection", (error) => note(`nobody handles a rejected promise: ${error?.stack ?? error}`));
+// Old versions of Node only warned of this. But it may be a record that is missing, while the snapshot moves on.
+process.on("unhandledRejection", (error) => {
+  if (!current || current.settings.ignoreRejections || (origin.getStore() ?? current) !== current) {
+    return note(`nobody handles a rejected promise: ${error?.stack ?? error}`);
+  }
+  note("nobody handles a rejected promise; if it does not matter, set nodeSettings.ignoreRejections");
+  current.fail(error);
+});
 process.on("uncaughtException", (error) => {
   if (!current) {
     print(util.inspect(error));
@@ -365,7 +374,7 @@ async function begin(request) {
   await new Promise(setImmediate);
   idleWork ??= pendingWork();
   current = new Step(request);
-  await current.run();
+  await origin.run(current, () => current.run());
 }
 
 snapshots.unref().listen(0, "127.0.0.1", () => {

@@ -183,10 +183,12 @@ async fn state_of_modules_reaches_no_other_flow_connection_or_token() {
 }
 
 #[tokio::test]
-async fn unhandled_rejection_is_only_logged() {
+async fn unhandled_rejection_fails_the_step_unless_it_is_ignored() {
+    let body = "Promise.reject(new Error('forgotten')); return {data: 1};";
+    assert_eq!(once(body, json!({})).await["error"]["message"], "forgotten");
     let result = once(
-        "Promise.reject(new Error('forgotten')); return {data: 1};",
-        json!({}),
+        body,
+        json!({ "nodeSettings": { "ignoreRejections": true } }),
     )
     .await;
     assert_eq!(data(&result), json!([1]));
