@@ -15,7 +15,7 @@ mod sftp;
 mod store;
 mod write;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Deserializer};
 use tidemill_connector::{Call, Connector, Endpoint, Fault, Piece, Pieces, Reply, Verdict};
@@ -26,6 +26,40 @@ use crate::{path::FilePath, pool::Pool};
 #[derive(Default)]
 pub struct Files {
     pool: Pool,
+}
+
+impl Files {
+    /// Makes a change that must not be repeated, because somebody else collects or replaces the files.
+    async fn at_most_once(
+        &self,
+        call: &Call,
+        change: impl Future<Output = Result<Reply, Fault>>,
+    ) -> Result<Reply, Fault> {
+        let unknown = |reason: &str| {
+            Fault::unknown(format!(
+                "{reason}. The step may have taken effect: ask the other side before you run it again"
+            ))
+        };
+        if call.may_have_run {
+            return Err(unknown("the result of an earlier attempt is lost"));
+        }
+        // A store that is down from the beginning leaves no doubt.
+        let begun = Instant::now();
+        let time_left = || call.timeout.saturating_sub(begun.elapsed());
+        for endpoint in call.endpoint.iter().chain(&call.second) {
+            if let Err(fault) = within(time_left(), self.test(endpoint)).await
+                && fault.verdict == Verdict::Retry
+            {
+                return Err(fault);
+            }
+        }
+        within(time_left(), change)
+            .await
+            .map_err(|fault| match fault.verdict {
+                Verdict::Retry => unknown(&fault.message),
+                _ => fault,
+            })
+    }
 }
 
 impl Connector for Files {
@@ -44,7 +78,10 @@ impl Connector for Files {
                 )),
             }
         };
-        within(call.timeout, Box::pin(running)).await
+        if call.is_idempotent || ["list", "read"].contains(&&*call.function) {
+            return within(call.timeout, Box::pin(running)).await;
+        }
+        self.at_most_once(call, Box::pin(running)).await
     }
 
     async fn test(&self, endpoint: &Endpoint) -> Result<String, Fault> {

@@ -47,7 +47,7 @@ pub struct ConnectorPlan {
     output: Option<Field>,
     fail_when: Option<Field>,
     has_items: bool,
-    /// The node has `idempotent: true`.
+    /// The node has `idempotent: true`, or that is the default of its function.
     pub is_idempotent: bool,
 }
 
@@ -163,7 +163,10 @@ impl ConnectorPlan {
         };
         let mut common = vec!["output", "failWhen"];
         common.extend((function.effect == Effect::Lists).then_some("items"));
-        common.extend(matches!(function.effect, Effect::Changes { .. }).then_some("idempotent"));
+        common.extend(
+            matches!(function.effect, Effect::Sets | Effect::Changes { .. })
+                .then_some("idempotent"),
+        );
         check(reader, &fields, function.fields, &common);
         let mut field = |key: &str, variables: &[&str]| {
             Some(Field::read(
@@ -181,7 +184,9 @@ impl ConnectorPlan {
             output: field("output", &["response"]),
             fail_when: field("failWhen", &["response"]),
             has_items: reader.boolean(&fields, "items").unwrap_or_default(),
-            is_idempotent: reader.boolean(&fields, "idempotent").unwrap_or_default(),
+            is_idempotent: reader
+                .boolean(&fields, "idempotent")
+                .unwrap_or(function.effect == Effect::Sets),
         };
         if plan
             .fail_when
@@ -209,6 +214,7 @@ impl ConnectorPlan {
     pub fn is_harmless(&self) -> bool {
         match self.function.effect {
             Effect::Lists | Effect::Repeats => true,
+            Effect::Sets => self.is_idempotent,
             Effect::Changes { unless } => {
                 self.is_idempotent || unless.is_some_and(|key| self.has(key))
             }

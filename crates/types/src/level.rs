@@ -62,6 +62,8 @@ pub enum Feature {
     /// Partitions have replicas on only some nodes, and replicas move. An older node would take the id of a replica for that
     /// of a node, and open an empty replica in place of one that has moved away.
     Placement = 21,
+    /// Nodes of `file` can have `idempotent`. An older node would reject such a flow.
+    FilesOnce = 22,
 }
 
 impl Feature {
@@ -85,7 +87,7 @@ impl Levels {
     /// The levels that this release knows. Level 0 is a cluster without any [`Feature`].
     pub const KNOWN: Self = Self {
         min: 0,
-        max: Feature::Placement.level(),
+        max: Feature::FilesOnce.level(),
     };
 
     /// Returns why a node with these levels cannot work in a cluster of this level, and what to do. Returns `None` if

@@ -48,6 +48,23 @@ async fn share_that_is_not_mounted_forgets_nothing() {
 }
 
 #[tokio::test]
+async fn change_that_is_not_idempotent_leaves_the_next_file_alone() {
+    let (_folder, rig) = start().await;
+    let mut call = rig.call("delete", json!({"path": "a"}));
+    call.is_idempotent = false;
+    rig.write("a", "Monday").await;
+    rig.files.run(&call).await.unwrap();
+    assert!(rig.names("").await.is_empty());
+    rig.write("a", "Tuesday").await;
+    call.may_have_run = true;
+    assert_eq!(
+        rig.files.run(&call).await.unwrap_err().code,
+        "OUTCOME_UNKNOWN"
+    );
+    assert_eq!(rig.text("a").await, "Tuesday");
+}
+
+#[tokio::test]
 async fn place_can_be_set_to_start_or_now() {
     let (_folder, rig) = start().await;
     let fields = json!({"new": {"from": "now", "still": "0s"}});

@@ -55,6 +55,7 @@ impl Rig {
             fields,
             endpoint: Some(self.endpoint.clone()),
             key: "step".to_owned(),
+            is_idempotent: true,
             timeout: Duration::from_secs(120),
             bytes_max: 4 * 1024 * 1024,
             ..Call::default()

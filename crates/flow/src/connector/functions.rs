@@ -17,6 +17,8 @@ pub(super) enum Effect {
     Lists,
     /// A repetition changes nothing more.
     Repeats,
+    /// The same, unless somebody else acts in between. Then the node needs `idempotent: false`.
+    Sets,
     /// A repetition does harm, unless the node has this field.
     Changes { unless: Option<&'static str> },
 }
@@ -200,7 +202,7 @@ const FILE: &[Function] = &[
     },
     Function {
         name: "write",
-        effect: Effect::Repeats,
+        effect: Effect::Sets,
         fields: &[
             PATH,
             ATTACHMENT,
@@ -211,17 +213,17 @@ const FILE: &[Function] = &[
     },
     Function {
         name: "copy",
-        effect: Effect::Repeats,
+        effect: Effect::Sets,
         fields: COPY,
     },
     Function {
         name: "move",
-        effect: Effect::Repeats,
+        effect: Effect::Sets,
         fields: COPY,
     },
     Function {
         name: "delete",
-        effect: Effect::Repeats,
+        effect: Effect::Sets,
         fields: &[PATH],
     },
 ];

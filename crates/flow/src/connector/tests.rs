@@ -176,6 +176,23 @@ fn write_may_be_repeated_only_with_a_key() {
 }
 
 #[test]
+fn file_may_be_changed_again_unless_its_node_forbids_it() {
+    for (more, is_harmless, feature) in [
+        ("", true, Feature::Data),
+        ("idempotent: false", false, Feature::FilesOnce),
+    ] {
+        let node = format!(
+            "componentId: file, function: delete, connection: a, fields: {{path: a, {more}}}"
+        );
+        assert_eq!(plan(&node).is_harmless(), is_harmless);
+        assert_eq!(
+            crate::newest_part(&document(&node)).map(|part| part.feature),
+            Some(feature)
+        );
+    }
+}
+
+#[test]
 fn data_inside_a_path_cannot_lead_to_other_files() {
     for (node, fields, name, is_allowed) in [
         (

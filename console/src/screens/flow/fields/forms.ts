@@ -54,12 +54,14 @@ const ROWS = field('rows', 'Rows', 'mapped', '$ is the whole message')
 const FROM = choice('new/from', 'The first execution gets', { start: 'all that exists', now: 'nothing' })
 const PATH = field('path', 'Path', 'template', 'Below the address of the connection')
 const OVERWRITE = flag('overwrite', 'Replace a file that exists')
+const ONCE = flag('idempotent', 'Never repeat it: others collect or replace these files', false)
 const CHARSET = field('charset', 'Character set', 'template', 'Such as windows-1252. By default, utf-8.')
 const ATTACHMENT = field('attachment', 'Name of the attachment', 'template')
 const COPY = [
   PATH,
   field('to/path', 'New path', 'template'),
   OVERWRITE,
+  ONCE,
   ...rare(field('to/connection', 'Connection of the new path', 'plain', 'By default, that of the node')),
   ...ANSWER,
 ]
@@ -150,11 +152,12 @@ export const FORMS: Record<string, FormField[]> = {
     field('text', 'Or as text', 'long'),
     field('attachment', 'Or an attachment', 'template', "With all three empty, the message's only attachment"),
     OVERWRITE,
+    ONCE,
     ...ANSWER,
   ],
   'file.copy': COPY,
   'file.move': COPY,
-  'file.delete': [PATH, ...ANSWER],
+  'file.delete': [PATH, ONCE, ...ANSWER],
   'table.read': [
     { ...PATH, hint: 'Without a connection and a path, the attachment of the message' },
     choice('format', 'Format', { '': 'by the name of the file', ...FORMATS }),
