@@ -427,3 +427,42 @@ async fn mounted_tight_disks_of_followers_hold_steps_and_make_the_journal_warn()
     .await
     .map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mounted_disk_with_little_space_keeps_no_long_log() -> Result<()> {
+    const MIB: u64 = 1 << 20;
+    let disk = Tmpfs::mount(2_048 * MIB)?;
+    let cluster = Cluster::builder(1)
+        .partitions(1)
+        .settings("[storage]\nreserve = \"410MiB\"\n")
+        .data_root(1, disk.path())
+        .start()
+        .await?;
+    let client = cluster.client().await?;
+    client
+        .apply_and_start("{name: a, graph: {nodes: [{id: a, componentId: w, function: f}]}}")
+        .await?;
+    let message = Message {
+        data: format!("\"{}\"", letters(1 << 20, 1)).into(),
+        ..Message::default()
+    };
+    for _ in 0..100 {
+        let request = StartExecutionRequest {
+            flow: "a".into(),
+            message: Some(message.clone()),
+            ..StartExecutionRequest::default()
+        };
+        client.start_execution(request).await?;
+    }
+    until("the files of the log are deleted", async || {
+        let files = std::fs::read_dir(cluster.node(1).data_dir.join("log"))
+            .ok()?
+            .flatten();
+        let tables = files.filter(|file| file.path().extension().is_some_and(|kind| kind == "sst"));
+        let bytes: u64 = tables
+            .filter_map(|file| Some(file.metadata().ok()?.len()))
+            .sum();
+        (bytes < 60 * MIB).then_some(())
+    })
+    .await
+}

@@ -107,6 +107,8 @@ pub(crate) struct Shared {
     pub wake: Notify,
     snapshot_bytes: u64,
     bytes_since_snapshot: AtomicU64,
+    /// Size of all batches that this process has applied.
+    pub applied_bytes: AtomicU64,
     /// Tracks whether a leader on this node commits its work.
     pub work: Progress,
     pub proposed: AtomicU64,
@@ -155,6 +157,7 @@ impl Shared {
             wake: Notify::new(),
             snapshot_bytes,
             bytes_since_snapshot: AtomicU64::new(0),
+            applied_bytes: AtomicU64::new(0),
             proposed: AtomicU64::new(0),
             committed: AtomicU64::new(0),
             fenced: AtomicU64::new(0),
@@ -383,6 +386,7 @@ impl Shared {
     pub fn count_applied(&self, bytes: u64, fenced: u64, committed: u64) {
         self.fenced.fetch_add(fenced, Relaxed);
         self.committed.fetch_add(committed, Relaxed);
+        self.applied_bytes.fetch_add(bytes, Relaxed);
         let since = self.bytes_since_snapshot.fetch_add(bytes, Relaxed) + bytes;
         if since >= self.snapshot_bytes {
             self.wake.notify_one();

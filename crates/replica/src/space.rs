@@ -18,6 +18,7 @@ pub(crate) const INTERVAL: Duration = Duration::from_millis(500);
 /// The result of the last check of the disk space.
 #[derive(Default)]
 pub(crate) struct SpaceWatch {
+    scarce: AtomicBool,
     low: AtomicBool,
     tight: AtomicBool,
     critical: AtomicBool,
@@ -25,6 +26,11 @@ pub(crate) struct SpaceWatch {
 }
 
 impl SpaceWatch {
+    /// Returns whether the logs must be as short as possible.
+    pub fn is_scarce(&self) -> bool {
+        self.scarce.load(Relaxed)
+    }
+
     /// Returns whether the disk is nearly full. This node should then lead no partition, because a leader would reject
     /// new work.
     pub fn is_low(&self) -> bool {
@@ -53,6 +59,7 @@ impl SpaceWatch {
             tick.tick().await;
             match store.space() {
                 Ok(space) => {
+                    self.scarce.store(space.scarce, Relaxed);
                     self.low.store(space.low, Relaxed);
                     self.tight.store(space.tight, Relaxed);
                     let free_percent = space.free.saturating_mul(100) / space.size.max(1);

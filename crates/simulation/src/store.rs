@@ -54,6 +54,7 @@ const HALF_ERASED_PER_MILLE: u64 = 50;
 pub(crate) struct Space {
     pub free: u64,
     pub size: u64,
+    pub scarce: bool,
     pub low: bool,
     pub tight: bool,
     pub critical: bool,
@@ -161,6 +162,7 @@ impl NodeStore {
     pub fn space(&self) -> Result<Space, StoreError> {
         let full = self.disk.is_full();
         Ok(Space {
+            scarce: false,
             free: if full { 0 } else { 1 << 30 },
             size: 1 << 30,
             low: full,

@@ -31,6 +31,8 @@ pub struct Space {
     pub size: u64,
     /// The configured reserve in bytes.
     pub reserve: u64,
+    /// Free space is below five times the reserve. Save space that counts for no flow.
+    pub scarce: bool,
     /// Free space is below the reserve. Reject new work as unavailable.
     pub low: bool,
     /// Free space is below half of the reserve. Start no steps, so that there is space to end or delete something.
@@ -89,6 +91,7 @@ impl SpaceMonitor {
             free,
             size: stat.f_blocks.saturating_mul(stat.f_frsize),
             reserve: self.reserve,
+            scarce: free < self.reserve.saturating_mul(5),
             low: free < self.reserve,
             tight: free < self.reserve / 2,
             critical: free < self.critical(),

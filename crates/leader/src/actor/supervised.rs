@@ -337,6 +337,7 @@ impl Supervised for Catalog {
                 let is_login = matches!(request.resource.as_ref()?.spec, Some(Spec::Token(_)));
                 (!is_login).then_some("disable")
             }
+            CatalogCommand::Deploy { request, .. } if request.back => Some("take_back"),
             _ => Some(Self::name(command)),
         }
     }

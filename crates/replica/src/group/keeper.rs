@@ -25,6 +25,17 @@ use crate::{
     space::SpaceWatch,
 };
 
+/// While disk space is scarce, the state is made durable after this many bytes.
+const SCARCE_SNAPSHOT_BYTES: u64 = 8 << 20;
+
+/// How far [`Keeper::trim`] is.
+#[derive(Default)]
+struct Trimmed {
+    /// The value of [`Shared::applied_bytes`] at which the next snapshot is due.
+    snapshot_at: u64,
+    purged_to: u64,
+}
+
 pub(super) struct Keeper {
     pub replica: u64,
     pub raft: Raft,
@@ -48,6 +59,7 @@ impl Keeper {
         let mut server = self.raft.server_metrics();
         let mut data = self.raft.data_metrics();
         let mut boundary = 0;
+        let mut trimmed = Trimmed::default();
         let mut led_at = Instant::now();
         let elects_for = ELECTION_MAX.max(self.lease * 5);
         loop {
@@ -67,6 +79,9 @@ impl Keeper {
                 () = self.shared.wake.notified() => {}
             }
             if self.shared.take_snapshot_due() && self.snapshot(&mut boundary).await.is_err() {
+                break;
+            }
+            if self.space.is_scarce() && self.trim(&mut trimmed).await.is_err() {
                 break;
             }
             let has_copies =
@@ -159,6 +174,30 @@ impl Keeper {
         self.raft.trigger().snapshot().await?;
         if before > 0 {
             self.raft.trigger().purge_log(before).await?;
+        }
+        Ok(())
+    }
+
+    /// Purges all entries that no member needs. The others stay, because a snapshot would need even more space.
+    async fn trim(&self, trimmed: &mut Trimmed) -> Result<(), Fatal<Types>> {
+        let bytes = self.shared.applied_bytes.load(Relaxed);
+        if bytes > trimmed.snapshot_at && !self.space.is_critical() {
+            trimmed.snapshot_at = bytes + SCARCE_SNAPSHOT_BYTES;
+            self.raft.trigger().snapshot().await?;
+        }
+        let to = {
+            let metrics = self.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let others = metrics
+                .membership_config
+                .nodes()
+                .filter(|(id, _)| **id != self.replica);
+            let acknowledged = others.map(|(id, _)| self.shared.acknowledged.by(*id));
+            acknowledged.fold(metrics.snapshot.map_or(0, |id| id.index()), u64::min)
+        };
+        if to > trimmed.purged_to {
+            trimmed.purged_to = to;
+            self.raft.trigger().purge_log(to).await?;
         }
         Ok(())
     }

@@ -107,8 +107,7 @@ impl Watch {
         let free = space.free;
         self.disk
             .limit_partitions(self.replica.short_of_space(), self.replica.out_of_space());
-        let is_rationed = free < space.reserve.saturating_mul(5);
-        self.disk.is_rationed.store(is_rationed, Relaxed);
+        self.disk.is_rationed.store(space.scarce, Relaxed);
         self.disk.is_tight.store(space.tight, Relaxed);
         let was = self.disk.is_low.swap(space.low, Relaxed);
         if space.low && !was {
@@ -218,6 +217,7 @@ mod tests {
                 free,
                 size: 1_000,
                 reserve: 10,
+                scarce: false,
                 low: false,
                 tight: false,
                 critical: false,
