@@ -64,6 +64,9 @@ fn database_options(store: &StoreOptions, exists: bool) -> Options {
     // files would have to grow.
     let files_within_bound = store.wal_bytes_max as usize / family_memory_bytes(store);
     options.set_recycle_log_file_num(files_within_bound + WAL_FILES_BEYOND_BOUND);
+    // Only with this option is a failed write final. Otherwise, RocksDB flushes one partition after the other as soon as there is
+    // space. If the process ends in between, the torn WAL is older than some table files, and RocksDB never opens them again.
+    options.set_manual_wal_flush(true);
     options.set_max_total_wal_size(store.wal_bytes_max);
     options.set_db_write_buffer_size(store.log_memory_bytes);
     options.set_avoid_unnecessary_blocking_io(true);
@@ -313,7 +316,11 @@ impl LogDatabase {
 
     pub fn write(&self, batch: WriteBatch, sync: bool) -> Result<(), StoreError> {
         let options = if sync { &self.synced } else { &self.unsynced };
-        self.db.write_opt(batch, options).map_err(failed("write"))
+        self.db.write_opt(batch, options).map_err(failed("write"))?;
+        if !sync {
+            self.db.flush_wal(false).map_err(failed("write"))?;
+        }
+        Ok(())
     }
 
     /// Deletes the table files that contain no entry above `index`. Call this only when the purged position is durable.

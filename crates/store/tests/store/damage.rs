@@ -427,6 +427,36 @@ fn damaged_sync_mark_is_detected() {
 
 #[test]
 fn mounted_full_disk_stops_the_node_and_loses_nothing() {
+    on_small_disk(fill_and_recover);
+}
+
+/// RocksDB would flush one partition after the other. If the process ended in between, the log could never be opened again.
+#[test]
+fn mounted_log_that_has_stopped_does_not_recover_by_itself() {
+    on_small_disk(|dir| {
+        let store = NodeStore::open(&dir.join("data"), &identity(), small()).expect("open");
+        let log = store.log(GROUP);
+        append(&log, 0..10, 1000);
+        fs::write(dir.join("other"), vec![1; 24 << 20]).expect_err("full");
+        let wals = || {
+            let files = fs::read_dir(dir.join("data/log"))
+                .expect("listed")
+                .flatten();
+            files
+                .map(|file| file.path())
+                .filter(|path| path.extension().is_some_and(|end| end == "log"))
+                .max()
+        };
+        let before = wals();
+        sync(|done| log.append(vec![super::entry(10, 0, 8 << 20)], done)).expect_err("no space");
+        fs::remove_file(dir.join("other")).expect("free");
+        // Nothing may happen, so there is nothing to await. RocksDB looks for space every 5 s.
+        std::thread::sleep(std::time::Duration::from_secs(6));
+        assert_eq!(wals(), before);
+    });
+}
+
+fn on_small_disk(test: fn(&Path)) {
     let dir = tempfile::tempdir().expect("dir");
     // If mounting is impossible here, `make test` skips this test and says so.
     let mounted = std::process::Command::new("mount")
@@ -435,7 +465,7 @@ fn mounted_full_disk_stops_the_node_and_loses_nothing() {
         .status()
         .is_ok_and(|status| status.success());
     assert!(mounted, "cannot mount a tmpfs");
-    let result = std::panic::catch_unwind(|| fill_and_recover(dir.path()));
+    let result = std::panic::catch_unwind(|| test(dir.path()));
     let unmounted = std::process::Command::new("umount")
         .arg(dir.path())
         .status();
