@@ -356,6 +356,13 @@ fn renew(
             "the token was issued a moment ago: renew it later",
         ));
     }
+    // Otherwise, a copy that cannot connect could end the token of the original by renewing twice.
+    if own.hash == *token && !own.previous_hash.is_empty() {
+        return Err(Rejection::invalid(
+            "token",
+            "is new: connect with it before you renew it",
+        ));
+    }
     // The machine may die before it has stored the new token, so the one that it has must still work.
     owner(agent, token)?.token = Some(MachineToken {
         hash: next.clone(),

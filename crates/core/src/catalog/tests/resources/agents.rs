@@ -196,6 +196,7 @@ fn previous_token_works_until_the_machine_has_used_the_new_one() {
     assert_eq!(bench.renew(100, 2, 102), Ok(true));
     bench.now = bench.now.plus_millis(MACHINE_TOKEN_AGE_MS_MIN);
     refused(bench.renew(100, 1, 101), "revision");
+    refused(bench.renew(102, 3, 103), "connect with it");
     bench.connect(102, 7, true).expect("connected");
     for ended in [100, 101] {
         refused(bench.connect(ended, 7, true), "no machine");
