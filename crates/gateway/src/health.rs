@@ -91,7 +91,7 @@ kinds! {
     Behind "behind" false true "wait; if the distance grows, check the disk and the network of the node";
     ClockWrong "clock_wrong" false true "correct the clock (docs/operations.md, \"Clocks\")";
     ClockDiffers "clock_differs" false false "check the clocks of all nodes (docs/operations.md, \"Clocks\")";
-    ClockJumped "clock_jumped" false false "correct the clock soon, or the node will follow it";
+    ClockJumped "clock_jumped" false false "the node will follow it soon, so correct the clock if its new time is wrong";
     TimeAhead "time_ahead" false false "its schedules run early by that (docs/operations.md, \"Clocks\")";
     DiskLow "disk_low" true false "make space (docs/operations.md, \"If a disk is full\")";
     DiskHangs "disk_hangs" true true "repair the disk, or replace the node (docs/operations.md, \"TidemillDiskHangs\")";

@@ -133,7 +133,7 @@ impl Restore {
              - {steps}\n\
              - An API recognises a repeated request only within the idempotencyTime of its connection, by default 24 hours.\n\
              - Rows and files that a node with `new` has returned since the backup come again, with other idempotency keys.\n\
-             \x20 To prevent that, restore with --pause-schedules, and move its place with `tidemill flow place`.\n\
+             \x20 To prevent that, restore with --pause-schedules, and move handled files away; for rows, use `tidemill flow place`.\n\
              - Tokens, passwords and accounts that were revoked after the backup work again: revoke them again.\n\
              docs/operations.md, \"Restore a backup\", has the details.",
             config.node_id, backup.taken_at
