@@ -55,8 +55,8 @@ pub struct Global {
     pub token_file: Option<PathBuf>,
     /// Environment of flows and connections whose names do not end with one, and of workers. With staging, `orders` means
     /// `orders@staging`.
-    #[arg(long, global = true, env = "TIDEMILL_ENVIRONMENT", default_value = "", hide_default_value = true, value_parser = environment_name, value_name = "NAME", help_heading = COMMON)]
-    pub environment: String,
+    #[arg(long, global = true, env = "TIDEMILL_ENVIRONMENT", value_parser = environment_name, value_name = "NAME", help_heading = COMMON)]
+    pub environment: Option<String>,
     /// Output format. JSON is one document, or one document per line if the command streams its results.
     #[arg(long, global = true, value_enum, default_value_t = Format::Table, help_heading = COMMON)]
     pub output: Format,
@@ -138,8 +138,9 @@ pub enum Command {
 }
 
 /// Checks the name of an environment. Workers can also have `*`, for all.
-fn environment_name(text: &str) -> Result<String, &'static str> {
-    let is_valid = ["", environment::ALL].contains(&text) || environment::is_name(text);
+pub fn environment_name(text: &str) -> Result<String, &'static str> {
+    // An empty name is probably a variable that is not set, which must not mean production.
+    let is_valid = text == environment::ALL || environment::is_name(text);
     is_valid
         .then(|| text.to_owned())
         .ok_or(environment::NAME_RULE)

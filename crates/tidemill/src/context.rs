@@ -45,7 +45,7 @@ impl Context {
             timeout: global.timeout.unwrap_or(TIMEOUT_DEFAULT),
             timeout_given: global.timeout,
             output,
-            environment: global.environment.clone(),
+            environment: global.environment.clone().unwrap_or_default(),
             token_file: global.token_file.clone(),
             ca: global.ca.clone(),
         }
@@ -228,7 +228,7 @@ mod tests {
                 token_file: None,
                 output: Format::Table,
                 timeout,
-                environment: String::new(),
+                environment: None,
             };
             let context = Context::new(&global, Output::new(Format::Table));
             let failure = Failure::failed("X", message);

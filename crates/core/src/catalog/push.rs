@@ -8,7 +8,7 @@ use tidemill_flow::python::{self, PushedCode};
 use tidemill_rows::table::{FlowRow, FlowVersionRow, flow_version_key};
 use tidemill_types::{
     FlowId, Scope,
-    environment::qualified,
+    environment::{self, qualified},
     flow::FlowDocument,
     limits::{PYTHON_MEMORY_MIB_DEFAULT, PYTHON_TIME_MS_DEFAULT},
 };
@@ -95,6 +95,14 @@ impl Catalog {
             {
                 let resources = Resources::new(scope.tenant, &self.writes, rows);
                 let (name, environment) = resources.split(&name)?.unwrap_or((&name, ""));
+                // As part of a plain name, a misspelt environment would start the code in production.
+                if let Some((_, end)) = environment::split(name).filter(|_| environment.is_empty())
+                {
+                    let reason = format!(
+                        "there is no environment {end:?}: correct its name, or create it first"
+                    );
+                    return Err(Rejection::invalid("flow", reason).into());
+                }
                 (
                     self.push_new(scope, name, request, code, rows)?,
                     environment.to_owned(),

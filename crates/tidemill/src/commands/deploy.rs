@@ -39,7 +39,7 @@ pub struct Deploy {
     #[arg(value_name = "FLOW", required_unless_present = "from")]
     flows: Vec<String>,
     /// Start the versions that are active in this environment.
-    #[arg(long, group = "source", value_name = "ENVIRONMENT")]
+    #[arg(long, group = "source", value_name = "ENVIRONMENT", value_parser = crate::cli::environment_name)]
     from: Option<String>,
     /// Start the version that ran before, and keep pipelines from starting the present one again.
     #[arg(long, group = "source")]

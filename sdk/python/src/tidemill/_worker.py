@@ -60,7 +60,7 @@ class Worker:
             "TIDEMILL_TOKEN": token,
             "TIDEMILL_TOKEN_FILE": token_file,
             "TIDEMILL_CA": ca,
-            "TIDEMILL_ENVIRONMENT": environment,
+            "TIDEMILL_ENVIRONMENT": "default" if environment == "" else environment,
         }
         # Everybody on the machine can see the arguments of a process, so the host gets variables.
         self._variables = {key: os.fspath(value) for key, value in options.items() if value is not None}

@@ -173,6 +173,7 @@ fn rejected_push_leaves_nothing_behind_and_names_the_field() {
             "source",
             with(|r| r.source = "x".repeat(PYTHON_SOURCE_BYTES_MAX + 1)),
         ),
+        ("flow", with(|r| r.flow = "signup@stagign".into())),
         ("time_ms", with(|r| r.time_ms = u64::MAX)),
         ("memory_mib", with(|r| r.memory_mib = u64::MAX)),
         ("schedule", with(|r| r.schedule = "5m".into())),
