@@ -13,7 +13,7 @@ use tidemill_rows::{
         tracked_revisions_key,
     },
 };
-use tidemill_types::{PartitionId, TenantId, limits::TENANT_RESOURCE_BYTES_MAX};
+use tidemill_types::{PartitionId, TenantId, environment, limits::TENANT_RESOURCE_BYTES_MAX};
 
 use crate::{
     DecideError, Rejection,
@@ -39,12 +39,17 @@ impl Catalog {
     ) -> Result<(), DecideError> {
         let growth = size(after).saturating_sub(before.map_or(0, size));
         let is_login = matches!(&after.spec, Some(Spec::Token(token)) if token.temporary);
-        let limit = match before.is_some() || is_login {
-            true => 2 * TENANT_RESOURCE_BYTES_MAX,
-            false => TENANT_RESOURCE_BYTES_MAX,
+        // Developers and test environments must leave room for the accounts and tokens of production.
+        let is_small_change = before.is_some() && growth <= BYTES_OF_ITEM as u64;
+        let limit = match &after.spec {
+            _ if is_login || is_small_change => 2 * TENANT_RESOURCE_BYTES_MAX,
+            _ if environment::split(&after.name).is_some() => TENANT_RESOURCE_BYTES_MAX / 2,
+            Some(Spec::Code(_)) => TENANT_RESOURCE_BYTES_MAX / 4 * 3,
+            _ if before.is_some() => 2 * TENANT_RESOURCE_BYTES_MAX,
+            _ => TENANT_RESOURCE_BYTES_MAX,
         };
         if growth > 0 && self.size_of_tenant(tenant, rows)? + growth > limit {
-            let what = "the size in bytes of the tenant's accounts, tokens, connections and other resources";
+            let what = "the size in bytes of the tenant's accounts, tokens, connections, settings of code and other resources";
             return Err(Rejection::LimitReached { what, limit }.into());
         }
         Ok(())

@@ -1,6 +1,6 @@
 //! Tests of tokens: who may give, change and delete them, and when nodes read the accounts again.
 
-use super::*;
+use super::{connections::connection, *};
 use crate::resource::{limit_of_creator, token_permissions};
 
 fn delete(bench: &mut Bench, scope: Scope, name: &str) -> Result<CatalogReply, Rejection> {
@@ -213,6 +213,14 @@ fn resources_of_a_tenant_are_limited_together() {
     bench.store("ada", user(&[])).expect("created");
     let count = fill(&mut bench, "large", large());
     assert_eq!(count, TENANT_RESOURCE_BYTES_MAX / 580_000);
+    bench
+        .store("staging", Environment::default())
+        .expect("created");
+    let staged = bench.store("shop@staging", connection());
+    assert!(
+        matches!(staged, Err(Rejection::LimitReached { .. })),
+        "{staged:?}"
+    );
     assert!(fill(&mut bench, "small", service(&[])) > 0);
 
     // A full tenant can still log in and disable accounts, and others notice nothing.
