@@ -64,7 +64,8 @@ pub struct Deploy {
         long,
         requires = "from",
         conflicts_with = "flows",
-        value_name = "GROUP"
+        value_name = "GROUP",
+        value_parser = clap::builder::NonEmptyStringValueParser::new()
     )]
     prune: Option<String>,
     /// Only check, and show what would change.
