@@ -451,6 +451,7 @@ fn mounted_log_that_has_stopped_does_not_recover_by_itself() {
         sync(|done| log.append(vec![super::entry(10, 0, 8 << 20)], done)).expect_err("no space");
         fs::remove_file(dir.join("other")).expect("free");
         // Nothing may happen, so there is nothing to await. RocksDB looks for space every 5 s.
+        #[allow(clippy::disallowed_methods)] // there is no runtime here
         std::thread::sleep(std::time::Duration::from_secs(6));
         assert_eq!(wals(), before);
     });
