@@ -105,9 +105,11 @@ impl Renewals {
         } else {
             &connection.agent
         };
+        // A machine accepts half as many requests as a tenant has places, and a rejected one would pause its connection.
+        let places = if connection.agent.is_empty() { 1 } else { 2 };
         let of_tenant = self
             .of_tenant(id.tenant)
-            .take((environment.to_owned(), asked.to_owned()))
+            .take_many((environment.to_owned(), asked.to_owned()), places)
             .await;
         (of_tenant, self.permits.take(id.tenant).await)
     }
@@ -384,6 +386,22 @@ pub(super) async fn ask(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn agent_gets_no_more_requests_than_a_machine_accepts() {
+        let renewals = Renewals::default();
+        let id = ConnectionId {
+            tenant: TenantId::DEFAULT,
+            name: "erp".into(),
+        };
+        let connection = Connection {
+            agent: "warehouse".into(),
+            ..Connection::default()
+        };
+        let held: Vec<_> =
+            std::iter::from_fn(|| renewals.place(&id, &connection).now_or_never()).collect();
+        assert!(held.len() < tidemill_types::limits::MACHINE_REQUESTS_MAX);
+    }
 
     #[test]
     fn silent_provider_leaves_places_for_other_hosts_and_environments() {
