@@ -111,11 +111,12 @@ impl<S: ConnectorSite> Attempt<'_, S> {
             Err(fault) => fault,
         };
         // Only a statement runs after the table has shown that no earlier attempt took effect.
-        let has_looked = ["SQL_REJECTED", "SQL_COUNT_DIFFERS"].contains(&fault.code);
+        let has_looked =
+            ["SQL_REJECTED", "SQL_COUNT_DIFFERS"].contains(&fault.code) && has_table(&call);
+        let is_unconfirmed = ![0, REQUEST_SUCCEEDED].contains(&step.served.protection);
+        let is_in_doubt = is_unconfirmed || (call.may_have_run && !plan.is_harmless());
         let fault = match fault.verdict {
-            Verdict::Failed if call.may_have_run && !plan.is_harmless() && !has_looked => {
-                unknown_because(&fault.message)
-            }
+            Verdict::Failed if is_in_doubt && !has_looked => unknown_because(&fault.message),
             // The refused token may be that of the other connection, which is renewed before it expires.
             Verdict::Expired if call.second.is_some() => Fault {
                 verdict: Verdict::Retry,
