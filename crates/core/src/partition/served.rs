@@ -165,6 +165,7 @@ impl Partition {
         if self.return_messages(id, with_targets(messages), node_state, actor) {
             let next = self.create_step(id.execution, node, inputs);
             self.unwritten.bytes += place.len();
+            self.executions[id.execution].resize(0, place.len());
             self.change_step(next, |step| {
                 (step.place, step.replaced_input) = (place, replaced_input)
             });

@@ -53,6 +53,7 @@ pub fn of_execution(id: ExecutionId, rows: &MemoryRows) -> Checked {
         counted.0 += 1;
         counted.1 += u32::from(step.state.is_live());
         counted.2 += u32::from(step.state == StepState::Dead);
+        bytes += step.place.len() as u64;
         bytes += STEP_BYTES + step.error.map_or(0, |error| error.details.len() as u64);
         lists.extend(step.calls.filter(|calls| !calls.piece_starts.is_empty()));
     }
