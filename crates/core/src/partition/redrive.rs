@@ -110,6 +110,9 @@ impl Partition {
         execution.row.failed_node.clear();
         execution.row.error_code.clear();
         execution.row.deadline = None;
+        if let Some(parent) = &mut execution.row.parent {
+            parent.was_redriven = true;
+        }
         execution.index_changed = true;
         let counted = Counted::new(id, &execution.row);
         self.note_activity(counted, Some(state), Some(ExecutionState::Running));

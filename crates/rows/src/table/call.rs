@@ -139,6 +139,8 @@ stored! {
         /// Stands for the request id in idempotency keys. That id has the time of the calling step, which is another one
         /// when the step runs again after a restore.
         key_seed: Option<Hash> = 7,
+        /// Whether somebody else has redriven the execution in this round, so that the caller may not know its error.
+        was_redriven: bool = 8,
     }
 }
 

@@ -90,6 +90,10 @@ impl Partition {
                 self.refuse_call(start, lost());
                 return Ok(());
             }
+            // Whoever has redriven the caller has not decided about this doubt.
+            Some(ExecutionState::Failed) if is_new_round && self.has_untold_doubt(id) => {
+                self.adopt(id, start)
+            }
             Some(ExecutionState::Failed) if is_new_round => {
                 let redrive = RedriveExecution {
                     scope: scope_of(start),
@@ -347,6 +351,15 @@ impl Partition {
     pub(super) fn put_result(&mut self, id: ExecutionId, result: CallMessage) {
         self.writes.put(return_key(id), result.to_bytes());
         self.outbox.add(Item::Result(id), route_of_result(&result));
+    }
+
+    /// Returns whether the outcome of an execution has become unknown after its caller got its error.
+    fn has_untold_doubt(&self, id: ExecutionId) -> bool {
+        let parent = self.executions[id].row.parent.as_deref();
+        parent.is_some_and(|parent| parent.was_redriven)
+            && self
+                .error_of_called(id)
+                .is_some_and(|error| is_outcome_unknown(&error.code))
     }
 
     fn error_of_called(&self, id: ExecutionId) -> Option<ErrorRow> {

@@ -170,13 +170,25 @@ fn callers_report_an_unknown_outcome_until_the_step_has_run_again() {
             ..ErrorRow::default()
         };
         let task = pair.called.take().task;
-        pair.called.complete(task, Outcome::Failure(error));
+        pair.called.complete(task, Outcome::Failure(error.clone()));
         pair.exchange();
         assert_eq!(pair.error(id).code, unknown);
         pair.redrive(id);
         pair.exchange();
         pair.fail();
         assert_eq!(pair.error(id).code, known);
+
+        // A redrive of all failed executions reaches the called one first.
+        pair.called.redrive(task.step.execution, "all");
+        let task = pair.called.take().task;
+        pair.called.complete(task, Outcome::Failure(error));
+        pair.exchange();
+        for is_told in [false, true] {
+            assert_eq!(pair.error(id).code, if is_told { unknown } else { known });
+            pair.redrive(id);
+            pair.exchange();
+            assert_eq!(pair.called.grants.len(), usize::from(is_told));
+        }
     }
 }
 
