@@ -23,6 +23,8 @@ use crate::{
 };
 
 const LAG_DEFAULT: &str = "1m";
+/// A place may be this far ahead of the clock of the database.
+const CLOCK_ERROR_MAX: TimeDelta = TimeDelta::seconds(10);
 
 /// The field `new`.
 #[derive(Deserialize)]
@@ -141,6 +143,7 @@ impl Reading {
             });
         };
         let place = self.typed(place, &keys)?;
+        self.reject_future(&place, keys[0].kind, now)?;
 
         let left = NEW_ITEMS_MAX.saturating_sub(self.next.count);
         let rows_max = self.next.rows.min(left).clamp(1, CONNECTOR_PAGE_ITEMS_MAX);
@@ -231,6 +234,22 @@ impl Reading {
             _ => return None,
         };
         Some(text.into())
+    }
+
+    /// Fails if the stored place is ahead of the database's clock, because all rows until then would be skipped.
+    fn reject_future(&self, place: &[Value], kind: Kind, now: NaiveDateTime) -> Result<(), Fault> {
+        let read = |value: &Value| Some(time::read(value.as_str()?)?.0);
+        let latest = self.bound(kind, now + CLOCK_ERROR_MAX);
+        match (place.first().and_then(read), latest.as_ref().and_then(read)) {
+            (Some(place), Some(latest)) if self.is_stored && place > latest => Err(fault::failed(
+                "PLACE_INVALID",
+                format!(
+                    "the place {place} is later than the clock of the database ({now} UTC), so new rows would be skipped. Correct \
+                 the clock, or set the place with `tidemill flow place`"
+                ),
+            )),
+            _ => Ok(()),
+        }
     }
 
     /// Checks a place that a person may have written, and gives its times one meaning in all databases.

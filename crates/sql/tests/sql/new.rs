@@ -75,6 +75,7 @@ pub async fn pages_continue_at_exact_places(db: &Database) {
     assert_eq!(db.run(&call).await.unwrap().body[0]["n"], 1);
     for wrong in [
         json!("yesterday"),
+        json!("2100-01-01"),
         json!(["2020-01-01", "x"]),
         json!(["2020-01-01", 1, 2]),
         json!({}),
