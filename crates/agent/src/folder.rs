@@ -217,9 +217,15 @@ impl Folder {
         let own = real(self.path());
         let mut allowed = settings.folders.iter().map(|folder| real(folder));
         match allowed.find(|folder| own.starts_with(folder) || folder.starts_with(&own)) {
-None => Ok(settings),
-Some(folder) => Err(self.error(SETTINGS, format!("folders: {} overlaps the folder of the agent, so flows could read its token or change it: move one of them", folder.display()))),
-}
+            None => Ok(settings),
+            Some(folder) => {
+                let reason = format!(
+                    "folders: {} overlaps the folder of the agent, so flows could read its token or change it: move one of them",
+                    folder.display()
+                );
+                Err(self.error(SETTINGS, reason))
+            }
+        }
     }
 
     /// Returns the settings and the token of a machine that has joined.

@@ -325,16 +325,18 @@ impl<S: Site> Attempt<'_, S> {
         let request = &prepared.request;
         let sending = prepared.client.send(request, &prepared.authentication);
         let outcome = tokio::select! {
-                    outcome = sending => outcome,
-                    // A node that is stopped has waited before, as long as its configuration allows.
-                    () = self.site.shutdown().cancelled() => {
-                        if request.judge(Event::Abandoned) == Verdict::Unknown {
-                            return Err(error_row(request.abandoned(), true));
-                        }
-        if !request.is_harmless() {                 sent.abandoned(); }
-                        return Ok(None);
-                    }
-                };
+            outcome = sending => outcome,
+            // A node that is stopped has waited before, as long as its configuration allows.
+            () = self.site.shutdown().cancelled() => {
+                if request.judge(Event::Abandoned) == Verdict::Unknown {
+                    return Err(error_row(request.abandoned(), true));
+                }
+                if !request.is_harmless() {
+                    sent.abandoned();
+                }
+                return Ok(None);
+            }
+        };
         let took = begun.elapsed();
         self.site.observe(took);
         sent.ended(&outcome, took);
