@@ -120,6 +120,15 @@ def test_client_stays_in_its_environment() -> None:
     assert [one.text(1) for one in requests] == ["a@staging", "a@staging", "a@default", "a@production@staging"]
 
 
+def test_empty_environment_does_not_mean_production(monkeypatch: pytest.MonkeyPatch) -> None:
+    for create in (Client, Worker):
+        with pytest.raises(ValueError, match="`environment`"):
+            create(environment="")
+    monkeypatch.setenv("TIDEMILL_ENVIRONMENT", "")
+    with pytest.raises(ValueError, match="TIDEMILL_ENVIRONMENT"):
+        Client()
+
+
 def test_lost_answer_is_repeated_with_the_same_request_id() -> None:
     started = field(1, "exe_1")
     with fake(b"", answer(14), answer(0, b"\0\0\0\0%c" % len(started) + started)) as (address, requests):

@@ -33,10 +33,12 @@ export class Settings {
     const variable = (name: string) => process.env[name] || undefined
     const caFile = variable('TIDEMILL_CA')
     this.ca = options.ca ?? (caFile && readFileSync(caFile, 'utf8'))
-    this.environment = options.environment ?? variable('TIDEMILL_ENVIRONMENT') ?? ''
-    if (!/^([a-z][a-z0-9-]*|\*|)$/.test(this.environment)) {
+    // An empty name is probably a variable that is not set, which must not mean production.
+    const environment = options.environment ?? process.env.TIDEMILL_ENVIRONMENT
+    if (environment !== undefined && !/^([a-z][a-z0-9-]*|\*)$/.test(environment)) {
       throw new TypeError('environment: lowercase letters, digits and - are allowed, with a letter first')
     }
+    this.environment = environment ?? ''
     this.discover = options.discover ?? true
 
     this.#tokenFile = options.tokenFile ?? (options.token === undefined ? variable('TIDEMILL_TOKEN_FILE') : undefined)

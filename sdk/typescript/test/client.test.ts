@@ -110,4 +110,5 @@ test('a flow gets the environment of its client, unless it is an id or names `de
     sent.map(({ id }) => id),
     ['a@staging', 'a@staging', 'a@default', 'a@b@staging', id],
   )
+  assert.throws(() => new Client({ endpoints: node.endpoint, environment: '' }), /environment: lowercase/)
 })

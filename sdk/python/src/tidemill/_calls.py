@@ -271,3 +271,12 @@ def _grpc_failure(status: int, trailers: dict[str, str]) -> _Failure:
             message += "".join(f"; {problem.text(1)}: {problem.text(2)}" for problem in content.messages(1))
     is_settled = kind in ("invalid", "rejected", "not_found")
     return _Failure(kind, code, message[:TEXT_CHARS_MAX], is_settled=is_settled, retry_after=retry_after)
+
+
+def environment_of(option: str | None) -> str:
+    """Returns the environment that an option or its variable names."""
+    name = os.environ.get("TIDEMILL_ENVIRONMENT", "default") if option is None else option
+    # An empty name is probably a variable that is not set, which must not mean production.
+    if not name:
+        raise ValueError('`environment` or TIDEMILL_ENVIRONMENT is empty: name an environment, such as "default"')
+    return name

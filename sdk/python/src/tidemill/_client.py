@@ -9,7 +9,7 @@ from collections.abc import Coroutine, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from ._calls import Calls, Path, acquire, submit
+from ._calls import Calls, Path, acquire, environment_of, submit
 from ._ending import Duration, seconds_of
 from ._errors import ClientError, ExecutionFailed, StillRunning
 from ._hints import converter
@@ -106,7 +106,7 @@ class _Api:
     def _flow(self, flow: str) -> str:
         """Any other end may be part of a plain name, and a client for `staging` must never act on production."""
         is_complete = flow.endswith((f"@{self._environment}", "@default")) or re.fullmatch("flw_[0-9a-z]{26}", flow)
-        return flow if is_complete or self._environment in ("", "default") else f"{flow}@{self._environment}"
+        return flow if is_complete or self._environment == "default" else f"{flow}@{self._environment}"
 
 
 class _Client:
@@ -127,9 +127,7 @@ class _Client:
         """
         if not 0 < seconds_of(timeout) < math.inf:
             raise ValueError("`timeout` must be more than 0 seconds, and finite")
-        if environment is None:
-            environment = os.environ.get("TIDEMILL_ENVIRONMENT", "")
-        self._api = _Api(Calls(urls, token, token_file, ca), environment, seconds_of(timeout))
+        self._api = _Api(Calls(urls, token, token_file, ca), environment_of(environment), seconds_of(timeout))
 
 
 class _Execution:

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from types import FrameType
 from typing import TypeVar
 
+from ._calls import environment_of
 from ._ending import Duration, seconds_of
 from ._errors import ProgramError
 from ._function import Function
@@ -60,7 +61,7 @@ class Worker:
             "TIDEMILL_TOKEN": token,
             "TIDEMILL_TOKEN_FILE": token_file,
             "TIDEMILL_CA": ca,
-            "TIDEMILL_ENVIRONMENT": "default" if environment == "" else environment,
+            "TIDEMILL_ENVIRONMENT": environment_of(environment),
         }
         # Everybody on the machine can see the arguments of a process, so the host gets variables.
         self._variables = {key: os.fspath(value) for key, value in options.items() if value is not None}

@@ -50,7 +50,7 @@ export class Server {
   }
 
   get client(): Client {
-    return (this.#client ??= new Client({ endpoints: this.endpoint, environment: '' }))
+    return (this.#client ??= new Client({ endpoints: this.endpoint, environment: 'default' }))
   }
 
   /** Creates or changes flows, and starts them. Takes YAML, JSON, or the object of one flow. */

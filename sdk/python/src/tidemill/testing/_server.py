@@ -125,4 +125,4 @@ class Server(contextlib.ExitStack):
             time.sleep(_POLL_SECONDS)
         self.url, self.endpoint = found[1], found[2]
         self._variables["TIDEMILL_ENDPOINT"] = self.endpoint
-        self.client = Client(self.url, token="", environment="")
+        self.client = Client(self.url, token="", environment="default")
