@@ -104,6 +104,10 @@ const SHARED: &[(&str, &str)] = &[
     ("http-step/src/plans.rs", "threads for slow expressions"),
     ("sql/src/large.rs", "results of `sql` steps"),
     ("steps/src/oauth/renew.rs", "renewals of the tokens"),
+    (
+        "steps/src/work/agent/requests.rs",
+        "tests, logins and requests for tokens",
+    ),
     ("steps/src/work/hub.rs", "sessions of workers"),
     ("steps/src/work/link.rs", "completions and renewals"),
     ("table/src/read.rs", "packed tables"),

@@ -6,10 +6,11 @@
 //! A machine is a stranger. This code must not send it anything of other connections, and must bound all that it sends.
 
 mod completion;
+mod requests;
 mod task;
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::HashSet,
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -26,8 +27,8 @@ use tidemill_proto::{
     peer::v1::{MachineConnects, MachineIsSeen, change_agent_request::Change},
     stream::Inbound,
     v1::{
-        AgentAnswer, ComponentFunction, Hello, Machine, MachineHello, MachineWelcome, Renewal,
-        RunAgentRequest, RunAgentResponse,
+        ComponentFunction, Hello, Machine, MachineHello, MachineWelcome, Renewal, RunAgentRequest,
+        RunAgentResponse,
     },
 };
 use tidemill_types::{
@@ -40,13 +41,13 @@ use tidemill_types::{
     text::truncate,
 };
 use tokio::{
-    sync::{mpsc, oneshot, watch},
+    sync::{mpsc, watch},
     time::{Instant, sleep, timeout, timeout_at},
 };
 use tokio_stream::Stream;
 use tonic::Status;
 
-use self::task::Prepared;
+use self::{requests::OpenRequests, task::Prepared};
 use super::{
     credentials::require_protection,
     delivery::{Delivery, Message, UNREAD_WAIT, first_message, reserve},
@@ -75,9 +76,6 @@ const ANSWER_BYTES_MAX: usize = 4 * HTTP_ERROR_BODY_BYTES_MAX;
 /// The messages to a machine.
 pub type AgentStream = Pin<Box<dyn Stream<Item = Result<RunAgentResponse, Status>> + Send>>;
 
-/// The name of a request's connection, and the place for its answer.
-type Waiting = (String, oneshot::Sender<AgentAnswer>);
-
 /// The open stream of a machine.
 struct Line {
     /// False for older releases, which would take the step of a connector for one of `http`.
@@ -88,8 +86,7 @@ struct Line {
     /// The session for `http` steps, and then that for code if all leaders know such sessions.
     connected: Vec<Connected>,
     sender: mpsc::Sender<Message<RunAgentResponse>>,
-    /// The requests that the machine has not answered, by their ids.
-    asked: Mutex<HashMap<u64, Waiting>>,
+    asked: Mutex<OpenRequests>,
     /// The connections whose tokens are being renewed, because the machine has reported a refusal.
     renewing: Arc<Mutex<HashSet<String>>>,
     /// The last error of a step.
@@ -364,7 +361,7 @@ impl Line {
         }
     }
 
-    fn asked(&self) -> MutexGuard<'_, HashMap<u64, Waiting>> {
+    fn asked(&self) -> MutexGuard<'_, OpenRequests> {
         self.asked.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -401,9 +398,7 @@ impl Line {
                 .into_iter()
                 .filter(|answer| answer.encoded_len() <= ANSWER_BYTES_MAX)
             {
-                if let Some((_, waiting)) = self.asked().remove(&answer.id) {
-                    let _ = waiting.send(answer);
-                }
+                self.asked().answer(answer);
             }
             // Completions go before credits. Otherwise the credits of completed tasks would count twice.
             for completion in completions {
@@ -455,22 +450,8 @@ impl Line {
         while let Some((mut request, answer)) = requests.recv().await {
             id += 1;
             request.id = id;
-            {
-                let mut asked = self.asked();
-                asked.retain(|_, (_, waiting)| !waiting.is_closed());
-                let name = request.connection.as_ref().map_or("", |own| &own.name);
-                let own = asked.values().filter(|(other, _)| other == name).count();
-                // Tests of a slow connection must leave places for the tokens of others.
-                if asked.len() + own >= MACHINE_REQUESTS_MAX {
-                    let reason = "the agent's machine has too many such requests".to_owned();
-                    let _ = answer.send(AgentAnswer {
-                        failed_at: "busy".to_owned(),
-                        reason,
-                        ..AgentAnswer::default()
-                    });
-                    continue;
-                }
-                asked.insert(id, (name.to_owned(), answer));
+            if !self.asked().add(&request, answer) {
+                continue;
             }
             self.send(
                 RunAgentResponse {
