@@ -1,28 +1,16 @@
 //! Access control, tested from outside: every method and every route, at every node.
 
-#[path = "access/agents.rs"]
 mod agents;
-#[path = "access/approvals.rs"]
 mod approvals;
-#[path = "access/claims.rs"]
 mod claims;
-#[path = "access/data.rs"]
 mod data;
-#[path = "access/environments.rs"]
 mod environments;
-#[path = "access/limited_logins.rs"]
 mod limited_logins;
-#[path = "access/logins.rs"]
 mod logins;
-#[path = "access/owners.rs"]
 mod owners;
-#[path = "access/request_ids.rs"]
 mod request_ids;
-#[path = "access/revoked.rs"]
 mod revoked;
-#[path = "access/roles.rs"]
 mod roles;
-#[path = "access/tenants.rs"]
 mod tenants;
 
 use std::{pin::Pin, time::Duration};

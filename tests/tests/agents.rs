@@ -1,17 +1,11 @@
 //! Flows reach an API through an agent, while its line, its process and the nodes fail. The connections allow no private
 //! networks, so a node could not reach these APIs.
 
-#[path = "agents/code.rs"]
 mod code;
-#[path = "agents/data.rs"]
 mod data;
-#[path = "agents/failures.rs"]
 mod failures;
-#[path = "agents/proxies.rs"]
 mod proxies;
-#[path = "agents/site.rs"]
 mod site;
-#[path = "agents/upgrade.rs"]
 mod upgrade;
 
 use std::time::Duration;

@@ -1,7 +1,10 @@
 //! Checks the rules in docs/architecture.md: which crate may use which, which crate may use a vendor's library, and how
 //! long a file may be. Reads only manifests and sources, and builds nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use serde_json::Value;
 use tidemill_tests::workspace::{self, cargo, files, root};
@@ -524,6 +527,35 @@ fn modules_are_not_named_mod_rs() {
             .map(|path| path.display().to_string())
             .collect(),
     );
+}
+
+#[test]
+fn every_file_of_tests_belongs_to_a_program() {
+    let mut problems = Vec::new();
+    for package in packages().values() {
+        let folder = Path::new(text_of(&package["manifest_path"])).with_file_name("tests");
+        let targets = package["targets"].as_array().expect("a list");
+        let programs = targets
+            .iter()
+            .map(|target| Path::new(text_of(&target["src_path"])));
+        let mut listed = String::new();
+        for program in programs.clone().filter(|path| path.starts_with(&folder)) {
+            listed += &std::fs::read_to_string(program).expect("a source file is UTF-8");
+        }
+        for entry in std::fs::read_dir(&folder).into_iter().flatten().flatten() {
+            let (path, name) = (entry.path(), entry.file_name());
+            if let Some(module) = name.to_string_lossy().strip_suffix(".rs")
+                && !programs.clone().any(|program| program == path)
+                && !listed.contains(&format!("\nmod {module};"))
+            {
+                problems.push(format!(
+                    "{} never runs: add `mod {module};`",
+                    path.display()
+                ));
+            }
+        }
+    }
+    report("each file of tests belongs to a program", problems);
 }
 
 #[test]

@@ -1,6 +1,5 @@
 //! Pushed code on a real node, as its author uses it: from a file to an address, with settings and logs.
 
-#[path = "code/javascript.rs"]
 mod javascript;
 
 use std::{

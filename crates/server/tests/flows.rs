@@ -16,7 +16,6 @@ use tokio_stream::{StreamExt as _, wrappers::ReceiverStream};
 use tonic::{Code, Status, Streaming, transport::Channel};
 use tonic_types::StatusExt as _;
 
-#[path = "flows/python.rs"]
 mod python;
 
 const WAIT: Duration = Duration::from_secs(30);
