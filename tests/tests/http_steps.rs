@@ -325,7 +325,7 @@ async fn request_is_not_repeated_after_the_header_of_its_key_has_changed() -> Re
         .await?;
     let ran = run(&client, "pay", json!({})).await?;
     let (code, _) = error(&client, &ran.execution_id).await?;
-    ensure!(code == "HTTP_STATUS", "{code}");
+    ensure!(code == "HTTP_OUTCOME_UNKNOWN", "{code}");
     connect(&client, &api.url, header("X-Request-Id")).await?;
     // The first redrive says that the request may have taken effect. After the second one, it is sent again.
     for (state, count) in [(ExecutionState::Failed, 1), (ExecutionState::Succeeded, 2)] {
