@@ -294,7 +294,7 @@ impl<S: Site> Attempt<'_, S> {
                 if step.task.may_have_run && !prepared.request.is_harmless() {
                     sent.abandoned();
                 }
-                self.retry(step, problem, after)
+                self.retry(step, &prepared.request, problem, after)
             }
             // The token was issued a moment ago, so there is no newer one. Perhaps some servers of the API do not know
             // it yet.
@@ -515,6 +515,7 @@ impl<S: Site> Attempt<'_, S> {
     fn retry(
         &self,
         step: &ServedStep,
+        request: &Request,
         problem: Problem,
         asked: Option<Duration>,
     ) -> Result<Ended, ErrorRow> {
@@ -533,7 +534,7 @@ impl<S: Site> Attempt<'_, S> {
                 format!("It has asked for a pause {REBOUNDS_MAX} times in a row")
             };
             let message = format!("{}. {reason}", problem.message);
-            return Err(error_row(Problem { message, ..problem }, true));
+            return Err(failed(step, request, Problem { message, ..problem }));
         }
         let jitter = self.site.jitter(after);
         let most = Duration::from_millis(REBOUND_DELAY_MS_MAX);

@@ -89,6 +89,13 @@ async fn lost_answer_stays_unknown_when_the_attempts_run_out() {
 }
 
 #[tokio::test]
+async fn lost_answer_stays_unknown_when_the_api_asks_for_too_long_a_pause() {
+    let connection = "---\n{name: api, baseUrl: {env: URL}, idempotencyHeader: key}";
+    let test = "nodes: {a: [{failure: noAnswer}, {status: 429, headers: {retry-after: '86400'}}]}, expect: {error: HTTP_OUTCOME_UNKNOWN}";
+    passes(&(request("method: POST") + connection), test).await;
+}
+
+#[tokio::test]
 async fn request_shows_its_query_its_headers_and_its_body() {
     let flow = request("method: POST, query: {n: 1, tag: [a, b]}, headers: {x-a: b}, form: {c: d}");
     let sent = "query: {n: 1, tag: [a, b]}, headers: {x-a: b}, body: {c: d}";
