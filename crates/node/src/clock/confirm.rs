@@ -23,12 +23,14 @@ impl Confirmation {
         let confirming = heard
             .clone()
             .filter(|wall| time <= wall.plus_millis(CLOCK_FAR_JUMP_MS));
-        let half = voters.len() / 2;
-        let has_majority = heard.count() > half;
-        let gives_up = !has_majority
+        let (heard, confirming, half) = (heard.count(), confirming.count(), voters.len() / 2);
+        let has_majority = heard > half;
+        // A node that is alone has no work to do. It would begin with the next node, before it has compared their clocks.
+        let gives_up = confirming == heard
+            && heard > 1
             && !self.is_contradicted
             && since_start >= Duration::from_millis(CLOCK_FAR_JUMP_LASTING_MS);
-        self.is_done = confirming.count() > half || gives_up;
+        self.is_done = confirming > half || gives_up;
         self.is_contradicted = !self.is_done && (self.is_contradicted || has_majority);
     }
 }
@@ -38,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn node_waits_for_most_clocks_and_gives_up_only_if_they_are_silent() {
+    fn node_waits_for_most_clocks_and_gives_up_only_if_all_that_answer_agree() {
         let (right, ahead) = (Timestamp(0), Timestamp(0).plus_millis(3_600_000));
         let waits_seconds = |time, heard: &[Timestamp]| {
             let voters: Vec<_> = (0..5).map(|at| heard.get(at).copied()).collect();
@@ -51,5 +53,7 @@ mod tests {
         assert_eq!(waits_seconds(right, &[ahead, ahead, right]), Some(0));
         assert_eq!(waits_seconds(ahead, &[ahead, ahead, right]), None);
         assert_eq!(waits_seconds(ahead, &[ahead, ahead]), Some(600));
+        assert_eq!(waits_seconds(ahead, &[ahead]), None);
+        assert_eq!(waits_seconds(ahead, &[ahead, right]), None);
     }
 }
