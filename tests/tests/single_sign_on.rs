@@ -494,6 +494,32 @@ async fn login_that_has_ended_or_is_limited_connects_nobody() -> Result<()> {
     let page = browser.ask_to_connect(&node).await?;
     ensure!(page.status == 403, "{}: {}", page.status, page.text);
 
+    // The holder of a token that Ada has issued for Eve must not outlast its end.
+    let eve = Resource {
+        name: "eve".to_owned(),
+        spec: Some(Spec::User(User::default())),
+        ..Resource::default()
+    };
+    admin
+        .send(ApplyResourceRequest {
+            resource: Some(eve),
+            ..ApplyResourceRequest::default()
+        })
+        .await?;
+    let issued = CreateTokenRequest {
+        name: "issued".to_owned(),
+        token: Some(TokenSpec {
+            owner: Some(Owner::User("eve".to_owned())),
+            temporary: true,
+            ..TokenSpec::default()
+        }),
+        ..CreateTokenRequest::default()
+    };
+    let issued = admin.send(issued).await?.text;
+    browser.cookies.insert("tidemill".to_owned(), issued);
+    let page = browser.ask_to_connect(&node).await?;
+    ensure!(page.status == 403, "{}: {}", page.status, page.text);
+
     let ada = user(&admin, "ada").await.context("the user ada")?;
     ensure!(ada.identity.is_none(), "somebody is connected with Ada");
     Ok(())

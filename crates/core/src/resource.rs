@@ -44,7 +44,7 @@ pub use self::{
     pause::paused_until,
     secret::{SEALED, hide_secrets, seal_of},
     token::{
-        creator as token_creator, end as token_end, limit_of_creator,
+        creator as token_creator, end as token_end, is_full_login, limit_of_creator,
         permissions as token_permissions,
     },
     user::{grants as user_grants, identity_id, password_limit},

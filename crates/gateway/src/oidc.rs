@@ -272,8 +272,8 @@ impl SignOn {
             Status::permission_denied(reason)
         })?;
         if !connecting.is_logged_in(&person.gateway).await? {
-            let reason = "this login is limited: ask an administrator for a new invitation, and log in with the new \
-                          password first";
+            let reason = "this login is limited, or somebody else has issued its token: ask an administrator for a new \
+                          invitation, and log in with the new password first";
             return Err(Status::permission_denied(reason).into());
         }
         self.begin(address, headers, "/", Some(connecting)).await

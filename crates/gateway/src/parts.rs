@@ -86,14 +86,14 @@ pub(super) async fn resource_of_login(
     tenant: TenantId,
     kind: &str,
     name: &str,
-) -> Result<Option<Spec>, Status> {
+) -> Result<Option<Resource>, Status> {
     let caller = system(gateway, tenant, &Scope::open().actor);
     let request = GetResourceRequest {
         kind: kind.to_owned(),
         name: name.to_owned(),
     };
     match answer(&caller, request).await {
-        Ok(found) => Ok(found.resource.and_then(|found| found.spec)),
+        Ok(found) => Ok(found.resource),
         Err(error) if error.code() == Code::NotFound => Ok(None),
         Err(error) => Err(error),
     }

@@ -199,6 +199,15 @@ pub(crate) fn belongs_to(token: &Token, account: &str) -> bool {
     owner.as_deref() == Some(account)
 }
 
+/// Returns whether a token is a login that this account has made itself, with all of its permissions.
+#[must_use]
+pub fn is_full_login(resource: &v1::Resource, account: &str) -> bool {
+    let Some(v1::resource::Spec::Token(token)) = &resource.spec else {
+        return false;
+    };
+    belongs_to(token, account) && resource.updated_by == account && token.permissions.is_empty()
+}
+
 /// Checks that the account can get one more token. It always gets new temporary ones, because they replace older ones.
 fn check_number(token: &Token, change: &Change<'_, Token>) -> Result<(), DecideError> {
     let is_counted = change.before.map_or(!token.temporary, |before| {

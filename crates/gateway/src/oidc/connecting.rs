@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
-use tidemill_proto::v1::{resource::Spec, token::Owner};
+use tidemill_core::resource::is_full_login;
+use tidemill_proto::v1::resource::Spec;
 use tidemill_types::TenantId;
 use tonic::Status;
 
@@ -33,16 +34,16 @@ impl Connecting {
 
     /// Returns whether the user is still logged in, and with all permissions of the account.
     ///
-    /// A person who is connected gets all of them. So a login that
-    /// has fewer permissions, or that has ended in the meantime, must not connect anybody.
+    /// A person who is connected gets all of them, for good. So a login that has fewer permissions, that has ended in the meantime,
+    /// or that somebody else has issued must not connect anybody.
     pub async fn is_logged_in(&self, gateway: &Arc<GatewayState>) -> Result<bool, Status> {
         let tenant = TenantId(self.tenant);
         let token = resource_of_login(gateway, tenant, "token", &self.login).await?;
         let user = resource_of_login(gateway, tenant, "user", &self.user).await?;
-        let (Some(Spec::Token(token)), Some(Spec::User(user))) = (token, user) else {
+        let Some(Spec::User(user)) = user.and_then(|user| user.spec) else {
             return Ok(false);
         };
-        let is_own = matches!(&token.owner, Some(Owner::User(owner)) if *owner == self.user);
-        Ok(is_own && token.permissions.is_empty() && !user.disabled)
+        let account = format!("user:{}", self.user);
+        Ok(token.is_some_and(|token| is_full_login(&token, &account)) && !user.disabled)
     }
 }
