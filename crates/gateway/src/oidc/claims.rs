@@ -102,6 +102,7 @@ impl Person {
                 issuer: options.issuer.clone(),
                 subject: subject.to_owned(),
                 grants: roles.into_iter().map(grant).collect(),
+                disconnected: false,
             },
             name: name(claims),
             display_name: display_name.chars().take(RESOURCE_TEXT_CHARS_MAX).collect(),

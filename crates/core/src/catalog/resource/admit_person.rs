@@ -77,7 +77,15 @@ fn check(
             let reason = format!("this person logs in as the user {known:?} already");
             return Err(Rejection::invalid("identity", reason).into());
         }
-        (Some(name), _) => name,
+        (Some(name), Some(_)) => name,
+        (Some(name), None) => {
+            let connected = resources.get::<User>(&name)?.and_then(|user| user.identity);
+            if connected.is_some_and(|connected| connected.disconnected) {
+                let reason = "the user has got a new password: log in with it, and connect again at /login/oidc/connect";
+                return Err(Rejection::invalid("identity", reason).into());
+            }
+            name
+        }
         (None, Some(name)) => {
             // Replacing the password is what undoes this.
             let user = resources.get::<User>(name)?;

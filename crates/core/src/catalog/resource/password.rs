@@ -68,10 +68,12 @@ impl Catalog {
         let change = [Some(&before), Some(&after)];
         check_rules(scope, resources, change, &[])?;
         // Whoever had the old password, or a login, may have connected their own account at the provider.
+        // The identity stays. Otherwise, its next login would create a second user, even if this one is disabled.
         if matches!(&before.spec, Some(Spec::User(user)) if !user.password_hash.is_empty())
             && let Some(Spec::User(user)) = &mut after.spec
-            && user.identity.take().is_some()
+            && let Some(identity) = &mut user.identity
         {
+            (identity.disconnected, identity.grants) = (true, Vec::new());
             check_rules(scope, resources, [Some(&before), Some(&after)], &[])?;
         }
         for login in temporary_tokens(resources, &id)? {

@@ -12,6 +12,7 @@ fn person(subject: &str, roles: &[&str]) -> AdmitPerson {
             issuer: "https://id.example.com".into(),
             subject: subject.into(),
             grants: grants(roles),
+            disconnected: false,
         },
         connect: None,
         name: "ada".into(),
@@ -152,11 +153,16 @@ fn nobody_stays_connected_when_the_password_is_replaced() {
     assert_eq!(bench.identity("ada"), identity("1", &["viewer"]));
     bench.admit(connect("thief", "ada")).expect("connected");
     bench.set_password(Scope::open(), "ada", 2).expect("set");
+    // The person gets no second user either.
     assert_eq!(
-        bench.admit(person("thief", &[])),
-        Ok(CatalogReply::default())
+        pointers(bench.admit(person("thief", &["viewer"]))),
+        ["identity"]
     );
-    assert_eq!(bench.identity("ada"), None);
+    bench.admit(connect("1", "ada")).expect("connected");
+    bench.set_password(Scope::open(), "ada", 3).expect("set");
+    bench.admit(connect("1", "ada")).expect("connected again");
+    bench.admit(person("1", &["viewer"])).expect("admitted");
+    assert_eq!(bench.identity("ada"), identity("1", &["viewer"]));
 }
 
 #[test]
