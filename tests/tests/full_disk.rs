@@ -5,6 +5,10 @@
 use std::{sync::Mutex, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
+use tidemill_proto::v1::{
+    PauseScheduleRequest, SetPlaceRequest, flow_service_client::FlowServiceClient,
+    schedule_service_client::ScheduleServiceClient,
+};
 use tidemill_sdk::{
     ErrorKind,
     api::{
@@ -463,6 +467,52 @@ async fn mounted_disk_with_little_space_keeps_no_long_log() -> Result<()> {
             .filter_map(|file| Some(file.metadata().ok()?.len()))
             .sum();
         (bytes < 60 * MIB).then_some(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mounted_scarce_disk_rations_pauses_and_keeps_its_reserve_from_places() -> Result<()> {
+    const FLOW: &str =
+        "{name: a, cron: '0 3 * * *', graph: {nodes: [{id: a, componentId: w, function: f}]}}";
+    let disk = Tmpfs::mount(DISK_BYTES)?;
+    let cluster = Cluster::builder(1)
+        .settings(SETTINGS)
+        .data_root(1, disk.path())
+        .start()
+        .await?;
+    let client = cluster.client().await?;
+    client.apply_and_start(FLOW).await?;
+    let mut once = ScheduleServiceClient::connect(cluster.node(1).endpoint()).await?;
+    let mut rejected = String::new();
+    for _ in 0..1_000 {
+        let pause = PauseScheduleRequest {
+            flow: "a".into(),
+            ..PauseScheduleRequest::default()
+        };
+        if let Err(error) = once.pause_schedule(pause).await {
+            rejected = error.message().to_owned();
+            break;
+        }
+    }
+    ensure!(rejected.contains("only one such change"), "{rejected:?}");
+
+    let free = rustix::fs::statvfs(disk.path())?;
+    let filler = (free.f_bavail * free.f_frsize).saturating_sub(24 << 20);
+    std::fs::write(disk.path().join("other"), vec![1; usize::try_from(filler)?])?;
+    let once = FlowServiceClient::connect(cluster.node(1).endpoint()).await?;
+    until("the reserve is kept", async || {
+        let set = SetPlaceRequest {
+            flow: "a".into(),
+            node: "a".into(),
+            place: "1".into(),
+            ..SetPlaceRequest::default()
+        };
+        let error = once.clone().set_place(set).await.err()?;
+        error
+            .message()
+            .ends_with("the disk is nearly full")
+            .then_some(())
     })
     .await
 }

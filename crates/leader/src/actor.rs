@@ -14,6 +14,7 @@ mod epoch_end;
 mod epoch_io;
 mod leader_gauges;
 mod log;
+mod need;
 mod overload_log;
 mod panic_history;
 mod run;
@@ -44,7 +45,8 @@ use self::admission::{Admission, Permit};
 pub use self::{
     disk_space::DiskSpace,
     log::{PartitionLog, SharedRows, snapshot_of},
-    supervised::{OWN_SERVICE, Sequences, Supervised, digest_of},
+    need::{Need, OWN_SERVICE},
+    supervised::{Sequences, Supervised, digest_of},
 };
 
 /// Why a command or a read failed.
@@ -340,11 +342,9 @@ impl<D: Supervised> PartitionHandle<D> {
 
     /// Returns why the disk has no space for a command, if that is so.
     fn lacks_space(&self, command: &D::Command) -> Option<String> {
-        let (disk, owner) = (&self.shared.disk, D::new_work(command)?);
-        let rejected = disk
-            .rejects(self.partition(), owner)
-            .filter(|_| !D::is_remedy(command));
-        rejected.or_else(|| disk.ration(owner.tenant, D::ration(command)?))
+        let (disk, Need { room, ration }) = (&self.shared.disk, D::need(command));
+        let rejected = room.and_then(|owner| disk.rejects(self.partition(), owner));
+        rejected.or_else(|| disk.ration(ration?))
     }
 
     /// Sends a command that its sender repeats until it has an effect. Drops it if its owner has used up its share of the queue,

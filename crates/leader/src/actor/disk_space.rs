@@ -1,7 +1,6 @@
 //! How full the node's disk is, and who must wait because of that.
 
 use std::{
-    collections::BTreeMap,
     sync::{
         Arc, Mutex, PoisonError, RwLock,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -10,18 +9,42 @@ use std::{
 };
 
 use tidemill_core::{HeldSteps, OverShare, Owner};
-use tidemill_shares::{Bucket, Rate};
+use tidemill_shares::{Rate, Rates};
 use tidemill_types::{PartitionId, TenantId};
 use tokio::time::Instant;
 
-/// How many changes of one kind a tenant may make while space is rationed.
-const RATION: Rate = Rate {
+use super::need::{Group, Ration};
+
+/// How many changes of one kind a [`Group`] of a tenant may make while space is rationed.
+const OF_GROUP: Rate = Rate {
     burst: 500,
     every: Duration::from_secs(10),
 };
+/// The same for one account, which leaves half to its colleagues.
+const OF_ACCOUNT: Rate = Rate {
+    burst: 250,
+    every: Duration::from_secs(20),
+};
+/// Maximum number of rations that are remembered. The least used one is forgotten first.
+const RATIONS_MAX: usize = 10_000;
+
+#[derive(Clone, PartialEq, Eq, Hash)]
+enum Payer {
+    Account(Arc<str>),
+    Group(Group),
+}
+
+/// The recent changes, by tenant and kind.
+struct Rations(Mutex<Rates<(TenantId, &'static str, Payer)>>);
+
+impl Default for Rations {
+    fn default() -> Self {
+        Self(Mutex::new(Rates::new(RATIONS_MAX)))
+    }
+}
 
 /// How full the node's disk is. The actors of all partitions share it.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct DiskSpace {
     /// The actors reject new work. Existing work continues.
     pub is_low: AtomicBool,
@@ -29,10 +52,9 @@ pub struct DiskSpace {
     pub is_tight: AtomicBool,
     /// No steps begin, because the cluster is a copy whose running executions are being cancelled.
     pub is_copy: AtomicBool,
-    /// Changes of the catalog are rationed. Each leaves a record in the journal, which counts for nobody and cannot be deleted.
+    /// Changes that only leave a record in the journal are rationed.
     pub is_rationed: AtomicBool,
-    /// The recent changes, by tenant and kind.
-    rations: Mutex<BTreeMap<(TenantId, &'static str), Bucket>>,
+    rations: Rations,
     /// True while somebody must wait. Usually nobody does, and then this saves the lock.
     has_limited: AtomicBool,
     limited: RwLock<Limited>,
@@ -96,21 +118,33 @@ impl DiskSpace {
         ))
     }
 
-    /// Counts a change of this kind. Returns why it is rejected, if it is.
-    pub(super) fn ration(&self, tenant: TenantId, kind: &'static str) -> Option<String> {
+    /// Counts a change. Returns why it is rejected, if it is.
+    pub(super) fn ration(&self, ration: Ration) -> Option<String> {
         if !self.is_rationed.load(Relaxed) {
             return None;
         }
+        let account = (Payer::Account(ration.account), OF_ACCOUNT, "account");
+        let group = ration
+            .group
+            .map(|group| (Payer::Group(group), OF_GROUP, "tenant"));
+        let payers = [account].into_iter().chain(group);
+        let payers =
+            payers.map(|(payer, rate, name)| ((ration.tenant, ration.kind, payer), rate, name));
         let now = Instant::now();
-        let mut rations = self.rations.lock().unwrap_or_else(PoisonError::into_inner);
-        let bucket = rations.entry((tenant, kind)).or_insert(Bucket::full(now));
-        if !bucket.wait(RATION, now).is_zero() {
-            let seconds = RATION.every.as_secs();
-            return Some(format!(
-                "the disk is nearly full, so this tenant can make only one such change in {seconds} s: ask the operator for more space"
-            ));
+        let mut rations = self
+            .rations
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        for (payer, rate, name) in payers.clone() {
+            if !rations.wait(&payer, rate, now).is_zero() {
+                let seconds = rate.every.as_secs();
+                return Some(format!(
+                    "the disk is nearly full, so this {name} can make only one such change in {seconds} s: ask the operator for more space"
+                ));
+            }
         }
-        *bucket = bucket.count(RATION, now);
+        payers.for_each(|(payer, rate, _)| rations.count(payer, rate, now));
         None
     }
 
@@ -138,24 +172,34 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn each_tenant_has_a_ration_for_each_kind_of_change() {
+    async fn accounts_share_a_ration_for_each_kind_of_change() {
         let disk = DiskSpace::default();
-        let accepted = |tenant, kind| {
+        let accepted = |tenant, account: &str, group, kind| {
+            let ration = Ration {
+                tenant: TenantId(tenant),
+                kind,
+                account: account.into(),
+                group,
+            };
             (0..1_000)
-                .filter(|_| disk.ration(TenantId(tenant), kind).is_none())
+                .filter(|_| disk.ration(ration.clone()).is_none())
                 .count()
         };
-        assert_eq!(accepted(1, "event"), 1_000);
+        let others = Some(Group::Others);
+        assert_eq!(accepted(1, "eve", others, "event"), 1_000);
         disk.is_rationed.store(true, Relaxed);
+        let of_colleagues =
+            ["eve", "eve-2", "eve-3"].map(|account| accepted(1, account, others, "event"));
+        assert_eq!(of_colleagues, [250, 250, 0]);
         assert_eq!(
-            [
-                accepted(1, "event"),
-                accepted(1, "apply"),
-                accepted(2, "event")
-            ],
-            [500; 3]
+            accepted(1, "ada", Some(Group::Administrators), "event"),
+            250
         );
-        tokio::time::advance(RATION.every * 3).await;
-        assert_eq!(accepted(1, "event"), 3);
+        assert_eq!(accepted(1, "eve", others, "apply"), 250);
+        assert_eq!(accepted(2, "eve", others, "event"), 250);
+        let logins = ["eve", "eve-2", "eve-3"].map(|account| accepted(1, account, None, "login"));
+        assert_eq!(logins, [250; 3]);
+        tokio::time::advance(OF_ACCOUNT.every * 3).await;
+        assert_eq!(accepted(1, "eve", others, "event"), 3);
     }
 }

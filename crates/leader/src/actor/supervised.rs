@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use sha2::{Digest, Sha256};
-use tidemill_api::v1::resource::Spec;
 use tidemill_core::{
     Catalog, Decider, Partition,
     command::{
@@ -16,6 +15,8 @@ use tidemill_core::{
 use tidemill_node::metrics::Metrics;
 use tidemill_rows::Hash;
 use tidemill_types::{ExecutionId, PartitionId, Timestamp};
+
+use super::need::{self, Need};
 
 /// Returns the total size of the messages that a step returns.
 fn payload_len(messages: &[OutputMessage]) -> usize {
@@ -42,14 +43,9 @@ pub trait Supervised:
     /// Returns the approximate size of the command's payload in bytes.
     fn weight(command: &Self::Command) -> usize;
 
-    /// Returns true for new work that an operator needs while the disk is nearly full.
-    fn is_remedy(_command: &Self::Command) -> bool {
-        false
-    }
-
-    /// Returns the ration that new work uses while disk space is scarce. It needs none if it counts for a flow.
-    fn ration(_command: &Self::Command) -> Option<&'static str> {
-        None
+    /// Returns the disk space that a command needs.
+    fn need(command: &Self::Command) -> Need {
+        Need::room(Self::new_work(command))
     }
 
     /// Returns the command that records a panic in the journal, or `None` if this decider does not record panics.
@@ -144,6 +140,10 @@ impl Sequences {
 }
 
 impl Supervised for Partition {
+    fn need(command: &PartitionCommand) -> Need {
+        need::of_partition(command, Self::name(command))
+    }
+
     fn name(command: &PartitionCommand) -> &'static str {
         match command {
             PartitionCommand::Start(_) => "start",
@@ -305,41 +305,9 @@ impl Supervised for Partition {
     }
 }
 
-/// The service of the events that a node itself records, such as the start of a backup.
-pub const OWN_SERVICE: &str = "tidemill";
-
 impl Supervised for Catalog {
-    /// People must be able to log in, and to lock somebody out.
-    fn is_remedy(command: &CatalogCommand) -> bool {
-        let CatalogCommand::ApplyResource { request, .. } = command else {
-            return false;
-        };
-        match request
-            .resource
-            .as_ref()
-            .and_then(|resource| resource.spec.as_ref())
-        {
-            Some(Spec::Token(token)) => token.temporary,
-            Some(Spec::User(user)) => user.disabled,
-            Some(Spec::ServiceAccount(account)) => account.disabled,
-            Some(Spec::Connection(connection)) => connection.disabled,
-            _ => false,
-        }
-    }
-
-    fn ration(command: &CatalogCommand) -> Option<&'static str> {
-        match command {
-            // A flood of events must not prevent backups, nor one of logins shut colleagues out.
-            CatalogCommand::RecordEvent { request, .. } if request.service == OWN_SERVICE => {
-                Some("own_event")
-            }
-            CatalogCommand::ApplyResource { request, .. } if Self::is_remedy(command) => {
-                let is_login = matches!(request.resource.as_ref()?.spec, Some(Spec::Token(_)));
-                (!is_login).then_some("disable")
-            }
-            CatalogCommand::Deploy { request, .. } if request.back => Some("take_back"),
-            _ => Some(Self::name(command)),
-        }
+    fn need(command: &CatalogCommand) -> Need {
+        need::of_catalog(command, Self::name(command))
     }
 
     fn name(command: &CatalogCommand) -> &'static str {

@@ -1,0 +1,196 @@
+//! The disk space that each command needs. Both lists name all commands, so that a new one cannot fill the disk by mistake.
+
+use std::sync::Arc;
+
+use tidemill_api::v1::resource::Spec;
+use tidemill_core::{
+    Catalog, Decider as _, Owner, Partition,
+    command::{AgentChange, ApplyFlow, CatalogCommand, PartitionCommand, PatchFlow, TokenChange},
+    owners::may_take_over,
+};
+use tidemill_types::{Scope, TenantId};
+
+/// The service of the events that a node itself records, such as the start of a backup.
+pub const OWN_SERVICE: &str = "tidemill";
+/// A version of at most this size starts even if its flow stores too much, because a shorter `retention` may be the remedy.
+const SMALL_VERSION_BYTES: usize = 16 * 1024;
+
+/// The disk space that a command needs. The default is for commands that must work as long as any is left.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Need {
+    /// The command is rejected below the reserve, and while this owner stores more than its share.
+    pub(super) room: Option<Owner>,
+    /// The command leaves a record in the journal, which counts for nobody and cannot be deleted.
+    pub(super) ration: Option<Ration>,
+}
+
+/// Who pays for a change while space is rationed. Each kind of change has a ration of its own.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Ration {
+    pub tenant: TenantId,
+    pub kind: &'static str,
+    pub account: Arc<str>,
+    /// The accounts with which the ration is shared, so that new ones bring no new ration. `None` for logins, because a flood of
+    /// them must not shut colleagues out.
+    pub group: Option<Group>,
+}
+
+/// Administrators are apart, so that the others cannot keep them from taking rights away.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum Group {
+    Administrators,
+    Others,
+}
+
+impl Need {
+    pub(super) const fn room(room: Option<Owner>) -> Self {
+        Self { room, ration: None }
+    }
+}
+
+fn shared(scope: &Scope, kind: &'static str) -> Option<Ration> {
+    let group = match may_take_over(scope) {
+        true => Group::Administrators,
+        false => Group::Others,
+    };
+    ration(scope.tenant, &scope.actor, kind, Some(group))
+}
+
+fn ration(
+    tenant: TenantId,
+    account: &str,
+    kind: &'static str,
+    group: Option<Group>,
+) -> Option<Ration> {
+    Some(Ration {
+        tenant,
+        kind,
+        account: account.into(),
+        group,
+    })
+}
+
+pub(super) fn of_partition(command: &PartitionCommand, name: &'static str) -> Need {
+    use PartitionCommand as Command;
+    match command {
+        Command::Start(_)
+        | Command::StartTrial(_)
+        | Command::Signal(_)
+        | Command::Backfill(_)
+        | Command::Redrive(_)
+        | Command::Repair(..)
+        | Command::Call(_) => Need::room(Partition::new_work(command)),
+        Command::SetPlace(set) => Need {
+            room: Some(Owner::of(&set.scope, set.flow)),
+            ration: shared(&set.scope, name),
+        },
+        // Each environment stores a copy of the version. The activator repeats the command until there is space.
+        Command::Arm(arm) => {
+            let owner = Owner { tenant: arm.tenant, flow: arm.flow };
+            Need::room((arm.document.len() > SMALL_VERSION_BYTES).then_some(owner))
+        }
+        Command::ChangeSchedule(change) => Need {
+            room: None,
+            ration: shared(&change.scope, name),
+        },
+        // These end work that was accepted before, or they follow a change of the catalog.
+        Command::Cancel(_)
+        | Command::Delete(_)
+        | Command::Answer(_)
+        | Command::Checkpoint(_)
+        | Command::Complete(_)
+        | Command::Renew(_)
+        | Command::Disarm(_)
+        | Command::Forget { .. }
+        | Command::ChangeOwners { .. }
+        // These store next to nothing, or only the node sends them.
+        | Command::ListComponents { .. }
+        | Command::ListAgents { .. }
+        | Command::Session(_)
+        | Command::GatewayGone { .. }
+        | Command::GatewayRoom { .. }
+        | Command::EndTokens { .. }
+        | Command::RouteAgents { .. }
+        | Command::SetAlerts { .. }
+        | Command::ChangeJournal(_)
+        | Command::ClockJumped { .. }
+        | Command::SetTimeBack { .. }
+        | Command::Restarted(_) => Need::default(),
+    }
+}
+
+pub(super) fn of_catalog(command: &CatalogCommand, name: &'static str) -> Need {
+    use CatalogCommand as Command;
+    let mut room = Catalog::new_work(command);
+    let ration = match command {
+        // People must be able to log in, and to lock somebody out.
+        Command::ApplyResource { scope, request } => match request.resource.as_ref().and_then(|resource| resource.spec.as_ref()) {
+            Some(Spec::Token(token)) if token.temporary => {
+                room = None;
+                ration(scope.tenant, &scope.actor, "login", None)
+            }
+            Some(spec) if is_disabled(spec) => {
+                room = None;
+                shared(scope, "disable")
+            }
+            _ => shared(scope, name),
+        },
+        Command::SetPassword { scope, .. } => ration(scope.tenant, &scope.actor, name, None),
+        // A flood of events must not prevent backups.
+        Command::RecordEvent { scope, request } if request.service == OWN_SERVICE => shared(scope, "own_event"),
+        Command::Deploy { scope, request } if request.back => shared(scope, "take_back"),
+        Command::Apply(ApplyFlow { scope, .. })
+        | Command::Patch(PatchFlow { scope, .. })
+        | Command::Publish { scope, .. }
+        | Command::Start { scope, .. }
+        | Command::Deploy { scope, .. }
+        | Command::PushCode { scope, .. }
+        | Command::ChangeCodeSettings { scope, .. }
+        | Command::ChangeOwners { scope, .. }
+        | Command::RecordEvent { scope, .. } => shared(scope, name),
+        Command::ChangeAgent(agent) => match agent.change {
+            AgentChange::Invite(_) => shared(&agent.scope, name),
+            _ => None,
+        },
+        Command::ChangeTokens(tokens) => match &tokens.change {
+            TokenChange::Authorize { by, .. } | TokenChange::TryAgain { by, .. } => {
+                ration(tokens.tenant, by, name, Some(Group::Others))
+            }
+            // A provider may have issued tokens that nobody can get a second time.
+            _ => None,
+        },
+        // These undo an earlier change, which has had its ration.
+        Command::Stop { .. }
+        | Command::Delete { .. }
+        | Command::DeleteResource { .. }
+        // These have limits of their own, store nothing, or only the node sends them.
+        | Command::LoginsFailed { .. }
+        | Command::BeginLogin { .. }
+        | Command::AnswerLogin(_)
+        | Command::TokensUsed(_)
+        | Command::RecoverAdmin(_)
+        | Command::AdmitPerson(_)
+        | Command::AddSeal { .. }
+        | Command::Reseal { .. }
+        | Command::Armed { .. }
+        | Command::ArmRefused { .. }
+        | Command::Forgotten { .. }
+        | Command::PrepareTrial(_)
+        | Command::OwnersKnown { .. }
+        | Command::Disarmed { .. }
+        | Command::ChangeJournal(_)
+        | Command::ClockJumped { .. }
+        | Command::SetTimeBack { .. }
+        | Command::Restarted(_) => None,
+    };
+    Need { room, ration }
+}
+
+const fn is_disabled(spec: &Spec) -> bool {
+    match spec {
+        Spec::User(user) => user.disabled,
+        Spec::ServiceAccount(account) => account.disabled,
+        Spec::Connection(connection) => connection.disabled,
+        _ => false,
+    }
+}
