@@ -1,6 +1,8 @@
 //! Forms: flat lists of named values with the type names of JSON Schema. A form describes the input of a flow, or the
 //! answer for which a step waits.
 
+mod outline;
+
 use std::fmt;
 
 use bytes::Bytes;
@@ -123,7 +125,7 @@ impl Form {
             b"" | b"null" => Bytes::from_static(b"{}"),
             _ => data.clone(),
         };
-        let members = match serde_json::from_slice(&data) {
+        let members = match outline::read(&data, self) {
             Ok(Value::Object(members)) => members,
             Ok(other) => {
                 let reason = format!("must be an object, but is {}", type_of(&other));
