@@ -52,6 +52,9 @@ pub use self::{
     table::TokenHash,
 };
 
+/// The actor of requests to webhooks that need no token.
+pub const WEBHOOK_SENDER: &str = "webhook";
+
 /// Checks that the caller has a permission in at least one environment. Something else must check the environment that the
 /// request concerns: `Scope::needed` does it for all flows and executions in the partitions.
 pub fn check_somewhere(scope: &Scope, path: &str, permission: &str) -> Result<(), Status> {

@@ -244,7 +244,7 @@ impl Access {
         ];
         let needed = needed.iter().filter_map(|name| Permissions::named(name));
         let webhook = || Scope {
-            actor: "webhook".into(),
+            actor: crate::WEBHOOK_SENDER.into(),
             permissions: needed.fold(Permissions::default(), Permissions::and),
             ..Scope::open()
         };

@@ -268,7 +268,10 @@ pub async fn answer<M: Handle>(
     caller: &Caller<M::Gateway>,
     mut request: M,
 ) -> Result<M::Answer, Status> {
-    processor::enter(&caller.scope).await;
+    // All strangers of a tenant have the same scope, so the webhook has named its flow instead.
+    if *caller.scope.actor != *tidemill_access::WEBHOOK_SENDER {
+        processor::enter(&caller.scope).await;
+    }
     let limited = caller.admitted(M::PATH, [Some(M::PERMISSION), request.also_needs()])?;
     let caller = limited.as_ref().unwrap_or(caller);
     let access = caller.gateway.access();

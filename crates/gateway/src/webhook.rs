@@ -31,7 +31,10 @@ use sha2::{Digest as _, Sha256};
 use tidemill_access::{self as access, Credential};
 use tidemill_core::Owner;
 use tidemill_flow::webhook::{self, Headers, Secret};
-use tidemill_leader::checks::{Checks, FlowRef};
+use tidemill_leader::{
+    checks::{Checks, FlowRef},
+    processor,
+};
 use tidemill_node::{
     config::{Config, SecretText},
     metrics::Metrics,
@@ -325,6 +328,12 @@ impl Webhooks {
         };
         let owner = owner(caller, found.flow);
         self.rates.check(owner, rate_limits, Instant::now())?;
+        // All strangers of a tenant have the same scope, so their flows take turns.
+        let of_flow = Scope {
+            actor: found.flow.to_string().into(),
+            ..caller.scope.clone()
+        };
+        processor::enter(&of_flow).await;
         let sender = (owner, site(caller_of(&request)));
         let (parts, body) = request.into_parts();
         let bytes_max = config.message_bytes_max;
@@ -347,11 +356,6 @@ impl Webhooks {
         {
             convert()?
         } else {
-            // All strangers of a tenant have the same scope, so their flows take turns.
-            let of_flow = Scope {
-                actor: found.flow.to_string().into(),
-                ..caller.scope.clone()
-            };
             let turn = caller.gateway.computing.run(&of_flow, || Ok(convert()));
             let busy = |_| {
                 ErrorAnswer::overloaded(
