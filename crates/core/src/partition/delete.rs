@@ -14,6 +14,7 @@ use super::{Partition, budget::fuel_of_rows};
 use crate::{
     DecideError, Rejection,
     command::{ChosenExecutions, DeleteExecutions, Deleted, PartitionReply},
+    owners::may_take_over,
     write_buffer::{Damage, Rows},
 };
 
@@ -41,7 +42,14 @@ impl Partition {
                 from,
                 started_before,
             } => {
-                if self.flow_seen_by(&command.scope, flow, rows)?.is_none() {
+                let scope = &command.scope;
+                // Nobody can take a deleted flow over, but its executions use the space of the whole tenant.
+                let is_left = self.known_flow(flow, rows)?.is_some_and(|known| {
+                    known.row.deleted_at.is_some() && known.row.tenant == scope.tenant
+                });
+                let may_clear =
+                    is_left && may_take_over(scope) && scope.permissions.contains(scope.needed);
+                if !may_clear && self.flow_seen_by(scope, flow, rows)?.is_none() {
                     return Err(Rejection::FlowNotFound(flow.to_string()).into());
                 }
                 let mut from = execution_by_flow_key(flow, from.unwrap_or_default()).to_vec();

@@ -9,6 +9,7 @@ use tidemill_proto::{
     convert::timestamp_from,
     v1::{DeleteExecutionsRequest, DeleteExecutionsResponse},
 };
+use tidemill_types::FlowId;
 
 use crate::{Call, Caller, Found, Leader, flow::find_home};
 
@@ -29,7 +30,9 @@ impl Call for DeleteExecutionsRequest {
             ("", _) => {
                 let from = Checks::optional_id("token", &self.token)?;
                 let started_before = self.started_before.as_ref().map(timestamp_from);
-                let (home, flow) = find_home(caller, &mut self.flow, true).await?;
+                // The catalog does not know a deleted flow, but its home still has its executions.
+                let is_name = self.flow.parse::<FlowId>().is_err();
+                let (home, flow) = find_home(caller, &mut self.flow, is_name).await?;
                 let chosen = ChosenExecutions::OfFlow {
                     flow: flow.id,
                     from,

@@ -1,7 +1,10 @@
 //! Tests of finished executions that somebody deletes before their retention ends.
 
-use tidemill_rows::journal::{hashed_request_id, kind};
-use tidemill_types::limits::START_REQUEST_KEPT_MS;
+use tidemill_rows::{
+    journal::{hashed_request_id, kind},
+    table::FlowOwners,
+};
+use tidemill_types::{Permissions, limits::START_REQUEST_KEPT_MS};
 
 use super::*;
 
@@ -66,6 +69,58 @@ fn deleted_execution_leaves_only_journal_records() {
         bench.kinds_of(id).last().map(String::as_str),
         Some(kind::EXECUTION_DELETED)
     );
+}
+
+#[test]
+fn administrator_deletes_what_a_deleted_private_flow_has_left() {
+    let mut bench = Bench::with_worker(1);
+    let (flow, tenant) = (bench.arm(&chain(1)), TenantId::DEFAULT);
+    bench.start(flow, json!(1));
+    let owners = FlowOwners {
+        accounts: vec!["user:eve".into()],
+        is_private: true,
+        revision: 2,
+    };
+    let (name, environment) = ("test".into(), Default::default());
+    bench.send(PartitionCommand::ChangeOwners {
+        flow,
+        tenant,
+        name,
+        owners,
+        environment,
+    });
+    let delete = |bench: &mut Bench, tenant, permissions| {
+        let scope = Scope {
+            tenant,
+            actor: "user:ada".into(),
+            permissions,
+            ..Scope::open()
+        };
+        let executions = ChosenExecutions::OfFlow {
+            flow,
+            from: None,
+            started_before: None,
+        };
+        let command = DeleteExecutions {
+            scope,
+            executions,
+            request_id: "d".into(),
+        };
+        match bench.ask(PartitionCommand::Delete(command)) {
+            Ok(PartitionReply::Deleted(deleted)) => Some(deleted.count),
+            _ => None,
+        }
+    };
+    assert_eq!(
+        delete(&mut bench, tenant, Permissions::ALL),
+        None,
+        "it can be taken over"
+    );
+    bench.send(PartitionCommand::Forget { flow, tenant });
+    let of_operator = Permissions::named("executions.control").expect("a permission");
+    assert_eq!(delete(&mut bench, tenant, of_operator), None);
+    assert_eq!(delete(&mut bench, TenantId(9), Permissions::ALL), None);
+    assert_eq!(delete(&mut bench, tenant, Permissions::ALL), Some(1));
 }
 
 #[test]
