@@ -17,7 +17,8 @@ pub(super) fn hidden(text: &[u8], secrets: &[String]) -> Option<Vec<u8>> {
     let secrets: BTreeSet<Vec<u8>> = secrets
         .iter()
         .flat_map(|secret| {
-            let unchanged = secret.bytes().map(without_plus).collect();
+            let unchanged = secret.bytes().filter(|byte| !is_filler(*byte));
+            let unchanged = unchanged.map(without_plus).collect();
             [compared(secret.as_bytes()), unchanged]
         })
         .filter(|secret| secret.len() >= BYTES_MIN)
@@ -41,7 +42,13 @@ pub(super) fn hidden(text: &[u8], secrets: &[String]) -> Option<Vec<u8>> {
     let mut hidden = Vec::new();
     // This many bytes still belong to a secret.
     let mut left = 0_u32;
-    for ((_, encoded), length) in decoded(text).zip(lengths) {
+    let mut lengths = lengths.into_iter();
+    for (byte, encoded) in decoded(text) {
+        if is_filler(byte) {
+            hidden.extend_from_slice(if left == 0 { encoded } else { b"" });
+            continue;
+        }
+        let length = lengths.next().unwrap_or_default();
         if left == 0 {
             hidden.extend_from_slice(if length == 0 { encoded } else { HIDDEN });
         }
@@ -52,7 +59,13 @@ pub(super) fn hidden(text: &[u8], secrets: &[String]) -> Option<Vec<u8>> {
 
 /// Returns a text in the form in which texts are compared.
 fn compared(text: &[u8]) -> Vec<u8> {
-    decoded(text).map(|(byte, _)| without_plus(byte)).collect()
+    let bytes = decoded(text).map(|(byte, _)| without_plus(byte));
+    bytes.filter(|byte| !is_filler(*byte)).collect()
+}
+
+/// Returns true for bytes that do not count. JSON inside JSON gets more backslashes at each level, and UTF-16 has zeros.
+const fn is_filler(byte: u8) -> bool {
+    matches!(byte, b'\\' | 0)
 }
 
 /// Forms encode a space as `+`, so both count as the same.
@@ -70,6 +83,12 @@ fn decoded(mut text: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
                 hexadecimal(text.get(3..5)).map(|byte| (byte, 5))
             }
             (b'%', _) => hexadecimal(text.get(1..3)).map(|byte| (byte, 3)),
+            (b'\\', Some(b'\\'))
+                if text.starts_with(br"\\u00")
+                    && hexadecimal(text.get(3..7)).is_some_and(|byte| byte.is_ascii()) =>
+            {
+                hexadecimal(text.get(3..7)).map(|byte| (byte, 7))
+            }
             (b'\\', Some(b'u')) => hexadecimal(text.get(2..6))
                 .filter(u8::is_ascii)
                 .map(|byte| (byte, 6)),
@@ -111,4 +130,26 @@ fn hexadecimal(digits: Option<&[u8]>) -> Option<u8> {
             .checked_mul(16)?
             .checked_add(u8::try_from(digit).ok()?)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secret_is_hidden_in_json_inside_json_and_in_utf_16() {
+        let secrets = ["abc/def&ghi".to_owned()];
+        let wide: String = secrets[0].chars().flat_map(|one| [one, '\0']).collect();
+        for (text, expected) in [
+            (
+                r#"{\"key\":\"abc\\/def\\u0026ghi\"}"#,
+                r#"{\"key\":\"***\"}"#,
+            ),
+            (r"C:\\abc\\\\\\\/def&ghi\\", r"C:\\***\\"),
+            (&wide, "***\0"),
+        ] {
+            let found = hidden(text.as_bytes(), &secrets).expect(text);
+            assert_eq!(String::from_utf8_lossy(&found), expected);
+        }
+    }
 }
