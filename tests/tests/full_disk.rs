@@ -516,3 +516,45 @@ async fn mounted_scarce_disk_rations_pauses_and_keeps_its_reserve_from_places() 
     })
     .await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mounted_scarce_disk_counts_the_journal_of_a_flow_that_keeps_no_executions() -> Result<()> {
+    let disk = Tmpfs::mount(DISK_BYTES)?;
+    let cluster = Cluster::builder(1)
+        .settings(SETTINGS)
+        .data_root(1, disk.path())
+        .start()
+        .await?;
+    let client = tidemill_sdk::Client::builder([cluster.node(1).endpoint()])
+        .retry(false)
+        .connect()
+        .await?;
+    let node = |number| {
+        let id = letters(60, number);
+        format!(
+            "{{id: n{id}, componentId: transform, function: jsonata, fields: {{expression: '1'}}}}"
+        )
+    };
+    let nodes = (1..=100).map(node).collect::<Vec<_>>().join(",");
+    let flow = format!(
+        "{{name: a, multiRoot: true, retention: 1s, graph: {{nodes: [{nodes}], edges: []}}}}"
+    );
+    client.apply_and_start(&flow).await?;
+    // A node looks every 5 s who stores how much. Meanwhile, the flow must not fill the rest of the disk.
+    let mut pace = tokio::time::interval(Duration::from_millis(25));
+    let rejected = loop {
+        pace.tick().await;
+        let start = StartExecutionRequest {
+            flow: "a".into(),
+            ..StartExecutionRequest::default()
+        };
+        if let Err(rejected) = client.start_execution(start).await {
+            break rejected;
+        }
+    };
+    ensure!(
+        rejected.message.contains("this flow stores more"),
+        "{rejected:?}"
+    );
+    Ok(())
+}

@@ -2,12 +2,14 @@
 //!
 //! | free space | what waits |
 //! |---|---|
-//! | below 5 times the reserve | changes of the catalog beyond a ration for each tenant |
+//! | below 5 times the reserve | changes beyond a ration for each account and tenant |
 //! | below 4 times the reserve | starts of flows that store more than their share |
 //! | below 3 times the reserve | starts of tenants that store more than their share |
 //! | below 2 times the reserve | the steps of these flows and tenants |
 //! | below the reserve | all starts |
 //! | below half of the reserve | all steps |
+
+mod journal;
 
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -23,6 +25,8 @@ use tidemill_store::Space;
 use tidemill_types::{PartitionId, limits::FLOWS_MEASURED_MAX};
 use tokio::{task::JoinHandle, time::Instant};
 use tokio_util::sync::CancellationToken;
+
+use self::journal::JournalUse;
 
 /// Time between two checks.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -64,6 +68,8 @@ struct Watch {
     disk: Arc<DiskSpace>,
     metrics: Arc<Metrics>,
     waits: Waits,
+    /// `None` unless space is scarce.
+    journal: Option<JournalUse>,
     /// When the node has last looked who stores how much.
     looked_at: Option<Instant>,
     /// The most that the executions have stored since the space of deleted ones was freed.
@@ -86,6 +92,7 @@ pub(super) fn watch_space(
         disk: Arc::clone(disk),
         metrics: Arc::clone(metrics),
         waits: Waits::Nobody,
+        journal: None,
         looked_at: None,
         stored_max: 0,
         freed_at: Instant::now(),
@@ -122,12 +129,12 @@ impl Watch {
                 "disk space is scarce, rejecting new work of those who store the most"
             );
         }
-        let interval = match self.waits {
-            Waits::Nobody => LOOK_INTERVAL,
-            _ => SCARCE_LOOK_INTERVAL,
+        let interval = match space.scarce {
+            true => SCARCE_LOOK_INTERVAL,
+            false => LOOK_INTERVAL,
         };
         let is_due = self.looked_at.is_none_or(|at| at.elapsed() >= interval);
-        if is_due || self.waits != before {
+        if is_due || self.waits != before || space.scarce != self.journal.is_some() {
             self.look(space).await;
             self.looked_at = Some(Instant::now());
         }
@@ -137,10 +144,21 @@ impl Watch {
     async fn look(&mut self, space: Space) {
         let replica = Arc::clone(&self.replica);
         let is_scarce = self.waits > Waits::Nobody;
-        let look = move || (disk_use(&replica, is_scarce), has_tenants(&replica));
-        let Ok((stored, has_tenants)) = tokio::task::spawn_blocking(look).await else {
+        let journal = self.journal.take();
+        let mut journal = space.scarce.then(|| journal.unwrap_or_default());
+        let look = move || {
+            let stored = disk_use(&replica, is_scarce, journal.as_mut());
+            (stored, has_tenants(&replica), journal)
+        };
+        let Ok((mut stored, has_tenants, journal)) = tokio::task::spawn_blocking(look).await else {
             return;
         };
+        self.journal = journal;
+        let in_rows = stored.bytes();
+        if let Some(journal) = &mut self.journal {
+            let sizes = stored.largest(usize::MAX).into_iter();
+            stored = sizes.chain(journal.sizes(space.free)).collect();
+        }
         let share_min = space.reserve / SHARE_MIN_DIVISOR;
         let over_share = match self.waits {
             Waits::Nobody => OverShare::default(),
@@ -154,16 +172,16 @@ impl Watch {
             (labels, bytes as f64)
         });
         self.metrics.stored.replace(series);
-        self.stored_max = self.stored_max.max(stored.bytes());
+        self.stored_max = self.stored_max.max(in_rows);
         let is_freeing = self
             .freeing
             .as_ref()
             .is_some_and(|task| !task.is_finished());
-        let deleted = self.stored_max - stored.bytes();
+        let deleted = self.stored_max - in_rows;
         let is_due = deleted > share_min || self.freed_at.elapsed() >= FREE_INTERVAL;
         if is_scarce && is_due && !is_freeing {
             self.freed_at = Instant::now();
-            self.stored_max = stored.bytes();
+            self.stored_max = in_rows;
             let replica = Arc::clone(&self.replica);
             // This may take minutes, and the free space must be watched meanwhile.
             self.freeing = Some(tokio::task::spawn_blocking(move || free_space(&replica)));
@@ -172,13 +190,17 @@ impl Watch {
 }
 
 /// Returns how much the flows of all partitions store. Unless space is scarce, only their executions count: that is cheaper.
-fn disk_use(replica: &Replica, is_scarce: bool) -> DiskUse {
+fn disk_use(replica: &Replica, is_scarce: bool, mut journal: Option<&mut JournalUse>) -> DiskUse {
     let mut stored = DiskUse::default();
     for group in replica.groups() {
         let (id, rows) = (group.id(), snapshot_of(&group));
         let mut added = stored.add_partition(id, &*rows);
         if is_scarce && added.is_ok() {
             added = stored.add_lasting(id, &*rows, |from, to| group.state().size_of(from, to));
+        }
+        // Changes of the catalog have rations instead.
+        if let Some(journal) = journal.as_mut().filter(|_| !id.is_catalog()) {
+            added = added.and(journal.read(id, &*rows));
         }
         if let Err(error) = added {
             tracing::warn!(partition = %id, %error, "cannot read how much the flows store");
