@@ -128,6 +128,8 @@ async fn javascript_gets_no_package_from_an_address_or_with_another_hash() -> Re
         command.env("XDG_CACHE_HOME", folder.path().join(machine));
         let output = command
             .env("npm_config_registry", &registry.url)
+            // Otherwise, npm waits for over two minutes before it gives up on a forged package.
+            .env("npm_config_fetch_retries", "0")
             .output()
             .await?;
         anyhow::Ok(String::from_utf8(output.stderr)?)
