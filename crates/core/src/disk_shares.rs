@@ -60,10 +60,6 @@ impl DiskUse {
         rows: &dyn Rows,
         size_of: impl Fn(&[u8], &[u8]) -> u64,
     ) -> Result<(), Damage> {
-        let between = |first, last| -> u64 {
-            let sizes = LASTING.map(|prefix| size_of(&prefix(first), &after_prefix(&prefix(last))));
-            sizes.iter().sum()
-        };
         let mut owners = Vec::new();
         let armed = key::prefix(partition, Table::ArmedFlow);
         write_buffer::visit(rows, &armed, |key, value| {
@@ -74,11 +70,22 @@ impl DiskUse {
             }
             Ok::<_, Damage>(true)
         })?;
-        for owners in owners.chunks(FLOWS_AT_ONCE) {
-            if between(owners[0].flow, owners[owners.len() - 1].flow) >= BYTES_IGNORED {
-                for owner in owners {
-                    self.add(*owner, between(owner.flow, owner.flow));
-                }
+        // An estimate counts a block of a file only if the range reaches the next block, and one large row is a whole block. So each
+        // range ends where the next flow begins.
+        let size = |first: usize, end: usize| -> u64 {
+            let sizes = LASTING.map(|prefix| {
+                let to = match owners.get(end) {
+                    Some(next) => prefix(next.flow).to_vec(),
+                    None => after_prefix(&prefix(owners[owners.len() - 1].flow)),
+                };
+                size_of(&prefix(owners[first].flow), &to)
+            });
+            sizes.iter().sum()
+        };
+        for first in (0..owners.len()).step_by(FLOWS_AT_ONCE) {
+            let end = owners.len().min(first + FLOWS_AT_ONCE);
+            if size(first, end) >= BYTES_IGNORED {
+                (first..end).for_each(|at| self.add(owners[at], size(at, at + 1)));
             }
         }
         Ok(())
