@@ -20,6 +20,9 @@ use crate::{
     command::{FlowFailure, PartitionEffect},
 };
 
+/// The code of an attempt that the leader has ended, because it has exceeded the timeout of its node.
+pub(super) const TIMEOUT: &str = "TIMEOUT";
+
 impl Partition {
     /// Handles a failed attempt. The caller has already removed the step's lease.
     ///

@@ -14,7 +14,12 @@ use tidemill_types::{
     limits::{EXECUTION_STEPS_MAX, PAGE_WAITS_AT_STEPS, STEP_PLACE_BYTES_MAX},
 };
 
-use super::{Partition, complete::with_targets, failure::bounded, steps::error};
+use super::{
+    Partition,
+    complete::with_targets,
+    failure::{TIMEOUT, bounded},
+    steps::error,
+};
 use crate::{
     command::{CompletionStatus, OutputMessage, SentRequest, ServedOutcome, Targets},
     write_buffer::{Damage, Rows},
@@ -85,14 +90,21 @@ impl Partition {
     /// The error does not become fatal, so a redrive keeps the protection.
     pub(super) fn with_doubt(&self, id: StepId, mut error: ErrorRow) -> ErrorRow {
         let (execution, step) = self.executions.step(id);
-        if error.fatal || [0, REQUEST_SUCCEEDED].contains(&step.protection) {
-            return error;
-        }
+        let builtin = execution.node(step.node).builtin;
+        // Nodes and agents report a timeout themselves. If the leader finds one, the attempt was lost, and nobody has reported
+        // what protects it.
+        let is_lost = builtin.is_some() && step.may_have_run && error.code == TIMEOUT;
+        let advice = match step.protection {
+            _ if error.fatal => return error,
+            0 if is_lost => "Ask the other side before a redrive",
+            0 | REQUEST_SUCCEEDED => return error,
+            _ => "A redrive does that",
+        };
         error.message = format!(
-            "an attempt may have taken effect, and none is left to find out. A redrive does that. The last one failed with {}: {}",
+            "an attempt may have taken effect, and none is left to find out. {advice}. The last one failed with {}: {}",
             error.code, error.message
         );
-        error.code = match execution.node(step.node).builtin {
+        error.code = match builtin {
             Some(Builtin::Http) => "HTTP_OUTCOME_UNKNOWN",
             _ => "OUTCOME_UNKNOWN",
         }

@@ -193,3 +193,17 @@ fn condition_without_boolean_result_fails_the_step() {
     bench.redrive(id, "again");
     assert!(bench.take().may_have_run, "its worker has done the work");
 }
+
+#[test]
+fn last_attempt_that_is_lost_until_its_timeout_has_an_unknown_outcome() {
+    let mut bench = Bench::new();
+    let text = super::served::flow(", method: POST")
+        .replace("fields", "timeout: 5s, retry: {maxAttempts: 1}, fields");
+    let flow = bench.arm(&text);
+    bench.node_worker(1, 1, 1, &[]);
+    let id = bench.start(flow, json!(1));
+    bench.take();
+    bench.advance(3_600_000);
+    let error = bench.steps(id)[&0].error.clone().expect("an error");
+    assert_eq!(error.code, "HTTP_OUTCOME_UNKNOWN", "{}", error.message);
+}

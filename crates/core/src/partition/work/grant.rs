@@ -27,6 +27,7 @@ use crate::{
         Partition, SYSTEM,
         budget::fuel_of_bytes,
         builtin::join_too_large,
+        failure::TIMEOUT,
         routing::path_of,
         steps::{connection_of, error},
     },
@@ -451,7 +452,7 @@ impl Partition {
                 step.note_unsettled();
             });
             let reason = "the attempt exceeded the flow node's timeout";
-            self.fail(id, error("TIMEOUT", reason, false), SYSTEM);
+            self.fail(id, error(TIMEOUT, reason, false), SYSTEM);
         } else {
             let expired = self.expired_lease(id, row);
             self.requeue(id, kind::STEP_LEASE_EXPIRED, row, true);

@@ -151,7 +151,9 @@ impl World {
                 .error
                 .as_ref()
                 .is_some_and(|error| {
-                    error.code == "TIMEOUT" || error.message.contains("may crash")
+                    error.code == "TIMEOUT"
+                        || error.message.contains("with TIMEOUT")
+                        || error.message.contains("may crash")
                 });
             self.doubts += u32::from(has_failed);
             assert!(
