@@ -24,7 +24,7 @@ pub struct Need {
     pub(super) ration: Option<Ration>,
 }
 
-/// Who pays for a change while space is rationed. Each kind of change has a ration of its own.
+/// The account and the group that pay for a change while space is rationed. Each kind of change has a ration of its own.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Ration {
     pub tenant: TenantId,
