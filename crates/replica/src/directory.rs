@@ -58,6 +58,8 @@ pub(crate) struct Directory {
     clock_wrong: AtomicBool,
     /// See [`Replica::set_awaits_clocks`](crate::Replica::set_awaits_clocks).
     pub awaits_clocks: AtomicBool,
+    /// See [`Replica::set_clock_may_be_behind`](crate::Replica::set_clock_may_be_behind).
+    pub clock_may_be_behind: AtomicBool,
     /// See [`crate::hanging`].
     pub disk_hangs: AtomicBool,
     far_clocks: RwLock<Vec<(NodeId, i64)>>,
@@ -108,6 +110,7 @@ impl Directory {
             store: RwLock::new(Some(store)),
             clock_wrong: AtomicBool::new(false),
             awaits_clocks: AtomicBool::new(false),
+            clock_may_be_behind: AtomicBool::new(false),
             disk_hangs: AtomicBool::new(false),
             far_clocks: RwLock::default(),
             opening: tokio::sync::Mutex::new(()),

@@ -22,6 +22,11 @@ impl Replica {
         self.directory.awaits_clocks.store(awaits, Relaxed);
     }
 
+    /// Says whether another node has a much later clock, and too few run to tell which one is right.
+    pub fn set_clock_may_be_behind(&self, may: bool) {
+        self.directory.clock_may_be_behind.store(may, Relaxed);
+    }
+
     /// Returns the place of a partition on this node.
     #[must_use]
     pub fn slot(&self, id: PartitionId) -> Slot {
@@ -68,6 +73,12 @@ impl Slot {
     #[must_use]
     pub fn awaits_clocks(&self) -> bool {
         self.directory.awaits_clocks.load(Relaxed)
+    }
+
+    /// See [`Replica::set_clock_may_be_behind`].
+    #[must_use]
+    pub fn clock_may_be_behind(&self) -> bool {
+        self.directory.clock_may_be_behind.load(Relaxed)
     }
 
     /// See [`Replica::level`].

@@ -168,7 +168,12 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
         }
         let now = self.proposer.clock.now(steady);
         let clock = &mut self.proposer.clock;
-        if !self.io.stopping && clock.is_too_far_ahead(node_time, steady) {
+        // A time that runs slowly does no harm. A wrong step back ends waits early, once the time is right again.
+        let confirmed = match self.io.actor.log.clock_may_be_behind() {
+            true => now,
+            false => node_time,
+        };
+        if !self.io.stopping && clock.is_too_far_ahead(confirmed, steady) {
             self.set_time_back(now, node_time)?;
         }
         if self.one_item_until.is_some_and(|until| begun >= until) {

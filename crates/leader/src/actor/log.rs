@@ -49,6 +49,10 @@ pub trait PartitionLog: Send + Sync + 'static {
     /// Reports that the actor failed before it could propose anything. The log uses this to detect a partition that
     /// makes no progress.
     fn note_failure(&self, _reason: &str) {}
+    /// Returns whether another node contradicts this node's clock with a much later time, and is not outvoted.
+    fn clock_may_be_behind(&self) -> bool {
+        false
+    }
     /// Returns the level of the cluster, see `tidemill_types::level`.
     fn level(&self) -> u32 {
         Levels::KNOWN.max
@@ -107,6 +111,10 @@ impl PartitionLog for Slot {
 
     fn fault(&self) -> Option<String> {
         self.fault()
+    }
+
+    fn clock_may_be_behind(&self) -> bool {
+        self.clock_may_be_behind()
     }
 
     fn retire(&self, reason: &str) {

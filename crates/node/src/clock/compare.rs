@@ -8,7 +8,7 @@ use std::{
 use tidemill_replica::Replica;
 use tidemill_types::NodeId;
 
-use super::ProcessClock;
+use super::{ProcessClock, confirm::may_be_behind};
 use crate::metrics::Metrics;
 
 /// Time between two comparisons. Several of them fit into the time that a jump must last before the node follows it.
@@ -60,19 +60,15 @@ pub async fn compare_once(replica: &Replica, clock: &ProcessClock) -> i64 {
         .iter()
         .map(|other| (other.node, other.wall))
         .chain([own]);
+    let voters = replica.members().into_iter().filter(|member| member.voter);
+    let voters = voters.map(|voter| walls.clone().find(|(node, _)| *node == voter.id));
+    let voters: Vec<_> = voters.map(|voter| voter.map(|(_, wall)| wall)).collect();
+    replica.set_clock_may_be_behind(may_be_behind(clock.now(), &voters));
     let mut confirmation = clock
         .confirmation
         .lock()
         .unwrap_or_else(PoisonError::into_inner);
     if !confirmation.is_done {
-        let wall_of = |id| {
-            walls
-                .clone()
-                .find(|(node, _)| *node == id)
-                .map(|(_, wall)| wall)
-        };
-        let voters = replica.members().into_iter().filter(|member| member.voter);
-        let voters: Vec<_> = voters.map(|voter| wall_of(voter.id)).collect();
         confirmation.note(clock.now(), &voters, clock.elapsed());
         replica.set_awaits_clocks(!confirmation.is_done);
     }

@@ -35,9 +35,27 @@ impl Confirmation {
     }
 }
 
+/// Returns whether a voter has a much later clock, and too few confirm `time` to outvote it. `None` is one that does not answer.
+pub(super) fn may_be_behind(time: Timestamp, voters: &[Option<Timestamp>]) -> bool {
+    let heard = voters.iter().flatten();
+    let last = time.plus_millis(CLOCK_FAR_JUMP_MS);
+    let confirming = heard.clone().filter(|wall| **wall <= last).count();
+    confirming < heard.count() && confirming <= voters.len() / 2
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn node_may_be_behind_until_most_outvote_a_later_clock() {
+        let time = Timestamp(0);
+        let [own, later] = [time, time.plus_millis(7_200_000)].map(Some);
+        assert!(may_be_behind(time, &[own, later, None]));
+        assert!(!may_be_behind(time, &[own, later, own]));
+        assert!(!may_be_behind(time, &[own, own, None, None, None]));
+        assert!(!may_be_behind(time, &[own]));
+    }
 
     #[test]
     fn node_waits_for_most_clocks_and_gives_up_only_if_all_that_answer_agree() {

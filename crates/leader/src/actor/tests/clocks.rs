@@ -39,3 +39,20 @@ async fn leader_reports_a_time_jump_only_once() {
     assert_eq!(fixture.handle.ask(Add::one("a")).await, Ok(4));
     settled(|| fixture.effects().len() == 5).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn time_is_not_set_back_while_another_node_contradicts() {
+    let fixture = Fixture::leader();
+    fixture.log.clock_may_be_behind.store(true, SeqCst);
+    fixture.advance(Duration::from_secs(3 * 3600));
+    assert_eq!(fixture.handle.ask(Add::one("a")).await, Ok(1));
+    fixture.set_back(Duration::from_secs(3 * 3600));
+    for (may_be_behind, minutes, ended) in [(true, 20, 0), (false, 9, 0), (false, 3, 1)] {
+        fixture.log.clock_may_be_behind.store(may_be_behind, SeqCst);
+        for _ in 0..minutes {
+            fixture.handle.ask(Add::one("a")).await.expect("added");
+            tokio::time::sleep(Duration::from_secs(60)).await; // the paused clock passes a minute
+        }
+        assert_eq!(fixture.epochs_ended(), ended, "{may_be_behind}, {minutes}");
+    }
+}

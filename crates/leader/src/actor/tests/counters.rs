@@ -267,6 +267,10 @@ impl Supervised for Counters {
         Some(Add::Restarted(panic))
     }
 
+    fn set_time_back(_: Timestamp) -> Option<Add> {
+        Some(Add::progress("back"))
+    }
+
     fn observe(
         _: PartitionId,
         _: &mut dyn Iterator<Item = &u64>,

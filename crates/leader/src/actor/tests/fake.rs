@@ -58,6 +58,7 @@ pub(super) struct FakeLog {
     turn: AtomicUsize,
     /// Another node begins an epoch as soon as it has committed the next batch.
     has_successor: AtomicBool,
+    pub(super) clock_may_be_behind: AtomicBool,
     /// The reasons for which the actor has stopped the partition.
     pub(super) retired: Mutex<Vec<String>>,
 }
@@ -296,6 +297,10 @@ impl PartitionLog for Handle {
         Box::pin(std::future::ready(Ok(())))
     }
 
+    fn clock_may_be_behind(&self) -> bool {
+        self.0.clock_may_be_behind.load(SeqCst)
+    }
+
     fn applied(&self) -> u64 {
         self.0.index.load(SeqCst)
     }
@@ -380,6 +385,7 @@ impl Fixture {
             changed: Notify::new(),
             proposed: AtomicUsize::new(0),
             barriers: AtomicUsize::new(0),
+            clock_may_be_behind: AtomicBool::new(false),
             has_successor: AtomicBool::new(false),
             index: AtomicU64::new(1),
             turn: AtomicUsize::new(0),
