@@ -22,6 +22,8 @@ use crate::{
 
 /// The code of an attempt that the leader has ended, because it has exceeded the timeout of its node.
 pub(super) const TIMEOUT: &str = "TIMEOUT";
+/// The code of a step that the leader has ended, because too many of its attempts were lost.
+pub(super) const LEASES_LOST: &str = "LEASES_LOST";
 
 impl Partition {
     /// Handles a failed attempt. The caller has already removed the step's lease.

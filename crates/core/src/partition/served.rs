@@ -17,7 +17,7 @@ use tidemill_types::{
 use super::{
     Partition,
     complete::with_targets,
-    failure::{TIMEOUT, bounded},
+    failure::{LEASES_LOST, TIMEOUT, bounded},
     steps::error,
 };
 use crate::{
@@ -93,7 +93,10 @@ impl Partition {
         let builtin = execution.node(step.node).builtin;
         // Nodes and agents report a timeout themselves. If the leader finds one, the attempt was lost, and nobody has reported
         // what protects it.
-        let is_lost = builtin.is_some() && step.may_have_run && error.code == TIMEOUT;
+        let is_lost = builtin.is_some()
+            && step.may_have_run
+            && [TIMEOUT, LEASES_LOST].contains(&error.code.as_str());
+        error.fatal &= !is_lost;
         let advice = match step.protection {
             _ if error.fatal => return error,
             0 if is_lost => "Ask the other side before a redrive",

@@ -207,3 +207,19 @@ fn last_attempt_that_is_lost_until_its_timeout_has_an_unknown_outcome() {
     let error = bench.steps(id)[&0].error.clone().expect("an error");
     assert_eq!(error.code, "HTTP_OUTCOME_UNKNOWN", "{}", error.message);
 }
+
+#[test]
+fn request_whose_attempts_are_all_lost_has_an_unknown_outcome() {
+    let mut bench = Bench::new();
+    let flow = bench.arm(&super::served::flow(", method: POST"));
+    bench.node_worker(1, 1, 1, &[]);
+    let id = bench.start(flow, json!(1));
+    for _ in 0..tidemill_types::limits::LEASES_LOST_MAX {
+        bench.take();
+        bench.advance(30_000);
+    }
+    let error = bench.steps(id)[&0].error.clone().expect("an error");
+    assert_eq!(error.code, "HTTP_OUTCOME_UNKNOWN", "{}", error.message);
+    assert!(error.message.contains("LEASES_LOST"), "{}", error.message);
+    assert!(!error.fatal, "a redrive keeps the idempotency key");
+}

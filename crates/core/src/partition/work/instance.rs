@@ -24,7 +24,11 @@ use super::{Claim, Work};
 use crate::{
     Culprit,
     command::{PartitionEffect, SessionKey, SessionUpdate},
-    partition::{Partition, SYSTEM, failure::note_attempt, steps::error},
+    partition::{
+        Partition, SYSTEM,
+        failure::{LEASES_LOST, note_attempt},
+        steps::error,
+    },
     write_buffer::{Damage, Rows},
 };
 
@@ -250,7 +254,13 @@ impl Partition {
         };
         if step.lost + 1 >= lost_max {
             let message = format!("the step lost its lease {lost_max} times; {guess}");
-            return self.fail(id, error("LEASES_LOST", message, true), SYSTEM);
+            if may_have_run {
+                self.change_step(id, |step| {
+                    step.note_unsettled();
+                    step.may_have_run = true;
+                });
+            }
+            return self.fail(id, error(LEASES_LOST, message, true), SYSTEM);
         }
         let now = self.writes.now();
         let code = match kind {
