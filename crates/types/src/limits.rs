@@ -804,6 +804,8 @@ pub const PAGE_WAITS_AT_STEPS: u32 = 100;
 
 /// Maximum number of alerts of a tenant.
 pub const ALERTS_MAX: usize = 100;
+/// Number of alerts that an environment can always have, even if the others have used up the limit of their tenant.
+pub const ENVIRONMENT_ALERTS_MIN: usize = 10;
 /// Maximum number of causes that an alert tells apart for one flow. Further ones count as one cause.
 pub const ALERT_CAUSES_MAX: usize = 10;
 /// Minimum of `silent` and `repeat` of an alert: 1 minute.

@@ -7,8 +7,8 @@ use tidemill_types::{
     TenantId,
     duration::FlowDuration,
     limits::{
-        ALERT_PERIOD_MS_MIN, ALERTS_MAX, FLOW_DURATION_MS_MAX, FLOW_LABEL_KEY_CHARS_MAX,
-        FLOW_LABEL_VALUE_CHARS_MAX, FLOW_LABELS_MAX, FLOW_NAME_CHARS_MAX,
+        ALERT_PERIOD_MS_MIN, ALERTS_MAX, ENVIRONMENT_ALERTS_MIN, FLOW_DURATION_MS_MAX,
+        FLOW_LABEL_KEY_CHARS_MAX, FLOW_LABEL_VALUE_CHARS_MAX, FLOW_LABELS_MAX, FLOW_NAME_CHARS_MAX,
     },
     scope::account,
 };
@@ -77,10 +77,17 @@ impl Resource for Alert {
             }
             .into());
         }
+        if change.before.is_some() {
+            return Ok(());
+        }
         let prefix = resources_prefix(change.scope.tenant, Self::INFO.number);
-        if change.before.is_none()
-            && change.resources.scan(&prefix, ALERTS_MAX)?.len() >= ALERTS_MAX
-        {
+        let alerts = change.resources.scan(&prefix, usize::MAX)?;
+        let mut here = 0;
+        for (key, _) in &alerts {
+            let name = String::from_utf8_lossy(&key[prefix.len()..]);
+            here += usize::from(change.resources.environment_of(&name)? == environment);
+        }
+        if alerts.len() >= ALERTS_MAX && here >= ENVIRONMENT_ALERTS_MIN {
             let (what, limit) = ("the number of alerts", ALERTS_MAX as u64);
             return Err(Rejection::LimitReached { what, limit }.into());
         }

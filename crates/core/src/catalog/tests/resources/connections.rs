@@ -2,7 +2,7 @@
 
 use tidemill_api::v1::{Alert, Connection, ConnectionAuth, Pause, Resource};
 use tidemill_rows::table::Seal;
-use tidemill_types::limits::{ALERTS_MAX, CONNECTION_PAUSE_MS_MAX};
+use tidemill_types::limits::{ALERTS_MAX, CONNECTION_PAUSE_MS_MAX, ENVIRONMENT_ALERTS_MIN};
 
 use super::*;
 use crate::command::PrepareTrial;
@@ -460,6 +460,22 @@ fn alert_needs_the_permission_to_start_flows_and_keeps_its_environment() {
     assert_eq!(
         pointers(bench.store("later", Environment::default())),
         ["/name"]
+    );
+}
+
+#[test]
+fn one_environment_cannot_take_all_alerts() {
+    let mut bench = Bench::new();
+    bench
+        .store("staging", Environment::default())
+        .expect("created");
+    let mut fill = |end| {
+        let stored = |number: &usize| bench.store(&format!("{number}{end}"), alert()).is_ok();
+        (0..2 * ALERTS_MAX).take_while(stored).count()
+    };
+    assert_eq!(
+        [fill("@staging"), fill("")],
+        [ALERTS_MAX, ENVIRONMENT_ALERTS_MIN]
     );
 }
 
