@@ -54,7 +54,7 @@ pub(crate) use self::{
     secret::{check_seals, keep_secrets},
     service_account::require_all_components,
     settings::SET_AGAIN,
-    token::{belongs_to, limit_of_login, micros},
+    token::{Origin as TokenOrigin, limit_of_login, micros, origin as token_origin},
 };
 use crate::{DecideError, Rejection};
 

@@ -190,7 +190,7 @@ fn require_control(token: &Token, change: &Change<'_, Token>) -> Result<(), Deci
 }
 
 /// Returns whether a token belongs to this account, which has its name from the journal, such as `user:ada`.
-pub(crate) fn belongs_to(token: &Token, account: &str) -> bool {
+fn belongs_to(token: &Token, account: &str) -> bool {
     let owner = match &token.owner {
         Some(Owner::User(name)) => account_name(User::INFO.name, name),
         Some(Owner::ServiceAccount(name)) => account_name(ServiceAccount::INFO.name, name),
@@ -202,10 +202,32 @@ pub(crate) fn belongs_to(token: &Token, account: &str) -> bool {
 /// Returns whether a token is a login that this account has made itself, with all of its permissions.
 #[must_use]
 pub fn is_full_login(resource: &v1::Resource, account: &str) -> bool {
-    let Some(v1::resource::Spec::Token(token)) = &resource.spec else {
-        return false;
-    };
-    belongs_to(token, account) && resource.updated_by == account && token.permissions.is_empty()
+    origin(resource) == Origin::Login && resource.updated_by == account
+}
+
+/// Where a temporary token comes from. Tokens of different origins never replace each other. Otherwise, somebody else
+/// could end the logins of a user by creating many tokens.
+#[derive(PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// A login of the account itself.
+    Login,
+    /// The same, but limited: somebody else may know the password.
+    LimitedLogin,
+    /// Another account has created the token.
+    Other,
+}
+
+pub(crate) fn origin(resource: &v1::Resource) -> Origin {
+    match &resource.spec {
+        Some(v1::resource::Spec::Token(token)) if belongs_to(token, &resource.updated_by) => {
+            if token.permissions.is_empty() {
+                Origin::Login
+            } else {
+                Origin::LimitedLogin
+            }
+        }
+        _ => Origin::Other,
+    }
 }
 
 /// Checks that the account can get one more token. It always gets new temporary ones, because they replace older ones.

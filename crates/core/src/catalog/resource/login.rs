@@ -22,16 +22,12 @@ use tidemill_types::{
     limits::{LOGINS_BEGUN_PER_ADDRESS_MAX, PENDING_LOGIN_MS_MAX, PENDING_LOGINS_MAX},
 };
 
-use super::{
-    check_apply,
-    password::{Origin, origin},
-    timestamp,
-};
+use super::{check_apply, timestamp};
 use crate::{
     DecideError, Rejection,
     catalog::Catalog,
     command::{AnswerLogin, CatalogReply, TokenUse},
-    resource::{Resources, id, limit_of_login},
+    resource::{Resources, TokenOrigin, id, limit_of_login, token_origin},
     write_buffer::{Damage, Rows},
 };
 
@@ -130,7 +126,7 @@ impl Catalog {
             let resources = Resources::new(scope.tenant, &self.writes, rows);
             // Otherwise, the holder of a short token would outlast its end and its revocation.
             if let Some(login) = resources.stored(&id::<Token>(&by_login))?
-                && origin(&login) == Origin::Other
+                && token_origin(&login) == TokenOrigin::Other
             {
                 let reason = "is a token that somebody else has issued: log in with a password or by single sign-on";
                 return Err(Rejection::invalid("login", reason).into());

@@ -18,7 +18,7 @@ use crate::{
     DecideError, Rejection,
     catalog::{Catalog, SYSTEM, fingerprint},
     command::CatalogReply,
-    resource::{self, Resources, id},
+    resource::{self, Resources, id, token_origin},
     write_buffer::{Damage, Rows},
 };
 
@@ -86,7 +86,7 @@ impl Catalog {
     }
 
     /// Deletes the temporary tokens that a new one replaces: those of the same account that have ended, and others of the
-    /// same [`Origin`] if there would be more than [`TEMPORARY_TOKENS_MAX`].
+    /// same [origin](resource::TokenOrigin) if there would be more than [`TEMPORARY_TOKENS_MAX`].
     pub(super) fn end_old_tokens(
         &mut self,
         scope: &Scope,
@@ -106,7 +106,7 @@ impl Catalog {
         let (mut replaced, mut valid): (Vec<_>, Vec<_>) = old
             .into_iter()
             .partition(|token| end(token) <= resources.now());
-        valid.retain(|token| origin(token) == origin(created));
+        valid.retain(|token| token_origin(token) == token_origin(created));
         valid.sort_by_key(end);
         valid.truncate((valid.len() + 1).saturating_sub(TEMPORARY_TOKENS_MAX));
         replaced.extend(valid);
@@ -155,31 +155,6 @@ fn temporary_tokens(
         tokens.extend(resources.stored(&part)?.filter(is_temporary));
     }
     Ok(tokens)
-}
-
-/// Where a temporary token comes from. Tokens of different origins never replace each other. Otherwise, somebody else
-/// could end the logins of a user by creating many tokens.
-#[derive(PartialEq, Eq)]
-pub(super) enum Origin {
-    /// A login of the account itself.
-    Login,
-    /// The same, but limited: somebody else may know the password.
-    LimitedLogin,
-    /// Another account has created the token.
-    Other,
-}
-
-pub(super) fn origin(resource: &Resource) -> Origin {
-    match &resource.spec {
-        Some(Spec::Token(token)) if resource::belongs_to(token, &resource.updated_by) => {
-            if token.permissions.is_empty() {
-                Origin::Login
-            } else {
-                Origin::LimitedLogin
-            }
-        }
-        _ => Origin::Other,
-    }
 }
 
 fn is_temporary(resource: &Resource) -> bool {
