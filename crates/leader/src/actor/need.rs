@@ -150,14 +150,24 @@ pub(super) fn of_catalog(command: &CatalogCommand, name: &'static str) -> Need {
         | Command::RecordEvent { scope, .. } => shared(scope, name),
         Command::ChangeAgent(agent) => match agent.change {
             AgentChange::Invite(_) => shared(&agent.scope, name),
-            _ => None,
+            // The invitation has had its ration, and machines must stay connected.
+            AgentChange::Join { .. }
+            | AgentChange::Remove(_)
+            | AgentChange::Connect { .. }
+            | AgentChange::Seen { .. }
+            | AgentChange::Renew { .. } => None,
         },
         Command::ChangeTokens(tokens) => match &tokens.change {
             TokenChange::Authorize { by, .. } | TokenChange::TryAgain { by, .. } => {
                 ration(tokens.tenant, by, name, Some(Group::Others))
             }
             // A provider may have issued tokens that nobody can get a second time.
-            _ => None,
+            TokenChange::Begin { .. }
+            | TokenChange::Renewed { .. }
+            | TokenChange::Failed { .. }
+            | TokenChange::UseCode { .. }
+            | TokenChange::Authorized { .. }
+            | TokenChange::Reseal { .. } => None,
         },
         // These undo an earlier change, which has had its ration.
         Command::Stop { .. }
