@@ -60,6 +60,8 @@ pub struct Caller<G = Arc<GatewayState>> {
     pub memory: Memory,
     /// Nobody polls the call while its client reads nothing, because it is part of a stream.
     pub may_pause: bool,
+    /// The task has already named whose turns it takes, because the scope stands for many strangers.
+    pub has_party: bool,
 }
 
 impl<G: Clone> Caller<G> {
@@ -79,6 +81,7 @@ impl<G: Clone> Caller<G> {
             login,
             memory: Memory::default(),
             may_pause: false,
+            has_party: false,
         }
     }
 
@@ -268,8 +271,7 @@ pub async fn answer<M: Handle>(
     caller: &Caller<M::Gateway>,
     mut request: M,
 ) -> Result<M::Answer, Status> {
-    // All strangers of a tenant have the same scope, so the webhook has named its flow instead.
-    if *caller.scope.actor != *tidemill_access::WEBHOOK_SENDER {
+    if !caller.has_party {
         processor::enter(&caller.scope).await;
     }
     let limited = caller.admitted(M::PATH, [Some(M::PERMISSION), request.also_needs()])?;

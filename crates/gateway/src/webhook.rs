@@ -215,6 +215,7 @@ impl Webhooks {
                 .await;
             credential = signed_in.map_err(|error| self.hidden(&caller, &flow, error))?;
         }
+        caller.has_party = credential.is_none();
         let caller = &caller;
         let Some(method) = method else {
             // A `HEAD` request only asks whether the flow accepts requests.
