@@ -4,7 +4,7 @@ use tidemill_core::{
     Partition,
     command::{ChangeSchedule, PartitionCommand, PartitionReply},
 };
-use tidemill_leader::checks::{CheckResult, Checks};
+use tidemill_leader::checks::{CheckResult, Checks, invalid};
 use tidemill_proto::v1::{
     PauseScheduleRequest, PauseScheduleResponse, ResumeScheduleRequest, ResumeScheduleResponse,
 };
@@ -13,6 +13,7 @@ use tidemill_rows::table::ScheduleChange;
 use crate::{
     Call, Caller, Found, Leader,
     flow::{HomeFlow, find_home},
+    health::PAUSED_BY_RESTORE,
 };
 
 impl Call for PauseScheduleRequest {
@@ -21,6 +22,10 @@ impl Call for PauseScheduleRequest {
 
     async fn check<'a>(&mut self, caller: &'a Caller) -> Found<'a, Self> {
         Checks::reason(&self.reason)?;
+        // The operators get an alert for such a pause.
+        if self.reason == PAUSED_BY_RESTORE {
+            return Err(invalid("reason", "is reserved for restores: use other words").into());
+        }
         find_home(caller, &mut self.flow, true).await
     }
 
