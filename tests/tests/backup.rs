@@ -184,7 +184,11 @@ async fn copy_beside_its_cluster_does_nothing_by_itself() -> Result<()> {
     let ended = waited.execution.context("an execution")?;
     let found = (ended.state(), ended.reason.as_str());
     ensure!(
-        found == (ExecutionState::Cancelled, "copied from a backup"),
+        found
+            == (
+                ExecutionState::Cancelled,
+                "was running when the backup was taken"
+            ),
         "{ended:?}"
     );
     let original = client.wait(&execution, Duration::ZERO).await?;

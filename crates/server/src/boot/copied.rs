@@ -26,7 +26,7 @@ use tidemill_types::{ExecutionId, FlowId, Scope, TenantId};
 /// The restore creates this file in the data directory. It stays until everything is cancelled.
 const FILE: &str = "CANCEL_RUNNING";
 /// The reason of the cancellations, as people see it.
-const REASON: &str = "copied from a backup";
+const REASON: &str = "was running when the backup was taken";
 /// Number of executions that are cancelled at the same time.
 const AT_ONCE: usize = 100;
 /// Pause after a failure, such as a change of leader.
