@@ -98,6 +98,17 @@ async fn replicas_leave_return_and_follow_the_members_under_load() -> Result<()>
     // A free node takes the replica of a removed one. If there is none, the next new node does.
     run(&cluster, "remove 4").await?;
     cluster.node_mut(4).terminate().await?;
+    // systemd would start it again.
+    cluster.node_mut(4).launch()?;
+    until(
+        "the removed node has started and says why it idles",
+        async || {
+            let status = cluster.status_of(4).await.ok()?;
+            status.excluded.contains("was removed").then_some(())
+        },
+    )
+    .await?;
+    cluster.node_mut(4).terminate().await?;
     settles_on(&cluster, &[1, 2, 3]).await?;
     cluster.node_mut(3).kill()?;
     run(&cluster, "remove 3").await?;

@@ -233,7 +233,10 @@ impl Replica {
     fn note_exclusion(&self, result: Result<(), ChangeError>) -> Result<(), ChangeError> {
         match &result {
             Ok(()) => {
-                self.directory.set_excluded(None);
+                // With a plan, a removed node still finds its old cluster.
+                if !self.has_plan() || self.member(self.node()).is_some() {
+                    self.directory.set_excluded(None);
+                }
                 self.directory.set_waits_for(None);
             }
             Err(ChangeError::Excluded(why)) => self.directory.set_excluded(Some(why.clone())),
