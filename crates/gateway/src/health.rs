@@ -345,11 +345,13 @@ impl Health {
             found.here(Kind::DiskHangs, text);
         }
         if let Some(space) = self.replica.space().filter(|space| space.low) {
-            let gib = |bytes: u64| bytes as f64 / f64::from(1 << 30);
-            let [free, size, reserve] = [space.free, space.size, space.reserve].map(gib);
-            let text = format!(
-                "the disk is nearly full ({free:.1} of {size:.1} GiB are free, and `storage.reserve` is {reserve:.1} GiB), so the node rejects new work; once the disk is full, the node no longer counts for a majority"
+            let [free, size, reserve] = [space.free, space.size, space.reserve].map(size);
+            let mut text = format!(
+                "the disk is nearly full ({free} of {size} are free, and `storage.reserve` is {reserve}), so the node rejects new work; once the disk is full, the node no longer counts for a majority"
             );
+            if let Some(node) = self.silent().first() {
+                text += &format!("; the Raft logs grow until node {node} returns or is removed");
+            }
             found.here(Kind::DiskLow, text);
         }
         let (jumped, differs) = (&self.metrics.clock_ahead, &self.metrics.clock_difference);
@@ -525,6 +527,14 @@ fn check_clock(is_wrong: bool, jumped: f64, differs: f64) -> Option<(Kind, Strin
     }
     let is_large = differs.abs() > CLOCK_DIFFERENCE_MAX.as_secs_f64();
     is_large.then_some((Kind::ClockDiffers, difference))
+}
+
+/// Returns a size of a disk as text.
+fn size(bytes: u64) -> String {
+    match bytes >> 20 {
+        mib @ ..1024 => format!("{mib} MiB"),
+        _ => format!("{:.1} GiB", bytes as f64 / f64::from(1 << 30)),
+    }
 }
 
 #[cfg(test)]
