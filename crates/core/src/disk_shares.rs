@@ -91,7 +91,8 @@ impl DiskUse {
         Ok(())
     }
 
-    fn add(&mut self, owner: Owner, bytes: u64) {
+    /// Adds bytes that a flow stores elsewhere.
+    pub fn add(&mut self, owner: Owner, bytes: u64) {
         let tenant = self.0.entry(owner.tenant).or_default();
         tenant.bytes += bytes;
         *tenant.flows.entry(owner.flow).or_default() += bytes;

@@ -156,8 +156,9 @@ impl Watch {
         self.journal = journal;
         let in_rows = stored.bytes();
         if let Some(journal) = &mut self.journal {
-            let sizes = stored.largest(usize::MAX).into_iter();
-            stored = sizes.chain(journal.sizes(space.free)).collect();
+            for (owner, bytes) in journal.sizes(space.free) {
+                stored.add(owner, bytes);
+            }
         }
         let share_min = space.reserve / SHARE_MIN_DIVISOR;
         let over_share = match self.waits {
