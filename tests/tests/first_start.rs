@@ -93,6 +93,8 @@ async fn command_creates_the_cluster_on_its_first_node() -> Result<()> {
         let created = cli.json(&["cluster", "create", "--config", &first]).await?;
         ensure!(created["exists"] == true, "{created}");
     }
+    let again = cli.run(&["cluster", "create", "--config", &first]).await?;
+    ensure!(again.stdout.contains("already belongs"), "{again}");
     for node in &mut cluster.nodes {
         node.await_ready().await?;
     }

@@ -231,6 +231,10 @@ async fn answer(node: &Arc<Node>, mut stream: UnixStream, key: &str) -> anyhow::
     let mut request = Vec::new();
     let mut limited = (&mut stream).take(REQUEST_BYTES_MAX);
     limited.read_to_end(&mut request).await?;
+    // `cluster create` only checks that the node runs.
+    if request.is_empty() {
+        return Ok(());
+    }
     let request: Request = serde_json::from_slice(&request)?;
     if !is_key(&request.key, key) {
         let answer: Result<AdminToken, _> = Err(WRONG_KEY);

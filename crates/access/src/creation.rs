@@ -52,6 +52,13 @@ fn path(data_dir: &Path) -> PathBuf {
     data_dir.join(FILE)
 }
 
+/// Returns whether a node with this data directory runs, and belongs to a cluster.
+#[must_use]
+pub fn exists(data_dir: &Path) -> bool {
+    // A node that was killed leaves the file behind.
+    std::os::unix::net::UnixStream::connect(data_dir.join(admin::SOCKET)).is_ok()
+}
+
 /// Returns whether somebody has asked this node to create a cluster.
 pub fn is_asked(data_dir: &Path) -> bool {
     path(data_dir).exists()

@@ -49,6 +49,12 @@ impl Create {
                     .map_err(|error| Failure::failed("CONFIG", error.to_string()))?
             }
         };
+        if creation::exists(&data_dir) {
+            let text = "this node already belongs to a cluster, so nothing has changed";
+            return context
+                .output
+                .answer(json!({ "exists": true }), text.to_owned());
+        }
         let asked = creation::ask(&data_dir, CREATED_MAX).await;
         let exists = asked.map_err(|error| Failure::failed("CREATE", format!("{error:#}")))?;
         let text = if exists {
