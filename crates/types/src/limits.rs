@@ -546,6 +546,8 @@ pub const CALLS_UNANSWERED_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub const WEBHOOK_DEPTH_MAX: usize = 64;
 /// Maximum number of fields in a form or a query.
 pub const WEBHOOK_FORM_FIELDS_MAX: usize = 10_000;
+/// Maximum number of pairs of brackets in all keys of a form. Each may need an object of about 600 bytes.
+pub const WEBHOOK_FORM_BRACKETS_MAX: usize = 60_000;
 /// Maximum index in a form key that creates an array even if the index before it is missing (`a[20]=x`). The same as in
 /// the library qs.
 pub const WEBHOOK_FORM_INDEX_MAX: usize = 20;

@@ -5,7 +5,9 @@
 
 use encoding_rs::{Encoding, UTF_8};
 use serde_json::{Map, Value};
-use tidemill_types::limits::{WEBHOOK_DEPTH_MAX, WEBHOOK_FORM_FIELDS_MAX, WEBHOOK_FORM_INDEX_MAX};
+use tidemill_types::limits::{
+    WEBHOOK_DEPTH_MAX, WEBHOOK_FORM_BRACKETS_MAX, WEBHOOK_FORM_FIELDS_MAX, WEBHOOK_FORM_INDEX_MAX,
+};
 
 use super::WebhookError;
 
@@ -67,6 +69,7 @@ fn parse_in(text: &str, part: &str, encoding: &'static Encoding) -> Result<Value
 #[derive(Debug, Default)]
 pub(super) struct Fields {
     root: Map<String, Value>,
+    brackets: usize,
 }
 
 impl Fields {
@@ -75,6 +78,12 @@ impl Fields {
         let (first, rest) = path_of(key);
         if rest.len() >= WEBHOOK_DEPTH_MAX {
             return Err(format!("a key is deeper than {WEBHOOK_DEPTH_MAX} levels"));
+        }
+        self.brackets += rest.len();
+        if self.brackets > WEBHOOK_FORM_BRACKETS_MAX {
+            return Err(format!(
+                "its keys have more than {WEBHOOK_FORM_BRACKETS_MAX} pairs of brackets"
+            ));
         }
         insert(self.root.entry(first).or_insert(Value::Null), &rest, value);
         Ok(())

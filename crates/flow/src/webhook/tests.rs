@@ -11,7 +11,10 @@ use serde_json::{Value, json};
 use tidemill_types::{
     Timestamp,
     flow::{FlowDuration, SignatureScheme, WebhookSignature, WebhookTrigger},
-    limits::{WEBHOOK_DEPTH_MAX, WEBHOOK_FORM_FIELDS_MAX, WEBHOOK_XML_ATTRIBUTES_MAX},
+    limits::{
+        WEBHOOK_DEPTH_MAX, WEBHOOK_FORM_BRACKETS_MAX, WEBHOOK_FORM_FIELDS_MAX,
+        WEBHOOK_XML_ATTRIBUTES_MAX,
+    },
 };
 
 use super::*;
@@ -182,6 +185,9 @@ fn forms_over_a_limit_or_not_in_utf_8_are_rejected() {
     let key = |depth: usize| format!("a{}=1", "[b]".repeat(depth));
     assert!(message_of(&get(&key(WEBHOOK_DEPTH_MAX - 1))).is_ok());
     assert_eq!(status(&get(&key(WEBHOOK_DEPTH_MAX))), 400);
+    let deep = (key(50) + "&").repeat(WEBHOOK_FORM_BRACKETS_MAX / 50);
+    assert!(message_of(&get(&deep)).is_ok());
+    assert_eq!(status(&get(&(deep + "b[c]=1"))), 400);
     assert!(message_of(&get(&"a=1&".repeat(WEBHOOK_FORM_FIELDS_MAX))).is_ok());
     assert_eq!(
         status(&get(&"a=1&".repeat(WEBHOOK_FORM_FIELDS_MAX + 1))),
