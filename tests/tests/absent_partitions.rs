@@ -392,6 +392,26 @@ impl Placed {
         new.cli().run(&restore).await?.success()?;
         new.restart(1).await?;
         self.client = client_of(&new, 1, &self.token).await?;
+        let admin = CreateAdminRequest {
+            tenant: "acme".into(),
+            name: "auditor".into(),
+        };
+        let auditor = client_of(&new, 1, &self.client.send(admin).await?.text).await?;
+        until(
+            "the journal of another tenant names the restore",
+            async || {
+                let entries = entries(&auditor, ReadJournalRequest::default())
+                    .await
+                    .ok()?;
+                let mut texts = entries
+                    .iter()
+                    .map(|entry| String::from_utf8_lossy(&entry.record));
+                texts
+                    .any(|text| text.contains("backup.restored"))
+                    .then_some(())
+            },
+        )
+        .await?;
         self.succeeds(&execution).await
     }
 }

@@ -34,6 +34,8 @@ const SYSTEM_READERS: &[&str] = &[
     "server/src/backup/drill.rs",
     // A copied cluster cancels the running executions of all tenants.
     "server/src/boot/copied.rs",
+    // A restore is recorded for all tenants.
+    "server/src/boot/restored.rs",
     // Shares the disk between tenants.
     "server/src/boot/space.rs",
     // Reads the accounts before the first request.

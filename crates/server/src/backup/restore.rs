@@ -226,8 +226,13 @@ impl Restoration {
             cancel_at_start(store.dir())?;
         }
         if let Some(backup) = &self.backup {
-            let payload =
-                json!({ "backup": backup, "at": clock::now().to_string(), "copy": self.is_copy });
+            let payload = json!({
+                "backup": backup,
+                "at": clock::now().to_string(),
+                "copy": self.is_copy,
+                "pausedSchedules": self.pauses_schedules,
+                "cancelledRunning": self.cancels_running,
+            });
             record_at_start(store.dir(), &payload)?;
         }
         drop(store);

@@ -1,6 +1,7 @@
 //! Records a restore in the journal. Otherwise, an intact chain would hide from auditors that records are missing.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, File},
     io::{self, Write as _},
     path::Path,
@@ -8,10 +9,14 @@ use std::{
 };
 
 use serde_json::Value;
-use tidemill_core::{Catalog, command::CatalogCommand};
-use tidemill_leader::actor::{OWN_SERVICE, PartitionHandle, digest_of};
-use tidemill_proto::v1::RecordEventRequest;
-use tidemill_types::Scope;
+use tidemill_core::{Catalog, command::CatalogCommand, resource};
+use tidemill_leader::{
+    actor::{AskError, OWN_SERVICE, PartitionHandle, digest_of},
+    rows::{damaged, visit},
+};
+use tidemill_proto::v1::{RecordEventRequest, Tenant, resource::Spec};
+use tidemill_rows::table::resources_prefix;
+use tidemill_types::{Scope, TenantId};
 
 /// The restore writes the payload of the event to this file in the data directory. It stays until the event is recorded.
 const FILE: &str = "RECORD_RESTORE";
@@ -32,24 +37,42 @@ pub(super) fn record_restore(
 ) -> Option<impl Future<Output = ()> + use<>> {
     let (file, catalog) = (data_dir.join(FILE), catalog.clone());
     let payload = fs::read_to_string(&file).ok()?;
-    let command = CatalogCommand::RecordEvent {
-        scope: Scope {
-            actor: "system".into(),
-            ..Scope::open()
-        },
-        request: RecordEventRequest {
-            name: "backup.restored".into(),
-            service: OWN_SERVICE.into(),
-            request_id: format!("restore-{}", digest_of(&payload)),
-            payload,
-        },
-    };
     Some(async move {
-        while catalog.ask(command.clone()).await.is_err() {
+        while record(&catalog, &payload).await.is_err() {
             tokio::time::sleep(PAUSE).await;
         }
         if let Err(error) = fs::remove_file(&file) {
             tracing::warn!(%error, ?file, "a later start may record the restore again: remove the file");
         }
     })
+}
+
+/// Records the event for each tenant, because auditors read only their own. The request id makes a repetition harmless.
+async fn record(catalog: &PartitionHandle<Catalog>, payload: &str) -> Result<(), AskError> {
+    let mut tenants = BTreeSet::from([TenantId::DEFAULT]);
+    let kind = Spec::from(Tenant::default()).kind().number;
+    let prefix = resources_prefix(TenantId::DEFAULT, kind);
+    visit::<AskError>(&catalog.system().read().await?, &prefix, |_, row| {
+        if let Some(Spec::Tenant(tenant)) = resource::from_row(row).map_err(damaged)?.spec {
+            tenants.insert(TenantId(tenant.number));
+        }
+        Ok(true)
+    })?;
+    for tenant in tenants {
+        let scope = Scope {
+            tenant,
+            actor: "system".into(),
+            ..Scope::open()
+        };
+        let request = RecordEventRequest {
+            name: "backup.restored".into(),
+            service: OWN_SERVICE.into(),
+            request_id: format!("restore-{}", digest_of(payload)),
+            payload: payload.to_owned(),
+        };
+        catalog
+            .ask(CatalogCommand::RecordEvent { scope, request })
+            .await?;
+    }
+    Ok(())
 }
