@@ -204,3 +204,37 @@ const fn is_disabled(spec: &Spec) -> bool {
         _ => false,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tidemill_core::command::ArmFlow;
+    use tidemill_types::{FlowId, PartitionId};
+
+    use super::*;
+
+    #[test]
+    fn only_a_small_version_starts_without_room() {
+        let owner = Owner {
+            tenant: TenantId(7),
+            flow: FlowId::new(0, PartitionId(1), 1),
+        };
+        let room = |bytes| {
+            let arm = ArmFlow {
+                flow: owner.flow,
+                tenant: owner.tenant,
+                name: "orders".into(),
+                version: 1,
+                document: vec![b' '; bytes].into(),
+                content_hash: tidemill_rows::Hash::default(),
+                activation: 1,
+                without_workers: false,
+                owners: Default::default(),
+                started_by: Arc::default(),
+                environment: "staging".into(),
+            };
+            of_partition(&PartitionCommand::Arm(arm), "arm").room
+        };
+        assert_eq!(room(SMALL_VERSION_BYTES), None);
+        assert_eq!(room(SMALL_VERSION_BYTES + 1), Some(owner));
+    }
+}
