@@ -50,7 +50,8 @@ async fn time_is_not_set_back_while_another_node_contradicts() {
     for (may_be_behind, minutes, ended) in [(true, 20, 0), (false, 9, 0), (false, 3, 1)] {
         fixture.log.clock_may_be_behind.store(may_be_behind, SeqCst);
         for _ in 0..minutes {
-            fixture.handle.ask(Add::one("a")).await.expect("added");
+            // The turn that sets the time back ends the epoch, and rejects its command.
+            let _ = fixture.handle.ask(Add::one("a")).await;
             tokio::time::sleep(Duration::from_secs(60)).await; // the paused clock passes a minute
         }
         assert_eq!(fixture.epochs_ended(), ended, "{may_be_behind}, {minutes}");
