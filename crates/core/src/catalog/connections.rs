@@ -22,7 +22,7 @@ use tidemill_types::{
 use super::Catalog;
 use crate::{
     DecideError, Rejection,
-    owners::require_in,
+    owners::{require_agent, require_in},
     resource::{self, Resources},
     write_buffer::{Damage, Rows},
 };
@@ -119,6 +119,29 @@ impl Catalog {
         } else {
             Err(Rejection::InvalidDocument(problems).into())
         }
+    }
+
+    /// Checks that the caller may run the code of a flow at the agents of other environments. An agent's `allow` does not
+    /// limit code, so a connection for tests would open all systems behind the agent of production.
+    pub(super) fn check_code_at_agents<'a>(
+        &self,
+        scope: &Scope,
+        nodes: impl Iterator<Item = &'a FlowNode>,
+        environment: &str,
+        rows: &dyn Rows,
+    ) -> Result<(), DecideError> {
+        let resources = Resources::new(scope.tenant, &self.writes, rows);
+        let code = nodes.filter(|node| runs_code(node));
+        for name in code
+            .filter_map(FlowNode::connection_name)
+            .collect::<BTreeSet<_>>()
+        {
+            let connection = resources.get::<Connection>(&qualified(name, environment))?;
+            if let Some(found) = connection.filter(|found| !found.agent.is_empty()) {
+                require_agent(scope, resources.environment_of(&found.agent)?, environment)?;
+            }
+        }
+        Ok(())
     }
 
     /// Adds the references of a new flow to its connections.

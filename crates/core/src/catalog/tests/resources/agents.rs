@@ -7,7 +7,12 @@ use tidemill_types::limits::{
     MACHINE_TEXT_CHARS_MAX, MACHINE_TOKEN_AGE_MS_MIN,
 };
 
-use super::{connections::connection, *};
+use super::{
+    connections::connection,
+    deploying::to,
+    environments::{is_elsewhere, of_staging},
+    *,
+};
 use crate::command::{AgentChange, ChangeAgent};
 
 fn hash(number: usize) -> Bytes {
@@ -231,4 +236,41 @@ fn connection_needs_an_existing_agent_and_no_networks() {
         bench.store("warehouse", late),
         Err(Rejection::InvalidDocument(_))
     ));
+}
+
+#[test]
+fn grant_for_staging_runs_no_code_at_the_agent_of_production() {
+    for (agent, is_allowed) in [("warehouse", false), ("lab@staging", true)] {
+        let mut bench = Bench::with_versions(0);
+        bench.store(agent, Agent::default()).expect("created");
+        let erp = Connection {
+            agent: agent.into(),
+            ..Connection::default()
+        };
+        bench.store("erp@staging", erp).expect("created");
+        let fields = r#"{file: a.py, source: "def workflow(): pass"}"#;
+        let node = format!(
+            "{{id: a, componentId: python, function: workflow, connection: erp, fields: {fields}}}"
+        );
+        bench.apply(&format!("{{name: orders, graph: {{nodes: [{node}]}}}}"));
+        bench.publish().expect("published");
+        let start = CatalogCommand::Start {
+            scope: of_staging(),
+            flow: "orders@staging".into(),
+            version: 1,
+            without_workers: true,
+            request_id: bench.request(),
+        };
+        let tried = bench.try_as(of_staging(), "orders@staging");
+        let started = bench.ask(start);
+        let deployed = bench.deploy_as(of_staging(), to("orders@staging"));
+        for answer in [tried, started, deployed] {
+            let is_right = if is_allowed {
+                answer.is_ok()
+            } else {
+                is_elsewhere(answer.clone())
+            };
+            assert!(is_right, "{agent}: {answer:?}");
+        }
+    }
 }

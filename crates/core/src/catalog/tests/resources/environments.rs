@@ -21,7 +21,7 @@ fn using(connection: &str) -> String {
 }
 
 /// Returns a caller who may do everything with flows and connections, but only in `staging`.
-fn of_staging() -> Scope {
+pub(super) fn of_staging() -> Scope {
     let (everywhere, there) = Permissions::ALL.split_by_environment();
     Scope {
         permissions: everywhere,
@@ -30,7 +30,7 @@ fn of_staging() -> Scope {
     }
 }
 
-fn is_elsewhere(answer: Result<CatalogReply, Rejection>) -> bool {
+pub(super) fn is_elsewhere(answer: Result<CatalogReply, Rejection>) -> bool {
     matches!(answer, Err(Rejection::PermissionElsewhere { .. }))
 }
 
@@ -44,7 +44,7 @@ impl Bench {
         })
     }
 
-    fn try_as(&mut self, scope: Scope, flow: &str) -> Result<CatalogReply, Rejection> {
+    pub(super) fn try_as(&mut self, scope: Scope, flow: &str) -> Result<CatalogReply, Rejection> {
         self.ask(CatalogCommand::PrepareTrial(PrepareTrial {
             scope,
             flow: flow.into(),
