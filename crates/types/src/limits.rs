@@ -814,8 +814,8 @@ pub const ALERT_CAUSES_MAX: usize = 10;
 pub const ALERT_PERIOD_MS_MIN: u64 = 60_000;
 /// For how long a notice waits for the flow that gets it: 24 hours.
 pub const NOTICE_WAITS_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
-/// Maximum number of notices of one tenant that wait in a partition. Further ones are dropped.
-pub const NOTICES_WAITING_MAX: usize = 1_000;
+/// Maximum number of notices of one environment that wait in a partition. Further ones are dropped; those for inactive flows from half of it on.
+pub const NOTICES_WAITING_MAX: usize = 2_000;
 
 // Databases.
 

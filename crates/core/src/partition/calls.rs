@@ -184,7 +184,7 @@ fn route_of_call(row: &CallRow) -> Route {
 fn route_of_result(result: &CallMessage) -> Route {
     let tenant = result.tenant;
     let flow = match result.parent.call.item {
-        CallId::NOTICE => notice::queue_of_notices(tenant),
+        CallId::NOTICE => notice::queue_of_notices(result),
         _ => result.flow.unwrap_or_default(),
     };
     Route {

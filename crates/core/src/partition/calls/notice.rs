@@ -2,12 +2,13 @@
 //! has started. The request id of the start names the notice, so it is neither lost nor doubled.
 
 use bytes::Bytes;
+use sha2::{Digest as _, Sha256};
 use tidemill_rows::{
     journal::{NewRecord, kind},
     table::{AlertRow, CallId, CallKind, CallMessage, ParentRow, return_key},
 };
 use tidemill_types::{
-    ExecutionId, FlowId, PartitionId, TenantId,
+    ExecutionId, FlowId, PartitionId,
     limits::{NOTICE_WAITS_MS_MAX, NOTICES_WAITING_MAX},
 };
 
@@ -52,7 +53,7 @@ impl Partition {
             account: alert.account.clone(),
             ..CallMessage::default()
         };
-        match self.outbox.len_of(queue_of_notices(alert.tenant)) < NOTICES_WAITING_MAX {
+        match self.outbox.len_of(queue_of_notices(&notice)) < NOTICES_WAITING_MAX {
             true => self.put_result(id, notice),
             false => self.report_dropped(&notice, "too many notices wait for it"),
         }
@@ -70,6 +71,7 @@ impl Partition {
             return Ok(());
         };
         let is_old = now.millis_since(call.created_at) > NOTICE_WAITS_MS_MAX;
+        let waiting = self.outbox.len_of(queue_of_notices(&notice));
         let next = |kind, flow| CallMessage {
             kind,
             flow,
@@ -80,6 +82,10 @@ impl Partition {
             CallKind::Found if answer.flow.is_some() => {
                 self.put_result(id, next(CallKind::Start, answer.flow));
                 return Ok(());
+            }
+            // The other half is for alerts whose flows are active.
+            CallKind::Found | CallKind::NotActive if waiting > NOTICES_WAITING_MAX / 2 => {
+                Some("it is not active, and too many notices wait")
             }
             // The flow may be deleted and created again, with another id.
             CallKind::NotActive if !is_old => {
@@ -121,7 +127,9 @@ impl Partition {
     }
 }
 
-/// Returns an id that no flow has. The outbox counts the notices of a tenant under it.
-pub(super) fn queue_of_notices(tenant: TenantId) -> FlowId {
-    FlowId::new(0, PartitionId::CATALOG, u64::from(tenant.0) + 1)
+/// Returns an id that no flow has. The outbox counts the notices of a tenant's environment under it.
+pub(super) fn queue_of_notices(notice: &CallMessage) -> FlowId {
+    let digest = Sha256::digest(notice.environment.as_bytes());
+    let environment = u64::from_be_bytes(*digest.first_chunk().expect("32 bytes"));
+    FlowId::new(notice.tenant.0.into(), PartitionId::CATALOG, environment)
 }

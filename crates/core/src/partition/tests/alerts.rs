@@ -281,4 +281,17 @@ fn waiting_notices_are_limited() {
         watched.bench.advance(0);
     }
     assert_eq!(watched.bench.count(Table::Return), NOTICES_WAITING_MAX);
+    let names = ["ops@staging", "staging"];
+    let of_staging = alert_row(TenantId::DEFAULT, names, "client", Alert::default());
+    let partition = &mut watched.bench.partition;
+    partition.send_notice(&of_staging, "{}".into());
+    watched.bench.commit();
+    assert_eq!(watched.bench.count(Table::Return), NOTICES_WAITING_MAX + 1);
+    // Those for a flow that turns out to be missing leave room for others.
+    watched.notify = None;
+    for _ in 0..10 {
+        assert!(watched.told(MINUTE_MS).is_empty());
+    }
+    let left = watched.bench.count(Table::Return);
+    assert_eq!(left, NOTICES_WAITING_MAX / 2 + 1);
 }
