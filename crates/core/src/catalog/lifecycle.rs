@@ -187,7 +187,7 @@ impl Catalog {
         row.activation += 1;
         row.deadline = Some(deadline);
         row.without_workers = wish.without_workers;
-        row.started_by = scope.account();
+        row.previous_started_by = std::mem::replace(&mut row.started_by, scope.account());
         row.cancel_running = false;
         let actor = &scope.actor;
         self.update_uses(id, rows, |catalog| {
@@ -360,6 +360,8 @@ impl Catalog {
         // The home partition may have armed the new version, although its answer was lost. So arm the previous version
         // again, without a deadline: it ran until now, whatever its workers do at the moment.
         row.version = row.previous;
+        // Otherwise, the old version could call the private flows of the account whose start has failed.
+        row.started_by = std::mem::take(&mut row.previous_started_by);
         row.previous = 0;
         row.reason = format!(
             "{reason}; version {} stays active instead of version {version}",

@@ -130,6 +130,8 @@ stored! {
         taken_back: Vec<TakenBack> = 15,
         /// The name under which a pipeline has started the flow, to stop it when its file is gone. Usually empty.
         group: String = 16,
+        /// The account that has started the version [`previous`](Self::previous).
+        previous_started_by: Arc<str> = 17,
     }
 }
 

@@ -131,4 +131,19 @@ fn version_belongs_to_the_account_that_has_started_it() {
     };
     bench.ask(start).expect("started");
     assert_eq!(*bench.deployment().started_by, *"user:eve");
+
+    // A start that fails lends the version no rights.
+    let flow = bench.deployment().flow;
+    bench.armed(flow, 1);
+    bench.apply(&DOCUMENT.replace("function: f", "function: g"));
+    bench.publish().expect("published");
+    bench.start(2).expect("starting");
+    assert_eq!(*bench.deployment().started_by, *"");
+    let refused = CatalogCommand::ArmRefused {
+        flow,
+        activation: 2,
+        reason: "no worker".into(),
+    };
+    bench.ask(refused).expect("refused");
+    assert_eq!(*bench.deployment().started_by, *"user:eve");
 }
