@@ -17,6 +17,7 @@ mod log;
 mod need;
 mod overload_log;
 mod panic_history;
+mod rests;
 mod run;
 mod supervised;
 #[cfg(test)]

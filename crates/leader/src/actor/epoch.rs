@@ -22,6 +22,7 @@ use super::{
     epoch_end::EpochEnd,
     epoch_io::{Caller, EpochIo, Proposal},
     leader_gauges::LeaderGauges,
+    rests::Rests,
     run::{Actor, leadership_lost},
     stopped,
     supervised::{Sequences, Supervised, digest},
@@ -71,6 +72,7 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
             io: EpochIo {
                 rows,
                 queue: CommandQueue::default(),
+                rests: Rests::new(),
                 batch_size: BatchSize::new(now),
                 sequences: Sequences::new((actor.options.clock)()),
                 stopping: false,
@@ -189,6 +191,7 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
         self.proposer.decide(turn, &mut self.io)?;
         if self.io.decided > 0 {
             self.io.queue.pass_turn();
+            self.io.rests.pass_turn();
         }
         self.io.actor.admission.publish(&self.io.queue);
         let busy = begun.elapsed();
@@ -223,14 +226,19 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
 
     fn take_in(&mut self) {
         for envelope in self.incoming.drain(..) {
-            self.io.queue.push(D::lane(&envelope.command), envelope);
+            let lane = D::lane(&envelope.command);
+            self.io.rests.arrived(lane, envelope.at);
+            self.io.queue.push(lane, envelope);
         }
     }
 
     async fn next_event(&mut self) -> Event {
         let rows_max = self.io.batch_size.rows(Instant::now());
         let can_decide = !self.proposer.is_full(rows_max) && !self.io.stopping;
-        let due = if can_decide { self.until_due() } else { None };
+        let rested = self.io.rests.next_end();
+        let rested = rested.map(|end| end.saturating_duration_since(Instant::now()));
+        let due = self.until_due().into_iter().chain(rested).min();
+        let due = due.filter(|_| can_decide);
         if can_decide && (!self.io.queue.is_empty() || due.is_some_and(|due| due.is_zero())) {
             // There is more to decide, so only collect events that have already happened. The yield lets other tasks of
             // this thread run between two full turns.
@@ -346,7 +354,10 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
             fail::<D>(Some(caller), error);
         }
         let queued = std::iter::from_fn(|| self.io.queue.pop());
-        for envelope in queued.chain(self.incoming.drain(..)) {
+        for envelope in queued
+            .chain(self.io.rests.drain())
+            .chain(self.incoming.drain(..))
+        {
             envelope.answer(Err(undecided.clone()));
         }
         end

@@ -13,6 +13,7 @@ use super::{
     AskError, Envelope, SharedRows,
     batch_size::{BatchSize, SentBatch},
     epoch::{BUSY, Event},
+    rests::Rests,
     run::Actor,
     supervised::{Sequences, Supervised, digest},
 };
@@ -49,6 +50,7 @@ pub(super) struct EpochIo<'a, D: Supervised> {
     pub(super) actor: &'a mut Actor<D>,
     pub(super) rows: SharedRows,
     pub(super) queue: CommandQueue<Envelope<D>>,
+    pub(super) rests: Rests<Envelope<D>>,
     pub(super) batch_size: BatchSize,
     pub(super) sequences: Sequences,
     /// The epoch ends as soon as nothing is in flight.
@@ -119,15 +121,23 @@ impl<D: Supervised> LeaderIo<D, Caller<D>, Proposal> for EpochIo<'_, D> {
         now: Timestamp,
     ) -> Result<Option<Decided<D, Caller<D>>>, Failure> {
         // The batch does not limit commands that only read or are rejected, but they take time too.
-        let has_time = self.decided == 0 || self.turn_begun.elapsed() < BUSY;
+        let begun = Instant::now();
+        let has_time = self.decided == 0 || begun - self.turn_begun < BUSY;
         if self.stopping || self.decided >= COMMANDS_PER_TURN_MAX || !has_time {
             return Ok(None);
         }
-        let Some(envelope) = self.queue.pop() else {
+        let lane_of = |envelope: &Envelope<D>| D::lane(&envelope.command);
+        let Some(envelope) = self.rests.pop(&mut self.queue, lane_of, begun) else {
             return Ok(None);
         };
         self.decided += 1;
-        self.handle(envelope, decider, now).map(Some)
+        let lane = lane_of(&envelope);
+        let decided = self.handle(envelope, decider, now)?;
+        let took = begun.elapsed();
+        if took >= BUSY {
+            self.rests.begin(lane, took, begun + took);
+        }
+        Ok(Some(decided))
     }
 
     fn may_propose(&self, in_flight: usize) -> bool {
