@@ -144,7 +144,8 @@ impl NodeClock {
     /// clock.
     ///
     /// With a single other node, either of the two wall clocks may be wrong. But a wall clock that jumps can still be
-    /// recognised: the other node contradicts it, and so does the node's own time, which follows the steady clock.
+    /// recognised: the other node contradicts it, and so does the node's own time, which follows the steady clock. The same vote
+    /// ends a tie between more nodes.
     pub fn compare(
         &mut self,
         wall: Timestamp,
@@ -154,7 +155,7 @@ impl NodeClock {
         let others = others.into_iter().map(|(wall, at)| offset(wall, at));
         let mut others: Vec<i64> = others.collect();
         let has_two = others.len() > 1;
-        if others.len() == 1 {
+        if others.len() % 2 == 1 {
             others.push(self.offset);
         }
         let Some((least, greatest)) = majority(others) else {
@@ -427,6 +428,16 @@ mod tests {
             node.compare_with(second, 0, &[HOUR]);
             assert_eq!(node.read(second, 0), 0);
             assert_eq!(node.clock.error_ms(wall(second), at(second)), 0);
+        }
+    }
+
+    #[test]
+    fn two_of_four_clocks_that_jump_are_not_followed() {
+        let mut node = Node::new(0);
+        node.compare_with(1, 0, &[0, 0, 0]);
+        for second in 2..HOUR {
+            node.compare_with(second, DAY, &[0, 0, DAY]);
+            assert_eq!(node.read(second, DAY), 0);
         }
     }
 
