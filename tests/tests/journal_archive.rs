@@ -221,6 +221,31 @@ async fn nothing_is_archived_into_the_empty_folder_under_a_lost_mount() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn follower_reports_the_file_that_its_leader_has_written_elsewhere() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let mut cluster = Cluster::builder(3)
+        .variable(FILE_RECORDS.0, FILE_RECORDS.1)
+        .settings(&format!("[journal]\narchive = {:?}\n", folder.path()))
+        .start()
+        .await?;
+    let other = folder.path().join("not-mounted").display().to_string();
+    let node = cluster.node_mut(3);
+    node.set_variable("TIDEMILL_JOURNAL_ARCHIVE", Some(&other));
+    node.terminate().await?;
+    cluster.restart(3).await?;
+    cluster
+        .cli()
+        .run(&["cluster", "transfer", "--to", "1"])
+        .await?
+        .success()?;
+    let _load = Load::start(&cluster, 1).await?;
+    within(ARCHIVED_WITHIN, "the follower misses a file", async || {
+        has_problem(&cluster, 3, "archive lacks the file").await
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_without_an_archive_removes_nothing_while_another_one_has_one() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut cluster = Cluster::builder(3)

@@ -6,7 +6,7 @@
 
 mod file;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tidemill_backup::Archive;
 use tidemill_core::{Rows, journal::ChangeJournal};
@@ -69,6 +69,7 @@ pub(crate) fn keep(
             node: &node,
             file_records_max: test.unwrap_or(JOURNAL_FILE_RECORDS_MAX),
             has_readme: false,
+            seen: BTreeMap::new(),
         };
         loop {
             sleep(test.map_or(LOOKED_EVERY, |_| TEST_LOOKED_EVERY)).await;
@@ -90,10 +91,12 @@ struct Keeper<'a> {
     file_records_max: u64,
     /// Whether this node has written the file that explains the archive.
     has_readme: bool,
+    /// The last file of each partition that this node has seen as a follower.
+    seen: BTreeMap<PartitionId, String>,
 }
 
 impl Keeper<'_> {
-    /// Looks at all partitions that this node leads. Returns what needs attention, or an empty text.
+    /// Looks at all partitions. Returns what needs attention, or an empty text.
     async fn look(&mut self) -> String {
         let node = Arc::clone(self.node);
         let mut fault = self.partition(&node.catalog).await;
@@ -116,7 +119,7 @@ impl Keeper<'_> {
         if !leader.leadership().borrow().is_self || !is_ready {
             let size = &self.node.metrics.journal_bytes;
             size.with(&[&partition.to_string()]).set(0.0);
-            return Ok(());
+            return self.check_as_follower(partition).await;
         }
         let cannot =
             |why| format!("the journal of partition {partition} cannot be archived: {why}");
@@ -128,6 +131,21 @@ impl Keeper<'_> {
             self.archive(leader, archive).await.map_err(cannot)?;
         }
         self.remove(leader, archive.as_ref()).await
+    }
+
+    /// Checks that this node sees the last file of another leader. A leader without the mount fills a folder on its own disk,
+    /// and cannot notice that itself.
+    async fn check_as_follower(&mut self, partition: PartitionId) -> Result<(), String> {
+        let JournalArchive::At(place) = &self.node.config.journal.archive else {
+            return Ok(());
+        };
+        let file = self.cut(partition)?.file;
+        if !file.is_empty() && self.seen.get(&partition) != Some(&file) && !self.may_be_lost(&file)
+        {
+            check_place(&Archive::open(place).map_err(text)?, &file).await?;
+            self.seen.insert(partition, file);
+        }
+        Ok(())
     }
 
     /// Archives the records that fill a file.
