@@ -13,7 +13,7 @@ use std::{
 };
 
 use tidemill_core::{
-    command::TokenUse,
+    command::{LimitedToken, TokenUse},
     resource::{
         Resource as _, password_limit,
         role::{self, ADMIN},
@@ -268,11 +268,31 @@ impl Table {
 
     /// Returns whether the caller's workers may run the steps of a component.
     pub fn may_serve(&self, scope: &Scope, component: &str) -> bool {
+        let components = self.components(scope);
+        components.is_empty() || components.iter().any(|own| own == component)
+    }
+
+    fn components(&self, scope: &Scope) -> &[String] {
         let own = self.tenants.get(&scope.tenant);
         let account = own.and_then(|own| own.accounts.get(&scope.actor));
-        let components = account.map(|account| account.components.as_slice());
-        let components = components.unwrap_or_default();
-        components.is_empty() || components.iter().any(|own| own == component)
+        account.map_or(&[], |account| &account.components)
+    }
+
+    /// Returns those of the tokens with these marks whose workers may run only some of their tenant's steps.
+    pub fn limited(&self, marks: &HashSet<u64>) -> Vec<LimitedToken> {
+        let used = self
+            .tokens
+            .iter()
+            .filter(|(hash, _)| marks.contains(&hash.mark()));
+        let used = used.map(|(hash, token)| LimitedToken {
+            token: hash.mark(),
+            scope: token.scope.clone(),
+            components: self.components(&token.scope).to_vec(),
+        });
+        let is_limited = |token: &LimitedToken| {
+            token.scope.environments.is_some() || !token.components.is_empty()
+        };
+        used.filter(is_limited).collect()
     }
 
     /// Returns whether the account was created after this time. If somebody with its name has acted then, that was another

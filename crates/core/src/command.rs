@@ -49,7 +49,7 @@ pub use self::{
     place::SetPlace,
     repair::Repair,
     restarted::Restarted,
-    session::{RenewLease, SessionKey, SessionUpdate},
+    session::{LimitedToken, RenewLease, SessionKey, SessionUpdate},
     signal::SendSignal,
     tokens::{ChangeTokens, IssuedTokens, TokenChange, TokenFailure},
 };
@@ -105,6 +105,8 @@ pub enum PartitionCommand {
     EndTokens {
         /// See [`SessionUpdate::token`].
         ended: Vec<u64>,
+        /// Tokens that are still valid, but only for some steps. Their other leases are freed too.
+        limited: Vec<LimitedToken>,
     },
     /// Lists the workers of the caller's tenant, and the functions that they serve or that steps wait for. Changes
     /// nothing.

@@ -521,9 +521,9 @@ impl Partition {
                 self.work.forget_gateway(gateway);
                 Ok(PartitionReply::Nothing)
             }
-            PartitionCommand::EndTokens { ended } => {
-                Ok(PartitionReply::LeaseTokens(self.work.end_tokens(&ended)))
-            }
+            PartitionCommand::EndTokens { ended, limited } => Ok(PartitionReply::LeaseTokens(
+                self.work.end_tokens(&ended, &limited),
+            )),
             PartitionCommand::ListComponents { scope, environment } => Ok(
                 PartitionReply::Components(self.list_components(&scope, &environment, rows)?),
             ),

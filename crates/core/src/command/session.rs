@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidemill_types::{TaskId, TenantId};
+use tidemill_types::{Scope, TaskId, TenantId};
 
 /// Identifies a session of a worker at the leader of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -68,4 +68,15 @@ pub struct RenewLease {
     pub task: TaskId,
     /// Progress text for people. An empty text keeps the last one.
     pub progress: String,
+}
+
+/// A token whose workers may run only the steps of some environments or components.
+#[derive(Clone, Debug)]
+pub struct LimitedToken {
+    /// See [`SessionUpdate::token`].
+    pub token: u64,
+    /// What the token allows now.
+    pub scope: Scope,
+    /// Empty means all.
+    pub components: Vec<String>,
 }

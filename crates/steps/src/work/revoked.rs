@@ -5,7 +5,7 @@
 use std::{collections::HashMap, time::Duration};
 
 use tidemill_access::catch_up;
-use tidemill_core::command::{PartitionCommand, PartitionReply};
+use tidemill_core::command::{LimitedToken, PartitionCommand, PartitionReply};
 use tidemill_types::limits::LEASE_MS_DEFAULT;
 use tokio::time::{Instant, sleep};
 
@@ -29,7 +29,7 @@ pub(super) async fn free_leases(node: &Node) {
             _ = changes.changed() => {}
             () = sleep(CHECK_EVERY) => {}
         }
-        let used = end(node, Vec::new()).await;
+        let used = end(node, Vec::new(), Vec::new()).await;
         // A token may be newer than the accounts that this node knows.
         if used.is_empty() || !catch_up(node).await {
             continue;
@@ -46,17 +46,24 @@ pub(super) async fn free_leases(node: &Node) {
                 tokens = due.len(),
                 "the tasks of workers whose token has ended go to other workers"
             );
-            end(node, due.into_keys().collect()).await;
+        }
+        // An account may have lost an environment or a component. Its tokens have no successor that could keep these tasks.
+        let still_valid = used.into_iter().filter(|token| !ended.contains_key(token));
+        let limited = node.access.table().limited(&still_valid.collect());
+        if !due.is_empty() || !limited.is_empty() {
+            end(node, due.into_keys().collect(), limited).await;
         }
     }
 }
 
 /// Frees the leases of these tokens in all partitions that this node leads. Returns the tokens of the other leases.
-async fn end(node: &Node, ended: Vec<u64>) -> Vec<u64> {
+async fn end(node: &Node, ended: Vec<u64>, limited: Vec<LimitedToken>) -> Vec<u64> {
     let mut others = Vec::new();
     for partition in &node.partitions {
-        let ended = ended.clone();
-        let reply = partition.ask(PartitionCommand::EndTokens { ended }).await;
+        let (ended, limited) = (ended.clone(), limited.clone());
+        let reply = partition
+            .ask(PartitionCommand::EndTokens { ended, limited })
+            .await;
         // Other nodes ask the partitions that they lead. After an error, the next check follows soon.
         if let Ok(PartitionReply::LeaseTokens(tokens)) = reply {
             others.extend(tokens);

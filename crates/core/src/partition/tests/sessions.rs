@@ -292,12 +292,43 @@ fn with_token(bench: &mut Bench, session: u64, token: u64, holds: &[TaskId]) {
 
 /// Ends these tokens. Returns the tokens that still have leases.
 fn end_tokens(bench: &mut Bench, ended: &[u64]) -> Vec<u64> {
-    let ended = ended.to_vec();
-    let reply = bench.ask(PartitionCommand::EndTokens { ended });
+    let (ended, limited) = (ended.to_vec(), Vec::new());
+    let reply = bench.ask(PartitionCommand::EndTokens { ended, limited });
     let Ok(PartitionReply::LeaseTokens(others)) = reply else {
         panic!("{reply:?}");
     };
     others
+}
+
+#[test]
+fn leases_end_when_their_account_loses_the_environment_or_the_component() {
+    for (environment, component, freed) in [("", "w", 0), ("staging", "w", 1), ("", "other", 1)] {
+        let mut bench = Bench::new();
+        with_token(&mut bench, 1, 5, &[]);
+        bench.starts(1);
+        bench.take();
+        let (permissions, there) = tidemill_types::Permissions::ALL.split_by_environment();
+        let token = crate::command::LimitedToken {
+            token: 5,
+            scope: Scope {
+                permissions,
+                environments: Some(std::sync::Arc::new(
+                    [(environment.to_owned(), there)].into(),
+                )),
+                ..Scope::open()
+            },
+            components: vec![component.to_owned()],
+        };
+        let (ended, limited) = (Vec::new(), vec![token]);
+        bench
+            .ask(PartitionCommand::EndTokens { ended, limited })
+            .expect("done");
+        assert_eq!(
+            bench.kinds(kind::STEP_LEASE_FREED),
+            freed,
+            "{environment}, {component}"
+        );
+    }
 }
 
 #[test]

@@ -182,7 +182,7 @@ impl Work {
                 .filter(|(_, session)| removed.contains(&session.token));
             let ended = ended.map(|(key, _)| *key).collect();
             self.forget_sessions(&ended);
-            self.end_tokens(&removed);
+            self.end_tokens(&removed, &[]);
         }
         // A machine may have invented a pause. It must not last when the machine or its agent no longer sends the requests.
         for (tenant, name, agent) in self.agents.routes.all() {

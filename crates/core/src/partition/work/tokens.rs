@@ -5,9 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use tidemill_rows::table::QueueRow;
 use tidemill_types::TaskId;
 
 use super::{Lease, Work};
+use crate::command::LimitedToken;
 
 /// The number of leases of each token. Leases without a token do not count.
 #[derive(Debug, Default)]
@@ -44,14 +46,22 @@ impl LeaseTokens {
 }
 
 impl Work {
-    /// Frees the leases of tokens that have ended, like those of a worker that has died. Returns the tokens of all other
-    /// leases.
-    pub fn end_tokens(&mut self, ended: &[u64]) -> Vec<u64> {
+    /// Frees the leases of tokens that have ended, like those of a worker that has died, and the leases that `limited` tokens
+    /// may no longer have. Returns the tokens of all other leases.
+    pub fn end_tokens(&mut self, ended: &[u64], limited: &[LimitedToken]) -> Vec<u64> {
+        let limited: BTreeMap<_, _> = limited.iter().map(|of| (of.token, of)).collect();
         let known = &self.tokens.0;
         // Searching all leases takes long, and tokens rarely end.
-        if ended.iter().any(|token| known.contains_key(token)) {
+        if ended
+            .iter()
+            .chain(limited.keys())
+            .any(|token| known.contains_key(token))
+        {
             for (step, lease) in &self.leases {
-                if ended.contains(&lease.row.token) {
+                let limit = limited.get(&lease.row.token).zip(lease.row.queue.as_ref());
+                if ended.contains(&lease.row.token)
+                    || limit.is_some_and(|(token, step)| !may_run(token, step))
+                {
                     let attempt = lease.row.attempt;
                     let task = TaskId {
                         step: *step,
@@ -64,4 +74,10 @@ impl Work {
         let others = self.tokens.0.keys().copied();
         others.filter(|token| !ended.contains(token)).collect()
     }
+}
+
+fn may_run(token: &LimitedToken, step: &QueueRow) -> bool {
+    let components = &token.components;
+    token.scope.has_in("tasks.work", &step.environment)
+        && (components.is_empty() || components.iter().any(|own| **own == *step.component))
 }
