@@ -8,7 +8,7 @@ use tidemill_rows::{
         execution_of_by_flow_key, executions_of_flow_prefix,
     },
 };
-use tidemill_types::ExecutionId;
+use tidemill_types::{ExecutionId, TenantId};
 
 use super::{Partition, budget::fuel_of_rows};
 use crate::{
@@ -44,8 +44,12 @@ impl Partition {
             } => {
                 let scope = &command.scope;
                 // Nobody can take a deleted flow over, but its executions use the space of the whole tenant.
+                // If the tenant is deleted too, only those who manage tenants are left.
+                let manages_tenants =
+                    scope.tenant == TenantId::DEFAULT && scope.has("tenants.write");
                 let is_left = self.known_flow(flow, rows)?.is_some_and(|known| {
-                    known.row.deleted_at.is_some() && known.row.tenant == scope.tenant
+                    known.row.deleted_at.is_some()
+                        && (known.row.tenant == scope.tenant || manages_tenants)
                 });
                 let may_clear =
                     is_left && may_take_over(scope) && scope.permissions.contains(scope.needed);

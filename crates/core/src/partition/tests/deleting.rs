@@ -124,6 +124,23 @@ fn administrator_deletes_what_a_deleted_private_flow_has_left() {
 }
 
 #[test]
+fn manager_of_tenants_deletes_the_executions_that_a_tenant_has_left() {
+    let mut bench = Bench::new();
+    let tenant = TenantId(7);
+    bench.scope.tenant = tenant;
+    let flow = bench.arm(&chain(1));
+    bench.start(flow, json!(1));
+    bench.send(PartitionCommand::Forget { flow, tenant });
+    bench.scope = Scope::open();
+    let deleted = bench.delete(ChosenExecutions::OfFlow {
+        flow,
+        from: None,
+        started_before: None,
+    });
+    assert_eq!(deleted.count, 1);
+}
+
+#[test]
 fn all_finished_executions_of_a_flow_are_deleted_in_bounded_batches() {
     let mut bench = Bench::with_worker(2_000);
     let (flow, other) = (bench.arm(&chain(1)), bench.arm(&chain(1)));
