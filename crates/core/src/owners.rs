@@ -102,17 +102,6 @@ pub fn require_in(
     })
 }
 
-/// Checks that the caller may run the code of one environment at an agent of this or another one.
-///
-/// # Errors
-/// [`Rejection::PermissionElsewhere`] if the caller may not use the connections of the agent's environment.
-pub fn require_agent(scope: &Scope, of_agent: &str, of_code: &str) -> Result<(), Rejection> {
-    match of_agent == of_code {
-        true => Ok(()),
-        false => require_in(scope, "connections.use", of_agent),
-    }
-}
-
 /// Checks a change that a running flow notices at once. A caller who may change flows, but not start them, must not change
 /// what runs. A caller with grants for other environments must not even change what will run later. `what` completes the
 /// sentence "you may not …".

@@ -36,7 +36,7 @@ use tidemill_types::limits::{
 
 pub use self::{
     account_name::visible,
-    agent::fail_after_ms,
+    agent::{fail_after_ms, refusal_of_code},
     alert::alert_row,
     change::{Change, Resources},
     connection::{is_for_connector, uses_tokens},

@@ -118,6 +118,26 @@ async fn code_runs_only_on_machines_whose_owner_allows_it() -> Result<()> {
 
     cli.run(&["deploy", "stock", "--back"]).await?.success()?;
 
+    // Code of `staging` must not follow its connection to the agent of production.
+    let apply = async |text| {
+        cli.run_with_input(&["apply", "-f", "-"], text)
+            .await?
+            .success()
+    };
+    apply("{name: staging, environment: {}}").await?;
+    apply("{name: lab@staging, agent: {}}").await?;
+    apply("{name: erp@staging, connection: {agent: lab@staging}}").await?;
+    cli.run(&["flow", "start", "stock@staging"])
+        .await?
+        .success()?;
+    apply("{name: erp@staging, connection: {agent: warehouse}}").await?;
+    let started = site
+        .client
+        .start("stock@staging", &json!({ "n": 2 }))
+        .await?;
+    site.fails(&started.execution_id, "CONNECTION_AT_AGENT")
+        .await?;
+
     // Without the connection, it needs a worker of the nodes.
     let refused = site.push(&api, "4", &["--connection", ""]).await?;
     ensure!(refused.stderr.contains("TM0107"), "{refused}");

@@ -14,7 +14,7 @@ use tidemill_rows::table::{
     FLOW_KIND, FlowVersionRow, ReferenceId, ResourceId, flow_version_key, reference_key,
 };
 use tidemill_types::{
-    FlowId, Scope,
+    FlowId, Scope, TenantId,
     environment::qualified,
     flow::{FlowDocument, FlowNode},
 };
@@ -22,8 +22,8 @@ use tidemill_types::{
 use super::Catalog;
 use crate::{
     DecideError, Rejection,
-    owners::{require_agent, require_in},
-    resource::{self, Resources},
+    owners::require_in,
+    resource::{self, Resources, refusal_of_code},
     write_buffer::{Damage, Rows},
 };
 
@@ -121,24 +121,27 @@ impl Catalog {
         }
     }
 
-    /// Checks that the caller may run the code of a flow at the agents of other environments. An agent's `allow` does not
-    /// limit code, so a connection for tests would open all systems behind the agent of production.
+    /// Checks early that the agents of a flow's code accept it. Its connections may get other agents later, so each task is
+    /// checked too.
     pub(super) fn check_code_at_agents<'a>(
         &self,
-        scope: &Scope,
+        tenant: TenantId,
         nodes: impl Iterator<Item = &'a FlowNode>,
         environment: &str,
         rows: &dyn Rows,
     ) -> Result<(), DecideError> {
-        let resources = Resources::new(scope.tenant, &self.writes, rows);
+        let resources = Resources::new(tenant, &self.writes, rows);
         let code = nodes.filter(|node| runs_code(node));
         for name in code
             .filter_map(FlowNode::connection_name)
             .collect::<BTreeSet<_>>()
         {
             let connection = resources.get::<Connection>(&qualified(name, environment))?;
-            if let Some(found) = connection.filter(|found| !found.agent.is_empty()) {
-                require_agent(scope, resources.environment_of(&found.agent)?, environment)?;
+            let agent = connection
+                .map(|found| found.agent)
+                .filter(|agent| !agent.is_empty());
+            if let Some(reason) = agent.and_then(|agent| refusal_of_code(&agent, environment)) {
+                return Err(Rejection::invalid("connection", reason).into());
             }
         }
         Ok(())

@@ -80,7 +80,7 @@ impl Catalog {
     ) -> Result<CatalogReply, DecideError> {
         require_in(scope, CONTROL, &found.environment)?;
         let (id, row) = self.deployment_or_new(found, rows)?;
-        let changed = self.check_start(scope, found, id, &row, wish.version, rows)?;
+        let changed = self.check_start(found, id, &row, wish.version, rows)?;
         if changed {
             self.add_deployment(scope, found, id, request_id);
             self.begin_start(scope, id, row, wish, request_id, rows)?;
@@ -96,7 +96,6 @@ impl Catalog {
     /// Checks that a deployment can start this version. Returns false if it is starting or active already.
     pub(super) fn check_start(
         &self,
-        scope: &Scope,
         found: &FlowIn,
         id: FlowId,
         row: &DeploymentRow,
@@ -151,7 +150,7 @@ impl Catalog {
                 let environment = Some(found.environment.as_str());
                 self.check_connections(&publisher, &document, environment, |_| true, rows)?;
                 let nodes = document.graph.nodes.iter();
-                self.check_code_at_agents(scope, nodes, &found.environment, rows)?;
+                self.check_code_at_agents(row.tenant, nodes, &found.environment, rows)?;
                 let newest = tidemill_flow::newest_part(&document);
                 Rejection::check_level(newest.as_ref(), self.level)?;
                 let schedule = document.trigger.schedule;

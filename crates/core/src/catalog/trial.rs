@@ -48,7 +48,7 @@ impl Catalog {
         let runs = |node: &FlowNode| command.node.is_empty() || command.node == node.id;
         self.check_connections(scope, &document, Some(&found.environment), runs, rows)?;
         let mut nodes = document.graph.nodes.iter().filter(|node| runs(node));
-        self.check_code_at_agents(scope, nodes.clone(), &found.environment, rows)?;
+        self.check_code_at_agents(scope.tenant, nodes.clone(), &found.environment, rows)?;
         let calls_api = |node: &&FlowNode| {
             let has_connection = node.connection_name().is_some();
             Builtin::from_component(&node.component_id)

@@ -64,3 +64,14 @@ pub fn fail_after_ms(agent: &Agent) -> Option<u64> {
     let time = agent.fail_after.parse::<FlowDuration>().ok()?;
     Some(time.ms).filter(|ms| *ms > 0)
 }
+
+/// Returns why an agent runs no code of an environment, if that is so. Its `allow` does not limit code, so a connection for
+/// tests would open all systems behind the agent of production.
+#[must_use]
+pub fn refusal_of_code(agent: &str, environment: &str) -> Option<String> {
+    let is_own =
+        tidemill_types::environment::split(agent).is_some_and(|(_, own)| own == environment);
+    (!environment.is_empty() && !is_own).then(|| {
+        format!("the agent {agent:?} runs no code of the environment {environment}: use an agent such as `lab@{environment}`")
+    })
+}

@@ -8,7 +8,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use tidemill_core::{Rejection, catalog::pushed_code, owners::require_agent};
+use tidemill_core::{Rejection, catalog::pushed_code};
 use tidemill_flow::{canonical_json, only_node, python};
 use tidemill_leader::{
     actor::AskError,
@@ -58,13 +58,7 @@ pub(super) async fn install(
     let connection = caller
         .compute(|| connection(request, &flow.document))
         .await?;
-    let agent = agent(caller, request, &qualified(&connection, environment))?;
-    if let Some(agent) = &agent {
-        // Loading runs the code, before the catalog checks its start.
-        let of_agent = stale(&node.catalog, &caller.scope).environment_of(agent)?;
-        require_agent(&caller.scope, of_agent, environment).map_err(AskError::Rejected)?;
-    }
-    let workers = match agent {
+    let workers = match agent(caller, request, &qualified(&connection, environment))? {
         None => workers(caller, environment).await?,
         Some(agent) => match machines(caller, &agent).await? {
             0 => {

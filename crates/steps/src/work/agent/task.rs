@@ -2,6 +2,7 @@
 //! the current ones.
 
 use tidemill_access::secrets::{CredentialsError, UNREADABLE};
+use tidemill_core::resource::refusal_of_code;
 use tidemill_flow::{Builtin, python};
 use tidemill_http_step::{ServedStep, wire};
 use tidemill_proto::{
@@ -12,7 +13,7 @@ use tokio::time::sleep;
 
 use super::Line;
 use crate::{
-    agents::{MOVED_PAUSE, apart, for_machine},
+    agents::{AT_AGENT, MOVED_PAUSE, apart, for_machine},
     authentication::{authentication, unusable},
     work::{
         credentials::{add_settings, fail},
@@ -147,7 +148,14 @@ impl Line {
         let (node, tenant) = (&self.node, self.machine.scope.tenant);
         let added = match node.credentials(tenant, connection) {
             Ok(found) if found.connection.agent == self.machine.agent => {
-                add_settings(node, tenant, &mut task)
+                match refusal_of_code(&self.machine.agent, &task.environment) {
+                    None => add_settings(node, tenant, &mut task),
+                    Some(message) => Err(CredentialsError {
+                        code: AT_AGENT,
+                        message,
+                        is_retryable: false,
+                    }),
+                }
             }
             Err(error) if self.is_own(connection) => Err(error),
             _ => {

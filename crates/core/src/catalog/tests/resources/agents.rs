@@ -7,12 +7,7 @@ use tidemill_types::limits::{
     MACHINE_TEXT_CHARS_MAX, MACHINE_TOKEN_AGE_MS_MIN,
 };
 
-use super::{
-    connections::connection,
-    deploying::to,
-    environments::{is_elsewhere, of_staging},
-    *,
-};
+use super::{connections::connection, deploying::to, environments::of_staging, *};
 use crate::command::{AgentChange, ChangeAgent};
 
 fn hash(number: usize) -> Bytes {
@@ -239,7 +234,7 @@ fn connection_needs_an_existing_agent_and_no_networks() {
 }
 
 #[test]
-fn grant_for_staging_runs_no_code_at_the_agent_of_production() {
+fn code_of_staging_does_not_start_at_the_agent_of_production() {
     for (agent, is_allowed) in [("warehouse", false), ("lab@staging", true)] {
         let mut bench = Bench::with_versions(0);
         bench.store(agent, Agent::default()).expect("created");
@@ -268,7 +263,7 @@ fn grant_for_staging_runs_no_code_at_the_agent_of_production() {
             let is_right = if is_allowed {
                 answer.is_ok()
             } else {
-                is_elsewhere(answer.clone())
+                format!("{answer:?}").contains("runs no code of")
             };
             assert!(is_right, "{agent}: {answer:?}");
         }

@@ -30,7 +30,7 @@ pub(super) fn of_staging() -> Scope {
     }
 }
 
-pub(super) fn is_elsewhere(answer: Result<CatalogReply, Rejection>) -> bool {
+fn is_elsewhere(answer: Result<CatalogReply, Rejection>) -> bool {
     matches!(answer, Err(Rejection::PermissionElsewhere { .. }))
 }
 
