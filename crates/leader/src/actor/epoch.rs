@@ -72,11 +72,12 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
             io: EpochIo {
                 rows,
                 queue: CommandQueue::default(),
-                rests: Rests::new(),
+                rests: Rests::new(now),
                 batch_size: BatchSize::new(now),
                 sequences: Sequences::new((actor.options.clock)()),
                 stopping: false,
                 turn_begun: now,
+                thread_time_before: Duration::ZERO,
                 decided: 0,
                 failed: None,
                 actor,
@@ -191,7 +192,7 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
         self.proposer.decide(turn, &mut self.io)?;
         if self.io.decided > 0 {
             self.io.queue.pass_turn();
-            self.io.rests.pass_turn();
+            self.io.rests.pass_turn(begun);
         }
         self.io.actor.admission.publish(&self.io.queue);
         let busy = begun.elapsed();
@@ -226,9 +227,10 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
 
     fn take_in(&mut self) {
         for envelope in self.incoming.drain(..) {
-            let lane = D::lane(&envelope.command);
-            self.io.rests.arrived(lane, envelope.at);
-            self.io.queue.push(lane, envelope);
+            if let Some((tenant, _)) = envelope.subject() {
+                self.io.rests.arrived(tenant, envelope.at);
+            }
+            self.io.queue.push(D::lane(&envelope.command), envelope);
         }
     }
 

@@ -1,10 +1,13 @@
 //! The I/O of a leader in one epoch: its queue of commands, its log and its callers.
 
+use std::time::Duration;
+
 use futures::future::BoxFuture;
 use tidemill_core::{
-    CommandQueue, Rejection, Rows,
+    CommandQueue, Lane, Rejection, Rows,
     proposer::{Decided, Failure, InFlight, LeaderIo, ReadyBatch, handle},
 };
+use tidemill_node::clock::thread_time;
 use tidemill_replica::{Committed, ProposeError, ReadError};
 use tidemill_types::{ErrorClass, Timestamp, limits::COMMANDS_PER_TURN_MAX};
 use tokio::{sync::oneshot, time::Instant};
@@ -13,7 +16,7 @@ use super::{
     AskError, Envelope, SharedRows,
     batch_size::{BatchSize, SentBatch},
     epoch::{BUSY, Event},
-    rests::Rests,
+    rests::{Rests, Subject},
     run::Actor,
     supervised::{Sequences, Supervised, digest},
 };
@@ -46,6 +49,21 @@ impl Proposal {
     }
 }
 
+impl<D: Supervised> Envelope<D> {
+    /// Returns what the command is about. `None` if it concerns all tenants.
+    pub(super) fn subject(&self) -> Option<Subject> {
+        let (tenant, flow) = match D::lane(&self.command) {
+            Lane::NewWork(owner) => (owner.tenant, owner.flow.0),
+            Lane::Progress(tenant) => (tenant, [0; 16]),
+            Lane::Shared => return None,
+        };
+        Some((
+            tenant,
+            D::execution(&self.command).map_or(flow, |execution| execution.0),
+        ))
+    }
+}
+
 pub(super) struct EpochIo<'a, D: Supervised> {
     pub(super) actor: &'a mut Actor<D>,
     pub(super) rows: SharedRows,
@@ -57,6 +75,8 @@ pub(super) struct EpochIo<'a, D: Supervised> {
     pub(super) stopping: bool,
     /// When the present turn began.
     pub(super) turn_begun: Instant,
+    /// The processor time of the thread before the first command of the present turn.
+    pub(super) thread_time_before: Duration,
     /// Number of commands decided in the present turn.
     pub(super) decided: usize,
     /// The command that made the decider fail, and its caller.
@@ -126,16 +146,22 @@ impl<D: Supervised> LeaderIo<D, Caller<D>, Proposal> for EpochIo<'_, D> {
         if self.stopping || self.decided >= COMMANDS_PER_TURN_MAX || !has_time {
             return Ok(None);
         }
-        let lane_of = |envelope: &Envelope<D>| D::lane(&envelope.command);
-        let Some(envelope) = self.rests.pop(&mut self.queue, lane_of, begun) else {
+        let Some(envelope) = self.rests.pop(&mut self.queue, Envelope::subject, begun) else {
             return Ok(None);
         };
+        if self.decided == 0 {
+            self.thread_time_before = thread_time();
+        }
         self.decided += 1;
-        let lane = lane_of(&envelope);
+        let subject = envelope.subject();
         let decided = self.handle(envelope, decider, now)?;
-        let took = begun.elapsed();
-        if took >= BUSY {
-            self.rests.begin(lane, took, begun + took);
+        let lasted = begun.elapsed();
+        // The wall clock alone would blame a command for a busy machine.
+        if lasted >= BUSY
+            && thread_time().saturating_sub(self.thread_time_before) >= BUSY
+            && let Some(subject) = subject
+        {
+            self.rests.begin(subject, lasted, begun + lasted);
         }
         Ok(Some(decided))
     }

@@ -1,202 +1,206 @@
-//! Lets a tenant rest after a command that has taken long.
+//! Gives slow commands at most half of a leader's time.
 //!
-//! The queue counts commands, and not their time. But one tiny command may read an execution with 100,000 steps. With turns
-//! alone, each commit of the other tenants would wait for several such commands. So they get the same time for themselves.
+//! The queue counts commands, and not their time. But one tiny command may read an execution with 100,000 steps, or parse 4 MB.
+//! With turns alone, each commit would wait for several such commands. So the flow or the execution of a slow command counts as
+//! slow for a while, and after each slow command, all slow ones rest for the same time.
 
 use std::{
     collections::{BTreeMap, VecDeque},
     time::Duration,
 };
 
-use tidemill_core::{CommandQueue, Lane};
+use tidemill_core::CommandQueue;
 use tidemill_types::{TenantId, limits::MAILBOX_COMMANDS_MAX};
 use tokio::time::Instant;
 
-/// A tenant rests only if another one has sent a command within this time.
-const SHARED_FOR: Duration = Duration::from_secs(60);
-/// Maximum duration of a rest. The machine may have stood still during the command, and leases must be renewed.
+/// For this time, a subject counts as slow, and a partition as shared between tenants.
+const REMEMBERED: Duration = Duration::from_secs(60);
+/// Maximum duration of a rest, because leases must be renewed.
 const REST_MAX: Duration = Duration::from_secs(2);
+/// With this many slow subjects, the whole tenant counts as slow. Otherwise, it could delay other tenants once with each.
+const SUBJECTS_MAX: usize = 4;
 
-/// A tenant that rests, and its commands that have left the queue meanwhile.
-struct Rest<T> {
-    until: Instant,
+/// A tenant, and the id of the flow or the execution that a command is about.
+pub(super) type Subject = (TenantId, [u8; 16]);
+/// `None` stands for all other subjects of the tenant.
+type Key = (TenantId, Option<[u8; 16]>);
+
+struct Slow<T> {
+    /// When its last slow command has ended.
+    at: Instant,
+    /// Its commands that have left the queue during a rest.
     commands: VecDeque<T>,
 }
 
-/// The tenants that rest.
+/// The slow subjects, with their waiting commands.
 pub(super) struct Rests<T> {
-    resting: BTreeMap<TenantId, Rest<T>>,
+    slow: BTreeMap<Key, Slow<T>>,
+    rest_until: Instant,
     last_sender: Option<TenantId>,
-    shared_until: Option<Instant>,
+    shared_until: Instant,
     /// Those who have rested go first in every other turn, so that neither they nor the others can be shut out.
     rested_go_first: bool,
 }
 
-const fn tenant_of(lane: Lane) -> Option<TenantId> {
-    match lane {
-        Lane::NewWork(owner) => Some(owner.tenant),
-        Lane::Progress(tenant) => Some(tenant),
-        Lane::Shared => None,
-    }
-}
-
 impl<T> Rests<T> {
-    pub fn new() -> Self {
+    pub fn new(now: Instant) -> Self {
         Self {
-            resting: BTreeMap::new(),
+            slow: BTreeMap::new(),
+            rest_until: now,
             last_sender: None,
-            shared_until: None,
+            shared_until: now,
             rested_go_first: false,
         }
     }
 
-    /// Notes that a command has arrived.
-    pub fn arrived(&mut self, lane: Lane, at: Instant) {
-        if let Some(tenant) = tenant_of(lane)
-            && self
-                .last_sender
-                .replace(tenant)
-                .is_some_and(|last| last != tenant)
+    /// Notes that a command of this tenant has arrived.
+    pub fn arrived(&mut self, tenant: TenantId, at: Instant) {
+        if self
+            .last_sender
+            .replace(tenant)
+            .is_some_and(|last| last != tenant)
         {
-            self.shared_until = Some(at + SHARED_FOR);
+            self.shared_until = at + REMEMBERED;
         }
     }
 
-    /// Begins a rest after a command that has taken this long. All who rest get half of the time together.
-    pub fn begin(&mut self, lane: Lane, took: Duration, now: Instant) {
-        let is_shared = self.shared_until.is_some_and(|until| now < until);
-        let Some(tenant) = tenant_of(lane).filter(|_| is_shared) else {
-            return;
-        };
-        let others = self
-            .resting
-            .keys()
-            .filter(|other| **other != tenant)
-            .count();
-        let until = now + took.saturating_mul(2 * others as u32 + 1).min(REST_MAX);
+    /// Begins a rest after a slow command.
+    pub fn begin(&mut self, (tenant, id): Subject, took: Duration, now: Instant) {
+        self.rest_until = now + took.min(REST_MAX);
+        self.note((tenant, Some(id)), now);
+        let of_tenant = self
+            .slow
+            .range((tenant, Some([0; 16]))..=(tenant, Some([u8::MAX; 16])));
+        if now < self.shared_until && of_tenant.count() >= SUBJECTS_MAX {
+            self.note((tenant, None), now);
+        }
+    }
+
+    fn note(&mut self, key: Key, at: Instant) {
         let commands = VecDeque::new();
-        let rest = self
-            .resting
-            .entry(tenant)
-            .or_insert(Rest { until, commands });
-        rest.until = until;
+        self.slow.entry(key).or_insert(Slow { at, commands }).at = at;
     }
 
     /// Notes the end of a turn.
-    pub fn pass_turn(&mut self) {
+    pub fn pass_turn(&mut self, now: Instant) {
         self.rested_go_first = !self.rested_go_first;
+        self.slow
+            .retain(|_, slow| now < slow.at + REMEMBERED || !slow.commands.is_empty());
     }
 
-    /// Removes and returns the command to decide next. The commands of one tenant keep their order.
+    /// Removes and returns the command to decide next. The commands of one subject keep their order.
     pub fn pop(
         &mut self,
         queue: &mut CommandQueue<T>,
-        lane_of: impl Fn(&T) -> Lane,
+        subject_of: impl Fn(&T) -> Option<Subject>,
         now: Instant,
     ) -> Option<T> {
-        if self.resting.is_empty() {
+        if self.slow.is_empty() {
             return queue.pop();
         }
-        self.resting
-            .retain(|_, rest| now < rest.until || !rest.commands.is_empty());
         if self.rested_go_first
             && let Some(command) = self.pop_rested(now)
         {
             return Some(command);
         }
         while let Some(command) = queue.pop() {
-            match tenant_of(lane_of(&command)).and_then(|tenant| self.resting.get_mut(&tenant)) {
-                Some(rest) if rest.commands.len() < MAILBOX_COMMANDS_MAX => {
-                    rest.commands.push_back(command)
+            let key = subject_of(&command).map(|(tenant, id)| {
+                match self.slow.contains_key(&(tenant, Some(id))) {
+                    true => (tenant, Some(id)),
+                    false => (tenant, None),
                 }
-                // Only the mailbox slows some senders down, so it must not be emptied into an endless list.
-                Some(rest) => {
-                    rest.commands.push_back(command);
-                    return rest.commands.pop_front();
-                }
-                None => return Some(command),
+            });
+            let slow = key.and_then(|key| self.slow.get_mut(&key));
+            let Some(slow) = slow.filter(|slow| now < self.rest_until || !slow.commands.is_empty())
+            else {
+                return Some(command);
+            };
+            slow.commands.push_back(command);
+            // Only the mailbox slows some senders down, so it must not be emptied into an endless list.
+            if slow.commands.len() > MAILBOX_COMMANDS_MAX {
+                return slow.commands.pop_front();
             }
         }
         self.pop_rested(now)
     }
 
     fn pop_rested(&mut self, now: Instant) -> Option<T> {
-        let rested = self
-            .resting
+        if now < self.rest_until {
+            return None;
+        }
+        let waiting = self
+            .slow
             .values_mut()
-            .filter(|rest| rest.until <= now && !rest.commands.is_empty());
-        rested.min_by_key(|rest| rest.until)?.commands.pop_front()
+            .filter(|slow| !slow.commands.is_empty());
+        waiting.min_by_key(|slow| slow.at)?.commands.pop_front()
     }
 
-    /// Returns when the first rest ends for which commands wait.
+    /// Returns when the rest ends, if commands wait for that.
     pub fn next_end(&self) -> Option<Instant> {
-        let waiting = self
-            .resting
-            .values()
-            .filter(|rest| !rest.commands.is_empty());
-        waiting.map(|rest| rest.until).min()
+        let waits = self.slow.values().any(|slow| !slow.commands.is_empty());
+        waits.then_some(self.rest_until)
     }
 
     /// Removes all commands.
     pub fn drain(&mut self) -> impl Iterator<Item = T> + use<T> {
-        std::mem::take(&mut self.resting)
+        std::mem::take(&mut self.slow)
             .into_values()
-            .flat_map(|rest| rest.commands)
+            .flat_map(|slow| slow.commands)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use tidemill_core::Lane;
+
     use super::*;
 
     const SLOW: Duration = Duration::from_millis(300);
 
-    /// Each digit is a command of that tenant.
-    fn lane(command: &char) -> Lane {
-        Lane::Progress(TenantId(command.to_digit(10).expect("a digit")))
+    /// Letters are slow commands of tenant 1, each for another execution. A digit is a fast command of that tenant.
+    fn subject(command: &char) -> Subject {
+        (
+            TenantId(command.to_digit(10).unwrap_or(1)),
+            [*command as u8; 16],
+        )
     }
 
-    /// Returns the order of the commands. All but those of tenant 1 are slow, and `.` is a pause of the leader. A command of
-    /// `later` arrives in each turn.
+    /// Returns the order of the commands, with `.` for a pause of the leader. One of `later` arrives in each turn.
     fn order(first: &str, later: &str) -> String {
-        let (mut rests, mut queue, mut now) =
-            (Rests::new(), CommandQueue::default(), Instant::now());
+        let mut now = Instant::now();
+        let (mut rests, mut queue) = (Rests::new(now), CommandQueue::default());
         let (mut arrivals, mut later) = (first.to_owned(), later.chars());
         let mut order = String::new();
         loop {
             for command in arrivals.chars() {
-                rests.arrived(lane(&command), now);
-                queue.push(lane(&command), command);
+                rests.arrived(subject(&command).0, now);
+                queue.push(Lane::Progress(subject(&command).0), command);
             }
             arrivals = later.next().into_iter().collect();
-            let command = rests.pop(&mut queue, lane, now);
+            let command = rests.pop(&mut queue, |command| Some(subject(command)), now);
             match (command, rests.next_end()) {
-                (Some('1'), _) => now += SLOW / 3,
+                (Some('0'..='9'), _) => now += SLOW / 3,
                 (Some(slow), _) => {
                     now += SLOW;
-                    rests.begin(lane(&slow), SLOW, now);
+                    rests.begin(subject(&slow), SLOW, now);
                 }
                 (None, Some(end)) => now = end,
                 (None, None) => return order,
             }
             order.push(command.unwrap_or('.'));
             queue.pass_turn();
-            rests.pass_turn();
+            rests.pass_turn(now);
         }
     }
 
     #[test]
     fn others_get_as_much_time_as_a_slow_command_has_taken() {
-        assert_eq!(order("2221", "1111"), "1211121.2");
-        assert_eq!(order("222", ""), "222", "nobody else needs the time");
+        assert_eq!(order("aaa1", "111"), "a1111a.a", "also in the same tenant");
     }
 
     #[test]
-    fn several_slow_tenants_shut_nobody_out() {
-        let order = order("2233441", &"1".repeat(40));
-        assert!(
-            order.ends_with('1') && order.matches(['2', '3', '4']).count() == 6,
-            "{order}"
-        );
+    fn tenant_with_many_slow_executions_rests_only_for_other_tenants() {
+        assert_eq!(order("abcdef", ""), "abcdef");
+        assert_eq!(order("abcdef", "2").replace('2', ""), "abcd.e.f");
     }
 }

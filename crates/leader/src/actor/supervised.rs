@@ -43,6 +43,11 @@ pub trait Supervised:
     /// Returns the approximate size of the command's payload in bytes.
     fn weight(command: &Self::Command) -> usize;
 
+    /// Returns the execution that a command names, if there is one.
+    fn execution(_: &Self::Command) -> Option<ExecutionId> {
+        None
+    }
+
     /// Returns the disk space that a command needs.
     fn need(command: &Self::Command) -> Need {
         Need::room(Self::new_work(command))
@@ -227,6 +232,19 @@ impl Supervised for Partition {
             PartitionCommand::SetPlace(set) => set.place.len(),
             PartitionCommand::Arm(arm) => arm.document.len(),
             _ => 0,
+        }
+    }
+
+    fn execution(command: &PartitionCommand) -> Option<ExecutionId> {
+        use PartitionCommand as Command;
+        match command {
+            Command::Complete(complete) => Some(complete.task.step.execution),
+            Command::Renew(renew) => Some(renew.task.step.execution),
+            Command::Checkpoint(save) => Some(save.task.step.execution),
+            Command::Answer(answer) => Some(answer.execution),
+            Command::Cancel(cancel) => Some(cancel.execution),
+            Command::Redrive(redrive) | Command::Repair(redrive, _) => Some(redrive.execution),
+            _ => None,
         }
     }
 
