@@ -18,7 +18,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tidemill_connector::{Call, Endpoint, Fault, Pieces, Reply};
-use tidemill_shares::Shares;
+use tidemill_shares::{Share, Shares};
 use tidemill_types::{
     TenantId,
     limits::{TABLE_UNPACKED_BYTES_MAX, TABLE_UNPACKING_MAX},
@@ -59,6 +59,8 @@ pub struct Files<P> {
     fetching: Shares<TenantId>,
     /// Taken only after the download, so that nobody holds a place while a server is slow.
     unpacking: Shares<TenantId>,
+    /// Held while a page of a large unpacked table is read. The memory of its step has no room for the table.
+    reading: Shares<TenantId>,
     kept: Kept,
 }
 
@@ -68,6 +70,7 @@ impl<P: Pieces> Files<P> {
             pieces,
             fetching: Shares::new(TABLE_UNPACKING_MAX),
             unpacking: Shares::new(TABLE_UNPACKING_MAX),
+            reading: Shares::new(TABLE_UNPACKING_MAX),
             kept: Kept::default(),
         }
     }
@@ -86,19 +89,21 @@ impl<P: Pieces> Files<P> {
             version: next.as_ref().and_then(|next| next.version.clone()),
         };
         let mut window = Vec::new();
-        let mut unpacked = None;
+        let (mut unpacked, mut _place) = (None, None);
         let mut page = if let Some(next) = next {
             if let Some(digest) = next.unpacked {
                 // A changed file must fail on every machine, whether it has kept the table or not.
                 source.fetch(0, 1, &mut Vec::new()).await?;
-                let bytes = match self.kept.get(call.tenant, &digest) {
-                    Some(bytes) => bytes,
+                let bytes;
+                (bytes, _place) = match self.kept(call.tenant, &digest).await {
+                    Some(kept) => kept,
                     None => {
-                        let again = self.unpack(&mut source, Vec::new(), name, &fields).await?;
+                        let (again, place) =
+                            self.unpack(&mut source, Vec::new(), name, &fields).await?;
                         if again.digest != digest {
                             return Err(faults::changed(false));
                         }
-                        again.bytes
+                        (again.bytes, place)
                     }
                 };
                 unpacked = Some((digest, bytes));
@@ -112,7 +117,8 @@ impl<P: Pieces> Files<P> {
                     .await?;
             }
             let format = if unpack::is_packed(&window) {
-                let whole = self
+                let whole;
+                (whole, _place) = self
                     .unpack(&mut source, std::mem::take(&mut window), name, &fields)
                     .await?;
                 unpacked = Some((whole.digest, whole.bytes));
@@ -163,6 +169,21 @@ impl<P: Pieces> Files<P> {
         })
     }
 
+    /// Returns a place for reading an unpacked table of this size, if it needs one.
+    async fn place(&self, tenant: TenantId, bytes: usize) -> Place {
+        match bytes > WHOLE_PIECE_BYTES {
+            true => Some(self.reading.take(tenant).await),
+            false => None,
+        }
+    }
+
+    async fn kept(&self, tenant: TenantId, digest: &Digest) -> Option<(Bytes, Place)> {
+        // A step that waits must not hold the table, or removing it would free no memory.
+        let bytes = self.kept.get(tenant, digest)?.len();
+        let place = self.place(tenant, bytes).await;
+        Some((self.kept.get(tenant, digest)?, place))
+    }
+
     /// Fetches the rest of the file that begins with `packed`, and unpacks it.
     async fn unpack(
         &self,
@@ -170,7 +191,7 @@ impl<P: Pieces> Files<P> {
         mut packed: Vec<u8>,
         name: &str,
         fields: &Arc<Fields>,
-    ) -> Result<Unpacked, Fault> {
+    ) -> Result<(Unpacked, Place), Fault> {
         if source.size() > TABLE_UNPACKED_BYTES_MAX as u64 {
             return Err(unpack::too_large("the file has"));
         }
@@ -187,13 +208,18 @@ impl<P: Pieces> Files<P> {
             .await?
         {}
         let (name, fields) = (name.to_owned(), Arc::clone(fields));
-        on_thread(self.unpacking.take(tenant).await, move |stop| {
-            let _memory = memory;
-            unpack::unpack(packed, name, &fields, stop)
+        let unpacking = self.unpacking.take(tenant).await;
+        // The first place stays taken until there is a second one, so few tables wait in memory.
+        let (unpacked, _unpacking) = on_thread(memory, move |stop| {
+            Ok((unpack::unpack(packed, name, &fields, stop)?, unpacking))
         })
-        .await
+        .await?;
+        let place = self.place(tenant, unpacked.bytes.len()).await;
+        Ok((unpacked, place))
     }
 }
+
+type Place = Option<Share<TenantId>>;
 
 enum Origin<'a> {
     File(&'a Endpoint, &'a str),

@@ -146,6 +146,22 @@ async fn slow_servers_leave_room_for_the_packed_files_of_others() {
     assert!(read.unwrap().is_ok());
 }
 
+#[tokio::test]
+async fn more_large_packed_tables_than_places_are_read_one_after_the_other() {
+    let file = gzip((numbers(1) + &"0,x\n".repeat(2_200_000)).as_bytes());
+    let table = Arc::new(Table::new(Store::new(file, usize::MAX)));
+    let mut steps = tokio::task::JoinSet::new();
+    for _ in 0..3 * TABLE_UNPACKING_MAX {
+        let (table, mut call) = (Arc::clone(&table), file_call("a.csv.gz", json!({})).await);
+        call.timeout = Duration::from_secs(120);
+        steps.spawn(async move {
+            call.page = table.run(&call).await.unwrap().next;
+            table.run(&call).await.unwrap().next.is_some()
+        });
+    }
+    assert!(steps.join_all().await.into_iter().all(|has_next| has_next));
+}
+
 const TEXT: &str = "[a0 ,;|\t\"'\r\n=<&\u{feff}üĊ∉😀]{0,6}";
 
 /// Reads each page with a new `Table`, as another machine would after a crash.
