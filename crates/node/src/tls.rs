@@ -233,8 +233,9 @@ impl Contents {
         // Another dependency may enable a second provider. Without a choice, rustls would then panic.
         let provider = Arc::new(aws_lc_rs::default_provider());
         let mut roots = RootCertStore::empty();
-        for certificate in certificates(&self.ca).map_err(in_file(&files.ca))? {
-            roots.add(certificate).map_err(in_file(&files.ca))?;
+        let authorities = certificates(&self.ca).map_err(in_file(&files.ca))?;
+        for certificate in &authorities {
+            roots.add(certificate.clone()).map_err(in_file(&files.ca))?;
         }
         let roots = Arc::new(roots);
         let callers =
@@ -247,7 +248,9 @@ impl Contents {
 
         let chain = certificates(&self.certificate).map_err(in_file(&files.certificate))?;
         let names = [node_name(cluster, node), any_node_name(cluster)];
-        let own = check(&chain, names, &*nodes, &*callers).map_err(in_file(&files.certificate))?;
+        let mut own =
+            check(&chain, names, &*nodes, &*callers).map_err(in_file(&files.certificate))?;
+        own.ends = x509::end_of_chain(&chain, &authorities).unwrap_or(own.ends);
         let key = PrivateKeyDer::from_pem_slice(&self.key).map_err(|error| {
             let reason = match error {
                 pem::Error::NoItemsFound => "contains no private key".to_owned(),

@@ -94,6 +94,31 @@ impl Fixture {
     }
 }
 
+#[test]
+fn chain_ends_with_its_first_certificate_or_with_its_own_authority() {
+    let ending = |name: &str, year| {
+        let mut params = rcgen::CertificateParams::default();
+        params
+            .distinguished_name
+            .push(rcgen::DnType::CommonName, name);
+        params.not_after = rcgen::date_time_ymd(year, 1, 1);
+        let key = rcgen::KeyPair::generate().expect("a key");
+        params.self_signed(&key).expect("signed").der().clone()
+    };
+    let year = |chain: &[_], authorities: &[_]| {
+        x509::end_of_chain(chain, authorities)
+            .expect("an end")
+            .to_string()[..4]
+            .to_owned()
+    };
+    let chain = [ending("node", 2040), ending("ca", 2038)];
+    assert_eq!(year(&chain, &[ending("other", 2030)]), "2038");
+    assert_eq!(
+        year(&chain, &[ending("ca", 2030), ending("ca", 2035)]),
+        "2035"
+    );
+}
+
 /// Opens a port that sends back what it receives.
 async fn echo(tls: PortTls) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");

@@ -23,6 +23,9 @@ pub struct Summary {
 /// The object identifier 2.5.29.17 of the extension that contains the names.
 const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 0x11];
 const EXTENSIONS: u8 = 0xa3;
+/// Positions in the signed part of a certificate (RFC 5280, section 4.1).
+const ISSUER: usize = 3;
+const SUBJECT: usize = 5;
 const DNS_NAME: u8 = 0x82;
 const IP_ADDRESS: u8 = 0x87;
 
@@ -53,6 +56,31 @@ impl Summary {
             ends: time(end)?,
         })
     }
+}
+
+/// Returns when a chain stops being valid: with the first of its certificates, or with the authority that has signed it.
+pub(super) fn end_of_chain(
+    chain: &[CertificateDer<'_>],
+    authorities: &[CertificateDer<'_>],
+) -> Option<Timestamp> {
+    let end = |certificate| Some(Summary::of(certificate)?.ends);
+    let issuer = field(chain.last()?, ISSUER)?;
+    let signers = authorities
+        .iter()
+        .filter(|authority| field(authority, SUBJECT) == Some(issuer));
+    // An authority may be there twice, because it was renewed.
+    chain
+        .iter()
+        .filter_map(end)
+        .chain(signers.filter_map(end).max())
+        .min()
+}
+
+/// Returns the field at this position in the signed part of a certificate.
+fn field<'a>(certificate: &'a CertificateDer<'_>, position: usize) -> Option<&'a [u8]> {
+    let (_, certificate) = elements(certificate).next()?;
+    let (_, signed) = elements(certificate).next()?;
+    Some(elements(signed).nth(position)?.1)
 }
 
 fn names(extensions: &[u8]) -> Option<Vec<String>> {
