@@ -282,7 +282,11 @@ impl Replica {
     /// restore.
     pub async fn ask_others(&self) {
         others::ask_all(&self.directory).await;
-        let is_alone = self.others().strangers.is_empty() && !self.members().is_empty();
+        // The backup does not name the nodes that have joined after it, but they call this one.
+        let Others {
+            strangers, callers, ..
+        } = self.others();
+        let is_alone = strangers.is_empty() && callers.is_empty() && !self.members().is_empty();
         if self.is_held() && self.directory.has_old_cluster_ended(!is_alone) {
             self.directory.begin();
         }
