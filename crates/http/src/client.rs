@@ -181,9 +181,10 @@ impl Client {
         let tls_config = shared.trust.config(&tls)?;
         let mut guard = Guard::new(networks, Arc::clone(&shared.forbidden));
         guard.is_exclusive = only_networks;
+        let lookups = shared.lookups.of_client(&id);
         let resolver = Resolver {
             guard: guard.clone(),
-            lookups: shared.lookups.clone(),
+            lookups: lookups.clone(),
         };
         let (room, party) = (Arc::clone(&shared.room), id.clone());
         let keep = Arc::new(move || room.keep(&party));
@@ -198,7 +199,7 @@ impl Client {
             id,
             transport,
             guard,
-            lookups: shared.lookups.clone(),
+            lookups,
             tls,
             tls_config,
             proxy,

@@ -44,15 +44,21 @@ type Asking = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
 /// Asks the system for the addresses of names, once for each name at a time. All clients share it.
 ///
 /// The system's resolver blocks a thread until it has an answer, even if nobody waits for it any more. So there are only
-/// some places, and domains share them: a name server that does not answer cannot take all threads.
+/// some places. Tenants share them, and then their domains: name servers that do not answer cannot take all threads.
 #[derive(Clone)]
-pub(crate) struct Lookups(Arc<Shared>);
+pub(crate) struct Lookups {
+    shared: Arc<Shared>,
+    tenant: Arc<str>,
+}
+
+/// A tenant, and a name or a domain. Tenants share no lookups, or one could let the names of another wait for its places.
+type Key = (Arc<str>, String);
 
 struct Shared {
     ask: fn(String) -> Asking,
-    places: Shares<String>,
+    places: Shares<Key>,
     /// The lookups that are running or wait for a place. The value is `None` until there is a result.
-    running: Mutex<HashMap<String, watch::Sender<Option<Found>>>>,
+    running: Mutex<HashMap<Key, watch::Sender<Option<Found>>>>,
 }
 
 impl Lookups {
@@ -66,15 +72,33 @@ impl Lookups {
     }
 
     fn with(ask: fn(String) -> Asking) -> Self {
-        Self(Arc::new(Shared {
+        let shared = Arc::new(Shared {
             ask,
-            places: Shares::new(HTTP_LOOKUPS_MAX),
+            places: Shares::grouped(HTTP_LOOKUPS_MAX, |(tenant, _)| {
+                (Arc::clone(tenant), String::new())
+            }),
             running: Mutex::default(),
-        }))
+        });
+        Self {
+            shared,
+            tenant: Arc::default(),
+        }
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, watch::Sender<Option<Found>>>> {
-        let running = self.0.running.lock();
+    /// Returns the lookups for the client with this id, which begins with its tenant.
+    pub fn of_client(&self, id: &str) -> Self {
+        Self {
+            shared: Arc::clone(&self.shared),
+            tenant: id.split_once('/').map_or(id, |(tenant, _)| tenant).into(),
+        }
+    }
+
+    fn key(&self, name: &str) -> Key {
+        (Arc::clone(&self.tenant), name.to_owned())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<Key, watch::Sender<Option<Found>>>> {
+        let running = self.shared.running.lock();
         running.unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -98,18 +122,18 @@ impl Lookups {
     /// Returns the result of the lookup that is running for a name. Starts one if there is none.
     fn join(&self, host: &str) -> watch::Receiver<Option<Found>> {
         let mut running = self.lock();
-        if let Some(known) = running.get(host) {
+        if let Some(known) = running.get(&self.key(host)) {
             return known.subscribe();
         }
         let (result, receiver) = watch::channel(None);
-        running.insert(host.to_owned(), result.clone());
+        running.insert(self.key(host), result.clone());
         tokio::spawn(self.clone().run(host.to_owned(), result));
         receiver
     }
 
     async fn run(self, host: String, result: watch::Sender<Option<Found>>) {
         let place = {
-            let mut place = pin!(self.0.places.take(domain(&host)));
+            let mut place = pin!(self.shared.places.take(self.key(&domain(&host))));
             loop {
                 tokio::select! {
                     place = &mut place => break place,
@@ -117,14 +141,14 @@ impl Lookups {
                         let mut running = self.lock();
                         // Another request may have come in the meantime.
                         if result.receiver_count() == 0 {
-                            running.remove(&host);
+                            running.remove(&self.key(&host));
                             return;
                         }
                     }
                 }
             }
         };
-        let mut asking = (self.0.ask)(host.clone());
+        let mut asking = (self.shared.ask)(host.clone());
         let limit = Duration::from_millis(HTTP_LOOKUP_MS_MAX);
         let found = match timeout(limit, &mut asking).await {
             Ok(found) => found,
@@ -136,7 +160,7 @@ impl Lookups {
             }
         };
         let found = found.map(Arc::from).map_err(|error| error.to_string());
-        self.lock().remove(&host);
+        self.lock().remove(&self.key(&host));
         result.send_replace(Some(found));
         drop(place);
     }

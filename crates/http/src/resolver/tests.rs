@@ -44,6 +44,26 @@ async fn name_server_that_does_not_answer_delays_only_its_own_names() {
     assert!(left <= asked, "{left} lookups run for nobody");
 }
 
+#[tokio::test(start_paused = true)]
+async fn many_silent_domains_of_one_tenant_delay_no_other() {
+    let lookups = Lookups::with(|host| match host.ends_with(".example") {
+        true => ask(host),
+        false => Box::pin(std::future::pending()),
+    });
+    let silent = (0..10 * HTTP_LOOKUPS_MAX).map(|number| format!("dead{number}.test"));
+    for name in silent.chain(["api.example".to_owned()]) {
+        let lookups = lookups.of_client(&format!("7/{name}"));
+        tokio::spawn(async move { lookups.addresses(name).await });
+    }
+    tokio::time::sleep(Duration::from_millis(1)).await; // the paused clock passes when all tasks wait
+    let other = lookups.of_client("8");
+    let found = timeout(
+        Duration::from_millis(1),
+        other.addresses("api.example".to_owned()),
+    );
+    assert!(found.await.expect("no delay").is_ok());
+}
+
 #[test]
 fn names_below_one_domain_share_their_places() {
     for (host, expected) in [
