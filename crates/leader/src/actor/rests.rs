@@ -67,11 +67,13 @@ impl<T> Rests<T> {
     /// Begins a rest after a slow command.
     pub fn begin(&mut self, (tenant, id): Subject, took: Duration, now: Instant) {
         self.rest_until = now + took.min(REST_MAX);
+        // Only a new subject counts against the tenant, or its other commands would always be the last.
+        let is_new = !self.slow.contains_key(&(tenant, Some(id)));
         self.note((tenant, Some(id)), now);
         let of_tenant = self
             .slow
             .range((tenant, Some([0; 16]))..=(tenant, Some([u8::MAX; 16])));
-        if now < self.shared_until && of_tenant.count() >= SUBJECTS_MAX {
+        if is_new && now < self.shared_until && of_tenant.count() >= SUBJECTS_MAX {
             self.note((tenant, None), now);
         }
     }
@@ -196,6 +198,12 @@ mod tests {
     #[test]
     fn others_get_as_much_time_as_a_slow_command_has_taken() {
         assert_eq!(order("aaa1", "111"), "a1111a.a", "also in the same tenant");
+    }
+
+    #[test]
+    fn fast_commands_of_a_slow_tenant_wait_for_one_round_at_most() {
+        let order = order("abcdabcdabcdabcd1", "2").replace(['.', '2'], "");
+        assert_eq!(order, "abcdabc1dabcdabcd");
     }
 
     #[test]
