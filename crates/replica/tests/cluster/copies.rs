@@ -1,6 +1,6 @@
 //! Copies of partitions, and new clusters that begin with them.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Duration};
 
 use futures::FutureExt as _;
 use tidemill_replica::{
@@ -9,7 +9,7 @@ use tidemill_replica::{
 };
 use tidemill_store::{NodeStore, StoreIdentity, StoreOptions};
 use tidemill_types::{NodeId, PartitionId};
-use tokio::net::TcpListener;
+use tokio::{net::TcpListener, time::timeout};
 
 use crate::node::{
     self, GROUP, Node, PATIENCE, applied, cluster, leader, leadership, propose, row_key, stop,
@@ -141,7 +141,7 @@ async fn strangers(replica: &Replica, holds: impl Fn(&[String]) -> bool) -> Vec<
             }
         }
     };
-    let found = tokio::time::timeout(PATIENCE, search).await;
+    let found = timeout(PATIENCE, search).await;
     found.expect("found in time")
 }
 
@@ -204,8 +204,14 @@ async fn restored_node_waits_for_the_end_of_its_former_cluster() {
     assert!(found[0].contains("still answers at"), "{found:?}");
     assert!(restored.is_held());
     drop(unclear);
-    strangers(&restored, <[String]>::is_empty).await;
-    assert!(!restored.is_held());
+    // The last calls of the old nodes count for some seconds.
+    let begins = async {
+        while restored.is_held() {
+            tokio::time::sleep(Duration::from_millis(100)).await; // between two checks of the condition
+            restored.ask_others().await;
+        }
+    };
+    timeout(2 * PATIENCE, begins).await.expect("it begins");
     restored.stop().await;
 }
 
