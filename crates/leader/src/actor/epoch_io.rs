@@ -156,9 +156,10 @@ impl<D: Supervised> LeaderIo<D, Caller<D>, Proposal> for EpochIo<'_, D> {
         let subject = envelope.subject();
         let decided = self.handle(envelope, decider, now)?;
         let lasted = begun.elapsed();
-        // The wall clock alone would blame a command for a busy machine.
+        // The wall clock alone would blame a command for a busy machine. The earlier commands of the turn do not count.
+        let least = BUSY + (begun - self.turn_begun);
         if lasted >= BUSY
-            && thread_time().saturating_sub(self.thread_time_before) >= BUSY
+            && thread_time().saturating_sub(self.thread_time_before) >= least
             && let Some(subject) = subject
         {
             self.rests.begin(subject, lasted, begun + lasted);
