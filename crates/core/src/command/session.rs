@@ -75,7 +75,7 @@ pub struct RenewLease {
 pub struct LimitedToken {
     /// See [`SessionUpdate::token`].
     pub token: u64,
-    /// What the token allows now.
+    /// The present permissions of the token.
     pub scope: Scope,
     /// Empty means all.
     pub components: Vec<String>,
