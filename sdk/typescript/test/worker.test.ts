@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict'
 import { once } from 'node:events'
-import { connect, createServer, type AddressInfo } from 'node:net'
+import { connect, createServer } from 'node:net'
 import { pipeline } from 'node:stream'
 import { test, type TestContext } from 'node:test'
 import { Code, ConnectError } from '@connectrpc/connect'
@@ -104,7 +104,7 @@ test('without a connection, only the task that has heard of its expired lease is
   const { open, opened } = gate()
   const begun: string[] = []
   // The second node accepts a stream only after the lease has expired.
-  const proxy = await delayed(t, second.endpoint, opened)
+  const proxy = delayed(t, second.endpoint, opened)
   const stop = run(t, { endpoints: [first.endpoint, proxy] }, async (_, task) => {
     begun.push(task.id)
     if (task.id === 'listens') await once(task.signal, 'abort').then(open)
@@ -126,17 +126,17 @@ test('without a connection, only the task that has heard of its expired lease is
   )
 })
 
-/** Returns an address that drops connections until `opened`, and then passes them on. */
-async function delayed(t: TestContext, endpoint: string, opened: Promise<void>): Promise<string> {
-  let isOpen = false
-  void opened.then(() => setImmediate(() => (isOpen = true)))
-  const server = createServer((socket) => {
-    if (!isOpen) return void socket.destroy()
-    pipeline(socket, connect(Number(endpoint.split(':')[1]), '127.0.0.1'), socket, () => {})
-  })
+/**
+ * Returns an address that refuses connections until `opened`, and then passes them on. If it accepted and dropped them,
+ * the worker would use up numbers of sessions for hellos that no node sees.
+ */
+function delayed(t: TestContext, endpoint: string, opened: Promise<void>): string {
+  // The node holds this port on 127.0.0.1, so no other test gets it meanwhile.
+  const port = Number(endpoint.split(':')[1])
+  const server = createServer((socket) => pipeline(socket, connect(port, '127.0.0.1'), socket, () => {}))
   t.after(() => void server.close())
-  await once(server.listen(0, '127.0.0.1'), 'listening')
-  return `127.0.0.1:${(server.address() as AddressInfo).port}`
+  void opened.then(() => server.listen(port, '127.0.0.2'))
+  return `127.0.0.2:${port}`
 }
 
 test('a worker takes no tasks while too many completions have no answer', async (t) => {
