@@ -33,7 +33,8 @@ pub struct ReplicaConfig {
     pub proposals_waiting_max: usize,
     /// When the state is made durable, so that the log can be purged.
     pub snapshot: SnapshotPolicy,
-    /// A random number for this process. With it, followers notice a second leader of the same term. 0 turns this off.
+    /// A random number for this process. With it, followers notice a second leader of the same term, and members notice a
+    /// clone of this node. 0 turns this off.
     pub process: u64,
     /// Peer addresses in the configuration of this node. At those that belong to no member, the node looks for other
     /// clusters with the same name.

@@ -24,6 +24,7 @@ use crate::{
     balance::Wishes,
     callers::Callers,
     clock,
+    clones::Clones,
     codec::{log_id_to_wire, node_to_wire},
     group::{Group, StoppedGroup},
     handover::Preparation,
@@ -78,6 +79,7 @@ pub(crate) struct Directory {
     pub seats: Arc<Seats>,
     pub waits: Waits,
     pub reports: Reports,
+    pub clones: Clones,
     pub before_transfers: OnceLock<Preparation>,
 }
 
@@ -123,6 +125,7 @@ impl Directory {
             seats: Arc::default(),
             waits: Waits::default(),
             reports: Reports::default(),
+            clones: Clones::default(),
             before_transfers: OnceLock::new(),
         }
     }

@@ -19,6 +19,7 @@ mod callers;
 mod catching_up;
 mod change;
 mod clock;
+mod clones;
 mod codec;
 mod config;
 mod copy;

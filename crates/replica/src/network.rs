@@ -27,7 +27,7 @@ use tidemill_types::PartitionId;
 use self::client::{Client, Use};
 pub(crate) use self::{
     accept::accept_nodes,
-    link::{Peers, member_client, node_of_another_cluster, within},
+    link::{PROCESS, Peers, caller, member_client, node_of_another_cluster, process_of, within},
     notice::Notice,
     serve::{PeerServer, members_only},
     tls::CallerCertificate,

@@ -84,7 +84,8 @@ impl Replica {
         let store = Arc::new(store);
         let stored = store.groups();
         let identity = PeerIdentity::new(&config.cluster, config.node, store.id())
-            .expect("checked when the replica started");
+            .expect("checked when the replica started")
+            .in_process(config.process);
         let peers = Peers::new(
             config.node,
             identity.clone(),
@@ -298,7 +299,7 @@ impl Replica {
         self.directory.excluded().borrow().clone()
     }
 
-    /// Waits until the other members reject this node, because it was removed or has lost its data. Returns the reason.
+    /// Waits until the other members reject this node, because it was removed, has lost its data or is a clone. Returns the reason.
     pub async fn excluded(&self) -> String {
         let mut excluded = self.directory.excluded();
         loop {

@@ -45,6 +45,8 @@ const TO: &str = "tidemill-to";
 const TO_DIRECTORY: &str = "tidemill-to-directory";
 /// The origin of the caller's cluster, or of the receiver's cluster if that is another one.
 const ORIGIN: &str = "tidemill-origin";
+/// The random number of the caller's process. In the answer to `Status`, that of the receiver.
+pub(crate) const PROCESS: &str = "tidemill-process";
 
 /// A connection to another node that adds this node's identity to each call. Use it as the channel of any gRPC client.
 pub type PeerChannel = InterceptedService<Channel, PeerIdentity>;
@@ -60,6 +62,7 @@ pub struct PeerIdentity {
     origin: Arc<AtomicU64>,
     node: MetadataValue<Ascii>,
     directory: MetadataValue<Ascii>,
+    process: MetadataValue<Ascii>,
     to: Option<[MetadataValue<Ascii>; 2]>,
 }
 
@@ -72,8 +75,16 @@ impl PeerIdentity {
             origin: Arc::default(),
             node: MetadataValue::from(node.0),
             directory: MetadataValue::from(directory.0),
+            process: MetadataValue::from(0_u64),
             to: None,
         })
+    }
+
+    /// Adds the random number of this process, by which other nodes tell it from a clone.
+    #[must_use]
+    pub fn in_process(mut self, process: u64) -> Self {
+        self.process = process.into();
+        self
     }
 
     fn to(&self, node: u64, directory: DirectoryId) -> Self {
@@ -159,13 +170,18 @@ impl PeerIdentity {
 }
 
 /// Returns the node id and the data directory of the caller.
-pub(super) fn caller(metadata: &MetadataMap) -> Result<(u64, DirectoryId), Status> {
+pub(crate) fn caller(metadata: &MetadataMap) -> Result<(u64, DirectoryId), Status> {
     number(metadata, NODE)
         .zip(number(metadata, DIRECTORY))
         .map(|(node, directory)| (node, DirectoryId(directory)))
         .ok_or_else(|| {
             Status::unauthenticated("metadata tidemill-node or tidemill-directory is missing")
         })
+}
+
+/// Returns the process that a call or an answer names. Older releases name none.
+pub(crate) fn process_of(metadata: &MetadataMap) -> Option<u64> {
+    number(metadata, PROCESS).filter(|process| *process != 0)
 }
 
 fn number(metadata: &MetadataMap, name: &str) -> Option<u64> {
@@ -185,6 +201,7 @@ impl fmt::Debug for PeerIdentity {
             .field("origin", &self.origin)
             .field("node", &self.node)
             .field("directory", &self.directory)
+            .field("process", &self.process)
             .field("to", &self.to)
             .finish()
     }
@@ -196,6 +213,9 @@ impl Interceptor for PeerIdentity {
         metadata.insert(CLUSTER, self.cluster.clone());
         metadata.insert(NODE, self.node.clone());
         metadata.insert(DIRECTORY, self.directory.clone());
+        if !metadata.contains_key(PROCESS) {
+            metadata.insert(PROCESS, self.process.clone());
+        }
         let origin = self.origin.load(Relaxed);
         if origin != 0 {
             metadata.insert(ORIGIN, origin.into());

@@ -14,13 +14,20 @@ use tidemill_types::{NodeId, PartitionId};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    link::{caller, within},
+    link::{PROCESS, caller, within},
     snapshot::Incoming,
     wire,
 };
 use crate::{
-    codec::vote_to_wire, directory::Directory, elsewhere, group::Group, limits::PARTITIONS_MAX,
-    members, raft::Types, replica_id::generation_of,
+    clones::{self, Sender},
+    codec::vote_to_wire,
+    directory::Directory,
+    elsewhere,
+    group::Group,
+    limits::PARTITIONS_MAX,
+    members,
+    raft::Types,
+    replica_id::generation_of,
 };
 
 /// Name of the metadata field that contains the number of an append stream's partition.
@@ -53,12 +60,13 @@ fn raft_error(error: &RaftError<Types>) -> Status {
     }
 }
 
-/// Returns a check that rejects calls from nodes that were removed or have lost their data.
+/// Returns a check that rejects calls from nodes that were removed or have lost their data, and from known clones.
 pub(crate) fn members_only(
     directory: Arc<Directory>,
 ) -> impl Fn(Request<()>) -> Result<Request<()>, Status> + Clone + Send + Sync + 'static {
     move |request| {
         let (node, of) = caller(request.metadata())?;
+        directory.clones.check(Sender::of(&request)?)?;
         match directory.refusal(node, of) {
             None => Ok(request),
             Some(why) => Err(Status::failed_precondition(why)),
@@ -153,13 +161,13 @@ impl PeerService for PeerServer {
         self.check_space()?;
         let group = self.replica(group, generation).await?;
         let shared = Arc::clone(group.shared());
-        let space = Arc::clone(self.directory.space());
+        let (directory, sender) = (Arc::clone(&self.directory), Sender::of(&request)?);
         let node = group.replica();
         // An invalid request ends the stream. The leader then opens another one.
         let requests = request
             .into_inner()
             .map(move |request| {
-                if space.is_critical() {
+                if directory.space().is_critical() || directory.clones.check(sender).is_err() {
                     return None;
                 }
                 let request = request.ok()?;
@@ -213,6 +221,7 @@ impl PeerService for PeerServer {
         &self,
         request: Request<peer::VoteRequest>,
     ) -> Result<Response<peer::VoteResponse>, Status> {
+        clones::examine(&self.directory, Sender::of(&request)?).await?;
         let request = request.into_inner();
         let group = self.replica(request.group, request.generation).await?;
         let vote = wire::vote_request_from_wire(&request).map_err(wrong)?;
@@ -304,12 +313,17 @@ impl PeerService for PeerServer {
 
     async fn status(
         &self,
-        _: Request<peer::StatusRequest>,
+        request: Request<peer::StatusRequest>,
     ) -> Result<Response<peer::StatusResponse>, Status> {
+        // Every process makes this call regularly, also if it leads already or never asks for a vote.
+        clones::examine(&self.directory, Sender::of(&request)?).await?;
         // This waits until the catalog is open. Otherwise, this node would look like a new one.
         let status = self.directory.status().await;
         let status = status.map_err(|error| Status::unavailable(error.to_string()))?;
-        Ok(Response::new(status))
+        let mut response = Response::new(status);
+        let process = self.directory.config().process;
+        response.metadata_mut().insert(PROCESS, process.into());
+        Ok(response)
     }
 
     async fn announce(

@@ -11,7 +11,7 @@ use crate::node::{
 };
 
 /// Writes a row. If the leader changes in the meantime, writes it again on the new leader.
-async fn write(nodes: &[Node], name: u64) {
+pub async fn write(nodes: &[Node], name: u64) {
     loop {
         let group = nodes[leader(nodes, GROUP).await].group(GROUP);
         if let Ok(epoch) = group.start_epoch().await

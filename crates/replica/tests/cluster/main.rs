@@ -1,5 +1,6 @@
 //! Tests with real nodes in one process: openraft, RocksDB, and gRPC over loopback.
 
+mod clones;
 mod copies;
 mod faults;
 mod identity;

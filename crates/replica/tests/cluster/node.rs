@@ -1,6 +1,15 @@
 //! Test nodes in this process, which communicate over loopback and have real stores in temporary folders.
 
-use std::{net::SocketAddr, ops::ControlFlow, path::Path, sync::Arc, time::Duration};
+use std::{
+    net::SocketAddr,
+    ops::ControlFlow,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
 use tempfile::TempDir;
@@ -62,7 +71,9 @@ impl Node {
     }
 
     fn config(&self) -> ReplicaConfig {
+        static PROCESS: AtomicU64 = AtomicU64::new(1);
         ReplicaConfig {
+            process: PROCESS.fetch_add(1, Relaxed),
             snapshot: self.snapshot,
             accept_old_copies: self.accept_old_copies.clone(),
             ..ReplicaConfig::new(self.id, CLUSTER, self.address)
