@@ -12,7 +12,7 @@ use std::{
 use anyhow::{Result, ensure};
 use serde_json::json;
 use tidemill_sdk::{
-    Client, ErrorKind, Pages,
+    Client, ErrorKind, Outcome, Pages, TaskContext, Worker,
     api::{
         Execution, ExecutionState, ExecutionTrigger, GetActivityRequest, GetActivityResponse,
         GetFlowRequest, ListComponentsRequest, ListExecutionsRequest, PageRequest,
@@ -273,5 +273,65 @@ async fn executions_wait_for_their_turn_and_are_repaired_from_the_command_line()
         ensure!(data == [output], "{ended:?}");
     }
     cluster.verified_journal().await?;
+    Ok(())
+}
+
+const PAYS: &str = "name: pays
+graph:
+  nodes:
+    - {id: note, componentId: log, function: write}
+    - {id: reserve, componentId: bank, function: reserve}
+    - {id: pay, componentId: bank, function: pay}
+  edges: [{source: note, target: reserve}, {source: reserve, target: pay}]
+";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn start_like_another_execution_repeats_its_work_only_on_request() -> Result<()> {
+    let cluster = Cluster::start(1).await?;
+    let (client, cli) = (cluster.client().await?, cluster.cli());
+    client.apply_and_start(PAYS).await?;
+    let like = ["execution", "start", "pays", "--like"];
+    let is_refused = async |id: &str, why: &str| {
+        let output = cli.run(&[&like[..], &[id]].concat()).await?;
+        ensure!(
+            output.code == 1 && output.stderr.contains(why),
+            "{}",
+            output.stderr
+        );
+        Ok(())
+    };
+    let first = client.start("pays", &json!({})).await?.execution_id;
+    is_refused(&first, "is still running").await?;
+    // No worker has had a step of it.
+    cli.json(&["execution", "cancel", &first]).await?;
+    let second = cli.json(&[&like[..], &[&*first]].concat()).await?;
+    let second = second["id"].as_str().unwrap_or_default();
+
+    let is_paying = Arc::new(AtomicBool::new(false));
+    let pays = Arc::clone(&is_paying);
+    let worker = Worker::builder(cluster.endpoints())
+        .function("bank", "reserve", async |task: TaskContext| {
+            Ok(Outcome::message(task.message()))
+        })
+        .function("bank", "pay", move |_: TaskContext| {
+            pays.store(true, Relaxed);
+            std::future::pending()
+        });
+    let worker = tokio::spawn(worker.run_until(std::future::pending()));
+    until("the worker pays", async || {
+        is_paying.load(Relaxed).then_some(())
+    })
+    .await?;
+    cli.json(&["execution", "cancel", second]).await?;
+    is_refused(
+        second,
+        "again: reserve (step 1, succeeded), pay (step 2, cancelled)",
+    )
+    .await?;
+    cli.json(&[&like[..], &[second, "--repeat-steps"]].concat())
+        .await?;
+    let all = client.send(ListExecutionsRequest::default()).await?;
+    ensure!(all.executions.len() == 3, "{all:?}");
+    worker.abort();
     Ok(())
 }

@@ -21,6 +21,7 @@ mod get;
 mod graph;
 mod list;
 mod redrive;
+mod repeated;
 mod start;
 mod start_many;
 mod steps;

@@ -3,7 +3,7 @@
 use clap::Args;
 use tidemill_sdk::api::{GetExecutionRequest, Message, StartExecutionRequest, TraceContext};
 
-use super::{show_ended, show_started, start_many::StartMany};
+use super::{repeated, show_ended, show_started, start_many::StartMany};
 use crate::{commands::flow::RequestId, context::Context, failure::Failure, input::read_json};
 
 /// Start an execution of an active flow. When the command returns, a majority of nodes has it on disk.
@@ -27,6 +27,9 @@ pub struct Start {
     /// Start with the first message of this execution, including its headers and attachments.
     #[arg(long, value_name = "EXECUTION", conflicts_with_all = ["data", "count"])]
     like: Option<String>,
+    /// With --like: start even if that execution may have acted on other systems.
+    #[arg(long, requires = "like")]
+    repeat_steps: bool,
     /// Wait until the execution ends, at most --timeout, and print its output.
     #[arg(long)]
     wait: bool,
@@ -68,7 +71,7 @@ impl Start {
             return many.run(context).await;
         }
         let message = match self.like {
-            Some(execution) => first_message(context, execution).await?,
+            Some(execution) => first_message(context, execution, self.repeat_steps).await?,
             None => Message {
                 data: data.into(),
                 ..Message::default()
@@ -93,14 +96,22 @@ impl Start {
     }
 }
 
-async fn first_message(context: &Context, execution_id: String) -> Result<Message, Failure> {
+async fn first_message(
+    context: &Context,
+    execution_id: String,
+    may_repeat: bool,
+) -> Result<Message, Failure> {
     let request = GetExecutionRequest {
         execution_id,
         with_message: true,
         ..GetExecutionRequest::default()
     };
-    let message = context.send(request).await?.message;
-    message.ok_or_else(|| {
+    let client = context.client().await?;
+    let answer = client.send(request).await?;
+    if !may_repeat {
+        repeated::check(&client, &answer.execution.unwrap_or_default()).await?;
+    }
+    answer.message.ok_or_else(|| {
         Failure::usage("--like needs a newer server: upgrade all nodes, or use --data")
     })
 }
