@@ -19,12 +19,20 @@ export function isUnknown(code: string): boolean {
 }
 
 /** Returns a dead step whose outcome is unknown. `only` limits the search to one step. */
-export async function unknownStep(executionId: string, only?: number): Promise<Step | undefined> {
+export function unknownStep(executionId: string, only?: number): Promise<Step | undefined> {
+  return uncertainStep(executionId, [StepState.DEAD], only)
+}
+
+/** Returns a step in one of these states whose outcome is unknown. */
+async function uncertainStep(executionId: string, states: StepState[], only?: number): Promise<Step | undefined> {
   let token = ''
   do {
     const page = { size: 1000, token }
-    const answer = await executions.listSteps({ executionId, number: only, states: [StepState.DEAD], page })
-    const found = answer.steps.find(({ error }) => isUnknown(error?.code ?? ''))
+    const answer = await executions.listSteps({ executionId, number: only, states, page })
+    const found = answer.steps.find(({ error, state, worker, calls }) => {
+      // A cancellation or a timeout does not take back a request that is on its way.
+      return isUnknown(error?.code ?? '') || (state === StepState.CANCELLED && (worker !== '' || calls !== undefined))
+    })
     if (found) return found
     token = answer.nextToken
   } while (token !== '')
@@ -98,7 +106,8 @@ export async function redrive(requestId: string, execution: Execution, only?: nu
 
 /** Starts the active version with the first message of an execution, and returns the id of the new one. */
 export async function startAnew(requestId: string, execution: Execution, version: number): Promise<string | undefined> {
-  const [message, unknown] = await Promise.all([firstMessage(execution.id), unknownStep(execution.id)])
+  const states = [StepState.DEAD, StepState.FAILED, StepState.SKIPPED, StepState.CANCELLED]
+  const [message, unknown] = await Promise.all([firstMessage(execution.id), uncertainStep(execution.id, states)])
   if (!message) throw new ApiError('rejected', 'The first message of this execution is gone.')
   const agreed = await ask({
     title: `Run version ${version} for real?`,
