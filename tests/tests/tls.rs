@@ -11,7 +11,7 @@ use tidemill_proto::{
     unary,
 };
 use tidemill_sdk::{
-    Client, Outcome, TaskContext, Worker,
+    CaFile, Client, Outcome, TaskContext, Worker,
     api::{ExecutionState, GetStatusRequest, ListFlowsRequest},
 };
 use tidemill_tests::{Cli, Cluster, Node, http::Http, tidemill_binary, until, within};
@@ -245,6 +245,24 @@ async fn renewed_certificate_is_used_without_a_restart() -> Result<()> {
     })
     .await?;
     secured.client(1).await?.send(GetStatusRequest {}).await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_connection_trusts_the_last_valid_content_of_the_ca_file() -> Result<()> {
+    let (secured, other) = (Secured::start(1).await?, Secured::prepare(1).await?);
+    let path = other.file("ca.pem");
+    let builder = Client::builder(secured.endpoints()).ca_file(CaFile::open(&path)?);
+    let running = builder.clone().lazy()?;
+    std::fs::write(&path, &secured.ca)?;
+    running.send(GetStatusRequest {}).await?;
+    std::fs::write(&path, "")?;
+    builder.clone().lazy()?.send(GetStatusRequest {}).await?;
+    std::fs::write(&path, &other.ca)?;
+    ensure!(
+        builder.connect().await.is_err(),
+        "the authority was removed"
+    );
     Ok(())
 }
 

@@ -32,7 +32,7 @@ use url::Url;
 use self::tasks::Tasks;
 use crate::{
     AgentError, Folder, RELEASE,
-    folder::{PYTHON, Settings, TOKEN},
+    folder::{CA, PYTHON, Settings, TOKEN},
     host,
     line::{Line, Trust, WAIT_MAX, call, signed},
     now,
@@ -249,6 +249,12 @@ impl Agent<'_> {
     }
 
     async fn open(&mut self, endpoint: &Url) -> Result<Stream, Status> {
+        // The cluster may have a new authority. While the file is missing or invalid, its last valid content counts.
+        if let Ok(Some(pem)) = self.folder.read(CA)
+            && let Ok(trust) = Trust::only(&pem)
+        {
+            self.line = Line::new(&self.settings, trust);
+        }
         let channel = self
             .line
             .open(endpoint)

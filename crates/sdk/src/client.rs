@@ -14,9 +14,10 @@ use tokio::time::{Instant, timeout};
 use tonic::Request;
 
 use crate::{
+    CaFile,
     error::{ClientError, ErrorKind, Reached, read_status},
     limits::{ATTEMPT_TIMEOUT, CALL_TIMEOUT, CONNECT_TIMEOUT, MEMBERS_REFRESH_INTERVAL},
-    nodes::{InvalidEndpoint, Node, Nodes},
+    nodes::{InvalidEndpoint, Node, Nodes, Trust},
     token::Token,
 };
 
@@ -60,7 +61,7 @@ pub struct ClientBuilder {
     retry: bool,
     discover: bool,
     token: Option<Token>,
-    ca: Option<Vec<u8>>,
+    trust: Trust,
     environment: String,
 }
 
@@ -112,7 +113,14 @@ impl ClientBuilder {
     /// create`. Addresses without `http://` then use TLS. Default: the certificates that the system trusts.
     #[must_use]
     pub fn ca(mut self, pem: impl Into<Option<Vec<u8>>>) -> Self {
-        self.ca = pem.into();
+        self.trust = pem.into().map_or(Trust::System, Trust::Pem);
+        self
+    }
+
+    /// Does the same as [`Self::ca`] with a file, which the client reads again for each new connection.
+    #[must_use]
+    pub fn ca_file(mut self, file: impl Into<Option<CaFile>>) -> Self {
+        self.trust = file.into().map_or(Trust::System, Trust::File);
         self
     }
 
@@ -135,7 +143,7 @@ impl ClientBuilder {
                     &self.endpoints,
                     self.connect_timeout,
                     self.token.clone(),
-                    self.ca.as_deref(),
+                    self.trust.clone(),
                 )?,
                 options: self,
                 leaders: Mutex::default(),
@@ -187,7 +195,7 @@ impl Client {
             retry: true,
             discover: true,
             token: None,
-            ca: None,
+            trust: Trust::System,
             environment: String::new(),
         }
     }

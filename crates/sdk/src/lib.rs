@@ -55,6 +55,7 @@ pub mod message;
 pub mod worker;
 
 mod backoff;
+mod ca_file;
 mod nodes;
 mod pages;
 mod request_id;
@@ -63,6 +64,7 @@ mod token;
 /// The messages of the public API, generated from `proto/tidemill/v1`.
 pub use tidemill_proto::v1 as api;
 
+pub use ca_file::CaFile;
 pub use client::{BackupReader, Client, ClientBuilder, ExecutionWatch, JournalReader};
 pub use error::{ClientError, ErrorKind, Violation};
 pub use message::MessageJson;

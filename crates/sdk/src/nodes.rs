@@ -17,6 +17,7 @@ use tonic::{
 };
 
 use crate::{
+    CaFile,
     client::Starts,
     limits::{KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, NODES_MAX},
     token::{Authorization, Token},
@@ -57,35 +58,39 @@ pub(crate) struct Nodes {
     connector: Connector,
 }
 
+/// The authorities whose certificates a client accepts.
+#[derive(Clone, Debug)]
+pub(crate) enum Trust {
+    System,
+    Pem(Vec<u8>),
+    File(CaFile),
+}
+
 /// Opens connections to nodes.
 #[derive(Debug)]
 struct Connector {
     timeout: Duration,
     token: Option<Token>,
-    tls: ClientTlsConfig,
+    trust: Trust,
     /// Whether addresses without `http://` or `https://` use TLS. The members that the cluster reports are such
     /// addresses.
     is_secure: bool,
 }
 
 impl Nodes {
-    /// Creates the list from the seeds, in their order, without connecting. `ca` replaces the system's trusted
-    /// certificates.
+    /// Creates the list from the seeds, in their order, without connecting.
     pub(crate) fn new(
         seeds: &[String],
         connect_timeout: Duration,
         token: Option<Token>,
-        ca: Option<&[u8]>,
+        trust: Trust,
     ) -> Result<Self, InvalidEndpoint> {
-        let tls = ClientTlsConfig::new();
         let connector = Connector {
             timeout: connect_timeout,
             token,
-            tls: match ca {
-                Some(pem) => tls.ca_certificate(Certificate::from_pem(pem)),
-                None => tls.with_native_roots(),
-            },
-            is_secure: ca.is_some() || seeds.iter().any(|seed| seed.trim().starts_with("https://")),
+            is_secure: !matches!(trust, Trust::System)
+                || seeds.iter().any(|seed| seed.trim().starts_with("https://")),
+            trust,
         };
         let mut nodes: Vec<Node> = Vec::new();
         for seed in seeds {
@@ -210,9 +215,16 @@ impl Connector {
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
             .keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
         if address.starts_with("https://") {
-            let tls = self.tls.clone().timeout(self.timeout);
+            let tls = ClientTlsConfig::new().timeout(self.timeout);
+            let secured = match &self.trust {
+                Trust::System => endpoint.tls_config(tls.with_native_roots()),
+                Trust::Pem(pem) => {
+                    endpoint.tls_config(tls.ca_certificate(Certificate::from_pem(pem)))
+                }
+                Trust::File(file) => endpoint.tls_config_with_verifier(tls, Arc::clone(&file.0)),
+            };
             // The error itself only says that it is one of the transport.
-            endpoint = endpoint.tls_config(tls).map_err(|error| {
+            endpoint = secured.map_err(|error| {
                 invalid(error.source().map_or_else(String::new, ToString::to_string))
             })?;
         } else if self.token.is_some() && !is_loopback(endpoint.uri().host().unwrap_or_default()) {
@@ -249,7 +261,8 @@ mod tests {
     ) -> Result<Nodes, InvalidEndpoint> {
         let seeds: Vec<String> = seeds.iter().map(|&seed| seed.to_owned()).collect();
         let token = token.map(|token| Token::new(token).unwrap());
-        Nodes::new(&seeds, Duration::from_secs(1), token, ca)
+        let trust = ca.map_or(Trust::System, |pem| Trust::Pem(pem.to_vec()));
+        Nodes::new(&seeds, Duration::from_secs(1), token, trust)
     }
 
     fn nodes(seeds: &[&str]) -> Result<Nodes, InvalidEndpoint> {

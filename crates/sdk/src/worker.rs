@@ -11,6 +11,7 @@ use tidemill_proto::v1::{ComponentFunction, Hello};
 use tidemill_types::environment;
 
 use crate::{
+    CaFile,
     client::{Client, ClientBuilder},
     limits::{
         CONCURRENCY_DEFAULT, CONCURRENCY_MAX, DRAIN_TIMEOUT, LEASE_DEFAULT, LEASE_MAX, LEASE_MIN,
@@ -276,6 +277,13 @@ impl WorkerBuilder {
     #[must_use]
     pub fn ca(mut self, pem: impl Into<Option<Vec<u8>>>) -> Self {
         self.client = self.client.ca(pem);
+        self
+    }
+
+    /// Does the same with a file, which the worker reads again for each new connection.
+    #[must_use]
+    pub fn ca_file(mut self, file: impl Into<Option<CaFile>>) -> Self {
+        self.client = self.client.ca_file(file);
         self
     }
 

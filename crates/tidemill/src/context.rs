@@ -3,7 +3,7 @@
 use std::{ffi::OsString, path::PathBuf, time::Duration};
 
 use tidemill_core::resource;
-use tidemill_sdk::{Client, ClientBuilder, ClientError, Method, Token};
+use tidemill_sdk::{CaFile, Client, ClientBuilder, ClientError, Method, Token};
 use tidemill_types::environment;
 use tokio::time::{Instant, sleep};
 
@@ -92,12 +92,12 @@ impl Context {
     }
 
     /// Returns the certificate of the cluster's authority, if there is a file with it.
-    pub fn ca(&self) -> Result<Option<Vec<u8>>, Failure> {
-        let pem = self.ca.as_ref().map(|file| {
-            std::fs::read(file)
+    pub fn ca(&self) -> Result<Option<CaFile>, Failure> {
+        let opened = self.ca.as_ref().map(|file| {
+            CaFile::open(file)
                 .map_err(|error| Failure::failed("FILE", format!("{}: {error}", file.display())))
         });
-        pem.transpose()
+        opened.transpose()
     }
 
     fn configure(
@@ -107,7 +107,7 @@ impl Context {
     ) -> Result<ClientBuilder, Failure> {
         Ok(client
             .token(token)
-            .ca(self.ca()?)
+            .ca_file(self.ca()?)
             .environment(&self.environment)
             .timeout(self.timeout)
             .connect_timeout(self.timeout.min(CONNECT_TIMEOUT_MAX)))

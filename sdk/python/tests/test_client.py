@@ -213,7 +213,10 @@ def test_worker_and_client_use_certificates_and_tokens(server: Server, tmp_path:
     ca, token = tmp_path / "certs/ca.pem", tmp_path / "token"
     with Server(variables | {"TIDEMILL_PYTHON_ENABLED": "false"}) as secure:
         token.write_text("wrong")
-        client = Client(secure.url, ca=ca, token_file=token)
+        # The client begins with another authority, and follows its file.
+        server.command("cert", "create", "--config", config, "--out", tmp_path / "old")
+        client = Client(secure.url, ca=tmp_path / "old/ca.pem", token_file=token)
+        (tmp_path / "old/ca.pem").write_bytes(ca.read_bytes())
         assert failure(client).kind == "not_signed_in"
         assert failure(Client(secure.url, timeout=0.2)).kind == "unreachable"
         token.write_text(secure.command("admin", "create", "ada", "--data-dir", secure.folder / "data"))

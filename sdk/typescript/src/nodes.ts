@@ -23,12 +23,12 @@ export interface CallOptions {
 /** A node, and the connection to it. An idle connection does not keep the process alive. */
 export class Node {
   readonly address: string
-  readonly #ca: Settings['ca']
+  readonly #settings: Settings
   #line?: { session: Http2SessionManager; transport: Transport }
 
-  constructor(address: string, ca: Settings['ca']) {
+  constructor(address: string, settings: Settings) {
     this.address = address
-    this.#ca = ca
+    this.#settings = settings
   }
 
   /** Connects before a request is sent, so that a failure here proves that nothing has happened. */
@@ -53,7 +53,13 @@ export class Node {
   #newLine() {
     // Without pings, a stream to a node that has vanished would hang for ever.
     const pings = { pingIntervalMs: limits.PING_INTERVAL_MS, pingTimeoutMs: limits.PING_TIMEOUT_MS }
-    const session = new Http2SessionManager(this.address, pings, { ca: this.#ca })
+    const settings = this.#settings
+    const session = new Http2SessionManager(this.address, pings, {
+      // A getter, because the session also connects again by itself.
+      get ca() {
+        return settings.readCa()
+      },
+    })
     const options = { baseUrl: this.address, readMaxBytes: limits.ANSWER_BYTES_MAX, acceptCompression: [] }
     return { session, transport: createGrpcTransport({ ...options, sessionManager: session }) }
   }
@@ -68,7 +74,7 @@ export class Nodes {
 
   constructor(settings: Settings) {
     this.settings = settings
-    this.#all = settings.seeds.map((address) => new Node(address, settings.ca))
+    this.#all = settings.seeds.map((address) => new Node(address, settings))
     this.#current = this.#all[0]!
   }
 
@@ -144,7 +150,7 @@ export class Nodes {
       }
     }
     const known = new Map(this.#all.map((node) => [node.address, node]))
-    this.#all = [...addresses].map((address) => known.get(address) ?? new Node(address, settings.ca))
+    this.#all = [...addresses].map((address) => known.get(address) ?? new Node(address, settings))
   }
 }
 

@@ -1,6 +1,7 @@
 // The settings that clients and workers share, and their environment variables.
 
-import { closeSync, openSync, readFileSync, readSync } from 'node:fs'
+import { X509Certificate } from 'node:crypto'
+import { closeSync, openSync, readFileSync, readSync, statSync } from 'node:fs'
 import { NODES_MAX, TOKEN_BYTES_MAX } from './limits.js'
 
 /** How to reach a cluster. The defaults are the variables that the command line reads. */
@@ -11,7 +12,7 @@ export interface ConnectionOptions {
   token?: string
   /** A file with the token. It is read again when the server rejects the token. Default: `TIDEMILL_TOKEN_FILE`. */
   tokenFile?: string
-  /** Certificate of the cluster's authority, as PEM. Default: the content of the file `TIDEMILL_CA`. */
+  /** Certificate of the cluster's authority, as PEM. Default: the file `TIDEMILL_CA`, read for each connection. */
   ca?: string
   /** Environment of flows and workers, such as `staging`. Default: `TIDEMILL_ENVIRONMENT`. */
   environment?: string
@@ -22,17 +23,18 @@ export interface ConnectionOptions {
 /** @internal */
 export class Settings {
   readonly seeds: string[]
-  readonly ca: string | undefined
   readonly environment: string
   readonly discover: boolean
   readonly #isSecure: boolean
+  readonly #caFile: string | undefined
+  #ca: string | undefined
   readonly #tokenFile: string | undefined
   #token: string | undefined
 
   constructor(options: ConnectionOptions) {
     const variable = (name: string) => process.env[name] || undefined
-    const caFile = variable('TIDEMILL_CA')
-    this.ca = options.ca ?? (caFile && readFileSync(caFile, 'utf8'))
+    this.#caFile = options.ca === undefined ? variable('TIDEMILL_CA') : undefined
+    this.#ca = options.ca ?? (this.#caFile && readFileSync(this.#caFile, 'utf8'))
     // An empty name is probably a variable that is not set, which must not mean production.
     const environment = options.environment ?? process.env.TIDEMILL_ENVIRONMENT
     if (environment !== undefined && !/^([a-z][a-z0-9-]*|\*)$/.test(environment)) {
@@ -48,7 +50,7 @@ export class Settings {
     const endpoints = options.endpoints ?? variable('TIDEMILL_ENDPOINT') ?? '127.0.0.1:7450'
     const seeds = typeof endpoints === 'string' ? endpoints.split(',') : endpoints
     if (seeds.length === 0 || seeds.length > NODES_MAX) throw new RangeError(`endpoints: give 1 to ${NODES_MAX}`)
-    this.#isSecure = this.ca !== undefined || seeds.some((seed) => seed.trim().startsWith('https://'))
+    this.#isSecure = this.#ca !== undefined || seeds.some((seed) => seed.trim().startsWith('https://'))
     this.seeds = [...new Set(seeds.map((seed) => this.address(seed)))]
   }
 
@@ -64,6 +66,21 @@ export class Settings {
       throw new TypeError(`the endpoint "${endpoint}" needs https://, because others could read the token on its way`)
     }
     return address
+  }
+
+  /** Returns the authorities for a new connection. */
+  readCa(): string | undefined {
+    try {
+      if (this.#caFile && statSync(this.#caFile).isFile()) {
+        const pem = readFileSync(this.#caFile, 'utf8')
+        // Throws for an empty file, with which Node would trust its own authorities.
+        new X509Certificate(pem)
+        this.#ca = pem
+      }
+    } catch {
+      // While the file is missing or invalid, its last valid content counts.
+    }
+    return this.#ca
   }
 
   headers(): Record<string, string> {

@@ -4,6 +4,7 @@ import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { test, type TestContext } from 'node:test'
+import { rootCertificates } from 'node:tls'
 import { Code, ConnectError } from '@connectrpc/connect'
 import { Client, ClientError } from 'tidemill'
 import { RetryInfoSchema } from '#generated/google/rpc/error_details_pb.js'
@@ -86,7 +87,7 @@ test('a token goes to no other machine without TLS, and into no error', () => {
   }
 })
 
-test('a client trusts only its authority', async (t) => {
+test('a client trusts only its authority, and follows its file', async (t) => {
   const [key, cert] = ['key.pem', 'cert.pem'].map((name) => join(folder(t), name)) as [string, string]
   const options =
     '-x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=a -addext subjectAltName=IP:127.0.0.1'
@@ -94,6 +95,17 @@ test('a client trusts only its authority', async (t) => {
   const tls = { key: readFileSync(key), cert: readFileSync(cert, 'utf8') }
   const node = await serve(t, (router) => router.rpc(startExecution, () => ({ created: true })), tls)
   assert((await new Client({ endpoints: node.endpoint, ca: tls.cert }).start('orders')).created)
+  const file = (process.env.TIDEMILL_CA = join(folder(t), 'ca.pem'))
+  for (const [before, after] of [
+    [rootCertificates[0]!, tls.cert],
+    [tls.cert, ''],
+  ] as const) {
+    writeFileSync(file, before)
+    const running = new Client(node.endpoint)
+    writeFileSync(file, after)
+    assert((await running.start('orders')).created)
+  }
+  delete process.env.TIDEMILL_CA
   const stranger = new Client({ endpoints: `https://${node.endpoint}`, timeoutMs: 1 })
   await assert.rejects(
     stranger.start('orders'),

@@ -132,6 +132,36 @@ async fn machine_joins_through_a_proxy_and_trusts_only_the_authority_of_its_invi
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn running_machine_follows_a_new_authority() -> Result<()> {
+    let mut guarded = Guarded::start().await?;
+    let line = guarded
+        .as_admin(&["agent", "invite", "warehouse"], "")
+        .await?
+        .stdout;
+    let mut args: Vec<&str> = line.split_whitespace().skip(1).collect();
+    args.extend(["--name", "server-1"]);
+    let mut machine = Machine::new(guarded.cli.clone())?;
+    machine.spawn(machine.command(&args))?;
+    machine.await_log("the agent is connected").await?;
+
+    let node = guarded.cluster.node_mut(1);
+    node.kill()?;
+    let certs = guarded.certs.path();
+    std::fs::remove_dir_all(certs)?;
+    let [config, out] = [&*node.config, certs].map(|path| path.display().to_string());
+    let create = ["cert", "create", "--config", &config, "--out", &out];
+    guarded.cli.run(&create).await?.success()?;
+    node.launch()?;
+    let connections = || machine.log().matches("the agent is connected").count();
+    let before = connections();
+    std::fs::copy(certs.join("ca.pem"), machine.file("ca.pem"))?;
+    until("the agent connects again", async || {
+        (connections() > before).then_some(())
+    })
+    .await
+}
+
 /// A device that ends TLS with a certificate of its own, knows only HTTP/1.1, and keeps all that it reads.
 struct Inspector {
     address: String,

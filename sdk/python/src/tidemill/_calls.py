@@ -10,7 +10,6 @@ import concurrent.futures
 import os
 import random
 import re
-import ssl
 import threading
 import time
 from collections.abc import Coroutine, Iterable
@@ -18,7 +17,7 @@ from typing import Any, TypeVar
 from urllib.parse import unquote
 
 from ._errors import ClientError, ErrorKind
-from ._http import Answer, Connections, Node, NotHttp, NotSent
+from ._http import Answer, Connections, Node, NotHttp, NotSent, Trust
 from ._limits import (
     ATTEMPT_SECONDS,
     BACKOFF_SECONDS_MAX,
@@ -79,7 +78,7 @@ class _Failure(Exception):
 class _Lanes:
     """The part of a client that belongs to one process."""
 
-    def __init__(self, tls: ssl.SSLContext | None) -> None:
+    def __init__(self, tls: Trust | None) -> None:
         self.connections = Connections(tls)
         # Calls that wait for results must not hold up the others.
         self.short, self.waiting = asyncio.Semaphore(CALLS_MAX), asyncio.Semaphore(CALLS_MAX)
@@ -104,7 +103,7 @@ class Calls:
         is_secure = bool(ca) or any(url.strip().startswith("https://") for url in urls)
         self._nodes = [Node(url, is_secure=is_secure) for url in urls]
         self._current = 0
-        self._tls = ssl.create_default_context(cafile=ca or None) if is_secure else None
+        self._tls = Trust(os.path.abspath(ca) if ca else None) if is_secure else None
         self._token_file = token_file or (variable("TIDEMILL_TOKEN_FILE") if token is None else None)
         if self._token_file:
             token = _checked(_read_token(self._token_file))

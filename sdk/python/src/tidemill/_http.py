@@ -4,7 +4,9 @@
 """
 
 import asyncio
+import contextlib
 import ipaddress
+import os
 import ssl
 from dataclasses import dataclass
 from urllib.parse import urlsplit
@@ -53,10 +55,26 @@ class Node:
             return False
 
 
+class Trust:
+    """The authorities in a file, or those of the system."""
+
+    def __init__(self, file: str | None) -> None:
+        self._file, self._pem = file, b""
+        self._context = ssl.create_default_context(cafile=file)
+
+    def context(self) -> ssl.SSLContext:
+        """Reads the file again. While it is missing or invalid, its last valid content counts."""
+        if self._file and os.path.isfile(self._file):
+            with contextlib.suppress(OSError), open(self._file, "rb") as stream:
+                if (pem := stream.read()) != self._pem:
+                    self._context, self._pem = ssl.create_default_context(cafile=self._file), pem
+        return self._context
+
+
 class Connections:
     """Keeps connections for the next request, and closes them when none comes. Belongs to one loop."""
 
-    def __init__(self, tls: ssl.SSLContext | None) -> None:
+    def __init__(self, tls: Trust | None) -> None:
         self._tls = tls
         self._idle: dict[Node, dict[_Connection, asyncio.TimerHandle]] = {}
 
@@ -68,7 +86,8 @@ class Connections:
             if not reader.at_eof() and not writer.is_closing():
                 return reader, writer
             writer.transport.abort()
-        opening = asyncio.open_connection(node.host, node.port, ssl=self._tls if node.is_secure else None)
+        tls = self._tls.context() if self._tls and node.is_secure else None
+        opening = asyncio.open_connection(node.host, node.port, ssl=tls)
         try:
             return await asyncio.wait_for(opening, min(seconds, CONNECT_SECONDS))
         except (OSError, UnicodeError, asyncio.TimeoutError) as error:

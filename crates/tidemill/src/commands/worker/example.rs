@@ -51,7 +51,7 @@ impl Example {
         let builder = Worker::builder(&context.endpoints)
             .name(name)
             .token(context.token()?)
-            .ca(context.ca()?)
+            .ca_file(context.ca()?)
             .environment(&context.environment)
             .concurrency(self.concurrency)
             .lease(self.lease);

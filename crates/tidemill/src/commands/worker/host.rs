@@ -104,7 +104,7 @@ fn worker(context: &Context, hello: Hello, relay: &Arc<Relay>) -> Result<Worker,
     let mut worker = Worker::builder(&context.endpoints)
         .name(hello.name)
         .token(context.token()?)
-        .ca(context.ca()?)
+        .ca_file(context.ca()?)
         .environment(&context.environment)
         .concurrency(hello.concurrency)
         .lease(Duration::from_millis(hello.lease_ms))

@@ -129,7 +129,7 @@ impl Node {
                 host.node_version()
             ))
             .token(context.token()?)
-            .ca(context.ca()?)
+            .ca_file(context.ca()?)
             .discover(!self.only_endpoint)
             .environment(&context.environment)
             .concurrency(self.processes * TASKS_PER_PROCESS)

@@ -113,7 +113,7 @@ impl Python {
         let (token, ca) = (context.token()?, context.ca()?);
         let client = Client::builder(&context.endpoints)
             .token(token.clone())
-            .ca(ca.clone())
+            .ca_file(ca.clone())
             .discover(!self.only_endpoint)
             .lazy()
             .map_err(|error| Failure::usage(error.to_string()))?;
@@ -126,7 +126,7 @@ impl Python {
         let worker = worker
             .name(name(&about))
             .token(token)
-            .ca(ca)
+            .ca_file(ca)
             .discover(!self.only_endpoint)
             .environment(&context.environment)
             .concurrency(self.concurrency)
