@@ -135,6 +135,20 @@ fn certificates_can_be_added_shown_and_renewed() {
 }
 
 #[test]
+fn show_counts_the_earliest_end_in_a_chain() {
+    let folder = folder();
+    let created = json(folder.path(), "cert create --config node.toml");
+    let own = folder.path().join("certs/node-1");
+    // The command checks no signatures, so any two certificates will do if the second one ends first.
+    let chain =
+        ["ca.pem", "certificate.pem"].map(|file| std::fs::read(own.join(file)).expect("a file"));
+    std::fs::write(own.join("certificate.pem"), chain.concat()).expect("written");
+    let shown = json(folder.path(), "cert show certs/node-1");
+    assert_ne!(shown[0]["ends"], created[0]["ends"]);
+    assert_eq!(shown[1]["ends"], created[0]["ends"]);
+}
+
+#[test]
 fn node_without_certificates_does_not_listen_for_other_machines() {
     let folder = folder();
     let output = tidemill(folder.path(), "server --config node.toml");

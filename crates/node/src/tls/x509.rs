@@ -25,6 +25,7 @@ const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 0x11];
 const EXTENSIONS: u8 = 0xa3;
 /// Positions in the signed part of a certificate (RFC 5280, section 4.1).
 const ISSUER: usize = 3;
+const VALIDITY: usize = 4;
 const SUBJECT: usize = 5;
 const DNS_NAME: u8 = 0x82;
 const IP_ADDRESS: u8 = 0x87;
@@ -36,6 +37,18 @@ impl Summary {
         Self::of(&CertificateDer::from_pem_slice(pem.as_bytes()).ok()?)
     }
 
+    /// Does the same, but the summary ends as soon as an intermediate certificate in the file does, or the authority that has
+    /// signed the chain. `authorities` is in PEM format too.
+    #[must_use]
+    pub fn of_chain(pem: &str, authorities: &str) -> Option<Self> {
+        let chain = super::certificates(pem.as_bytes()).ok()?;
+        let authorities = super::certificates(authorities.as_bytes()).unwrap_or_default();
+        Some(Self {
+            ends: end_of_chain(&chain, &authorities)?,
+            ..Self::of(chain.first()?)?
+        })
+    }
+
     /// Returns for how many whole days the certificate is still valid. Negative if it has ended.
     #[must_use]
     pub fn days_left(&self) -> i64 {
@@ -43,12 +56,8 @@ impl Summary {
     }
 
     pub(super) fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
-        let (_, certificate) = elements(certificate).next()?;
-        let (_, signed) = elements(certificate).next()?;
-        // Before it are the version, the serial number, the algorithm and the issuer.
-        let (_, validity) = elements(signed).nth(4)?;
-        let (_, end) = elements(validity).nth(1)?;
-        let extensions = elements(signed).find(|(tag, _)| *tag == EXTENSIONS);
+        let (_, end) = elements(field(certificate, VALIDITY)?).nth(1)?;
+        let extensions = fields(certificate)?.find(|(tag, _)| *tag == EXTENSIONS);
         Some(Self {
             names: extensions
                 .and_then(|(_, list)| names(list))
@@ -78,9 +87,14 @@ pub(super) fn end_of_chain(
 
 /// Returns the field at this position in the signed part of a certificate.
 fn field<'a>(certificate: &'a CertificateDer<'_>, position: usize) -> Option<&'a [u8]> {
+    Some(fields(certificate)?.nth(position)?.1)
+}
+
+/// Returns the tag and the content of each field in the signed part of a certificate.
+fn fields(certificate: &[u8]) -> Option<impl Iterator<Item = (u8, &[u8])>> {
     let (_, certificate) = elements(certificate).next()?;
     let (_, signed) = elements(certificate).next()?;
-    Some(elements(signed).nth(position)?.1)
+    Some(elements(signed))
 }
 
 fn names(extensions: &[u8]) -> Option<Vec<String>> {

@@ -136,9 +136,14 @@ pub fn print(context: &Context, certificates: &[PathBuf]) -> Result<(), Failure>
     let mut table = Table::new(&["CERTIFICATE", "DAYS LEFT", "NAMES"], "No certificates.");
     for file in certificates {
         let text = fs::read_to_string(file).map_err(in_file(file))?;
-        let summary = Summary::of_pem(&text)
-            .ok_or("not a certificate")
-            .map_err(in_file(file))?;
+        // Several authorities in one file are no chain.
+        let summary = if file.ends_with(CA) {
+            Summary::of_pem(&text)
+        } else {
+            let authorities = fs::read_to_string(file.with_file_name(CA));
+            Summary::of_chain(&text, &authorities.unwrap_or_default())
+        };
+        let summary = summary.ok_or("not a certificate").map_err(in_file(file))?;
         let (file, days) = (file.display().to_string(), summary.days_left());
         list.push(json!({
             "file": file,
