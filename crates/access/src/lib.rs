@@ -53,7 +53,7 @@ pub use self::{
 };
 
 /// The actor of requests to webhooks that need no token.
-pub const WEBHOOK_SENDER: &str = "webhook";
+const WEBHOOK_SENDER: &str = "webhook";
 
 /// Checks that the caller has a permission in at least one environment. Something else must check the environment that the
 /// request concerns: `Scope::needed` does it for all flows and executions in the partitions.
