@@ -47,6 +47,7 @@ mod set_back;
 mod signal;
 mod start;
 mod steps;
+mod subject;
 mod telling;
 mod timers;
 mod transform;
@@ -95,6 +96,7 @@ pub use self::{
     budget::BatchLimits,
     checkpoints::has_attempt,
     logs::attempt_log,
+    subject::{Forecast, Subject},
     transform::{ExpressionProblem, try_expression},
 };
 use crate::{

@@ -148,7 +148,7 @@ struct Envelope<D: Decider> {
     /// When the command arrived.
     at: Instant,
     /// The permit of the command, if it belongs to a tenant.
-    _permit: Option<Permit>,
+    permit: Option<Permit>,
 }
 
 impl<D: Decider> Envelope<D> {
@@ -159,7 +159,7 @@ impl<D: Decider> Envelope<D> {
             reply: None,
             _room: None,
             at: Instant::now(),
-            _permit: None,
+            permit: None,
         }
     }
 
@@ -394,7 +394,7 @@ impl<D: Supervised> PartitionHandle<D> {
             reply,
             _room: room,
             at,
-            _permit: permit,
+            permit,
         };
         match self.shared.mailbox.try_send(envelope) {
             Ok(()) => Ok(()),

@@ -22,7 +22,7 @@ use super::{
     epoch_end::EpochEnd,
     epoch_io::{Caller, EpochIo, Proposal},
     leader_gauges::LeaderGauges,
-    rests::Rests,
+    rests::{REST_MAX, Rests},
     run::{Actor, leadership_lost},
     stopped,
     supervised::{Sequences, Supervised, digest},
@@ -192,7 +192,12 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
         self.proposer.decide(turn, &mut self.io)?;
         if self.io.decided > 0 {
             self.io.queue.pass_turn();
-            self.io.rests.pass_turn(begun);
+        }
+        for envelope in self.io.rests.end_turn(begun) {
+            let shed = &self.io.actor.options.metrics.commands_shed;
+            shed.with(&["wait"]).add(1);
+            let retry_after_ms = REST_MAX.as_millis() as u64;
+            envelope.answer(Err(AskError::Overloaded { retry_after_ms }));
         }
         self.io.actor.admission.publish(&self.io.queue);
         let busy = begun.elapsed();
@@ -227,9 +232,6 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
 
     fn take_in(&mut self) {
         for envelope in self.incoming.drain(..) {
-            if let Some((tenant, _)) = envelope.subject() {
-                self.io.rests.arrived(tenant, envelope.at);
-            }
             self.io.queue.push(D::lane(&envelope.command), envelope);
         }
     }
@@ -237,10 +239,12 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
     async fn next_event(&mut self) -> Event {
         let rows_max = self.io.batch_size.rows(Instant::now());
         let can_decide = !self.proposer.is_full(rows_max) && !self.io.stopping;
-        let rested = self.io.rests.next_end();
-        let rested = rested.map(|end| end.saturating_duration_since(Instant::now()));
-        let due = self.until_due().into_iter().chain(rested).min();
-        let due = due.filter(|_| can_decide);
+        let due = can_decide.then(|| {
+            let rested = self.io.rests.next_end();
+            let rested = rested.map(|end| end.saturating_duration_since(Instant::now()));
+            self.until_due().into_iter().chain(rested).min()
+        });
+        let due = due.flatten();
         if can_decide && (!self.io.queue.is_empty() || due.is_some_and(|due| due.is_zero())) {
             // There is more to decide, so only collect events that have already happened. The yield lets other tasks of
             // this thread run between two full turns.

@@ -5,18 +5,19 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tidemill_core::{
     CommandQueue, Lane, Rejection, Rows,
+    partition::Subject,
     proposer::{Decided, Failure, InFlight, LeaderIo, ReadyBatch, handle},
 };
 use tidemill_node::clock::thread_time;
 use tidemill_replica::{Committed, ProposeError, ReadError};
-use tidemill_types::{ErrorClass, Timestamp, limits::COMMANDS_PER_TURN_MAX};
+use tidemill_types::{ErrorClass, TenantId, Timestamp, limits::COMMANDS_PER_TURN_MAX};
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
     AskError, Envelope, SharedRows,
     batch_size::{BatchSize, SentBatch},
     epoch::{BUSY, Event},
-    rests::{Rests, Subject},
+    rests::{Command, Rests},
     run::Actor,
     supervised::{Sequences, Supervised, digest},
 };
@@ -49,18 +50,22 @@ impl Proposal {
     }
 }
 
-impl<D: Supervised> Envelope<D> {
-    /// Returns what the command is about. `None` if it concerns all tenants.
-    pub(super) fn subject(&self) -> Option<Subject> {
-        let (tenant, flow) = match D::lane(&self.command) {
-            Lane::NewWork(owner) => (owner.tenant, owner.flow.0),
-            Lane::Progress(tenant) => (tenant, [0; 16]),
+impl<D: Supervised> Command for Envelope<D> {
+    fn about(&self) -> Option<(TenantId, Subject)> {
+        let tenant = match D::lane(&self.command) {
+            Lane::NewWork(owner) => owner.tenant,
+            Lane::Progress(tenant) => tenant,
             Lane::Shared => return None,
         };
-        Some((
-            tenant,
-            D::execution(&self.command).map_or(flow, |execution| execution.0),
-        ))
+        Some((tenant, D::subject(&self.command)))
+    }
+
+    fn bytes(&self) -> usize {
+        D::weight(&self.command)
+    }
+
+    fn may_be_rejected(&self) -> bool {
+        self.permit.is_some()
     }
 }
 
@@ -95,7 +100,7 @@ impl<D: Supervised> EpochIo<'_, D> {
             command,
             reply: caller,
             _room,
-            _permit,
+            permit: _permit,
             ..
         } = envelope;
         let name = D::name(&command);
@@ -146,23 +151,20 @@ impl<D: Supervised> LeaderIo<D, Caller<D>, Proposal> for EpochIo<'_, D> {
         if self.stopping || self.decided >= COMMANDS_PER_TURN_MAX || !has_time {
             return Ok(None);
         }
-        let Some(envelope) = self.rests.pop(&mut self.queue, Envelope::subject, begun) else {
+        let forecast = |subject| decider.forecast(subject, &*self.rows).unwrap_or_default();
+        let Some(envelope) = self.rests.pop(&mut self.queue, forecast, begun) else {
             return Ok(None);
         };
         if self.decided == 0 {
             self.thread_time_before = thread_time();
         }
         self.decided += 1;
-        let subject = envelope.subject();
         let decided = self.handle(envelope, decider, now)?;
         let lasted = begun.elapsed();
         // The wall clock alone would blame a command for a busy machine. The earlier commands of the turn do not count.
         let least = BUSY + (begun - self.turn_begun);
-        if lasted >= BUSY
-            && thread_time().saturating_sub(self.thread_time_before) >= least
-            && let Some(subject) = subject
-        {
-            self.rests.begin(subject, lasted, begun + lasted);
+        if lasted >= BUSY && thread_time().saturating_sub(self.thread_time_before) >= least {
+            self.rests.begin(lasted, begun + lasted);
         }
         Ok(Some(decided))
     }

@@ -1,214 +1,334 @@
 //! Gives slow commands at most half of a leader's time.
 //!
 //! The queue counts commands, and not their time. But one tiny command may read an execution with 100,000 steps, or parse 4 MB.
-//! With turns alone, each commit would wait for several such commands. So the flow or the execution of a slow command counts as
-//! slow for a while, and after each slow command, all slow ones rest for the same time.
+//! With turns alone, each commit would wait for several such commands. So after each slow command, all that may be slow too rest
+//! for the same time.
+//!
+//! Anybody can create many flows and executions, so the leader cannot afford to learn of each that it is slow. After one slow
+//! command, it sorts the commands of that tenant into four classes by their [`Forecast`]. Tenants take turns, then their
+//! classes, and then the subjects of a class.
+
+#[cfg(test)]
+mod tests;
 
 use std::{
     collections::{BTreeMap, VecDeque},
     time::Duration,
 };
 
-use tidemill_core::CommandQueue;
+use tidemill_core::{
+    CommandQueue,
+    partition::{Forecast, Subject},
+};
 use tidemill_types::{TenantId, limits::MAILBOX_COMMANDS_MAX};
 use tokio::time::Instant;
 
 /// For this time, a subject counts as slow, and a partition as shared between tenants.
 const REMEMBERED: Duration = Duration::from_secs(60);
 /// Maximum duration of a rest, because leases must be renewed.
-const REST_MAX: Duration = Duration::from_secs(2);
-/// With this many slow subjects, the whole tenant counts as slow. Otherwise, it could delay other tenants once with each.
-const SUBJECTS_MAX: usize = 4;
+pub(super) const REST_MAX: Duration = Duration::from_secs(2);
+/// With this many slow subjects that no forecast has found, all production of a tenant rests. Otherwise, it could delay other
+/// tenants once with each.
+const SURPRISES_MAX: usize = 4;
+/// A larger command is expected to be slow.
+const LARGE_BYTES: usize = 64 * 1024;
+/// A class whose commands have waited for longer than [`REST_MAX`] keeps only this many. They hold places and bytes of the
+/// mailbox, which the other classes need too.
+const KEPT_MAX: usize = 256;
+/// For that limit, a command counts once more for each time that it has this size.
+const KEPT_UNIT_BYTES: usize = 32 * 1024;
+/// The class of the commands of production that are expected to be fast.
+const ORDINARY: Forecast = Forecast {
+    is_test: false,
+    is_slow: false,
+};
 
-/// A tenant, and the id of the flow or the execution that a command is about.
-pub(super) type Subject = (TenantId, [u8; 16]);
-/// `None` stands for all other subjects of the tenant.
-type Key = (TenantId, Option<[u8; 16]>);
-
-struct Slow<T> {
-    /// When its last slow command has ended.
-    at: Instant,
-    /// Its commands that have left the queue during a rest.
-    commands: VecDeque<T>,
+/// A command in the queue of a leader.
+pub(super) trait Command {
+    /// Returns `None` if it concerns all tenants.
+    fn about(&self) -> Option<(TenantId, Subject)>;
+    fn bytes(&self) -> usize;
+    /// Returns whether its sender expects that it may be rejected for overload.
+    fn may_be_rejected(&self) -> bool;
 }
 
-/// The slow subjects, with their waiting commands.
+/// The tenants with slow commands, and their commands that have left the queue during a rest.
 pub(super) struct Rests<T> {
-    slow: BTreeMap<Key, Slow<T>>,
+    /// In the order of their turns.
+    tenants: Vec<Tenant<T>>,
     rest_until: Instant,
+    /// The last command that `pop` has returned, unless it concerns all tenants.
+    last: Option<Taken>,
+    /// The last command of this turn that has rested.
+    last_rested: Option<Taken>,
     last_sender: Option<TenantId>,
     shared_until: Instant,
-    /// Those who have rested go first in every other turn, so that neither they nor the others can be shut out.
+    /// Rested commands go first in every other turn, so that neither they nor the others can be shut out.
     rested_go_first: bool,
+    has_taken: bool,
 }
 
-impl<T> Rests<T> {
+#[derive(Clone, Copy)]
+struct Taken {
+    tenant: TenantId,
+    class: Forecast,
+    subject: Subject,
+}
+
+struct Tenant<T> {
+    id: TenantId,
+    /// When the last slow command of each subject has ended.
+    slow: BTreeMap<Subject, Instant>,
+    /// When its last slow commands of the class [`ORDINARY`] have ended.
+    surprises: VecDeque<Instant>,
+    /// The classes with commands, in the order of their turns.
+    classes: Vec<Class<T>>,
+    /// Number of commands in all classes.
+    len: usize,
+}
+
+struct Class<T> {
+    forecast: Forecast,
+    /// Contains no empty queues.
+    commands: BTreeMap<Subject, VecDeque<T>>,
+    /// The subjects in the order of their turns.
+    order: VecDeque<Subject>,
+    /// When to reject the commands over [`KEPT_MAX`], if some have come since the last time.
+    shed_from: Instant,
+    has_grown: bool,
+}
+
+impl<T: Command> Rests<T> {
     pub fn new(now: Instant) -> Self {
         Self {
-            slow: BTreeMap::new(),
+            tenants: Vec::new(),
             rest_until: now,
+            last: None,
+            last_rested: None,
             last_sender: None,
             shared_until: now,
             rested_go_first: false,
+            has_taken: false,
         }
     }
 
-    /// Notes that a command of this tenant has arrived.
-    pub fn arrived(&mut self, tenant: TenantId, at: Instant) {
-        if self
-            .last_sender
-            .replace(tenant)
-            .is_some_and(|last| last != tenant)
-        {
-            self.shared_until = at + REMEMBERED;
-        }
-    }
-
-    /// Begins a rest after a slow command.
-    pub fn begin(&mut self, (tenant, id): Subject, took: Duration, now: Instant) {
-        self.rest_until = now + took.min(REST_MAX);
-        // Only a new subject counts against the tenant, or its other commands would always be the last.
-        let is_new = !self.slow.contains_key(&(tenant, Some(id)));
-        self.note((tenant, Some(id)), now);
-        let of_tenant = self
-            .slow
-            .range((tenant, Some([0; 16]))..=(tenant, Some([u8::MAX; 16])));
-        if is_new && now < self.shared_until && of_tenant.count() >= SUBJECTS_MAX {
-            self.note((tenant, None), now);
-        }
-    }
-
-    fn note(&mut self, key: Key, at: Instant) {
-        let commands = VecDeque::new();
-        self.slow.entry(key).or_insert(Slow { at, commands }).at = at;
-    }
-
-    /// Notes the end of a turn.
-    pub fn pass_turn(&mut self, now: Instant) {
-        self.rested_go_first = !self.rested_go_first;
-        self.slow
-            .retain(|_, slow| now < slow.at + REMEMBERED || !slow.commands.is_empty());
-    }
-
-    /// Removes and returns the command to decide next. The commands of one subject keep their order.
+    /// Removes and returns the command to decide next. The commands of one subject keep the order that the queue gives them.
     pub fn pop(
         &mut self,
         queue: &mut CommandQueue<T>,
-        subject_of: impl Fn(&T) -> Option<Subject>,
+        forecast: impl Fn(Subject) -> Forecast,
         now: Instant,
     ) -> Option<T> {
-        if self.slow.is_empty() {
-            return queue.pop();
-        }
-        if self.rested_go_first
-            && let Some(command) = self.pop_rested(now)
-        {
-            return Some(command);
-        }
-        while let Some(command) = queue.pop() {
-            let key = subject_of(&command).map(|(tenant, id)| {
-                match self.slow.contains_key(&(tenant, Some(id))) {
-                    true => (tenant, Some(id)),
-                    false => (tenant, None),
-                }
-            });
-            let slow = key.and_then(|key| self.slow.get_mut(&key));
-            let Some(slow) = slow.filter(|slow| now < self.rest_until || !slow.commands.is_empty())
-            else {
-                return Some(command);
-            };
-            slow.commands.push_back(command);
-            // Only the mailbox slows some senders down, so it must not be emptied into an endless list.
-            if slow.commands.len() > MAILBOX_COMMANDS_MAX {
-                return slow.commands.pop_front();
-            }
-        }
-        self.pop_rested(now)
+        let first = self.rested_go_first.then(|| self.pop_rested(now));
+        let (taken, command) = first
+            .flatten()
+            .or_else(|| self.pop_queued(queue, forecast, now))
+            .or_else(|| self.pop_rested(now))?;
+        (self.last, self.has_taken) = (taken, true);
+        Some(command)
     }
 
-    fn pop_rested(&mut self, now: Instant) -> Option<T> {
-        if now < self.rest_until {
-            return None;
+    /// Begins a rest, because the command that `pop` has just returned was slow.
+    pub fn begin(&mut self, took: Duration, now: Instant) {
+        let Some(taken) = self.last else { return };
+        self.rest_until = now + took.min(REST_MAX);
+        let known = self.tenants.iter().position(|one| one.id == taken.tenant);
+        let mut tenant =
+            known.map_or_else(|| Tenant::new(taken.tenant), |at| self.tenants.remove(at));
+        if tenant.slow.insert(taken.subject, now).is_none() && taken.class == ORDINARY {
+            tenant.surprises.push_front(now);
+            tenant.surprises.truncate(SURPRISES_MAX);
         }
-        let waiting = self
-            .slow
-            .values_mut()
-            .filter(|slow| !slow.commands.is_empty());
-        waiting.min_by_key(|slow| slow.at)?.commands.pop_front()
+        self.tenants.push(tenant);
+    }
+
+    /// Passes the turn on. Returns the commands that the caller must reject for overload.
+    pub fn end_turn(&mut self, now: Instant) -> Vec<T> {
+        self.rested_go_first ^= std::mem::take(&mut self.has_taken);
+        if let Some(taken) = self.last_rested.take()
+            && let Some(tenant) = move_to_end(&mut self.tenants, |one| one.id == taken.tenant)
+            && let Some(class) = move_to_end(&mut tenant.classes, |one| one.forecast == taken.class)
+            && class.order.front() == Some(&taken.subject)
+        {
+            class.order.rotate_left(1);
+        }
+        let mut rejected = Vec::new();
+        self.tenants.retain_mut(|tenant| {
+            for class in &mut tenant.classes {
+                let excess = class.shed(now);
+                tenant.len -= excess.len();
+                rejected.extend(excess);
+            }
+            tenant.slow.retain(|_, at| now < *at + REMEMBERED);
+            tenant.surprises.retain(|at| now < *at + REMEMBERED);
+            tenant.len > 0 || !tenant.slow.is_empty()
+        });
+        rejected
     }
 
     /// Returns when the rest ends, if commands wait for that.
     pub fn next_end(&self) -> Option<Instant> {
-        let waits = self.slow.values().any(|slow| !slow.commands.is_empty());
+        let waits = self.tenants.iter().any(|tenant| tenant.len > 0);
         waits.then_some(self.rest_until)
     }
 
     /// Removes all commands.
     pub fn drain(&mut self) -> impl Iterator<Item = T> + use<T> {
-        std::mem::take(&mut self.slow)
-            .into_values()
-            .flat_map(|slow| slow.commands)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tidemill_core::Lane;
-
-    use super::*;
-
-    const SLOW: Duration = Duration::from_millis(300);
-
-    /// Letters are slow commands of tenant 1, each for another execution. A digit is a fast command of that tenant.
-    fn subject(command: &char) -> Subject {
-        (
-            TenantId(command.to_digit(10).unwrap_or(1)),
-            [*command as u8; 16],
-        )
+        let tenants = std::mem::take(&mut self.tenants).into_iter();
+        let classes = tenants.flat_map(|tenant| tenant.classes);
+        classes.flat_map(|class| class.commands.into_values().flatten())
     }
 
-    /// Returns the order of the commands, with `.` for a pause of the leader. One of `later` arrives in each turn.
-    fn order(first: &str, later: &str) -> String {
-        let mut now = Instant::now();
-        let (mut rests, mut queue) = (Rests::new(now), CommandQueue::default());
-        let (mut arrivals, mut later) = (first.to_owned(), later.chars());
-        let mut order = String::new();
+    /// Returns the first command of the queue that need not rest. Those before it go to their classes.
+    fn pop_queued(
+        &mut self,
+        queue: &mut CommandQueue<T>,
+        forecast: impl Fn(Subject) -> Forecast,
+        now: Instant,
+    ) -> Option<(Option<Taken>, T)> {
         loop {
-            for command in arrivals.chars() {
-                rests.arrived(subject(&command).0, now);
-                queue.push(Lane::Progress(subject(&command).0), command);
+            let command = queue.pop()?;
+            let Some((id, subject)) = command.about() else {
+                return Some((None, command));
+            };
+            if self.last_sender.replace(id).is_some_and(|last| last != id) {
+                self.shared_until = now + REMEMBERED;
             }
-            arrivals = later.next().into_iter().collect();
-            let command = rests.pop(&mut queue, |command| Some(subject(command)), now);
-            match (command, rests.next_end()) {
-                (Some('0'..='9'), _) => now += SLOW / 3,
-                (Some(slow), _) => {
-                    now += SLOW;
-                    rests.begin(subject(&slow), SLOW, now);
+            let taken = |class| {
+                Some(Taken {
+                    tenant: id,
+                    class,
+                    subject,
+                })
+            };
+            let Some(tenant) = self.tenants.iter_mut().find(|tenant| tenant.id == id) else {
+                return Some((taken(ORDINARY), command));
+            };
+            let earlier = tenant
+                .classes
+                .iter()
+                .find(|class| class.commands.contains_key(&subject));
+            let class = if let Some(earlier) = earlier {
+                earlier.forecast
+            } else {
+                let mut class = forecast(subject);
+                class.is_slow |=
+                    command.bytes() > LARGE_BYTES || tenant.slow.contains_key(&subject);
+                let is_suspect = class != ORDINARY
+                    || (tenant.surprises.len() == SURPRISES_MAX && now < self.shared_until);
+                if !is_suspect || (now >= self.rest_until && tenant.len == 0) {
+                    return Some((taken(class), command));
                 }
-                (None, Some(end)) => now = end,
-                (None, None) => return order,
+                class
+            };
+            tenant.push(class, subject, command, now);
+            // Only the mailbox slows some senders down, so it must not be emptied into an endless list.
+            if tenant.len > MAILBOX_COMMANDS_MAX {
+                return tenant.pop().inspect(|(taken, _)| self.last_rested = *taken);
             }
-            order.push(command.unwrap_or('.'));
-            queue.pass_turn();
-            rests.pass_turn(now);
         }
     }
 
-    #[test]
-    fn others_get_as_much_time_as_a_slow_command_has_taken() {
-        assert_eq!(order("aaa1", "111"), "a1111a.a", "also in the same tenant");
+    fn pop_rested(&mut self, now: Instant) -> Option<(Option<Taken>, T)> {
+        if now < self.rest_until {
+            return None;
+        }
+        let next = self.tenants.iter_mut().find_map(Tenant::pop);
+        next.inspect(|(taken, _)| self.last_rested = *taken)
+    }
+}
+
+impl<T> Tenant<T> {
+    const fn new(id: TenantId) -> Self {
+        Self {
+            id,
+            slow: BTreeMap::new(),
+            surprises: VecDeque::new(),
+            classes: Vec::new(),
+            len: 0,
+        }
     }
 
-    #[test]
-    fn fast_commands_of_a_slow_tenant_wait_for_one_round_at_most() {
-        let order = order("abcdabcdabcdabcd1", "2").replace(['.', '2'], "");
-        assert_eq!(order, "abcdabc1dabcdabcd");
+    fn push(&mut self, forecast: Forecast, subject: Subject, command: T, now: Instant) {
+        let known = self.classes.iter().position(|one| one.forecast == forecast);
+        let at = known.unwrap_or_else(|| {
+            self.classes.push(Class {
+                forecast,
+                commands: BTreeMap::new(),
+                order: VecDeque::new(),
+                shed_from: now + REST_MAX,
+                has_grown: false,
+            });
+            self.classes.len() - 1
+        });
+        let class = &mut self.classes[at];
+        let commands = class.commands.entry(subject).or_default();
+        if commands.is_empty() {
+            class.order.push_back(subject);
+        }
+        commands.push_back(command);
+        class.has_grown = true;
+        self.len += 1;
     }
 
-    #[test]
-    fn tenant_with_many_slow_executions_rests_only_for_other_tenants() {
-        assert_eq!(order("abcdef", ""), "abcdef");
-        assert_eq!(order("abcdef", "2").replace('2', ""), "abcd.e.f");
+    /// A subject keeps its turn until the leader's turn ends. So it gets many fast commands for each slow one of another.
+    fn pop(&mut self) -> Option<(Option<Taken>, T)> {
+        let class = self.classes.first_mut()?;
+        let subject = *class.order.front()?;
+        let taken = Taken {
+            tenant: self.id,
+            class: class.forecast,
+            subject,
+        };
+        let commands = class.commands.get_mut(&subject)?;
+        let command = commands.pop_front()?;
+        self.len -= 1;
+        if commands.is_empty() {
+            class.commands.remove(&subject);
+            class.order.pop_front();
+        }
+        if class.order.is_empty() {
+            self.classes.remove(0);
+        }
+        Some((Some(taken), command))
     }
+}
+
+impl<T: Command> Class<T> {
+    /// Removes the commands over the limit. The oldest ones of each subject stay, and the class never becomes empty.
+    fn shed(&mut self, now: Instant) -> Vec<T> {
+        let mut rejected = Vec::new();
+        if self.forecast == ORDINARY || now < self.shed_from || !std::mem::take(&mut self.has_grown)
+        {
+            return rejected;
+        }
+        let mut left = KEPT_MAX;
+        let share = (KEPT_MAX / self.order.len()).max(1);
+        self.order.retain(|subject| {
+            let commands = self.commands.remove(subject).unwrap_or_default();
+            let stop_at = left.saturating_sub(share);
+            for command in commands {
+                if command.may_be_rejected() {
+                    if left <= stop_at {
+                        rejected.push(command);
+                        continue;
+                    }
+                    left = left.saturating_sub(1 + command.bytes() / KEPT_UNIT_BYTES);
+                }
+                self.commands
+                    .entry(*subject)
+                    .or_default()
+                    .push_back(command);
+            }
+            self.commands.contains_key(subject)
+        });
+        rejected
+    }
+}
+
+/// Moves the first matching item behind all others, and returns it.
+fn move_to_end<I>(items: &mut [I], matches: impl Fn(&I) -> bool) -> Option<&mut I> {
+    let at = items.iter().position(matches)?;
+    items[at..].rotate_left(1);
+    items.last_mut()
 }

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 
 use sha2::{Digest, Sha256};
 use tidemill_core::{
-    Catalog, Decider, Partition,
+    Catalog, Decider, Partition, Rows,
     command::{
         CatalogCommand, CatalogEffect, CompletionStatus, Outcome, OutputMessage, PartitionCommand,
         PartitionEffect, PartitionReply, Restarted, ServedOutcome, SessionKey, StartTrial,
     },
-    partition::Backlog,
+    partition::{Backlog, Forecast, Subject},
 };
 use tidemill_node::metrics::Metrics;
 use tidemill_rows::Hash;
@@ -43,8 +43,13 @@ pub trait Supervised:
     /// Returns the approximate size of the command's payload in bytes.
     fn weight(command: &Self::Command) -> usize;
 
-    /// Returns the execution that a command names, if there is one.
-    fn execution(_: &Self::Command) -> Option<ExecutionId> {
+    /// Returns the flow or the execution that a command is about.
+    fn subject(command: &Self::Command) -> Subject {
+        Self::new_work(command).map_or(Subject::Other, |owner| Subject::Flow(owner.flow))
+    }
+
+    /// Returns what the decider knows about a subject. It must be much cheaper than a command.
+    fn forecast(&self, _: Subject, _: &dyn Rows) -> Option<Forecast> {
         None
     }
 
@@ -235,17 +240,12 @@ impl Supervised for Partition {
         }
     }
 
-    fn execution(command: &PartitionCommand) -> Option<ExecutionId> {
-        use PartitionCommand as Command;
-        match command {
-            Command::Complete(complete) => Some(complete.task.step.execution),
-            Command::Renew(renew) => Some(renew.task.step.execution),
-            Command::Checkpoint(save) => Some(save.task.step.execution),
-            Command::Answer(answer) => Some(answer.execution),
-            Command::Cancel(cancel) => Some(cancel.execution),
-            Command::Redrive(redrive) | Command::Repair(redrive, _) => Some(redrive.execution),
-            _ => None,
-        }
+    fn subject(command: &PartitionCommand) -> Subject {
+        Subject::of(command)
+    }
+
+    fn forecast(&self, subject: Subject, rows: &dyn Rows) -> Option<Forecast> {
+        Self::forecast(self, subject, rows)
     }
 
     fn set_time_back(to: Timestamp) -> Option<PartitionCommand> {

@@ -8,7 +8,7 @@ use tidemill_types::Permissions;
 use super::*;
 
 impl Bench {
-    fn arm_in(
+    pub(super) fn arm_in(
         &mut self,
         environment: &str,
         document: &str,
@@ -33,7 +33,7 @@ impl Bench {
         Ok(flow)
     }
 
-    fn worker_in(
+    pub(super) fn worker_in(
         &mut self,
         environment: &str,
         session: u64,
@@ -219,4 +219,35 @@ fn caller_needs_the_permission_in_the_environment_of_the_flow() {
         error,
         "client does not have the permission executions.start in the environment default"
     );
+}
+
+#[test]
+fn forecast_knows_the_tier_and_the_executions_that_take_long_to_read() {
+    use crate::partition::Subject;
+
+    let mut bench = Bench::new();
+    let production = bench.arm(&chain(2));
+    let staging = bench.arm_in("staging", &chain(2), true).expect("it starts");
+    let (small, large) = (
+        bench.start(production, json!(1)),
+        bench.start(staging, json!(1)),
+    );
+    bench.worker_in("staging", 1, ("w", ""), 1);
+    let task = bench.take().task;
+    bench.succeed(task, &vec![json!(1); 2_001]);
+    let forecasts = |bench: &Bench| {
+        let flows = [production, staging].map(Subject::Flow);
+        let subjects = flows
+            .into_iter()
+            .chain([small, large].map(Subject::Execution));
+        let found = subjects.filter_map(|subject| bench.partition.forecast(subject, &bench.rows));
+        found
+            .map(|one| (one.is_test, one.is_slow))
+            .collect::<Vec<_>>()
+    };
+    let mut expected = [(false, false), (true, false), (false, false), (true, false)];
+    assert_eq!(forecasts(&bench), expected);
+    bench.fail_over();
+    expected[3].1 = true;
+    assert_eq!(forecasts(&bench), expected);
 }
