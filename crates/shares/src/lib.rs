@@ -6,6 +6,7 @@
 //!
 //! A tenant can create many parties, such as flows and accounts, and could take all places with them. So
 //! [`Shares::grouped`] shares the places between groups first, and then between the parties of a group.
+//! [`Shares::tiered`] also keeps the tests of a tenant from taking the places of its production.
 //!
 //! [`Addresses`] keeps a reserve, because a stranger can have many addresses.
 //! [`Queue`] also limits how many requests wait, and [`Rates`] limits how often something happens.
@@ -19,7 +20,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use tidemill_types::sharing::{HELD_PER_FREE, may_have, room};
+use tidemill_types::sharing::{HELD_PER_FREE, Tier, room};
 use tokio::sync::oneshot;
 
 pub use self::{
@@ -47,8 +48,12 @@ struct State<K: Ord + Clone> {
     parties: BTreeMap<K, Party<K>>,
     /// Returns the name of a party's group.
     group_of: Option<fn(&K) -> K>,
-    /// The number of places that each group holds. Contains no zeros.
-    groups: BTreeMap<K, usize>,
+    /// Returns whether a party belongs to the test tier of its group.
+    is_test: fn(&K) -> bool,
+    /// False if each party is a whole tier, which need not leave places for further parties.
+    limits_parties: bool,
+    /// The number of places that each group holds for production and for tests. Only groups that hold some.
+    groups: BTreeMap<K, [usize; 2]>,
     /// The parties that wait. There may be thousands of others.
     waiting: BTreeSet<K>,
     /// The next value of [`Party::turn`].
@@ -70,25 +75,47 @@ struct Request<K: Ord + Clone> {
     caller: oneshot::Sender<Share<K>>,
 }
 
+impl Shares<Tier> {
+    /// Creates a number of free places that tenants share, and then their tiers.
+    #[must_use]
+    pub fn of_tiers(places: usize) -> Self {
+        let shares = Self::tiered(
+            places,
+            |tier| Tier::production(tier.tenant),
+            |tier| tier.is_test,
+        );
+        shares.lock().limits_parties = false;
+        shares
+    }
+}
+
 impl<K: Ord + Clone> Shares<K> {
     /// Creates a number of free places.
     #[must_use]
     pub fn new(places: usize) -> Self {
-        Self::with(places, None)
+        Self::with(places, None, |_| false)
     }
 
     /// Creates a number of free places for parties that belong to groups. `group_of` returns the same value for all parties
     /// of a group.
     #[must_use]
     pub fn grouped(places: usize, group_of: fn(&K) -> K) -> Self {
-        Self::with(places, Some(group_of))
+        Self::tiered(places, group_of, |_| false)
     }
 
-    fn with(places: usize, group_of: Option<fn(&K) -> K>) -> Self {
+    /// Like [`grouped`](Self::grouped), but all parties of a group's test [`Tier`] together leave places for its others.
+    #[must_use]
+    pub fn tiered(places: usize, group_of: fn(&K) -> K, is_test: fn(&K) -> bool) -> Self {
+        Self::with(places, Some(group_of), is_test)
+    }
+
+    fn with(places: usize, group_of: Option<fn(&K) -> K>, is_test: fn(&K) -> bool) -> Self {
         let state = State {
             all: places,
             free: places,
             group_of,
+            is_test,
+            limits_parties: true,
             groups: BTreeMap::new(),
             parties: BTreeMap::new(),
             waiting: BTreeSet::new(),
@@ -221,12 +248,18 @@ impl<K: Ord + Clone> State<K> {
 
     /// Removes the next request that gets its places, and counts them as held.
     fn next_request(&mut self) -> Option<(K, Request<K>)> {
-        let mut best: Option<((usize, usize, u64), &K)> = None;
+        let mut best: Option<(_, &K)> = None;
         for key in &self.waiting {
             let party = &self.parties[key];
             let first = party.waiting.front()?;
-            let by_group = self.held_by_group_of(key);
-            let rank = (by_group, party.held, party.turn);
+            let (by_group, by_tier) = self.held_around(key);
+            let rank = (
+                by_group,
+                by_tier,
+                (self.is_test)(key),
+                party.held,
+                party.turn,
+            );
             // A party without places is next even if it has to wait until enough are free.
             let is_next = (by_group, party.held) == (0, 0) || self.may_have(key, first.places);
             if is_next && best.is_none_or(|(first, _)| rank < first) {
@@ -249,11 +282,18 @@ impl<K: Ord + Clone> State<K> {
         Some((key, request))
     }
 
-    /// Returns true if these places are free, and within the shares of the party and its group.
+    /// Returns true if these places are free, and within the shares of the party, its tier and its group.
     fn may_have(&self, key: &K, places: usize) -> bool {
-        let held = self.parties.get(key).map_or(0, |party| party.held);
-        let free = room(self.held_by_group_of(key), self.free, HELD_PER_FREE);
-        may_have(held, places, free, HELD_PER_FREE)
+        let (by_group, by_tier) = self.held_around(key);
+        let mut free = room(by_group, self.free, HELD_PER_FREE);
+        if (self.is_test)(key) {
+            free = room(by_tier, free, HELD_PER_FREE);
+        }
+        if self.limits_parties {
+            let held = self.parties.get(key).map_or(0, |party| party.held);
+            free = room(held, free, HELD_PER_FREE);
+        }
+        places <= free
     }
 
     /// Returns a party, and adds it if it is new.
@@ -270,14 +310,16 @@ impl<K: Ord + Clone> State<K> {
         self.party(key).held += places;
         self.free -= places;
         if let Some(group_of) = self.group_of {
-            *self.groups.entry(group_of(key)).or_default() += places;
+            self.groups.entry(group_of(key)).or_default()[usize::from((self.is_test)(key))] +=
+                places;
         }
     }
 
-    /// Returns how many places the other parties of the same group hold together with this one.
-    fn held_by_group_of(&self, key: &K) -> usize {
+    /// Returns how many places the group of a party holds, and how many its tier holds.
+    fn held_around(&self, key: &K) -> (usize, usize) {
         let held = |group_of: fn(&K) -> K| self.groups.get(&group_of(key)).copied();
-        self.group_of.and_then(held).unwrap_or_default()
+        let held = self.group_of.and_then(held).unwrap_or_default();
+        (held[0] + held[1], held[usize::from((self.is_test)(key))])
     }
 
     /// Takes places back from a party.
@@ -289,8 +331,8 @@ impl<K: Ord + Clone> State<K> {
         if let Some(group_of) = self.group_of {
             let group = group_of(key);
             if let Some(held) = self.groups.get_mut(&group) {
-                *held -= places;
-                if *held == 0 {
+                held[usize::from((self.is_test)(key))] -= places;
+                if *held == [0, 0] {
                     self.groups.remove(&group);
                 }
             }

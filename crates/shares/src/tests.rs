@@ -175,3 +175,43 @@ fn free_places_are_never_refused_because_another_thread_takes_some_too() {
         }
     });
 }
+
+/// Returns shares of one group, in which all parties but 0 are tests.
+fn tiered(places: usize) -> Shares<usize> {
+    Shares::tiered(places, |_| 0, |party| *party > 0)
+}
+
+#[test]
+fn any_number_of_tests_leaves_places_for_production() {
+    for places in 3..200 {
+        let shares = tiered(places);
+        let tests: Vec<_> = (1..=places).filter_map(|n| shares.try_take(n)).collect();
+        assert!(
+            !tests.is_empty() && shares.try_take(0).is_some(),
+            "{places}"
+        );
+        drop(tests);
+        assert!(shares.lock().groups.is_empty());
+    }
+}
+
+#[test]
+fn production_alone_gets_the_whole_share_of_its_tenant() {
+    for places in 1..50 {
+        let shares = Shares::of_tiers(places);
+        let held: Vec<_> = std::iter::from_fn(|| shares.try_take(Tier::default())).collect();
+        assert_eq!(held.len(), take_all(&Shares::new(places), "a").len());
+    }
+}
+
+#[tokio::test]
+async fn only_place_goes_to_production_before_tests_that_came_earlier() {
+    let shares = tiered(1);
+    let held = shares.take(1).await;
+    let (mut test, mut production) = (pin!(shares.take(2)), pin!(shares.take(0)));
+    assert!(futures::poll!(&mut test).is_pending());
+    assert!(futures::poll!(&mut production).is_pending());
+    drop(held);
+    assert!(futures::poll!(&mut production).is_ready());
+    assert!(futures::poll!(&mut test).is_ready());
+}

@@ -29,6 +29,12 @@ pub fn split(name: &str) -> Option<(&str, &str)> {
     (!name.is_empty() && is_name(environment)).then(|| (name, stored(environment)))
 }
 
+/// Returns the stored environment of a connection, which has its whole name.
+#[must_use]
+pub fn of_connection(name: &str) -> &str {
+    split(name).map_or("", |(_, environment)| environment)
+}
+
 /// Returns the name of a flow or a connection in an environment.
 #[must_use]
 pub fn qualified(name: &str, environment: &str) -> String {

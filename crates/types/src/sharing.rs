@@ -6,6 +6,35 @@
 //! So some places stay free for newcomers, and parties that all want more end up with the same number. This is the "dynamic
 //! threshold" by which network switches share their buffers (Choudhury and Hahne, 1998).
 
+use crate::TenantId;
+
+/// The production of a tenant, which is its environment `default`, or all its other environments together.
+///
+/// A developer in `staging` can create any number of flows, connections and domains, but no further tier. So the test tier
+/// counts as one party within its tenant. Production may use the whole share of the tenant.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Tier {
+    /// The tenant that has the environments.
+    pub tenant: TenantId,
+    /// False for `default`.
+    pub is_test: bool,
+}
+
+impl Tier {
+    /// Returns the tier of an environment, which has its stored name.
+    #[must_use]
+    pub const fn of(tenant: TenantId, environment: &str) -> Self {
+        let is_test = !environment.is_empty();
+        Self { tenant, is_test }
+    }
+
+    /// Returns the tier of a tenant's environment `default`.
+    #[must_use]
+    pub const fn production(tenant: TenantId) -> Self {
+        Self::of(tenant, "")
+    }
+}
+
 /// How many times the number of free places a party may hold. So a single party gets at most three quarters of all
 /// places, the next one three quarters of the rest, and so on.
 pub const HELD_PER_FREE: usize = 3;
