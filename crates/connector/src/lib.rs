@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, time::Duration};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tidemill_types::{TenantId, Timestamp};
+use tidemill_types::{Timestamp, sharing::Tier};
 
 pub use self::{
     endpoint::{Endpoint, Login},
@@ -31,7 +31,8 @@ pub trait Connector: Send + Sync {
 /// One attempt of a step.
 #[derive(Clone, Default)]
 pub struct Call {
-    pub tenant: TenantId,
+    /// The attempt uses the places and threads of this tier.
+    pub tier: Tier,
     /// The node's `function`, such as `query`.
     pub function: String,
     /// The node's `fields` with their values. Without `items`, `output`, `failWhen` and `idempotent`, which the step handles.

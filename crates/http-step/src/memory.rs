@@ -10,8 +10,8 @@ use tidemill_flow::Builtin;
 use tidemill_rows::table::Message;
 use tidemill_shares::{Share, Shares};
 use tidemill_types::{
-    TenantId,
     limits::{ATTEMPTS_BYTES_MAX, FILE_PART_BYTES_MAX, MAIL_BYTES_MAX, SQL_MESSAGE_BYTES_MAX},
+    sharing::Tier,
 };
 
 /// Pause of a connection whose step has found no memory.
@@ -21,8 +21,8 @@ const PLACE_BYTES: usize = 64 * 1024;
 /// A connector may hold its data as it got it, encoded, and in the buffer of its socket.
 const COPIES: usize = 3;
 
-/// A tenant and the name of a connection.
-type Party = (TenantId, String);
+/// A tier and the name of a connection.
+type Party = (Tier, String);
 
 pub(crate) struct Memory(Shares<Party>);
 
@@ -34,18 +34,20 @@ pub(crate) struct Reserved {
 impl Memory {
     pub fn new() -> Self {
         let places = ATTEMPTS_BYTES_MAX / PLACE_BYTES;
-        Self(Shares::grouped(places, |(tenant, _)| {
-            (*tenant, String::new())
-        }))
+        Self(Shares::tiered(
+            places,
+            |(tier, _)| (Tier::production(tier.tenant), String::new()),
+            |(tier, _)| tier.is_test,
+        ))
     }
 
-    /// Returns `None` if the connection or its tenant may not have so much now.
-    pub fn reserve(&self, tenant: TenantId, connection: &str, bytes: usize) -> Option<Reserved> {
+    /// Returns `None` if the connection, its tier or its tenant may not have so much now.
+    pub fn reserve(&self, tier: Tier, connection: &str, bytes: usize) -> Option<Reserved> {
         let share = match bytes / PLACE_BYTES {
             0 => None,
             places => Some(
                 self.0
-                    .try_take_many((tenant, connection.to_owned()), places)?,
+                    .try_take_many((tier, connection.to_owned()), places)?,
             ),
         };
         Some(Reserved { _share: share })
@@ -91,6 +93,7 @@ fn size_of_value(value: &Value) -> usize {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use tidemill_types::TenantId;
 
     use super::*;
 
@@ -103,14 +106,31 @@ mod tests {
         let fields = json!({"attachments": vec!["a"; 40]});
         let bytes = of_connector(Builtin::Mail, &fields, &message);
         assert!(bytes > 60_000_000);
-        let (memory, greedy) = (Memory::new(), TenantId(1));
+        let (memory, greedy) = (Memory::new(), Tier::production(TenantId(1)));
         let reserve = |n: usize| memory.reserve(greedy, &n.to_string(), bytes);
         let held: Vec<Reserved> = (0..1_000).filter_map(reserve).collect();
         assert!(held.len() > 1 && held.len() * bytes < ATTEMPTS_BYTES_MAX);
         assert!(memory.reserve(greedy, "0", 1_000).is_some());
-        assert!(memory.reserve(TenantId(2), "0", bytes).is_some());
+        assert!(
+            memory
+                .reserve(Tier::production(TenantId(2)), "0", bytes)
+                .is_some()
+        );
         assert!(reserve(0).is_none());
         drop(held);
         assert!(reserve(0).is_some());
+    }
+
+    #[test]
+    fn many_connections_of_staging_leave_memory_for_production() {
+        let (memory, tenant) = (Memory::new(), TenantId(1));
+        let bytes = of_connector(Builtin::Sql, &json!({}), &Message::default());
+        let reserve = |n: usize| memory.reserve(Tier::of(tenant, "staging"), &n.to_string(), bytes);
+        let _held: Vec<Reserved> = (0..1_000).filter_map(reserve).collect();
+        assert!(
+            memory
+                .reserve(Tier::production(tenant), "db", bytes)
+                .is_some()
+        );
     }
 }

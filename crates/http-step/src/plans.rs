@@ -15,8 +15,8 @@ use tidemill_flow::{Budget, HttpPlan, with_budget};
 use tidemill_rows::table::ErrorRow;
 use tidemill_shares::Shares;
 use tidemill_types::{
-    TenantId,
     limits::{HTTP_PLAN_BYTES_MAX, HTTP_PLANS_KEPT_MAX, PLANS_CACHED_BYTES_MAX},
+    sharing::Tier,
 };
 use tokio::{task::spawn_blocking, time::Instant};
 
@@ -54,10 +54,10 @@ pub(super) enum Purpose {
 /// The compiled fields of all nodes.
 pub(super) struct Plans {
     kept: Mutex<HashMap<Bytes, Arc<Compiled>>>,
-    /// Threads for expensive expressions, which must not slow down everything else. Tenants share them.
-    requests: Shares<TenantId>,
+    /// Threads for expensive expressions, which must not slow down everything else.
+    requests: Shares<Tier>,
     /// Others for the answers of APIs. An answer never waits for requests that nobody has sent yet.
-    answers: Shares<TenantId>,
+    answers: Shares<Tier>,
 }
 
 impl Plans {
@@ -66,24 +66,20 @@ impl Plans {
         let threads = available_parallelism().map_or(1, usize::from) + 1;
         Self {
             kept: Mutex::default(),
-            requests: Shares::new(threads),
-            answers: Shares::new(threads),
+            requests: Shares::of_tiers(threads),
+            answers: Shares::of_tiers(threads),
         }
     }
 
     /// Returns the compiled form of a node's `fields`.
-    pub async fn compiled(
-        &self,
-        tenant: TenantId,
-        fields: &Bytes,
-    ) -> Result<Arc<Compiled>, ErrorRow> {
+    pub async fn compiled(&self, tier: Tier, fields: &Bytes) -> Result<Arc<Compiled>, ErrorRow> {
         let lock = || self.kept.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(known) = lock().get(fields) {
             return Ok(Arc::clone(known));
         }
         let text = fields.clone();
         let compile = move || with_budget(Budget::UNLIMITED, || HttpPlan::compile(&text));
-        let (plan, expression_bytes) = self.on_thread((tenant, Purpose::Request), compile).await;
+        let (plan, expression_bytes) = self.on_thread((tier, Purpose::Request), compile).await;
         let compiled = Arc::new(Compiled {
             plan: plan?,
             expression_bytes,
@@ -104,7 +100,7 @@ impl Plans {
     /// Runs `work` with the compiled fields of a tenant's node. `bytes` is the size of the messages that it reads.
     pub async fn evaluate<T: Send + 'static>(
         &self,
-        (tenant, purpose): (TenantId, Purpose),
+        (tier, purpose): (Tier, Purpose),
         compiled: &Arc<Compiled>,
         bytes: usize,
         work: impl FnOnce(&HttpPlan) -> Result<T, ErrorRow> + Send + 'static,
@@ -113,21 +109,21 @@ impl Plans {
             return compiled.measured(work);
         }
         let compiled = Arc::clone(compiled);
-        self.on_thread((tenant, purpose), move || compiled.measured(work))
+        self.on_thread((tier, purpose), move || compiled.measured(work))
             .await
     }
 
     /// Runs `work` on one of the threads that tenants share.
     pub async fn on_thread<T: Send + 'static>(
         &self,
-        (tenant, purpose): (TenantId, Purpose),
+        (tier, purpose): (Tier, Purpose),
         work: impl FnOnce() -> T + Send + 'static,
     ) -> T {
         let threads = match purpose {
             Purpose::Request => &self.requests,
             Purpose::Answer => &self.answers,
         };
-        let _thread = threads.take(tenant).await;
+        let _thread = threads.take(tier).await;
         match spawn_blocking(work).await {
             Ok(result) => result,
             Err(error) => std::panic::resume_unwind(error.into_panic()),
@@ -140,11 +136,12 @@ mod tests {
     use std::sync::mpsc::sync_channel;
 
     use futures::future::join_all;
+    use tidemill_types::TenantId;
     use tokio::time::timeout;
 
     use super::*;
 
-    const OWN: (TenantId, Purpose) = (TenantId(1), Purpose::Request);
+    const OWN: (Tier, Purpose) = (Tier::production(TenantId(1)), Purpose::Request);
 
     fn fields(number: usize) -> Bytes {
         Bytes::from(format!(r#"{{"url": "https://example.com/{number}"}}"#))
@@ -224,9 +221,9 @@ mod tests {
         let mut slow = join_all(slow);
         assert!(futures::poll!(&mut slow).is_pending());
         for other in [
-            (TenantId(2), Purpose::Request),
-            (TenantId(2), Purpose::Answer),
-            (TenantId(1), Purpose::Answer),
+            (Tier::production(TenantId(2)), Purpose::Request),
+            (Tier::production(TenantId(2)), Purpose::Answer),
+            (Tier::production(TenantId(1)), Purpose::Answer),
         ] {
             let work = plans.evaluate(other, &compiled, large, |_| Ok(()));
             let ended = timeout(Duration::from_secs(20), work).await;

@@ -10,7 +10,7 @@ use tidemill_proto::{
     v1::{Connection, Task},
 };
 use tidemill_rows::table::ErrorRow;
-use tidemill_types::{TaskId, TenantId, Timestamp, environment::qualified};
+use tidemill_types::{TaskId, TenantId, Timestamp, environment::qualified, sharing::Tier};
 use tokio_util::sync::CancellationToken;
 
 use crate::fatal;
@@ -28,6 +28,11 @@ impl ServedStep {
     /// Returns the tenant of the flow.
     pub fn tenant(&self) -> TenantId {
         TenantId(self.served.tenant)
+    }
+
+    /// Returns the tier whose memory and threads the step uses.
+    pub fn tier(&self) -> Tier {
+        Tier::of(self.tenant(), &self.task.environment)
     }
 
     /// Returns the connection that the fields of a task name besides that of its node, with its environment.

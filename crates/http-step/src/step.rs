@@ -27,12 +27,13 @@ use tidemill_http::{
 use tidemill_proto::v1::Connection;
 use tidemill_rows::table::{ErrorRow, Message, REQUEST_SUCCEEDED};
 use tidemill_types::{
-    TenantId, Timestamp,
+    Timestamp,
     duration::FlowDuration,
     flow::RESERVED_HEADERS,
     limits::{
         HTTP_TIMEOUT_MS_DEFAULT, IDEMPOTENCY_TIME_MS_DEFAULT, REBOUND_DELAY_MS_MAX, REBOUNDS_MAX,
     },
+    sharing::Tier,
 };
 use tokio::time::{Instant, sleep_until};
 
@@ -287,7 +288,7 @@ impl<S: Site> Attempt<'_, S> {
             None => Ok(Ended::NotBegun(Duration::ZERO)),
             Some(Outcome::Answered(answer)) => {
                 self.rates.accepted(step.tenant(), &step.connection);
-                self.answered(step.tenant(), prepared, answer, sent).await
+                self.answered(step.tier(), prepared, answer, sent).await
             }
             Some(Outcome::Retry { problem, after, .. }) => {
                 // The attempt that was lost with its node could not report this.
@@ -361,18 +362,15 @@ impl<S: Site> Attempt<'_, S> {
         &self,
         step: &mut ServedStep,
     ) -> Result<Option<(Prepared<S>, Reserved)>, ErrorRow> {
-        let compiled = self
-            .plans
-            .compiled(TenantId(step.served.tenant), &step.task.fields)
-            .await?;
+        let compiled = self.plans.compiled(step.tier(), &step.task.fields).await?;
         let input = Arc::new(Input::of(step));
         let bytes = input.message.payload_len();
         let of_call = Arc::clone(&input);
         let call = move |plan: &HttpPlan| plan.call(&of_call.http());
-        let turn = (step.tenant(), Purpose::Request);
+        let turn = (step.tier(), Purpose::Request);
         let call = self.plans.evaluate(turn, &compiled, bytes, call).await?;
         let bytes = call.body.as_ref().map_or(0, |body| body.bytes.len());
-        let Some(memory) = self.memory.reserve(step.tenant(), &step.connection, bytes) else {
+        let Some(memory) = self.memory.reserve(step.tier(), &step.connection, bytes) else {
             return Ok(None);
         };
         let method = Method::from_bytes(call.method.as_bytes());
@@ -556,7 +554,7 @@ impl<S: Site> Attempt<'_, S> {
 
     async fn answered(
         &self,
-        tenant: TenantId,
+        tier: Tier,
         prepared: Prepared<S>,
         answer: Answer,
         sent: &mut Sent,
@@ -578,7 +576,7 @@ impl<S: Site> Attempt<'_, S> {
         let response = Arc::new(response);
         let of_answer = Arc::clone(&response);
         let result = move |plan: &HttpPlan| plan.answer(&input.http(), &of_answer);
-        let turn = (tenant, Purpose::Answer);
+        let turn = (tier, Purpose::Answer);
         let evaluated = self.plans.evaluate(turn, &compiled, bytes, result);
         let mut result = evaluated.await?;
         // With `HEAD`, the headers are all that the answer has.

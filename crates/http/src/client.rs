@@ -78,8 +78,8 @@ impl Clients {
 
     /// Returns the client of a connection, and creates it if there is none for this revision.
     ///
-    /// `id` names the connection among those of all tenants: the tenant, a slash, and any text. Requests of a tenant without
-    /// a connection share the client whose id is the tenant alone.
+    /// `id` names the connection among those of all tenants: the tenant, a slash, and any text without spaces. Outside of
+    /// `default`, it ends with `@` and the environment. Requests without a connection share a client with an empty text.
     ///
     /// # Errors
     /// A [`Problem`] with the code `HTTP_CONNECTION_INVALID` if the target cannot be used.

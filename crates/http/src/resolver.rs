@@ -26,6 +26,7 @@ use tower_service::Service;
 use crate::{
     address::Guard,
     progress,
+    room::{is_test, tenant_of},
     transport::{BoxError, Pending},
 };
 
@@ -44,15 +45,17 @@ type Asking = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
 /// Asks the system for the addresses of names, once for each name at a time. All clients share it.
 ///
 /// The system's resolver blocks a thread until it has an answer, even if nobody waits for it any more. So there are only
-/// some places. Tenants share them, and then their domains: name servers that do not answer cannot take all threads.
+/// some places. Tenants share them, then their tiers, and then the domains: silent name servers cannot take all threads.
 #[derive(Clone)]
 pub(crate) struct Lookups {
     shared: Arc<Shared>,
     tenant: Arc<str>,
+    is_test: bool,
 }
 
-/// A tenant, and a name or a domain. Tenants share no lookups, or one could let the names of another wait for its places.
-type Key = (Arc<str>, String);
+/// A tenant, whether it is its test tier, and a name or a domain. Tiers share no lookups, or one could let the names of
+/// another wait for its places.
+type Key = (Arc<str>, bool, String);
 
 struct Shared {
     ask: fn(String) -> Asking,
@@ -74,14 +77,17 @@ impl Lookups {
     fn with(ask: fn(String) -> Asking) -> Self {
         let shared = Arc::new(Shared {
             ask,
-            places: Shares::grouped(HTTP_LOOKUPS_MAX, |(tenant, _)| {
-                (Arc::clone(tenant), String::new())
-            }),
+            places: Shares::tiered(
+                HTTP_LOOKUPS_MAX,
+                |(tenant, ..)| (Arc::clone(tenant), false, String::new()),
+                |(_, is_test, _)| *is_test,
+            ),
             running: Mutex::default(),
         });
         Self {
             shared,
             tenant: Arc::default(),
+            is_test: false,
         }
     }
 
@@ -89,12 +95,13 @@ impl Lookups {
     pub fn of_client(&self, id: &str) -> Self {
         Self {
             shared: Arc::clone(&self.shared),
-            tenant: id.split_once('/').map_or(id, |(tenant, _)| tenant).into(),
+            tenant: tenant_of(id).into(),
+            is_test: is_test(id),
         }
     }
 
     fn key(&self, name: &str) -> Key {
-        (Arc::clone(&self.tenant), name.to_owned())
+        (Arc::clone(&self.tenant), self.is_test, name.to_owned())
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Key, watch::Sender<Option<Found>>>> {

@@ -1,6 +1,6 @@
 //! The memory of this node for large answers, and its files for idle connections.
 //!
-//! Tenants share it, and then the APIs that a tenant calls, so that slow ones cannot take all of it. A request that must not
+//! Tenants share it, then their tiers, and then the APIs, so that slow ones cannot take all of it. A request that must not
 //! be repeated gets its place before it is sent, if the last answer of the API was large: without a place, its answer would
 //! be lost.
 //!
@@ -13,7 +13,10 @@ use std::{
 };
 
 use tidemill_shares::{Share, Shares};
-use tidemill_types::limits::{HTTP_CLIENTS_MAX, HTTP_LARGE_ANSWERS_MAX};
+use tidemill_types::{
+    environment,
+    limits::{HTTP_CLIENTS_MAX, HTTP_LARGE_ANSWERS_MAX},
+};
 use tokio::time::{Instant, timeout_at};
 
 /// Maximum number of connections that may stay open after their request.
@@ -41,8 +44,12 @@ pub(crate) struct Room {
 impl Room {
     pub fn new() -> Self {
         Self {
-            places: Shares::grouped(HTTP_LARGE_ANSWERS_MAX, |api| tenant_of(api)),
-            kept: Shares::grouped(KEPT_MAX, |client| tenant_of(client)),
+            places: Shares::tiered(
+                HTTP_LARGE_ANSWERS_MAX,
+                |api| tenant_of(api),
+                |api| is_test(api),
+            ),
+            kept: Shares::tiered(KEPT_MAX, |id| tenant_of(id), |id| is_test(id)),
             large: Mutex::default(),
         }
     }
@@ -85,8 +92,14 @@ impl Room {
 /// Returns the part of an API's name that all APIs of the same tenant have in common. See [`Clients::client`].
 ///
 /// [`Clients::client`]: crate::Clients::client
-fn tenant_of(api: &str) -> String {
+pub(crate) fn tenant_of(api: &str) -> String {
     api.split(['/', ' ']).next().unwrap_or_default().to_owned()
+}
+
+/// Returns whether a client, or one of its APIs, belongs to another environment than `default`.
+pub(crate) fn is_test(api: &str) -> bool {
+    let client = api.split(' ').next().unwrap_or_default();
+    !environment::of_connection(client).is_empty()
 }
 
 #[cfg(test)]
@@ -100,5 +113,19 @@ mod tests {
         let kept: Vec<_> = kept.collect();
         assert!((KEPT_MAX / 2..KEPT_MAX).contains(&kept.len()));
         assert!(room.keep("1/other").is_none() && room.keep("2/shop").is_some());
+    }
+
+    #[test]
+    fn many_slow_apis_of_staging_leave_memory_for_production() {
+        let room = Room::new();
+        let take =
+            |client: &str, host: usize| room.places.try_take(format!("{client} {host}.test"));
+        for client in ["1/@staging", "1/connection/shop@staging"] {
+            let _held: Vec<_> = (0..HTTP_LARGE_ANSWERS_MAX)
+                .map(|host| take(client, host))
+                .collect();
+            assert!(take("1/@dev", 0).is_none());
+            assert!(take("1/", 0).is_some() && take("1/connection/shop", 0).is_some());
+        }
     }
 }

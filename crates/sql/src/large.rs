@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use tidemill_connector::Fault;
 use tidemill_shares::{Share, Shares};
-use tidemill_types::TenantId;
+use tidemill_types::sharing::Tier;
 use tokio::{sync::OnceCell, task::spawn_blocking};
 
 use crate::fault;
@@ -18,27 +18,27 @@ const PLACES: usize = 6;
 
 tokio::task_local!(static TURN: Arc<Turn>);
 
-/// The places for large results. Tenants share them.
-pub struct Places(Shares<TenantId>);
+/// The places for large results. Tenants share them, and then their tiers.
+pub struct Places(Shares<Tier>);
 
 struct Turn {
-    places: Shares<TenantId>,
-    tenant: TenantId,
-    place: OnceCell<Share<TenantId>>,
+    places: Shares<Tier>,
+    tier: Tier,
+    place: OnceCell<Share<Tier>>,
 }
 
 impl Default for Places {
     fn default() -> Self {
-        Self(Shares::new(PLACES))
+        Self(Shares::of_tiers(PLACES))
     }
 }
 
 impl Places {
     /// Runs an attempt. It has a place from its first call of [`convert`] until it ends.
-    pub async fn attempt<T>(&self, tenant: TenantId, attempt: impl Future<Output = T>) -> T {
+    pub async fn attempt<T>(&self, tier: Tier, attempt: impl Future<Output = T>) -> T {
         let turn = Turn {
             places: self.0.clone(),
-            tenant,
+            tier,
             place: OnceCell::new(),
         };
         TURN.scope(Arc::new(turn), attempt).await
@@ -51,9 +51,7 @@ pub async fn convert<T: Send + 'static>(
 ) -> Result<T, Fault> {
     let turn = TURN.try_with(Arc::clone).ok();
     if let Some(turn) = &turn {
-        turn.place
-            .get_or_init(|| turn.places.take(turn.tenant))
-            .await;
+        turn.place.get_or_init(|| turn.places.take(turn.tier)).await;
     }
     let converted = spawn_blocking(move || {
         // The thread goes on after a timeout, so it keeps the place.
@@ -69,12 +67,13 @@ mod tests {
     use std::future::pending;
 
     use futures::FutureExt as _;
+    use tidemill_types::TenantId;
 
     use super::*;
 
     #[tokio::test]
     async fn tenant_with_many_large_results_leaves_turns_for_others() {
-        let (places, greedy) = (Places::default(), TenantId(1));
+        let (places, greedy) = (Places::default(), Tier::production(TenantId(1)));
         // Their servers never send the rest.
         let stalled = || async {
             convert(|| ()).await.unwrap();
@@ -86,6 +85,12 @@ mod tests {
             assert!(attempt.now_or_never().is_none());
         }
         assert!(places.0.try_take(greedy).is_none());
-        assert_eq!(places.attempt(TenantId(2), convert(|| 7)).await.unwrap(), 7);
+        assert_eq!(
+            places
+                .attempt(Tier::production(TenantId(2)), convert(|| 7))
+                .await
+                .unwrap(),
+            7
+        );
     }
 }

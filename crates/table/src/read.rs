@@ -20,8 +20,8 @@ use serde_json::json;
 use tidemill_connector::{Call, Endpoint, Fault, Pieces, Reply};
 use tidemill_shares::{Share, Shares};
 use tidemill_types::{
-    TenantId,
     limits::{TABLE_UNPACKED_BYTES_MAX, TABLE_UNPACKING_MAX},
+    sharing::Tier,
 };
 
 use self::{
@@ -56,11 +56,11 @@ struct Next {
 pub struct Files<P> {
     pieces: Arc<P>,
     /// Held from the download of a large file until it is unpacked.
-    fetching: Shares<TenantId>,
+    fetching: Shares<Tier>,
     /// Taken only after the download, so that nobody holds a place while a server is slow.
-    unpacking: Shares<TenantId>,
+    unpacking: Shares<Tier>,
     /// Held while a page of a large unpacked table is read. The memory of its step has no room for the table.
-    reading: Shares<TenantId>,
+    reading: Shares<Tier>,
     kept: Kept,
 }
 
@@ -68,9 +68,9 @@ impl<P: Pieces> Files<P> {
     pub fn new(pieces: Arc<P>) -> Self {
         Self {
             pieces,
-            fetching: Shares::new(TABLE_UNPACKING_MAX),
-            unpacking: Shares::new(TABLE_UNPACKING_MAX),
-            reading: Shares::new(TABLE_UNPACKING_MAX),
+            fetching: Shares::of_tiers(TABLE_UNPACKING_MAX),
+            unpacking: Shares::of_tiers(TABLE_UNPACKING_MAX),
+            reading: Shares::of_tiers(TABLE_UNPACKING_MAX),
             kept: Kept::default(),
         }
     }
@@ -95,7 +95,7 @@ impl<P: Pieces> Files<P> {
                 // A changed file must fail on every machine, whether it has kept the table or not.
                 source.fetch(0, 1, &mut Vec::new()).await?;
                 let bytes;
-                (bytes, _place) = match self.kept(call.tenant, &digest).await {
+                (bytes, _place) = match self.kept(call.tier, &digest).await {
                     Some(kept) => kept,
                     None => {
                         let (again, place) =
@@ -136,7 +136,7 @@ impl<P: Pieces> Files<P> {
         loop {
             if !window.is_empty() || is_last {
                 (page, window) = threads
-                    .run(call.tenant, move |stop| {
+                    .run(call.tier, move |stop| {
                         let used = page.feed(&window, is_last, stop)?;
                         window.drain(..used);
                         Ok((page, window))
@@ -153,8 +153,10 @@ impl<P: Pieces> Files<P> {
 
         let (rows, position) = page.finish();
         match (&unpacked, &position) {
-            (Some((digest, bytes)), Some(_)) => self.kept.put(call.tenant, *digest, bytes.clone()),
-            (Some((digest, _)), None) => self.kept.remove(call.tenant, digest),
+            (Some((digest, bytes)), Some(_)) => {
+                self.kept.put(call.tier.tenant, *digest, bytes.clone())
+            }
+            (Some((digest, _)), None) => self.kept.remove(call.tier.tenant, digest),
             (None, _) => {}
         }
         let next = position.map(|position| Next {
@@ -170,18 +172,18 @@ impl<P: Pieces> Files<P> {
     }
 
     /// Returns a place for reading an unpacked table of this size, if it needs one.
-    async fn place(&self, tenant: TenantId, bytes: usize) -> Place {
+    async fn place(&self, tier: Tier, bytes: usize) -> Place {
         match bytes > WHOLE_PIECE_BYTES {
-            true => Some(self.reading.take(tenant).await),
+            true => Some(self.reading.take(tier).await),
             false => None,
         }
     }
 
-    async fn kept(&self, tenant: TenantId, digest: &Digest) -> Option<(Bytes, Place)> {
+    async fn kept(&self, tier: Tier, digest: &Digest) -> Option<(Bytes, Place)> {
         // A step that waits must not hold the table, or removing it would free no memory.
-        let bytes = self.kept.get(tenant, digest)?.len();
-        let place = self.place(tenant, bytes).await;
-        Some((self.kept.get(tenant, digest)?, place))
+        let bytes = self.kept.get(tier.tenant, digest)?.len();
+        let place = self.place(tier, bytes).await;
+        Some((self.kept.get(tier.tenant, digest)?, place))
     }
 
     /// Fetches the rest of the file that begins with `packed`, and unpacks it.
@@ -195,10 +197,10 @@ impl<P: Pieces> Files<P> {
         if source.size() > TABLE_UNPACKED_BYTES_MAX as u64 {
             return Err(unpack::too_large("the file has"));
         }
-        let tenant = source.call.tenant;
+        let tier = source.call.tier;
         // The memory of each step has room for one piece.
         let memory = if source.size() > WHOLE_PIECE_BYTES as u64 {
-            Some(self.fetching.take(tenant).await)
+            Some(self.fetching.take(tier).await)
         } else {
             None
         };
@@ -208,18 +210,18 @@ impl<P: Pieces> Files<P> {
             .await?
         {}
         let (name, fields) = (name.to_owned(), Arc::clone(fields));
-        let unpacking = self.unpacking.take(tenant).await;
+        let unpacking = self.unpacking.take(tier).await;
         // The first place stays taken until there is a second one, so few tables wait in memory.
         let (unpacked, _unpacking) = on_thread(memory, move |stop| {
             Ok((unpack::unpack(packed, name, &fields, stop)?, unpacking))
         })
         .await?;
-        let place = self.place(tenant, unpacked.bytes.len()).await;
+        let place = self.place(tier, unpacked.bytes.len()).await;
         Ok((unpacked, place))
     }
 }
 
-type Place = Option<Share<TenantId>>;
+type Place = Option<Share<Tier>>;
 
 enum Origin<'a> {
     File(&'a Endpoint, &'a str),

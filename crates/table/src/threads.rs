@@ -10,28 +10,28 @@ use std::{
 
 use tidemill_connector::Fault;
 use tidemill_shares::Shares;
-use tidemill_types::TenantId;
+use tidemill_types::sharing::Tier;
 use tokio::task::spawn_blocking;
 
 use crate::faults;
 
-/// The threads for pages and for `write`. Tenants share them.
-pub struct Threads(Shares<TenantId>);
+/// The threads for pages and for `write`. Tenants share them, and then their tiers.
+pub struct Threads(Shares<Tier>);
 
 impl Threads {
     pub fn new() -> Self {
         // A single tenant always leaves one free.
-        Self(Shares::new(
+        Self(Shares::of_tiers(
             available_parallelism().map_or(1, usize::from) + 1,
         ))
     }
 
     pub async fn run<T: Send + 'static>(
         &self,
-        tenant: TenantId,
+        tier: Tier,
         work: impl FnOnce(&Stop) -> Result<T, Fault> + Send + 'static,
     ) -> Result<T, Fault> {
-        on_thread(self.0.take(tenant).await, work).await
+        on_thread(self.0.take(tier).await, work).await
     }
 }
 
@@ -77,21 +77,24 @@ impl Drop for Stop {
 mod tests {
     use std::time::Duration;
 
+    use tidemill_types::TenantId;
     use tokio::{sync::oneshot, time::timeout};
 
     use super::*;
 
     #[tokio::test]
     async fn panic_becomes_a_fault() {
-        let ended: Result<(), _> = Threads::new().run(TenantId(1), |_| panic!("a bug")).await;
+        let ended: Result<(), _> = Threads::new()
+            .run(Tier::production(TenantId(1)), |_| panic!("a bug"))
+            .await;
         assert_eq!(ended.map_err(|fault| fault.code), Err("TABLE_INVALID"));
     }
 
     #[tokio::test]
     async fn work_stops_and_frees_its_thread_when_the_caller_has_gone() {
-        let threads = Threads(Shares::new(1));
+        let threads = Threads(Shares::of_tiers(1));
         let (begin, begun) = oneshot::channel();
-        let endless = threads.run(TenantId(1), |stop| -> Result<(), Fault> {
+        let endless = threads.run(Tier::production(TenantId(1)), |stop| -> Result<(), Fault> {
             begin.send(()).expect("the test waits");
             loop {
                 stop.check()?;
@@ -102,7 +105,7 @@ mod tests {
             _ = endless => panic!("the work has ended by itself"),
             _ = begun => {}
         }
-        let next = threads.run(TenantId(2), |_| Ok(()));
+        let next = threads.run(Tier::production(TenantId(2)), |_| Ok(()));
         assert_eq!(timeout(Duration::from_secs(20), next).await, Ok(Ok(())));
     }
 }

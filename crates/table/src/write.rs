@@ -63,7 +63,7 @@ pub async fn write(call: &Call, threads: &Threads) -> Result<Reply, Fault> {
     let count = fields.rows.len();
     let bytes_max = call.bytes_max.saturating_sub(BODY_BYTES + name.len());
     let bytes = threads
-        .run(call.tenant, move |stop| {
+        .run(call.tier, move |stop| {
             Writer::new(&fields, bytes_max, stop)?.write()
         })
         .await?;

@@ -196,9 +196,9 @@ impl<S: ConnectorSite> Attempt<'_, S> {
         };
         let (plan, fields, bytes) = self
             .plans
-            .on_thread((step.tenant(), Purpose::Request), evaluate)
+            .on_thread((step.tier(), Purpose::Request), evaluate)
             .await?;
-        let Some(memory) = self.memory.reserve(step.tenant(), &step.connection, bytes) else {
+        let Some(memory) = self.memory.reserve(step.tier(), &step.connection, bytes) else {
             return Ok(None);
         };
         let (known, was_lost) = (step.served.protection, step.task.may_have_run);
@@ -225,7 +225,7 @@ impl<S: ConnectorSite> Attempt<'_, S> {
         }
         let settings = self.site.settings();
         let call = Call {
-            tenant: step.tenant(),
+            tier: step.tier(),
             function: step.task.function.clone(),
             fields,
             attachments: input.message.attachments.clone(),
@@ -327,7 +327,7 @@ impl<S: ConnectorSite> Attempt<'_, S> {
         };
         let messages = self
             .plans
-            .on_thread((step.tenant(), Purpose::Answer), evaluate)
+            .on_thread((step.tier(), Purpose::Answer), evaluate)
             .await?;
         let limit = self.site.settings().message_bytes_max;
         if let Some(excess) = messages.iter().find_map(|message| message.excess(limit)) {

@@ -56,7 +56,7 @@ pub(super) async fn of_request(
         })?;
         Ok((of_data == call).then(|| hash(&seed, &call)))
     };
-    let turn = (step.tenant(), Purpose::Request);
+    let turn = (step.tier(), Purpose::Request);
     let key = plans.evaluate(turn, compiled, bytes, key).await;
     key.ok().flatten().unwrap_or_else(of_task)
 }

@@ -46,17 +46,27 @@ async fn name_server_that_does_not_answer_delays_only_its_own_names() {
 
 #[tokio::test(start_paused = true)]
 async fn many_silent_domains_of_one_tenant_delay_no_other() {
+    silent_domains_do_not_delay("", "8/").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_silent_domains_of_staging_do_not_delay_production() {
+    silent_domains_do_not_delay("@staging", "7/").await;
+}
+
+/// Floods the lookups in an environment of tenant 7, and then looks up a name for another client.
+async fn silent_domains_do_not_delay(environment: &str, other: &str) {
     let lookups = Lookups::with(|host| match host.ends_with(".example") {
         true => ask(host),
         false => Box::pin(std::future::pending()),
     });
     let silent = (0..10 * HTTP_LOOKUPS_MAX).map(|number| format!("dead{number}.test"));
     for name in silent.chain(["api.example".to_owned()]) {
-        let lookups = lookups.of_client(&format!("7/{name}"));
+        let lookups = lookups.of_client(&format!("7/{name}{environment}"));
         tokio::spawn(async move { lookups.addresses(name).await });
     }
     tokio::time::sleep(Duration::from_millis(1)).await; // the paused clock passes when all tasks wait
-    let other = lookups.of_client("8");
+    let other = lookups.of_client(other);
     let found = timeout(
         Duration::from_millis(1),
         other.addresses("api.example".to_owned()),

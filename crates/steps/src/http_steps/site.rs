@@ -11,7 +11,7 @@ use tidemill_http::{Client, Target};
 use tidemill_http_step::{ConnectorSite, Reach, ServedStep, Settings, Site, Token, error_row};
 use tidemill_proto::v1::Connection;
 use tidemill_rows::table::ErrorRow;
-use tidemill_types::{TenantId, Timestamp};
+use tidemill_types::{TenantId, Timestamp, environment::qualified};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -51,7 +51,7 @@ impl Site for HttpSteps {
     async fn reach(&self, step: &ServedStep) -> Result<Reach<Credentials>, ErrorRow> {
         let (tenant, name) = (step.tenant(), step.connection.as_str());
         if name.is_empty() {
-            let id = tenant.to_string();
+            let id = qualified(&format!("{tenant}/"), &step.task.environment);
             let client = self.node.http.client(&id, 0, Target::default).await;
             return Ok(Reach {
                 client: client.map_err(|problem| error_row(problem, true))?,

@@ -12,6 +12,7 @@ use tidemill_table::Table;
 use tidemill_types::{
     TenantId,
     limits::{CONNECTOR_PAGE_ITEMS_MAX, TABLE_UNPACKING_MAX},
+    sharing::Tier,
 };
 use tokio::{runtime::Builder, task::yield_now, time::timeout};
 
@@ -126,7 +127,7 @@ async fn slow_servers_leave_room_for_the_packed_files_of_others() {
     let store = Store::new(large, 8);
     let table = Arc::new(Table::new(Arc::clone(&store)));
     let call_of = async |tenant, path| Call {
-        tenant: TenantId(tenant),
+        tier: Tier::production(TenantId(tenant)),
         ..file_call(path, json!({})).await
     };
     // The first tenant leaves one place for large files, and the second takes it.

@@ -16,7 +16,7 @@ pub(super) struct OpenRequests {
 
 impl Default for OpenRequests {
     fn default() -> Self {
-        let environment_of = |name: &String| environment::split(name).unwrap_or_default().1.into();
+        let environment_of = |name: &String| environment::of_connection(name).into();
         Self {
             places: Shares::grouped(MACHINE_REQUESTS_MAX, environment_of),
             by_id: HashMap::new(),
