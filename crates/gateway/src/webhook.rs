@@ -47,6 +47,7 @@ use tidemill_types::{
     environment::qualified,
     flow::{Authentication, Reply, WebhookSignature, WebhookTrigger},
     limits::REQUEST_ID_CHARS_MAX,
+    sharing::Tier,
 };
 use tokio::time::{Instant, timeout};
 use tonic::Status;
@@ -55,7 +56,7 @@ use self::{
     answer::{ErrorAnswer, accepted, empty, method_not_allowed},
     body::Body,
     pages::Page,
-    permits::Permits,
+    permits::{Party, Permits},
     rates::{RateLimits, Rates, rate_of},
     triggers::{Trigger, Triggers},
 };
@@ -194,7 +195,6 @@ impl Webhooks {
             Some(found) => found?,
             None => self.find(&flow, caller_of(&request)).await?,
         };
-        let id = found.flow;
         let trigger = found.webhook.as_ref();
         let trigger =
             trigger.ok_or_else(|| self.hidden(&caller, &flow, ErrorAnswer::no_webhook()))?;
@@ -237,10 +237,10 @@ impl Webhooks {
             Reply::Async => None,
             // Get the permit before the start, so that a rejected request has started nothing.
             // Get it after reading the body, so that slow senders hold no permits.
-            Reply::Wait => Some(self.permits.hold(owner(caller, id))?),
+            Reply::Wait => Some(self.permits.hold(party(caller, &found))?),
         };
         let request_id = checked.request_id.clone();
-        let execution_id = self.start(caller, id, &flow, checked).await?;
+        let execution_id = self.start(caller, &found, &flow, checked).await?;
         if held.is_none() {
             return Ok((accepted(&request_id, &execution_id), "async"));
         }
@@ -327,15 +327,19 @@ impl Webhooks {
                 .or(config.webhook_flow_rate),
             tenant: config.webhook_tenant_rate,
         };
-        let owner = owner(caller, found.flow);
+        let (tier, flow) = party(caller, found);
+        let owner = Owner::of(&caller.scope, flow);
         self.rates.check(owner, rate_limits, Instant::now())?;
-        // All strangers of a tenant have the same scope, so their flows take turns.
+        // All strangers of a tenant have the same scope, so their flows take turns. All tests count as one flow.
         let of_flow = Scope {
-            actor: found.flow.to_string().into(),
+            actor: match tier.is_test {
+                true => "tests".into(),
+                false => flow.to_string().into(),
+            },
             ..caller.scope.clone()
         };
         processor::enter(&of_flow).await;
-        let sender = (owner, site(caller_of(&request)));
+        let sender = ((tier, flow), site(caller_of(&request)));
         let (parts, body) = request.into_parts();
         let bytes_max = config.message_bytes_max;
         let mut body = Body::read(sender, body, bytes_max, &self.permits).await?;
@@ -383,11 +387,12 @@ impl Webhooks {
     async fn start(
         &self,
         caller: &Caller,
-        id: FlowId,
+        found: &Trigger,
         flow: &str,
         checked: Checked,
     ) -> Result<String, ErrorAnswer> {
-        let _permit = self.permits.start(owner(caller, id))?;
+        let _permit = self.permits.start(party(caller, found))?;
+        let id = found.flow;
         let request_id = checked.request_id;
         let header = |name| {
             let headers = &checked.request.headers;
@@ -416,12 +421,12 @@ impl Webhooks {
     }
 }
 
-/// Returns the flow with its tenant, which shares the places of this node.
-const fn owner(caller: &Caller, flow: FlowId) -> Owner {
-    Owner {
-        tenant: caller.scope.tenant,
-        flow,
-    }
+/// Returns the flow with its tier, which shares the places of this node.
+fn party(caller: &Caller, found: &Trigger) -> Party {
+    (
+        Tier::of(caller.scope.tenant, &found.environment),
+        found.flow,
+    )
 }
 
 fn headers(headers: &HeaderMap) -> Headers {

@@ -6,7 +6,6 @@ use std::{
     sync::Arc,
 };
 
-use tidemill_core::Owner;
 use tidemill_node::metrics::{Gauge, Metrics};
 use tidemill_shares::{Share, Shares};
 use tidemill_types::{
@@ -14,6 +13,7 @@ use tidemill_types::{
     limits::{
         WEBHOOK_BODIES_BYTES_MAX, WEBHOOK_LOOKUPS_MAX, WEBHOOKS_HELD_MAX, WEBHOOKS_PER_NODE_MAX,
     },
+    sharing::Tier,
 };
 
 use super::answer::ErrorAnswer;
@@ -21,14 +21,17 @@ use super::answer::ErrorAnswer;
 /// Unit of the memory for bodies. Each unit is one place.
 const MEMORY_UNIT_BYTES: usize = 1024;
 
+/// A flow with its tier.
+pub(super) type Party = (Tier, FlowId);
+
 /// A flow, and the site from which a request to it comes. A signature can be checked only after the whole body, so strangers
 /// must not use up the memory of the real sender.
-pub(super) type Sender = (Owner, IpAddr);
+pub(super) type Sender = (Party, IpAddr);
 
 /// Stands for the site in the name of a tenant's group.
 pub(super) const ANY_SITE: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 
-/// The limits of one node for webhook requests. Tenants share them, and then the flows of a tenant. Until the flow is known,
+/// The limits of one node for webhook requests. Tenants share them, then tiers, and then flows. Until the flow is known,
 /// the networks of the callers do.
 pub(super) struct Permits {
     /// Requests whose flow is being looked up.
@@ -36,15 +39,15 @@ pub(super) struct Permits {
     /// Memory for bodies, in units of [`MEMORY_UNIT_BYTES`].
     bodies: Shares<Sender>,
     /// Requests that are starting an execution.
-    starts: Shares<Owner>,
+    starts: Shares<Party>,
     /// Requests that wait for the response of their flow.
-    held: Shares<Owner>,
+    held: Shares<Party>,
     held_gauge: Arc<Gauge>,
 }
 
 /// A request that waits for its response. Dropping it returns its place.
 pub(super) struct Held {
-    _place: Share<Owner>,
+    _place: Share<Party>,
     gauge: Arc<Gauge>,
 }
 
@@ -72,25 +75,23 @@ impl BodyMemory {
     }
 }
 
-/// Returns a number of places that tenants share, and then their flows.
-fn places(count: usize) -> Shares<Owner> {
-    Shares::grouped(count, tenant_of)
+/// Returns a number of places that tenants share, then their tiers, and then the flows.
+fn places(count: usize) -> Shares<Party> {
+    Shares::tiered(count, tenant_of, |(tier, _)| tier.is_test)
 }
 
-fn tenant_of(owner: &Owner) -> Owner {
-    Owner {
-        flow: FlowId::default(),
-        ..*owner
-    }
+fn tenant_of((tier, _): &Party) -> Party {
+    (Tier::production(tier.tenant), FlowId::default())
 }
 
 impl Permits {
     pub fn new(metrics: &Metrics) -> Self {
         Self {
             lookups: Shares::new(WEBHOOK_LOOKUPS_MAX),
-            bodies: Shares::grouped(
+            bodies: Shares::tiered(
                 WEBHOOK_BODIES_BYTES_MAX / MEMORY_UNIT_BYTES,
-                |(owner, _)| (tenant_of(owner), ANY_SITE),
+                |(party, _)| (tenant_of(party), ANY_SITE),
+                |((tier, _), _)| tier.is_test,
             ),
             starts: places(WEBHOOKS_PER_NODE_MAX),
             held: places(WEBHOOKS_HELD_MAX),
@@ -109,16 +110,16 @@ impl Permits {
     }
 
     /// Returns a place to start an execution of a flow.
-    pub fn start(&self, owner: Owner) -> Result<Share<Owner>, ErrorAnswer> {
-        self.starts.try_take(owner).ok_or_else(|| {
+    pub fn start(&self, party: Party) -> Result<Share<Party>, ErrorAnswer> {
+        self.starts.try_take(party).ok_or_else(|| {
             let error = "the node is starting too many executions for webhooks: try again";
             ErrorAnswer::overloaded("starts", error)
         })
     }
 
     /// Returns a place for a request that waits for the response of its flow.
-    pub fn hold(&self, owner: Owner) -> Result<Held, ErrorAnswer> {
-        let place = self.held.try_take(owner).ok_or_else(|| {
+    pub fn hold(&self, party: Party) -> Result<Held, ErrorAnswer> {
+        let place = self.held.try_take(party).ok_or_else(|| {
             let error = "too many webhook requests wait for their answer: try again";
             ErrorAnswer::overloaded("held", error)
         })?;
@@ -160,17 +161,17 @@ mod tests {
 
     use super::*;
 
-    fn flow(tenant: u32, number: u64) -> Owner {
-        Owner {
-            tenant: TenantId(tenant),
-            flow: FlowId::new(0, PartitionId(1), number),
-        }
+    fn flow(tenant: u32, number: u64) -> Party {
+        (
+            Tier::production(TenantId(tenant)),
+            FlowId::new(0, PartitionId(1), number),
+        )
     }
 
     #[test]
     fn webhook_starts_are_limited_per_flow_tenant_and_node() {
         let permits = Permits::new(&Metrics::new());
-        let take = |owner| from_fn(|| permits.start(owner).ok()).collect::<Vec<_>>();
+        let take = |party| from_fn(|| permits.start(party).ok()).collect::<Vec<_>>();
         let mut held = take(flow(1, 1));
         assert_eq!(held.len(), WEBHOOKS_PER_NODE_MAX / 16 * 9);
         for number in 2..100 {
@@ -203,7 +204,7 @@ mod tests {
         let permits = Permits::new(&metrics);
         // Many flows of one tenant get no more than one of them.
         let flows = (0..300).map(|number| flow(1, number));
-        let held = flows.flat_map(|owner| from_fn(|| permits.hold(owner).ok()).collect::<Vec<_>>());
+        let held = flows.flat_map(|party| from_fn(|| permits.hold(party).ok()).collect::<Vec<_>>());
         let held: Vec<_> = held.collect();
         assert_eq!(held.len(), WEBHOOKS_HELD_MAX / 4 * 3);
         assert_eq!(metrics.webhooks_held.get(), held.len() as f64);
@@ -229,8 +230,8 @@ mod tests {
     #[test]
     fn webhook_bodies_share_the_memory_limit_of_the_node() {
         let permits = Permits::new(&Metrics::new());
-        let reserve = |owner, bytes| {
-            let mut memory = BodyMemory::new((owner, ANY_SITE));
+        let reserve = |party, bytes| {
+            let mut memory = BodyMemory::new((party, ANY_SITE));
             let reserved = permits.reserve_memory(&mut memory, bytes);
             reserved.map(|()| memory).ok()
         };
@@ -247,5 +248,23 @@ mod tests {
         assert!(reserve(flow(4, 1), 1).is_none());
         drop((slow, other, rest));
         assert!(reserve(flow(4, 1), 1).is_some());
+    }
+
+    #[test]
+    fn many_webhooks_of_staging_leave_places_for_production() {
+        let permits = Permits::new(&Metrics::new());
+        let take = |party| {
+            let mut memory = BodyMemory::new((party, ANY_SITE));
+            let body = permits.reserve_memory(&mut memory, MESSAGE_BYTES_MAX);
+            (
+                permits.start(party),
+                permits.hold(party),
+                body.map(|()| memory),
+            )
+        };
+        let staging = Tier::of(TenantId(1), "staging");
+        let flows = (1..=WEBHOOKS_HELD_MAX as u64).map(|number| (staging, flow(1, number).1));
+        let _held: Vec<_> = flows.map(take).collect();
+        assert!(matches!(take(flow(1, 0)), (Ok(_), Ok(_), Ok(_))));
     }
 }

@@ -96,7 +96,7 @@ fn status_of(body: Result<Body, ErrorAnswer>) -> StatusCode {
 }
 
 fn sender() -> permits::Sender {
-    (Owner::default(), permits::ANY_SITE)
+    (Party::default(), permits::ANY_SITE)
 }
 
 #[tokio::test(start_paused = true)]
