@@ -50,6 +50,10 @@ const SEMAPHORES: &[(&str, &str)] = &[
 
 /// The files that create places for several callers, with the beginning of each row that they need in "What callers share".
 const SHARED: &[(&str, &str)] = &[
+    (
+        "core/src/partition/work/tenant_places.rs",
+        "steps of a node that call APIs",
+    ),
     ("access/src/password.rs", "passwords of strangers"),
     ("access/src/password.rs", "passwords of people"),
     ("files/src/pool.rs", "connections to file stores"),
@@ -267,6 +271,8 @@ fn table_of_what_callers_share_is_complete() {
     let mut places = files_with(&[
         "Shares::new(",
         "Shares::grouped(",
+        "Shares::tiered(",
+        "Shares::of_tiers(",
         "Addresses::new(",
         "Queue::new(",
         " places(",

@@ -3,7 +3,7 @@
 //! A flow may start executions faster than its workers can run them. The pending steps then fill the rows and the
 //! leader's queues, so their number needs a limit. At the limit, only starts and redrives are rejected. Executions that
 //! are already running continue, or the backlog would never shrink. A step that returns many messages can therefore
-//! push the backlog above the limit. Starts are then rejected until the backlog is below the limit again.
+//! push the backlog above the limit. Starts of its tier are then rejected until the backlog is below the limit again.
 //!
 //! An execution of a flow with `concurrency` needs as much memory for its turn as a pending step, so it counts as one.
 
@@ -16,7 +16,7 @@ use std::{
 };
 
 use tidemill_rows::table::Message;
-use tidemill_types::{TenantId, Timestamp};
+use tidemill_types::{TenantId, Timestamp, sharing::Tier};
 
 use super::Partition;
 use crate::{Owner, Rejection};
@@ -64,6 +64,7 @@ impl Partition {
     /// All flows share the partition's limit. Any flow may use the first half of it. Above that half, a flow may start
     /// only while it has less than an equal share of the half, so that the first flows do not block all others. Tenants
     /// share the half first, and then the flows of each tenant. A single tenant may fill the other half too.
+    /// Other environments than `default` stop when their tenant has half of its share, so that its production can go on.
     pub(super) fn check_backlog(&mut self, owner: Owner) -> Result<(), Rejection> {
         self.check_backlog_of(owner, false)
     }
@@ -101,27 +102,56 @@ impl Partition {
             return full("the flow", of_flow, FLOW_LIMIT, flow_max);
         }
         let all_max = self.config.backlog_max;
+        let half = all_max / 2;
+        if of_all < half / 2 {
+            return Ok(());
+        }
+        let armed = self.flows.get(&owner.flow);
+        let tier = Tier::of(
+            owner.tenant,
+            armed.map_or("", |armed| &armed.row.environment),
+        );
+        let of_all = of_all - self.excess_of_others(tier, half);
         if of_all >= all_max {
             return full("all flows of the partition", of_all, LIMIT, all_max);
         }
-        let half = all_max / 2;
-        if of_all >= half {
-            let (work, builtins) = (self.work.tenants(), self.builtins.tenants());
-            let tenants = work.len().max(builtins.len()).max(lines.len());
-            let share = (half / tenants.max(1)).max(1);
-            let [by_workers, built_in, in_line] =
-                [work, builtins, lines].map(|all| all.of(owner.tenant));
-            let of_tenant = by_workers.steps + built_in.steps + in_line.steps;
-            if self.has_tenants && of_tenant >= share {
-                return full("the tenant", of_tenant, LIMIT, share);
-            }
-            let flows = by_workers.flows + built_in.flows + in_line.flows;
-            let share = (share / flows.max(1)).max(1);
-            if of_flow >= share {
-                return full("the flow", of_flow, LIMIT, share);
-            }
+        let (work, builtins) = (self.work.tenants(), self.builtins.tenants());
+        let tenants = work.len().max(builtins.len()).max(lines.len());
+        let share = (half / tenants.max(1)).max(1);
+        let [by_workers, built_in, in_line] =
+            [work, builtins, lines].map(|all| all.of(owner.tenant));
+        let of_tenant = by_workers.steps + built_in.steps + in_line.steps;
+        let tests_max = share.div_ceil(2);
+        if tier.is_test && of_tenant >= tests_max {
+            return full("the tenant", of_tenant, LIMIT, tests_max);
+        }
+        if of_all < half {
+            return Ok(());
+        }
+        let of_tests = self.work.by_tier.get(&Tier {
+            is_test: true,
+            ..tier
+        });
+        let of_tenant = of_tenant - of_tests.map_or(0, |steps| steps.saturating_sub(tests_max));
+        if self.has_tenants && of_tenant >= share {
+            return full("the tenant", of_tenant, LIMIT, share);
+        }
+        let flows = by_workers.flows + built_in.flows + in_line.flows;
+        let share = (share / flows.max(1)).max(1);
+        if of_flow >= share {
+            return full("the flow", of_flow, LIMIT, share);
         }
         Ok(())
+    }
+
+    /// Returns how many steps of other tiers wait for workers beyond their largest share. Steps with many messages can create
+    /// any number of them, which must not stop everybody else.
+    fn excess_of_others(&self, own: Tier, half: usize) -> usize {
+        let others = self.work.by_tier.iter().filter(|(tier, _)| **tier != own);
+        let share = |tier: &Tier| if tier.is_test { half / 2 } else { half };
+        others
+            .map(|(tier, steps)| steps.saturating_sub(share(tier)))
+            .sum()
     }
 }
 

@@ -19,6 +19,7 @@ use tidemill_rows::table::{LeaseRow, QueueRow, lease_key};
 use tidemill_types::{
     ExecutionId, FlowId, StepId, TenantId, Timestamp,
     limits::{LEASE_MS_DEFAULT, LEASE_MS_MAX, LEASE_MS_MIN},
+    sharing::Tier,
 };
 
 pub(super) use self::{function::Function, idempotency::key_of_step, late::Claim};
@@ -53,6 +54,7 @@ mod late;
 mod open;
 mod pace;
 mod shares;
+mod tenant_places;
 mod tokens;
 mod waits;
 mod window;
@@ -96,7 +98,8 @@ struct Lease {
 /// A pending step.
 #[derive(Clone, Copy, Debug)]
 struct Queued {
-    owner: Owner,
+    tier: Tier,
+    flow: FlowId,
     /// When the step became pending.
     since: Timestamp,
 }
@@ -120,6 +123,8 @@ pub(super) struct Work {
     queued_of: BTreeMap<FlowId, usize>,
     /// The same for each tenant.
     tenants: TenantBacklogs,
+    /// The number of pending steps of each tier. Contains no zeros.
+    pub by_tier: BTreeMap<Tier, usize>,
     leases: FxHashMap<StepId, Box<Lease>>,
     /// When each lease expires, in lease time: the partition's time minus `paused_ms`.
     deadlines: BTreeSet<(Timestamp, StepId)>,
@@ -180,8 +185,10 @@ impl Work {
     /// Adds a step that is pending since `now` to the queue of its function.
     /// Holds the step back if its flow node already runs as many steps as it may.
     pub fn enqueue(&mut self, step: StepId, row: QueueRow, now: Timestamp) {
+        let tier = Tier::of(row.tenant, &row.environment);
         let queued = Queued {
-            owner: owner(&row),
+            tier,
+            flow: row.flow,
             since: now,
         };
         self.waits.add(now);
@@ -191,6 +198,7 @@ impl Work {
             let of_flow = self.queued_of.entry(row.flow).or_default();
             *of_flow += 1;
             self.tenants.add(row.tenant, *of_flow == 1);
+            *self.by_tier.entry(tier).or_default() += 1;
         }
         if row.concurrency > 0 {
             let gate = self.gates.entry((step.execution, row.node)).or_default();
@@ -225,18 +233,18 @@ impl Work {
 
     /// Removes a step from `queued`. Returns false if the step was not pending.
     fn unqueue(&mut self, step: StepId) -> bool {
-        let Some(Queued { owner, since }) = self.queued.remove(&step) else {
+        let Some(Queued { tier, flow, since }) = self.queued.remove(&step) else {
             return false;
         };
         self.waits.remove(since);
-        let Owner { tenant, flow } = owner;
+        shares::give_back(self.by_tier.entry(tier));
         if let Some(queued) = self.queued_of.get_mut(&flow) {
             *queued -= 1;
             let is_last = *queued == 0;
             if is_last {
                 self.queued_of.remove(&flow);
             }
-            self.tenants.remove(tenant, is_last);
+            self.tenants.remove(tier.tenant, is_last);
         }
         true
     }

@@ -334,3 +334,38 @@ fn messages_are_read_from_rows_when_memory_is_full() {
         "no message of an ended execution is kept"
     );
 }
+
+#[test]
+fn staging_without_workers_leaves_backlog_for_production() {
+    for tenant in [TenantId::DEFAULT, TenantId(1)] {
+        let mut bench = bench(1_000, 120);
+        bench.scope.tenant = tenant;
+        let mut started = 0;
+        for _ in 0..20 {
+            let flow = bench.arm_in("staging", &chain(1), true).expect("it starts");
+            bench.fail_over();
+            started += fill(&mut bench, flow).0;
+        }
+        let production = bench.arm(&chain(1));
+        assert_eq!((started, fill(&mut bench, production).0), (30, 30));
+    }
+}
+
+#[test]
+fn step_with_many_messages_stops_only_the_starts_of_its_tier() {
+    for (environment, victim, starts) in [("staging", 0, 30), ("", 1, 30)] {
+        let mut bench = bench(1_000, 120);
+        let flood = bench
+            .arm_in(environment, &chain(2), true)
+            .expect("it starts");
+        bench.start(flood, json!(1));
+        bench.worker_in(environment, 1, ("w", ""), 1);
+        let task = bench.take().task;
+        bench.succeed(task, &vec![json!(1); 500]);
+        bench.fail_over();
+        assert_eq!(fill(&mut bench, flood).0, 0);
+        bench.scope.tenant = TenantId(victim);
+        let other = bench.arm(&chain(1));
+        assert_eq!(fill(&mut bench, other).0, starts, "{environment:?}");
+    }
+}

@@ -199,3 +199,43 @@ fn tenant_that_has_all_bytes_of_the_nodes_stops_no_other_tenant() {
     bench.start_many(other, 3);
     assert_eq!(bench.running()[4..], [other; 3]);
 }
+
+#[test]
+fn many_slow_flows_of_staging_leave_places_and_bytes_for_production() {
+    let with_connection = request("shop");
+    let with_url = with_connection.replace(
+        "connection: shop, fields: {path: /}",
+        "fields: {url: 'https://a.example/'}",
+    );
+    let code = "{name: code, graph: {nodes: [{id: a, componentId: python, function: workflow, \
+                fields: {file: a.py, source: x}}]}}";
+    for document in [&with_connection, &with_url, code] {
+        for data in [json!(1), large()] {
+            let mut bench = Bench::new();
+            let (tenant, component, environment) = match document == code {
+                true => (TenantId::DEFAULT, "python", "*"),
+                false => (TenantId::ALL, "http", ""),
+            };
+            bench.send(PartitionCommand::Session(SessionUpdate {
+                tenant,
+                serves: vec![(component.into(), "".into())],
+                environment: environment.into(),
+                bytes_max: 1_000_000,
+                ..new_session(1, 1, 32)
+            }));
+            for number in 0..40 {
+                let document = document.replace("shop", &format!("api-{number}"));
+                let flow = bench.arm_in(["staging", "dev"][number % 2], &document, true);
+                bench.start(flow.expect("it starts"), data.clone());
+            }
+            let production = bench.arm(document);
+            bench.start(production, data);
+            assert_eq!(bench.running().last(), Some(&production), "{document}");
+            while !bench.grants.is_empty() {
+                let task = bench.take().task;
+                bench.succeed(task, &[]);
+            }
+            assert_eq!(bench.partition.work.backlog().steps, 0, "{document}");
+        }
+    }
+}

@@ -3,7 +3,7 @@
 //! This concerns the built-in components that run in a worker inside each node, such as `http`. Their steps have a queue
 //! for each connection. An API that answers slowly must not take the room of all others, so the steps of one connection
 //! may use at most as much room as is still free. Even several slow connections leave some of it to others, and all
-//! connections of a tenant together leave some to other tenants.
+//! connections of a tenant together leave some to other tenants. So do its tests for its production.
 //!
 //! An API may also ask its callers to wait. Then all steps of the connection pause. After the pause, a few of them run at
 //! first. Their number grows until the API asks for the next pause.
@@ -12,13 +12,9 @@
 
 use std::collections::BTreeMap;
 
-use tidemill_types::{TenantId, Timestamp, agent::agent_of_account};
+use tidemill_types::{Timestamp, agent::agent_of_account};
 
-use super::{
-    Function,
-    large::LargeTasks,
-    shares::{HELD_BY_TENANT_PER_FREE, give_back, tenant_may_have},
-};
+use super::{Function, large::LargeTasks, tenant_places::TenantPlaces};
 
 /// Number of steps that must end without a pause before one more step may run at the same time.
 const ENDED_FOR_ONE_MORE: u32 = 10;
@@ -41,28 +37,33 @@ struct Pace {
 #[derive(Debug, Default)]
 pub(super) struct Paces {
     of: BTreeMap<Function, Pace>,
-    /// The number of running steps of each tenant. Contains no zeros.
-    by_tenant: BTreeMap<TenantId, usize>,
+    by_tenant: TenantPlaces,
     bytes_by_queue: LargeTasks<Function>,
-    bytes_by_tenant: LargeTasks<TenantId>,
     /// When the next pause ends.
     resume_at: Option<Timestamp>,
 }
 
 impl Paces {
-    /// Counts a step that a worker has leased.
-    pub fn started(&mut self, queue: Function) {
-        *self.by_tenant.entry(queue.tenant).or_default() += 1;
+    /// Counts a step that a worker with this account has leased. The steps at agents use no places of the nodes, so they do
+    /// not count for their tenant.
+    pub fn started_for(&mut self, queue: Function, account: &str, bytes: u64) {
+        if agent_of_account(account).is_none() {
+            self.bytes_by_queue.take(&queue, bytes);
+            self.by_tenant.take(queue.tier(), bytes);
+        }
         self.of.entry(queue).or_default().running += 1;
     }
 
     /// Stops counting a step whose lease has ended.
-    pub fn ended(&mut self, queue: &Function) {
+    pub fn ended_for(&mut self, queue: &Function, account: &str, bytes: u64) {
+        if agent_of_account(account).is_none() {
+            self.bytes_by_queue.give_back(queue, bytes);
+            self.by_tenant.give_back(queue.tier(), bytes);
+        }
         let Some(pace) = self.of.get_mut(queue) else {
             return;
         };
         pace.running = pace.running.saturating_sub(1);
-        give_back(self.by_tenant.entry(queue.tenant));
         let Some(limit) = &mut pace.limit else {
             if pace.running == 0 {
                 self.of.remove(queue);
@@ -76,37 +77,10 @@ impl Paces {
         }
     }
 
-    /// Counts a step that a worker with this account has leased. The steps at agents use no places of the nodes, so they do
-    /// not count for their tenant.
-    pub fn started_for(&mut self, queue: Function, account: &str, bytes: u64) {
-        let (tenant, is_at_agent) = (queue.tenant, agent_of_account(account).is_some());
-        if !is_at_agent {
-            self.bytes_by_queue.take(&queue, bytes);
-            self.bytes_by_tenant.take(&tenant, bytes);
-        }
-        self.started(queue);
-        if is_at_agent {
-            give_back(self.by_tenant.entry(tenant));
-        }
-    }
-
-    /// Reverses [`started_for`](Self::started_for).
-    pub fn ended_for(&mut self, queue: &Function, account: &str, bytes: u64) {
-        if agent_of_account(account).is_some() {
-            *self.by_tenant.entry(queue.tenant).or_default() += 1;
-        } else {
-            self.bytes_by_queue.give_back(queue, bytes);
-            self.bytes_by_tenant.give_back(&queue.tenant, bytes);
-        }
-        self.ended(queue);
-    }
-
     /// Returns whether the large tasks of a connection and of its tenant leave enough of the workers' bytes free.
     pub fn admits_bytes(&self, queue: &Function, free: impl Fn() -> u64) -> bool {
         self.bytes_by_queue.admit(queue, 1, &free)
-            && self
-                .bytes_by_tenant
-                .admit(&queue.tenant, HELD_BY_TENANT_PER_FREE, &free)
+            && self.by_tenant.admit_bytes(queue.tier(), &free)
     }
 
     /// Starts no steps of the connection until this time, and fewer at once after it.
@@ -154,12 +128,7 @@ impl Paces {
     /// Returns true if another step of the connection may run. `free` is the number of steps that the workers can still
     /// accept, from all connections.
     pub fn admits(&self, queue: &Function, free: usize, now: Timestamp) -> bool {
-        let by_tenant = self
-            .by_tenant
-            .get(&queue.tenant)
-            .copied()
-            .unwrap_or_default();
-        tenant_may_have(by_tenant, free)
+        self.by_tenant.admit(queue.tier(), free)
             && self.of.get(queue).is_none_or(|pace| {
                 pace.paused_until <= now
                     && pace.limit.is_none_or(|limit| pace.running < limit)
@@ -210,7 +179,7 @@ mod tests {
     fn fill(paces: &mut Paces, connection: &str, room: usize, now: Timestamp) -> usize {
         let mut started = 0;
         while started < room && paces.admits(&queue(connection), room - started, now) {
-            paces.started(queue(connection));
+            paces.started_for(queue(connection), "", 0);
             started += 1;
         }
         started
@@ -242,16 +211,16 @@ mod tests {
             ..queue("shop")
         };
         assert!(paces.admits(&of_other, free, at(0)));
-        paces.started(of_other.clone());
-        paces.ended(&of_other);
-        assert_eq!(paces.by_tenant.len(), 1);
+        paces.started_for(of_other.clone(), "", 0);
+        paces.ended_for(&of_other, "", 0);
+        assert_eq!(paces.by_tenant.tenants(), 1);
     }
 
     #[test]
     fn paused_connection_resumes_with_few_steps_and_then_runs_more() {
         let mut paces = Paces::default();
         for _ in 0..fill(&mut paces, "shop", ROOM, at(0)) {
-            paces.ended(&queue("shop"));
+            paces.ended_for(&queue("shop"), "", 0);
             paces.pause(queue("shop"), at(60_000));
         }
         assert_eq!(paces.next_resume(), Some(at(60_000)));
@@ -262,10 +231,10 @@ mod tests {
         assert_eq!(paces.next_resume(), None);
         assert_eq!(fill(&mut paces, "shop", ROOM, at(60_000)), 1);
         for _ in 0..ENDED_FOR_ONE_MORE {
-            paces.ended(&queue("shop"));
+            paces.ended_for(&queue("shop"), "", 0);
             fill(&mut paces, "shop", ROOM, at(60_000));
         }
-        paces.ended(&queue("shop"));
+        paces.ended_for(&queue("shop"), "", 0);
         assert_eq!(fill(&mut paces, "shop", ROOM, at(60_000)), 1);
         assert_eq!(paces.of[&queue("shop")].running, 2);
     }
@@ -273,8 +242,8 @@ mod tests {
     #[test]
     fn idle_connections_are_forgotten() {
         let mut paces = Paces::default();
-        paces.started(queue("never paused"));
-        paces.ended(&queue("never paused"));
+        paces.started_for(queue("never paused"), "", 0);
+        paces.ended_for(&queue("never paused"), "", 0);
         assert!(paces.of.is_empty());
         paces.pause(queue("old"), at(0));
         paces.resume(at(0));

@@ -5,7 +5,7 @@
 //! rule in `tidemill_types::sharing`. Somebody could start many flows, so the same rule holds for all flows of an account
 //! together. It leaves them more, so that a new flow need not wait for the other flows of its account.
 //!
-//! Tenants need no shares, because each worker for Python code belongs to one tenant.
+//! Tenants and their tests have shares too: see [`TenantPlaces`].
 //!
 //! Each leader applies the rule to its part of a worker's places. If the parts are large enough, this leads to the same
 //! shares of the whole worker.
@@ -20,34 +20,25 @@ use std::{
 use tidemill_flow::python::COMPONENT;
 use tidemill_rows::table::{LeaseRow, QueueRow};
 use tidemill_types::{
-    FlowId, StepId, TenantId,
-    sharing::{HELD_PER_FREE, may_have},
+    FlowId, StepId,
+    sharing::{HELD_PER_FREE, Tier, may_have},
 };
 
-use super::{Function, Session, Work, large::LargeTasks, owner};
+use super::{Function, Session, Work, large::LargeTasks, owner, tenant_places::TenantPlaces};
 use crate::{HeldSteps, command::SessionKey};
 
 /// How many times the number of free places all flows of an account may hold: seven eighths of all places, while nobody
 /// else needs any.
 const HELD_BY_ACCOUNT_PER_FREE: usize = 7;
-/// The same for all accounts or connections of a tenant, which can create as many as it likes.
-pub(super) const HELD_BY_TENANT_PER_FREE: usize = 15;
-
-/// Returns whether a tenant that holds `held` places may get one of the `free` ones. It may take the last one if there are
-/// few: a cluster with a single tenant could never use that place otherwise.
-pub(super) const fn tenant_may_have(held: usize, free: usize) -> bool {
-    held <= free.saturating_mul(HELD_BY_TENANT_PER_FREE)
-}
 
 /// The number of shared places that each flow, account and tenant hold at a worker. Contains no zeros.
 #[derive(Debug, Default)]
 pub(super) struct SharedPlaces {
     by_flow: BTreeMap<FlowId, usize>,
     by_account: BTreeMap<Arc<str>, usize>,
-    by_tenant: BTreeMap<TenantId, usize>,
+    by_tenant: TenantPlaces,
     bytes_by_flow: LargeTasks<FlowId>,
     bytes_by_account: LargeTasks<Arc<str>>,
-    bytes_by_tenant: LargeTasks<TenantId>,
 }
 
 impl SharedPlaces {
@@ -57,11 +48,11 @@ impl SharedPlaces {
         // Empty names have no entry: if no account has started a flow, only its own share counts.
         let by_account = self.by_account.get(&row.account);
         let by_account = by_account.copied().unwrap_or_default();
-        let by_tenant = self.by_tenant.get(&row.tenant);
-        let by_tenant = by_tenant.copied().unwrap_or_default();
         may_have(by_flow, 1, free, HELD_PER_FREE)
             && may_have(by_account, 1, free, HELD_BY_ACCOUNT_PER_FREE)
-            && tenant_may_have(by_tenant, free)
+            && self
+                .by_tenant
+                .admit(Tier::of(row.tenant, &row.environment), free)
     }
 
     /// Returns true if the flow of this step may get some of the free bytes.
@@ -71,15 +62,15 @@ impl SharedPlaces {
                 .bytes_by_account
                 .admit(&row.account, HELD_BY_ACCOUNT_PER_FREE, || free)
             && self
-                .bytes_by_tenant
-                .admit(&row.tenant, HELD_BY_TENANT_PER_FREE, || free)
+                .by_tenant
+                .admit_bytes(Tier::of(row.tenant, &row.environment), || free)
     }
 
     fn take(&mut self, row: &QueueRow, bytes: u64) {
         self.bytes_by_flow.take(&row.flow, bytes);
-        self.bytes_by_tenant.take(&row.tenant, bytes);
+        self.by_tenant
+            .take(Tier::of(row.tenant, &row.environment), bytes);
         *self.by_flow.entry(row.flow).or_default() += 1;
-        *self.by_tenant.entry(row.tenant).or_default() += 1;
         if !row.account.is_empty() {
             *self.by_account.entry(row.account.clone()).or_default() += 1;
             self.bytes_by_account.take(&row.account, bytes);
@@ -89,9 +80,9 @@ impl SharedPlaces {
     fn give_back(&mut self, row: &QueueRow, bytes: u64) {
         self.bytes_by_flow.give_back(&row.flow, bytes);
         self.bytes_by_account.give_back(&row.account, bytes);
-        self.bytes_by_tenant.give_back(&row.tenant, bytes);
+        self.by_tenant
+            .give_back(Tier::of(row.tenant, &row.environment), bytes);
         give_back(self.by_flow.entry(row.flow));
-        give_back(self.by_tenant.entry(row.tenant));
         give_back(self.by_account.entry(row.account.clone()));
     }
 }
