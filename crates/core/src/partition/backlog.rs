@@ -18,7 +18,7 @@ use std::{
 use tidemill_rows::table::Message;
 use tidemill_types::{TenantId, Timestamp, sharing::Tier};
 
-use super::Partition;
+use super::{Partition, work::give_back};
 use crate::{Owner, Rejection};
 
 /// The configuration option that limits the backlog of one flow.
@@ -64,7 +64,7 @@ impl Partition {
     /// All flows share the partition's limit. Any flow may use the first half of it. Above that half, a flow may start
     /// only while it has less than an equal share of the half, so that the first flows do not block all others. Tenants
     /// share the half first, and then the flows of each tenant. A single tenant may fill the other half too.
-    /// Other environments than `default` stop when their tenant has half of its share, so that its production can go on.
+    /// Other environments than `default` stop at half of their tenant's share, so that its production can go on.
     pub(super) fn check_backlog(&mut self, owner: Owner) -> Result<(), Rejection> {
         self.check_backlog_of(owner, false)
     }
@@ -122,17 +122,24 @@ impl Partition {
             [work, builtins, lines].map(|all| all.of(owner.tenant));
         let of_tenant = by_workers.steps + built_in.steps + in_line.steps;
         let tests_max = share.div_ceil(2);
-        if tier.is_test && of_tenant >= tests_max {
-            return full("the tenant", of_tenant, LIMIT, tests_max);
+        let of_tests = self.pending_of(Tier {
+            is_test: true,
+            ..tier
+        });
+        // Lines do not know their environments, so all of them count here.
+        let with_lines = of_tests + in_line.steps;
+        if tier.is_test && with_lines >= tests_max {
+            return full(
+                "other environments than `default`",
+                with_lines,
+                LIMIT,
+                tests_max,
+            );
         }
         if of_all < half {
             return Ok(());
         }
-        let of_tests = self.work.by_tier.get(&Tier {
-            is_test: true,
-            ..tier
-        });
-        let of_tenant = of_tenant - of_tests.map_or(0, |steps| steps.saturating_sub(tests_max));
+        let of_tenant = of_tenant - of_tests.saturating_sub(tests_max);
         if self.has_tenants && of_tenant >= share {
             return full("the tenant", of_tenant, LIMIT, share);
         }
@@ -144,14 +151,38 @@ impl Partition {
         Ok(())
     }
 
-    /// Returns how many steps of other tiers wait for workers beyond their largest share. Steps with many messages can create
+    /// Returns how many steps of other tiers are pending beyond their largest share. Steps with many messages can create
     /// any number of them, which must not stop everybody else.
     fn excess_of_others(&self, own: Tier, half: usize) -> usize {
-        let others = self.work.by_tier.iter().filter(|(tier, _)| **tier != own);
+        let (work, builtins) = (&self.work.by_tier.0, &self.builtins.by_tier.0);
+        let only_built_in = builtins.keys().filter(|tier| !work.contains_key(tier));
+        let others = work
+            .keys()
+            .chain(only_built_in)
+            .filter(|tier| **tier != own);
         let share = |tier: &Tier| if tier.is_test { half / 2 } else { half };
         others
-            .map(|(tier, steps)| steps.saturating_sub(share(tier)))
+            .map(|tier| self.pending_of(*tier).saturating_sub(share(tier)))
             .sum()
+    }
+
+    fn pending_of(&self, tier: Tier) -> usize {
+        let both = [&self.work.by_tier, &self.builtins.by_tier];
+        both.iter().filter_map(|all| all.0.get(&tier)).sum()
+    }
+}
+
+/// The number of pending steps of each tier that has some.
+#[derive(Debug, Default)]
+pub(super) struct TierBacklogs(BTreeMap<Tier, usize>);
+
+impl TierBacklogs {
+    pub fn add(&mut self, tier: Tier) {
+        *self.0.entry(tier).or_default() += 1;
+    }
+
+    pub fn remove(&mut self, tier: Tier) {
+        give_back(self.0.entry(tier));
     }
 }
 

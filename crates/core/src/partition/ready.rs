@@ -8,9 +8,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use tidemill_types::{StepId, TenantId};
+use tidemill_types::{StepId, TenantId, sharing::Tier};
 
-use super::backlog::TenantBacklogs;
+use super::backlog::{TenantBacklogs, TierBacklogs};
 use crate::{HeldSteps, Owner};
 
 /// Fuel that each step costs in addition to its expressions, for its rows and journal records.
@@ -28,6 +28,7 @@ struct FlowQueue {
     virtual_time: u64,
     /// Whether the flow's last step was expensive.
     is_expensive: bool,
+    tier: Tier,
 }
 
 /// The pending built-in steps of all flows.
@@ -41,6 +42,7 @@ pub(super) struct Ready {
     /// Virtual times of idle flows, if they are later than `now`.
     ahead: BTreeMap<Owner, u64>,
     tenants: TenantBacklogs,
+    pub by_tier: TierBacklogs,
     /// Virtual time of the flow whose step ran last.
     now: u64,
     len: usize,
@@ -48,14 +50,17 @@ pub(super) struct Ready {
 
 impl Ready {
     /// Adds a step to its flow's queue.
-    pub fn push(&mut self, flow: Owner, step: StepId) {
+    pub fn push(&mut self, flow: Owner, environment: &str, step: StepId) {
         self.len += 1;
         if let Some(queue) = self.queues.get_mut(&flow) {
             queue.steps.push_back(step);
             self.tenants.add(flow.tenant, false);
+            self.by_tier.add(queue.tier);
             return;
         }
         self.tenants.add(flow.tenant, true);
+        let tier = Tier::of(flow.tenant, environment);
+        self.by_tier.add(tier);
         let ahead = self.ahead.remove(&flow).unwrap_or_default();
         let virtual_time = ahead.max(self.now);
         self.order.insert((virtual_time, flow));
@@ -63,6 +68,7 @@ impl Ready {
             steps: VecDeque::from([step]),
             virtual_time,
             is_expensive: virtual_time - self.now > EXPENSIVE_FUEL,
+            tier,
         };
         self.queues.insert(flow, queue);
     }
@@ -85,6 +91,7 @@ impl Ready {
         (queue.virtual_time, queue.is_expensive) = (next, false);
         let is_last = queue.steps.is_empty();
         self.tenants.remove(flow.tenant, is_last);
+        self.by_tier.remove(queue.tier);
         if is_last {
             self.queues.remove(&flow);
             self.remember(flow, next);
@@ -196,8 +203,8 @@ mod tests {
     #[test]
     fn flows_with_equal_costs_take_turns() {
         let mut ready = Ready::default();
-        (0..100).for_each(|n| ready.push(flow(1), step(n)));
-        ready.push(flow(2), step(200));
+        (0..100).for_each(|n| ready.push(flow(1), "", step(n)));
+        ready.push(flow(2), "", step(200));
         let of_tenant = ready.tenants().of(TenantId::DEFAULT);
         assert_eq!((ready.len(), ready.len_of(&flow(1))), (101, 100));
         assert_eq!((of_tenant.steps, of_tenant.flows), (101, 2));
@@ -212,16 +219,16 @@ mod tests {
     fn light_flow_runs_first_until_it_has_cost_as_much_as_heavy_flow() {
         let mut ready = Ready::default();
         let (heavy, light) = (flow(1), flow(2));
-        ready.push(heavy, step(0));
+        ready.push(heavy, "", step(0));
         assert_eq!(ready.pop(&HeldSteps::None), Some((heavy, step(0))));
         ready.charge(heavy, 10 * STEP_COST);
         // The next step arrives while the flow is idle. Its virtual time is still remembered.
-        ready.push(heavy, step(1));
+        ready.push(heavy, "", step(1));
         for n in 0..9 {
-            ready.push(light, step(100 + n));
+            ready.push(light, "", step(100 + n));
             assert_eq!(ready.pop(&HeldSteps::None), Some((light, step(100 + n))));
         }
-        (0..9).for_each(|n| ready.push(light, step(200 + n)));
+        (0..9).for_each(|n| ready.push(light, "", step(200 + n)));
         let next: Vec<Owner> = (0..4)
             .filter_map(|_| ready.pop(&HeldSteps::None))
             .map(|(f, _)| f)
@@ -233,8 +240,8 @@ mod tests {
     fn tenant_with_many_flows_runs_as_many_steps_as_tenant_with_one() {
         let mut ready = Ready::default();
         for n in 0..100 {
-            (0..10).for_each(|number| ready.push(flow_of(1, number), step(n)));
-            ready.push(flow_of(2, 0), step(n));
+            (0..10).for_each(|number| ready.push(flow_of(1, number), "", step(n)));
+            ready.push(flow_of(2, 0), "", step(n));
         }
         let mut of_one = 0;
         for _ in 0..100 {
@@ -248,9 +255,9 @@ mod tests {
     #[test]
     fn idle_flow_gains_no_priority() {
         let mut ready = Ready::default();
-        (0..100).for_each(|n| ready.push(flow(1), step(n)));
+        (0..100).for_each(|n| ready.push(flow(1), "", step(n)));
         (0..50).for_each(|_| assert!(ready.pop(&HeldSteps::None).is_some()));
-        (0..100).for_each(|n| ready.push(flow(2), step(n)));
+        (0..100).for_each(|n| ready.push(flow(2), "", step(n)));
         let of_second = (0..20)
             .filter_map(|_| ready.pop(&HeldSteps::None))
             .filter(|(f, _)| *f == flow(2));

@@ -51,7 +51,7 @@ impl Partition {
                     }
                 };
                 if is_for_leader(&row) {
-                    self.builtins.push(owner(&row), step);
+                    self.builtins.push(owner(&row), &row.environment, step);
                 } else {
                     // The row does not say since when the step waits, so count from now.
                     self.work.enqueue(step, row, now);

@@ -72,7 +72,7 @@ impl Partition {
         let row = self.queue_row(id);
         self.writes.put_fresh(queue_key(id), row.to_bytes());
         if is_for_leader(&row) {
-            self.builtins.push(owner(&row), id);
+            self.builtins.push(owner(&row), &row.environment, id);
         } else {
             let now = self.writes.now();
             self.work.enqueue(id, row, now);

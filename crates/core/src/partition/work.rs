@@ -22,7 +22,9 @@ use tidemill_types::{
     sharing::Tier,
 };
 
-pub(super) use self::{function::Function, idempotency::key_of_step, late::Claim};
+pub(super) use self::{
+    function::Function, idempotency::key_of_step, late::Claim, shares::give_back,
+};
 use self::{
     function::{Name, is_built_in},
     gate::Gate,
@@ -34,7 +36,7 @@ use self::{
     waits::Waits,
     window::Window,
 };
-use super::backlog::{Backlog, TenantBacklogs};
+use super::backlog::{Backlog, TenantBacklogs, TierBacklogs};
 use crate::{
     Owner, Turns,
     command::{RenewLease, SessionKey, SessionUpdate},
@@ -123,8 +125,7 @@ pub(super) struct Work {
     queued_of: BTreeMap<FlowId, usize>,
     /// The same for each tenant.
     tenants: TenantBacklogs,
-    /// The number of pending steps of each tier. Contains no zeros.
-    pub by_tier: BTreeMap<Tier, usize>,
+    pub by_tier: TierBacklogs,
     leases: FxHashMap<StepId, Box<Lease>>,
     /// When each lease expires, in lease time: the partition's time minus `paused_ms`.
     deadlines: BTreeSet<(Timestamp, StepId)>,
@@ -198,7 +199,7 @@ impl Work {
             let of_flow = self.queued_of.entry(row.flow).or_default();
             *of_flow += 1;
             self.tenants.add(row.tenant, *of_flow == 1);
-            *self.by_tier.entry(tier).or_default() += 1;
+            self.by_tier.add(tier);
         }
         if row.concurrency > 0 {
             let gate = self.gates.entry((step.execution, row.node)).or_default();
@@ -237,7 +238,7 @@ impl Work {
             return false;
         };
         self.waits.remove(since);
-        shares::give_back(self.by_tier.entry(tier));
+        self.by_tier.remove(tier);
         if let Some(queued) = self.queued_of.get_mut(&flow) {
             *queued -= 1;
             let is_last = *queued == 0;

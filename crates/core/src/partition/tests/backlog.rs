@@ -369,3 +369,30 @@ fn step_with_many_messages_stops_only_the_starts_of_its_tier() {
         assert_eq!(fill(&mut bench, other).0, starts, "{environment:?}");
     }
 }
+
+#[test]
+fn built_in_steps_of_staging_stop_no_starts_of_production() {
+    let mut bench = bench(1_000, 120);
+    let staging = bench.arm_in("staging", &chain(1), true).expect("it starts");
+    let [staging, production] =
+        [staging, bench.arm(&chain(1))].map(|flow| crate::Owner::of(&bench.scope, flow));
+    // The bench would run real ones at once.
+    for step in 0..500 {
+        let execution = ExecutionId::new(1, HOME, 1);
+        bench
+            .partition
+            .builtins
+            .push(staging, "staging", StepId { execution, step });
+    }
+    assert!(bench.partition.check_backlog(staging).is_err());
+    assert_eq!(bench.partition.check_backlog(production), Ok(()));
+}
+
+#[test]
+fn backlog_of_production_leaves_room_for_testing_a_fix() {
+    let mut bench = bench(40, 120);
+    let production = bench.arm(&chain(1));
+    let staging = bench.arm_in("staging", &chain(1), true).expect("it starts");
+    assert_eq!(fill(&mut bench, production).0, 40);
+    assert_eq!(fill(&mut bench, staging).0, 30);
+}
