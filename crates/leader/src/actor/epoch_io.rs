@@ -164,7 +164,8 @@ impl<D: Supervised> LeaderIo<D, Caller<D>, Proposal> for EpochIo<'_, D> {
         // The wall clock alone would blame a command for a busy machine. The earlier commands of the turn do not count.
         let least = BUSY + (begun - self.turn_begun);
         if lasted >= BUSY && thread_time().saturating_sub(self.thread_time_before) >= least {
-            self.rests.begin(lasted, begun + lasted);
+            let forecast = |subject| decider.forecast(subject, &*self.rows).unwrap_or_default();
+            self.rests.begin(lasted, forecast, begun + lasted);
         }
         Ok(Some(decided))
     }

@@ -30,7 +30,7 @@ pub(super) const REST_MAX: Duration = Duration::from_secs(2);
 /// With this many slow subjects that no forecast has found, all production of a tenant rests. Otherwise, it could delay other
 /// tenants once with each.
 const SURPRISES_MAX: usize = 4;
-/// A larger command is expected to be slow.
+/// A smaller command is never expected to be slow because of its size.
 const LARGE_BYTES: usize = 64 * 1024;
 /// A class whose commands have waited for longer than [`REST_MAX`] keeps only this many. They hold places and bytes of the
 /// mailbox, which the other classes need too.
@@ -59,6 +59,7 @@ pub(super) struct Rests<T> {
     rest_until: Instant,
     /// The last command that `pop` has returned, unless it concerns all tenants.
     last: Option<Taken>,
+    last_bytes: usize,
     /// The last command of this turn that has rested.
     last_rested: Option<Taken>,
     last_sender: Option<TenantId>,
@@ -81,6 +82,8 @@ struct Tenant<T> {
     slow: BTreeMap<Subject, Instant>,
     /// When its last slow commands of the class [`ORDINARY`] have ended.
     surprises: VecDeque<Instant>,
+    /// For production and for tests: half the size of the smallest large command that was slow.
+    slow_from_bytes: [usize; 2],
     /// The classes with commands, in the order of their turns.
     classes: Vec<Class<T>>,
     /// Number of commands in all classes.
@@ -104,6 +107,7 @@ impl<T: Command> Rests<T> {
             tenants: Vec::new(),
             rest_until: now,
             last: None,
+            last_bytes: 0,
             last_rested: None,
             last_sender: None,
             shared_until: now,
@@ -125,17 +129,24 @@ impl<T: Command> Rests<T> {
             .or_else(|| self.pop_queued(queue, forecast, now))
             .or_else(|| self.pop_rested(now))?;
         (self.last, self.has_taken) = (taken, true);
+        self.last_bytes = command.bytes();
         Some(command)
     }
 
     /// Begins a rest, because the command that `pop` has just returned was slow.
-    pub fn begin(&mut self, took: Duration, now: Instant) {
+    pub fn begin(&mut self, took: Duration, forecast: impl Fn(Subject) -> Forecast, now: Instant) {
         let Some(taken) = self.last else { return };
         self.rest_until = now + took.min(REST_MAX);
         let known = self.tenants.iter().position(|one| one.id == taken.tenant);
         let mut tenant =
             known.map_or_else(|| Tenant::new(taken.tenant), |at| self.tenants.remove(at));
-        if tenant.slow.insert(taken.subject, now).is_none() && taken.class == ORDINARY {
+        // The first slow command of a tenant has had no forecast.
+        let is_test = taken.class.is_test || forecast(taken.subject).is_test;
+        if self.last_bytes > LARGE_BYTES {
+            let slow_from = &mut tenant.slow_from_bytes[usize::from(is_test)];
+            *slow_from = (self.last_bytes / 2).clamp(LARGE_BYTES, *slow_from);
+        }
+        if tenant.slow.insert(taken.subject, now).is_none() && taken.class == ORDINARY && !is_test {
             tenant.surprises.push_front(now);
             tenant.surprises.truncate(SURPRISES_MAX);
         }
@@ -212,8 +223,9 @@ impl<T: Command> Rests<T> {
                 earlier.forecast
             } else {
                 let mut class = forecast(subject);
-                class.is_slow |=
-                    command.bytes() > LARGE_BYTES || tenant.slow.contains_key(&subject);
+                class.is_slow |= command.bytes()
+                    > tenant.slow_from_bytes[usize::from(class.is_test)]
+                    || tenant.slow.contains_key(&subject);
                 let is_suspect = class != ORDINARY
                     || (tenant.surprises.len() == SURPRISES_MAX && now < self.shared_until);
                 if !is_suspect || (now >= self.rest_until && tenant.len == 0) {
@@ -244,6 +256,7 @@ impl<T> Tenant<T> {
             id,
             slow: BTreeMap::new(),
             surprises: VecDeque::new(),
+            slow_from_bytes: [usize::MAX; 2],
             classes: Vec::new(),
             len: 0,
         }

@@ -6,7 +6,7 @@ use super::*;
 const SLOW: Duration = Duration::from_millis(300);
 
 /// A digit is a fast command of that tenant. Letters are slow commands of tenant 1, each for another execution: capitals
-/// have a forecast that says so, `s` to `z` are tests, `l` to `o` have 1 MiB, and `k` may not be rejected.
+/// have a forecast that says so, `s` to `z` are tests, `l` to `o` and `z` have 1 MiB, `p` has 100 KB, and `k` may not be rejected.
 /// The number is that of its arrival.
 impl Command for (char, usize) {
     fn about(&self) -> Option<(TenantId, Subject)> {
@@ -15,7 +15,11 @@ impl Command for (char, usize) {
     }
 
     fn bytes(&self) -> usize {
-        usize::from(matches!(self.0, 'l'..='o')) << 20
+        match self.0 {
+            'l'..='o' | 'z' => 1 << 20,
+            'p' => 100_000,
+            _ => 0,
+        }
     }
 
     fn may_be_rejected(&self) -> bool {
@@ -53,7 +57,7 @@ fn order(first: &str, later: &str) -> String {
             (Some(('0'..='9', _)), _) => now += SLOW / 3,
             (Some(_), _) => {
                 now += SLOW;
-                rests.begin(SLOW, now);
+                rests.begin(SLOW, forecast, now);
             }
             (None, Some(end)) => now = end,
             (None, None) => break,
@@ -126,4 +130,10 @@ fn no_command_is_lost_or_overtakes_one_of_its_subject() {
     for count in (1..100).chain([2 * MAILBOX_COMMANDS_MAX]) {
         order(&draw(count), &draw(300));
     }
+}
+
+#[test]
+fn large_command_rests_only_after_a_slow_one_of_its_size_and_tier() {
+    assert_eq!(order("zzl", ""), "zl.z");
+    assert_eq!(order("llp", ""), "lp.l");
 }
