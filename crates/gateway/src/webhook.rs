@@ -29,7 +29,6 @@ use axum::{
 use data_encoding::HEXLOWER;
 use sha2::{Digest as _, Sha256};
 use tidemill_access::{self as access, Credential};
-use tidemill_core::Owner;
 use tidemill_flow::webhook::{self, Headers, Secret};
 use tidemill_leader::{
     checks::{Checks, FlowRef},
@@ -328,8 +327,8 @@ impl Webhooks {
             tenant: config.webhook_tenant_rate,
         };
         let (tier, flow) = party(caller, found);
-        let owner = Owner::of(&caller.scope, flow);
-        self.rates.check(owner, rate_limits, Instant::now())?;
+        self.rates
+            .check((tier, flow), rate_limits, Instant::now())?;
         // All strangers of a tenant have the same scope, so their flows take turns. All tests count as one flow.
         let of_flow = Scope {
             actor: match tier.is_test {
@@ -373,7 +372,7 @@ impl Webhooks {
         body.reserve(message.payload_len(), &self.permits)?;
         let request_id = request_id(&request, trigger)?;
         // Count the request last. Otherwise, anyone could use up the rate limit with invalid requests.
-        self.rates.take(owner, rate_limits, Instant::now())?;
+        self.rates.take((tier, flow), rate_limits, Instant::now())?;
         Ok(Checked {
             request,
             message,

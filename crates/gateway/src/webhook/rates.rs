@@ -9,13 +9,14 @@ use std::{
     time::Duration,
 };
 
-use tidemill_core::Owner;
 use tidemill_node::config::Rate;
 use tidemill_shares as shares;
-use tidemill_types::{FlowId, TenantId, flow::WebhookRateLimit, limits::WEBHOOK_RATES_MAX};
+use tidemill_types::{
+    FlowId, TenantId, flow::WebhookRateLimit, limits::WEBHOOK_RATES_MAX, sharing::Tier,
+};
 use tokio::time::Instant;
 
-use super::answer::ErrorAnswer;
+use super::{answer::ErrorAnswer, permits::Party};
 
 /// Period of a rate limit that does not set `per`.
 const PER_DEFAULT: Duration = Duration::from_secs(1);
@@ -61,8 +62,13 @@ impl RateLimits {
         self.flow.map(shared)
     }
 
-    fn of_tenant(self) -> Option<shares::Rate> {
-        self.tenant.map(shared)
+    /// Both tiers use the same bucket, but tests cannot take its second half. So they get only the rate that production leaves.
+    fn of_tenant(self, tier: Tier) -> Option<shares::Rate> {
+        let mut rate = shared(self.tenant?);
+        if tier.is_test {
+            rate.burst = rate.burst.div_ceil(2);
+        }
+        Some(rate)
     }
 }
 
@@ -79,15 +85,15 @@ impl Rates {
     }
 
     /// Checks the limits without counting the request. This avoids reading a body that would then be rejected.
-    pub fn check(&self, owner: Owner, limits: RateLimits, now: Instant) -> Result<(), ErrorAnswer> {
-        self.lock().check(owner, limits, now)
+    pub fn check(&self, party: Party, limits: RateLimits, now: Instant) -> Result<(), ErrorAnswer> {
+        self.lock().check(party, limits, now)
     }
 
     /// Counts a request, or rejects it.
-    pub fn take(&self, owner: Owner, limits: RateLimits, now: Instant) -> Result<(), ErrorAnswer> {
+    pub fn take(&self, party: Party, limits: RateLimits, now: Instant) -> Result<(), ErrorAnswer> {
         let mut counted = self.lock();
-        counted.check(owner, limits, now)?;
-        let Owner { tenant, flow } = owner;
+        counted.check(party, limits, now)?;
+        let (tier, flow) = party;
         if let Some(rate) = limits.of_flow() {
             if !counted.flows.has_room(&flow, now) {
                 return Err(ErrorAnswer::overloaded(
@@ -97,19 +103,24 @@ impl Rates {
             }
             counted.flows.count(flow, rate, now);
         }
-        if let Some(rate) = limits.of_tenant() {
-            counted.tenants.count(tenant, rate, now);
+        if let Some(rate) = limits.of_tenant(tier) {
+            counted.tenants.count(tier.tenant, rate, now);
         }
         Ok(())
     }
 }
 
 impl Counted {
-    fn check(&self, owner: Owner, limits: RateLimits, now: Instant) -> Result<(), ErrorAnswer> {
+    fn check(
+        &self,
+        (tier, flow): Party,
+        limits: RateLimits,
+        now: Instant,
+    ) -> Result<(), ErrorAnswer> {
         let of_flow = limits.of_flow();
-        let of_flow = of_flow.map(|rate| self.flows.wait(&owner.flow, rate, now));
-        let of_tenant = limits.of_tenant();
-        let of_tenant = of_tenant.map(|rate| self.tenants.wait(&owner.tenant, rate, now));
+        let of_flow = of_flow.map(|rate| self.flows.wait(&flow, rate, now));
+        let of_tenant = limits.of_tenant(tier);
+        let of_tenant = of_tenant.map(|rate| self.tenants.wait(&tier.tenant, rate, now));
         for (wait, limit, message) in [
             (
                 of_flow,
@@ -136,15 +147,15 @@ mod tests {
 
     use super::*;
 
-    fn flow(number: u64) -> Owner {
+    fn flow(number: u64) -> Party {
         flow_of(0, number)
     }
 
-    fn flow_of(tenant: u32, number: u64) -> Owner {
-        Owner {
-            tenant: TenantId(tenant),
-            flow: FlowId::new(0, PartitionId(1), number),
-        }
+    fn flow_of(tenant: u32, number: u64) -> Party {
+        (
+            Tier::production(TenantId(tenant)),
+            FlowId::new(0, PartitionId(1), number),
+        )
     }
 
     fn rate(requests: u32, seconds: u64, burst: u32) -> Option<Rate> {
@@ -241,5 +252,25 @@ mod tests {
             .take(other, limits, later)
             .expect("full buckets are removed");
         assert_eq!(rates.lock().flows.parties(), 1);
+    }
+
+    #[test]
+    fn tests_get_only_the_rate_that_production_leaves() {
+        let (rates, begun) = (Rates::default(), Instant::now());
+        let limits = RateLimits {
+            flow: None,
+            tenant: rate(10, 1, 10),
+        };
+        let staging = Tier::of(TenantId::DEFAULT, "staging");
+        let mut of_tests = 0;
+        for tenth in 0..100 {
+            let now = begun + Duration::from_millis(100 * tenth);
+            let flood = (1..50).filter(|n| rates.take((staging, flow(*n).1), limits, now).is_ok());
+            of_tests += flood.count();
+            if tenth % 5 != 4 {
+                rates.take(flow(0), limits, now).expect("8 a second");
+            }
+        }
+        assert_eq!(of_tests, 5 + 19, "half of the burst, then 2 a second");
     }
 }
