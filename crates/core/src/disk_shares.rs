@@ -17,7 +17,7 @@ use tidemill_rows::{
         node_states_prefix, occurrences_prefix, plan_versions_prefix,
     },
 };
-use tidemill_types::{FlowId, PartitionId, TenantId};
+use tidemill_types::{FlowId, PartitionId, TenantId, sharing::Tier};
 
 use crate::{Damage, Owner, Rows, write_buffer};
 
@@ -31,7 +31,11 @@ const BYTES_IGNORED: u64 = 1 << 20;
 
 /// How many bytes each tenant and each flow store.
 #[derive(Debug, Default)]
-pub struct DiskUse(BTreeMap<TenantId, TenantUse>);
+pub struct DiskUse {
+    tenants: BTreeMap<TenantId, TenantUse>,
+    /// The flows outside of `default`, including those that store nothing yet.
+    tests: BTreeMap<TenantId, BTreeSet<FlowId>>,
+}
 
 /// How many bytes a tenant stores.
 #[derive(Debug, Default)]
@@ -50,7 +54,8 @@ impl DiskUse {
     }
 
     /// Adds what the flows of one partition store besides their executions: the states of their nodes, their plans, also those
-    /// of trials, and the ledgers of their schedules. `size_of` estimates the size of a range of keys.
+    /// of trials, and the ledgers of their schedules. `size_of` estimates the size of a range of keys. Also notes which
+    /// flows are tests.
     ///
     /// # Errors
     /// [`Damage`] if the rows cannot be read.
@@ -63,10 +68,19 @@ impl DiskUse {
         let mut owners = Vec::new();
         let armed = key::prefix(partition, Table::ArmedFlow);
         write_buffer::visit(rows, &armed, |key, value| {
-            if let (Some(flow), Ok(ArmedFlowRow { tenant, .. })) =
-                (flow_of_key(key), ArmedFlowRow::from_bytes(value))
+            if let (
+                Some(flow),
+                Ok(ArmedFlowRow {
+                    tenant,
+                    environment,
+                    ..
+                }),
+            ) = (flow_of_key(key), ArmedFlowRow::from_bytes(value))
             {
                 owners.push(Owner { tenant, flow });
+                if Tier::of(tenant, &environment).is_test {
+                    self.tests.entry(tenant).or_default().insert(flow);
+                }
             }
             Ok::<_, Damage>(true)
         })?;
@@ -93,7 +107,7 @@ impl DiskUse {
 
     /// Adds bytes that a flow stores elsewhere.
     pub fn add(&mut self, owner: Owner, bytes: u64) {
-        let tenant = self.0.entry(owner.tenant).or_default();
+        let tenant = self.tenants.entry(owner.tenant).or_default();
         tenant.bytes += bytes;
         *tenant.flows.entry(owner.flow).or_default() += bytes;
     }
@@ -101,7 +115,7 @@ impl DiskUse {
     /// Returns how many bytes all flows store.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.0.values().map(|tenant| tenant.bytes).sum()
+        self.tenants.values().map(|tenant| tenant.bytes).sum()
     }
 
     /// Returns the flows that store the most, with their sizes, largest first.
@@ -112,7 +126,7 @@ impl DiskUse {
             let flows = stored.flows.clone().into_iter();
             flows.map(move |(flow, bytes)| (Owner { tenant, flow }, bytes))
         };
-        let mut flows: Vec<_> = self.0.iter().flat_map(of_tenant).collect();
+        let mut flows: Vec<_> = self.tenants.iter().flat_map(of_tenant).collect();
         flows.sort_unstable_by_key(|(_, bytes)| Reverse(*bytes));
         flows.truncate(count);
         flows
@@ -121,20 +135,31 @@ impl DiskUse {
     /// Returns the flows that store more than an equal share of what their tenant stores. Tenants that store less than an
     /// equal share of everything are left out. With `of_tenants`, the result also contains the tenants that store more.
     ///
-    /// Everybody may store `share_min` bytes: whoever stores less is not the cause of a full disk.
+    /// Everybody may store `share_min` bytes: whoever stores less is not the cause of a full disk. The tests of a tenant
+    /// count as one flow, which may store only that much. So they wait before production does.
     #[must_use]
     pub fn over_share(&self, share_min: u64, of_tenants: bool) -> OverShare {
-        let equal = equal_share(self.0.values().map(|tenant| tenant.bytes));
+        let equal = equal_share(self.bytes(), self.tenants.len());
         let mut over = OverShare::default();
-        for (tenant, stored) in &self.0 {
+        for (tenant, stored) in &self.tenants {
             if stored.bytes < equal {
                 continue;
             }
             if of_tenants && stored.bytes > equal.max(share_min) {
                 over.tenants.insert(*tenant);
             }
-            let share = equal_share(stored.flows.values().copied()).max(share_min);
-            let flows = stored.flows.iter().filter(|(_, bytes)| **bytes > share);
+            let mut production = stored.flows.clone();
+            let tests = self.tests.get(tenant).into_iter().flatten();
+            let of_tests: u64 = tests
+                .clone()
+                .filter_map(|flow| production.remove(flow))
+                .sum();
+            if of_tests > share_min {
+                over.tests.extend(tests);
+            }
+            let parties = production.len() + usize::from(of_tests > 0);
+            let share = equal_share(stored.bytes, parties).max(share_min);
+            let flows = production.iter().filter(|(_, bytes)| **bytes > share);
             over.flows.extend(flows.map(|(flow, _)| *flow));
         }
         over
@@ -165,11 +190,11 @@ pub(crate) fn visit_sizes(
     })
 }
 
-fn equal_share(sizes: impl ExactSizeIterator<Item = u64>) -> u64 {
+fn equal_share(bytes: u64, parties: usize) -> u64 {
     // Whoever stores everything must leave space for somebody who stores nothing yet.
-    let count = sizes.len().max(2) as u64;
+    let count = parties.max(2) as u64;
     // Rounded up, so that nobody has more than the share if all have the same.
-    sizes.sum::<u64>().div_ceil(count)
+    bytes.div_ceil(count)
 }
 
 /// The tenants and flows that store more than their equal share.
@@ -177,20 +202,24 @@ fn equal_share(sizes: impl ExactSizeIterator<Item = u64>) -> u64 {
 pub struct OverShare {
     tenants: BTreeSet<TenantId>,
     flows: BTreeSet<FlowId>,
+    /// The flows of the test tiers that store too much.
+    tests: BTreeSet<FlowId>,
 }
 
 impl OverShare {
     /// Returns true if nobody is over their share.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.tenants.is_empty() && self.flows.is_empty()
+        self.tenants.is_empty() && self.flows.is_empty() && self.tests.is_empty()
     }
 
-    /// Returns whether the flow or its tenant is over its share, as a text. Returns `None` if neither is.
+    /// Returns whether the flow, its tier or its tenant is over its share, as a text. Returns `None` if none is.
     #[must_use]
     pub fn culprit(&self, owner: Owner) -> Option<&'static str> {
         if self.flows.contains(&owner.flow) {
             Some("this flow")
+        } else if self.tests.contains(&owner.flow) {
+            Some("this tenant, in its environments other than default,")
         } else {
             self.tenants
                 .contains(&owner.tenant)

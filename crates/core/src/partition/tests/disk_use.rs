@@ -131,3 +131,28 @@ fn steps_of_a_flow_over_its_share_wait_until_there_is_space() {
         bench.grants.clear();
     }
 }
+
+#[test]
+fn many_small_tests_wait_before_production() {
+    let mut bench = Bench::new();
+    let mut arm = |environment| crate::Owner {
+        tenant: bench.scope.tenant,
+        flow: bench.arm_in(environment, TRANSFORM, true).expect("armed"),
+    };
+    let (production, empty, tests) = (arm(""), arm("dev"), ["staging"; 20].map(arm));
+    let waits = |of_each_test| {
+        let mut stored = DiskUse::from_iter(tests.map(|test| (test, of_each_test)));
+        stored.add(production, 150);
+        stored
+            .add_lasting(HOME, &bench.rows, |_, _| 0)
+            .expect("no damage");
+        let over = stored.over_share(100, false);
+        [production, tests[0], empty].map(|owner| over.culprit(owner).is_some())
+    };
+    assert_eq!(waits(10), [false, true, true]);
+    assert_eq!(
+        waits(1),
+        [true, false, false],
+        "these tests are not the cause"
+    );
+}
