@@ -125,6 +125,7 @@ mod tests {
                 .map(|host| take(client, host))
                 .collect();
             assert!(take("1/@dev", 0).is_none());
+            assert!(take("1/connection/admin@erp@default", 0).is_some());
             assert!(take("1/", 0).is_some() && take("1/connection/shop", 0).is_some());
         }
     }

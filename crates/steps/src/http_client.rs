@@ -8,7 +8,7 @@ use tidemill_access::secrets::Credentials;
 use tidemill_http::{Answer, Client, Credentials as Authentication, Failure, Request};
 use tidemill_http_step::{error_row, fatal, target};
 use tidemill_rows::table::ErrorRow;
-use tidemill_types::TenantId;
+use tidemill_types::{TenantId, environment::shown};
 
 use crate::{
     Node,
@@ -81,7 +81,8 @@ pub async fn client(
         });
     }
     let target = target(&found.connection, found.secret("tls.key").cloned())?;
-    let id = format!("{tenant}/connection/{name}");
+    // The end decides the tier, and a plain name such as `admin@erp` would look like a test.
+    let id = format!("{tenant}/connection/{name}@{}", shown(&found.environment));
     // The time and not the revision: a connection that was deleted and created again begins with the same revisions.
     let changed_at = u64::try_from(found.changed_at.0).unwrap_or_default();
     let client = node.http.client(&id, changed_at, || target);

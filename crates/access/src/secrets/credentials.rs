@@ -23,6 +23,8 @@ pub struct Credentials {
     pub revision: u64,
     /// When the connection was changed, by the clock of the catalog's leader.
     pub changed_at: Timestamp,
+    /// The environment of the connection; empty for `default`.
+    pub environment: String,
     /// Everything but the secrets, which are unset here.
     pub connection: Connection,
     secrets: BTreeMap<String, SecretString>,
@@ -173,7 +175,8 @@ impl Node {
             tenant,
             ..Scope::open()
         };
-        let stored = Scoped::new(rows.clone(), &scope).stored_resource(&kind, name)?;
+        let scoped = Scoped::new(rows.clone(), &scope);
+        let stored = scoped.stored_resource(&kind, name)?;
         let stored = stored.unwrap_or_default();
         let Some(Spec::Connection(mut connection)) = stored.spec else {
             let message = format!("there is no connection {name:?}");
@@ -186,7 +189,9 @@ impl Node {
         }
         let changed_at = stored.updated_at.as_ref().map(convert::timestamp_from);
         let changed_at = changed_at.unwrap_or_default();
+        let environment = scoped.environment_of(name)?;
         if let Some(kept) = kept
+            && kept.environment == environment
             && (kept.revision, kept.changed_at) == (stored.revision, changed_at)
         {
             return Ok(kept);
@@ -209,6 +214,7 @@ impl Node {
         Ok(Arc::new(Credentials {
             revision: stored.revision,
             changed_at,
+            environment: environment.to_owned(),
             connection,
             secrets,
         }))
@@ -227,6 +233,7 @@ mod tests {
             value: Arc::new(Credentials {
                 revision: 1,
                 changed_at: Timestamp(0),
+                environment: String::new(),
                 connection: Connection::default(),
                 secrets: BTreeMap::new(),
             }),

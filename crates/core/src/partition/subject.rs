@@ -1,7 +1,7 @@
 //! Tells a leader what a command is about before it decides the command, so that slow ones can wait for the others.
 
 use tidemill_rows::table::{ArmedFlowRow, CallKind, ExecutionRow, armed_flow_key, execution_key};
-use tidemill_types::{ExecutionId, FlowId};
+use tidemill_types::{ExecutionId, FlowId, sharing::Tier};
 
 use super::Partition;
 use crate::{
@@ -67,25 +67,25 @@ impl Partition {
     /// itself reports that.
     #[must_use]
     pub fn forecast(&self, subject: Subject, rows: &dyn Rows) -> Option<Forecast> {
-        let forecast = |environment: &str, is_slow| {
-            let is_test = !environment.is_empty();
+        let forecast = |tenant, environment: &str, is_slow| {
+            let is_test = Tier::of(tenant, environment).is_test;
             Some(Forecast { is_test, is_slow })
         };
         let here = self.writes.partition();
         match subject {
             Subject::Flow(id) if id.partition() == here => {
                 if let Some(known) = self.flows.get(&id) {
-                    return forecast(&known.row.environment, false);
+                    return forecast(known.row.tenant, &known.row.environment, false);
                 }
                 let row: ArmedFlowRow = self.writes.read(rows, &armed_flow_key(id)).ok()??;
-                forecast(&row.environment, false)
+                forecast(row.tenant, &row.environment, false)
             }
             Subject::Execution(id) if id.partition() == here => {
                 if let Some(known) = self.executions.get(&id) {
-                    return forecast(&known.row.environment, false);
+                    return forecast(known.row.tenant, &known.row.environment, false);
                 }
                 let row: ExecutionRow = self.writes.read(rows, &execution_key(id)).ok()??;
-                forecast(&row.environment, row.steps > MANY_STEPS)
+                forecast(row.tenant, &row.environment, row.steps > MANY_STEPS)
             }
             _ => None,
         }

@@ -155,6 +155,11 @@ pub(super) struct Work {
     now: Timestamp,
 }
 
+/// Returns the tier of a pending step. The name of its connection does not tell it: `admin@erp` may be a plain name.
+fn tier(row: &QueueRow) -> Tier {
+    Tier::of(row.tenant, &row.environment)
+}
+
 /// Returns the flow of a pending step, with its tenant.
 pub(super) const fn owner(row: &QueueRow) -> Owner {
     Owner {
@@ -186,7 +191,7 @@ impl Work {
     /// Adds a step that is pending since `now` to the queue of its function.
     /// Holds the step back if its flow node already runs as many steps as it may.
     pub fn enqueue(&mut self, step: StepId, row: QueueRow, now: Timestamp) {
-        let tier = Tier::of(row.tenant, &row.environment);
+        let tier = tier(&row);
         let queued = Queued {
             tier,
             flow: row.flow,
@@ -306,7 +311,7 @@ impl Work {
             if is_built_in(&row.component) {
                 let queue = Function::of(row);
                 self.paces
-                    .ended_for(&queue, &lease.row.account, lease.bytes);
+                    .ended_for(&queue, tier(row), &lease.row.account, lease.bytes);
                 self.open.open_crowded();
                 self.open_again(queue);
             }
@@ -379,7 +384,7 @@ impl Work {
         self.tokens.add(row.token);
         if let Some(queue) = row.queue.as_ref().filter(|row| is_built_in(&row.component)) {
             self.paces
-                .started_for(Function::of(queue), &row.account, bytes);
+                .started_for(Function::of(queue), tier(queue), &row.account, bytes);
         }
         if let Some(key) = session {
             self.take_share(key, &row, bytes);

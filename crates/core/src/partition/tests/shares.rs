@@ -228,7 +228,8 @@ fn many_slow_flows_of_staging_leave_places_and_bytes_for_production() {
                 let flow = bench.arm_in(["staging", "dev"][number % 2], &document, true);
                 bench.start(flow.expect("it starts"), data.clone());
             }
-            let production = bench.arm(document);
+            // There is no environment `erp`, so this is a plain name.
+            let production = bench.arm(&document.replace("shop", "admin@erp"));
             bench.start(production, data);
             assert_eq!(bench.running().last(), Some(&production), "{document}");
             while !bench.grants.is_empty() {

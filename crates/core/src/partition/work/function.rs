@@ -7,7 +7,7 @@ use std::{
 
 use tidemill_flow::{Builtin, python};
 use tidemill_rows::table::QueueRow;
-use tidemill_types::{FlowId, TenantId, environment, sharing::Tier};
+use tidemill_types::{FlowId, TenantId, environment};
 
 /// Identifies a queue, or the sessions that serve the same queues.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,7 +25,7 @@ pub(in crate::partition) enum Name {
     /// The steps of a function. Sessions with an empty name serve all functions.
     Function(Arc<str>),
     /// The built-in steps of a flow that have no connection. They call different APIs.
-    Flow(FlowId, Tier),
+    Flow(FlowId),
     /// The built-in steps of a connection, or its Python code.
     Connection(Arc<str>),
     /// Only for sessions: the steps of all connections of this agent.
@@ -70,10 +70,7 @@ impl Function {
     /// Returns the queue that a pending step belongs to.
     pub(super) fn of(row: &QueueRow) -> Self {
         let (name, environment) = match (is_built_in(&row.component), row.connection.is_empty()) {
-            (true, true) => (
-                Name::Flow(row.flow, Tier::of(row.tenant, &row.environment)),
-                Arc::default(),
-            ),
+            (true, true) => (Name::Flow(row.flow), Arc::default()),
             (true, false) => (Name::Connection(row.connection.clone()), Arc::default()),
             (false, false) => (
                 Name::Connection(row.connection.clone()),
@@ -89,15 +86,6 @@ impl Function {
             component: row.component.clone(),
             name,
             environment,
-        }
-    }
-
-    /// Returns the tier of the steps in this queue.
-    pub(super) fn tier(&self) -> Tier {
-        match &self.name {
-            Name::Flow(_, tier) => *tier,
-            Name::Connection(name) => Tier::of(self.tenant, environment::of_connection(name)),
-            Name::Function(_) | Name::Agent(_) => Tier::of(self.tenant, &self.environment),
         }
     }
 

@@ -12,6 +12,7 @@ use tidemill_rows::{
 use tidemill_types::{
     StepId, TaskId, Timestamp,
     limits::{JOIN_BYTES_MAX, LEASE_MS_MIN, MACHINE_STEPS_MAX},
+    sharing::Tier,
 };
 
 use super::{
@@ -95,8 +96,9 @@ impl Work {
     }
 
     /// Returns true if a step of this queue can be leased now.
-    pub(super) fn can_lease(&self, queue: &Function, now: Timestamp) -> bool {
-        self.has_free_session(queue) && (!queue.is_built_in() || self.is_within_share(queue, now))
+    pub(super) fn can_lease(&self, queue: &Function, tier: Tier, now: Timestamp) -> bool {
+        self.has_free_session(queue)
+            && (!queue.is_built_in() || self.is_within_share(queue, tier, now))
     }
 
     /// Returns the places of the machines for this queue that this partition does not use. The limits of their sessions would
@@ -109,10 +111,10 @@ impl Work {
     }
 
     /// Returns true if a queue of a built-in component may have more of its workers.
-    fn is_within_share(&self, queue: &Function, now: Timestamp) -> bool {
+    fn is_within_share(&self, queue: &Function, tier: Tier, now: Timestamp) -> bool {
         if self.is_for_agent(queue) {
             // All connections of an agent belong to one tenant.
-            return self.paces.admits(queue, usize::MAX, now)
+            return self.paces.admits(queue, tier, usize::MAX, now)
                 && self.paces.running(queue) <= HELD_AT_AGENT_PER_FREE * self.free_at_agent(queue);
         }
         let keys = self.served_by.get(&queue.whole_component());
@@ -127,7 +129,8 @@ impl Work {
                 .map(Session::free_bytes)
                 .fold(0, u64::saturating_add)
         };
-        self.paces.admits(queue, places.sum(), now) && self.paces.admits_bytes(queue, bytes)
+        self.paces.admits(queue, tier, places.sum(), now)
+            && self.paces.admits_bytes(queue, tier, bytes)
     }
 
     /// Looks at an expired lease again after its usual time.

@@ -125,13 +125,15 @@ impl Work {
     pub(super) fn next_open(&mut self, now: Timestamp) -> Option<Function> {
         loop {
             let next = self.first_open()?.clone();
-            let has_steps = self.queues.contains_key(&next);
-            if has_steps && self.can_lease(&next, now) {
+            // All steps of a queue have the same tier.
+            let first = self.queues.get(&next).map(|queue| queue.fronts().next());
+            let tier = first.map(|step| step.map(|(_, row)| super::tier(row)).unwrap_or_default());
+            if tier.is_some_and(|tier| self.can_lease(&next, tier, now)) {
                 return Some(next);
             }
             if !self.open.queues.remove(&next) {
                 self.open.built_in.remove(&next);
-                if has_steps && self.paces.admits(&next, usize::MAX, now) {
+                if tier.is_some_and(|tier| self.paces.admits(&next, tier, usize::MAX, now)) {
                     self.open.crowded.insert(next);
                 }
             }

@@ -12,7 +12,7 @@
 
 use std::collections::BTreeMap;
 
-use tidemill_types::{Timestamp, agent::agent_of_account};
+use tidemill_types::{Timestamp, agent::agent_of_account, sharing::Tier};
 
 use super::{Function, large::LargeTasks, tenant_places::TenantPlaces};
 
@@ -46,19 +46,19 @@ pub(super) struct Paces {
 impl Paces {
     /// Counts a step that a worker with this account has leased. The steps at agents use no places of the nodes, so they do
     /// not count for their tenant.
-    pub fn started_for(&mut self, queue: Function, account: &str, bytes: u64) {
+    pub fn started_for(&mut self, queue: Function, tier: Tier, account: &str, bytes: u64) {
         if agent_of_account(account).is_none() {
             self.bytes_by_queue.take(&queue, bytes);
-            self.by_tenant.take(queue.tier(), bytes);
+            self.by_tenant.take(tier, bytes);
         }
         self.of.entry(queue).or_default().running += 1;
     }
 
     /// Stops counting a step whose lease has ended.
-    pub fn ended_for(&mut self, queue: &Function, account: &str, bytes: u64) {
+    pub fn ended_for(&mut self, queue: &Function, tier: Tier, account: &str, bytes: u64) {
         if agent_of_account(account).is_none() {
             self.bytes_by_queue.give_back(queue, bytes);
-            self.by_tenant.give_back(queue.tier(), bytes);
+            self.by_tenant.give_back(tier, bytes);
         }
         let Some(pace) = self.of.get_mut(queue) else {
             return;
@@ -78,9 +78,8 @@ impl Paces {
     }
 
     /// Returns whether the large tasks of a connection and of its tenant leave enough of the workers' bytes free.
-    pub fn admits_bytes(&self, queue: &Function, free: impl Fn() -> u64) -> bool {
-        self.bytes_by_queue.admit(queue, 1, &free)
-            && self.by_tenant.admit_bytes(queue.tier(), &free)
+    pub fn admits_bytes(&self, queue: &Function, tier: Tier, free: impl Fn() -> u64) -> bool {
+        self.bytes_by_queue.admit(queue, 1, &free) && self.by_tenant.admit_bytes(tier, &free)
     }
 
     /// Starts no steps of the connection until this time, and fewer at once after it.
@@ -127,8 +126,8 @@ impl Paces {
 
     /// Returns true if another step of the connection may run. `free` is the number of steps that the workers can still
     /// accept, from all connections.
-    pub fn admits(&self, queue: &Function, free: usize, now: Timestamp) -> bool {
-        self.by_tenant.admit(queue.tier(), free)
+    pub fn admits(&self, queue: &Function, tier: Tier, free: usize, now: Timestamp) -> bool {
+        self.by_tenant.admit(tier, free)
             && self.of.get(queue).is_none_or(|pace| {
                 pace.paused_until <= now
                     && pace.limit.is_none_or(|limit| pace.running < limit)
@@ -165,6 +164,7 @@ mod tests {
 
     use super::*;
 
+    const TIER: Tier = Tier::production(TenantId::DEFAULT);
     const ROOM: usize = 1_000;
 
     fn queue(connection: &str) -> Function {
@@ -178,8 +178,8 @@ mod tests {
     /// Starts as many steps as the connection may run, and returns their number.
     fn fill(paces: &mut Paces, connection: &str, room: usize, now: Timestamp) -> usize {
         let mut started = 0;
-        while started < room && paces.admits(&queue(connection), room - started, now) {
-            paces.started_for(queue(connection), "", 0);
+        while started < room && paces.admits(&queue(connection), TIER, room - started, now) {
+            paces.started_for(queue(connection), TIER, "", 0);
             started += 1;
         }
         started
@@ -210,9 +210,10 @@ mod tests {
             tenant: TenantId(7),
             ..queue("shop")
         };
-        assert!(paces.admits(&of_other, free, at(0)));
-        paces.started_for(of_other.clone(), "", 0);
-        paces.ended_for(&of_other, "", 0);
+        let tier = Tier::production(of_other.tenant);
+        assert!(paces.admits(&of_other, tier, free, at(0)));
+        paces.started_for(of_other.clone(), tier, "", 0);
+        paces.ended_for(&of_other, tier, "", 0);
         assert_eq!(paces.by_tenant.tenants(), 1);
     }
 
@@ -220,7 +221,7 @@ mod tests {
     fn paused_connection_resumes_with_few_steps_and_then_runs_more() {
         let mut paces = Paces::default();
         for _ in 0..fill(&mut paces, "shop", ROOM, at(0)) {
-            paces.ended_for(&queue("shop"), "", 0);
+            paces.ended_for(&queue("shop"), TIER, "", 0);
             paces.pause(queue("shop"), at(60_000));
         }
         assert_eq!(paces.next_resume(), Some(at(60_000)));
@@ -231,10 +232,10 @@ mod tests {
         assert_eq!(paces.next_resume(), None);
         assert_eq!(fill(&mut paces, "shop", ROOM, at(60_000)), 1);
         for _ in 0..ENDED_FOR_ONE_MORE {
-            paces.ended_for(&queue("shop"), "", 0);
+            paces.ended_for(&queue("shop"), TIER, "", 0);
             fill(&mut paces, "shop", ROOM, at(60_000));
         }
-        paces.ended_for(&queue("shop"), "", 0);
+        paces.ended_for(&queue("shop"), TIER, "", 0);
         assert_eq!(fill(&mut paces, "shop", ROOM, at(60_000)), 1);
         assert_eq!(paces.of[&queue("shop")].running, 2);
     }
@@ -242,8 +243,8 @@ mod tests {
     #[test]
     fn idle_connections_are_forgotten() {
         let mut paces = Paces::default();
-        paces.started_for(queue("never paused"), "", 0);
-        paces.ended_for(&queue("never paused"), "", 0);
+        paces.started_for(queue("never paused"), TIER, "", 0);
+        paces.ended_for(&queue("never paused"), TIER, "", 0);
         assert!(paces.of.is_empty());
         paces.pause(queue("old"), at(0));
         paces.resume(at(0));

@@ -21,10 +21,10 @@ use tidemill_flow::python::COMPONENT;
 use tidemill_rows::table::{LeaseRow, QueueRow};
 use tidemill_types::{
     FlowId, StepId,
-    sharing::{HELD_PER_FREE, Tier, may_have},
+    sharing::{HELD_PER_FREE, may_have},
 };
 
-use super::{Function, Session, Work, large::LargeTasks, owner, tenant_places::TenantPlaces};
+use super::{Function, Session, Work, large::LargeTasks, owner, tenant_places::TenantPlaces, tier};
 use crate::{HeldSteps, command::SessionKey};
 
 /// How many times the number of free places all flows of an account may hold: seven eighths of all places, while nobody
@@ -50,9 +50,7 @@ impl SharedPlaces {
         let by_account = by_account.copied().unwrap_or_default();
         may_have(by_flow, 1, free, HELD_PER_FREE)
             && may_have(by_account, 1, free, HELD_BY_ACCOUNT_PER_FREE)
-            && self
-                .by_tenant
-                .admit(Tier::of(row.tenant, &row.environment), free)
+            && self.by_tenant.admit(tier(row), free)
     }
 
     /// Returns true if the flow of this step may get some of the free bytes.
@@ -61,15 +59,12 @@ impl SharedPlaces {
             && self
                 .bytes_by_account
                 .admit(&row.account, HELD_BY_ACCOUNT_PER_FREE, || free)
-            && self
-                .by_tenant
-                .admit_bytes(Tier::of(row.tenant, &row.environment), || free)
+            && self.by_tenant.admit_bytes(tier(row), || free)
     }
 
     fn take(&mut self, row: &QueueRow, bytes: u64) {
         self.bytes_by_flow.take(&row.flow, bytes);
-        self.by_tenant
-            .take(Tier::of(row.tenant, &row.environment), bytes);
+        self.by_tenant.take(tier(row), bytes);
         *self.by_flow.entry(row.flow).or_default() += 1;
         if !row.account.is_empty() {
             *self.by_account.entry(row.account.clone()).or_default() += 1;
@@ -80,8 +75,7 @@ impl SharedPlaces {
     fn give_back(&mut self, row: &QueueRow, bytes: u64) {
         self.bytes_by_flow.give_back(&row.flow, bytes);
         self.bytes_by_account.give_back(&row.account, bytes);
-        self.by_tenant
-            .give_back(Tier::of(row.tenant, &row.environment), bytes);
+        self.by_tenant.give_back(tier(row), bytes);
         give_back(self.by_flow.entry(row.flow));
         give_back(self.by_account.entry(row.account.clone()));
     }
