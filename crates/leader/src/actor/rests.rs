@@ -25,6 +25,8 @@ use tokio::time::Instant;
 
 /// For this time, a subject counts as slow, and a partition as shared between tenants.
 const REMEMBERED: Duration = Duration::from_secs(60);
+/// Time between two searches for slow commands to forget. A leader may take thousands of turns in a second.
+const FORGET_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum duration of a rest, because leases must be renewed.
 pub(super) const REST_MAX: Duration = Duration::from_secs(2);
 /// With this many slow subjects that no forecast has found, all production of a tenant rests. Otherwise, it could delay other
@@ -64,6 +66,7 @@ pub(super) struct Rests<T> {
     last_rested: Option<Taken>,
     last_sender: Option<TenantId>,
     shared_until: Instant,
+    forget_at: Instant,
     /// Rested commands go first in every other turn, so that neither they nor the others can be shut out.
     rested_go_first: bool,
     has_taken: bool,
@@ -82,8 +85,8 @@ struct Tenant<T> {
     slow: BTreeMap<Subject, Instant>,
     /// When its last slow commands of the class [`ORDINARY`] have ended.
     surprises: VecDeque<Instant>,
-    /// For production and for tests: half the size of the smallest large command that was slow.
-    slow_from_bytes: [usize; 2],
+    /// For production and for tests: half the size of each large command that was slow, and when it has ended.
+    slow_from_bytes: [BTreeMap<usize, Instant>; 2],
     /// The classes with commands, in the order of their turns.
     classes: Vec<Class<T>>,
     /// Number of commands in all classes.
@@ -111,6 +114,7 @@ impl<T: Command> Rests<T> {
             last_rested: None,
             last_sender: None,
             shared_until: now,
+            forget_at: now,
             rested_go_first: false,
             has_taken: false,
         }
@@ -144,7 +148,7 @@ impl<T: Command> Rests<T> {
         let is_test = taken.class.is_test || forecast(taken.subject).is_test;
         if self.last_bytes > LARGE_BYTES {
             let slow_from = &mut tenant.slow_from_bytes[usize::from(is_test)];
-            *slow_from = (self.last_bytes / 2).clamp(LARGE_BYTES, *slow_from);
+            slow_from.insert((self.last_bytes / 2).max(LARGE_BYTES), now);
         }
         if tenant.slow.insert(taken.subject, now).is_none() && taken.class == ORDINARY && !is_test {
             tenant.surprises.push_front(now);
@@ -164,14 +168,18 @@ impl<T: Command> Rests<T> {
             class.order.rotate_left(1);
         }
         let mut rejected = Vec::new();
+        if now >= self.forget_at {
+            self.forget_at = now + FORGET_INTERVAL;
+            self.tenants
+                .iter_mut()
+                .for_each(|tenant| tenant.forget(now));
+        }
         self.tenants.retain_mut(|tenant| {
             for class in &mut tenant.classes {
                 let excess = class.shed(now);
                 tenant.len -= excess.len();
                 rejected.extend(excess);
             }
-            tenant.slow.retain(|_, at| now < *at + REMEMBERED);
-            tenant.surprises.retain(|at| now < *at + REMEMBERED);
             tenant.len > 0 || !tenant.slow.is_empty()
         });
         rejected
@@ -223,8 +231,8 @@ impl<T: Command> Rests<T> {
                 earlier.forecast
             } else {
                 let mut class = forecast(subject);
-                class.is_slow |= command.bytes()
-                    > tenant.slow_from_bytes[usize::from(class.is_test)]
+                let slow_from = &tenant.slow_from_bytes[usize::from(class.is_test)];
+                class.is_slow |= slow_from.range(..command.bytes()).next().is_some()
                     || tenant.slow.contains_key(&subject);
                 let is_suspect = class != ORDINARY
                     || (tenant.surprises.len() == SURPRISES_MAX && now < self.shared_until);
@@ -256,9 +264,19 @@ impl<T> Tenant<T> {
             id,
             slow: BTreeMap::new(),
             surprises: VecDeque::new(),
-            slow_from_bytes: [usize::MAX; 2],
+            slow_from_bytes: [BTreeMap::new(), BTreeMap::new()],
             classes: Vec::new(),
             len: 0,
+        }
+    }
+
+    /// Forgets the slow commands that are older than [`REMEMBERED`].
+    fn forget(&mut self, now: Instant) {
+        let is_recent = |at: &Instant| now < *at + REMEMBERED;
+        self.slow.retain(|_, at| is_recent(at));
+        self.surprises.retain(is_recent);
+        for sizes in &mut self.slow_from_bytes {
+            sizes.retain(|_, at| is_recent(at));
         }
     }
 

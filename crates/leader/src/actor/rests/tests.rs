@@ -137,3 +137,22 @@ fn large_command_rests_only_after_a_slow_one_of_its_size_and_tier() {
     assert_eq!(order("zzl", ""), "zl.z");
     assert_eq!(order("llp", ""), "lp.l");
 }
+
+#[test]
+fn size_of_a_slow_command_is_forgotten_while_other_commands_stay_slow() {
+    let begun = Instant::now();
+    let (mut rests, mut queue) = (Rests::new(begun), CommandQueue::default());
+    let mut must_rest = |letter, seconds| {
+        let now = begun + Duration::from_secs(seconds);
+        queue.push(Lane::Progress(TenantId(1)), (letter, 0));
+        let must_rest = rests.pop(&mut queue, forecast, now).is_none();
+        if !must_rest {
+            rests.begin(SLOW, forecast, now);
+        }
+        rests.end_turn(now);
+        must_rest
+    };
+    assert!(!must_rest('l', 0) && !must_rest('a', 30) && !must_rest('a', 60));
+    assert!(!must_rest('m', 60));
+    assert!(!must_rest('a', 119) && must_rest('n', 119));
+}
