@@ -22,17 +22,18 @@ mod run;
 mod supervised;
 #[cfg(test)]
 mod tests;
+mod tiers;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use thiserror::Error;
-use tidemill_core::{Decider, Lane, Rejection, Rows, RowsError};
+use tidemill_core::{Decider, Lane, Owner, Rejection, Rows, RowsError};
 use tidemill_node::{clock::Clock, metrics::Metrics};
 use tidemill_replica::{Leadership, ReadError};
 use tidemill_rows::Key;
 use tidemill_types::{
-    ErrorClass, NodeId, PartitionId,
+    ErrorClass, FlowId, NodeId, PartitionId,
     limits::{MAILBOX_BYTES_MAX, MAILBOX_COMMANDS_MAX},
 };
 use tokio::{
@@ -42,7 +43,10 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use self::admission::{Admission, Permit};
+use self::{
+    admission::{Admission, Permit},
+    tiers::Tiers,
+};
 pub use self::{
     disk_space::DiskSpace,
     log::{PartitionLog, SharedRows, snapshot_of},
@@ -142,6 +146,9 @@ pub struct ActorOptions<D: Supervised> {
 /// A command on its way to the decider, with the sender for its reply.
 struct Envelope<D: Decider> {
     command: D::Command,
+    lane: Lane,
+    /// The command's [weight](Supervised::weight).
+    bytes: usize,
     reply: Option<oneshot::Sender<Result<D::Reply, AskError>>>,
     /// The share of the mailbox's byte limit that a large command uses.
     _room: Option<OwnedSemaphorePermit>,
@@ -151,10 +158,12 @@ struct Envelope<D: Decider> {
     permit: Option<Permit>,
 }
 
-impl<D: Decider> Envelope<D> {
+impl<D: Supervised> Envelope<D> {
     /// Wraps a command that nobody expects a reply to.
     fn without_reply(command: D::Command) -> Self {
         Self {
+            lane: D::lane(&command),
+            bytes: D::weight(&command),
             command,
             reply: None,
             _room: None,
@@ -181,6 +190,7 @@ struct Shared<D: Decider> {
     admission: Arc<Admission>,
     /// Counts progress separately, so that a flood of starts leaves places for it.
     progress: Arc<Admission>,
+    tiers: Tiers,
     /// Why the partition has stopped on this node, if it has.
     fault: watch::Receiver<Option<String>>,
     disk: Arc<DiskSpace>,
@@ -206,6 +216,8 @@ impl<D: Decider> Clone for PartitionHandle<D> {
 const SMALL_BYTES: usize = MAILBOX_BYTES_MAX / MAILBOX_COMMANDS_MAX;
 /// Number of bytes for which a command needs one permit of the semaphore.
 const ROOM_UNIT_BYTES: usize = 1024;
+/// All tests of a tenant wait in the queue of this flow, so together they get as many turns as one flow of production.
+const ALL_TESTS: FlowId = FlowId([u8::MAX; 16]);
 const RETRY_AFTER_MS_MIN: u64 = 20;
 const RETRY_AFTER_MS_MAX: u64 = 5_000;
 
@@ -230,6 +242,7 @@ pub fn spawn<D: Supervised>(
             fault,
             admission: Arc::clone(&admission),
             progress: Admission::new(),
+            tiers: Tiers::default(),
             disk: Arc::clone(&options.disk),
             stop: options.stop.clone(),
             metrics: Arc::clone(&options.metrics),
@@ -370,7 +383,20 @@ impl<D: Supervised> PartitionHandle<D> {
         let at = Instant::now();
         let mut permit = None;
         let admission = &self.shared.admission;
-        let admitted = match D::lane(&command) {
+        let (mut lane, bytes) = (D::lane(&command), D::weight(&command));
+        let is_test = |owner| {
+            D::is_test(&command, || {
+                self.shared.tiers.is_test(owner, &*self.shared.log)
+            })
+        };
+        let admitted = match lane {
+            Lane::NewWork(owner) if is_test(owner) => {
+                lane = Lane::NewWork(Owner {
+                    flow: ALL_TESTS,
+                    ..owner
+                });
+                Some(admission.admit_test(owner, at))
+            }
             Lane::NewWork(owner) => Some(admission.admit(owner, at)),
             Lane::Progress(tenant) => Some(self.shared.progress.admit_progress(tenant)),
             Lane::Shared => None,
@@ -378,7 +404,7 @@ impl<D: Supervised> PartitionHandle<D> {
         if let Some(admitted) = admitted {
             permit = Some(admitted.map_err(|reason| self.overloaded(reason.label()))?);
         }
-        let room = match room_units(D::weight(&command)) {
+        let room = match room_units(bytes) {
             None => None,
             Some(units) => {
                 let room = &self.shared.room;
@@ -391,6 +417,8 @@ impl<D: Supervised> PartitionHandle<D> {
         };
         let envelope = Envelope {
             command,
+            lane,
+            bytes,
             reply,
             _room: room,
             at,
@@ -409,7 +437,8 @@ impl<D: Supervised> PartitionHandle<D> {
     /// [`AskError`] if the command was not sent. A command that was sent can still get lost when the leader changes.
     pub async fn tell(&self, command: D::Command) -> Result<(), AskError> {
         self.check()?;
-        let room = match room_units(D::weight(&command)) {
+        let envelope = Envelope::without_reply(command);
+        let room = match room_units(envelope.bytes) {
             None => None,
             Some(units) => {
                 let room = Arc::clone(&self.shared.room).acquire_many_owned(units);
@@ -418,7 +447,7 @@ impl<D: Supervised> PartitionHandle<D> {
         };
         let envelope = Envelope {
             _room: room,
-            ..Envelope::without_reply(command)
+            ..envelope
         };
         let sent = self.shared.mailbox.send(envelope).await;
         sent.map_err(|_| stopped())

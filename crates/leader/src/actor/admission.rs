@@ -5,6 +5,8 @@
 //! commands are rejected when that queue is too old. The start of another flow is decided in the next turn. The same
 //! rules apply to tenants, and they come first: a tenant with many flows gets no more than a tenant with one. Tenants
 //! also share the bytes of the queue, but only large commands count.
+//!
+//! The tests of a tenant get at most half of its permits and bytes. They wait in one queue, but each flow has its own permits.
 
 use std::{
     sync::{
@@ -47,6 +49,8 @@ pub(super) struct Admission {
     all: Waiting,
     /// Those of each tenant, shared by flows.
     by_tenant: Box<[Waiting]>,
+    /// Those of the tests of each tenant.
+    tests: Box<[Waiting]>,
     /// Number of those of each flow.
     by_owner: Box<[AtomicU32]>,
     /// Set by the first command of another tenant than `default`. Until then, a single tenant may get all permits.
@@ -65,7 +69,7 @@ struct Waiting {
     commands: AtomicUsize,
     /// Number of tenants or flows that had some of them at the end of the actor's last turn.
     owners: AtomicUsize,
-    /// The room that the large ones use. Only tenants count it.
+    /// The room that the large ones use. Only tenants and their tests count it.
     room: AtomicU32,
 }
 
@@ -86,6 +90,7 @@ pub(super) struct Permit {
     /// The command's counters.
     tenant: usize,
     owner: usize,
+    is_test: bool,
     /// The room of a large command.
     room: u32,
 }
@@ -113,6 +118,7 @@ impl Admission {
         Arc::new(Self {
             all: Waiting::default(),
             by_tenant: (0..TENANT_COUNTERS).map(|_| Waiting::default()).collect(),
+            tests: (0..TENANT_COUNTERS).map(|_| Waiting::default()).collect(),
             by_owner: (0..OWNER_COUNTERS).map(|_| AtomicU32::new(0)).collect(),
             has_tenants: AtomicBool::new(false),
             oldest_us: AtomicU64::new(0),
@@ -128,6 +134,24 @@ impl Admission {
         owner: Owner,
         now: Instant,
     ) -> Result<Permit, RejectReason> {
+        self.admit_in_tier(owner, false, now)
+    }
+
+    /// Admits new work of a test. The rule applies once more, to all tests of the tenant together.
+    pub(super) fn admit_test(
+        self: &Arc<Self>,
+        owner: Owner,
+        now: Instant,
+    ) -> Result<Permit, RejectReason> {
+        self.admit_in_tier(owner, true, now)
+    }
+
+    fn admit_in_tier(
+        self: &Arc<Self>,
+        owner: Owner,
+        is_test: bool,
+        now: Instant,
+    ) -> Result<Permit, RejectReason> {
         if owner.tenant != TenantId::DEFAULT && !self.has_tenants.load(Relaxed) {
             self.has_tenants.store(true, Relaxed);
         }
@@ -135,7 +159,14 @@ impl Admission {
         let of_tenant = &self.by_tenant[tenant];
         let held = self.by_owner[counter].load(Relaxed) as usize;
         let free = NEW_WORK_MAX.saturating_sub(self.all.commands());
-        if held >= free || (self.has_tenants.load(Relaxed) && of_tenant.commands() >= free) {
+        let for_tenant = self.left_for_tenant(of_tenant.commands(), free);
+        let (for_owner, in_its_queue) = if is_test {
+            let of_tests = self.tests[tenant].commands();
+            (left_for(of_tests, for_tenant), of_tests)
+        } else {
+            (free, held)
+        };
+        if held >= for_owner || for_tenant == 0 {
             return Err(RejectReason::NoPermit);
         }
         let oldest = self.oldest_us.load(Relaxed);
@@ -146,20 +177,35 @@ impl Admission {
             && self.all.commands() >= MAILBOX_OVERLOAD_COMMANDS_MIN
             && now_us.saturating_sub(oldest) > self.wait_us_max.load(Relaxed)
             && of_tenant.commands() >= self.all.share()
-            && held >= of_tenant.share()
+            && in_its_queue >= of_tenant.share()
         {
             return Err(RejectReason::Wait);
         }
         // Other threads may admit commands at the same moment, so the limits can be exceeded by the number of threads.
         self.by_owner[counter].fetch_add(1, AcqRel);
-        of_tenant.commands.fetch_add(1, AcqRel);
+        for group in self.groups(tenant, is_test) {
+            group.commands.fetch_add(1, AcqRel);
+        }
         self.all.commands.fetch_add(1, AcqRel);
         Ok(Permit {
             admission: Arc::clone(self),
             tenant,
             owner: counter,
+            is_test,
             room: 0,
         })
+    }
+
+    fn left_for_tenant(&self, held: usize, free: usize) -> usize {
+        match self.has_tenants.load(Relaxed) {
+            true => left_for(held, free),
+            false => free,
+        }
+    }
+
+    /// Returns the counters of a tenant in which a command counts.
+    fn groups(&self, tenant: usize, is_test: bool) -> impl Iterator<Item = &Waiting> {
+        std::iter::once(&self.by_tenant[tenant]).chain(is_test.then(|| &self.tests[tenant]))
     }
 
     /// Admits progress of a tenant by the same rules, except that its time stands still: it is never rejected for its wait.
@@ -223,14 +269,20 @@ impl Permit {
     ///
     /// Small commands skip this, so it costs them nothing.
     pub(super) fn add_room(&mut self, room: u32, free: usize) -> bool {
-        let of_tenant = &self.admission.by_tenant[self.tenant].room;
-        let held = of_tenant.load(Relaxed);
+        let held = self.admission.by_tenant[self.tenant].room.load(Relaxed);
         let left = free.saturating_sub(room as usize);
         let is_fair = held == 0 || (held + room) as usize <= left;
         if self.admission.has_tenants.load(Relaxed) && !is_fair {
             return false;
         }
-        of_tenant.fetch_add(room, AcqRel);
+        let of_tests = self.admission.tests[self.tenant].room.load(Relaxed);
+        let for_tenant = self.admission.left_for_tenant((held + room) as usize, left);
+        if self.is_test && of_tests > 0 && (of_tests + room) as usize > for_tenant {
+            return false;
+        }
+        for group in self.admission.groups(self.tenant, self.is_test) {
+            group.room.fetch_add(room, AcqRel);
+        }
         self.room += room;
         true
     }
@@ -242,12 +294,18 @@ impl Drop for Permit {
         // In this order, a single tenant never seems to have less than its share, which is everything.
         admission.by_owner[self.owner].fetch_sub(1, AcqRel);
         admission.all.commands.fetch_sub(1, AcqRel);
-        let of_tenant = &admission.by_tenant[self.tenant];
-        of_tenant.commands.fetch_sub(1, AcqRel);
-        if self.room > 0 {
-            of_tenant.room.fetch_sub(self.room, AcqRel);
+        for group in admission.groups(self.tenant, self.is_test) {
+            group.commands.fetch_sub(1, AcqRel);
+            if self.room > 0 {
+                group.room.fetch_sub(self.room, AcqRel);
+            }
         }
     }
+}
+
+/// Returns how much more a group can take until it holds as much as is free.
+const fn left_for(held: usize, free: usize) -> usize {
+    free.saturating_sub(held).div_ceil(2)
 }
 
 fn counter_of(owner: Owner) -> usize {
@@ -443,5 +501,21 @@ mod tests {
                 .admit(flow(1), now + Duration::from_secs(1))
                 .is_err()
         );
+    }
+
+    #[test]
+    fn old_queue_rejects_many_small_tests_but_not_production() {
+        let (admission, now) = (Admission::new(), Instant::now());
+        let late = now + Duration::from_millis(MAILBOX_WAIT_MS_MAX + 1);
+        let _tests: Vec<_> = (1..100)
+            .map(|n| admission.admit_test(flow(n), now))
+            .collect();
+        let _production: Vec<_> = (0..20).map(|_| admission.admit(flow(0), now)).collect();
+        note(&admission, now, 2);
+        assert_eq!(
+            admission.admit_test(flow(1), late).err(),
+            Some(RejectReason::Wait)
+        );
+        assert!(admission.admit(flow(0), late).is_ok());
     }
 }

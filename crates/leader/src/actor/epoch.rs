@@ -232,7 +232,7 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
 
     fn take_in(&mut self) {
         for envelope in self.incoming.drain(..) {
-            self.io.queue.push(D::lane(&envelope.command), envelope);
+            self.io.queue.push(envelope.lane, envelope);
         }
     }
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tidemill_core::{
     CommandQueue, Lane, Rejection, Rows,
-    partition::Subject,
-    proposer::{Decided, Failure, InFlight, LeaderIo, ReadyBatch, handle},
+    partition::{Forecast, Subject},
+    proposer::{Decided, Failure, InFlight, LeaderIo, ReadyBatch, guarded, handle},
 };
 use tidemill_node::clock::thread_time;
 use tidemill_replica::{Committed, ProposeError, ReadError};
@@ -52,7 +52,7 @@ impl Proposal {
 
 impl<D: Supervised> Command for Envelope<D> {
     fn about(&self) -> Option<(TenantId, Subject)> {
-        let tenant = match D::lane(&self.command) {
+        let tenant = match self.lane {
             Lane::NewWork(owner) => owner.tenant,
             Lane::Progress(tenant) => tenant,
             Lane::Shared => return None,
@@ -61,7 +61,7 @@ impl<D: Supervised> Command for Envelope<D> {
     }
 
     fn bytes(&self) -> usize {
-        D::weight(&self.command)
+        self.bytes
     }
 
     fn may_be_rejected(&self) -> bool {
@@ -151,7 +151,7 @@ impl<D: Supervised> LeaderIo<D, Caller<D>, Proposal> for EpochIo<'_, D> {
         if self.stopping || self.decided >= COMMANDS_PER_TURN_MAX || !has_time {
             return Ok(None);
         }
-        let forecast = |subject| decider.forecast(subject, &*self.rows).unwrap_or_default();
+        let forecast = |subject| forecast_of(decider, subject, &*self.rows);
         let Some(envelope) = self.rests.pop(&mut self.queue, forecast, begun) else {
             return Ok(None);
         };
@@ -164,7 +164,7 @@ impl<D: Supervised> LeaderIo<D, Caller<D>, Proposal> for EpochIo<'_, D> {
         // The wall clock alone would blame a command for a busy machine. The earlier commands of the turn do not count.
         let least = BUSY + (begun - self.turn_begun);
         if lasted >= BUSY && thread_time().saturating_sub(self.thread_time_before) >= least {
-            let forecast = |subject| decider.forecast(subject, &*self.rows).unwrap_or_default();
+            let forecast = |subject| forecast_of(decider, subject, &*self.rows);
             self.rests.begin(lasted, forecast, begun + lasted);
         }
         Ok(Some(decided))
@@ -222,4 +222,14 @@ impl<D: Supervised> LeaderIo<D, Caller<D>, Proposal> for EpochIo<'_, D> {
     fn deliver(&mut self, effects: Vec<D::Effect>) {
         self.actor.options.sink.deliver(effects);
     }
+}
+
+/// Ignores a panic, because a forecast changes nothing. If the command has the same problem, it goes into quarantine.
+pub(super) fn forecast_of<D: Supervised>(
+    decider: &D,
+    subject: Subject,
+    rows: &dyn Rows,
+) -> Forecast {
+    let found = guarded("forecast", || Ok(decider.forecast(subject, rows)));
+    found.ok().flatten().unwrap_or_default()
 }

@@ -16,7 +16,10 @@ use tidemill_node::metrics::Metrics;
 use tidemill_rows::Hash;
 use tidemill_types::{ExecutionId, PartitionId, Timestamp};
 
-use super::need::{self, Need};
+use super::{
+    need::{self, Need},
+    tiers,
+};
 
 /// Returns the total size of the messages that a step returns.
 fn payload_len(messages: &[OutputMessage]) -> usize {
@@ -51,6 +54,11 @@ pub trait Supervised:
     /// Returns what the decider knows about a subject. It must be much cheaper than a command.
     fn forecast(&self, _: Subject, _: &dyn Rows) -> Option<Forecast> {
         None
+    }
+
+    /// Returns whether a command with new work belongs to its tenant's tests. `is_test_flow` looks up the flow of its owner.
+    fn is_test(_: &Self::Command, _is_test_flow: impl FnOnce() -> bool) -> bool {
+        false
     }
 
     /// Returns the disk space that a command needs.
@@ -238,6 +246,10 @@ impl Supervised for Partition {
             PartitionCommand::Arm(arm) => arm.document.len(),
             _ => 0,
         }
+    }
+
+    fn is_test(command: &PartitionCommand, is_test_flow: impl FnOnce() -> bool) -> bool {
+        tiers::is_test(command, is_test_flow)
     }
 
     fn subject(command: &PartitionCommand) -> Subject {

@@ -474,3 +474,17 @@ async fn leader_steps_aside_when_nothing_is_in_flight_and_continues_if_nobody_ta
     let answer = ask.await.expect("no panic");
     assert_eq!(answer, Err(AskError::NotLeader { leader }));
 }
+
+#[test]
+fn panic_in_a_forecast_does_not_end_the_epoch() {
+    use tidemill_core::{
+        memory::MemoryRows,
+        partition::{Forecast, Subject},
+    };
+
+    let rows = MemoryRows::default();
+    let decider = Counters::recover(Arc::default(), PARTITION, Timestamp(0), &rows);
+    let subject = Subject::Execution(ExecutionId([1; 16]));
+    let forecast = epoch_io::forecast_of(&decider.expect("no damage"), subject, &rows);
+    assert_eq!(forecast, Forecast::default());
+}

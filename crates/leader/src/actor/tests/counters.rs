@@ -8,7 +8,11 @@ use std::{
     },
 };
 
-use tidemill_core::{Culprit, Damage, DecideError, Owner, command::Restarted};
+use tidemill_core::{
+    Culprit, Damage, DecideError, Owner,
+    command::Restarted,
+    partition::{Forecast, Subject},
+};
 use tidemill_rows::{
     BatchWriter, Change, EncodedBatch, Epoch,
     journal::JournalHead,
@@ -261,6 +265,17 @@ impl Supervised for Counters {
             Add::One { name, .. } if name.ends_with("MiB") => 1 << 20,
             _ => 0,
         }
+    }
+
+    fn is_test(command: &Add, is_test_flow: impl FnOnce() -> bool) -> bool {
+        // Only the flows with capital letters need a row.
+        matches!(command, Add::One { name, .. } if name.starts_with(char::is_uppercase))
+            && is_test_flow()
+    }
+
+    fn forecast(&self, subject: Subject, _: &dyn Rows) -> Option<Forecast> {
+        assert!(!matches!(subject, Subject::Execution(_)), "on purpose");
+        None
     }
 
     fn restarted(panic: Restarted) -> Option<Add> {

@@ -1,6 +1,7 @@
 //! How an overloaded leader divides its capacity between flows. The clock is paused, so that the results do not depend
 //! on the speed of the machine.
 
+use tidemill_rows::table::{ArmedFlowRow, armed_flow_key};
 use tidemill_types::limits::{
     BATCH_ROWS_MAX, BATCHES_IN_FLIGHT_MAX, COMMANDS_PER_TURN_MAX, MAILBOX_BYTES_MAX,
     MAILBOX_WAIT_MS_MAX,
@@ -224,4 +225,49 @@ async fn commands_of_a_turn_and_rows_of_a_batch_are_limited() {
     assert_eq!(fixture.log.proposed(), proposed + BATCHES_IN_FLIGHT_MAX);
     fixture.log.release_all();
     settled(|| fixture.decided() == decided + fitting + 500).await;
+}
+
+/// Stores the row of the flow that commands with this name belong to.
+fn arm(fixture: &Fixture, name: &str, environment: &str) {
+    let owner = Counters::new_work(&Add::one(name)).expect("new work");
+    let row = ArmedFlowRow {
+        armed: true,
+        tenant: owner.tenant,
+        environment: environment.into(),
+        ..ArmedFlowRow::default()
+    };
+    let put = Mutation::Put {
+        key: armed_flow_key(owner.flow),
+        value: row.to_bytes(),
+    };
+    fixture.log.write(&[put]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_flows_of_tests_leave_permits_bytes_and_turns_for_production() {
+    let large = MAILBOX_BYTES_MAX >> 20;
+    for (end, of_tenant) in [
+        ("0", NEW_WORK_MAX),
+        ("1", NEW_WORK_MAX / 2),
+        ("0MiB", large),
+        ("1MiB", large / 2),
+    ] {
+        let fixture = busy().await;
+        let name = |flow: char| format!("{flow}{end}");
+        arm(&fixture, &name('P'), "");
+        arm(&fixture, &name('A'), "staging");
+        // Neither the flows of other tenants nor those without a row count as production.
+        arm(&fixture, "B7", "");
+        let mut asks = Vec::new();
+        for flow in 'A'..'P' {
+            asks.extend(flood(&fixture, &name(flow)).await.0);
+        }
+        assert_eq!(asks.len(), of_tenant / 2, "{end}");
+        asks.extend(wait_for(&fixture, &name('P'), 10).await);
+        fixture.log.release_epochs();
+        all_done(asks).await;
+        let order = fixture.state.order.lock().expect("not poisoned").clone();
+        assert_eq!(order[..4], ['A', 'P', 'A', 'P'].map(name));
+        all_done(wait_for(&fixture, &name('A'), 10).await).await;
+    }
 }
