@@ -15,7 +15,6 @@ use crate::{
     http::Http,
     journal::Chain,
     node::Launcher,
-    ports::free_port,
     wait::{until, within},
 };
 
@@ -184,7 +183,7 @@ impl Cluster {
     fn place(&self, id: u64) -> Result<Node> {
         let folder = self.root().join(format!("node-{id}"));
         std::fs::create_dir_all(&folder)?;
-        let address = || free_port().map(|port| format!("127.0.0.1:{port}"));
+        let address = || tidemill_test_servers::free_address().to_string();
         let data_root = self
             .options
             .data_roots
@@ -193,9 +192,9 @@ impl Cluster {
             .unwrap_or_else(|| folder.clone());
         Ok(Node {
             id,
-            grpc: address()?,
-            http: address()?,
-            peer: address()?,
+            grpc: address(),
+            http: address(),
+            peer: address(),
             data_dir: data_root.join("data"),
             config: folder.join("node.toml"),
             log: folder.join("log"),

@@ -20,7 +20,6 @@ pub mod machines;
 pub mod node;
 pub mod npm;
 pub mod overload;
-pub mod ports;
 pub mod python;
 pub mod random;
 pub mod tmpfs;

@@ -5,7 +5,8 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 use tidemill_sdk::api::ClusterProblem;
-use tidemill_tests::{Cluster, http, ports::free_port, until};
+use tidemill_test_servers::free_address;
+use tidemill_tests::{Cluster, http, until};
 
 const FLOW: &str =
     "name: kept\ngraph: {nodes: [{id: a, componentId: nobody, function: f}], edges: []}";
@@ -109,7 +110,7 @@ async fn cluster_finds_itself_at_new_addresses() -> Result<()> {
     let mut moves = Vec::new();
     for node in &mut cluster.nodes {
         for address in [&mut node.peer, &mut node.grpc, &mut node.http] {
-            let new = format!("127.0.0.1:{}", free_port()?);
+            let new = free_address().to_string();
             moves.push((std::mem::replace(address, new.clone()), new));
         }
     }

@@ -11,7 +11,8 @@ use tidemill_sdk::{
     Client,
     api::{GetExecutionRequest, StartExecutionRequest},
 };
-use tidemill_tests::{Cluster, damage, http, ports::free_port, until};
+use tidemill_test_servers::free_address;
+use tidemill_tests::{Cluster, damage, http, until};
 
 /// A flow whose step no worker runs, so its executions never end.
 const FLOW: &str =
@@ -260,7 +261,7 @@ async fn directories_of_different_backups_are_rejected() -> Result<()> {
 async fn node_is_not_added_when_nothing_responds_at_its_address() -> Result<()> {
     let mut cluster = Cluster::start(3).await?;
     prepare(&cluster).await?;
-    let nobody = format!("127.0.0.1:{}", free_port()?);
+    let nobody = free_address().to_string();
     let args = [
         "cluster",
         "add",

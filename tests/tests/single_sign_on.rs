@@ -16,11 +16,11 @@ use tidemill_sdk::{
         Token as TokenSpec, User, WhoAmIRequest, WhoAmIResponse, resource::Spec, token::Owner,
     },
 };
+use tidemill_test_servers::free_address;
 use tidemill_tests::{
     Cluster,
     http::send,
     identity_provider::{CLIENT_ID, CLIENT_SECRET, Provider, Signature},
-    ports::free_port,
 };
 use url::Url;
 
@@ -383,7 +383,7 @@ async fn forged_answers_log_nobody_in() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn passwords_work_while_the_provider_is_down() -> Result<()> {
-    let nobody = format!("http://127.0.0.1:{}", free_port()?);
+    let nobody = format!("http://{}", free_address());
     let (cluster, admin) = start(1, &nobody).await?;
     let node = &cluster.node(1).http;
     let mut browser = Browser::open()?;

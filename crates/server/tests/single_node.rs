@@ -293,18 +293,13 @@ async fn start_error_names_the_port_when_it_is_in_use() {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_is_not_ready_while_it_waits_for_its_peers() {
     let dir = tempfile::tempdir().expect("a folder");
-    // Keep the ports until the node uses them, so that no other test in this process gets the same ones.
-    let ports: Vec<_> = (0..3)
-        .map(|_| std::net::TcpListener::bind("127.0.0.1:0").expect("a port"))
-        .collect();
-    let [grpc, http, away] = [0, 1, 2].map(|n: usize| ports[n].local_addr().expect("an address"));
+    let [grpc, http, away] = [(); 3].map(|()| tidemill_test_servers::free_address());
     let config = Config {
         cluster: tidemill_node::config::ClusterStart::Join(away.to_string()),
         grpc,
         http,
         ..config(&dir)
     };
-    drop(ports);
     let give_up = CancellationToken::new();
     let until = give_up.clone();
     let starting = tokio::spawn(async move { start_unless(config, &until).await });

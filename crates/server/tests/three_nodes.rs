@@ -1,13 +1,9 @@
 //! Tests a cluster of three nodes: any node accepts any call, and nothing is lost when a leader stops.
 
-use std::{
-    collections::HashMap,
-    net::{SocketAddr, TcpListener},
-    time::Duration,
-};
+use std::{collections::HashMap, net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use tidemill_node::config::ClusterStart;
 use tidemill_proto::v1::{
     execution_service_client::ExecutionServiceClient, flow_service_client::FlowServiceClient,
@@ -18,6 +14,7 @@ use tidemill_server::{
     Config,
     boot::{Running, start},
 };
+use tidemill_test_servers::free_address;
 use tidemill_types::NodeId;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -42,21 +39,11 @@ graph:
 ";
 
 async fn three(dirs: &[tempfile::TempDir]) -> Vec<Running> {
-    // Keep all three ports open until they are known, so that the system assigns three different ones.
-    let held: Vec<TcpListener> = dirs
-        .iter()
-        .map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port"))
-        .collect();
-    let peers: Vec<SocketAddr> = held
-        .iter()
-        .map(|listener| listener.local_addr().expect("an address"))
-        .collect();
-    drop(held);
     let members: Vec<Member> = (1..)
-        .zip(&peers)
-        .map(|(id, peer)| Member {
+        .take(dirs.len())
+        .map(|id| Member {
             id: NodeId(id),
-            peer: peer.to_string(),
+            peer: free_address().to_string(),
             voter: true,
             ..Member::default()
         })
@@ -74,11 +61,9 @@ async fn three(dirs: &[tempfile::TempDir]) -> Vec<Running> {
             ..Config::dev(dir.path().join("data"))
         })
     });
-    let nodes = timeout(WAIT, join_all(started)).await.expect("in time");
-    let nodes: Vec<Running> = nodes
-        .into_iter()
-        .map(|node| node.expect("starts"))
-        .collect();
+    // If one node fails, the others wait for it. Its error must not wait too.
+    let nodes = timeout(WAIT, try_join_all(started)).await;
+    let nodes = nodes.expect("in time").expect("starts");
     timeout(WAIT, join_all(nodes.iter().map(Running::ready)))
         .await
         .expect("ready in time");

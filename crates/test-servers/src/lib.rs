@@ -4,10 +4,12 @@ pub mod api;
 mod cutter;
 mod database;
 pub mod files;
+mod ports;
 mod smtp;
 
 pub use self::{
     cutter::{Cut, Cutter},
     database::{MariaDb, Postgres, ServerCertificate},
+    ports::free_address,
     smtp::{Smtp, SmtpPort},
 };

@@ -51,8 +51,7 @@ fn ends(output: &Output, code: i32) {
 
 /// Returns an endpoint on which no server listens.
 fn unreachable_endpoint() -> String {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-    format!("http://{}", listener.local_addr().expect("an address"))
+    format!("http://{}", tidemill_test_servers::free_address())
 }
 
 const GOOD: &str = "name: a\ngraph:\n  nodes:\n    - {id: n, componentId: c, function: f}\n";

@@ -20,7 +20,7 @@ use super::{
     security::{Authority, Credentials},
     tools::{Switches, Sync, Tools},
 };
-use crate::{Node, binary::tidemill_binary, node::Launcher, ports::free_port, within};
+use crate::{Node, binary::tidemill_binary, node::Launcher, within};
 
 /// Number of hosts for nodes that join.
 pub const SPARE_HOSTS: u64 = 1;
@@ -212,13 +212,9 @@ impl Fleet {
                     .map(|port| format!("{}:{port}", address(host)))
                     .to_vec()
             }
-            None => {
-                let ports: Result<Vec<u16>> = PORTS.iter().map(|_| free_port()).collect();
-                ports?
-                    .into_iter()
-                    .map(|port| format!("127.0.0.1:{port}"))
-                    .collect()
-            }
+            None => PORTS
+                .map(|_| tidemill_test_servers::free_address().to_string())
+                .to_vec(),
         };
         let switches = match &self.machine.tools {
             Some(tools) => {

@@ -24,9 +24,7 @@ async fn both(then: Then) -> [Outcome; 2] {
 
 #[tokio::test]
 async fn request_is_retried_when_nobody_listens() {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let address = listener.local_addr().expect("an address");
-    drop(listener);
+    let address = tidemill_test_servers::free_address();
     let url = format!("http://{address}/orders");
     for request in [get(&url), post(&url)] {
         let outcome = send(&request).await;

@@ -8,22 +8,15 @@ use tidemill_replica::{
     remember_former_members, restore_partition,
 };
 use tidemill_store::{NodeStore, StoreIdentity, StoreOptions};
+use tidemill_test_servers::free_address;
 use tidemill_types::{NodeId, PartitionId};
 use tokio::{net::TcpListener, time::timeout};
 
 use crate::node::{
-    self, GROUP, Node, PATIENCE, applied, cluster, leader, leadership, propose, row_key, stop,
+    self, GROUP, PATIENCE, applied, cluster, leader, leadership, propose, row_key, stop,
 };
 
 const RESTORED: &str = "restored";
-
-/// Returns a local address that no node uses any more.
-async fn free_address() -> SocketAddr {
-    let mut node = Node::new(9, SnapshotPolicy::default()).await;
-    let address = node.replica().peer_address();
-    node.stop().await;
-    address
-}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copied_partitions_begin_a_new_cluster_at_another_address() {
@@ -47,7 +40,7 @@ async fn copied_partitions_begin_a_new_cluster_at_another_address() {
         last_epoch = Some(epoch);
     }
 
-    let address = free_address().await;
+    let address = free_address();
     let first = Member {
         id: NodeId(1),
         peer: address.to_string(),
@@ -219,7 +212,7 @@ async fn restored_node_waits_for_the_end_of_its_former_cluster() {
 async fn old_members_learn_of_a_restored_node_at_another_address() {
     let mut old = cluster(1, SnapshotPolicy::default()).await;
     let folder = tempfile::tempdir().expect("temporary folder");
-    let (data, address) = (folder.path().join("data"), free_address().await);
+    let (data, address) = (folder.path().join("data"), free_address());
     let first = Member {
         peer: address.to_string(),
         ..old[0].member()

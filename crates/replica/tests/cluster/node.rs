@@ -60,13 +60,12 @@ impl Node {
         let mut node = Self {
             id: NodeId(id),
             dir: tempfile::tempdir().expect("temporary folder"),
-            address: SocketAddr::from(([127, 0, 0, 1], 0)),
+            address: tidemill_test_servers::free_address(),
             snapshot,
             accept_old_copies: None,
             running: None,
         };
         node.start().await;
-        node.address = node.replica().peer_address();
         node
     }
 

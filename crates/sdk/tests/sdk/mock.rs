@@ -132,8 +132,7 @@ impl Node {
 
 /// Returns an address on which no server listens.
 pub fn unreachable_endpoint() -> String {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    format!("http://{}", listener.local_addr().unwrap())
+    format!("http://{}", tidemill_test_servers::free_address())
 }
 
 impl Mock {
