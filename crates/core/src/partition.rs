@@ -29,6 +29,7 @@ mod execution;
 mod failure;
 mod forget;
 mod input;
+mod kept_steps;
 mod lane;
 mod logs;
 mod node_state;
@@ -60,6 +61,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use tidemill_rows::{
     EncodedBatch, Epoch,
     journal::{NewRecord, SaltSeed},
+    table::QueueRow,
 };
 use tidemill_types::{
     ExecutionId, FlowId, PartitionId, StepId, Timestamp,
@@ -67,6 +69,7 @@ use tidemill_types::{
     limits::{
         BACKLOG_DEFAULT, EXECUTIONS_HYDRATED_MAX, FLOW_BACKLOG_DEFAULT, LEDGER_KEPT_MS_DEFAULT,
         MESSAGE_BYTES_DEFAULT, MESSAGES_KEPT_BYTES_MAX, OUTAGE_MS_MAX, START_REQUEST_KEPT_MS,
+        STEPS_KEPT_MAX,
     },
     text::truncate,
 };
@@ -131,6 +134,8 @@ pub struct PartitionConfig {
     pub backlog_max: usize,
     /// Maximum total size of the messages that are kept in memory for later steps.
     pub messages_kept_bytes_max: usize,
+    /// Number of steps whose rows are kept in memory.
+    pub steps_kept_max: usize,
     /// A secret of this process, from which the salts of journal records are derived.
     pub journal_salts: SaltSeed,
     /// The build of the server. What another build has set aside, this one tries again.
@@ -153,6 +158,7 @@ impl Default for PartitionConfig {
             flow_backlog_max: FLOW_BACKLOG_DEFAULT,
             backlog_max: BACKLOG_DEFAULT,
             messages_kept_bytes_max: MESSAGES_KEPT_BYTES_MAX,
+            steps_kept_max: STEPS_KEPT_MAX,
             journal_salts: SaltSeed::default(),
             build: String::new(),
             may_be_old: false,
@@ -168,6 +174,8 @@ pub struct Partition {
     flows: BTreeMap<FlowId, ArmedFlow>,
     plans: Plans,
     executions: Executions,
+    /// Number of steps that were created or read since `release_steps` has last counted them.
+    steps_added: usize,
     /// Executions with changes that are not in the write buffer yet.
     touched: BTreeSet<ExecutionId>,
     /// Number and estimated size of the changed rows of `touched`.
@@ -194,7 +202,7 @@ pub struct Partition {
     builtins: Ready,
     work: Work,
     /// Pending steps for further pages that are not in `work` yet, see `release_pages`.
-    held_pages: BTreeMap<ExecutionId, VecDeque<StepId>>,
+    held_pages: BTreeMap<ExecutionId, VecDeque<(StepId, QueueRow)>>,
     /// The executions of flows with `concurrency`, by key.
     lines: Lines,
     /// True after the first start of another tenant than `default`. Then no tenant may fill the whole backlog.
@@ -239,6 +247,7 @@ impl Decider for Partition {
             flows: BTreeMap::new(),
             plans: Plans::default(),
             executions: Executions::default(),
+            steps_added: 0,
             touched: BTreeSet::new(),
             unwritten: Unwritten::default(),
             fuel_spent: 0,
@@ -321,6 +330,7 @@ impl Decider for Partition {
         self.count_activity(rows)?;
         if self.touched.is_empty() {
             self.release_idle();
+            self.release_steps();
         }
         reply
     }
@@ -383,7 +393,11 @@ impl Decider for Partition {
         self.note_ends(rows)?;
         self.watch_flows(rows)?;
         self.resend_calls(rows)?;
-        self.count_activity(rows)
+        self.count_activity(rows)?;
+        if self.touched.is_empty() {
+            self.release_steps();
+        }
+        Ok(())
     }
 
     fn next_due(&self) -> Option<Timestamp> {
@@ -450,6 +464,7 @@ impl Decider for Partition {
     fn take_batch(&mut self, epoch: Epoch, seq: u64) -> Result<EncodedBatch, Damage> {
         debug_assert!(self.failed.is_empty(), "a failed step has not ended");
         self.flush();
+        self.release_steps();
         Ok(self.writes.take(epoch, seq))
     }
 
@@ -620,13 +635,17 @@ impl Partition {
         self.release_idle();
     }
 
-    /// Removes all executions from memory that have no unwritten changes and only wait for a timer or a request.
+    /// Removes the small executions from memory that have no unwritten changes and only wait for a timer or a request.
     /// If there are still too many, removes more of them.
     fn release_idle(&mut self) {
         for id in std::mem::take(&mut self.maybe_idle) {
             // An execution may be listed twice, or have been removed since then.
             let only_waits = self.executions.get(&id).is_some_and(|it| it.only_waits());
             if only_waits && !self.touched.contains(&id) {
+                if self.executions[id].is_worth_keeping() {
+                    self.executions[id].messages.clear();
+                    continue;
+                }
                 let gone = self.executions.remove(&id);
                 self.skip_notification(id, gone);
             }

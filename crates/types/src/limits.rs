@@ -420,6 +420,8 @@ pub const ROUTING_FUEL_MAX: u64 = 2_000_000;
 pub const REDRIVE_STEPS_MAX: usize = 1_000;
 /// Maximum number of executions in memory. All executions are also in rows.
 pub const EXECUTIONS_HYDRATED_MAX: usize = 20_000;
+/// Number of steps whose rows a partition's leader keeps in memory. It may have twice as many for a while.
+pub const STEPS_KEPT_MAX: usize = 50_000;
 /// Maximum total size of the messages that a partition's leader keeps in memory for later steps. All messages are
 /// also in rows.
 pub const MESSAGES_KEPT_BYTES_MAX: usize = 64 * 1024 * 1024;

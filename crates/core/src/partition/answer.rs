@@ -41,7 +41,14 @@ impl Partition {
         rows: &dyn Rows,
     ) -> Result<PartitionReply, DecideError> {
         let execution = command.execution;
-        if !self.hydrate(execution, rows)? || !self.may_exist_for(&command) {
+        let exists = match command.step {
+            ChosenStep::Number(step) | ChosenStep::Address { number: step, .. } => {
+                self.read_step(StepId { execution, step }, rows)?;
+                self.executions.contains_key(&execution)
+            }
+            ChosenStep::OfNode(_) => self.hydrate(execution, rows)?,
+        };
+        if !exists || !self.may_exist_for(&command) {
             return Err(Rejection::ExecutionNotFound(execution).into());
         }
         let tenant = self.executions[execution].row.tenant;

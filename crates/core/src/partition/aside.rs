@@ -66,7 +66,7 @@ impl Partition {
 
     /// Returns false if the rows of an execution cannot be read. It is set aside then.
     pub(super) fn is_readable(&mut self, id: ExecutionId, rows: &dyn Rows) -> Result<bool, Damage> {
-        self.hydrate(id, rows)?;
+        self.read_outline(id, rows)?;
         Ok(!self.is_set_aside(Culprit::Execution(id)))
     }
 

@@ -88,7 +88,7 @@ impl Partition {
     /// Returns true if an execution would store a result, but its steps wait for space on the disk.
     fn lacks_space(&mut self, id: ExecutionId, rows: &dyn Rows) -> Result<bool, Damage> {
         Ok(!matches!(self.held, HeldSteps::None)
-            && self.hydrate(id, rows)?
+            && self.read_outline(id, rows)?
             && !self.executions[id].row.state.is_ended()
             && self.check_disk(id).is_err())
     }

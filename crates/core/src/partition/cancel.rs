@@ -31,7 +31,7 @@ impl Partition {
             request_id,
         } = command;
         // Check this before the earlier requests: the caller may not see the execution.
-        if !self.hydrate_seen_by(&scope, id, rows)? {
+        if !self.read_outline_for(&scope, id, rows)? || !self.hydrate(id, rows)? {
             return self.cancel_damaged(&scope, id, &reason, rows);
         }
         let verb = [b"cancel", reason.as_bytes()].concat();

@@ -43,9 +43,10 @@ impl Partition {
         rows: &dyn Rows,
     ) -> Result<PartitionReply, DecideError> {
         let TaskId { step: id, attempt } = command.task;
-        if !self.hydrate_seen_by(&command.scope.as_worker(), id.execution, rows)? {
+        if !self.read_outline_for(&command.scope.as_worker(), id.execution, rows)? {
             return Err(Rejection::ExecutionNotFound(id.execution).into());
         }
+        self.read_step(id, rows)?;
         let (execution, lease) = (&self.executions[id.execution], self.work.lease_of(id));
         let step = execution.steps.get(&id.step);
         let is_held = execution.row.ending.is_none()

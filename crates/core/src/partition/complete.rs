@@ -35,15 +35,14 @@ impl Partition {
         rows: &dyn Rows,
     ) -> Result<CompletionStatus, Damage> {
         let TaskId { step: id, attempt } = command.task;
-        if !self.hydrate_for(command.tenant, id.execution, rows)? {
+        // The worker may name a step that has never existed.
+        if self.read_step(id, rows)?.is_none()
+            || self.executions[id.execution].row.tenant != command.tenant
+        {
             return Ok(CompletionStatus::LeaseLost);
         }
         self.restore_lease(&Claim::of_completion(&command), rows)?;
-        let execution = &self.executions[id.execution];
-        // The worker may name a step that has never existed.
-        let Some(step) = execution.steps.get(&id.step) else {
-            return Ok(CompletionStatus::LeaseLost);
-        };
+        let (execution, step) = self.executions.step(id);
         // A step that waits for a time or an answer is also in the state `Running`, but no worker holds it.
         let runs_on_leader = execution.node(step.node).runs_on_leader();
         let is_held = step.state == StepState::Running && !runs_on_leader && step.due_at.is_none();

@@ -177,6 +177,7 @@ impl Partition {
         if !self.is_readable(id, rows)? {
             return Ok(());
         }
+        self.hydrate(id, rows)?;
         let row = self.executions.get(&id).map(|execution| &execution.row);
         let running = row.filter(|row| !row.state.is_ended());
         let Some(turn) = running.and_then(|row| row.turn.clone()) else {

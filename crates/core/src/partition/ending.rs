@@ -31,11 +31,12 @@ impl Partition {
         let now = self.writes.now();
         self.stop_skipping(Culprit::Execution(id));
         self.stop_redrive(id);
-        let fits = self.fits_whole(id);
+        let fits = !self.executions[id].is_outline && self.fits_whole(id);
         let execution = &mut self.executions[id];
         if execution.row.ending.is_some() {
             return;
         }
+        execution.ended_before = 0;
         let live = execution.row.live;
         if state == ExecutionState::TimedOut
             && let Some(step) = execution.steps.values().find(|step| step.state.is_live())

@@ -15,10 +15,10 @@ use tidemill_rows::{
     table::{
         ErrorRow, ExecutionRow, ExecutionState, InputRow, Message, StepRow, StepState,
         UnsuccessfulRow, execution_by_flow_key, execution_key, join_of_key, joins_prefix,
-        message_key, step_key, step_of_key, steps_prefix, unsuccessful_key,
+        message_key, step_key, unsuccessful_key,
     },
 };
-use tidemill_types::{ExecutionId, Scope, StepId, TenantId, limits::EXECUTION_DETAILS_BYTES_MAX};
+use tidemill_types::{ExecutionId, Scope, StepId, limits::EXECUTION_DETAILS_BYTES_MAX};
 
 use super::{
     Partition, SYSTEM,
@@ -38,6 +38,10 @@ pub(super) struct Execution {
     pub row: ExecutionRow,
     pub plan: Arc<Plan>,
     pub steps: BTreeMap<u32, StepRow>,
+    /// True if some steps are only in their rows, see `kept_steps`.
+    pub is_outline: bool,
+    /// While the execution is ending, no step before this number is live.
+    pub ended_before: u32,
     /// Messages that later steps need, if there was room for them in memory. All others are read from their rows.
     pub messages: BTreeMap<u32, KeptMessage>,
     /// Messages that have arrived at each `join: all` flow node that has not run yet.
@@ -109,13 +113,13 @@ impl Execution {
 
     /// Returns true if nothing can happen to the execution before a timer fires or a client sends a request.
     pub fn only_waits(&self) -> bool {
-        // Each answer to one of its calls would read all its steps again.
-        let is_calling = |node: &u32| self.node(*node).subflow.is_some();
-        if self.steps.len() > STEPS_READ_CHEAPLY && self.live_at.keys().any(is_calling) {
-            return false;
-        }
         // An execution that is ending continues with its next slice almost immediately.
         self.row.ending.is_none() && (self.row.state.is_ended() || self.row.live == self.waiting)
+    }
+
+    /// Returns true if it stays in memory while it waits. Otherwise, each timer or answer would read all its steps again.
+    pub fn is_worth_keeping(&self) -> bool {
+        self.row.steps as usize > STEPS_READ_CHEAPLY && !self.row.state.is_ended()
     }
 
     /// Returns true if one of these flow nodes still has live steps
@@ -225,8 +229,8 @@ impl Execution {
 
 /// The executions in memory.
 ///
-/// `executions[id]` and [`step`](Self::step) are for code that runs after [`hydrate`](Partition::hydrate) has read the
-/// execution. If it is missing nevertheless, they panic. The actor then reads all rows again, and rejects the command if
+/// `executions[id]` and [`step`](Self::step) are for code that runs after [`hydrate`](Partition::hydrate) or
+/// [`read_step`](Partition::read_step). If something is missing nevertheless, they panic. The actor then reads all rows again, and rejects the command if
 /// that happens repeatedly. Without the panic, work would be skipped silently.
 #[derive(Debug, Default)]
 pub(super) struct Executions(FxHashMap<ExecutionId, Box<Execution>>);
@@ -292,42 +296,18 @@ impl DerefMut for Executions {
 }
 
 impl Partition {
-    /// Reads an execution into memory if necessary. Returns false if the tenant has no such execution.
-    pub(super) fn hydrate_for(
-        &mut self,
-        tenant: TenantId,
-        id: ExecutionId,
-        rows: &dyn Rows,
-    ) -> Result<bool, Damage> {
-        Ok(self.hydrate(id, rows)? && self.executions[id].row.tenant == tenant)
-    }
-
-    /// Reads an execution into memory if necessary. Returns false if the caller sees no such execution.
-    pub(super) fn hydrate_seen_by(
+    /// Reads the outline of an execution into memory if necessary. Returns false if the caller sees no such execution.
+    pub(super) fn read_outline_for(
         &mut self,
         scope: &Scope,
         id: ExecutionId,
         rows: &dyn Rows,
     ) -> Result<bool, DecideError> {
-        if !self.hydrate(id, rows)? {
+        if !self.read_outline(id, rows)? {
             return Ok(false);
         }
         let flow = self.executions[id].row.flow;
         Ok(self.flow_seen_by(scope, flow, rows)?.is_some())
-    }
-
-    /// Reads the execution of a step into memory if necessary. Returns the state of the step, or `None` if it does not
-    /// exist.
-    pub(super) fn read_step(
-        &mut self,
-        id: StepId,
-        rows: &dyn Rows,
-    ) -> Result<Option<StepState>, Damage> {
-        if !self.hydrate(id.execution, rows)? {
-            return Ok(None);
-        }
-        let step = self.executions[id.execution].steps.get(&id.step);
-        Ok(step.map(|step| step.state))
     }
 
     /// Reports a queue entry, a lease or a timer that the caller has dropped, because its step does not exist or has
@@ -348,9 +328,13 @@ impl Partition {
         }
     }
 
-    /// Reads an execution into memory if necessary. Returns false if it does not exist. Also returns false if its rows are
-    /// damaged, and sets it aside: all others are intact.
-    pub(super) fn hydrate(&mut self, id: ExecutionId, rows: &dyn Rows) -> Result<bool, Damage> {
+    /// Makes sure that at least the outline of an execution is in memory. Returns false if it does not exist. Also returns false
+    /// if its rows are damaged, and sets it aside: all others are intact.
+    pub(super) fn read_outline(
+        &mut self,
+        id: ExecutionId,
+        rows: &dyn Rows,
+    ) -> Result<bool, Damage> {
         if self.executions.contains_key(&id) {
             return Ok(true);
         }
@@ -375,16 +359,12 @@ impl Partition {
             return Ok(false);
         };
         let plan = self.plan(row.flow, row.version, rows)?;
-        let mut steps = BTreeMap::new();
-        for (key, value) in self.writes.scan_prefix(rows, &steps_prefix(id))? {
-            let number = step_of_key(&key)
-                .ok_or_else(|| Damage::Missing("a step's number".into()))?
-                .step;
-            let step = StepRow::from_bytes(value)?;
-            if step.node as usize >= plan.nodes.len() {
-                return Err(Damage::Missing(format!("node {} of {id}", step.node)));
-            }
-            steps.insert(number, step);
+        let steps = self.stored_steps(id, 0, usize::MAX, rows)?;
+        if let Some(step) = steps
+            .values()
+            .find(|step| step.node as usize >= plan.nodes.len())
+        {
+            return Err(Damage::Missing(format!("node {} of {id}", step.node)));
         }
         let mut joins: BTreeMap<u32, Vec<InputRow>> = BTreeMap::new();
         if !row.state.is_ended() {
@@ -397,7 +377,7 @@ impl Partition {
                     .push(InputRow::from_bytes(value)?);
             }
         }
-        let rows_read = 1 + steps.len() + joins.values().map(Vec::len).sum::<usize>();
+        let rows_read = 1 + joins.values().map(Vec::len).sum::<usize>();
         let waiting = steps.values().filter(|s| is_waiting(s)).count() as u32;
         let mut live_at = BTreeMap::new();
         for step in steps.values().filter(|s| s.state.is_live()) {
@@ -410,6 +390,8 @@ impl Partition {
             row,
             plan,
             steps,
+            is_outline: false,
+            ended_before: 0,
             messages: BTreeMap::new(),
             joins,
             row_changed: false,

@@ -50,7 +50,7 @@ impl Partition {
             return Err(Rejection::invalid("steps", reason).into());
         }
         // Check this before the earlier requests: the caller may not see the execution.
-        if !self.hydrate_seen_by(&scope, id, rows)? {
+        if !self.read_outline_for(&scope, id, rows)? || !self.hydrate(id, rows)? {
             return Err(Rejection::ExecutionNotFound(id).into());
         }
         let chosen = steps.clone();

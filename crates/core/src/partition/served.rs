@@ -184,12 +184,12 @@ impl Partition {
             self.change_step(next, |step| {
                 (step.place, step.replaced_input) = (place, replaced_input)
             });
-            self.writes
-                .put_fresh(queue_key(next), self.queue_row(next).to_bytes());
+            let row = self.queue_row(next);
+            self.writes.put_fresh(queue_key(next), row.to_bytes());
             self.held_pages
                 .entry(id.execution)
                 .or_default()
-                .push_back(next);
+                .push_back((next, row));
             self.settle(id.execution);
         }
         CompletionStatus::Accepted
@@ -215,12 +215,11 @@ impl Partition {
             if working >= held.len() + PAGE_WAITS_AT_STEPS as usize {
                 return;
             }
-            let next = held.pop_front().expect("empty lists are removed");
+            let (next, row) = held.pop_front().expect("empty lists are removed");
             if held.is_empty() {
                 self.held_pages.remove(&id);
             }
-            self.work
-                .enqueue(next, self.queue_row(next), self.writes.now());
+            self.work.enqueue(next, row, self.writes.now());
         }
     }
 

@@ -310,6 +310,8 @@ impl Partition {
                 row,
                 plan: begin.plan,
                 steps: BTreeMap::new(),
+                is_outline: false,
+                ended_before: 0,
                 messages: BTreeMap::new(),
                 joins: BTreeMap::new(),
                 row_changed: true,

@@ -55,6 +55,7 @@ impl Partition {
         };
         self.unwritten.add(step_bytes(&row));
         execution.steps.insert(step.step, row);
+        self.steps_added += 1;
         execution.steps_changed.insert(step.step);
         execution.touch(id, &mut self.touched, &mut self.unwritten);
         self.record_step(

@@ -82,7 +82,8 @@ impl Partition {
             }
             Subject::Execution(id) if id.partition() == here => {
                 if let Some(known) = self.executions.get(&id) {
-                    return forecast(known.row.tenant, &known.row.environment, false);
+                    let is_slow = known.is_outline && known.row.steps > MANY_STEPS;
+                    return forecast(known.row.tenant, &known.row.environment, is_slow);
                 }
                 let row: ExecutionRow = self.writes.read(rows, &execution_key(id)).ok()??;
                 forecast(row.tenant, &row.environment, row.steps > MANY_STEPS)

@@ -48,7 +48,7 @@ impl Partition {
 /// Returns the messages that no step has received, in order.
 /// Returns `None` if the execution has too many steps or if a message is not in memory.
 fn output(execution: &Execution) -> Option<Vec<Message>> {
-    if execution.steps.len() > OUTPUT_STEPS_MAX {
+    if execution.is_outline || execution.steps.len() > OUTPUT_STEPS_MAX {
         return None;
     }
     let message = |number| Some(execution.messages.get(&number)?.row().clone());

@@ -106,7 +106,9 @@ impl Bench {
         Self::with_config(PartitionConfig::default())
     }
 
-    fn with_config(config: PartitionConfig) -> Self {
+    /// Keeps no steps in memory, so that each test fails if its code needs a step that it has not read.
+    fn with_config(mut config: PartitionConfig) -> Self {
+        config.steps_kept_max = 0;
         let rows = MemoryRows::default();
         let now = Timestamp::from_millis(1_800_000_000_000);
         let partition = Partition::recover(config.clone(), HOME, now, &rows).expect("no damage");

@@ -375,7 +375,9 @@ impl Partition {
         let id = timer.step.execution;
         let owner = match timer.kind {
             _ if matches!(self.held, HeldSteps::None) => None,
-            TimerKind::Wait if self.hydrate(id, rows)? => Some(owner_of(&self.executions[id].row)),
+            TimerKind::Wait if self.read_outline(id, rows)? => {
+                Some(owner_of(&self.executions[id].row))
+            }
             TimerKind::ForgetRequest => self
                 .request_of_timer(timer, rows)?
                 .filter(|(_, key)| matches!(signal_of_key(key), Some((SignalKind::OnWay, _))))
@@ -439,11 +441,15 @@ impl Partition {
                     self.forget_start_request(timer, owner, request, rows)?;
                 }
             }
-            _ if !self.hydrate(id, rows)? => self.report_stray(timer.step),
-            TimerKind::Ending => self.end_slice(id, false),
+            _ if !self.read_outline(id, rows)? => self.report_stray(timer.step),
+            TimerKind::Ending => {
+                self.read_steps_to_end(id, rows)?;
+                self.end_slice(id, false);
+            }
             TimerKind::Redrive => self.redrive_slice(id),
             TimerKind::ExecutionTimeout => {
                 if !self.executions[id].row.state.is_ended() {
+                    self.hydrate(id, rows)?;
                     self.end_early(
                         id,
                         ExecutionState::TimedOut,

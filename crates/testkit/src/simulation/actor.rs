@@ -68,6 +68,8 @@ impl Simulated for Partition {
             batch: options.batch(),
             deleted_flow_kept_ms: 30_000,
             start_request_kept_ms: REQUEST_KEPT_MS,
+            // So few that some executions are whole, and others only outlines.
+            steps_kept_max: 4,
             ..PartitionConfig::default()
         }
     }

@@ -343,7 +343,7 @@ impl Partition {
         rows: &dyn Rows,
     ) -> Result<bool, Damage> {
         // An execution whose retention has ended does not exist any more.
-        Ok(self.hydrate(id, rows)? && !self.executions[id].row.state.is_ended())
+        Ok(self.read_outline(id, rows)? && !self.executions[id].row.state.is_ended())
     }
 
     /// Decides what a backfill does with an occurrence, for real runs and for dry runs.

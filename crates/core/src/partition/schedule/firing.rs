@@ -109,6 +109,7 @@ impl Partition {
                 }
                 OverlapPolicy::CancelPrevious => {
                     let reason = "the next occurrence is due (overlap: cancelPrevious)";
+                    self.hydrate(before, rows)?;
                     self.end_early(before, ExecutionState::Cancelled, reason, SYSTEM, "");
                 }
             }

@@ -226,6 +226,7 @@ fn forecast_knows_the_tier_and_the_executions_that_take_long_to_read() {
     use crate::partition::Subject;
 
     let mut bench = Bench::new();
+    bench.partition.config.steps_kept_max = STEPS_KEPT_MAX;
     let production = bench.arm(&chain(2));
     let staging = bench.arm_in("staging", &chain(2), true).expect("it starts");
     let (small, large) = (

@@ -21,6 +21,7 @@ impl Bench {
 #[test]
 fn notification_matches_the_stored_execution() {
     let mut bench = Bench::with_worker(4);
+    bench.partition.config.steps_kept_max = STEPS_KEPT_MAX;
     let flow = bench.arm(&chain(2));
     let silent = bench.start(flow, json!(1));
     let row = bench.start_notified(flow, json!(2), NotifyEnd::Row);
@@ -59,6 +60,7 @@ fn notification_is_omitted_when_the_output_is_not_in_memory() {
         messages_kept_bytes_max: 8,
         ..PartitionConfig::default()
     });
+    bench.partition.config.steps_kept_max = STEPS_KEPT_MAX;
     bench.worker(1, 1);
     let flow = bench.arm(&chain(1));
     let id = bench.start_notified(flow, json!("longer than that"), NotifyEnd::RowAndOutput);

@@ -388,11 +388,10 @@ impl Partition {
         let mut inputs = Vec::with_capacity(step.inputs.len());
         let mut bytes = 0;
         for input in &step.inputs {
-            let from = input
-                .from_step
-                .checked_sub(1)
-                .and_then(|from| execution.steps.get(&from))
-                .map_or_else(Arc::default, |from| execution.node(from.node).id.clone());
+            let from = input.edge.checked_sub(1).map_or_else(Arc::default, |edge| {
+                let source = execution.plan.edges[edge as usize].source;
+                execution.node(source.0).id.clone()
+            });
             let message = self.message(id.execution, step.message_of(input), rows)?;
             bytes += message.payload_len();
             if !inputs.is_empty() && bytes > JOIN_BYTES_MAX {

@@ -129,6 +129,7 @@ impl Partition {
         }
         self.work_on(Culprit::Execution(id.execution), |partition| {
             if partition.is_readable(id.execution, rows)?
+                && partition.read_step(id, rows)?.is_some()
                 && let Some(expired) = partition.claimed_lease(claim)
             {
                 partition.continue_attempt(claim, expired);

@@ -281,18 +281,21 @@ fn former_leader_does_not_panic_on_the_calls_of_its_successor() {
     // The step of a worker keeps the execution in the memory of the former leader.
     let options = "timeout: 3s}, {id: other, componentId: w, function: f";
     let parent = calling(EACH, options) + "\nmultiRoot: true";
-    let mut pair = Pair::new(&parent, CHILD);
-    pair.caller.worker(1, 10);
-    pair.caller.start(pair.parent, items(1));
-    let Bench {
-        config, now, rows, ..
-    } = &pair.caller;
-    let successor = Partition::recover(config.clone(), HOME, *now, rows).expect("no damage");
-    let mut former = std::mem::replace(&mut pair.caller.partition, successor);
-    pair.caller.seq = 0;
-    pair.exchange();
-    let ticked = former.tick(pair.caller.now.plus_millis(3_000), &pair.caller.rows);
-    assert!(ticked.is_err());
+    for steps_kept_max in [0, STEPS_KEPT_MAX] {
+        let mut pair = Pair::new(&parent, CHILD);
+        pair.caller.partition.config.steps_kept_max = steps_kept_max;
+        pair.caller.worker(1, 10);
+        pair.caller.start(pair.parent, items(1));
+        let Bench {
+            config, now, rows, ..
+        } = &pair.caller;
+        let successor = Partition::recover(config.clone(), HOME, *now, rows).expect("no damage");
+        let mut former = std::mem::replace(&mut pair.caller.partition, successor);
+        pair.caller.seq = 0;
+        pair.exchange();
+        let ticked = former.tick(pair.caller.now.plus_millis(3_000), &pair.caller.rows);
+        assert!(ticked.is_err());
+    }
 }
 
 #[test]
