@@ -27,6 +27,7 @@ mod ending;
 mod error_edges;
 mod execution;
 mod failure;
+mod fan_outs;
 mod forget;
 mod input;
 mod kept_steps;
@@ -87,6 +88,7 @@ use self::{
     disk_use::{FlowSizes, owner_of},
     error_edges::FailedStep,
     execution::Executions,
+    fan_outs::FanOuts,
     forget::Removal,
     node_state::FlowNodesWithoutState,
     plans::Plans,
@@ -200,6 +202,7 @@ pub struct Partition {
     maybe_idle: Vec<ExecutionId>,
     /// Pending steps of built-in components. They need no worker, so they can run immediately.
     builtins: Ready,
+    fan_outs: FanOuts,
     work: Work,
     /// Pending steps for further pages that are not in `work` yet, see `release_pages`.
     held_pages: BTreeMap<ExecutionId, VecDeque<(StepId, QueueRow)>>,
@@ -260,6 +263,7 @@ impl Decider for Partition {
             dispatch_waits: false,
             maybe_idle: Vec::new(),
             builtins: Ready::default(),
+            fan_outs: FanOuts::default(),
             work: Work::default(),
             held_pages: BTreeMap::new(),
             lines: Lines::default(),
@@ -328,6 +332,7 @@ impl Decider for Partition {
         self.note_ends(rows)?;
         self.send_calls(rows)?;
         self.count_activity(rows)?;
+        self.release_fan_outs();
         if self.touched.is_empty() {
             self.release_idle();
             self.release_steps();
@@ -393,6 +398,7 @@ impl Decider for Partition {
         self.note_ends(rows)?;
         self.watch_flows(rows)?;
         self.resend_calls(rows)?;
+        self.release_fan_outs();
         self.count_activity(rows)?;
         if self.touched.is_empty() {
             self.release_steps();

@@ -4,6 +4,7 @@
 //! leader's queues, so their number needs a limit. At the limit, only starts and redrives are rejected. Executions that
 //! are already running continue, or the backlog would never shrink. A step that returns many messages can therefore
 //! push the backlog above the limit. Starts of its tier are then rejected until the backlog is below the limit again.
+//! `fan_outs` limits how far.
 //!
 //! An execution of a flow with `concurrency` needs as much memory for its turn as a pending step, so it counts as one.
 
@@ -16,7 +17,7 @@ use std::{
 };
 
 use tidemill_rows::table::Message;
-use tidemill_types::{TenantId, Timestamp, sharing::Tier};
+use tidemill_types::{FlowId, TenantId, Timestamp, sharing::Tier};
 
 use super::{Partition, work::give_back};
 use crate::{Owner, Rejection};
@@ -41,7 +42,7 @@ impl Partition {
     #[must_use]
     pub fn backlog(&self) -> Backlog {
         let mut backlog = self.work.backlog();
-        backlog.steps += self.builtins.len();
+        backlog.steps += self.builtins.len() + self.fan_outs.len();
         backlog
     }
 
@@ -86,9 +87,9 @@ impl Partition {
             ),
         };
         self.has_tenants |= owner.tenant != TenantId::DEFAULT;
-        let (of_flow, of_all) = self.work.waiting(&owner.flow);
-        let of_flow = of_flow + self.builtins.len_of(&owner) + lines_of_flow;
-        let of_all = of_all + self.builtins.len() + lines_of_all;
+        let of_flow =
+            self.queued_of_flow(owner.flow) + self.fan_outs.of_flow(owner.flow) + lines_of_flow;
+        let of_all = self.backlog().steps + lines_of_all;
         let full = |scope, waiting: usize, limit, most: usize| {
             Err(Rejection::BacklogFull {
                 scope,
@@ -120,12 +121,10 @@ impl Partition {
         let share = (half / tenants.max(1)).max(1);
         let [by_workers, built_in, in_line] =
             [work, builtins, lines].map(|all| all.of(owner.tenant));
-        let of_tenant = by_workers.steps + built_in.steps + in_line.steps;
         let tests_max = share.div_ceil(2);
-        let of_tests = self.pending_of(Tier {
-            is_test: true,
-            ..tier
-        });
+        let [of_production, of_tests] =
+            [false, true].map(|is_test| self.pending_of(Tier { is_test, ..tier }));
+        let of_tenant = of_production + of_tests + in_line.steps;
         // Lines do not know their environments, so all of them count here.
         let with_lines = of_tests + in_line.steps;
         if tier.is_test && with_lines >= tests_max {
@@ -166,7 +165,18 @@ impl Partition {
             .sum()
     }
 
-    fn pending_of(&self, tier: Tier) -> usize {
+    /// Returns the number of pending steps of a tier.
+    pub(super) fn pending_of(&self, tier: Tier) -> usize {
+        self.queued_of_tier(tier) + self.fan_outs.of_tier(tier)
+    }
+
+    /// Returns the number of pending steps of a flow, without those in `fan_outs`.
+    pub(super) fn queued_of_flow(&self, flow: FlowId) -> usize {
+        self.work.len_of(flow) + self.builtins.len_of(flow)
+    }
+
+    /// The same for a tier.
+    pub(super) fn queued_of_tier(&self, tier: Tier) -> usize {
         let both = [&self.work.by_tier, &self.builtins.by_tier];
         both.iter().filter_map(|all| all.0.get(&tier)).sum()
     }
@@ -177,6 +187,10 @@ impl Partition {
 pub(super) struct TierBacklogs(BTreeMap<Tier, usize>);
 
 impl TierBacklogs {
+    pub fn contains(&self, tier: Tier) -> bool {
+        self.0.contains_key(&tier)
+    }
+
     pub fn add(&mut self, tier: Tier) {
         *self.0.entry(tier).or_default() += 1;
     }

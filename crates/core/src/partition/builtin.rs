@@ -86,18 +86,24 @@ impl Partition {
         if !self.has_room() || self.holds_all_steps() {
             return Ok(false);
         }
-        let Some((flow, id)) = self.builtins.pop(&self.held) else {
+        self.release_fan_outs();
+        let Some((tier, flow, id)) = self.builtins.pop(&self.held) else {
             return Ok(false);
         };
-        let spent_before = self.fuel_spent;
-        let culprit = Culprit::Execution(id.execution);
-        self.work_on(culprit, |partition| partition.run_builtin(id, rows))?;
+        let may_wait = !self.fan_outs.begin(tier, id);
+        let before = self.batch_used();
+        self.work_on(Culprit::Execution(id.execution), |partition| {
+            partition.run_builtin(id, may_wait, rows)
+        })?;
         self.follow_error_edges(rows)?;
-        self.builtins.charge(flow, self.fuel_spent - spent_before);
+        let used = self.batch_used();
+        let written = used.rows.saturating_sub(before.rows);
+        self.builtins
+            .charge(tier, flow, used.fuel - before.fuel, written);
         Ok(true)
     }
 
-    fn run_builtin(&mut self, id: StepId, rows: &dyn Rows) -> Result<(), Damage> {
+    fn run_builtin(&mut self, id: StepId, may_wait: bool, rows: &dyn Rows) -> Result<(), Damage> {
         if !self.is_readable(id.execution, rows)? {
             return Ok(());
         }
@@ -112,6 +118,9 @@ impl Partition {
         }
         if self.is_detached(id) {
             return self.send_input_on(id, rows);
+        }
+        if may_wait && self.postpone_fan_out(id) {
+            return Ok(());
         }
         self.writes.delete(queue_key(id));
         let now = self.writes.now();

@@ -280,7 +280,9 @@ impl Partition {
         let now = self.writes.now();
         let routes = Self::routes(execution, step.node, on, messages, now, &mut fuel);
         self.spend(fuel);
-        routes
+        let routes = routes?;
+        self.check_fan_out(id, &routes)?;
+        Ok(routes)
     }
 
     /// Removes messages from memory that no step receives.

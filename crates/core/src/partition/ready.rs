@@ -1,31 +1,73 @@
 //! Queues of pending built-in steps. Tenants share the leader's time according to the cost of their steps, and so do
-//! the flows of each tenant.
+//! the two tiers of each tenant, and the flows of each tier.
 //!
-//! This is start-time fair queueing (Goyal, Vin and Cheng, 1996). Each flow has a virtual time, which advances by the
-//! cost of its steps. The flow with the lowest virtual time runs next. A flow with expensive expressions therefore
-//! delays itself, but not the flows with cheap ones. If several tenants have pending steps, the virtual time of a flow
-//! advances faster: by the cost times the number of flows with which its tenant competes.
+//! This is hierarchical start-time fair queueing (Goyal, Vin and Cheng, 1996). Each tier and each flow has a virtual time, which
+//! advances by the cost of its steps. The earliest flow of the earliest tier runs next. So a tier waits for only one expensive
+//! step of another, however many flows that one has.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use tidemill_types::{StepId, TenantId, sharing::Tier};
+use tidemill_types::{FlowId, StepId, sharing::Tier};
 
-use super::backlog::{TenantBacklogs, TierBacklogs};
+use super::{
+    backlog::{TenantBacklogs, TierBacklogs},
+    budget::fuel_of_rows,
+};
 use crate::{HeldSteps, Owner};
 
-/// Fuel that each step costs in addition to its expressions, for its rows and journal records.
-const STEP_COST: u64 = 50;
 /// A step is expensive if it uses more fuel than this, which is about 1 ms.
 const EXPENSIVE_FUEL: u64 = 10_000;
-/// Maximum number of idle flows whose virtual time is remembered.
+/// Maximum number of idle members whose virtual time is remembered.
 /// With more, all of them start again from the current virtual time, even those that have used more than their share.
 const REMEMBERED_MAX: usize = 10_000;
 
-/// The pending steps of one flow.
+/// The order in which tiers run, or the flows of one tier.
 #[derive(Debug, Default)]
+struct Order<K> {
+    /// The members that have a step to run, by virtual time.
+    active: BTreeSet<(u64, K)>,
+    times: BTreeMap<K, u64>,
+    /// Virtual time at which the last step began.
+    now: u64,
+}
+
+impl<K: Copy + Ord> Order<K> {
+    /// Makes a member active. Returns by how much it has used more than its share.
+    fn join(&mut self, member: K) -> u64 {
+        if self.times.len() > self.active.len() + REMEMBERED_MAX {
+            self.times = self.active.iter().map(|&(at, key)| (key, at)).collect();
+        }
+        let at = self.times.entry(member).or_default();
+        *at = self.now.max(*at);
+        self.active.insert((*at, member));
+        *at - self.now
+    }
+
+    fn first(&self) -> Option<K> {
+        self.active.first().map(|(_, member)| *member)
+    }
+
+    /// Gives the first member its turn. With `is_last`, it is no longer active.
+    fn begin(&mut self, is_last: bool) {
+        self.now = self.active.first().map_or(self.now, |(at, _)| *at);
+        if is_last {
+            self.active.pop_first();
+        }
+    }
+
+    fn charge(&mut self, member: K, cost: u64) {
+        let at = self.times.entry(member).or_insert(self.now);
+        if self.active.remove(&(*at, member)) {
+            self.active.insert((*at + cost, member));
+        }
+        *at += cost;
+    }
+}
+
+/// The pending steps of one flow.
+#[derive(Debug)]
 struct FlowQueue {
     steps: VecDeque<StepId>,
-    virtual_time: u64,
     /// Whether the flow's last step was expensive.
     is_expensive: bool,
     tier: Tier,
@@ -34,130 +76,106 @@ struct FlowQueue {
 /// The pending built-in steps of all flows.
 #[derive(Debug, Default)]
 pub(super) struct Ready {
-    queues: BTreeMap<Owner, FlowQueue>,
-    /// Flows whose next step may run, ordered by virtual time.
-    order: BTreeSet<(u64, Owner)>,
+    queues: BTreeMap<FlowId, FlowQueue>,
+    tiers: Order<Tier>,
+    flows: BTreeMap<Tier, Order<FlowId>>,
     /// Flows whose steps may not begin, because the disk is nearly full.
-    held: Vec<Owner>,
-    /// Virtual times of idle flows, if they are later than `now`.
-    ahead: BTreeMap<Owner, u64>,
+    held: Vec<(Tier, FlowId)>,
     tenants: TenantBacklogs,
     pub by_tier: TierBacklogs,
-    /// Virtual time of the flow whose step ran last.
-    now: u64,
     len: usize,
 }
 
 impl Ready {
-    /// Adds a step to its flow's queue.
-    pub fn push(&mut self, flow: Owner, environment: &str, step: StepId) {
-        self.len += 1;
-        if let Some(queue) = self.queues.get_mut(&flow) {
-            queue.steps.push_back(step);
-            self.tenants.add(flow.tenant, false);
-            self.by_tier.add(queue.tier);
-            return;
-        }
-        self.tenants.add(flow.tenant, true);
-        let tier = Tier::of(flow.tenant, environment);
-        self.by_tier.add(tier);
-        let ahead = self.ahead.remove(&flow).unwrap_or_default();
-        let virtual_time = ahead.max(self.now);
-        self.order.insert((virtual_time, flow));
-        let queue = FlowQueue {
-            steps: VecDeque::from([step]),
-            virtual_time,
-            is_expensive: virtual_time - self.now > EXPENSIVE_FUEL,
-            tier,
-        };
-        self.queues.insert(flow, queue);
+    /// Adds a step to the end of its flow's queue.
+    pub fn push(&mut self, tier: Tier, flow: FlowId, step: StepId) {
+        self.make_room(tier, flow).push_back(step);
     }
 
-    /// Removes and returns the next step of the flow with the lowest virtual time. Passes over flows whose steps are held,
-    /// until [`release_held`](Self::release_held).
-    pub fn pop(&mut self, held: &HeldSteps) -> Option<(Owner, StepId)> {
-        let (at, flow) = loop {
-            let (at, flow) = self.order.pop_first()?;
-            if !held.contains(flow) {
-                break (at, flow);
+    /// Makes a step the next one of its flow.
+    pub fn push_front(&mut self, tier: Tier, flow: FlowId, step: StepId) {
+        self.make_room(tier, flow).push_front(step);
+    }
+
+    /// Counts a new step, and returns the queue for it.
+    fn make_room(&mut self, tier: Tier, flow: FlowId) -> &mut VecDeque<StepId> {
+        let queue = self.queues.entry(flow).or_insert_with(|| {
+            self.tiers.join(tier);
+            FlowQueue {
+                steps: VecDeque::new(),
+                is_expensive: self.flows.entry(tier).or_default().join(flow) > EXPENSIVE_FUEL,
+                tier,
             }
-            self.held.push(flow);
-        };
-        self.now = at;
-        let next = at + STEP_COST * self.weight(flow.tenant);
-        let queue = self.queues.get_mut(&flow)?;
-        let step = queue.steps.pop_front()?;
-        self.len -= 1;
-        (queue.virtual_time, queue.is_expensive) = (next, false);
-        let is_last = queue.steps.is_empty();
-        self.tenants.remove(flow.tenant, is_last);
-        self.by_tier.remove(queue.tier);
-        if is_last {
-            self.queues.remove(&flow);
-            self.remember(flow, next);
-        } else {
-            self.order.insert((next, flow));
+        });
+        self.len += 1;
+        self.tenants.add(tier.tenant, queue.steps.is_empty());
+        self.by_tier.add(queue.tier);
+        &mut queue.steps
+    }
+
+    fn next(&self) -> Option<(Tier, FlowId)> {
+        let tier = self.tiers.first()?;
+        Some((tier, self.flows.get(&tier)?.first()?))
+    }
+
+    /// Removes and returns the next step. The turn passes with [`charge`](Self::charge). Passes over flows whose steps are held,
+    /// until [`release_held`](Self::release_held).
+    pub fn pop(&mut self, held: &HeldSteps) -> Option<(Tier, FlowId, StepId)> {
+        loop {
+            let (tier @ Tier { tenant, .. }, flow) = self.next()?;
+            let (flows, queue) = (self.flows.get_mut(&tier)?, self.queues.get_mut(&flow)?);
+            let (is_held, is_last) = (
+                held.contains(Owner { tenant, flow }),
+                queue.steps.len() == 1,
+            );
+            flows.begin(is_held || is_last);
+            self.tiers.begin(flows.active.is_empty());
+            if is_held {
+                self.held.push((tier, flow));
+                continue;
+            }
+            let step = queue.steps.pop_front()?;
+            if is_last {
+                self.queues.remove(&flow);
+            }
+            self.len -= 1;
+            self.tenants.remove(tenant, is_last);
+            self.by_tier.remove(tier);
+            return Some((tier, flow, step));
         }
-        Some((flow, step))
     }
 
     /// Lets the flows continue that were held.
     pub fn release_held(&mut self) {
-        for flow in self.held.drain(..) {
-            if let Some(queue) = self.queues.get_mut(&flow) {
-                queue.virtual_time = queue.virtual_time.max(self.now);
-                self.order.insert((queue.virtual_time, flow));
-            }
+        for (tier, flow) in self.held.drain(..) {
+            self.tiers.join(tier);
+            self.flows.entry(tier).or_default().join(flow);
         }
     }
 
     /// Returns true if there is a step that may run.
     pub fn has_next(&self) -> bool {
-        !self.order.is_empty()
+        !self.tiers.active.is_empty()
     }
 
     /// Returns true if the next step belongs to a flow whose last step was expensive.
     pub fn is_next_expensive(&self) -> bool {
-        let next = self.order.first();
-        let next = next.and_then(|(_, flow)| self.queues.get(flow));
+        let next = self.next().and_then(|(_, flow)| self.queues.get(&flow));
         next.is_some_and(|queue| queue.is_expensive)
     }
 
-    /// Returns by how much the virtual time of the tenant's flows advances for each unit of fuel.
-    fn weight(&self, tenant: TenantId) -> u64 {
-        match self.tenants.len() {
-            0 | 1 => 1,
-            _ => self.tenants.of(tenant).flows.max(1) as u64,
-        }
-    }
-
-    /// Adds the fuel that a step has used to the virtual time of its flow.
-    pub fn charge(&mut self, flow: Owner, fuel: u64) {
-        if fuel == 0 {
-            return;
-        }
-        let is_expensive = fuel > EXPENSIVE_FUEL;
-        let fuel = fuel * self.weight(flow.tenant);
+    /// Adds the cost of a step to the virtual times: the fuel that it has used, and the rows that it has written.
+    pub fn charge(&mut self, tier: Tier, flow: FlowId, fuel: u64, rows: usize) {
         if let Some(queue) = self.queues.get_mut(&flow) {
-            queue.is_expensive = is_expensive;
-            self.order.remove(&(queue.virtual_time, flow));
-            queue.virtual_time += fuel;
-            self.order.insert((queue.virtual_time, flow));
-        } else {
-            let at = self.ahead.get(&flow).copied().unwrap_or(self.now);
-            self.remember(flow, at + fuel);
+            queue.is_expensive = fuel > EXPENSIVE_FUEL;
         }
-    }
-
-    fn remember(&mut self, flow: Owner, at: u64) {
-        if self.ahead.len() >= REMEMBERED_MAX {
-            let now = self.now;
-            self.ahead.retain(|_, at| *at > now);
-            if self.ahead.len() >= REMEMBERED_MAX {
-                self.ahead.clear();
-            }
-        }
-        self.ahead.insert(flow, at);
+        let cost = fuel + fuel_of_rows(rows.max(1));
+        self.flows.entry(tier).or_default().charge(flow, cost);
+        // A tenant gets no more time with two tiers than with one.
+        let is_test = !tier.is_test;
+        let has_both = self.by_tier.contains(Tier { is_test, ..tier });
+        self.tiers
+            .charge(tier, if has_both { 2 * cost } else { cost });
     }
 
     /// Returns the number of pending steps of all flows.
@@ -166,8 +184,8 @@ impl Ready {
     }
 
     /// Returns the number of pending steps of one flow.
-    pub fn len_of(&self, flow: &Owner) -> usize {
-        self.queues.get(flow).map_or(0, |queue| queue.steps.len())
+    pub fn len_of(&self, flow: FlowId) -> usize {
+        self.queues.get(&flow).map_or(0, |queue| queue.steps.len())
     }
 
     /// Returns the number of pending steps of each tenant.
@@ -178,89 +196,83 @@ impl Ready {
 
 #[cfg(test)]
 mod tests {
-    use tidemill_types::{ExecutionId, FlowId, PartitionId};
+    use tidemill_types::{ExecutionId, PartitionId, TenantId};
 
     use super::*;
 
-    fn flow(number: u64) -> Owner {
-        flow_of(0, number)
+    /// Adds steps to a flow. They have its number.
+    fn add(ready: &mut Ready, (tenant, environment): (u32, &str), step: u32, count: usize) {
+        let tier = Tier::of(TenantId(tenant), environment);
+        let (flow, execution) = (
+            FlowId::new(0, PartitionId(1), step.into()),
+            ExecutionId([0; 16]),
+        );
+        (0..count).for_each(|_| ready.push(tier, flow, StepId { execution, step }));
     }
 
-    fn flow_of(tenant: u32, number: u64) -> Owner {
-        Owner {
-            tenant: TenantId(tenant),
-            flow: FlowId::new(0, PartitionId(1), number),
-        }
-    }
-
-    fn step(number: u32) -> StepId {
-        StepId {
-            execution: ExecutionId([0; 16]),
-            step: number,
-        }
+    /// Runs steps that each write a number of rows. Returns their flows.
+    fn run(ready: &mut Ready, count: usize, rows: usize) -> Vec<u32> {
+        let one = |_| {
+            let (tier, flow, id) = ready.pop(&HeldSteps::None).expect("a step");
+            ready.charge(tier, flow, 0, rows);
+            id.step
+        };
+        (0..count).map(one).collect()
     }
 
     #[test]
     fn flows_with_equal_costs_take_turns() {
         let mut ready = Ready::default();
-        (0..100).for_each(|n| ready.push(flow(1), "", step(n)));
-        ready.push(flow(2), "", step(200));
+        add(&mut ready, (0, ""), 1, 100);
+        add(&mut ready, (0, ""), 2, 1);
         let of_tenant = ready.tenants().of(TenantId::DEFAULT);
-        assert_eq!((ready.len(), ready.len_of(&flow(1))), (101, 100));
-        assert_eq!((of_tenant.steps, of_tenant.flows), (101, 2));
-        let order: Vec<u32> = (0..4)
-            .filter_map(|_| ready.pop(&HeldSteps::None))
-            .map(|(_, s)| s.step)
-            .collect();
-        assert_eq!(order, [0, 200, 1, 2]);
+        assert_eq!(
+            (ready.len(), of_tenant.steps, of_tenant.flows),
+            (101, 101, 2)
+        );
+        assert_eq!(run(&mut ready, 4, 1), [1, 2, 1, 1]);
     }
 
     #[test]
     fn light_flow_runs_first_until_it_has_cost_as_much_as_heavy_flow() {
         let mut ready = Ready::default();
-        let (heavy, light) = (flow(1), flow(2));
-        ready.push(heavy, "", step(0));
-        assert_eq!(ready.pop(&HeldSteps::None), Some((heavy, step(0))));
-        ready.charge(heavy, 10 * STEP_COST);
+        add(&mut ready, (0, ""), 1, 1);
+        run(&mut ready, 1, 4);
         // The next step arrives while the flow is idle. Its virtual time is still remembered.
-        ready.push(heavy, "", step(1));
-        for n in 0..9 {
-            ready.push(light, "", step(100 + n));
-            assert_eq!(ready.pop(&HeldSteps::None), Some((light, step(100 + n))));
-        }
-        (0..9).for_each(|n| ready.push(light, "", step(200 + n)));
-        let next: Vec<Owner> = (0..4)
-            .filter_map(|_| ready.pop(&HeldSteps::None))
-            .map(|(f, _)| f)
-            .collect();
-        assert!(next.contains(&heavy), "{next:?}");
+        add(&mut ready, (0, ""), 1, 1);
+        add(&mut ready, (0, ""), 2, 9);
+        assert_eq!(run(&mut ready, 6, 1), [2, 2, 2, 2, 1, 2]);
     }
 
     #[test]
     fn tenant_with_many_flows_runs_as_many_steps_as_tenant_with_one() {
         let mut ready = Ready::default();
-        for n in 0..100 {
-            (0..10).for_each(|number| ready.push(flow_of(1, number), "", step(n)));
-            ready.push(flow_of(2, 0), "", step(n));
-        }
-        let mut of_one = 0;
-        for _ in 0..100 {
-            let (flow, _) = ready.pop(&HeldSteps::None).expect("a step");
-            ready.charge(flow, 3 * STEP_COST);
-            of_one += usize::from(flow.tenant == TenantId(2));
-        }
-        assert!((45..=55).contains(&of_one), "{of_one}");
+        (1..6).for_each(|flow| add(&mut ready, (1, ""), flow, 100));
+        (6..11).for_each(|flow| add(&mut ready, (1, "staging"), flow, 100));
+        add(&mut ready, (2, ""), 0, 100);
+        let of_one = run(&mut ready, 100, 3)
+            .into_iter()
+            .filter(|flow| *flow == 0);
+        assert_eq!(of_one.count(), 50);
+    }
+
+    #[test]
+    fn production_waits_for_one_expensive_step_of_many_flows_in_staging() {
+        let mut ready = Ready::default();
+        (1..=30).for_each(|flow| add(&mut ready, (0, "staging"), flow, 9));
+        run(&mut ready, 1, 30_000);
+        add(&mut ready, (0, ""), 99, 10);
+        assert_eq!(run(&mut ready, 10, 5), [99; 10]);
     }
 
     #[test]
     fn idle_flow_gains_no_priority() {
-        let mut ready = Ready::default();
-        (0..100).for_each(|n| ready.push(flow(1), "", step(n)));
-        (0..50).for_each(|_| assert!(ready.pop(&HeldSteps::None).is_some()));
-        (0..100).for_each(|n| ready.push(flow(2), "", step(n)));
-        let of_second = (0..20)
-            .filter_map(|_| ready.pop(&HeldSteps::None))
-            .filter(|(f, _)| *f == flow(2));
-        assert_eq!(of_second.count(), 10);
+        for other in [(0, ""), (1, "")] {
+            let mut ready = Ready::default();
+            add(&mut ready, (0, ""), 1, 100);
+            run(&mut ready, 50, 1);
+            add(&mut ready, other, 2, 100);
+            assert_eq!(run(&mut ready, 6, 1), [2, 1, 2, 1, 2, 1]);
+        }
     }
 }

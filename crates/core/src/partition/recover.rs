@@ -6,7 +6,7 @@ use tidemill_rows::{
     table::{LeaseRow, QueueRow, step_of_key},
 };
 
-use super::{Partition, steps::is_for_leader, work::owner};
+use super::{Partition, steps::is_for_leader, work::tier};
 use crate::write_buffer::{Damage, Rows};
 
 impl Partition {
@@ -51,7 +51,7 @@ impl Partition {
                     }
                 };
                 if is_for_leader(&row) {
-                    self.builtins.push(owner(&row), &row.environment, step);
+                    self.builtins.push(tier(&row), row.flow, step);
                 } else {
                     // The row does not say since when the step waits, so count from now.
                     self.work.enqueue(step, row, now);

@@ -16,7 +16,7 @@ use tidemill_rows::{
 };
 use tidemill_types::{ExecutionId, StepId, environment::qualified};
 
-use super::{Partition, SYSTEM, activity::Counted, execution::step_bytes, work::owner};
+use super::{Partition, SYSTEM, activity::Counted, execution::step_bytes, work::tier};
 use crate::command::FlowFailure;
 
 impl Partition {
@@ -73,7 +73,7 @@ impl Partition {
         let row = self.queue_row(id);
         self.writes.put_fresh(queue_key(id), row.to_bytes());
         if is_for_leader(&row) {
-            self.builtins.push(owner(&row), &row.environment, id);
+            self.builtins.push(tier(&row), row.flow, id);
         } else {
             let now = self.writes.now();
             self.work.enqueue(id, row, now);

@@ -18,6 +18,7 @@ mod ending;
 mod environments;
 mod error_edges;
 mod failing;
+mod fan_outs;
 mod flowing;
 mod input;
 mod items;

@@ -155,11 +155,6 @@ pub(super) struct Work {
     now: Timestamp,
 }
 
-/// Returns the tier of a pending step. The name of its connection does not tell it: `admin@erp` may be a plain name.
-fn tier(row: &QueueRow) -> Tier {
-    Tier::of(row.tenant, &row.environment)
-}
-
 /// Returns the flow of a pending step, with its tenant.
 pub(super) const fn owner(row: &QueueRow) -> Owner {
     Owner {
@@ -168,11 +163,15 @@ pub(super) const fn owner(row: &QueueRow) -> Owner {
     }
 }
 
+/// Returns the tier of a pending step.
+pub(super) fn tier(row: &QueueRow) -> Tier {
+    Tier::of(row.tenant, &row.environment)
+}
+
 impl Work {
-    /// Returns the number of pending steps of one flow, and of all flows.
-    pub fn waiting(&self, flow: &FlowId) -> (usize, usize) {
-        let of_flow = self.queued_of.get(flow).copied().unwrap_or_default();
-        (of_flow, self.queued.len())
+    /// Returns the number of pending steps of one flow.
+    pub fn len_of(&self, flow: FlowId) -> usize {
+        self.queued_of.get(&flow).copied().unwrap_or_default()
     }
 
     /// Returns the steps that wait for a worker.

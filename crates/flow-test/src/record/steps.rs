@@ -9,11 +9,12 @@ use tidemill_types::{limits::HTTP_KEPT_BYTES, scope::account};
 use crate::{facts::data, pattern::CONTAINS, run::query};
 
 /// The codes of steps that have failed after their work was done. docs/flows.md explains them.
-const RESULT_DROPPED: [&str; 5] = [
+const RESULT_DROPPED: [&str; 6] = [
     "CONDITION_FAILED",
     "ROUTING_LIMIT",
     "FAN_OUT_LIMIT",
     "EXECUTION_STEPS_LIMIT",
+    "BACKLOG_LIMIT",
     "INVALID_COMPLETION",
 ];
 /// Stands for a secret in a stored request.

@@ -4,6 +4,7 @@ use tidemill_rows::table::{QueueRow, queue_key};
 use tidemill_types::{
     StepId,
     limits::{BACKLOG_DEFAULT, BATCH_ROWS_MAX, FLOW_BACKLOG_DEFAULT, MESSAGES_KEPT_BYTES_MAX},
+    sharing::Tier,
 };
 
 use super::*;
@@ -216,7 +217,10 @@ fn cancelled_steps_leave_the_backlog() {
     bench.worker(1, 0);
     bench.succeed(a.task, &(0..10).map(|n| json!(n)).collect::<Vec<_>>());
     let ids: Vec<ExecutionId> = (0..3).map(|_| bench.start(plain, json!(1))).collect();
-    let waiting = |bench: &Bench, flow| bench.partition.work.waiting(&flow);
+    let waiting = |bench: &Bench, flow| {
+        let work = &bench.partition.work;
+        (work.len_of(flow), work.backlog().steps)
+    };
     assert_eq!(
         waiting(&bench, gated),
         (10, 13),
@@ -379,10 +383,11 @@ fn built_in_steps_of_staging_stop_no_starts_of_production() {
     // The bench would run real ones at once.
     for step in 0..500 {
         let execution = ExecutionId::new(1, HOME, 1);
-        bench
-            .partition
-            .builtins
-            .push(staging, "staging", StepId { execution, step });
+        bench.partition.builtins.push(
+            Tier::of(staging.tenant, "staging"),
+            staging.flow,
+            StepId { execution, step },
+        );
     }
     assert!(bench.partition.check_backlog(staging).is_err());
     assert_eq!(bench.partition.check_backlog(production), Ok(()));

@@ -1,0 +1,150 @@
+//! Tests that executions with very many steps take a limited part of the leader's memory and time.
+
+use tidemill_rows::table::QueueRow;
+use tidemill_types::StepId;
+
+use super::*;
+
+const WORKER: &str = "componentId: w, function: f";
+const WAIT: &str = "componentId: wait, function: delay, fields: {duration: 1s}";
+
+fn items(expression: &str) -> String {
+    format!(
+        "componentId: transform, function: jsonata, fields: {{expression: '{expression}', items: true}}"
+    )
+}
+
+/// Returns a flow whose nodes form a chain.
+fn flow_of(nodes: &[&str]) -> String {
+    let mut flow = chain(nodes.len() as u8);
+    for (id, node) in ('a'..).zip(nodes) {
+        flow = flow.replace(&format!("id: {id}, {WORKER}"), &format!("id: {id}, {node}"));
+    }
+    flow
+}
+
+/// Does all work that is due. Returns the number of batches.
+fn run(bench: &mut Bench) -> usize {
+    for batches in 0..1_000 {
+        if bench.partition.next_due().is_none_or(|due| due > bench.now) {
+            return batches;
+        }
+        bench.advance(0);
+    }
+    panic!("the leader is never idle");
+}
+
+fn bench(flow_backlog_max: usize, backlog_max: usize) -> Bench {
+    Bench::with_config(PartitionConfig {
+        flow_backlog_max,
+        backlog_max,
+        ..PartitionConfig::default()
+    })
+}
+
+#[test]
+fn items_wait_for_room_in_the_backlog_and_keep_their_order() {
+    let mut bench = bench(20, 1_000);
+    // More of these steps are pending than the backlog allows.
+    let flow = bench.arm(&flow_of(&[
+        &items("[0..49]"),
+        &items("[$*10..$*10+9]"),
+        WORKER,
+    ]));
+    let id = bench.start(flow, json!(1));
+    let mut seen = Vec::new();
+    for _ in 0..2 {
+        run(&mut bench);
+        assert_eq!(bench.partition.work.backlog().steps, 20);
+        assert_eq!(bench.partition.backlog().steps, 20 + 48);
+        bench.fail_over();
+    }
+    bench.worker(1, 1);
+    while !bench.grants.is_empty() {
+        let grant = bench.take();
+        seen.push(value(&grant.inputs[0].0));
+        bench.succeed(grant.task, &[]);
+        run(&mut bench);
+        assert!(bench.partition.work.backlog().steps < 30);
+    }
+    assert_eq!(seen, (0..500).map(Value::from).collect::<Vec<_>>());
+    assert_eq!(bench.state(id), ExecutionState::Succeeded);
+}
+
+#[test]
+fn items_of_all_flows_in_staging_wait_together_and_those_of_production_do_not() {
+    let mut bench = bench(1_000, 400);
+    let document = flow_of(&[WAIT, &items("[1..50]"), WORKER]) + "timeout: 1m\n";
+    for environment in ["staging"; 30].into_iter().chain([""]) {
+        let flow = bench
+            .arm_in(environment, &document, true)
+            .expect("it starts");
+        bench.start(flow, json!(1));
+    }
+    bench.advance(1_000);
+    run(&mut bench);
+    assert_eq!(bench.partition.work.backlog().steps, 100 + 50);
+    bench.advance(60_000);
+    run(&mut bench);
+    assert_eq!(bench.partition.backlog().steps, 0);
+}
+
+#[test]
+fn steps_fail_that_add_to_a_backlog_far_above_its_limit() {
+    let mut bench = bench(1_000, 1_000);
+    let [flood, other] =
+        [(); 2].map(|()| bench.arm_in("staging", &chain(2), true).expect("it starts"));
+    let production = bench.arm(&chain(2));
+    bench.worker_in("staging", 1, ("w", ""), 10);
+    bench.worker(2, 10);
+    let cases = [
+        (300_000, flood, 101, false),
+        (400_000, flood, 101, true),
+        (400_000, flood, 100, false),
+        (800_000, flood, 2, true),
+        (800_000, flood, 1, false),
+        (800_000, other, 2, false),
+        (800_000, production, 101, false),
+    ];
+    let ids = cases.map(|(_, flow, ..)| bench.start(flow, json!(1)));
+    let row = QueueRow {
+        flow: flood,
+        component: "nobody".into(),
+        environment: "staging".into(),
+        ..QueueRow::default()
+    };
+    let (execution, mut before) = (ExecutionId::new(1, HOME, 1), 0);
+    for ((pending, _, messages, fails), id) in cases.into_iter().zip(ids) {
+        for step in std::mem::replace(&mut before, pending)..pending {
+            bench
+                .partition
+                .work
+                .enqueue(StepId { execution, step }, row.clone(), bench.now);
+        }
+        let task = bench.take().task;
+        bench.succeed(task, &vec![json!(1); messages]);
+        assert_eq!(
+            bench.execution(id).error_code == "BACKLOG_LIMIT",
+            fails,
+            "{messages} at {pending}"
+        );
+    }
+}
+
+#[test]
+fn large_executions_neither_stay_in_memory_nor_are_read_for_each_timer() {
+    let mut bench = Bench::new();
+    bench.partition.config.steps_kept_max = 1_000;
+    for _ in 0..3 {
+        let flow = bench.arm(&flow_of(&[&items("[1..10000]"), WAIT, WORKER]));
+        bench.start(flow, json!(1));
+    }
+    run(&mut bench);
+    bench.fuel_max = 0;
+    bench.advance(1_000);
+    assert!(run(&mut bench) < 100);
+    assert!(bench.fuel_max < budget::fuel_of_rows(10_000));
+    assert_eq!(bench.partition.backlog().steps, 30_000);
+    let in_memory = bench.partition.executions.values().map(|it| it.steps.len());
+    assert!(in_memory.sum::<usize>() <= 2_000);
+}
