@@ -9,7 +9,7 @@
 //! An execution of a flow with `concurrency` needs as much memory for its turn as a pending step, so it counts as one.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -19,7 +19,7 @@ use std::{
 use tidemill_rows::table::Message;
 use tidemill_types::{FlowId, TenantId, Timestamp, sharing::Tier};
 
-use super::{Partition, work::give_back};
+use super::Partition;
 use crate::{Owner, Rejection};
 
 /// The configuration option that limits the backlog of one flow.
@@ -77,13 +77,13 @@ impl Partition {
         owner: Owner,
         is_called: bool,
     ) -> Result<(), Rejection> {
-        let none = TenantBacklogs::default();
+        let none = TierBacklogs::default();
         let (lines_of_flow, lines_of_all, lines) = match is_called {
             true => (self.lines.len_of(owner.flow) / 2, 0, &none),
             false => (
                 self.lines.len_of(owner.flow),
                 self.lines.len(),
-                self.lines.tenants(),
+                &self.lines.by_tier,
             ),
         };
         self.has_tenants |= owner.tenant != TenantId::DEFAULT;
@@ -116,11 +116,10 @@ impl Partition {
         if of_all >= all_max {
             return full("all flows of the partition", of_all, LIMIT, all_max);
         }
-        let (work, builtins) = (self.work.tenants(), self.builtins.tenants());
-        let tenants = work.len().max(builtins.len()).max(lines.len());
+        let (work, builtins) = (&self.work.by_tier, &self.builtins.by_tier);
+        let tenants = work.tenants().max(builtins.tenants()).max(lines.tenants());
         let share = (half / tenants.max(1)).max(1);
-        let [by_workers, built_in, in_line] =
-            [work, builtins, lines].map(|all| all.of(owner.tenant));
+        let in_line = lines.of(Tier::production(owner.tenant));
         let tests_max = share.div_ceil(2);
         let [of_production, of_tests] =
             [false, true].map(|is_test| self.pending_of(Tier { is_test, ..tier }));
@@ -142,7 +141,14 @@ impl Partition {
         if self.has_tenants && of_tenant >= share {
             return full("the tenant", of_tenant, LIMIT, share);
         }
-        let flows = by_workers.flows + built_in.flows + in_line.flows;
+        // The other tier counts as one flow, however many it has.
+        let has_other = 0 < if tier.is_test {
+            of_production
+        } else {
+            of_tests
+        };
+        let flows =
+            work.of(tier).flows + builtins.of(tier).flows + in_line.flows + usize::from(has_other);
         let share = (share / flows.max(1)).max(1);
         if of_flow >= share {
             return full("the flow", of_flow, LIMIT, share);
@@ -154,13 +160,14 @@ impl Partition {
     /// any number of them, which must not stop everybody else.
     fn excess_of_others(&self, own: Tier, half: usize) -> usize {
         let (work, builtins) = (&self.work.by_tier.0, &self.builtins.by_tier.0);
-        let only_built_in = builtins.keys().filter(|tier| !work.contains_key(tier));
-        let others = work
+        let all = work
             .keys()
-            .chain(only_built_in)
-            .filter(|tier| **tier != own);
+            .chain(builtins.keys())
+            .chain(self.fan_outs.tiers());
+        let others: BTreeSet<_> = all.filter(|tier| **tier != own).collect();
         let share = |tier: &Tier| if tier.is_test { half / 2 } else { half };
         others
+            .into_iter()
             .map(|tier| self.pending_of(*tier).saturating_sub(share(tier)))
             .sum()
     }
@@ -177,69 +184,52 @@ impl Partition {
 
     /// The same for a tier.
     pub(super) fn queued_of_tier(&self, tier: Tier) -> usize {
-        let both = [&self.work.by_tier, &self.builtins.by_tier];
-        both.iter().filter_map(|all| all.0.get(&tier)).sum()
+        self.work.by_tier.of(tier).steps + self.builtins.by_tier.of(tier).steps
     }
 }
 
-/// The number of pending steps of each tier that has some.
+/// The backlogs of all tiers that have pending steps.
 #[derive(Debug, Default)]
-pub(super) struct TierBacklogs(BTreeMap<Tier, usize>);
+pub(super) struct TierBacklogs(BTreeMap<Tier, TierBacklog>);
 
-impl TierBacklogs {
-    pub fn contains(&self, tier: Tier) -> bool {
-        self.0.contains_key(&tier)
-    }
-
-    pub fn add(&mut self, tier: Tier) {
-        *self.0.entry(tier).or_default() += 1;
-    }
-
-    pub fn remove(&mut self, tier: Tier) {
-        give_back(self.0.entry(tier));
-    }
-}
-
-/// The backlogs of all tenants that have pending steps.
-#[derive(Debug, Default)]
-pub(super) struct TenantBacklogs(BTreeMap<TenantId, TenantBacklog>);
-
-/// The backlog of a tenant.
+/// The backlog of a tier.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct TenantBacklog {
+pub(super) struct TierBacklog {
     /// Number of pending steps.
     pub steps: usize,
     /// Number of flows with pending steps.
     pub flows: usize,
 }
 
-impl TenantBacklogs {
+impl TierBacklogs {
     /// Counts a new pending step. `is_first` means that its flow had none.
-    pub fn add(&mut self, tenant: TenantId, is_first: bool) {
-        let backlog = self.0.entry(tenant).or_default();
+    pub fn add(&mut self, tier: Tier, is_first: bool) {
+        let backlog = self.0.entry(tier).or_default();
         backlog.steps += 1;
         backlog.flows += usize::from(is_first);
     }
 
     /// Counts that a step is no longer pending. `is_last` means that its flow has no others.
-    pub fn remove(&mut self, tenant: TenantId, is_last: bool) {
-        if let Some(backlog) = self.0.get_mut(&tenant) {
+    pub fn remove(&mut self, tier: Tier, is_last: bool) {
+        if let Some(backlog) = self.0.get_mut(&tier) {
             backlog.steps -= 1;
             backlog.flows -= usize::from(is_last);
             if backlog.steps == 0 {
-                self.0.remove(&tenant);
+                self.0.remove(&tier);
             }
         }
     }
 
     /// Returns the number of tenants with pending steps.
-    pub fn len(&self) -> usize {
-        self.0.len()
+    pub fn tenants(&self) -> usize {
+        let is_second =
+            |tier: &Tier| tier.is_test && self.0.contains_key(&Tier::production(tier.tenant));
+        self.0.keys().filter(|tier| !is_second(tier)).count()
     }
 
-    /// Returns the backlog of a tenant.
-    pub fn of(&self, tenant: TenantId) -> TenantBacklog {
-        self.0.get(&tenant).copied().unwrap_or_default()
+    /// Returns the backlog of a tier.
+    pub fn of(&self, tier: Tier) -> TierBacklog {
+        self.0.get(&tier).copied().unwrap_or_default()
     }
 }
 

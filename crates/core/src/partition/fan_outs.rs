@@ -32,6 +32,10 @@ impl FanOuts {
         self.waiting.values().map(Turns::len).sum()
     }
 
+    pub fn tiers(&self) -> impl Iterator<Item = &Tier> {
+        self.waiting.keys()
+    }
+
     pub fn of_tier(&self, tier: Tier) -> usize {
         self.waiting.get(&tier).map_or(0, Turns::len)
     }

@@ -9,10 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use tidemill_types::{FlowId, StepId, sharing::Tier};
 
-use super::{
-    backlog::{TenantBacklogs, TierBacklogs},
-    budget::fuel_of_rows,
-};
+use super::{backlog::TierBacklogs, budget::fuel_of_rows};
 use crate::{HeldSteps, Owner};
 
 /// A step is expensive if it uses more fuel than this, which is about 1 ms.
@@ -81,7 +78,6 @@ pub(super) struct Ready {
     flows: BTreeMap<Tier, Order<FlowId>>,
     /// Flows whose steps may not begin, because the disk is nearly full.
     held: Vec<(Tier, FlowId)>,
-    tenants: TenantBacklogs,
     pub by_tier: TierBacklogs,
     len: usize,
 }
@@ -108,8 +104,7 @@ impl Ready {
             }
         });
         self.len += 1;
-        self.tenants.add(tier.tenant, queue.steps.is_empty());
-        self.by_tier.add(queue.tier);
+        self.by_tier.add(queue.tier, queue.steps.is_empty());
         &mut queue.steps
     }
 
@@ -139,8 +134,7 @@ impl Ready {
                 self.queues.remove(&flow);
             }
             self.len -= 1;
-            self.tenants.remove(tenant, is_last);
-            self.by_tier.remove(tier);
+            self.by_tier.remove(tier, is_last);
             return Some((tier, flow, step));
         }
     }
@@ -173,7 +167,7 @@ impl Ready {
         self.flows.entry(tier).or_default().charge(flow, cost);
         // A tenant gets no more time with two tiers than with one.
         let is_test = !tier.is_test;
-        let has_both = self.by_tier.contains(Tier { is_test, ..tier });
+        let has_both = self.by_tier.of(Tier { is_test, ..tier }).steps > 0;
         self.tiers
             .charge(tier, if has_both { 2 * cost } else { cost });
     }
@@ -186,11 +180,6 @@ impl Ready {
     /// Returns the number of pending steps of one flow.
     pub fn len_of(&self, flow: FlowId) -> usize {
         self.queues.get(&flow).map_or(0, |queue| queue.steps.len())
-    }
-
-    /// Returns the number of pending steps of each tenant.
-    pub const fn tenants(&self) -> &TenantBacklogs {
-        &self.tenants
     }
 }
 
@@ -225,11 +214,8 @@ mod tests {
         let mut ready = Ready::default();
         add(&mut ready, (0, ""), 1, 100);
         add(&mut ready, (0, ""), 2, 1);
-        let of_tenant = ready.tenants().of(TenantId::DEFAULT);
-        assert_eq!(
-            (ready.len(), of_tenant.steps, of_tenant.flows),
-            (101, 101, 2)
-        );
+        let of_tier = ready.by_tier.of(Tier::default());
+        assert_eq!((ready.len(), of_tier.steps, of_tier.flows), (101, 101, 2));
         assert_eq!(run(&mut ready, 4, 1), [1, 2, 1, 1]);
     }
 

@@ -22,9 +22,7 @@ use tidemill_types::{
     sharing::Tier,
 };
 
-pub(super) use self::{
-    function::Function, idempotency::key_of_step, late::Claim, shares::give_back,
-};
+pub(super) use self::{function::Function, idempotency::key_of_step, late::Claim};
 use self::{
     function::{Name, is_built_in},
     gate::Gate,
@@ -36,7 +34,7 @@ use self::{
     waits::Waits,
     window::Window,
 };
-use super::backlog::{Backlog, TenantBacklogs, TierBacklogs};
+use super::backlog::{Backlog, TierBacklogs};
 use crate::{
     Owner, Turns,
     command::{RenewLease, SessionKey, SessionUpdate},
@@ -123,8 +121,7 @@ pub(super) struct Work {
     gated: BTreeMap<StepId, (u32, bool)>,
     /// Number of steps in `queued` for each flow. Flows without pending steps have no entry.
     queued_of: BTreeMap<FlowId, usize>,
-    /// The same for each tenant.
-    tenants: TenantBacklogs,
+    /// The same for each tier.
     pub by_tier: TierBacklogs,
     leases: FxHashMap<StepId, Box<Lease>>,
     /// When each lease expires, in lease time: the partition's time minus `paused_ms`.
@@ -182,11 +179,6 @@ impl Work {
         }
     }
 
-    /// Returns the number of pending steps of each tenant.
-    pub const fn tenants(&self) -> &TenantBacklogs {
-        &self.tenants
-    }
-
     /// Adds a step that is pending since `now` to the queue of its function.
     /// Holds the step back if its flow node already runs as many steps as it may.
     pub fn enqueue(&mut self, step: StepId, row: QueueRow, now: Timestamp) {
@@ -202,8 +194,7 @@ impl Work {
         } else {
             let of_flow = self.queued_of.entry(row.flow).or_default();
             *of_flow += 1;
-            self.tenants.add(row.tenant, *of_flow == 1);
-            self.by_tier.add(tier);
+            self.by_tier.add(tier, *of_flow == 1);
         }
         if row.concurrency > 0 {
             let gate = self.gates.entry((step.execution, row.node)).or_default();
@@ -242,14 +233,13 @@ impl Work {
             return false;
         };
         self.waits.remove(since);
-        self.by_tier.remove(tier);
         if let Some(queued) = self.queued_of.get_mut(&flow) {
             *queued -= 1;
             let is_last = *queued == 0;
             if is_last {
                 self.queued_of.remove(&flow);
             }
-            self.tenants.remove(tier.tenant, is_last);
+            self.by_tier.remove(tier, is_last);
         }
         true
     }

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use tidemill_rows::{Hash, table::TurnRow};
-use tidemill_types::{ExecutionId, FlowId, TenantId, Timestamp};
+use tidemill_types::{ExecutionId, FlowId, TenantId, Timestamp, sharing::Tier};
 
-use crate::{Owner, TenantTurns, partition::backlog::TenantBacklogs};
+use crate::{Owner, TenantTurns, partition::backlog::TierBacklogs};
 
 /// A flow and the hash of a key.
 pub(super) type LineId = (FlowId, Hash);
@@ -24,7 +24,8 @@ pub(in crate::partition) struct Lines {
     pauses: BTreeSet<(Timestamp, LineId)>,
     len: usize,
     len_by_flow: BTreeMap<FlowId, usize>,
-    tenants: TenantBacklogs,
+    /// Lines do not know their environments, so all are under production here.
+    pub by_tier: TierBacklogs,
 }
 
 /// The executions with the same key, in the order of their numbers. Never empty.
@@ -105,11 +106,6 @@ impl Lines {
         self.len_by_flow.get(&flow).copied().unwrap_or(0)
     }
 
-    /// Returns the numbers of executions and flows by tenant.
-    pub fn tenants(&self) -> &TenantBacklogs {
-        &self.tenants
-    }
-
     /// Returns true if an execution may have to begin or to be cancelled.
     pub fn has_due(&self) -> bool {
         self.due.tenants() > 0
@@ -187,7 +183,8 @@ impl Lines {
             line.successor = Some(place);
         }
         let of_flow = self.len_by_flow.entry(flow).or_default();
-        self.tenants.add(line.tenant, *of_flow == 0);
+        self.by_tier
+            .add(Tier::production(line.tenant), *of_flow == 0);
         *of_flow += 1;
         self.len += 1;
         self.wake((flow, turn.key));
@@ -208,7 +205,8 @@ impl Lines {
         let of_flow = self.len_by_flow.entry(flow).or_default();
         *of_flow -= 1;
         self.len -= 1;
-        self.tenants.remove(line.tenant, *of_flow == 0);
+        self.by_tier
+            .remove(Tier::production(line.tenant), *of_flow == 0);
         if *of_flow == 0 {
             self.len_by_flow.remove(&flow);
         }

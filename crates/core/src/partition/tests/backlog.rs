@@ -236,7 +236,7 @@ fn cancelled_steps_leave_the_backlog() {
         }));
         assert_eq!(waiting(&bench, plain).1, left);
     }
-    assert_eq!(bench.partition.work.tenants().len(), 0);
+    assert_eq!(bench.partition.work.by_tier.tenants(), 0);
     assert_eq!(bench.count(Table::Queue), 0);
 }
 
@@ -400,4 +400,15 @@ fn backlog_of_production_leaves_room_for_testing_a_fix() {
     let staging = bench.arm_in("staging", &chain(1), true).expect("it starts");
     assert_eq!(fill(&mut bench, production).0, 40);
     assert_eq!(fill(&mut bench, staging).0, 30);
+}
+
+#[test]
+fn many_flows_in_staging_count_as_one_for_the_shares_of_production() {
+    let mut bench = bench(1_000, 120);
+    for _ in 0..30 {
+        let flow = bench.arm_in("staging", &chain(1), true).expect("it starts");
+        bench.start(flow, json!(1));
+    }
+    let flows = [(); 2].map(|()| bench.arm(&chain(1)));
+    assert_eq!(flows.map(|flow| fill(&mut bench, flow).0), [30, 20]);
 }

@@ -82,7 +82,7 @@ impl SharedPlaces {
 }
 
 /// Counts one place less. Removes the entry when none is left.
-pub(in crate::partition) fn give_back<K: Ord>(held: Entry<'_, K, usize>) {
+pub(super) fn give_back<K: Ord>(held: Entry<'_, K, usize>) {
     if let Entry::Occupied(mut held) = held {
         *held.get_mut() -= 1;
         if *held.get() == 0 {
