@@ -10,6 +10,7 @@ mod backup;
 mod backup_keys;
 mod broken_line;
 mod clocks;
+mod clones;
 mod code;
 mod connection_limits;
 mod connections;

@@ -98,6 +98,7 @@ kinds! {
     NodeUnreachable "node_unreachable" false false
         "start it, or repair the network; if its data is lost, replace it (docs/operations.md, \"Replace a node\")";
     NodeRejects "node_rejects" false false "";
+    CloneRejected "clone_rejected" false false "stop the clone, and do not remove the node";
     ChangeUnfinished "change_unfinished" false false "";
     OlderRelease "older_release" false false "upgrade it when you no longer want to go back";
     CertificateEnds "certificate_ends" false false "run `tidemill cert renew`, and copy the new files to the nodes";
@@ -311,6 +312,9 @@ impl Health {
         }
         for (_, why) in others.rejections {
             found.everywhere(Kind::NodeRejects, why);
+        }
+        for text in others.clones {
+            found.everywhere(Kind::CloneRejected, text);
         }
         for node in others.older {
             let text = format!(

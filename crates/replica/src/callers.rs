@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use crate::{others::INTERVAL, standing};
 
 /// How long a call is remembered. The caller may miss two of its searches.
-const KEPT: Duration = INTERVAL.saturating_mul(3);
+pub(crate) const KEPT: Duration = INTERVAL.saturating_mul(3);
 /// Maximum number of callers that are remembered. A few are enough to warn an operator.
 const CALLERS_MAX: usize = 16;
 

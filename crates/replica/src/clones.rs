@@ -18,6 +18,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 
 use crate::{
+    callers::KEPT,
     directory::Directory,
     network::{CallerCertificate, PROCESS, caller, process_of, within},
 };
@@ -59,6 +60,8 @@ struct Processes {
     original: Option<u64>,
     /// These stay rejected. Otherwise, they could win an election whenever the original restarts.
     clones: VecDeque<u64>,
+    /// The time and the address of the last call of a clone.
+    rejected: Option<(Instant, Option<IpAddr>)>,
     probe: Option<Probe>,
 }
 
@@ -78,16 +81,30 @@ impl Clones {
     }
 
     /// Rejects a process that is known to be a clone.
-    pub fn check(&self, Sender { node, process, .. }: Sender) -> Result<(), Status> {
+    pub fn check(&self, sender: Sender) -> Result<(), Status> {
+        let Sender { node, process, .. } = sender;
         let has = |known: &Processes| process.is_some_and(|own| known.clones.contains(&own));
-        if !self.all().get(&node).is_some_and(has) {
-            return Ok(());
+        match self.all().get_mut(&node) {
+            Some(known) if has(known) => known.rejected = Some((Instant::now(), sender.address)),
+            _ => return Ok(()),
         }
         Err(Status::failed_precondition(format!(
             "this process is a clone of node {node}: another process with the same id and data has answered at the address \
              of that node; stop this one, and do not remove node {node}; to use this machine, start it with a new node_id \
              and an empty data_dir, and run `tidemill cluster add`"
         )))
+    }
+
+    /// Returns a sentence for each member whose clone still calls.
+    pub fn sentences(&self) -> Vec<String> {
+        let sentence = |(node, known): (&NodeId, &Processes)| {
+            let (_, address) = known.rejected.filter(|(at, _)| at.elapsed() < KEPT)?;
+            let place = address.map_or_else(String::new, |address| format!(" at {address}"));
+            Some(format!(
+                "a clone of node {node} runs{place}, and is rejected"
+            ))
+        };
+        self.all().iter().filter_map(sentence).collect()
     }
 
     /// Records the answer to a probe that began after the sender's call.
@@ -147,4 +164,25 @@ fn probe(directory: &Arc<Directory>, sender: Sender) -> Option<Probe> {
         ended.cancel();
     });
     Some(probe)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn clone_is_named_until_it_stops_calling() {
+        let clones = Clones::default();
+        let sender = |process| Sender {
+            node: NodeId(2),
+            process: Some(process),
+            address: None,
+        };
+        clones.note(sender(8), 7);
+        assert!(clones.check(sender(8)).is_err());
+        assert_eq!(clones.sentences().len(), 1);
+        tokio::time::advance(KEPT).await;
+        assert!(clones.check(sender(7)).is_ok());
+        assert!(clones.sentences().is_empty());
+    }
 }

@@ -36,6 +36,8 @@ pub struct Others {
     pub strangers: Vec<String>,
     /// The same for further ones that have called this node lately.
     pub callers: Vec<String>,
+    /// A sentence for each member whose clone has called this node lately.
+    pub clones: Vec<String>,
     /// A sentence for each setting that differs between the nodes although it must not.
     pub differences: Vec<String>,
     /// Why members reject this node, by their ids. For example, they have lost their data.
@@ -118,6 +120,7 @@ pub(crate) async fn ask_all(directory: &Directory) {
     directory.set_others(Others {
         strangers: strangers.into_iter().map(|(text, _)| text).collect(),
         callers: directory.callers().sentences(cluster, &known),
+        clones: directory.clones.sentences(),
         differences: settings::differences(&settings),
         rejections,
         older,
