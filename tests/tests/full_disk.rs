@@ -267,7 +267,7 @@ async fn mounted_disk_that_the_drafts_of_trials_fill_serves_all_others() -> Resu
 }
 
 /// Returns letters that cannot be compressed.
-fn letters(count: usize, seed: u64) -> String {
+pub(crate) fn letters(count: usize, seed: u64) -> String {
     let random = std::iter::successors(Some(seed + 1), |x| Some(x * 48_271 % 0x7fff_ffff));
     random
         .take(count)

@@ -4,8 +4,10 @@ use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::Signal;
-use tidemill_sdk::api::PartitionStatus;
-use tidemill_tests::{Cluster, Load, until};
+use tidemill_sdk::api::{Message, PartitionStatus, StartExecutionRequest};
+use tidemill_tests::{Cluster, Load, Tmpfs, until};
+
+use crate::full_disk::letters;
 
 /// Runs a command of `tidemill cluster`.
 async fn run(cluster: &Cluster, command: &str) -> Result<()> {
@@ -212,4 +214,53 @@ async fn moves_survive_lost_nodes_and_repair_a_lost_replica() -> Result<()> {
     settles_on(&cluster, &[2, 3, 4]).await?;
     load.goes_on().await?;
     load.finish(&cluster).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mounted_disk_keeps_its_reserve_from_a_move() -> Result<()> {
+    let disk = Tmpfs::mount(512 << 20)?;
+    let mut cluster = Cluster::builder(3)
+        .partitions(1)
+        .settings(
+            "[storage]\nreserve = \"64MiB\"\n[raft]\nsnapshot_entries = 50\nsnapshot_keep = 0\n",
+        )
+        .data_root(4, disk.path())
+        .start()
+        .await?;
+    run(&cluster, "replicas 3").await?;
+    add_node(&mut cluster).await?;
+    // No worker runs, so the partition keeps 32 MiB of messages.
+    let client = cluster.client().await?;
+    let flow = "{name: work, graph: {nodes: [{id: a, componentId: test, function: echo}]}}";
+    client.apply_and_start(flow).await?;
+    for seed in 0..128 {
+        let start = StartExecutionRequest {
+            flow: "work".into(),
+            message: Some(Message {
+                data: format!("\"{}\"", letters(256 << 10, seed)).into(),
+                ..Message::default()
+            }),
+            ..StartExecutionRequest::default()
+        };
+        client.start_execution(start).await?;
+    }
+    for id in 1..=3 {
+        until("a new replica needs a snapshot", async || {
+            let seen = seen_by(&cluster, id).await;
+            seen.filter(|seen| seen.snapshot_index > 0)
+        })
+        .await?;
+    }
+
+    disk.leave_free((64 + 16) << 20)?;
+    run(&cluster, "move 1 --from 3 --to 4 --no-wait").await?;
+    let cli = cluster.cli();
+    until("the move says how much space it needs", async || {
+        let said = cli.run(&["cluster", "status"]).await.ok()?.stdout;
+        said.contains("MiB more disk space").then_some(())
+    })
+    .await?;
+    ensure!(!cluster.status_of(4).await?.disk_low);
+    disk.free()?;
+    settles_on(&cluster, &[1, 2, 4]).await
 }

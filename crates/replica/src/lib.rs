@@ -54,6 +54,7 @@ mod replica;
 mod replica_id;
 mod reports;
 mod restored;
+mod room;
 mod seats;
 mod settings;
 mod shared;

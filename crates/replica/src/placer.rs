@@ -122,7 +122,7 @@ fn obstacle(directory: &Directory, node: NodeId, id: PartitionId) -> Option<Stri
     } else if directory.has_stopped(node, id) {
         "cannot store the replica"
     } else {
-        return None;
+        return directory.shortage(node, id);
     };
     Some(format!("node {node} {why}: repair it, or cancel the move"))
 }

@@ -104,6 +104,12 @@ impl Directory {
         node == self.node() && self.space.is_low()
     }
 
+    /// Simulated snapshots always fit.
+    #[allow(clippy::unused_self)] // same signature as in production
+    pub fn shortage(&self, _: NodeId, _: PartitionId) -> Option<String> {
+        None
+    }
+
     /// A stopped replica is a violation, which ends the run.
     #[allow(clippy::unused_self)] // same signature as in production
     pub fn has_stopped(&self, _: NodeId, _: PartitionId) -> bool {

@@ -28,6 +28,7 @@ use crate::{
     members,
     raft::Types,
     replica_id::generation_of,
+    room,
 };
 
 /// Name of the metadata field that contains the number of an append stream's partition.
@@ -292,12 +293,15 @@ impl PeerService for PeerServer {
                 vote: Some(vote_to_wire(&own)),
             }));
         }
+        let check_room = |bytes| room::check(&self.directory, &group, bytes);
+        // Checked before anything is logged, because the leader repeats its attempt until there is room.
+        check_room(incoming.bytes())?;
         tracing::info!(partition = %group.id(), "receiving snapshot");
         let dir = self
             .directory
             .dir()
             .ok_or_else(|| Status::unavailable("the replica is shutting down"))?;
-        let snapshot = incoming.receive(&dir, group.shared()).await.inspect_err(|status| {
+        let snapshot = incoming.receive(&dir, group.shared(), check_room).await.inspect_err(|status| {
             let reason = status.message();
             tracing::warn!(partition = %group.id(), reason, "the snapshot has not arrived; the leader sends it again");
         })?;

@@ -15,10 +15,10 @@ use tokio::{
     fs::File,
     io::{AsyncReadExt, AsyncWriteExt},
     sync::mpsc,
-    time::timeout,
+    time::{sleep, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Status, Streaming};
+use tonic::{Code, Request, Status, Streaming};
 
 use super::link::Link;
 use crate::{
@@ -39,6 +39,8 @@ use crate::{
 
 /// Number of parts that are read from disk before the connection needs them.
 const PARTS_AHEAD: usize = 2;
+/// Pause after the receiver had no room. Each attempt flushes the state and reads all its files.
+const NO_ROOM_PAUSE: Duration = Duration::from_secs(5);
 
 fn io_status(error: &io::Error) -> Status {
     Status::unavailable(format!("snapshot files: {error}"))
@@ -90,6 +92,10 @@ pub(super) async fn send(
         feed(parts, header, made.path(), &files.files, part_timeout),
         call
     );
+    if matches!(&answer, Err(status) if status.code() == Code::ResourceExhausted) {
+        drop(made);
+        sleep(NO_ROOM_PAUSE).await;
+    }
     // If the other node rejects the snapshot, sending fails too. Check the answer first, because it gives the reason.
     let answer = answer?.into_inner();
     fed.map_err(|error| io_status(&error))?;
@@ -184,21 +190,32 @@ impl Incoming {
         })
     }
 
+    /// Returns the size of all files.
+    pub fn bytes(&self) -> u64 {
+        let lengths = self.files.iter().map(|file| file.len);
+        lengths.fold(0, u64::saturating_add)
+    }
+
     /// Receives the files into a directory below `dir`. Verifies the checksums of the files, and of the rows in them:
     /// nodes of an older release may send rows that are damaged on their disks.
+    /// Calls `check_room` with the remaining bytes before each file, because other partitions fill the disk too.
     ///
     /// Stops the replica if the snapshot is of another history, because this one may be the only copy of acknowledged work.
     pub async fn receive(
         mut self,
         dir: &Path,
         shared: &Shared,
+        check_room: impl Fn(u64) -> Result<(), Status>,
     ) -> Result<SnapshotOf<Types, SnapshotSource>, Status> {
         let made = SnapshotDir::temporary(dir);
         tokio::fs::create_dir_all(made.path())
             .await
             .map_err(|error| io_status(&error))?;
         let mut left = Bytes::new();
+        let mut remaining = self.bytes();
         for file in &self.files {
+            check_room(remaining)?;
+            remaining = remaining.saturating_sub(file.len);
             let path = made.path().join(&file.name);
             let mut writer = File::create_new(&path).await.map_err(|e| io_status(&e))?;
             let mut checksum = 0;

@@ -1,0 +1,75 @@
+//! Keeps the snapshot of a moving replica out of the disk's reserve. Other snapshots may use the reserve, because their
+//! partition lacks a replica until they arrive.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use tidemill_types::{NodeId, PartitionId};
+use tokio::time::Instant;
+use tonic::Status;
+
+use crate::{directory::Directory, group::Group};
+
+/// How long a rejected snapshot is reported. The leader sends it again sooner, unless the move was cancelled.
+const KEPT: Duration = Duration::from_secs(30);
+
+/// For each rejected snapshot, how many bytes were missing, and when.
+#[derive(Default)]
+pub(crate) struct Shortages(Mutex<BTreeMap<PartitionId, (u64, Instant)>>);
+
+impl Shortages {
+    fn all(&self) -> MutexGuard<'_, BTreeMap<PartitionId, (u64, Instant)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the missing bytes by partition.
+    pub fn missing_bytes(&self) -> HashMap<u32, u64> {
+        let all = self.all();
+        let recent = all.iter().filter(|(_, (_, at))| at.elapsed() < KEPT);
+        recent
+            .map(|(id, (bytes, _))| (id.0.into(), *bytes))
+            .collect()
+    }
+}
+
+/// Rejects the snapshot of a moving replica if its remaining `bytes` do not fit beside the reserve.
+pub(crate) fn check(directory: &Directory, group: &Group, bytes: u64) -> Result<(), Status> {
+    let (id, shortages) = (group.id(), &directory.shortages);
+    let placement = directory.placement(id);
+    if placement.is_some_and(|placed| placed.is_joining(group.replica()))
+        && let Some(space) = directory.store().and_then(|store| store.space().ok())
+        && let missing @ 1.. = bytes
+            .saturating_add(space.reserve)
+            .saturating_sub(space.free)
+    {
+        shortages.all().insert(id, (missing, Instant::now()));
+        return Err(Status::resource_exhausted(sentence(
+            directory.node(),
+            missing,
+        )));
+    }
+    shortages.all().remove(&id);
+    Ok(())
+}
+
+impl Directory {
+    /// Returns what an operator must do if a node has lately rejected the snapshot of a partition.
+    pub fn shortage(&self, node: NodeId, id: PartitionId) -> Option<String> {
+        let id = u32::from(id.0);
+        let missing = match node == self.node() {
+            true => *self.shortages.missing_bytes().get(&id)?,
+            false => *self.reports.all().get(&node)?.missing_bytes.get(&id)?,
+        };
+        Some(sentence(node, missing))
+    }
+}
+
+fn sentence(node: NodeId, missing_bytes: u64) -> String {
+    let mib = missing_bytes.div_ceil(1 << 20);
+    format!(
+        "node {node} needs {mib} MiB more disk space to store the replica and keep `storage.reserve` free: make space, or cancel the move"
+    )
+}
