@@ -58,6 +58,7 @@ mod stop_early;
 mod subflows;
 mod tls;
 mod traces;
+mod unreachable;
 mod upgrade;
 mod webhooks;
 mod worker_gateway;

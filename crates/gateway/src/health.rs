@@ -97,6 +97,8 @@ kinds! {
     DiskHangs "disk_hangs" true true "repair the disk, or replace the node (docs/operations.md, \"TidemillDiskHangs\")";
     NodeUnreachable "node_unreachable" false false
         "start it, or repair the network; if its data is lost, replace it (docs/operations.md, \"Replace a node\")";
+    PortUnreachable "port_unreachable" true false
+        "check the firewall, and `peer` under `[listen]`; if this machine is a clone, stop it (docs/operations.md, \"If nobody can connect to a node\")";
     NodeRejects "node_rejects" false false "";
     CloneRejected "clone_rejected" false false "stop the clone, and do not remove the node";
     ChangeUnfinished "change_unfinished" false false "";
@@ -226,7 +228,20 @@ impl Health {
                 format!("too few nodes answer this one, so it knows no leader; missing: {silent}");
             found.here(Kind::NoLeader, text);
         }
-        for (kind, text) in checks.await.into_iter().flatten() {
+        let mut checks: Vec<_> = checks.await.into_iter().flatten().collect();
+        if self.replica.is_unreachable() {
+            // The others may have leaders that this node does not hear. While it leads everything, it stays ready.
+            let before = checks.len();
+            checks.retain(|(kind, _)| !matches!(kind, Kind::Electing | Kind::ElectionsFail));
+            let address = self.replica.peer_address();
+            found.problems.push(ClusterProblem {
+                node: found.node,
+                text: format!("no other node can connect to this one, which listens at {address}"),
+                not_ready: checks.len() < before,
+                ..Kind::PortUnreachable.problem()
+            });
+        }
+        for (kind, text) in checks {
             match kind {
                 // What this node knows about the partitions is out of date. `add_machine` names the cause.
                 _ if self.replica.disk_hangs() => {}

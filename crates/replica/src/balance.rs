@@ -117,7 +117,10 @@ async fn own_transfer(
         return None;
     }
     let fit = statuses.iter().filter(|status| {
-        status.offers_to_lead && leaders.iter().all(|(id, _)| can_lead(status, *id))
+        // This node could not follow a successor that does not reach it.
+        status.offers_to_lead
+            && !status.silent.contains(&own.0)
+            && leaders.iter().all(|(id, _)| can_lead(status, *id))
     });
     let fit: Vec<NodeId> = fit.map(|status| NodeId(status.node)).collect();
     let (partition, to) = choose(own, leaders, &fit, has_replica)?;

@@ -42,6 +42,7 @@ use crate::{
     space::SpaceWatch,
     standing,
     tasks::Tasks,
+    unreachable::Inbound,
 };
 
 /// The partitions of this node, each opened when it is first needed. [`Self::close`] empties the list. So if something
@@ -82,6 +83,7 @@ pub(crate) struct Directory {
     pub shortages: Shortages,
     pub reports: Reports,
     pub clones: Clones,
+    pub inbound: Inbound,
     pub before_transfers: OnceLock<Preparation>,
 }
 
@@ -129,6 +131,7 @@ impl Directory {
             shortages: Shortages::default(),
             reports: Reports::default(),
             clones: Clones::default(),
+            inbound: Inbound::default(),
             before_transfers: OnceLock::new(),
         }
     }
@@ -501,6 +504,7 @@ impl Directory {
                 .filter(|id| self.seats.leader(*id).is_some())
                 .map(|id| id.0.into())
                 .collect(),
+            silent: self.peers.reach.silent_ids(),
             disk_low: self.space.is_low(),
             disk_tight: self.space.is_tight(),
             disk_used_percent: self.space.used_percent(),

@@ -18,6 +18,7 @@ use crate::{
     network::within,
     replica_id::node_of,
     space::INTERVAL,
+    unreachable,
 };
 
 /// See [`Replica::before_transfers`].
@@ -76,6 +77,9 @@ async fn give_up_if_unfit(directory: &Directory, group: &Group) {
     if !disk_hangs {
         // This also detects damage that no read has found yet.
         group.state().look_for_background_errors();
+    }
+    if directory.inbound.is_blocked() && group.fault().is_none() {
+        return unreachable::give_up(directory, group).await;
     }
     let has_stopped = group.fault().is_some();
     if !disk_low && !disk_hangs && !clock_wrong && !has_stopped {

@@ -69,6 +69,7 @@ mod storage_suite;
 mod strays;
 mod tasks;
 mod unfinished;
+mod unreachable;
 mod words;
 
 pub use clock::OthersClock;

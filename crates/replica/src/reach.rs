@@ -78,6 +78,11 @@ impl Reach {
         self.silent().retain(|node, _| members.contains(node));
     }
 
+    /// Returns the nodes that have not answered the last call.
+    pub fn silent_ids(&self) -> Vec<u64> {
+        self.silent().keys().map(|node| node.0).collect()
+    }
+
     /// Returns for how long a node has not answered.
     pub fn silence_of(&self, node: NodeId) -> Duration {
         let silence = self.silent().get(&node).copied();

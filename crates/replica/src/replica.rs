@@ -99,6 +99,7 @@ impl Replica {
         let directory = Arc::new(Directory::new(config, store, peers, space, tasks.clone()));
         tasks.spawn(handover::while_unfit(Arc::clone(&directory)));
         tasks.spawn(crate::hanging::watch(Arc::clone(&directory)));
+        tasks.spawn(crate::unreachable::watch(Arc::clone(&directory)));
         tasks.spawn(elsewhere::follow(Arc::clone(&directory)));
         tasks.spawn(exclusion::watch(Arc::clone(&directory)));
         tasks.spawn(crate::strays::remove(Arc::clone(&directory)));

@@ -68,10 +68,13 @@ pub(crate) fn members_only(
     move |request| {
         let (node, of) = caller(request.metadata())?;
         directory.clones.check(Sender::of(&request)?)?;
-        match directory.refusal(node, of) {
-            None => Ok(request),
-            Some(why) => Err(Status::failed_precondition(why)),
+        if let Some(why) = directory.refusal(node, of) {
+            return Err(Status::failed_precondition(why));
         }
+        if node != directory.node().0 {
+            directory.inbound.note_call();
+        }
+        Ok(request)
     }
 }
 
