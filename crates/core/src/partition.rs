@@ -419,6 +419,7 @@ impl Decider for Partition {
             calls,
             self.alerts.next_due(self.writes.now()),
             self.lines.next_due(),
+            self.fan_outs.next_due(),
             self.timers.next_due(),
             self.work.next_deadline(),
         ]
@@ -465,6 +466,7 @@ impl Decider for Partition {
         self.work.hold_others(is_holding);
         self.dispatch_waits |= self.work.may_match();
         self.held = held;
+        self.release_fan_outs();
     }
 
     fn take_batch(&mut self, epoch: Epoch, seq: u64) -> Result<EncodedBatch, Damage> {

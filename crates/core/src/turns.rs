@@ -100,6 +100,11 @@ impl<K: Copy + Ord, T> Turns<K, T> {
         self.order.len()
     }
 
+    /// Returns the owners with items, in the order of their turns.
+    pub fn in_turn(&self) -> impl Iterator<Item = K> {
+        self.order.iter().copied()
+    }
+
     /// Returns the first item of each owner.
     pub fn fronts(&self) -> impl Iterator<Item = &T> {
         self.queues.values().filter_map(VecDeque::front)

@@ -192,6 +192,7 @@ fn compile_node(node: &FlowNode) -> PlanNode {
         is_detached: builtin == Some(Builtin::Http)
             && node.fields.get("wait") == Some(&Value::Bool(false)),
         returns_items: returns_items(node),
+        items_depth: 0,
         keeps_place: keeps_place(node),
     }
 }
@@ -229,7 +230,7 @@ fn milli(value: f64) -> u32 {
     (value * 1_000.0).round() as u32
 }
 
-/// Sets the edges of each node, and its upstream nodes if it has `join: all`.
+/// Sets the edges of each node, and what `join: all` and `items` need to know about the nodes before them.
 fn connect(nodes: &mut [PlanNode], edges: &[PlanEdge]) {
     for (edge, at) in edges.iter().zip(0..) {
         nodes[edge.source.index()].outgoing.push(EdgeIndex(at));
@@ -241,7 +242,12 @@ fn connect(nodes: &mut [PlanNode], edges: &[PlanEdge]) {
             .iter()
             .map(|edge| (edge.source.index(), edge.target.index())),
     );
+    let has_items: Vec<bool> = nodes.iter().map(|node| node.returns_items).collect();
     for (position, node) in nodes.iter_mut().enumerate() {
+        if node.returns_items {
+            let upstream = graph.upstream(position).into_iter();
+            node.items_depth = upstream.filter(|node| has_items[*node]).count();
+        }
         if node.join == Join::All {
             let upstream = graph.upstream(position).into_iter();
             node.upstream = upstream.map(|node| NodeIndex(node as u32)).collect();

@@ -133,6 +133,8 @@ pub struct PlanNode {
     pub is_detached: bool,
     /// Whether each item of the result becomes a message: a `transform` node with `items: true`.
     pub returns_items: bool,
+    /// For such a node, the number of nodes with `items` from which it can be reached.
+    pub items_depth: usize,
     /// Whether the node returns each item once, over all executions: a connector with `new`. Its node state is its place.
     pub keeps_place: bool,
 }

@@ -88,7 +88,7 @@ impl Partition {
         };
         self.has_tenants |= owner.tenant != TenantId::DEFAULT;
         let of_flow =
-            self.queued_of_flow(owner.flow) + self.fan_outs.of_flow(owner.flow) + lines_of_flow;
+            self.queued_of_flow(owner.flow) + self.fan_outs.of_flow(owner.flow, 0) + lines_of_flow;
         let of_all = self.backlog().steps + lines_of_all;
         let full = |scope, waiting: usize, limit, most: usize| {
             Err(Rejection::BacklogFull {
@@ -174,7 +174,7 @@ impl Partition {
 
     /// Returns the number of pending steps of a tier.
     pub(super) fn pending_of(&self, tier: Tier) -> usize {
-        self.queued_of_tier(tier) + self.fan_outs.of_tier(tier)
+        self.queued_of_tier(tier) + self.fan_outs.of_tier(tier, 0)
     }
 
     /// Returns the number of pending steps of a flow, without those in `fan_outs`.

@@ -86,7 +86,6 @@ impl Partition {
         if !self.has_room() || self.holds_all_steps() {
             return Ok(false);
         }
-        self.release_fan_outs();
         let Some((tier, flow, id)) = self.builtins.pop(&self.held) else {
             return Ok(false);
         };
@@ -100,6 +99,9 @@ impl Partition {
         let written = used.rows.saturating_sub(before.rows);
         self.builtins
             .charge(tier, flow, used.fuel - before.fuel, written);
+        if !may_wait {
+            self.release_fan_outs();
+        }
         Ok(true)
     }
 

@@ -1,7 +1,8 @@
 //! Limits the backlog that running executions create.
 //!
 //! A `transform` with `items` has no effect elsewhere, so it waits while the backlog is full. It stays pending, and the steps of a
-//! flow keep their order. Those that wait do not count for this rule, so they never wait for each other.
+//! node keep their order. Of the other waiting steps, only those of more deeply nested lists count against it. So the deepest ones
+//! never wait for each other.
 //!
 //! Of all other steps, the leader learns only afterwards how many messages they have. They fail far above the limit.
 
@@ -9,44 +10,73 @@ use std::collections::BTreeMap;
 
 use tidemill_flow::{EdgeIndex, Join};
 use tidemill_rows::table::ErrorRow;
-use tidemill_types::{FlowId, StepId, limits::BACKLOG_DEFAULT, sharing::Tier};
+use tidemill_types::{FlowId, StepId, Timestamp, limits::BACKLOG_DEFAULT, sharing::Tier};
 
 use super::{Partition, budget::fuel_of_rows, steps::error};
 use crate::{Owner, Turns};
 
 /// A step or a flow with up to this many steps is not the cause of a full backlog.
 const FEW_STEPS: usize = 100;
-/// From this multiple of its tier's backlog on, a step may create only a few others. From twice as much on, none.
+/// From this multiple of its tier's backlog on, even the items of flows with few steps wait.
+const ALL_WAIT_FROM: usize = 2;
+/// From this multiple on, a step may create only a few others. From twice as much on, none.
 const FAILS_FROM: usize = 4;
+/// Number of waiting flows of a tier that the leader looks at in a millisecond.
+const FLOWS_PER_MS: u64 = 32;
 
 /// The steps that wait until the backlog has room for their items.
 #[derive(Debug, Default)]
-pub(super) struct FanOuts {
-    waiting: BTreeMap<Tier, Turns<FlowId, (FlowId, StepId)>>,
-    /// The step of each tier that is in its queue again. The next one follows when its items are counted.
-    released: BTreeMap<Tier, StepId>,
+pub(super) struct FanOuts(BTreeMap<Tier, Waiting>);
+
+/// Those of one tier.
+#[derive(Debug, Default)]
+struct Waiting {
+    /// By the `items_depth` of their nodes.
+    steps: BTreeMap<usize, Turns<FlowId, (FlowId, StepId)>>,
+    /// The step that is in its queue again. The next one follows when its items are counted.
+    released: Option<StepId>,
+    /// The earliest time for the next search.
+    search_at: Timestamp,
+    /// True if the backlog may have changed since the last search.
+    must_search: bool,
 }
 
 impl FanOuts {
     pub fn len(&self) -> usize {
-        self.waiting.values().map(Turns::len).sum()
+        self.tiers().map(|tier| self.of_tier(*tier, 0)).sum()
     }
 
     pub fn tiers(&self) -> impl Iterator<Item = &Tier> {
-        self.waiting.keys()
+        self.0.keys()
     }
 
-    pub fn of_tier(&self, tier: Tier) -> usize {
-        self.waiting.get(&tier).map_or(0, Turns::len)
+    /// Returns the number of a tier's steps from a depth on.
+    pub fn of_tier(&self, tier: Tier, depth: usize) -> usize {
+        let all = self
+            .0
+            .get(&tier)
+            .into_iter()
+            .flat_map(|it| it.steps.range(depth..));
+        all.map(|(_, flows)| flows.len()).sum()
     }
 
-    pub fn of_flow(&self, flow: FlowId) -> usize {
-        self.waiting.values().map(|flows| flows.len_of(&flow)).sum()
+    /// The same for a flow.
+    pub fn of_flow(&self, flow: FlowId, depth: usize) -> usize {
+        let all = self.0.values().flat_map(|it| it.steps.range(depth..));
+        all.map(|(_, flows)| flows.len_of(&flow)).sum()
+    }
+
+    pub fn next_due(&self) -> Option<Timestamp> {
+        self.0
+            .values()
+            .filter_map(|it| it.must_search.then_some(it.search_at))
+            .min()
     }
 
     /// Notes that it is a step's turn. Returns true if it has waited here before.
     pub fn begin(&mut self, tier: Tier, step: StepId) -> bool {
-        self.released.get(&tier) == Some(&step) && self.released.remove(&tier).is_some()
+        let waiting = self.0.get_mut(&tier);
+        waiting.is_some_and(|it| it.released.take_if(|id| *id == step).is_some())
     }
 }
 
@@ -65,14 +95,16 @@ impl Partition {
         let (execution, step) = self.executions.step(id);
         let row = &execution.row;
         let (flow, tier) = (row.flow, Tier::of(row.tenant, &row.environment));
-        let waits = execution.node(step.node).returns_items
-            && (self.fan_outs.of_flow(flow) > 0
-                || self.is_tier_full(tier)
-                || self.is_flow_full(flow));
+        let node = execution.node(step.node);
+        let depth = node.items_depth;
+        let waits = node.returns_items
+            && (self.fan_outs.of_flow(flow, depth) > 0
+                || !self.has_room_for_items(tier, flow, depth));
         if waits {
-            self.fan_outs
-                .waiting
-                .entry(tier)
+            let waiting = self.fan_outs.0.entry(tier).or_default();
+            waiting
+                .steps
+                .entry(depth)
                 .or_default()
                 .push(flow, (flow, id));
             self.spend(fuel_of_rows(1));
@@ -82,33 +114,57 @@ impl Partition {
 
     /// Lets the next step of each tier run for which the backlog has room again.
     pub(super) fn release_fan_outs(&mut self) {
-        if self.fan_outs.waiting.is_empty() {
-            return;
-        }
-        let mut waiting = std::mem::take(&mut self.fan_outs.waiting);
-        waiting.retain(|tier, flows| {
-            let may_run = |&(flow, _): &(FlowId, StepId)| {
-                let tenant = tier.tenant;
-                !self.is_flow_full(flow) && !self.held.contains(Owner { tenant, flow })
-            };
-            if !self.fan_outs.released.contains_key(tier)
-                && !self.is_tier_full(*tier)
-                && let Some((flow, (_, step))) = flows.pop_if(may_run)
-            {
-                self.fan_outs.released.insert(*tier, step);
-                self.builtins.push_front(*tier, flow, step);
+        let now = self.writes.now();
+        let mut tiers = Vec::new();
+        self.fan_outs.0.retain(|tier, it| {
+            it.must_search = it.released.is_none() && now < it.search_at;
+            if it.released.is_none() && !it.must_search {
+                tiers.push(*tier);
             }
-            !flows.is_empty()
+            it.released.is_some() || !it.steps.is_empty()
         });
-        self.fan_outs.waiting = waiting;
+        for tier in tiers {
+            self.release_fan_out(tier);
+        }
     }
 
-    fn is_tier_full(&self, tier: Tier) -> bool {
-        self.queued_of_tier(tier) >= part_of(tier, self.config.backlog_max)
+    fn release_fan_out(&mut self, tier @ Tier { tenant, .. }: Tier) -> Option<()> {
+        let mut passed = 0;
+        let mut deepest_first = self.fan_outs.0.get(&tier)?.steps.iter().rev();
+        let found = deepest_first.find_map(|(depth, flows)| {
+            let flow = flows.in_turn().find(|&flow| {
+                passed += 1;
+                self.has_room_for_items(tier, flow, *depth)
+                    && !self.held.contains(Owner { tenant, flow })
+            });
+            flow.map(|flow| (*depth, flow))
+        });
+        let waiting = self.fan_outs.0.get_mut(&tier)?;
+        waiting.search_at = self.writes.now().plus_millis(passed / FLOWS_PER_MS);
+        let (depth, flow) = found?;
+        let flows = waiting.steps.get_mut(&depth)?;
+        let (_, (_, step)) = flows.pop_if(|(of, _)| *of == flow)?;
+        if flows.is_empty() {
+            waiting.steps.remove(&depth);
+        }
+        waiting.released = Some(step);
+        self.builtins.push_front(tier, flow, step);
+        Some(())
     }
 
-    fn is_flow_full(&self, flow: FlowId) -> bool {
-        self.queued_of_flow(flow) >= self.config.flow_backlog_max
+    fn has_room_for_items(&self, tier: Tier, flow: FlowId, depth: usize) -> bool {
+        let of_flow = self.queued_of_flow(flow) + self.fan_outs.of_flow(flow, depth + 1);
+        let of_tier = self.queued_of_tier(tier) + self.fan_outs.of_tier(tier, depth + 1);
+        let tier_max = match of_flow > FEW_STEPS {
+            true => part_of(tier, self.config.backlog_max),
+            false => self.emergency_at(tier, ALL_WAIT_FROM),
+        };
+        of_flow < self.config.flow_backlog_max && of_tier < tier_max
+    }
+
+    /// Returns a multiple of a tier's backlog. A limit below the default is only meant to slow the causes down early.
+    fn emergency_at(&self, tier: Tier, multiple: usize) -> usize {
+        multiple * part_of(tier, self.config.backlog_max.max(BACKLOG_DEFAULT))
     }
 
     /// Returns the error of a step whose messages would add to a backlog that is far above its limit.
@@ -123,8 +179,7 @@ impl Partition {
         let (execution, step) = self.executions.step(id);
         let (row, node) = (&execution.row, execution.node(step.node));
         let tier = Tier::of(row.tenant, &row.environment);
-        // A low limit is meant to reject starts early, and not to fail steps.
-        let most = FAILS_FROM * part_of(tier, self.config.backlog_max.max(BACKLOG_DEFAULT));
+        let most = self.emergency_at(tier, FAILS_FROM);
         let targets = routes
             .iter()
             .flatten()
@@ -135,7 +190,7 @@ impl Partition {
         // A step that was pending leaves its place to one other. Any number of steps can wait for the same moment.
         let grows = created > usize::from(node.wait.is_none() && node.wait_for.is_none());
         let pending = self.pending_of(tier);
-        let of_flow = || self.queued_of_flow(row.flow) + self.fan_outs.of_flow(row.flow);
+        let of_flow = || self.queued_of_flow(row.flow) + self.fan_outs.of_flow(row.flow, 0);
         if (pending >= most && created > FEW_STEPS)
             || (pending >= 2 * most && grows && of_flow() > FEW_STEPS)
         {

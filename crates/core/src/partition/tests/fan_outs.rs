@@ -73,17 +73,52 @@ fn items_wait_for_room_in_the_backlog_and_keep_their_order() {
 
 #[test]
 fn items_of_all_flows_in_staging_wait_together_and_those_of_production_do_not() {
-    let mut bench = bench(1_000, 400);
-    let document = flow_of(&[WAIT, &items("[1..50]"), WORKER]) + "timeout: 1m\n";
-    for environment in ["staging"; 30].into_iter().chain([""]) {
+    let mut bench = bench(100_000, 2_000);
+    let document = flow_of(&[WAIT, &items("[1..9]"), &items("[1..500]"), WORKER]);
+    for environment in ["staging"; 40].into_iter().chain([""]) {
         let flow = bench
             .arm_in(environment, &document, true)
             .expect("it starts");
         bench.start(flow, json!(1));
     }
-    bench.advance(1_000);
+    let small = flow_of(&[WAIT, WAIT, &items("[1, 2]")]);
+    let small = bench.arm_in("staging", &small, true).expect("it starts");
+    let small = bench.start(small, json!(1));
+    for _ in 0..3 {
+        bench.advance(1_000);
+        run(&mut bench);
+    }
+    assert_eq!(bench.partition.work.backlog().steps, (40 + 4) * 500);
+    assert_eq!(bench.state(small), ExecutionState::Succeeded);
+}
+
+#[test]
+fn many_waiting_flows_go_on_without_further_commands() {
+    let mut bench = bench(2, 1_000);
+    let document = flow_of(&[&items("[1, 2]"), &items("[1, 2]"), WORKER]);
+    for _ in 0..80 {
+        let flow = bench.arm(&document);
+        bench.start(flow, json!(1));
+    }
     run(&mut bench);
-    assert_eq!(bench.partition.work.backlog().steps, 100 + 50);
+    assert_eq!(bench.partition.fan_outs.len(), 80);
+    bench.worker(1, 1_000);
+    let due = bench.partition.next_due().expect("a search");
+    assert!(due < bench.now.plus_millis(10));
+    bench.advance(10);
+    run(&mut bench);
+    assert_eq!(bench.grants.len(), 80 * 4);
+}
+
+#[test]
+fn waiting_items_count_against_the_lists_that_they_come_from() {
+    let mut bench = bench(100, 1_000);
+    let list = items("[1..50]");
+    let flow = bench.arm(&(flow_of(&[&list, &list, &list, WORKER]) + "timeout: 1m\n"));
+    bench.start(flow, json!(1));
+    run(&mut bench);
+    let pending = bench.partition.backlog().steps;
+    assert!(pending < 400, "{pending}");
     bench.advance(60_000);
     run(&mut bench);
     assert_eq!(bench.partition.backlog().steps, 0);
@@ -106,6 +141,9 @@ fn steps_fail_that_add_to_a_backlog_far_above_its_limit() {
         (800_000, other, 2, false),
         (800_000, production, 101, false),
     ];
+    let late = flow_of(&[WAIT, &items("[1, 2]")]);
+    let late = bench.arm_in("staging", &late, true).expect("it starts");
+    bench.start(late, json!(1));
     let ids = cases.map(|(_, flow, ..)| bench.start(flow, json!(1)));
     let row = QueueRow {
         flow: flood,
@@ -129,6 +167,8 @@ fn steps_fail_that_add_to_a_backlog_far_above_its_limit() {
             "{messages} at {pending}"
         );
     }
+    bench.advance(1_000);
+    assert_eq!(bench.partition.fan_outs.len(), 1, "all items wait");
 }
 
 #[test]
