@@ -6,6 +6,7 @@ mod absent_partitions;
 mod access;
 mod agents;
 mod assistants;
+mod backlog;
 mod backup;
 mod backup_keys;
 mod broken_line;

@@ -44,6 +44,7 @@ pub fn hide_data(scope: &Scope, environment: &str, steps: &mut [v1::Step]) {
             from_steps: _,
             absent_agent: _,
             paused_connection: _,
+            waits_for_backlog: _,
             calls: _,
             input,
             output,

@@ -276,6 +276,9 @@ pub fn step(step: &Step, with_messages: bool) -> Value {
     if step.checkpoints > 0 {
         value["checkpoints"] = step.checkpoints.into();
     }
+    if step.waits_for_backlog {
+        value["waits_for_backlog"] = true.into();
+    }
     if !step.paused_connection.is_empty() {
         value["paused_connection"] = step.paused_connection.as_str().into();
     }
@@ -353,8 +356,11 @@ pub fn absent_since(since: Option<&Timestamp>) -> String {
     }
 }
 
-/// Returns for which pause, absent agent or answer the step waits, or else its calls, its error or its progress.
+/// Returns for which backlog, pause, absent agent or answer the step waits, or else its calls, its error or its progress.
 pub fn step_remark(step: &Step) -> String {
+    if step.waits_for_backlog {
+        return "waits for other pending steps: see `tidemill worker list`".to_owned();
+    }
     if !step.paused_connection.is_empty() {
         return format!(
             "waits, because the connection {} is paused",

@@ -102,6 +102,11 @@
     { every: 5000, of: () => `${executionId} ${number} ${isOpen}` },
   )
 
+  const heldBy = $derived.by(() => {
+    if (held.data?.pausedConnection) return 'Waits for a connection'
+    return held.data?.waitsForBacklog ? 'Waits for other pending steps' : undefined
+  })
+
   const logs = $derived(messages.data ? logsOf([messages.data]) : [])
 
   const source = $derived.by(() => {
@@ -136,7 +141,7 @@
         <p class="quiet">Not reached yet.</p>
       {:else}
         <p class="words">
-          <b class={colour}>{held.data?.pausedConnection ? 'Waits for a connection' : words.state}</b>
+          <b class={colour}>{heldBy ?? words.state}</b>
           {#each words.facts as fact (fact)}&nbsp;· {fact}{/each}
         </p>
         {#if step.progress && !isOver}<p class="quiet">{step.progress}</p>{/if}

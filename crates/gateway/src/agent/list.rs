@@ -12,7 +12,7 @@ use tidemill_core::{
     Partition,
     command::{PartitionCommand, PartitionReply},
 };
-use tidemill_flow::python;
+use tidemill_flow::{Builtin, python};
 use tidemill_leader::{checks::CheckResult, rows::stored as stored_row, scoped::Scoped};
 use tidemill_proto::{
     peer::v1::AgentPresence,
@@ -142,7 +142,7 @@ fn seen_at(agent: &Agent) -> Option<prost_types::Timestamp> {
     times.max_by_key(|at| (at.seconds, at.nanos))
 }
 
-/// Adds to the steps of an execution for which absent agent or paused connection they wait.
+/// Adds to the steps of an execution whether they wait for an absent agent, a paused connection or the backlog.
 pub async fn note_delays(
     leader: &Leader<'_, Partition>,
     rows: &Scoped,
@@ -151,7 +151,7 @@ pub async fn note_delays(
 ) -> CheckResult<()> {
     let (node, tenant) = (&leader.gateway.node, leader.scope.tenant);
     let routes = Arc::clone(&node.access.table().agents.routes);
-    if !routes.has_agents(tenant) && routes.pauses.is_empty() {
+    if !routes.has_agents(tenant) && steps.iter().all(|step| step.state() != StepState::Pending) {
         return Ok(());
     }
     // The positions of the steps and whether they have code, by the name of their agent.
@@ -170,6 +170,10 @@ pub async fn note_delays(
                 }
                 _ => None,
             };
+            let builtin = queue
+                .as_ref()
+                .and_then(|row| Builtin::from_component(&row.component));
+            step.waits_for_backlog = builtin == Some(Builtin::Transform);
             if let Some(queue) = &queue
                 && step.state() == StepState::Pending
                 && routes.is_paused(tenant, &queue.connection, (node.clock)())

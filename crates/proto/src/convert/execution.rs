@@ -193,6 +193,7 @@ pub fn step(number: u32, node: &str, row: StepRow) -> v1::Step {
         checkpoints: row.checkpoint_count(),
         absent_agent: None,
         paused_connection: String::new(),
+        waits_for_backlog: false,
         calls: row.calls.map(|calls| v1::StepCalls {
             total: calls.total,
             succeeded: calls.succeeded,
