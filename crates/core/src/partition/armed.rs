@@ -441,9 +441,9 @@ impl Partition {
                 if is_running {
                     let reason = cancel_reason(&row);
                     self.work_on(Culprit::Execution(id), |partition| {
-                        if partition.hydrate(id, rows)? {
+                        if partition.read_outline(id, rows)? {
                             let state = ExecutionState::Cancelled;
-                            partition.end_early(id, state, reason, SYSTEM, "");
+                            partition.end_early(id, state, reason, (SYSTEM, ""), rows)?;
                         }
                         Ok(())
                     })?;

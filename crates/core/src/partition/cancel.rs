@@ -31,7 +31,7 @@ impl Partition {
             request_id,
         } = command;
         // Check this before the earlier requests: the caller may not see the execution.
-        if !self.read_outline_for(&scope, id, rows)? || !self.hydrate(id, rows)? {
+        if !self.read_outline_for(&scope, id, rows)? {
             return self.cancel_damaged(&scope, id, &reason, rows);
         }
         let verb = [b"cancel", reason.as_bytes()].concat();
@@ -47,7 +47,7 @@ impl Partition {
         let is_ended = row.state.is_ended() || row.ending.is_some();
         if !is_ended {
             let state = ExecutionState::Cancelled;
-            self.end_early(id, state, &reason, &scope.actor, &request_id);
+            self.end_early(id, state, &reason, (&scope.actor, &request_id), rows)?;
             self.remember(tenant, id, &request_id, fingerprint, 1);
         }
         Ok(PartitionReply::Cancelled { changed: !is_ended })

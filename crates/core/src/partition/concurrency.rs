@@ -177,7 +177,7 @@ impl Partition {
         if !self.is_readable(id, rows)? {
             return Ok(());
         }
-        self.hydrate(id, rows)?;
+        self.read_outline(id, rows)?;
         let row = self.executions.get(&id).map(|execution| &execution.row);
         let running = row.filter(|row| !row.state.is_ended());
         let Some(turn) = running.and_then(|row| row.turn.clone()) else {
@@ -206,8 +206,7 @@ impl Partition {
                 return Ok(());
             }
         };
-        self.end_early(id, ExecutionState::Cancelled, &reason, SYSTEM, "");
-        Ok(())
+        self.end_early(id, ExecutionState::Cancelled, &reason, (SYSTEM, ""), rows)
     }
 
     /// Runs an execution that has waited: from its beginning, or from its dead steps.

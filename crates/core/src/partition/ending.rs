@@ -12,15 +12,34 @@ use tidemill_rows::{
 use tidemill_types::{ExecutionId, StepId};
 
 use super::{Partition, execution::step_bytes, timers::SLICE_PAUSE_MS};
-use crate::{Culprit, Decider as _};
+use crate::{
+    Culprit, Decider as _,
+    write_buffer::{Damage, Rows},
+};
 
 /// Number of rows that the end of a live step writes: its own row, its
 /// journal record, and the deletion of its queue entry, lease or timer.
 const ROWS_PER_STEP: usize = 3;
 
 impl Partition {
-    /// Ends an execution together with all its live steps. This takes one batch or several.
+    /// Ends an execution together with all its live steps. This takes one batch or several. Its outline must be in memory.
     pub(super) fn end_early(
+        &mut self,
+        id: ExecutionId,
+        state: ExecutionState,
+        reason: &str,
+        (actor, request_id): (&str, &str),
+        rows: &dyn Rows,
+    ) -> Result<(), Damage> {
+        if !self.is_ending(id) {
+            self.read_steps_to_end(id, rows)?;
+        }
+        self.begin_ending(id, state, reason, actor, request_id);
+        Ok(())
+    }
+
+    /// Like [`end_early`](Self::end_early), but the first batch ends only steps that are in memory.
+    pub(super) fn begin_ending(
         &mut self,
         id: ExecutionId,
         state: ExecutionState,
@@ -36,12 +55,13 @@ impl Partition {
         if execution.row.ending.is_some() {
             return;
         }
-        execution.ended_before = 0;
         let live = execution.row.live;
-        if state == ExecutionState::TimedOut
-            && let Some(step) = execution.steps.values().find(|step| step.state.is_live())
-        {
-            execution.row.failed_node = execution.node(step.node).id.to_string();
+        if state == ExecutionState::TimedOut {
+            let steps = execution.steps.values().filter(|step| step.state.is_live());
+            let mut nodes = steps.map(|step| &step.node).chain(execution.live_at.keys());
+            if let Some(node) = nodes.next() {
+                execution.row.failed_node = execution.node(*node).id.to_string();
+            }
         }
         execution.row.ending = Some(EndingRow {
             state,

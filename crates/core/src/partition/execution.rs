@@ -40,7 +40,7 @@ pub(super) struct Execution {
     pub steps: BTreeMap<u32, StepRow>,
     /// True if some steps are only in their rows, see `kept_steps`.
     pub is_outline: bool,
-    /// While the execution is ending, no step before this number is live.
+    /// No step before this number is live.
     pub ended_before: u32,
     /// Messages that later steps need, if there was room for them in memory. All others are read from their rows.
     pub messages: BTreeMap<u32, KeptMessage>,
@@ -324,7 +324,7 @@ impl Partition {
                 "the stored data of step {} is missing: start it again",
                 id.step
             );
-            self.end_early(id.execution, ExecutionState::Cancelled, &reason, SYSTEM, "");
+            self.begin_ending(id.execution, ExecutionState::Cancelled, &reason, SYSTEM, "");
         }
     }
 
@@ -495,7 +495,9 @@ impl Partition {
         if *live_here == 0 {
             execution.live_at.remove(&step.node);
         }
-        if was_live && !is_live {
+        if is_live {
+            execution.ended_before = execution.ended_before.min(id.step);
+        } else if was_live {
             for input in &step.inputs {
                 // Other steps with the same input read it from its row.
                 execution.messages.remove(&input.message);

@@ -145,12 +145,13 @@ impl Partition {
         id: ExecutionId,
         rows: &dyn Rows,
     ) -> Result<(), Damage> {
+        let count = self.items_at_once_max(2);
         let execution = &mut self.executions[id];
-        if !execution.is_outline {
-            return Ok(());
+        if !execution.is_outline || execution.row.steps as usize <= count {
+            return self.hydrate(id, rows).map(drop);
         }
         execution.pass_ended_steps();
-        let (from, count) = (execution.ended_before, self.items_at_once_max(2));
+        let from = execution.ended_before;
         let steps = self.stored_steps(id, from, count, rows)?;
         self.executions[id].add_stored(steps)
     }

@@ -50,7 +50,7 @@ impl Partition {
             return Err(Rejection::invalid("steps", reason).into());
         }
         // Check this before the earlier requests: the caller may not see the execution.
-        if !self.read_outline_for(&scope, id, rows)? || !self.hydrate(id, rows)? {
+        if !self.read_outline_for(&scope, id, rows)? {
             return Err(Rejection::ExecutionNotFound(id).into());
         }
         let chosen = steps.clone();
@@ -59,8 +59,7 @@ impl Partition {
         if let Some(steps) = self.repeated(tenant, id, &request_id, fingerprint, rows)? {
             return Ok(PartitionReply::Redriven { steps });
         }
-        let execution = &self.executions[id];
-        let state = execution.row.state;
+        let state = self.executions[id].row.state;
         if state != ExecutionState::Failed {
             return Err(Rejection::NotRedrivable {
                 execution: id,
@@ -68,6 +67,8 @@ impl Partition {
             }
             .into());
         }
+        self.hydrate(id, rows)?;
+        let execution = &self.executions[id];
         let is_dead = |number: &u32| {
             execution
                 .steps

@@ -131,7 +131,7 @@ impl Partition {
                 Ok(())
             }
             TimerKind::ExecutionTimeout => {
-                if !self.hydrate(id, rows)? {
+                if !self.read_outline(id, rows)? {
                     return Ok(());
                 }
                 let execution = &mut self.executions[id];

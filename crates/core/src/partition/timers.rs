@@ -449,14 +449,8 @@ impl Partition {
             TimerKind::Redrive => self.redrive_slice(id),
             TimerKind::ExecutionTimeout => {
                 if !self.executions[id].row.state.is_ended() {
-                    self.hydrate(id, rows)?;
-                    self.end_early(
-                        id,
-                        ExecutionState::TimedOut,
-                        "the execution exceeded the flow's timeout",
-                        SYSTEM,
-                        "",
-                    );
+                    let reason = "the execution exceeded the flow's timeout";
+                    self.end_early(id, ExecutionState::TimedOut, reason, (SYSTEM, ""), rows)?;
                 }
             }
         }

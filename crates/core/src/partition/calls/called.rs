@@ -302,7 +302,10 @@ impl Partition {
             (key, Some(request)) if !needs_new_mark(&request, &cancel.parent) => {
                 let id = request.execution;
                 self.note_round(key, request, round);
-                if waits && self.hydrate(id, rows)? && !self.executions[id].row.state.is_ended() {
+                if waits
+                    && self.read_outline(id, rows)?
+                    && !self.executions[id].row.state.is_ended()
+                {
                     let reason = format!(
                         "the calling execution {} no longer waits for it",
                         call.execution
@@ -310,7 +313,7 @@ impl Partition {
                     if let Some(turn) = &self.executions[id].row.turn {
                         self.lines.pause(flow, turn, self.writes.now());
                     }
-                    self.end_early(id, ExecutionState::Cancelled, &reason, SYSTEM, "");
+                    self.end_early(id, ExecutionState::Cancelled, &reason, (SYSTEM, ""), rows)?;
                 }
             }
             (key, _) => {

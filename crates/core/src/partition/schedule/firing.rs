@@ -109,8 +109,14 @@ impl Partition {
                 }
                 OverlapPolicy::CancelPrevious => {
                     let reason = "the next occurrence is due (overlap: cancelPrevious)";
-                    self.hydrate(before, rows)?;
-                    self.end_early(before, ExecutionState::Cancelled, reason, SYSTEM, "");
+                    self.read_outline(before, rows)?;
+                    self.end_early(
+                        before,
+                        ExecutionState::Cancelled,
+                        reason,
+                        (SYSTEM, ""),
+                        rows,
+                    )?;
                 }
             }
         }

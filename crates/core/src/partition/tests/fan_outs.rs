@@ -188,3 +188,27 @@ fn large_executions_neither_stay_in_memory_nor_are_read_for_each_timer() {
     let in_memory = bench.partition.executions.values().map(|it| it.steps.len());
     assert!(in_memory.sum::<usize>() <= 2_000);
 }
+
+#[test]
+fn large_execution_is_not_read_at_once_to_end_it() {
+    for state in [ExecutionState::Cancelled, ExecutionState::TimedOut] {
+        let mut bench = Bench::new();
+        let nodes = [&items("[1..2]"), &items("[1..9000]"), WORKER];
+        let flow = bench.arm(&(flow_of(&nodes) + "timeout: 1m\n"));
+        let execution = bench.start(flow, json!(1));
+        run(&mut bench);
+        bench.fuel_max = 0;
+        if state == ExecutionState::TimedOut {
+            bench.advance(60_000);
+        }
+        // The second request is a repetition.
+        for _ in 0..2 {
+            bench.cancel(execution, "r");
+        }
+        (0..100).for_each(|_| bench.advance(1));
+        let row = bench.execution(execution);
+        assert_eq!((row.state, row.live), (state, 0));
+        assert_eq!(row.failed_node == "c", state == ExecutionState::TimedOut);
+        assert!(bench.fuel_max < budget::fuel_of_rows(9_000), "{state:?}");
+    }
+}
