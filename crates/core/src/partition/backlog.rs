@@ -3,8 +3,7 @@
 //! A flow may start executions faster than its workers can run them. The pending steps then fill the rows and the
 //! leader's queues, so their number needs a limit. At the limit, only starts and redrives are rejected. Executions that
 //! are already running continue, or the backlog would never shrink. A step that returns many messages can therefore
-//! push the backlog above the limit. Starts of its tier are then rejected until the backlog is below the limit again.
-//! `fan_outs` limits how far.
+//! push the backlog above the limit. Only flows with few pending steps can then start in its tier. `fan_outs` limits how far.
 //!
 //! An execution of a flow with `concurrency` needs as much memory for its turn as a pending step, so it counts as one.
 
@@ -26,6 +25,8 @@ use crate::{Owner, Rejection};
 const FLOW_LIMIT: &str = "limits.flow_backlog";
 /// The configuration option that limits the backlog of a partition.
 const LIMIT: &str = "limits.backlog";
+/// The reserve of a tier is divided among at least this many flows.
+const RESERVE_PARTS_MIN: usize = 1_000;
 
 /// The pending steps of a partition, for metrics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -66,6 +67,8 @@ impl Partition {
     /// only while it has less than an equal share of the half, so that the first flows do not block all others. Tenants
     /// share the half first, and then the flows of each tenant. A single tenant may fill the other half too.
     /// Other environments than `default` stop at half of their tenant's share, so that its production can go on.
+    ///
+    /// Running executions of one flow can exceed all of that. So each tier has a reserve of half a share for its other flows.
     pub(super) fn check_backlog(&mut self, owner: Owner) -> Result<(), Rejection> {
         self.check_backlog_of(owner, false)
     }
@@ -87,8 +90,7 @@ impl Partition {
             ),
         };
         self.has_tenants |= owner.tenant != TenantId::DEFAULT;
-        let of_flow =
-            self.queued_of_flow(owner.flow) + self.fan_outs.of_flow(owner.flow, 0) + lines_of_flow;
+        let of_flow = self.pending_of_flow(owner.flow) + lines_of_flow;
         let of_all = self.backlog().steps + lines_of_all;
         let full = |scope, waiting: usize, limit, most: usize| {
             Err(Rejection::BacklogFull {
@@ -112,14 +114,18 @@ impl Partition {
             owner.tenant,
             armed.map_or("", |armed| &armed.row.environment),
         );
-        let of_all = of_all - self.excess_of_others(tier, half);
-        if of_all >= all_max {
-            return full("all flows of the partition", of_all, LIMIT, all_max);
-        }
         let (work, builtins) = (&self.work.by_tier, &self.builtins.by_tier);
         let tenants = work.tenants().max(builtins.tenants()).max(lines.tenants());
         let share = (half / tenants.max(1)).max(1);
         let in_line = lines.of(Tier::production(owner.tenant));
+        let flows = work.of(tier).flows + builtins.of(tier).flows + in_line.flows;
+        if of_flow < share / 2 / flows.max(RESERVE_PARTS_MIN) {
+            return Ok(());
+        }
+        let of_all = of_all - self.excess_of_others(tier, half);
+        if of_all >= all_max {
+            return full("all flows of the partition", of_all, LIMIT, all_max);
+        }
         let tests_max = share.div_ceil(2);
         let [of_production, of_tests] =
             [false, true].map(|is_test| self.pending_of(Tier { is_test, ..tier }));
@@ -147,9 +153,7 @@ impl Partition {
         } else {
             of_tests
         };
-        let flows =
-            work.of(tier).flows + builtins.of(tier).flows + in_line.flows + usize::from(has_other);
-        let share = (share / flows.max(1)).max(1);
+        let share = (share / (flows + usize::from(has_other)).max(1)).max(1);
         if of_flow >= share {
             return full("the flow", of_flow, LIMIT, share);
         }
@@ -175,6 +179,11 @@ impl Partition {
     /// Returns the number of pending steps of a tier.
     pub(super) fn pending_of(&self, tier: Tier) -> usize {
         self.queued_of_tier(tier) + self.fan_outs.of_tier(tier, 0)
+    }
+
+    /// The same for a flow.
+    pub(super) fn pending_of_flow(&self, flow: FlowId) -> usize {
+        self.queued_of_flow(flow) + self.fan_outs.of_flow(flow, 0)
     }
 
     /// Returns the number of pending steps of a flow, without those in `fan_outs`.

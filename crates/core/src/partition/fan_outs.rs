@@ -190,9 +190,8 @@ impl Partition {
         // A step that was pending leaves its place to one other. Any number of steps can wait for the same moment.
         let grows = created > usize::from(node.wait.is_none() && node.wait_for.is_none());
         let pending = self.pending_of(tier);
-        let of_flow = || self.queued_of_flow(row.flow) + self.fan_outs.of_flow(row.flow, 0);
         if (pending >= most && created > FEW_STEPS)
-            || (pending >= 2 * most && grows && of_flow() > FEW_STEPS)
+            || (pending >= 2 * most && grows && self.pending_of_flow(row.flow) > FEW_STEPS)
         {
             let reason = format!(
                 "the step's messages would add {created} to {pending} pending steps, far more than limits.backlog allows: \

@@ -167,14 +167,15 @@ fn starts_are_rejected_at_the_default_backlog_limits() {
         queued(&mut bench.rows, *flow, rest / 3);
     }
     let places = rest + 1 - rest / 3 * 3;
+    let reserve = 100;
     bench.fail_over();
     assert_eq!(
         fill(&mut bench, flows[4]),
         (
-            places,
+            reserve,
             full(
                 "all flows of the partition",
-                BACKLOG_DEFAULT,
+                BACKLOG_DEFAULT - places + reserve,
                 "limits.backlog",
                 BACKLOG_DEFAULT
             )

@@ -212,3 +212,23 @@ fn large_execution_is_not_read_at_once_to_end_it() {
         assert!(bench.fuel_max < budget::fuel_of_rows(9_000), "{state:?}");
     }
 }
+
+#[test]
+fn flow_far_above_the_backlog_leaves_a_reserve_to_the_others_of_its_tier() {
+    for environment in ["", "staging"] {
+        let mut bench = bench(2_000, 8_000);
+        let [flood, other] = [flow_of(&[&items("[1..9000]"), WAIT, WORKER]), chain(1)]
+            .map(|flow| bench.arm_in(environment, &flow, true).expect("it starts"));
+        bench.start(flood, json!(1));
+        run(&mut bench);
+        bench.advance(1_000);
+        run(&mut bench);
+        assert_eq!(bench.partition.backlog().steps, 9_000);
+        let starts = [(flood, "a"), (other, "b"), (other, "c"), (other, "d")];
+        let accepted = starts.map(|(flow, request_id)| {
+            let start = bench.start_command(flow, json!(1), request_id);
+            bench.ask(start).is_ok()
+        });
+        assert_eq!(accepted, [false, true, true, false], "{environment}");
+    }
+}
