@@ -409,9 +409,14 @@ impl Campaign {
         faults.handle_ended()?;
         if let Some(backups) = backups {
             let continued = backups.continue_from(&mut faults.fleet, &orders, &recorder);
-            if let Err(error) = continued.await {
-                let problem = format!("no cluster continued from the backup: {error:#}");
-                faults.problems.push(problem);
+            match continued.await {
+                Ok(()) => notes.push(format!(
+                    "a backup was restored; {} reports arrived more than once",
+                    orders.repeated()
+                )),
+                Err(error) => faults
+                    .problems
+                    .push(format!("no cluster continued from the backup: {error:#}")),
             }
         }
         recorder.flush()?;
