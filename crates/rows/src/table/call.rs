@@ -97,6 +97,8 @@ stored! {
         execution: Option<ExecutionId> = 15,
         /// Number of failed items, of all rounds, that may have taken effect.
         unknown: u32 = 16,
+        /// The flow that earlier rounds have called, while `flow` is `None`.
+        earlier_flow: Option<FlowId> = 17,
     }
 }
 

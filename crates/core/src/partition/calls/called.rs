@@ -27,7 +27,7 @@ use crate::{
 };
 
 pub(super) const OUTPUT_TOO_LARGE: &str = "SUBFLOW_OUTPUT_TOO_LARGE";
-const LOST: &str = "SUBFLOW_LOST";
+pub(super) const LOST: &str = "SUBFLOW_LOST";
 
 impl Partition {
     /// Handles `Start`.

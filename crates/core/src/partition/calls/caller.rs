@@ -13,10 +13,11 @@ use tidemill_rows::{
     },
 };
 use tidemill_types::{
-    ExecutionId, StepId, Timestamp, environment::qualified, level::Feature, limits::CALL_DEPTH_MAX,
+    ExecutionId, FlowId, StepId, Timestamp, environment::qualified, level::Feature,
+    limits::CALL_DEPTH_MAX,
 };
 
-use super::{outbox::Item, route_of_call};
+use super::{called::LOST, outbox::Item, route_of_call};
 use crate::{
     command::Targets,
     partition::{
@@ -61,6 +62,7 @@ impl Partition {
         let calls = match calls {
             Ok(calls) => CallsRow {
                 flow: None,
+                earlier_flow: calls.flow.or(calls.earlier_flow),
                 round,
                 input: first_input,
                 failed: 0,
@@ -372,23 +374,7 @@ impl Partition {
         let reason = match message.kind {
             CallKind::Found => {
                 self.delete_call(call);
-                if message.flow.is_none() {
-                    let reason = self.not_active(id);
-                    self.fail_calls(
-                        id,
-                        ErrorRow {
-                            fatal: false,
-                            ..reason
-                        },
-                    );
-                    return Ok(());
-                }
-                self.change_calls(id, |calls| calls.flow = message.flow);
-                if is_each {
-                    return self.continue_each(id, rows);
-                }
-                self.open_call(id, 0);
-                return Ok(());
+                return self.call_found(id, message.flow, rows);
             }
             CallKind::Started if row.waits => {
                 self.outbox.remove(item);
@@ -435,6 +421,47 @@ impl Partition {
         };
         self.put_call(call, &row);
         self.end_call(call, None, Err(reason), rows)
+    }
+
+    /// Begins the calls of a round, after the catalog has answered which flow has the name.
+    fn call_found(
+        &mut self,
+        id: StepId,
+        flow: Option<FlowId>,
+        rows: &dyn Rows,
+    ) -> Result<(), Damage> {
+        if flow.is_none() {
+            let reason = ErrorRow {
+                fatal: false,
+                ..self.not_active(id)
+            };
+            self.fail_calls(id, reason);
+            return Ok(());
+        }
+        let (calls, is_each) = (self.calls(id), self.subflow(id).each.is_some());
+        let repeats_call = match is_each {
+            true => calls.to_retry > 0,
+            false => calls.execution.is_some() || calls.succeeded > 0,
+        };
+        // Each flow has its own request ids, so another flow would take a repeated call for a new one.
+        let is_lost = repeats_call && calls.earlier_flow.is_some() && calls.earlier_flow != flow;
+        self.change_calls(id, |calls| {
+            calls.earlier_flow = None;
+            calls.flow = flow.filter(|_| !is_lost);
+        });
+        if is_lost {
+            let reason = format!(
+                "the flow {:?} was replaced after this step called it, and the new flow does not know what the old one has \
+                 done; a redrive calls it from the beginning, with other idempotency keys",
+                self.subflow(id).flow
+            );
+            self.fail_calls(id, error(LOST, reason, true));
+        } else if is_each {
+            self.continue_each(id, rows)?;
+        } else {
+            self.open_call(id, 0);
+        }
+        Ok(())
     }
 
     fn not_active(&self, id: StepId) -> ErrorRow {

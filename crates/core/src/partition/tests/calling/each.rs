@@ -211,6 +211,39 @@ fn failed_execution_that_was_removed_begins_again_only_after_a_warning() {
 }
 
 #[test]
+fn flow_that_replaces_the_called_one_repeats_a_call_only_after_a_warning() {
+    for (fields, is_missing_first) in [
+        ("flow: child", false),
+        ("flow: child", true),
+        (EACH, false),
+        (EACH, true),
+    ] {
+        let mut pair = Pair::new(&calling(fields, "retry: {maxAttempts: 1}"), CHILD);
+        let id = pair.start(items(1));
+        pair.fail();
+        let old = pair.names.remove("child");
+        if is_missing_first {
+            pair.redrive(id);
+            pair.exchange();
+            assert_eq!(pair.error(id).code, "SUBFLOW_NOT_ACTIVE");
+        }
+        let new = pair.called.arm(CHILD);
+        assert_ne!(Some(new), old);
+        pair.names.insert("child", new);
+        pair.redrive(id);
+        pair.caller.fail_over();
+        pair.exchange();
+        assert_eq!(pair.children().len(), 1);
+        assert_eq!(pair.error(id).code, "SUBFLOW_LOST");
+        pair.redrive(id);
+        pair.exchange();
+        pair.finish(&[json!("done")]);
+        assert_eq!(pair.caller.state(id), ExecutionState::Succeeded);
+        pair.assert_nothing_is_open();
+    }
+}
+
+#[test]
 fn item_that_a_redrive_would_start_from_the_beginning_has_an_unknown_outcome() {
     let mut pair = Pair::new(&calling(EACH, ""), &format!("{CHILD}\ntimeout: 5s"));
     let id = pair.start(items(1));
