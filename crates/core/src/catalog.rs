@@ -4,6 +4,7 @@
 //! partition to arm or disarm it, repeats the request until the partition answers, and sends the answer to the catalog
 //! as a command. Repeated requests are harmless on both sides. A deadline ends a start that gets no answer.
 
+mod acting;
 mod apply;
 mod aside;
 mod config;

@@ -51,7 +51,7 @@ impl Catalog {
         if request.force {
             row.taken_back.retain(|back| back.version != version);
         }
-        let changed = self.check_start(&found, id, &row, version, rows)?;
+        let changed = self.check_start(scope, &found, id, &row, version, rows)?;
         let reply = CatalogReply {
             flow: id,
             version,

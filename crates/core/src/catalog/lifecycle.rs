@@ -80,7 +80,7 @@ impl Catalog {
     ) -> Result<CatalogReply, DecideError> {
         require_in(scope, CONTROL, &found.environment)?;
         let (id, row) = self.deployment_or_new(found, rows)?;
-        let changed = self.check_start(found, id, &row, wish.version, rows)?;
+        let changed = self.check_start(scope, found, id, &row, wish.version, rows)?;
         if changed {
             self.add_deployment(scope, found, id, request_id);
             self.begin_start(scope, id, row, wish, request_id, rows)?;
@@ -93,9 +93,11 @@ impl Catalog {
         })
     }
 
-    /// Checks that a deployment can start this version. Returns false if it is starting or active already.
+    /// Checks that a deployment can start this version. Returns false if it is starting or active already, unless
+    /// it needs the caller's account for its calls.
     pub(super) fn check_start(
         &self,
+        scope: &Scope,
         found: &FlowIn,
         id: FlowId,
         row: &DeploymentRow,
@@ -105,7 +107,10 @@ impl Catalog {
         let flow = found.flow;
         self.require_not_archived(flow, &found.row, rows)?;
         let is_running = matches!(row.status, FlowStatus::Starting | FlowStatus::Active);
-        if is_running && version == row.version {
+        if is_running
+            && version == row.version
+            && !self.version_would_see_more(scope, flow, row, rows)?
+        {
             return Ok(false);
         }
         let needed = match row.status {

@@ -435,7 +435,7 @@ impl Catalog {
     }
 
     /// Returns when an account was created, or `None` if it does not exist. `name` is its name in the journal.
-    fn created_at(
+    pub(super) fn created_at(
         &self,
         tenant: TenantId,
         name: &str,

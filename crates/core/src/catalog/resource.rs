@@ -87,6 +87,14 @@ impl Catalog {
         let resources = Resources::new(scope.tenant, &self.writes, rows);
         let (before, mut after) =
             check_apply(scope, resources, asked, expected_revision, create_only)?;
+        if before.as_ref() == Some(&after)
+            && self.alert_would_see_more(scope, &after, rows)?
+            && check_rules(scope, resources, [Some(&after); 2], &[]).is_ok()
+        {
+            after.revision += 1;
+            after.updated_at = Some(timestamp(resources.now()));
+            after.updated_by = scope.actor.to_string();
+        }
         let changed = before.as_ref() != Some(&after);
         self.check_room(scope.tenant, before.as_ref(), &after, rows)?;
         if before.is_none() {

@@ -1,5 +1,6 @@
 //! Tests of the catalog's replies, rows and journal records.
 
+mod acting;
 mod drafts;
 mod events;
 mod late_starts;

@@ -350,7 +350,7 @@ fn show(context: &Context, plan: &DeployFlowResponse, result: &str) -> Result<()
     }
     let change = match before {
         _ if !plan.changed => format!("version {version} runs already"),
-        0 => format!("{result} version {version}"),
+        _ if before == 0 || before == version => format!("{result} version {version}"),
         _ => format!("{result} version {version} instead of {before}"),
     };
     output.line(format!("{}: {change}", printable(&flow.name)))?;

@@ -37,14 +37,14 @@ fn owners(texts: &[&str]) -> Vec<FlowOwner> {
 
 impl Bench {
     /// Creates the users `ada` and `bob`.
-    fn with_users() -> Self {
+    pub(super) fn with_users() -> Self {
         let mut bench = Self::new();
         bench.add_user("ada");
         bench.add_user("bob");
         bench
     }
 
-    fn add_user(&mut self, name: &str) {
+    pub(super) fn add_user(&mut self, name: &str) {
         let request = ApplyResourceRequest {
             resource: Some(Resource {
                 name: name.into(),
@@ -59,7 +59,7 @@ impl Bench {
         assert!(created.expect("a user").created, "{name}");
     }
 
-    fn delete_user(&mut self, name: &str) {
+    pub(super) fn delete_user(&mut self, name: &str) {
         let request = DeleteResourceRequest {
             kind: "user".into(),
             name: name.into(),

@@ -15,7 +15,7 @@ impl Bench {
         (bench, flow)
     }
 
-    fn armed(&mut self, flow: FlowId, activation: u64) {
+    pub(super) fn armed(&mut self, flow: FlowId, activation: u64) {
         self.ask(CatalogCommand::Armed { flow, activation })
             .expect("active");
     }

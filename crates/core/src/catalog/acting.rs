@@ -1,0 +1,117 @@
+//! Decides whether an unchanged alert or active version acts for the account that applies or starts it again.
+//!
+//! Both see the private flows of one account. The caller replaces that account only if this adds private flows and removes
+//! none. Otherwise, a colleague who applies the same files would hide flows from an alert, or break calls.
+
+use std::collections::BTreeSet;
+
+use tidemill_api::v1::{Resource, resource::Spec};
+use tidemill_flow::Builtin;
+use tidemill_rows::table::{
+    DeploymentRow, FlowStatus, FlowVersionRow, flow_version_key, private_flow_of_key,
+    private_flows_prefix,
+};
+use tidemill_types::{FlowId, Scope, TenantId, Timestamp};
+
+use super::{Catalog, publish::parse_draft};
+use crate::{
+    resource::micros,
+    write_buffer::{Damage, Rows},
+};
+
+impl Catalog {
+    /// Returns whether a resource is an alert that would see more private flows if it acted for the caller.
+    pub(super) fn alert_would_see_more(
+        &self,
+        scope: &Scope,
+        stored: &Resource,
+        rows: &dyn Rows,
+    ) -> Result<bool, Damage> {
+        if !matches!(stored.spec, Some(Spec::Alert(_))) {
+            return Ok(false);
+        }
+        let since = stored.updated_at.as_ref().map(micros).unwrap_or_default();
+        let Difference { gained, lost } =
+            self.difference(scope, &stored.updated_by, since, rows)?;
+        Ok(!gained.is_empty() && lost.is_empty())
+    }
+
+    /// Returns whether an active version would see more of the flows that it calls if it acted for the caller.
+    pub(super) fn version_would_see_more(
+        &self,
+        scope: &Scope,
+        flow: FlowId,
+        row: &DeploymentRow,
+        rows: &dyn Rows,
+    ) -> Result<bool, Damage> {
+        let Difference { gained, lost } =
+            self.difference(scope, &row.started_by, row.updated_at, rows)?;
+        if gained.is_empty() || row.status != FlowStatus::Active {
+            return Ok(false);
+        }
+        let version: Option<FlowVersionRow> = self
+            .writes
+            .read(rows, &flow_version_key(flow, row.version))?;
+        let Some(Ok(document)) = version.map(|version| parse_draft(flow, &version.document)) else {
+            return Ok(false);
+        };
+        let mut called = BTreeSet::new();
+        for node in &document.graph.nodes {
+            if let Some(Builtin::Subflow | Builtin::Signal) =
+                Builtin::from_component(&node.component_id)
+                && let Some(name) = node.fields.get("flow").and_then(|name| name.as_str())
+            {
+                called.extend(self.flow_by_name(scope.tenant, name, rows)?);
+            }
+        }
+        Ok(!called.is_disjoint(&gained) && called.is_disjoint(&lost))
+    }
+
+    /// Compares the private flows of the caller with those of the account that has acted since this time.
+    fn difference(
+        &self,
+        scope: &Scope,
+        account: &str,
+        since: Timestamp,
+        rows: &dyn Rows,
+    ) -> Result<Difference, Damage> {
+        // A new account can have the name of a deleted one.
+        let created_at = self.created_at(scope.tenant, account, rows)?;
+        let exists = created_at.is_some_and(|at| at <= since);
+        if !scope.is_account() || (exists && *scope.actor == *account) {
+            return Ok(Difference::default());
+        }
+        let before = match exists {
+            true => self.private_flows(scope.tenant, account, rows)?,
+            false => BTreeSet::new(),
+        };
+        let after = self.private_flows(scope.tenant, &scope.actor, rows)?;
+        Ok(Difference {
+            gained: &after - &before,
+            lost: &before - &after,
+        })
+    }
+
+    fn private_flows(
+        &self,
+        tenant: TenantId,
+        account: &str,
+        rows: &dyn Rows,
+    ) -> Result<BTreeSet<FlowId>, Damage> {
+        let mut flows = BTreeSet::new();
+        for (key, _) in self
+            .writes
+            .scan_prefix(rows, &private_flows_prefix(tenant, account))?
+        {
+            flows.extend(private_flow_of_key(&key).map(|(_, _, flow)| flow));
+        }
+        Ok(flows)
+    }
+}
+
+/// The private flows that only the caller owns, and those that only the present account owns.
+#[derive(Default)]
+struct Difference {
+    gained: BTreeSet<FlowId>,
+    lost: BTreeSet<FlowId>,
+}

@@ -1,0 +1,99 @@
+//! Tests of the account for which an alert or an active version acts.
+
+use tidemill_api::v1::{Alert, ApplyResourceRequest, Resource, resource::Spec};
+
+use super::*;
+
+fn user(name: &str) -> Scope {
+    Scope {
+        actor: format!("user:{name}").into(),
+        ..Scope::open()
+    }
+}
+
+impl Bench {
+    fn add_private_flow(&mut self, name: &str, owner: &str) {
+        let (scope, document) = (user(owner), DOCUMENT.replace("orders", name));
+        self.apply_for(&scope, &document, None, &[&scope.actor])
+            .expect("created");
+    }
+
+    /// Applies the same alert each time. Returns whether it has changed.
+    fn apply_alert_as(&mut self, name: &str) -> bool {
+        let alert = Alert {
+            start: "notify".into(),
+            ..Alert::default()
+        };
+        let request = ApplyResourceRequest {
+            resource: Some(Resource {
+                name: "all".into(),
+                spec: Some(Spec::Alert(alert)),
+                ..Resource::default()
+            }),
+            request_id: self.request(),
+            ..ApplyResourceRequest::default()
+        };
+        let scope = user(name);
+        self.ask(CatalogCommand::ApplyResource { scope, request })
+            .expect("applied")
+            .changed
+    }
+
+    /// Makes `orders` active. Returns whether it has changed.
+    fn activate_as(&mut self, name: &str) -> bool {
+        let start = CatalogCommand::Start {
+            scope: user(name),
+            flow: "orders".into(),
+            version: 0,
+            without_workers: false,
+            request_id: self.request(),
+        };
+        let reply = self.ask(start).expect("started");
+        if reply.changed {
+            self.armed(reply.flow, self.deployment().activation);
+        }
+        reply.changed
+    }
+}
+
+#[test]
+fn unchanged_alert_gains_private_flows_and_never_loses_any() {
+    let mut bench = Bench::with_users();
+    assert!(bench.apply_alert_as("bob"));
+    assert!(!bench.apply_alert_as("ada"), "nothing is private");
+    bench.add_private_flow("payroll", "ada");
+    assert!(bench.apply_alert_as("ada"));
+    assert!(!bench.apply_alert_as("ada"));
+    bench.add_private_flow("diary", "bob");
+    assert!(!bench.apply_alert_as("bob"), "it would lose payroll");
+
+    bench.advance(1);
+    bench.delete_user("ada");
+    bench.add_user("ada");
+    bench.add_private_flow("bonus", "ada");
+    assert!(bench.apply_alert_as("ada"), "this is another account");
+}
+
+#[test]
+fn active_version_starts_again_for_the_owner_of_a_flow_that_it_calls() {
+    let mut bench = Bench::with_users();
+    bench.apply(
+        "name: orders
+graph:
+  nodes:
+    - {id: a, componentId: subflow, function: run, fields: {flow: payroll}}
+    - {id: b, componentId: subflow, function: run, fields: {flow: bonus}}
+  edges: [{source: a, target: b}]",
+    );
+    bench.publish().expect("published");
+    bench.add_private_flow("notes", "ada");
+    bench.add_private_flow("diary", "bob");
+    assert!(bench.activate_as("bob"));
+    assert!(!bench.activate_as("ada"), "it calls no flow of hers");
+    bench.add_private_flow("payroll", "ada");
+    assert!(bench.activate_as("ada"));
+    assert!(!bench.activate_as("ada"));
+    bench.add_private_flow("bonus", "bob");
+    assert!(!bench.activate_as("bob"), "it would lose payroll");
+    assert_eq!(*bench.deployment().started_by, *"user:ada");
+}
