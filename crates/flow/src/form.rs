@@ -363,6 +363,16 @@ mod tests {
     }
 
     #[test]
+    fn field_that_appears_twice_is_rejected() {
+        let form = form("{ok: boolean}");
+        for data in [r#"{"ok":"x","ok":true}"#, r#"{"\u006fk":false,"ok":true}"#] {
+            let error = fill(&form, data).expect_err("two values");
+            assert!(error.contains("\"ok\" appears twice"), "{error}");
+        }
+        assert!(fill(&form, r#"{"x":1,"x":{"ok":1},"ok":true}"#).is_ok());
+    }
+
+    #[test]
     fn problems_of_a_form_have_their_place() {
         for (field, place, code) in [
             ("text", "", code::INVALID_VALUE),

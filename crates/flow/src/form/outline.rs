@@ -73,6 +73,10 @@ impl<'de> Visitor<'de> for Outline<'_> {
         while let Some(name) = members.next_key::<String>()? {
             let value = members.next_value_seed(Outline(None))?;
             let is_field = form.fields.iter().any(|field| field.name == name);
+            // The data is passed on as it is, and parsers differ in which of the two values they take.
+            if is_field && kept.contains_key(&name) {
+                return Err(Error::custom(format!("the field {name:?} appears twice")));
+            }
             if is_field || !std::mem::replace(&mut has_other, true) {
                 kept.insert(name, value);
             }
