@@ -87,6 +87,14 @@ async fn assistant_reaches_only_the_flows_that_are_tools() -> Result<()> {
         assert_eq!(refused["error"]["code"], -32602, "{refused}");
     }
 
+    let long = r#"{"id": 1, "method": "tools/call", "params": {"name": "gross-price", "arguments": {"net": 10000000000000000000001}}}"#;
+    let output = cli.run_with_input(&["mcp"], long).await?;
+    let answers = output.success()?.documents()?;
+    assert!(
+        text(&answers[0]).contains("would lose digits, so nothing"),
+        "{answers:?}"
+    );
+
     let running = ask(&cli, "10ms", &[call("slow", json!({}))]).await?;
     let (id, _) = text(&running[0])
         .split_once(" is still running")

@@ -10,6 +10,7 @@ use std::io::{BufRead as _, Read as _};
 use clap::Args;
 use futures::{Stream, StreamExt as _};
 use serde_json::{Value, json};
+use tidemill_expression::lost_integer;
 use tidemill_types::{environment, flow::FlowDuration, limits::MESSAGE_BYTES_MAX};
 use tokio::sync::mpsc;
 
@@ -92,7 +93,7 @@ async fn answer(tools: &Tools, line: Vec<u8>) -> Option<Value> {
         Ok(request) => match request["method"].as_str() {
             Some(method) => (
                 request.get("id")?.clone(),
-                result(tools, method, &request["params"]).await,
+                result(tools, method, &request["params"], &line).await,
             ),
             None => (
                 request["id"].clone(),
@@ -106,7 +107,7 @@ async fn answer(tools: &Tools, line: Vec<u8>) -> Option<Value> {
     })
 }
 
-async fn result(tools: &Tools, method: &str, params: &Value) -> Result<Value, Value> {
+async fn result(tools: &Tools, method: &str, params: &Value, line: &[u8]) -> Result<Value, Value> {
     let server = json!({ "name": "tidemill", "version": crate::version() });
     let capabilities = json!({ "tools": {} });
     let revision = params["_meta"]["io.modelcontextprotocol/protocolVersion"].as_str();
@@ -133,7 +134,10 @@ async fn result(tools: &Tools, method: &str, params: &Value) -> Result<Value, Va
         }
         "tools/call" => {
             let name = params["name"].as_str().unwrap_or_default();
-            let called = tools.call(name, &params["arguments"]).await;
+            let called = match lost_integer(line) {
+                Some(number) => Some(tools::too_many_digits(number)),
+                None => tools.call(name, &params["arguments"]).await,
+            };
             called.ok_or_else(|| error(INVALID_PARAMS, format!("there is no tool {name:?}")))?
         }
         _ => return Err(error(METHOD_NOT_FOUND, "this server has only tools")),

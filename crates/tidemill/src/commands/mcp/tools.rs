@@ -240,6 +240,13 @@ pub fn explain(error: &ClientError) -> String {
     }
 }
 
+/// Returns the result of a call with an integer that the parser has rounded.
+pub fn too_many_digits(number: &str) -> Value {
+    let advice =
+        format!("{number} would lose digits, so nothing has started. Send it as a string.");
+    text(true, advice)
+}
+
 fn text(is_error: bool, text: String) -> Value {
     json!({ "content": [{ "type": "text", "text": text }], "isError": is_error })
 }
