@@ -10,6 +10,7 @@ use tidemill_flow::Builtin;
 use tidemill_rows::table::Message;
 use tidemill_shares::{Share, Shares};
 use tidemill_types::{
+    FlowId,
     limits::{ATTEMPTS_BYTES_MAX, FILE_PART_BYTES_MAX, MAIL_BYTES_MAX, SQL_MESSAGE_BYTES_MAX},
     sharing::Tier,
 };
@@ -21,8 +22,8 @@ const PLACE_BYTES: usize = 64 * 1024;
 /// A connector may hold its data as it got it, encoded, and in the buffer of its socket.
 const COPIES: usize = 3;
 
-/// A tier and the name of a connection.
-type Party = (Tier, String);
+/// A tier, a flow, and the name of a connection.
+type Party = (Tier, FlowId, String);
 
 pub(crate) struct Memory(Shares<Party>);
 
@@ -34,20 +35,36 @@ pub(crate) struct Reserved {
 impl Memory {
     pub fn new() -> Self {
         let places = ATTEMPTS_BYTES_MAX / PLACE_BYTES;
-        Self(Shares::tiered(
-            places,
-            |(tier, _)| (Tier::production(tier.tenant), String::new()),
-            |(tier, _)| tier.is_test,
-        ))
+        let tenant_of = |(tier, ..): &Party| {
+            (
+                Tier::production(tier.tenant),
+                FlowId::default(),
+                String::new(),
+            )
+        };
+        let shares = Shares::tiered(places, tenant_of, |(tier, ..)| tier.is_test)
+            .per_flow(|(tier, flow, _)| (*tier, *flow, String::new()))
+            .per_target(|(tier, flow, connection)| match connection.is_empty() {
+                // Flows without a connection call different APIs.
+                true => (*tier, *flow, String::new()),
+                false => (*tier, FlowId::default(), connection.clone()),
+            });
+        Self(shares)
     }
 
-    /// Returns `None` if the connection, its tier or its tenant may not have so much now.
-    pub fn reserve(&self, tier: Tier, connection: &str, bytes: usize) -> Option<Reserved> {
+    /// Returns `None` if the connection, the flow, their tier or their tenant may not have so much now.
+    pub fn reserve(
+        &self,
+        tier: Tier,
+        flow: FlowId,
+        connection: &str,
+        bytes: usize,
+    ) -> Option<Reserved> {
         let share = match bytes / PLACE_BYTES {
             0 => None,
             places => Some(
                 self.0
-                    .try_take_many((tier, connection.to_owned()), places)?,
+                    .try_take_many((tier, flow, connection.to_owned()), places)?,
             ),
         };
         Some(Reserved { _share: share })
@@ -93,9 +110,13 @@ fn size_of_value(value: &Value) -> usize {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use tidemill_types::TenantId;
+    use tidemill_types::{PartitionId, TenantId};
 
     use super::*;
+
+    fn flow(number: usize) -> FlowId {
+        FlowId::new(0, PartitionId(1), number as u64)
+    }
 
     #[test]
     fn tenant_with_many_large_attempts_leaves_memory_for_others() {
@@ -107,13 +128,13 @@ mod tests {
         let bytes = of_connector(Builtin::Mail, &fields, &message);
         assert!(bytes > 60_000_000);
         let (memory, greedy) = (Memory::new(), Tier::production(TenantId(1)));
-        let reserve = |n: usize| memory.reserve(greedy, &n.to_string(), bytes);
+        let reserve = |n: usize| memory.reserve(greedy, flow(n), &n.to_string(), bytes);
         let held: Vec<Reserved> = (0..1_000).filter_map(reserve).collect();
         assert!(held.len() > 1 && held.len() * bytes < ATTEMPTS_BYTES_MAX);
-        assert!(memory.reserve(greedy, "0", 1_000).is_some());
+        assert!(memory.reserve(greedy, flow(0), "0", 1_000).is_some());
         assert!(
             memory
-                .reserve(Tier::production(TenantId(2)), "0", bytes)
+                .reserve(Tier::production(TenantId(2)), flow(0), "0", bytes)
                 .is_some()
         );
         assert!(reserve(0).is_none());
@@ -125,12 +146,39 @@ mod tests {
     fn many_connections_of_staging_leave_memory_for_production() {
         let (memory, tenant) = (Memory::new(), TenantId(1));
         let bytes = of_connector(Builtin::Sql, &json!({}), &Message::default());
-        let reserve = |n: usize| memory.reserve(Tier::of(tenant, "staging"), &n.to_string(), bytes);
+        let reserve =
+            |n: usize| memory.reserve(Tier::of(tenant, "staging"), flow(n), &n.to_string(), bytes);
         let _held: Vec<Reserved> = (0..1_000).filter_map(reserve).collect();
         assert!(
             memory
-                .reserve(Tier::production(tenant), "db", bytes)
+                .reserve(Tier::production(tenant), flow(1_000), "db", bytes)
                 .is_some()
         );
+    }
+
+    /// Lets production flood the memory, and checks that flow 0 still gets some for `connection`. `nth` returns the flow and the
+    /// connection of each attempt in the flood.
+    fn check_flood(nth: fn(usize) -> (FlowId, String), connection: &str) {
+        let (memory, bytes) = (Memory::new(), SQL_MESSAGE_BYTES_MAX);
+        let reserve =
+            |(flow, name): (FlowId, String)| memory.reserve(Tier::default(), flow, &name, bytes);
+        let held: Vec<Reserved> = (1..1_000).map(nth).filter_map(reserve).collect();
+        assert!(held.len() * bytes > ATTEMPTS_BYTES_MAX / 2);
+        assert!(reserve((flow(0), connection.to_owned())).is_some());
+    }
+
+    #[test]
+    fn flow_with_many_connections_leaves_memory_for_other_flows() {
+        check_flood(|n| (flow(1), n.to_string()), "db");
+    }
+
+    #[test]
+    fn flow_without_a_connection_leaves_memory_for_other_flows() {
+        check_flood(|_| (flow(1), String::new()), "");
+    }
+
+    #[test]
+    fn connection_with_many_flows_leaves_memory_for_other_connections() {
+        check_flood(|n| (flow(n), "slow".to_owned()), "db");
     }
 }

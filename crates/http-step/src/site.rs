@@ -10,7 +10,7 @@ use tidemill_proto::{
     v1::{Connection, Task},
 };
 use tidemill_rows::table::ErrorRow;
-use tidemill_types::{TaskId, TenantId, Timestamp, environment::qualified, sharing::Tier};
+use tidemill_types::{FlowId, TaskId, TenantId, Timestamp, environment::qualified, sharing::Tier};
 use tokio_util::sync::CancellationToken;
 
 use crate::fatal;
@@ -33,6 +33,11 @@ impl ServedStep {
     /// Returns the tier whose memory and threads the step uses.
     pub fn tier(&self) -> Tier {
         Tier::of(self.tenant(), &self.task.environment)
+    }
+
+    /// Returns the flow whose shares the step uses.
+    pub fn flow(&self) -> FlowId {
+        self.task.flow_id.parse().unwrap_or_default()
     }
 
     /// Returns the connection that the fields of a task name besides that of its node, with its environment.

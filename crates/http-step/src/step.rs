@@ -22,7 +22,7 @@ use tidemill_flow::{
 };
 use tidemill_http::{
     Answer, Body, Credentials as Authentication, Event, Method, Outcome, Problem, Request, Rules,
-    Url, Verdict, location,
+    Url, Verdict, for_flow, location,
 };
 use tidemill_proto::v1::Connection;
 use tidemill_rows::table::{ErrorRow, Message, REQUEST_SUCCEEDED};
@@ -212,7 +212,7 @@ impl Attempts {
     /// Runs one attempt of an `http` step. Also returns the request that this attempt has sent, or an earlier one may have sent.
     pub async fn run(&self, site: &impl Site, step: &mut ServedStep) -> (Ended, Option<Sent>) {
         let mut sent = None;
-        let ended = self.at(site).attempt(step, &mut sent).await;
+        let ended = for_flow(step.flow(), self.at(site).attempt(step, &mut sent)).await;
         (ended.unwrap_or_else(Ended::Failed), sent)
     }
 }
@@ -370,7 +370,8 @@ impl<S: Site> Attempt<'_, S> {
         let turn = (step.tier(), Purpose::Request);
         let call = self.plans.evaluate(turn, &compiled, bytes, call).await?;
         let bytes = call.body.as_ref().map_or(0, |body| body.bytes.len());
-        let Some(memory) = self.memory.reserve(step.tier(), &step.connection, bytes) else {
+        let (tier, flow) = (step.tier(), step.flow());
+        let Some(memory) = self.memory.reserve(tier, flow, &step.connection, bytes) else {
             return Ok(None);
         };
         let method = Method::from_bytes(call.method.as_bytes());

@@ -3,7 +3,7 @@
 //! A request that was sent but not answered may have taken effect. Most clients report it like one that was never sent,
 //! and their callers then repeat a payment. This client separates the two: see [`judge`].
 //!
-//! The crate knows nothing of flows, tenants or the cluster. It logs no header, no query and no body, because they may
+//! The crate knows flows and tenants only as holders of shares. It logs no header, no query and no body, because they may
 //! contain credentials.
 
 mod address;
@@ -12,6 +12,7 @@ mod credentials;
 mod decompression;
 mod exchange;
 mod failure;
+mod flow;
 mod frames;
 mod jwt;
 pub mod location;
@@ -37,6 +38,7 @@ pub use client::{Client, Clients, Target};
 pub use credentials::{AwsKeys, Credentials};
 pub use exchange::Answer;
 pub use failure::{Failure, Stage};
+pub use flow::for_flow;
 pub use jwt::signed_jwt;
 pub use outcome::{Event, Outcome, Verdict, judge};
 pub use problem::{OUTCOME_UNKNOWN, Problem};

@@ -10,7 +10,7 @@ use std::{
     collections::HashMap,
     io,
     net::SocketAddr,
-    pin::{Pin, pin},
+    pin::Pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     task::{Context, Poll},
     time::Duration,
@@ -18,14 +18,17 @@ use std::{
 
 use hyper_util::client::legacy::connect::dns::Name;
 use thiserror::Error;
-use tidemill_shares::Shares;
-use tidemill_types::limits::{HTTP_ADDRESSES_MAX, HTTP_LOOKUP_MS_MAX, HTTP_LOOKUPS_MAX};
+use tidemill_shares::{Share, Shares};
+use tidemill_types::{
+    FlowId,
+    limits::{HTTP_ADDRESSES_MAX, HTTP_LOOKUP_MS_MAX, HTTP_LOOKUPS_MAX},
+};
 use tokio::{sync::watch, time::timeout};
 use tower_service::Service;
 
 use crate::{
     address::Guard,
-    progress,
+    flow, progress,
     room::{is_test, tenant_of},
     transport::{BoxError, Pending},
 };
@@ -45,7 +48,8 @@ type Asking = Pin<Box<dyn Future<Output = io::Result<Vec<SocketAddr>>> + Send>>;
 /// Asks the system for the addresses of names, once for each name at a time. All clients share it.
 ///
 /// The system's resolver blocks a thread until it has an answer, even if nobody waits for it any more. So there are only
-/// some places. Tenants share them, then their tiers, and then the domains: silent name servers cannot take all threads.
+/// some places. Tenants share them, then their tiers, their flows, and the domains of each flow. So silent name servers
+/// cannot take all threads.
 #[derive(Clone)]
 pub(crate) struct Lookups {
     shared: Arc<Shared>,
@@ -53,14 +57,16 @@ pub(crate) struct Lookups {
     is_test: bool,
 }
 
-/// A tenant, whether it is its test tier, and a name or a domain. Tiers share no lookups, or one could let the names of
-/// another wait for its places.
+/// A tenant, whether it is its test tier, and a name.
 type Key = (Arc<str>, bool, String);
+/// A tenant, whether it is its test tier, a flow, and a domain. Flows have no common limit for a domain, because strangers can
+/// own silent names below one such as `co.uk`.
+type Party = (Arc<str>, bool, FlowId, String);
 
 struct Shared {
     ask: fn(String) -> Asking,
-    places: Shares<Key>,
-    /// The lookups that are running or wait for a place. The value is `None` until there is a result.
+    places: Shares<Party>,
+    /// The lookups that have a place. The value is `None` until there is a result.
     running: Mutex<HashMap<Key, watch::Sender<Option<Found>>>>,
 }
 
@@ -79,9 +85,14 @@ impl Lookups {
             ask,
             places: Shares::tiered(
                 HTTP_LOOKUPS_MAX,
-                |(tenant, ..)| (Arc::clone(tenant), false, String::new()),
-                |(_, is_test, _)| *is_test,
-            ),
+                |(tenant, ..): &Party| {
+                    (Arc::clone(tenant), false, FlowId::default(), String::new())
+                },
+                |(_, is_test, ..)| *is_test,
+            )
+            .per_flow(|(tenant, is_test, flow, _)| {
+                (Arc::clone(tenant), *is_test, *flow, String::new())
+            }),
             running: Mutex::default(),
         });
         Self {
@@ -112,7 +123,7 @@ impl Lookups {
     /// Returns the addresses of a name. The caller must limit how long it waits for a place; after that, the lookup has a
     /// time limit of its own.
     pub async fn addresses(&self, host: String) -> Result<Arc<[SocketAddr]>, NameError> {
-        let mut result = self.join(&host);
+        let mut result = self.join(&host).await;
         let found = match result.wait_for(Option::is_some).await {
             Ok(found) => found.clone(),
             Err(_) => None,
@@ -127,34 +138,28 @@ impl Lookups {
     }
 
     /// Returns the result of the lookup that is running for a name. Starts one if there is none.
-    fn join(&self, host: &str) -> watch::Receiver<Option<Found>> {
+    ///
+    /// Requests join only a lookup that has a place. Otherwise one flow could make another wait for its share.
+    async fn join(&self, host: &str) -> watch::Receiver<Option<Found>> {
+        let key = self.key(host);
+        if let Some(known) = self.lock().get(&key) {
+            return known.subscribe();
+        }
+        let tenant = Arc::clone(&self.tenant);
+        let party = (tenant, self.is_test, flow::current(), domain(host));
+        let place = self.shared.places.take(party).await;
         let mut running = self.lock();
-        if let Some(known) = running.get(&self.key(host)) {
+        // Another request may have started the lookup in the meantime.
+        if let Some(known) = running.get(&key) {
             return known.subscribe();
         }
         let (result, receiver) = watch::channel(None);
-        running.insert(self.key(host), result.clone());
-        tokio::spawn(self.clone().run(host.to_owned(), result));
+        running.insert(key, result.clone());
+        tokio::spawn(self.clone().run(host.to_owned(), result, place));
         receiver
     }
 
-    async fn run(self, host: String, result: watch::Sender<Option<Found>>) {
-        let place = {
-            let mut place = pin!(self.shared.places.take(self.key(&domain(&host))));
-            loop {
-                tokio::select! {
-                    place = &mut place => break place,
-                    () = result.closed() => {
-                        let mut running = self.lock();
-                        // Another request may have come in the meantime.
-                        if result.receiver_count() == 0 {
-                            running.remove(&self.key(&host));
-                            return;
-                        }
-                    }
-                }
-            }
-        };
+    async fn run(self, host: String, result: watch::Sender<Option<Found>>, place: Share<Party>) {
         let mut asking = (self.shared.ask)(host.clone());
         let limit = Duration::from_millis(HTTP_LOOKUP_MS_MAX);
         let found = match timeout(limit, &mut asking).await {

@@ -7,6 +7,7 @@
 //! A tenant can create many parties, such as flows and accounts, and could take all places with them. So
 //! [`Shares::grouped`] shares the places between groups first, and then between the parties of a group.
 //! [`Shares::tiered`] also keeps the tests of a tenant from taking the places of its production.
+//! [`Shares::per_flow`] keeps one flow with many parties from taking the places of its tier.
 //!
 //! [`Addresses`] keeps a reserve, because a stranger can have many addresses.
 //! [`Queue`] also limits how many requests wait, and [`Rates`] limits how often something happens.
@@ -14,6 +15,7 @@
 mod addresses;
 mod queue;
 mod rates;
+mod subsets;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -23,11 +25,16 @@ use std::{
 use tidemill_types::sharing::{HELD_PER_FREE, Tier, room};
 use tokio::sync::oneshot;
 
+use self::subsets::Subsets;
 pub use self::{
     addresses::Addresses,
     queue::Queue,
     rates::{Bucket, Rate, Rates},
 };
+
+/// How many times the number of free places a flow may hold: seven eighths of its tier's places. That is more than one party
+/// gets, so one slow API does not stop the flow's other requests.
+const HELD_BY_FLOW_PER_FREE: usize = 7;
 
 /// A number of places that the parties `K` share. Clones share the same places.
 pub struct Shares<K: Ord + Clone> {
@@ -54,6 +61,8 @@ struct State<K: Ord + Clone> {
     limits_parties: bool,
     /// The number of places that each group holds for production and for tests. Only groups that hold some.
     groups: BTreeMap<K, [usize; 2]>,
+    /// These limits apply beside that of the party. As further levels, each would cost a single party a quarter of its places.
+    subsets: Vec<Subsets<K>>,
     /// The parties that wait. There may be thousands of others.
     waiting: BTreeSet<K>,
     /// The next value of [`Party::turn`].
@@ -109,6 +118,23 @@ impl<K: Ord + Clone> Shares<K> {
         Self::with(places, Some(group_of), is_test)
     }
 
+    /// Limits all parties of a flow together. `flow_of` returns the same value for them. Call it before any place is taken.
+    #[must_use]
+    pub fn per_flow(self, flow_of: fn(&K) -> K) -> Self {
+        let flows = Subsets::new(flow_of, HELD_BY_FLOW_PER_FREE);
+        self.lock().subsets.push(flows);
+        self
+    }
+
+    /// Limits all parties that call the same target, such as an API, to the share of one party. `target_of` returns the same
+    /// value for them. Call it before any place is taken.
+    #[must_use]
+    pub fn per_target(self, target_of: fn(&K) -> K) -> Self {
+        let targets = Subsets::new(target_of, HELD_PER_FREE);
+        self.lock().subsets.push(targets);
+        self
+    }
+
     fn with(places: usize, group_of: Option<fn(&K) -> K>, is_test: fn(&K) -> bool) -> Self {
         let state = State {
             all: places,
@@ -117,6 +143,7 @@ impl<K: Ord + Clone> Shares<K> {
             is_test,
             limits_parties: true,
             groups: BTreeMap::new(),
+            subsets: Vec::new(),
             parties: BTreeMap::new(),
             waiting: BTreeSet::new(),
             next: 0,
@@ -253,10 +280,12 @@ impl<K: Ord + Clone> State<K> {
             let party = &self.parties[key];
             let first = party.waiting.front()?;
             let (by_group, by_tier) = self.held_around(key);
+            let by_subsets: usize = self.subsets.iter().map(|subsets| subsets.held(key)).sum();
             let rank = (
                 by_group,
                 by_tier,
                 (self.is_test)(key),
+                by_subsets,
                 party.held,
                 party.turn,
             );
@@ -282,12 +311,16 @@ impl<K: Ord + Clone> State<K> {
         Some((key, request))
     }
 
-    /// Returns true if these places are free, and within the shares of the party, its tier and its group.
+    /// Returns true if these places are free, and within the shares of the party, its subsets, its tier and its group.
     fn may_have(&self, key: &K, places: usize) -> bool {
         let (by_group, by_tier) = self.held_around(key);
         let mut free = room(by_group, self.free, HELD_PER_FREE);
         if (self.is_test)(key) {
             free = room(by_tier, free, HELD_PER_FREE);
+        }
+        let is_exceeded = |subsets: &Subsets<K>| places > subsets.room(key, free);
+        if self.subsets.iter().any(is_exceeded) {
+            return false;
         }
         if self.limits_parties {
             let held = self.parties.get(key).map_or(0, |party| party.held);
@@ -309,6 +342,9 @@ impl<K: Ord + Clone> State<K> {
     fn hold(&mut self, key: &K, places: usize) {
         self.party(key).held += places;
         self.free -= places;
+        for subsets in &mut self.subsets {
+            subsets.hold(key, places);
+        }
         if let Some(group_of) = self.group_of {
             self.groups.entry(group_of(key)).or_default()[usize::from((self.is_test)(key))] +=
                 places;
@@ -325,6 +361,9 @@ impl<K: Ord + Clone> State<K> {
     /// Takes places back from a party.
     fn release(&mut self, key: &K, places: usize) {
         self.free += places;
+        for subsets in &mut self.subsets {
+            subsets.release(key, places);
+        }
         if let Some(party) = self.parties.get_mut(key) {
             party.held -= places;
         }

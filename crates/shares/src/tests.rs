@@ -215,3 +215,26 @@ async fn only_place_goes_to_production_before_tests_that_came_earlier() {
     assert!(futures::poll!(&mut production).is_ready());
     assert!(futures::poll!(&mut test).is_ready());
 }
+
+#[tokio::test]
+async fn free_place_goes_to_the_flow_with_the_fewest() {
+    let shares = Shares::new(16).per_flow(|(flow, _)| (*flow, 0));
+    let take = |flow, count| {
+        (0..count)
+            .map(move |host| (flow, host))
+            .filter_map(|party| shares.try_take(party))
+    };
+    let mut held: Vec<_> = take("busy", 3)
+        .chain(take("flood", 16))
+        .chain(take("last", 16))
+        .collect();
+    let (mut busy, mut modest) = (
+        pin!(shares.take(("busy", 3))),
+        pin!(shares.take(("last", 1))),
+    );
+    assert!(futures::poll!(&mut busy).is_pending());
+    assert!(futures::poll!(&mut modest).is_pending());
+    held.remove(3);
+    assert!(futures::poll!(&mut busy).is_pending());
+    assert!(futures::poll!(&mut modest).is_ready());
+}

@@ -12,6 +12,7 @@ use tidemill_flow::{
     Builtin,
     connector::{ConnectorPlan, RESULT_INVALID, component_of},
 };
+use tidemill_http::for_flow;
 use tidemill_rows::table::{ErrorRow, REQUEST_SUCCEEDED};
 use tidemill_types::{Timestamp, limits::CONNECTOR_TIMEOUT_MS_DEFAULT};
 use tokio::time::{Instant, timeout};
@@ -53,7 +54,9 @@ impl Attempts {
         };
         let (attempt, connectors) = (self.at(site), &self.connectors);
         let mut sent = None;
-        let ended = Box::pin(attempt.of_connector(connectors, component, step, &mut sent)).await;
+        let flow = step.flow();
+        let running = Box::pin(attempt.of_connector(connectors, component, step, &mut sent));
+        let ended = for_flow(flow, running).await;
         (ended.unwrap_or_else(Ended::Failed), sent)
     }
 }
@@ -198,7 +201,8 @@ impl<S: ConnectorSite> Attempt<'_, S> {
             .plans
             .on_thread((step.tier(), Purpose::Request), evaluate)
             .await?;
-        let Some(memory) = self.memory.reserve(step.tier(), &step.connection, bytes) else {
+        let (tier, flow) = (step.tier(), step.flow());
+        let Some(memory) = self.memory.reserve(tier, flow, &step.connection, bytes) else {
             return Ok(None);
         };
         let (known, was_lost) = (step.served.protection, step.task.may_have_run);

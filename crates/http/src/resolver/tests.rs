@@ -1,6 +1,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use super::*;
+use crate::{flow::numbered, for_flow};
 
 /// Number of questions to the name server that never answers.
 static ASKED: AtomicUsize = AtomicUsize::new(0);
@@ -46,32 +47,52 @@ async fn name_server_that_does_not_answer_delays_only_its_own_names() {
 
 #[tokio::test(start_paused = true)]
 async fn many_silent_domains_of_one_tenant_delay_no_other() {
-    silent_domains_do_not_delay("", "8/").await;
+    check_flood("8/", |n| (n, format!("dead{n}.test"))).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn many_silent_domains_of_staging_do_not_delay_production() {
-    silent_domains_do_not_delay("@staging", "7/").await;
+    check_flood("7/@staging", |n| (n, format!("dead{n}.test"))).await;
 }
 
-/// Floods the lookups in an environment of tenant 7, and then looks up a name for another client.
-async fn silent_domains_do_not_delay(environment: &str, other: &str) {
-    let lookups = Lookups::with(|host| match host.ends_with(".example") {
+#[tokio::test(start_paused = true)]
+async fn many_silent_domains_of_one_flow_delay_no_other_flow() {
+    let running = check_flood("7/", |n| (1, format!("dead{n}.test"))).await;
+    assert_eq!(running, 42);
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_names_of_one_flow_delay_no_other_flow_in_the_same_domain() {
+    let running = check_flood("7/", |n| (1, format!("dead{n}.co.example"))).await;
+    assert_eq!(running, 36);
+}
+
+#[tokio::test(start_paused = true)]
+async fn flows_share_the_lookup_of_one_name() {
+    assert_eq!(check_flood("7/", |n| (n, "dead.test".into())).await, 1);
+}
+
+/// Floods the lookups through a client, and checks that flow 0 in the production of tenant 7 need not wait. `nth` returns
+/// the flow and the name of each request in the flood. Returns the number of lookups that still run.
+async fn check_flood(client: &str, nth: fn(usize) -> (usize, String)) -> usize {
+    const NAME: &str = "api.co.example";
+    let lookups = Lookups::with(|host| match host == NAME {
         true => ask(host),
         false => Box::pin(std::future::pending()),
     });
-    let silent = (0..10 * HTTP_LOOKUPS_MAX).map(|number| format!("dead{number}.test"));
-    for name in silent.chain(["api.example".to_owned()]) {
-        let lookups = lookups.of_client(&format!("7/{name}{environment}"));
-        tokio::spawn(async move { lookups.addresses(name).await });
+    let silent = (1..10 * HTTP_LOOKUPS_MAX).map(nth);
+    // The flood also waits for the name that flow 0 needs.
+    for (flow, name) in silent.chain([(1, NAME.to_owned())]) {
+        let lookups = lookups.of_client(client);
+        let finding = async move { lookups.addresses(name).await };
+        tokio::spawn(for_flow(numbered(flow), finding));
     }
     tokio::time::sleep(Duration::from_millis(1)).await; // the paused clock passes when all tasks wait
-    let other = lookups.of_client(other);
-    let found = timeout(
-        Duration::from_millis(1),
-        other.addresses("api.example".to_owned()),
-    );
-    assert!(found.await.expect("no delay").is_ok());
+    let other = lookups.of_client("7/");
+    let finding = for_flow(numbered(0), other.addresses(NAME.to_owned()));
+    let found = timeout(Duration::from_millis(1), finding).await;
+    assert!(found.expect("no delay").is_ok());
+    lookups.lock().len()
 }
 
 #[test]
