@@ -212,7 +212,8 @@ impl Work {
     fn push(&mut self, step: StepId, row: QueueRow) {
         let queue = match self.queues.entry(Function::of(&row)) {
             Entry::Occupied(known) => {
-                if self.is_holding || is_shared(known.key()) {
+                let is_new_flow = known.key().is_built_in() && known.get().len_of(&row.flow) == 0;
+                if is_new_flow || self.is_holding || is_shared(known.key()) {
                     // It may be closed, because the steps of the other flows in it may not begin.
                     self.open.open(known.key().clone());
                 }
@@ -300,7 +301,7 @@ impl Work {
             if is_built_in(&row.component) {
                 let queue = Function::of(row);
                 self.paces
-                    .ended_for(&queue, tier(row), &lease.row.account, lease.bytes);
+                    .ended_for(&queue, tier(row), row.flow, &lease.row.account, lease.bytes);
                 self.open.open_crowded();
                 self.open_again(queue);
             }
@@ -372,8 +373,9 @@ impl Work {
         self.instances.add_lease(row.instance, step);
         self.tokens.add(row.token);
         if let Some(queue) = row.queue.as_ref().filter(|row| is_built_in(&row.component)) {
+            let (tier, flow) = (tier(queue), queue.flow);
             self.paces
-                .started_for(Function::of(queue), tier(queue), &row.account, bytes);
+                .started_for(Function::of(queue), tier, flow, &row.account, bytes);
         }
         if let Some(key) = session {
             self.take_share(key, &row, bytes);

@@ -240,3 +240,39 @@ fn many_slow_flows_of_staging_leave_places_and_bytes_for_production() {
         }
     }
 }
+
+#[test]
+fn flow_with_many_slow_connections_leaves_places_and_bytes_for_other_flows() {
+    let (mut nodes, mut edges) = (Vec::new(), Vec::new());
+    nodes.push(json!({"id": "first", "componentId": "log", "function": "write"}));
+    for id in (0..30).map(|number| format!("api-{number}")) {
+        edges.push(json!({"source": "first", "target": id}));
+        nodes.push(json!({
+            "id": id, "componentId": "http", "function": "request", "connection": id, "fields": {"path": "/"},
+        }));
+    }
+    let document = json!({"name": "slow", "graph": {"nodes": nodes, "edges": edges}});
+    for (data, share) in [(json!(1), 57), (large(), 27)] {
+        let mut bench = Bench::new();
+        bench.send(PartitionCommand::Session(SessionUpdate {
+            tenant: TenantId::ALL,
+            serves: vec![("http".into(), "".into())],
+            bytes_max: 3_000_000,
+            ..new_session(1, 1, 64)
+        }));
+        let slow = bench.arm(&document.to_string());
+        for _ in 0..5 {
+            bench.start(slow, data.clone());
+        }
+        // Steps of the slow flow already wait in the queue of this connection.
+        let other = bench.arm(&request("api-0"));
+        bench.start(other, data);
+        assert_eq!(bench.running().last(), Some(&other));
+        assert_eq!(bench.grants.len(), share + 1);
+        while !bench.grants.is_empty() {
+            let task = bench.take().task;
+            bench.succeed(task, &[]);
+        }
+        assert_eq!(bench.partition.work.backlog().steps, 0);
+    }
+}

@@ -16,7 +16,7 @@ use tidemill_types::{
 };
 
 use super::{
-    Function, Session, Work,
+    Function, Work,
     idempotency::{idempotency_key, key_without_input},
     lease_deadline, minus_millis, owner,
     shares::is_shared,
@@ -117,20 +117,37 @@ impl Work {
             return self.paces.admits(queue, tier, usize::MAX, now)
                 && self.paces.running(queue) <= HELD_AT_AGENT_PER_FREE * self.free_at_agent(queue);
         }
-        let keys = self.served_by.get(&queue.whole_component());
-        let sessions = || {
-            keys.into_iter()
-                .flatten()
-                .filter_map(|key| self.sessions.get(key))
-        };
-        let places = sessions().map(|session| session.limit.saturating_sub(session.held) as usize);
-        let bytes = || {
-            sessions()
-                .map(Session::free_bytes)
-                .fold(0, u64::saturating_add)
-        };
-        self.paces.admits(queue, tier, places.sum(), now)
-            && self.paces.admits_bytes(queue, tier, bytes)
+        let (places, bytes) = self.free_at_nodes(queue);
+        self.paces.admits(queue, tier, places, now)
+            && self.paces.admits_bytes(queue, tier, || bytes)
+    }
+
+    /// Returns the free places and bytes of the workers inside the nodes that serve a queue.
+    fn free_at_nodes(&self, queue: &Function) -> (usize, u64) {
+        let keys = self
+            .served_by
+            .get(&queue.whole_component())
+            .into_iter()
+            .flatten();
+        let (mut places, mut bytes) = (0, 0);
+        for session in keys.filter_map(|key| self.sessions.get(key)) {
+            places += session.limit.saturating_sub(session.held) as usize;
+            bytes = session.free_bytes().saturating_add(bytes);
+        }
+        (places, bytes)
+    }
+
+    /// Removes and returns the next step whose flow may have more of the workers inside the nodes. Closes the queue if there is
+    /// none.
+    fn pop_for_nodes(&mut self, queue: &Function, held: &HeldSteps) -> Option<(StepId, QueueRow)> {
+        let (places, bytes) = self.free_at_nodes(queue);
+        let next = self.queues.get_mut(queue)?.pop_if(|(_, row)| {
+            self.paces.admits_flow(row.flow, places, bytes) && !held.contains(owner(row))
+        });
+        if next.is_none() {
+            self.open.close_crowded(queue);
+        }
+        next.map(|(_, step)| step)
     }
 
     /// Looks at an expired lease again after its usual time.
@@ -160,6 +177,8 @@ impl Work {
             let function = self.next_open(now)?;
             let (next, session) = if is_shared(&function) {
                 self.pop_shared(&function, held).unzip()
+            } else if self.open.is_for_nodes(&function) {
+                (self.pop_for_nodes(&function, held), None)
             } else {
                 let queue = self.queues.get_mut(&function)?;
                 let next = match held {

@@ -19,7 +19,7 @@ pub(super) struct OpenQueues {
     /// Open queues of built-in components. All of them wait for the same few workers, so they stay open while these are
     /// busy, and no search looks at them.
     built_in: BTreeSet<Function>,
-    /// Closed queues of built-in components whose connection runs more steps than the workers still accept. They open
+    /// Closed queues of built-in components whose connection or flows have used up their share of the workers. They open
     /// when a worker accepts more. The other closed ones open when a step or a pause of their connection ends.
     crowded: BTreeSet<Function>,
     /// The queues of agents wait for workers of their own, like those of other components.
@@ -35,7 +35,8 @@ impl OpenQueues {
         }
     }
 
-    fn is_for_nodes(&self, queue: &Function) -> bool {
+    /// Returns whether the workers inside the nodes serve a queue.
+    pub fn is_for_nodes(&self, queue: &Function) -> bool {
         queue.is_built_in() && agent_for(&self.routes, queue).is_none()
     }
 
@@ -61,6 +62,11 @@ impl OpenQueues {
         } else {
             self.queues.remove(queue);
         }
+    }
+
+    /// Closes a queue of a built-in component until the workers inside the nodes accept more steps.
+    pub fn close_crowded(&mut self, queue: &Function) {
+        self.crowded.extend(self.built_in.take(queue));
     }
 
     /// Opens the queues of built-in components that wait until the workers inside the nodes accept more steps.

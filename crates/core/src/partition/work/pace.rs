@@ -3,7 +3,8 @@
 //! This concerns the built-in components that run in a worker inside each node, such as `http`. Their steps have a queue
 //! for each connection. An API that answers slowly must not take the room of all others, so the steps of one connection
 //! may use at most as much room as is still free. Even several slow connections leave some of it to others, and all
-//! connections of a tenant together leave some to other tenants. So do its tests for its production.
+//! connections of a tenant together leave some to other tenants. So do its tests for its production, and all
+//! connections of a flow for other flows.
 //!
 //! An API may also ask its callers to wait. Then all steps of the connection pause. After the pause, a few of them run at
 //! first. Their number grows until the API asks for the next pause.
@@ -12,10 +13,12 @@
 
 use std::collections::BTreeMap;
 
-use tidemill_types::{Timestamp, agent::agent_of_account, sharing::Tier};
+use tidemill_types::{FlowId, Timestamp, agent::agent_of_account, sharing::Tier};
 
-use super::{Function, large::LargeTasks, tenant_places::TenantPlaces};
+use super::{Function, large::LargeTasks, shares::give_back, tenant_places::TenantPlaces};
 
+/// How many times the number of free places a flow may hold, with all its connections. It is less than a tenant may hold.
+const HELD_BY_FLOW_PER_FREE: usize = 7;
 /// Number of steps that must end without a pause before one more step may run at the same time.
 const ENDED_FOR_ONE_MORE: u32 = 10;
 /// How long the limit of an idle connection is remembered after its last pause: 10 minutes.
@@ -38,6 +41,9 @@ struct Pace {
 pub(super) struct Paces {
     of: BTreeMap<Function, Pace>,
     by_tenant: TenantPlaces,
+    /// Contains no zeros.
+    by_flow: BTreeMap<FlowId, usize>,
+    bytes_by_flow: LargeTasks<FlowId>,
     bytes_by_queue: LargeTasks<Function>,
     /// When the next pause ends.
     resume_at: Option<Timestamp>,
@@ -45,19 +51,37 @@ pub(super) struct Paces {
 
 impl Paces {
     /// Counts a step that a worker with this account has leased. The steps at agents use no places of the nodes, so they do
-    /// not count for their tenant.
-    pub fn started_for(&mut self, queue: Function, tier: Tier, account: &str, bytes: u64) {
+    /// not count for their flow and their tenant.
+    pub fn started_for(
+        &mut self,
+        queue: Function,
+        tier: Tier,
+        flow: FlowId,
+        account: &str,
+        bytes: u64,
+    ) {
         if agent_of_account(account).is_none() {
             self.bytes_by_queue.take(&queue, bytes);
+            *self.by_flow.entry(flow).or_default() += 1;
+            self.bytes_by_flow.take(&flow, bytes);
             self.by_tenant.take(tier, bytes);
         }
         self.of.entry(queue).or_default().running += 1;
     }
 
     /// Stops counting a step whose lease has ended.
-    pub fn ended_for(&mut self, queue: &Function, tier: Tier, account: &str, bytes: u64) {
+    pub fn ended_for(
+        &mut self,
+        queue: &Function,
+        tier: Tier,
+        flow: FlowId,
+        account: &str,
+        bytes: u64,
+    ) {
         if agent_of_account(account).is_none() {
             self.bytes_by_queue.give_back(queue, bytes);
+            give_back(self.by_flow.entry(flow));
+            self.bytes_by_flow.give_back(&flow, bytes);
             self.by_tenant.give_back(tier, bytes);
         }
         let Some(pace) = self.of.get_mut(queue) else {
@@ -80,6 +104,15 @@ impl Paces {
     /// Returns whether the large tasks of a connection and of its tenant leave enough of the workers' bytes free.
     pub fn admits_bytes(&self, queue: &Function, tier: Tier, free: impl Fn() -> u64) -> bool {
         self.bytes_by_queue.admit(queue, 1, &free) && self.by_tenant.admit_bytes(tier, &free)
+    }
+
+    /// Returns whether the steps of a flow leave enough of the workers' places and bytes free.
+    pub fn admits_flow(&self, flow: FlowId, free: usize, free_bytes: u64) -> bool {
+        let held = self.by_flow.get(&flow).copied().unwrap_or_default();
+        held <= free.saturating_mul(HELD_BY_FLOW_PER_FREE)
+            && self
+                .bytes_by_flow
+                .admit(&flow, HELD_BY_FLOW_PER_FREE, || free_bytes)
     }
 
     /// Starts no steps of the connection until this time, and fewer at once after it.
@@ -179,7 +212,7 @@ mod tests {
     fn fill(paces: &mut Paces, connection: &str, room: usize, now: Timestamp) -> usize {
         let mut started = 0;
         while started < room && paces.admits(&queue(connection), TIER, room - started, now) {
-            paces.started_for(queue(connection), TIER, "", 0);
+            paces.started_for(queue(connection), TIER, FlowId::default(), "", 0);
             started += 1;
         }
         started
@@ -212,8 +245,8 @@ mod tests {
         };
         let tier = Tier::production(of_other.tenant);
         assert!(paces.admits(&of_other, tier, free, at(0)));
-        paces.started_for(of_other.clone(), tier, "", 0);
-        paces.ended_for(&of_other, tier, "", 0);
+        paces.started_for(of_other.clone(), tier, FlowId::default(), "", 0);
+        paces.ended_for(&of_other, tier, FlowId::default(), "", 0);
         assert_eq!(paces.by_tenant.tenants(), 1);
     }
 
@@ -221,7 +254,7 @@ mod tests {
     fn paused_connection_resumes_with_few_steps_and_then_runs_more() {
         let mut paces = Paces::default();
         for _ in 0..fill(&mut paces, "shop", ROOM, at(0)) {
-            paces.ended_for(&queue("shop"), TIER, "", 0);
+            paces.ended_for(&queue("shop"), TIER, FlowId::default(), "", 0);
             paces.pause(queue("shop"), at(60_000));
         }
         assert_eq!(paces.next_resume(), Some(at(60_000)));
@@ -232,10 +265,10 @@ mod tests {
         assert_eq!(paces.next_resume(), None);
         assert_eq!(fill(&mut paces, "shop", ROOM, at(60_000)), 1);
         for _ in 0..ENDED_FOR_ONE_MORE {
-            paces.ended_for(&queue("shop"), TIER, "", 0);
+            paces.ended_for(&queue("shop"), TIER, FlowId::default(), "", 0);
             fill(&mut paces, "shop", ROOM, at(60_000));
         }
-        paces.ended_for(&queue("shop"), TIER, "", 0);
+        paces.ended_for(&queue("shop"), TIER, FlowId::default(), "", 0);
         assert_eq!(fill(&mut paces, "shop", ROOM, at(60_000)), 1);
         assert_eq!(paces.of[&queue("shop")].running, 2);
     }
@@ -243,9 +276,9 @@ mod tests {
     #[test]
     fn idle_connections_are_forgotten() {
         let mut paces = Paces::default();
-        paces.started_for(queue("never paused"), TIER, "", 0);
-        paces.ended_for(&queue("never paused"), TIER, "", 0);
-        assert!(paces.of.is_empty());
+        paces.started_for(queue("never paused"), TIER, FlowId::default(), "", 0);
+        paces.ended_for(&queue("never paused"), TIER, FlowId::default(), "", 0);
+        assert!(paces.of.is_empty() && paces.by_flow.is_empty());
         paces.pause(queue("old"), at(0));
         paces.resume(at(0));
         assert_eq!(paces.of.len(), 1);
