@@ -5,7 +5,6 @@ mod postgres;
 
 use std::{
     fs::{self, File, Permissions},
-    net::TcpListener,
     os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
@@ -14,6 +13,8 @@ use std::{
 };
 
 use tempfile::TempDir;
+
+use crate::free_address;
 
 pub use self::{mariadb::MariaDb, postgres::Postgres};
 
@@ -92,8 +93,7 @@ impl Server {
     fn start(&mut self, command: impl Fn(&Self) -> Command, probe: impl Fn(&Self) -> Command) {
         let deadline = Instant::now() + Duration::from_secs(120);
         for _ in 0..3 {
-            let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
-            self.port = free.expect("a free port").port();
+            self.port = free_address().port();
             let log = File::create(self.path("log")).expect("a new file");
             let child = command(self)
                 .stdin(Stdio::null())

@@ -3,7 +3,7 @@
 use std::{
     fs,
     io::{BufRead, BufReader, Read, Write},
-    net::{TcpListener, TcpStream},
+    net::TcpStream,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     sync::mpsc,
@@ -11,6 +11,8 @@ use std::{
 };
 
 use tempfile::TempDir;
+
+use crate::free_address;
 
 const START_MAX: Duration = Duration::from_secs(120);
 const SSHD: &str = "/usr/sbin/sshd";
@@ -48,10 +50,9 @@ impl Sshd {
         fs::create_dir(&folder).expect("a folder");
         create_key(&key, host_key_type);
         let printed = output(Command::new("ssh-keygen").arg("-lf").arg(&key));
-        // Another test may take the port before the server does.
+        // A program other than the tests may take the port before the server does.
         for _ in 0..5 {
-            let free = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
-            let port = free.expect("a free port").port();
+            let port = free_address().port();
             let (path, config) = (home.path().display(), home.path().join("config"));
             let text = format!(
                 "ListenAddress 127.0.0.1:{port}\nHostKey {path}/host\nAuthorizedKeysFile {path}/user.pub\n\
