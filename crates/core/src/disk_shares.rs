@@ -135,8 +135,8 @@ impl DiskUse {
     /// Returns the flows that store more than an equal share of what their tenant stores. Tenants that store less than an
     /// equal share of everything are left out. With `of_tenants`, the result also contains the tenants that store more.
     ///
-    /// Everybody may store `share_min` bytes: whoever stores less is not the cause of a full disk. The tests of a tenant
-    /// count as one flow, which may store only that much. So they wait before production does.
+    /// A flow or tenant with at most `share_min` bytes is never over its share, because so little data does not fill a disk.
+    /// All test flows of a tenant count as one flow, whose share is only `share_min`. So tests wait before production does.
     #[must_use]
     pub fn over_share(&self, share_min: u64, of_tenants: bool) -> OverShare {
         let equal = equal_share(self.bytes(), self.tenants.len());
