@@ -95,6 +95,22 @@ tests:
         exp_samples:
           - {labels: '{alertname="TidemillDiskHangs"}', value: 1}
 
+  - name: closed port and clone
+    interval: 1m
+    input_series:
+      - {series: 'tidemill_problem_count{instance="a", problem="port_unreachable"}', values: 0 1 1 1}
+      - {series: 'tidemill_problem_count{instance="b", problem="clone_rejected"}', values: 0 1 1 1}
+      - {series: 'tidemill_problem_count{instance="c", problem="clone_rejected"}', values: 0 1 1 1}
+    promql_expr_test:
+      - eval_time: 0m
+        expr: ALERTS
+        exp_samples: []
+      - eval_time: 3m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="TidemillCloneRejected"}', value: 1}
+          - {labels: '{alertname="TidemillPortUnreachable"}', value: 1}
+
   - name: slow disk
     interval: 1m
     input_series:

@@ -45,6 +45,21 @@ groups:
           summary: "A node has not answered the others for a minute. `tidemill cluster status` names it."
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillnodeunreachable
 
+      - alert: TidemillPortUnreachable
+        expr: tidemill_problem_count{problem="port_unreachable"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No other node can connect to {{ $labels.instance }}."
+          runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillportunreachable
+
+      - alert: TidemillCloneRejected
+        expr: max(tidemill_problem_count{problem="clone_rejected"}) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A clone of a node is running. `tidemill cluster status` shows its address."
+          runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillclonerejected
+
       - alert: TidemillNodeBehind
         expr: tidemill_problem_count{problem="behind"} > 0
         for: 5m
