@@ -287,6 +287,7 @@ pub async fn answer<M: Handle>(
         *id = Checks::request_id(std::mem::take(id))?;
     }
     let waits_with = request.waits_with(&caller.scope);
+    let may_take_effect = request.request_id_mut().is_some();
     let revoked = async {
         match (access, waits_with) {
             (Some(access), Some(permission)) => {
@@ -298,7 +299,8 @@ pub async fn answer<M: Handle>(
     let answer = tokio::select! {
         // First, so that no answer leaves after the caller has lost the permission.
         biased;
-        status = revoked => return Err(status),
+        // Any other error would tell the caller that nothing has happened. A repetition gets the reason.
+        status = revoked => return Err(if may_take_effect { AskError::Unknown.into() } else { status }),
         answer = request.handle(caller) => answer,
     };
     // A write has happened already, and may itself have ended the caller's token. `LogOut` always does.

@@ -246,7 +246,10 @@ impl Webhooks {
         let revoked = access.revoked(credential, CALL, PERMISSION);
         let answered = tokio::select! {
             biased;
-            status = revoked => Err(ErrorAnswer::of(&status, &flow, "")),
+            status = revoked => {
+                let error = "the token or its permissions have changed; the execution continues, so repeat only with this request id";
+                Err(ErrorAnswer::of(&tonic::Status::new(status.code(), error), &flow, ""))
+            }
             answered = reply::wait(caller, &found, &flow, &execution_id, deadline) => answered,
         };
         answered

@@ -159,9 +159,13 @@ async fn calls_that_wait_end_with_their_token() -> Result<()> {
     }
     guarded.delete("token", "deleted").await?;
     guarded.apply("bob", admin(true)).await?;
-    for ended in tokio::time::timeout(END_MAX, join_all(ending)).await? {
+    let mut codes = [Code::Unauthenticated; 4];
+    // The start may have taken effect.
+    codes[2] = Code::Unknown;
+    let ended = tokio::time::timeout(END_MAX, join_all(ending)).await?;
+    for (ended, code) in ended.into_iter().zip(codes.into_iter().cycle()) {
         let status = ended??;
-        ensure!(status.code() == Code::Unauthenticated, "{status:?}");
+        ensure!(status.code() == code, "{status:?}");
     }
     let are_waiting = staying.iter().all(|call| !call.is_finished());
     ensure!(are_waiting, "a call with a valid token has ended");
