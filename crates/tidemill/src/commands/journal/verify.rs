@@ -137,6 +137,9 @@ impl Verify {
     async fn live(&self, context: &Context) -> Result<(), Failure> {
         let mut problems = Vec::new();
         let mut nodes = self.nodes(context, &mut problems).await?;
+        if nodes.is_empty() {
+            problems.push(problem_of_cluster("no node returns its journal".to_owned()));
+        }
         // Nodes may lag behind each other, so compare only the records that all of them have.
         let mut common: BTreeMap<u32, u64> = BTreeMap::new();
         for head in nodes.iter().flat_map(|node| node.heads.values()) {
