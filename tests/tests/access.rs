@@ -17,7 +17,7 @@ use std::{pin::Pin, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use axum::body::HttpBody as _;
-use futures::future::{join_all, try_join_all};
+use futures::future::{FutureExt as _, join_all, try_join_all};
 use prost::Message as _;
 use tidemill_api::{METHODS, Method as _};
 use tidemill_node::clock;
@@ -126,7 +126,13 @@ async fn call(channel: Channel, call: &Call, token: Option<&str>) -> Result<Stat
 
 /// Calls a method and returns the bytes of all messages and the status. Ends the stream of requests after the first
 /// message.
-async fn exchange(
+async fn exchange(channel: Channel, call: &Call, token: Option<&str>) -> Result<(Vec<u8>, Status)> {
+    exchange_after(async {}, channel, call, token).await
+}
+
+/// Does the same, but sends only the headers until `go` is ready.
+async fn exchange_after(
+    go: impl Future + Send + 'static,
     mut channel: Channel,
     call: &Call,
     token: Option<&str>,
@@ -139,7 +145,8 @@ async fn exchange(
     if let Some(token) = token {
         request = request.header("authorization", format!("Bearer {token}"));
     }
-    let request = request.body(Body::new(axum::body::Body::from(body)))?;
+    let body = go.map(|_| anyhow::Ok(body)).into_stream();
+    let request = request.body(Body::new(axum::body::Body::from_stream(body)))?;
     std::future::poll_fn(|cx| channel.poll_ready(cx)).await?;
     let response = channel.call(request).await?;
     let mut bytes = Vec::new();
@@ -562,6 +569,9 @@ async fn node_without_a_catalog_leader_rejects_tokens_for_now() -> Result<()> {
     let members = shown["members"].as_array().context("no members")?;
     let reachable: Vec<_> = members.iter().map(|member| &member["reachable"]).collect();
     ensure!(reachable == [true, false, false], "{shown}");
+    let mut verify = cli.command(&["journal", "verify", "--reachable-only", "--timeout=1s"]);
+    let verified = verify.env("TIDEMILL_TOKEN", &token).output().await?;
+    ensure!(!verified.status.success(), "{verified:?}");
     until("the log says what is wrong", async || {
         let log = guarded.cluster.node(1).log_text();
         let says = |text| log.contains(text);

@@ -29,14 +29,7 @@ impl Access {
     pub(super) fn look_up_machine(&self, token: &TokenHash) -> Result<SignedIn, Refusal> {
         let table = self.table();
         let machine = table.agents.machines.get(token).ok_or(Refusal::Unknown)?;
-        Ok(SignedIn {
-            credential: Some(Credential {
-                token: *token,
-                revision: table.revision,
-                reach: 0,
-            }),
-            ..SignedIn::without_token(machine.scope.clone())
-        })
+        Ok(SignedIn::without_token(machine.scope.clone()).with_token(*token, table.revision))
     }
 
     /// Returns the machine that has signed in, and the hash of its token.

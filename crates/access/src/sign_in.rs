@@ -36,7 +36,7 @@ use self::trusted::Trusted;
 use super::{
     Refusal,
     begun_logins::BegunLogins,
-    check, check_somewhere,
+    check_somewhere,
     guesses::Guesses,
     log_in::FailedLogins,
     password::Hashing,
@@ -54,21 +54,27 @@ const STREAM_USED_EVERY: Duration = Duration::from_secs(30 * 60);
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Credential {
     pub(super) token: TokenHash,
+    /// When the token expires, unless it is used again.
+    expires_at: Option<Timestamp>,
     /// The revision of the table with which the token was checked last.
-    pub(super) revision: u64,
+    revision: u64,
+    /// The caller's permissions in all environments at that time.
+    permissions: Permissions,
     /// The [`reach`] of the caller at that time.
-    pub(super) reach: u64,
+    reach: u64,
 }
 
 impl Credential {
-    /// Checks that a call may continue, now that its token has this scope. Nobody knows here which environment the call
-    /// uses. So if the permission counts only in some, the call continues only while they stay the same.
+    /// Checks that a call may continue, now that its token has this scope. The call still works with the scope of its beginning,
+    /// and nobody knows here which parts of it. So it continues only while the caller has lost nothing.
     fn check(self, now: &Scope, path: &str, permission: &str) -> Result<(), Status> {
         check_somewhere(now, path, permission)?;
-        if check(now, path, permission).is_ok() || reach(now) == self.reach {
+        if now.permissions.contains(self.permissions)
+            && (self.reach == 0 || reach(now) == self.reach)
+        {
             return Ok(());
         }
-        let reason = "the environments of the account have changed; call again";
+        let reason = "the permissions of the account have changed; call again";
         Err(AskError::Unavailable(reason.into()).into())
     }
 }
@@ -112,6 +118,18 @@ pub struct SignedIn {
 }
 
 impl SignedIn {
+    /// Adds the token that was found in this revision of the table.
+    pub(super) fn with_token(self, token: TokenHash, revision: u64) -> Self {
+        let credential = Some(Credential {
+            token,
+            expires_at: self.expires_at,
+            revision,
+            permissions: self.scope.permissions,
+            reach: reach(&self.scope),
+        });
+        Self { credential, ..self }
+    }
+
     /// Creates a caller without a token.
     pub fn without_token(scope: Scope) -> Self {
         Self {
@@ -319,14 +337,7 @@ impl Access {
         let (table, now) = (self.table.load(), clock::now());
         let known = table.token(token, now)?;
         known.note_use(now);
-        Ok(SignedIn {
-            credential: Some(Credential {
-                token: *token,
-                revision: table.revision,
-                reach: reach(&known.scope),
-            }),
-            ..known.into()
-        })
+        Ok(SignedIn::from(known).with_token(*token, table.revision))
     }
 
     fn look_up(&self, token: &TokenHash) -> Result<SignedIn, Refusal> {
@@ -353,17 +364,21 @@ impl Access {
         path: &str,
         permission: &str,
     ) -> Result<(), Status> {
-        match credential {
-            Some(earlier) if earlier.revision != self.table.load().revision => earlier.check(
+        let is_outdated = |earlier: &Credential| {
+            earlier.revision != self.table.load().revision
+                || earlier.expires_at.is_some_and(|at| at <= clock::now())
+        };
+        match credential.filter(is_outdated) {
+            Some(earlier) => earlier.check(
                 &self.look_up_for(&earlier.token, permission)?.scope,
                 path,
                 permission,
             ),
-            _ => Ok(()),
+            None => Ok(()),
         }
     }
 
-    /// Waits until the caller of a stream, or of a call that waits, no longer has the permission for it. Returns the error
+    /// Waits until the caller of a stream, or of a call that waits, has lost a permission. Returns the error
     /// for the caller. Meanwhile, the call counts as a use of the token.
     pub fn revoked(
         self: &Arc<Self>,

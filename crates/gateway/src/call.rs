@@ -105,6 +105,16 @@ impl<G: Clone> Caller<G> {
     }
 }
 
+impl<G: Gateway> Caller<G> {
+    /// Fails if the caller has lost its token or a permission since the call began. A method that waits must call this before it
+    /// changes something.
+    pub(crate) fn check_again<M: Method>(&self) -> Result<(), Status> {
+        self.gateway
+            .access()
+            .check_again(self.credential, M::PATH, M::PERMISSION)
+    }
+}
+
 impl Caller {
     /// Runs something that computes when it is this caller's turn, outside of the threads that answer requests.
     pub async fn compute<T>(&self, work: impl FnOnce() -> CheckResult<T>) -> CheckResult<T> {
@@ -158,20 +168,19 @@ pub(crate) fn overloaded() -> Status {
 
 /// The part of a node that answers a request.
 pub trait Gateway: Clone + Send + Sync + 'static {
-    /// Returns what decides whether the caller may still get the answer. `None` if the methods neither wait nor return
-    /// anything secret.
-    fn access(&self) -> Option<&Arc<Access>>;
+    /// Returns what decides whether a call may continue.
+    fn access(&self) -> &Arc<Access>;
 }
 
 impl Gateway for Arc<GatewayState> {
-    fn access(&self) -> Option<&Arc<Access>> {
-        Some(&self.node.access)
+    fn access(&self) -> &Arc<Access> {
+        &self.node.access
     }
 }
 
 impl Gateway for Arc<WorkerGateway> {
-    fn access(&self) -> Option<&Arc<Access>> {
-        Some(&self.node().access)
+    fn access(&self) -> &Arc<Access> {
+        &self.node().access
     }
 }
 
@@ -277,23 +286,17 @@ pub async fn answer<M: Handle>(
     let limited = caller.admitted(M::PATH, [Some(M::PERMISSION), request.also_needs()])?;
     let caller = limited.as_ref().unwrap_or(caller);
     let access = caller.gateway.access();
-    let check_again = || match access {
-        Some(access) => access.check_again(caller.credential, M::PATH, M::PERMISSION),
-        None => Ok(()),
-    };
     // A large request may have taken minutes to arrive.
-    check_again()?;
+    caller.check_again::<M>()?;
     if let Some(id) = request.request_id_mut() {
         *id = Checks::request_id(std::mem::take(id))?;
     }
     let waits_with = request.waits_with(&caller.scope);
     let may_take_effect = request.request_id_mut().is_some();
     let revoked = async {
-        match (access, waits_with) {
-            (Some(access), Some(permission)) => {
-                access.revoked(caller.credential, M::PATH, permission).await
-            }
-            _ => pending().await,
+        match waits_with {
+            Some(permission) => access.revoked(caller.credential, M::PATH, permission).await,
+            None => pending().await,
         }
     };
     let answer = tokio::select! {
@@ -305,7 +308,7 @@ pub async fn answer<M: Handle>(
     };
     // A write has happened already, and may itself have ended the caller's token. `LogOut` always does.
     if !M::IS_WRITE && M::PERMISSION != "signed_in" {
-        check_again()?;
+        caller.check_again::<M>()?;
     }
     answer
 }
@@ -319,6 +322,7 @@ impl<C: Call> Handle for C {
 
     async fn handle(mut self, caller: &Caller) -> Result<C::Answer, Status> {
         let (partition, checked) = self.check(caller).await?;
+        caller.check_again::<C>()?;
         if partition.partition().is_catalog() && self.encoded_len() > CATALOG_REQUEST_BYTES_MAX {
             let bytes = self.encoded_len();
             let reason =

@@ -38,11 +38,12 @@ pub struct Cluster {
     /// When the node was started.
     pub started: Timestamp,
     pub health: Arc<Health>,
+    pub access: Arc<Access>,
 }
 
 impl Gateway for Arc<Cluster> {
-    fn access(&self) -> Option<&Arc<Access>> {
-        None
+    fn access(&self) -> &Arc<Access> {
+        &self.access
     }
 }
 
@@ -55,6 +56,7 @@ impl Handle for GetStatusRequest {
             name,
             started,
             health,
+            ..
         } = &*caller.gateway;
         let Health {
             replica,

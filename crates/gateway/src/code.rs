@@ -103,6 +103,8 @@ async fn ask_catalog(
     caller: &Caller,
     request: &PushCodeRequest,
 ) -> Result<PushCodeResponse, Status> {
+    // The code itself decides how long its trial takes.
+    caller.check_again::<PushCodeRequest>()?;
     let node = &caller.gateway.node;
     let local = |catalog| push(Leader::new(caller, catalog), request);
     let remote = |channel| caller.forward(channel, request.clone());

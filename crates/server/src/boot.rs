@@ -240,6 +240,7 @@ pub async fn start_unless(
         name: config.cluster_name.clone(),
         started,
         health: health_of_cluster,
+        access: Arc::clone(access),
     };
     let port = Port {
         observer: Observer::new(Arc::clone(&metrics), addresses(&replica)),

@@ -233,3 +233,51 @@ async fn thief_of_a_worker_token_gets_and_keeps_no_task_after_its_end() -> Resul
     ensure!(has_kept, "the honest worker has lost {kept:?}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_method_keeps_the_permissions_from_the_arrival_of_its_headers() -> Result<()> {
+    let guarded = Guarded::start().await?;
+    let with_role = |role: &str| {
+        let grants = vec![Grant {
+            role: role.into(),
+            environments: Vec::new(),
+        }];
+        Spec::User(User {
+            grants,
+            ..User::default()
+        })
+    };
+    guarded.apply("bob", with_role("admin")).await?;
+    let of_bob = TokenSpec {
+        owner: Some(Owner::User("bob".into())),
+        ..TokenSpec::default()
+    };
+    let token = guarded.token("bob", of_bob).await?;
+    let channel = guarded.channels()?.remove(0);
+    let (go, is_demoted) = tokio::sync::oneshot::channel::<()>();
+    let is_demoted = is_demoted.shared();
+    let all = calls();
+    let held = all
+        .iter()
+        .map(|one| exchange_after(is_demoted.clone(), channel.clone(), one, Some(&token)));
+    let demote = async {
+        begin(&channel, &token, Vec::new()).await?;
+        guarded.apply("bob", with_role("viewer")).await?;
+        until("the node knows it", async || {
+            let status = call(channel.clone(), &polls("w", 0, 1), Some(&token))
+                .await
+                .ok()?;
+            (status.code() == Code::PermissionDenied).then_some(())
+        })
+        .await?;
+        drop(go);
+        Ok(())
+    };
+    let (answers, ()) = tokio::try_join!(try_join_all(held), demote)?;
+    for (one, (_, status)) in all.iter().zip(answers) {
+        let is_rejected =
+            status.code() == Code::PermissionDenied || status.message().contains("have changed");
+        ensure!(is_rejected, "{}: {status:?}", one.path);
+    }
+    Ok(())
+}

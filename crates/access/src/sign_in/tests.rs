@@ -49,12 +49,7 @@ fn table(revision: u64, disabled: bool) -> Table {
 }
 
 fn credential(token: u8) -> Option<Credential> {
-    let token = TokenHash::of_request(&request(token)).ok()?;
-    Some(Credential {
-        token,
-        revision: 1,
-        reach: 0,
-    })
+    access().sign_in(&mut request(token)).ok()?.credential
 }
 
 fn access() -> Arc<Access> {
