@@ -7,6 +7,7 @@ use tidemill_types::PartitionId;
 use crate::{
     Group, Member, Replica,
     plan::{Nodes, Placement, Plan},
+    raft::Membership,
     words::numbered,
 };
 
@@ -17,13 +18,14 @@ impl Replica {
         let voters = |group: &Group| {
             let metrics = group.raft().metrics();
             let stored = metrics.borrow_watched().membership_config.clone();
-            (group.id(), stored.membership().voter_ids().collect())
+            (group.id(), settled_voters(stored.membership()))
         };
         let members = self.members();
-        let (voters, of_plan) = match self.directory.plan() {
-            Some(plan) => (Vec::new(), self.unfinished_in(&plan)),
-            None => (self.groups().iter().map(voters).collect(), Vec::new()),
-        };
+        let plan = self.directory.plan();
+        let mut groups = self.groups();
+        groups.retain(|group| plan.is_none() || group.id() == PartitionId::CATALOG);
+        let voters: Vec<_> = groups.iter().map(voters).collect();
+        let of_plan = plan.iter().flat_map(|plan| self.unfinished_in(plan));
         let of_members = members
             .iter()
             .filter_map(|member| sentence(member, &voters));
@@ -50,6 +52,18 @@ impl Replica {
         }));
         found
     }
+}
+
+/// Returns the voters, without those that come or go. A change of voters has two steps, and stays after the first one if the leader
+/// is lost. Both the old and the new voters then need a majority.
+fn settled_voters(members: &Membership) -> Vec<u64> {
+    let is_in_all = |id: &u64| {
+        members
+            .get_joint_config()
+            .iter()
+            .all(|voters| voters.contains(id))
+    };
+    members.voter_ids().filter(is_in_all).collect()
 }
 
 fn sentence(member: &Member, voters: &[(PartitionId, Vec<u64>)]) -> Option<String> {
@@ -95,5 +109,12 @@ mod tests {
             of(3),
             "node 3 does not vote yet: if `tidemill cluster add` has ended, run it again"
         );
+    }
+
+    #[test]
+    fn node_does_not_count_as_a_voter_in_the_middle_of_a_change() {
+        let (old, new) = ([1, 2, 3].into(), [1, 2].into());
+        let members = Membership::new_with_defaults(vec![old, new], []);
+        assert_eq!(settled_voters(&members), [1, 2]);
     }
 }
