@@ -15,6 +15,10 @@ use crate::{context::Context, failure::Failure, table::printable};
 const WAIT_DEFAULT: Duration = Duration::from_secs(60 * 60);
 /// Pause between two looks at the moves. Each look asks all nodes.
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
+/// After this time, a change of the members says that it still runs.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+const STILL_CHANGING: &str = "The partitions change one after the other, which can take minutes. `tidemill cluster status` shows problems. \
+                              If you interrupt this command, run it again.";
 const MOVES_GO_ON: &str = "the moves go on without this command: `tidemill cluster status` shows them, and you can repeat the command";
 
 /// Waits until the chosen partitions do not move, in a plan of at least this version. Returns the status that shows it.
@@ -110,8 +114,13 @@ impl<'a> Progress<'a> {
 
     /// Prints the moves to and from a node. Returns only if they take too long.
     async fn follow(&mut self, node: u64) -> Failure {
+        let mut is_silent = true;
         loop {
             sleep(LOOK_PAUSE).await;
+            if is_silent && self.shown.is_empty() && self.begun.elapsed() > SILENCE_MAX {
+                is_silent = false;
+                self.context.output.note(STILL_CHANGING);
+            }
             // The request itself reports a cluster that does not answer.
             if let Ok(answers) = ask_all(self.context).await
                 && let Some(status) = answers.plan()
