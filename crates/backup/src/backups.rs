@@ -221,6 +221,8 @@ impl Backups {
     /// Deletes all backups of a cluster but the newest `count`, and all files that no backup needs any more. Call it
     /// only when no backup is under way. Returns the names of the deleted backups.
     ///
+    /// A backup never replaces one that has more [records](Backup::records).
+    ///
     /// # Errors
     /// [`BackupError`]. The files that were deleted before the error belong to no backup.
     pub async fn keep(
@@ -230,18 +232,19 @@ impl Backups {
         now: Timestamp,
     ) -> Result<Vec<String>, BackupError> {
         let (mut needed, mut deleted) = (HashSet::new(), Vec::new());
-        let mut kept = 0;
+        let mut kept = Vec::new();
         for Found { name, backup } in self.list().await? {
             // Without its manifest, it is not known which files the backup needs.
             let backup = backup?;
             // A backup from the future has a wrong date, and must not push out the real newest ones.
             let is_own = backup.cluster == cluster && backup.taken_at <= now;
-            if is_own && kept >= count {
+            let records = backup.records();
+            if is_own && kept.iter().filter(|newer| **newer >= records).count() >= count {
                 self.storage.delete(&manifest(&name)).await?;
                 deleted.push(name);
                 continue;
             }
-            kept += usize::from(is_own);
+            kept.extend(is_own.then_some(records));
             let files = backup.files();
             needed.extend(files.map(|(partition, file)| backup.place(partition, file)));
         }

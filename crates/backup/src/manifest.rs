@@ -74,6 +74,14 @@ impl Backup {
         numbers.max().unwrap_or(0)
     }
 
+    /// Returns the number of records that all journals have had. It only grows, so a later backup with fewer has another
+    /// history: its cluster was created again, was restored from an earlier backup, or only has the same name.
+    #[must_use]
+    pub fn records(&self) -> u64 {
+        let seqs = self.partitions.iter().map(|copy| copy.seq);
+        seqs.fold(0, u64::saturating_add)
+    }
+
     /// Returns the total size of all files.
     #[must_use]
     pub fn bytes(&self) -> u64 {

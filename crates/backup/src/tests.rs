@@ -217,6 +217,23 @@ async fn old_backups_are_deleted_with_the_files_that_only_they_need() {
 }
 
 #[tokio::test]
+async fn backups_of_an_empty_namesake_replace_only_each_other() {
+    let backups = Backups::of(Storage::in_memory());
+    for (at, seq) in (1..).zip([800, 900, 900, 3, 4, 5]) {
+        let new = backups.begin(start(at * SECOND)).await.expect("begun");
+        let catalog = PartitionCopy {
+            seq,
+            ..PartitionCopy::default()
+        };
+        new.finish(vec![catalog]).await.expect("complete");
+        backups.keep("orders", 2, LATER).await.expect("deleted");
+    }
+    let left = backups.list().await.expect("a list").into_iter();
+    let left = left.map(|found| found.backup.expect("a manifest").records());
+    assert_eq!(Vec::from_iter(left), [5, 4, 900, 900]);
+}
+
+#[tokio::test]
 async fn new_files_without_a_backup_are_kept_for_a_day() {
     let folder = tempfile::tempdir().expect("a folder");
     let [backups, _] = storages(folder.path());

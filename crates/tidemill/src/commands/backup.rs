@@ -78,8 +78,7 @@ impl Chosen {
         let backups = self.location.open()?;
         let mut backup = backups.find(self.backup.as_deref()).await?;
         if self.backup.is_none() {
-            let all = backups.list().await?.into_iter();
-            let all = all.filter_map(|found| found.backup.ok()).collect();
+            let all = readable(&backups).await?;
             backup = newest(all, self.of_cluster.as_deref(), clock::now())?;
         }
         Ok((backups, backup))
@@ -90,7 +89,7 @@ impl Chosen {
 fn newest(mut all: Vec<Stored>, cluster: Option<&str>, now: Timestamp) -> Result<Stored, Failure> {
     let clusters: BTreeSet<String> = all.iter().map(|backup| backup.cluster.clone()).collect();
     all.retain(|backup| cluster.map_or(clusters.len() == 1, |name| name == backup.cluster));
-    let Some(newest) = all.into_iter().next() else {
+    let Some(newest) = all.first() else {
         let text = format!("the location has backups of the clusters {clusters:?}");
         return Err(Failure::usage(text).hint("choose one of them with --of-cluster"));
     };
@@ -102,7 +101,31 @@ fn newest(mut all: Vec<Stored>, cluster: Option<&str>, now: Timestamp) -> Result
         let hint = "check the clock, and name a backup; `tidemill backup list LOCATION` shows all";
         return Err(Failure::usage(text).hint(hint));
     }
-    Ok(newest)
+    if let Some(text) = other_history(newest, &all) {
+        let hint = "name the backup that you mean; `tidemill backup list LOCATION` shows all";
+        return Err(Failure::usage(text).hint(hint));
+    }
+    Ok(newest.clone())
+}
+
+/// Returns a warning if the newest backup cannot be a successor of all others with its cluster's name.
+fn other_history(newest: &Stored, all: &[Stored]) -> Option<String> {
+    let mut namesakes = all.iter().filter(|other| other.cluster == newest.cluster);
+    let ahead = namesakes.find(|other| other.records() > newest.records())?;
+    Some(format!(
+        "the newest backup, {}, has {} journal records, but {} has {}: the cluster was created again, was restored \
+         from an earlier backup, or shares its name with another one",
+        newest.name,
+        newest.records(),
+        ahead.name,
+        ahead.records()
+    ))
+}
+
+/// Returns the backups with an intact manifest, newest first.
+async fn readable(backups: &Backups) -> Result<Vec<Stored>, Failure> {
+    let all = backups.list().await?.into_iter();
+    Ok(all.filter_map(|found| found.backup.ok()).collect())
 }
 
 /// Fills the data folder of a new node with a backup.
@@ -193,6 +216,10 @@ mod tests {
             chosen(&[backup("orders", 6), backup("orders", 5)], None),
             None
         );
+        let mut real = backup("orders", 4);
+        real.partitions.resize_with(1, Default::default);
+        real.partitions[0].seq = 900;
+        assert_eq!(chosen(&[backup("orders", 5), real], None), None);
     }
 
     #[test]

@@ -14,7 +14,7 @@ use tidemill_sdk::{
 };
 use tokio::time::{Instant, sleep_until};
 
-use super::{Location, seconds, size};
+use super::{Location, other_history, readable, seconds, size};
 use crate::{context::Context, failure::Failure};
 
 const MIB: f64 = 1_048_576.0;
@@ -86,6 +86,11 @@ impl Create {
             }
             for name in deleted? {
                 context.output.note(format!("{name}: deleted"));
+            }
+            if let Some(text) = other_history(&backup, &readable(&backups).await?) {
+                context.output.note(format!(
+                    "More than {keep} backups may stay, because {text}."
+                ));
             }
         }
         Ok(())

@@ -6,7 +6,7 @@ use clap::Args;
 use serde_json::json;
 use tidemill_node::clock;
 
-use super::Location;
+use super::{Location, readable};
 use crate::{context::Context, failure::Failure};
 
 /// Delete old backups, for example because their disk is full. Needs no server.
@@ -28,10 +28,8 @@ pub struct Prune {
 impl Prune {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
         let backups = self.location.open()?;
-        let found = backups.list().await?.into_iter();
-        let clusters: BTreeSet<String> = found
-            .filter_map(|found| Some(found.backup.ok()?.cluster))
-            .collect();
+        let all = readable(&backups).await?.into_iter();
+        let clusters: BTreeSet<String> = all.map(|backup| backup.cluster).collect();
         let mut deleted = Vec::new();
         for cluster in clusters {
             let kept = self.keep.into();
