@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     faults::{self, at, damaged},
-    format::number,
+    format::{WHOLE_MAX, number},
     threads::Stop,
 };
 
@@ -24,7 +24,7 @@ pub type SheetRow = (u64, Vec<(usize, Cell)>);
 
 /// Returns the rows of the named sheet, or of the first visible one.
 pub fn rows(mut zip: Zip, name: Option<&str>, stop: &Stop) -> Result<Vec<u8>, Fault> {
-    check_size(&mut zip, stop)?;
+    let has_long_integers = inspect(&mut zip, stop)?;
     let mut workbook = Xlsx::new(zip.into_inner()).map_err(damaged)?;
     let sheets = workbook
         .sheets_metadata()
@@ -55,6 +55,14 @@ pub fn rows(mut zip: Zip, name: Option<&str>, stop: &Stop) -> Result<Vec<u8>, Fa
         if line != row.0 {
             append(&mut lines, &row)?;
             (row, row_bytes) = ((line, Vec::new()), 0);
+        }
+        if has_long_integers
+            && matches!(record.value, DataRef::Float(float) if float.abs() > WHOLE_MAX)
+        {
+            let fault = faults::cell(
+                "the number would lose digits: let the program that writes the file store it as text",
+            );
+            return Err(at(fault, line, Some(record.pos.1 as usize + 1)));
         }
         let Some(cell) = cell(record.value, record.formula.is_some(), is_1904) else {
             continue;
@@ -94,7 +102,10 @@ fn append(lines: &mut Vec<u8>, row: &SheetRow) -> Result<(), Fault> {
 ///
 /// The bytes alone are not enough: calamine copies a font and a number format for each `<xf/>`, and a path for each
 /// `<sheet/>`. So a few kilobytes could need more memory than the machine has, which no caller can catch.
-fn check_size(zip: &mut Zip, stop: &Stop) -> Result<(), Fault> {
+///
+/// Returns whether a value is an integer with more digits than Excel writes. calamine would round it without a word.
+fn inspect(zip: &mut Zip, stop: &Stop) -> Result<bool, Fault> {
+    let (mut is_in_value, mut has_long_integers) = (false, false);
     let mut bytes_left = TABLE_UNPACKED_BYTES_MAX as u64 + 1;
     let (mut memory, mut sheets, mut path_bytes_max) = (0_u64, 0_u64, 0_u64);
     let mut buffer = Vec::new();
@@ -112,8 +123,18 @@ fn check_size(zip: &mut Zip, stop: &Stop) -> Result<(), Fault> {
                 Err(quick_xml::Error::Io(error)) => return Err(damaged(error)),
                 // Pictures are no XML. In any other part, calamine stops at the same error.
                 Ok(Event::Eof) | Err(_) => break,
+                Ok(Event::Text(text)) if is_in_value => {
+                    let digits = text
+                        .trim()
+                        .trim_start_matches('-')
+                        .trim_end_matches(['0', '.']);
+                    has_long_integers |=
+                        digits.len() > 15 && digits.bytes().all(|byte| byte.is_ascii_digit());
+                    continue;
+                }
                 Ok(_) => continue,
             };
+            is_in_value = tag.local_name().as_ref() == "v";
             // The root is long because of its namespaces, and is never copied.
             if !std::mem::take(&mut is_root) {
                 tag_bytes_max = tag_bytes_max.max(tag.len() as u64);
@@ -140,7 +161,7 @@ fn check_size(zip: &mut Zip, stop: &Stop) -> Result<(), Fault> {
             return Err(too_large("the unpacked workbook has"));
         }
     }
-    Ok(())
+    Ok(has_long_integers)
 }
 
 fn cell(value: DataRef, has_formula: bool, is_1904: bool) -> Option<Cell> {

@@ -108,3 +108,19 @@ async fn cell_that_occurs_twice_is_rejected() {
         "not in order",
     );
 }
+
+#[tokio::test]
+async fn long_integer_fails_instead_of_losing_digits() {
+    let of = |value: &str| {
+        let file = workbook(&format!("<row><c><v>{value}</v></c></row>"), &[]);
+        read("a.xlsx", file, json!({"header": ["id"]}))
+    };
+    for long in ["9007199254740993", "-1234567890123450001.0"] {
+        assert_fault(of(long).await, "TABLE_CELL_INVALID", "line 1, column 1");
+    }
+    assert_eq!(
+        of("9007199254740991").await,
+        Ok(json!([{"id": 9_007_199_254_740_991_i64}]))
+    );
+    assert_eq!(of("6.02E+23").await, Ok(json!([{"id": 6.02e23}])));
+}
