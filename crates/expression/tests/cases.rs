@@ -117,12 +117,20 @@ fn rounded_integer_is_never_returned() {
         let expression = Expression::parse(source).expect("the expression parses");
         expression.evaluate(&input, &[], &limits)
     };
-    for source in ["$", "id", "{'a': [id]}", "'order-' & id", "$string($)"] {
+    for source in [
+        "$",
+        "id",
+        "{'a': [id]}",
+        "'order-' & id",
+        "$string($)",
+        "id = id",
+        "id in [id]",
+    ] {
         let error = evaluate(source).expect_err(source);
         assert!(error.to_string().starts_with("TX1006"), "{source}: {error}");
     }
     assert_eq!(evaluate("n"), Ok(Some(json!(1))));
-    assert_eq!(evaluate("id > 5 and id = id"), Ok(Some(json!(true))));
+    assert_eq!(evaluate("id > 5 and id != 5"), Ok(Some(json!(true))));
     let expression = Expression::parse("mass").expect("the expression parses");
     let untouched = expression.evaluate(&input, &[], &Limits::default());
     assert_eq!(untouched, Ok(Some(json!(1.5e30))));

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use super::{Evaluator, FrameId};
 use crate::ast::{Kind, Node, Operator};
 use crate::error::{EvaluateError, Result};
-use crate::value::Value;
+use crate::value::{EXACT_INTEGER_MAX, Value};
 
 /// Maximum size of a range, the same as in the reference implementation.
 const RANGE_MAX: f64 = 1e7;
@@ -219,6 +219,11 @@ impl<'a> Evaluator<'a> {
                 format!("the range has {size} items, at most 1e7 are allowed"),
             ));
         }
+        if from.abs().max(to.abs()) >= EXACT_INTEGER_MAX as f64 {
+            let message =
+                "a range with numbers from 2^53 on would lose digits: write [0..n].($ + $first)";
+            return Err(EvaluateError::failed("TX1006", message));
+        }
         self.charge_elements(size as usize)?;
         let items = (0..size as u64)
             .map(|offset| Value::Number(from + offset as f64))
@@ -308,7 +313,15 @@ impl<'a> Evaluator<'a> {
             (Value::Function(left), Value::Function(right)) => left == right,
             (Value::Builtin(left), Value::Builtin(right)) => std::ptr::eq(*left, *right),
             (Value::Pattern(left), Value::Pattern(right)) => std::ptr::eq(*left, *right),
-            _ => compare_numbers(left, right) == Some(Ordering::Equal),
+            _ if compare_numbers(left, right) != Some(Ordering::Equal) => false,
+            _ => {
+                for value in [left, right] {
+                    if let Value::Exact(number) = value {
+                        self.check_not_rounded(number)?;
+                    }
+                }
+                true
+            }
         })
     }
 }

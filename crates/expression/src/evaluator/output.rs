@@ -98,9 +98,9 @@ impl<'a> Evaluator<'a> {
         })
     }
 
-    /// Fails for an integer that was rounded when the input was parsed. An expression may compare it and calculate with
-    /// it, but must not return it as if it were the original.
-    fn check_not_rounded(&self, number: &Number) -> Result<()> {
+    /// Fails for an integer that was rounded when the input was parsed. An expression may calculate with it, but must
+    /// not return it as if it were the original, or find it equal to another one.
+    pub(super) fn check_not_rounded(&self, number: &Number) -> Result<()> {
         if number.is_f64() && self.limits.input_is_rounded {
             let message = format!(
                 "an integer near {number} has more than 64 bits, and would lose digits: send it as a string"

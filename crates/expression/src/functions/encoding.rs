@@ -19,11 +19,12 @@ pub(super) fn base64_encode<'a>(
         return Ok(Value::Undefined);
     };
     evaluator.charge_text(text.len() * 2)?;
-    // As in the reference implementation, only the low byte of each UTF-16 code unit is encoded.
-    let bytes: Vec<u8> = text
-        .encode_utf16()
-        .map(|unit| unit.to_le_bytes()[0])
-        .collect();
+    // The reference implementation fails here in browsers, and drops the high bytes on Node.js.
+    let bytes: Option<Vec<u8>> = text.chars().map(|one| one.try_into().ok()).collect();
+    let bytes = bytes.ok_or_else(|| {
+        let message = "$base64encode takes only characters of Latin-1: encode other texts in a step with code";
+        EvaluateError::failed("TX1009", message)
+    })?;
     let mut result = String::with_capacity(bytes.len().div_ceil(3) * 4);
     for chunk in bytes.chunks(3) {
         let word = chunk
