@@ -103,6 +103,7 @@ pub use self::{
     logs::attempt_log,
     subject::{Forecast, Subject},
     transform::{ExpressionProblem, try_expression},
+    wait_for::hide_address_keys,
 };
 use crate::{
     Culprit, DecideError, Decider, HeldSteps, Lane, Owner,

@@ -17,7 +17,7 @@ use tidemill_types::{
     },
 };
 
-use super::{Partition, wait_for::hide_in_text};
+use super::{Partition, wait_for::hide_address_keys};
 use crate::{
     DecideError, Rejection,
     command::{CompletionStatus, PartitionReply, SaveCheckpoint},
@@ -76,7 +76,7 @@ impl Partition {
             return Ok(self.refuse(id, reason, actor));
         }
         let mut note = format!("sleeps: {name}");
-        hide_in_text(&mut note);
+        hide_address_keys(&mut note);
         let value = Bytes::from_static(b"null");
         Ok(
             match self.add_checkpoint(id, Checkpoint { name, value }, actor, rows)? {
@@ -110,7 +110,7 @@ impl Partition {
         }
         let before = before.unwrap_or_default();
         if let Some(mut reason) = self.refusal_of(&checkpoint, &before) {
-            hide_in_text(&mut reason);
+            hide_address_keys(&mut reason);
             return Ok(Err(reason));
         }
         let (name, bytes) = (checkpoint.name.clone(), checkpoint.value.len() as u32);

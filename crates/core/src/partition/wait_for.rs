@@ -146,18 +146,22 @@ impl Partition {
 /// Removes the keys of addresses from everything that an execution shows of an attempt. Otherwise, the permission to read
 /// data would be enough to answer. APIs repeat the address in their errors, and code prints it.
 pub(super) fn hide_addresses(command: &mut CompleteTask) {
-    hide_in_text(&mut command.log);
+    hide_address_keys(&mut command.log);
     if let Some(request) = &mut command.request {
         hide(&mut request.shown.data);
         hide(&mut request.shown.metadata);
-        request.shown.headers.values_mut().for_each(hide_in_text);
+        request
+            .shown
+            .headers
+            .values_mut()
+            .for_each(hide_address_keys);
     }
     match &mut command.outcome {
         Outcome::Failure(error) => {
-            hide_in_text(&mut error.message);
+            hide_address_keys(&mut error.message);
             hide(&mut error.details);
         }
-        Outcome::Served(ServedOutcome::Throttled { reason, .. }) => hide_in_text(reason),
+        Outcome::Served(ServedOutcome::Throttled { reason, .. }) => hide_address_keys(reason),
         Outcome::Success { .. }
         | Outcome::Rebound { .. }
         | Outcome::Sleep { .. }
@@ -168,13 +172,13 @@ pub(super) fn hide_addresses(command: &mut CompleteTask) {
 fn hide(json: &mut Bytes) {
     let mut text = String::from_utf8_lossy(json).into_owned();
     if text.contains(ADDRESS_KEY_PREFIX) {
-        hide_in_text(&mut text);
+        hide_address_keys(&mut text);
         *json = text.into();
     }
 }
 
-/// The encodings of URLs, JSON and XML leave the characters of a key as they are.
-pub(super) fn hide_in_text(text: &mut String) {
+/// Replaces the keys of callback addresses with `***`. The encodings of URLs, JSON and XML leave their characters as they are.
+pub fn hide_address_keys(text: &mut String) {
     let mut parts = text.split(ADDRESS_KEY_PREFIX);
     let mut hidden = parts.next().unwrap_or_default().to_owned();
     for part in parts {

@@ -3,6 +3,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
+use tidemill_core::partition::hide_address_keys;
 use tidemill_types::{StepId, limits::PROGRESS_STEPS_MAX};
 
 /// Progress texts by step. If there are too many, the oldest step is removed.
@@ -13,7 +14,8 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    pub fn set(&mut self, step: StepId, text: String) {
+    pub fn set(&mut self, step: StepId, mut text: String) {
+        hide_address_keys(&mut text);
         if self.texts.insert(step, text).is_some() {
             return;
         }
@@ -61,5 +63,12 @@ mod tests {
         assert_eq!(progress.get(step(1)), Some(&"done".into()));
         progress.remove(step(1));
         assert_eq!(progress.get(step(1)), None);
+    }
+
+    #[test]
+    fn callback_address_is_hidden() {
+        let (mut progress, step) = (Progress::default(), StepId::default());
+        progress.set(step, "sent /tmq_abc123 to Ada".into());
+        assert_eq!(progress.get(step), Some(&"sent /*** to Ada".into()));
     }
 }
