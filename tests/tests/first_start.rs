@@ -53,6 +53,9 @@ async fn nodes_without_their_disks_create_no_cluster() -> Result<()> {
     for node in &cluster.nodes {
         fs::rename(&node.data_dir, node.data_dir.with_file_name("disk"))?;
     }
+    // Long ago, somebody has run `cluster create` by mistake while the disk was missing.
+    fs::create_dir(&cluster.node(1).data_dir)?;
+    fs::write(cluster.node(1).data_dir.join("CREATE_CLUSTER"), "")?;
     for node in &mut cluster.nodes {
         node.launch()?;
     }

@@ -22,10 +22,10 @@ const FILE: &str = "CREATE_CLUSTER";
 const CHECKED_EVERY: Duration = Duration::from_millis(200);
 
 /// Asks the node with this data directory to create a cluster. Returns whether the cluster exists after `wait`. Otherwise,
-/// the node creates it later, as soon as all other nodes run.
+/// the node creates it later, as soon as all other nodes run, unless it [withdraws](withdraw) the request.
 ///
 /// # Errors
-/// No node has been started with this data directory, or it cannot be changed.
+/// No node has been started with this data directory, it cannot be changed, or the node has withdrawn the request.
 pub async fn ask(data_dir: &Path, wait: Duration) -> anyhow::Result<bool> {
     let started = async {
         while !data_dir.exists() || StoreIdentity::read(data_dir)?.is_none() {
@@ -45,7 +45,17 @@ pub async fn ask(data_dir: &Path, wait: Duration) -> anyhow::Result<bool> {
             sleep(CHECKED_EVERY).await;
         }
     };
-    Ok(timeout(wait, created).await.is_ok())
+    let is_answered = timeout(wait, created).await.is_ok();
+    anyhow::ensure!(
+        !is_answered || data_dir.join(admin::SOCKET).exists(),
+        "the node has created no cluster, because it has found one or was restarted: see its log"
+    );
+    Ok(is_answered)
+}
+
+/// Forgets the request. It may have been a mistake, and must not create a cluster months later, when all disks are missing.
+pub fn withdraw(data_dir: &Path) {
+    let _ = fs::remove_file(path(data_dir));
 }
 
 fn path(data_dir: &Path) -> PathBuf {
@@ -69,7 +79,7 @@ pub async fn answer(data_dir: PathBuf) {
     loop {
         // People create an administrator next, so answer only when that is possible.
         if data_dir.join(admin::SOCKET).exists() {
-            let _ = fs::remove_file(path(&data_dir));
+            withdraw(&data_dir);
         }
         sleep(CHECKED_EVERY).await;
     }

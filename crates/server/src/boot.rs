@@ -154,6 +154,8 @@ pub async fn start_unless(
     let http = bind(config.http, "HTTP").await?;
     let (grpc_address, http_address) = (grpc.local_addr()?, http.local_addr()?);
     let engine = Engine::start().context("cannot start threads")?;
+    // Before the store, for which `cluster create` waits.
+    creation::withdraw(&config.data_dir);
     let store = open_store(&config).await?;
     let root_keys = RootKeys::load(config.secrets.as_ref(), &config.data_dir).await?;
     if let Some(why) = secrets::exposed(config.secrets.as_ref()).await {
@@ -540,7 +542,7 @@ async fn become_member(
                 }
             }
             // The replica has logged the reason, and `/ready` shows it. An operator has to replace this node.
-            Err(ChangeError::Excluded(_)) => {}
+            Err(ChangeError::Excluded(_)) => creation::withdraw(&config.data_dir),
             Err(error @ (ChangeError::Invalid(_) | ChangeError::Conflict(_))) => {
                 return Err(error).context("cannot become a member of the cluster");
             }

@@ -60,7 +60,8 @@ impl Create {
         let text = if exists {
             "the cluster exists now; its nodes need a few seconds to elect leaders"
         } else {
-            "the node creates the cluster as soon as all nodes of its `bootstrap` list run; its log names the missing ones"
+            "the node creates the cluster as soon as all nodes of its `bootstrap` list run; its log names the missing ones; \
+             a restart of this node takes the request back"
         };
         context
             .output
