@@ -201,10 +201,10 @@ groups:
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemilltimewrong
 
       - alert: TidemillCertificateEnds
-        expr: sum by (instance) (tidemill_problem_count{problem=~"certificate_ends|certificate_unused"}) > 0
+        expr: sum by (instance) (tidemill_problem_count{problem=~"certificate_ends|certificate_unused|certificate_rejected"}) > 0
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.instance }} ends soon, or the node cannot use its new one."
+          summary: "The certificate of {{ $labels.instance }} ends soon, or the node rejects its new one or that of another node."
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillcertificateends
 
       - alert: TidemillSecretsKeyWrong

@@ -351,3 +351,21 @@ async fn old_node_and_restored_node_with_another_ca_report_each_other() -> Resul
     restored.reports("a program still answers").await?;
     old.reports("belongs to another cluster").await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_with_another_ca_is_reported_while_the_old_connections_work() -> Result<()> {
+    let (secured, other) = (Secured::start(3).await?, Secured::prepare(3).await?);
+    for file in ["node-3/ca.pem", "node-3/certificate.pem", "node-3/key.pem"] {
+        std::fs::copy(other.file(file), secured.file(file))?;
+    }
+    secured.cluster.node(3).signal(Signal::HUP)?;
+    let client = secured.client(1).await?;
+    within(2 * WAIT, "node 1 names node 3", async || {
+        let problems = client.send(GetStatusRequest {}).await.ok()?.problems;
+        let mut texts = problems.iter().map(|problem| &problem.text);
+        texts
+            .any(|text| text.contains("the certificate of node 3"))
+            .then_some(())
+    })
+    .await
+}

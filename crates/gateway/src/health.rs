@@ -105,6 +105,8 @@ kinds! {
     OlderRelease "older_release" false false "upgrade it when you no longer want to go back";
     CertificateEnds "certificate_ends" false false "run `tidemill cert renew`, and copy the new files to the nodes";
     CertificateUnused "certificate_unused" false false "correct the files: the node cannot start again with them";
+    CertificateRejected "certificate_rejected" true false
+        "restart nothing: first correct the files of both nodes (docs/certificates.md, \"Understand an error\")";
     KeyExposed "key_exposed" false false "";
     SecretsUnreadable "secrets_unreadable" false false "";
     JournalArchive "journal_archive" false false "see docs/operations.md, \"Archive the journal\"";
@@ -382,6 +384,9 @@ impl Health {
             found.here(kind, text);
         }
         if let Some(own) = &self.certificate {
+            for text in self.replica.untrusted() {
+                found.here(Kind::CertificateRejected, text);
+            }
             let left = own.borrow().ends.0.saturating_sub(clock::now().0);
             let days = left.div_euclid(DAY_MICROS);
             match days {

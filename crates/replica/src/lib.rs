@@ -70,6 +70,7 @@ mod strays;
 mod tasks;
 mod unfinished;
 mod unreachable;
+mod untrusted;
 mod words;
 
 pub use clock::OthersClock;

@@ -49,6 +49,7 @@ pub struct Replica {
     pub(crate) directory: Arc<Directory>,
     address: SocketAddr,
     tasks: Tasks,
+    untrusted: watch::Receiver<Vec<String>>,
     server: Mutex<Option<AbortHandle>>,
 }
 
@@ -105,7 +106,10 @@ impl Replica {
         tasks.spawn(crate::strays::remove(Arc::clone(&directory)));
         tasks.spawn(leaders::log_changes(Arc::clone(&directory)));
         tasks.spawn(others::watch(Arc::clone(&directory)));
+        let (found, untrusted) = watch::channel(Vec::new());
+        tasks.spawn(crate::untrusted::watch(Arc::clone(&directory), found));
         let replica = Self {
+            untrusted,
             directory: Arc::clone(&directory),
             address,
             tasks,
@@ -271,6 +275,12 @@ impl Replica {
     #[must_use]
     pub fn others(&self) -> Others {
         self.directory.others()
+    }
+
+    /// Returns a sentence for each member whose certificate this node does not accept.
+    #[must_use]
+    pub fn untrusted(&self) -> Vec<String> {
+        self.untrusted.borrow().clone()
     }
 
     /// Returns whether this node was restored from a backup and must wait, because another cluster with the same name could
