@@ -63,7 +63,7 @@ pub use read::fields::{Object, Reader};
 pub use respond::{Respond, RespondError};
 pub use signal::Signal;
 pub use subflow::{Each, Subflow};
-pub use tidemill_expression::{Budget, with_budget};
+pub use tidemill_expression::{Budget, lost_integer, with_budget};
 pub use validate::DOCUMENT_BUDGET;
 pub use validate::validate;
 pub use wait_for::{WAIT_MESSAGE, WaitFor};

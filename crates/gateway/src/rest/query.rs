@@ -53,11 +53,15 @@ impl Query {
 
     /// Returns the value of a parameter. An empty value counts as missing.
     pub fn get(&self, name: &str) -> Option<&str> {
+        self.sent(name).filter(|value| !value.is_empty())
+    }
+
+    /// Returns the value of a parameter, even an empty one.
+    pub fn sent(&self, name: &str) -> Option<&str> {
         let mut pairs = self.pairs.iter().rev();
         pairs
             .find(|(key, _)| key == name)
             .map(|(_, value)| value.as_str())
-            .filter(|value| !value.is_empty())
     }
 
     /// Returns all values of a parameter.

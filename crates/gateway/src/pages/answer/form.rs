@@ -1,7 +1,7 @@
 //! Shows a form as HTML, and reads what a person has entered.
 
 use serde_json::{Map, Value};
-use tidemill_flow::FieldType;
+use tidemill_flow::{FieldType, lost_integer};
 use tidemill_proto::v1::FormField;
 
 use super::words::Words;
@@ -86,11 +86,16 @@ fn is_required(field: &FormField) -> bool {
     !field.optional && field.default_json.is_empty()
 }
 
-/// Returns the entered values as a JSON object. Empty inputs are left out. Fails with the label of the first wrong field.
+/// Returns the entered values as a JSON object. Empty inputs without a default are left out.
+/// Fails with the label of the first wrong field.
 pub(super) fn read<'f>(fields: &'f [FormField], entered: &Query) -> Result<Value, &'f str> {
     let mut members = Map::new();
     for field in fields {
-        let value = match entered.get(&field.name) {
+        // Whoever deletes the default does not mean it.
+        let text = entered
+            .sent(&field.name)
+            .filter(|text| !text.is_empty() || !field.default_json.is_empty());
+        let value = match text {
             None if !is_required(field) => continue,
             text => FieldType::named(&field.r#type).zip(text),
         };
@@ -104,6 +109,9 @@ fn value_of(kind: FieldType, text: &str) -> Option<Value> {
     if kind == FieldType::String {
         // Browsers send each line break as two characters.
         return Some(text.replace("\r\n", "\n").into());
+    }
+    if lost_integer(text.as_bytes()).is_some() {
+        return None;
     }
     // Browsers also send numbers that JSON does not have, such as `007` and `.5`.
     let value = serde_json::from_str(text).ok();
@@ -141,6 +149,7 @@ mod tests {
                 Ok(json!({"ok": false, "sum": 7, "note": "1\n2"})),
             ),
             ("sum=1", Err("ok")),
+            ("ok=true&sum=12345678901234567890123", Err("sum")),
             ("ok=1&sum=1", Err("ok")),
             ("ok=true&sum=NaN", Err("sum")),
         ] {
@@ -164,5 +173,15 @@ mod tests {
             assert!(!html.contains("<script"), "{html}");
             assert_eq!(html.matches("&quot;&gt;&lt;/textarea").count(), 9, "{html}");
         }
+    }
+
+    #[test]
+    fn deleted_default_does_not_come_back() {
+        let fields = [FormField {
+            default_json: r#""fine""#.into(),
+            ..field("note", "string")
+        }];
+        let entered = Query::parse("note=").expect("a form");
+        assert_eq!(read(&fields, &entered), Ok(json!({"note": ""})));
     }
 }
