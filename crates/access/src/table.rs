@@ -15,7 +15,7 @@ use std::{
 use tidemill_core::{
     command::{LimitedToken, TokenUse},
     resource::{
-        Resource as _, password_limit,
+        Resource as _, by_environment, password_limit,
         role::{self, ADMIN},
         token_permissions, user_grants,
     },
@@ -25,7 +25,7 @@ use tidemill_proto::{
     v1::{self, resource::Spec, token::Owner},
 };
 use tidemill_types::{
-    Permissions, Scope, TenantId, Timestamp, environment, limits::TOKENS_REPORTED_MAX,
+    Permissions, Scope, TenantId, Timestamp, limits::TOKENS_REPORTED_MAX,
     scope::EnvironmentPermissions,
 };
 
@@ -339,29 +339,7 @@ impl Tenant {
 
     /// Returns the permissions that an account has everywhere, and those in each environment that its grants name.
     fn by_environment(&self, account: &Account) -> (Permissions, EnvironmentPermissions) {
-        let (mut everywhere, mut environments) =
-            (Permissions::default(), EnvironmentPermissions::new());
-        for grant in &account.grants {
-            let role = self.role(&grant.role);
-            let (shared, there) = role.split_by_environment();
-            everywhere = everywhere.and(if grant.environments.is_empty() {
-                role
-            } else {
-                shared
-            });
-            // Older releases allowed other names for environments, which count nowhere.
-            for name in grant
-                .environments
-                .iter()
-                .filter(|name| environment::is_name(name))
-            {
-                let known = environments
-                    .entry(environment::stored(name).to_owned())
-                    .or_default();
-                *known = known.and(there);
-            }
-        }
-        (everywhere, environments)
+        by_environment(&account.grants, |name| self.role(name))
     }
 }
 

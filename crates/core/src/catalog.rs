@@ -50,6 +50,7 @@ use crate::{
     journal::{self, ChangeJournal},
     jumps::Jumps,
     quarantine::{Aside, contain},
+    resource::{Resources, limit_to_present},
     write_buffer::{Damage, Rows, WriteBuffer},
 };
 
@@ -264,9 +265,17 @@ impl Decider for Catalog {
 impl Catalog {
     fn carry_out(
         &mut self,
-        command: CatalogCommand,
+        mut command: CatalogCommand,
         rows: &dyn Rows,
     ) -> Result<CatalogReply, DecideError> {
+        // These commands decide who may do what afterwards.
+        if let CatalogCommand::ApplyResource { scope, .. }
+        | CatalogCommand::DeleteResource { scope, .. }
+        | CatalogCommand::SetPassword { scope, .. }
+        | CatalogCommand::ChangeOwners { scope, .. } = &mut command
+        {
+            limit_to_present(scope, Resources::new(scope.tenant, &self.writes, rows))?;
+        }
         match command {
             CatalogCommand::Apply(command) => self.apply(command, rows),
             CatalogCommand::Patch(command) => self.patch(command, rows),

@@ -40,7 +40,7 @@ pub use self::{
     alert::alert_row,
     change::{Change, Resources},
     connection::{is_for_connector, uses_tokens},
-    grant::names_environments,
+    grant::{by_environment, names_environments},
     pause::paused_until,
     secret::{SEALED, hide_secrets, seal_of},
     token::{
@@ -51,6 +51,7 @@ pub use self::{
 };
 pub(crate) use self::{
     connection::keeps_tokens,
+    grant::limit_to_present,
     secret::{check_seals, keep_secrets},
     service_account::require_all_components,
     settings::SET_AGAIN,

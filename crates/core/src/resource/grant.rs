@@ -1,15 +1,20 @@
 //! Grants: the roles of users and service accounts.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use tidemill_api::v1::{Environment, Grant, Role, resource::Spec};
 use tidemill_flow::code;
+use tidemill_rows::table::ResourceId;
 use tidemill_types::{
-    Permissions, Scope,
+    Permissions, Scope, account, environment,
     limits::{ENVIRONMENTS_MAX, GRANTS_MAX},
+    scope::EnvironmentPermissions,
 };
 
-use super::{Problems, Reference, Resources, role};
+use super::{Problems, Reference, Resources, micros, role, user};
 use crate::{DecideError, write_buffer::Damage};
 
 /// Checks that each grant names a role, and that no role is there twice.
@@ -83,6 +88,68 @@ pub(super) fn permissions(
         all = all.and(given);
     }
     Ok(all.limited_to(Permissions::of_tenant(resources.tenant())))
+}
+
+/// Returns the permissions that grants give everywhere, and those in each environment that they name.
+pub fn by_environment(
+    grants: &[Grant],
+    of_role: impl Fn(&str) -> Permissions,
+) -> (Permissions, EnvironmentPermissions) {
+    let (mut everywhere, mut environments) =
+        (Permissions::default(), EnvironmentPermissions::new());
+    for grant in grants {
+        let role = of_role(&grant.role);
+        let (shared, there) = role.split_by_environment();
+        everywhere = everywhere.and(if grant.environments.is_empty() {
+            role
+        } else {
+            shared
+        });
+        // Older releases allowed other names for environments, which count nowhere.
+        for name in grant
+            .environments
+            .iter()
+            .filter(|name| environment::is_name(name))
+        {
+            let known = environments
+                .entry(environment::stored(name).to_owned())
+                .or_default();
+            *known = known.and(there);
+        }
+    }
+    (everywhere, environments)
+}
+
+/// Takes the permissions from a caller that its account has lost while the command was on its way. Otherwise, an administrator
+/// who asks for the own role again and again would get it back right after a demotion.
+pub(crate) fn limit_to_present(scope: &mut Scope, resources: Resources<'_>) -> Result<(), Damage> {
+    // Without that time, the server itself acts in the name of the account, such as for a login.
+    let Some((kind, name)) = account(&scope.actor).filter(|_| scope.created_at.0 != 0) else {
+        return Ok(());
+    };
+    let id = ResourceId {
+        kind: Spec::named(kind).map_or(0, |spec| spec.kind().number),
+        name: name.to_owned(),
+    };
+    let stored = resources.stored(&id)?;
+    let same = stored.filter(|it| it.created_at.as_ref().map(micros) <= Some(scope.created_at));
+    let grants = match same.and_then(|it| it.spec) {
+        Some(Spec::User(user)) if !user.disabled => user::grants(&user).cloned().collect(),
+        Some(Spec::ServiceAccount(service)) if !service.disabled => service.grants,
+        _ => Vec::new(),
+    };
+    let mut roles = BTreeMap::new();
+    for grant in &grants {
+        let role = resources.get::<Role>(&grant.role)?.unwrap_or_default();
+        roles.insert(grant.role.as_str(), role::permissions(&role.permissions));
+    }
+    let (everywhere, environments) = by_environment(&grants, |name| roles[name]);
+    scope.permissions = scope.permissions.limited_to(everywhere);
+    for (name, own) in scope.environments.iter_mut().flat_map(Arc::make_mut) {
+        let there = environments.get(name).copied().unwrap_or_default();
+        *own = own.limited_to(everywhere.and(there));
+    }
+    Ok(())
 }
 
 /// Checks that the caller has all permissions of an account, before and after a change. There are no grants before the

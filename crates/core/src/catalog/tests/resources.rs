@@ -3,6 +3,7 @@
 mod account_tokens;
 mod agents;
 mod connections;
+mod demoted;
 mod deploying;
 mod environments;
 mod limited_logins;
