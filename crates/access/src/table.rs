@@ -266,6 +266,28 @@ impl Table {
         own.is_some_and(|own| own.accounts.contains_key(principal))
     }
 
+    /// Returns whether an account exists, is not disabled, and has a permission in the environment with this stored name.
+    pub fn account_has(
+        &self,
+        tenant: TenantId,
+        actor: &str,
+        permission: &str,
+        environment: &str,
+    ) -> bool {
+        let has = || {
+            let own = self.tenants.get(&tenant)?;
+            let account = own.accounts.get(actor).filter(|it| !it.is_disabled)?;
+            let (everywhere, environments) = own.by_environment(account);
+            let there = environments.get(environment).copied().unwrap_or_default();
+            Some(
+                everywhere
+                    .and(there)
+                    .contains(Permissions::named(permission)?),
+            )
+        };
+        has() == Some(true)
+    }
+
     /// Returns whether the caller's workers may run the steps of a component.
     pub fn may_serve(&self, scope: &Scope, component: &str) -> bool {
         let components = self.components(scope);

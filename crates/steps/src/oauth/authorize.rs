@@ -22,7 +22,7 @@ use tidemill_proto::{
     v1::{AuthorizeConnectionResponse, ConnectionAuth},
 };
 use tidemill_rows::{Hash, table::AuthorizationRow};
-use tidemill_types::{PartitionId, Scope, TenantId};
+use tidemill_types::{PartitionId, Scope, TenantId, account, environment};
 use tokio::time::{Instant, timeout};
 
 use super::{
@@ -133,6 +133,13 @@ async fn exchange(
     let Some(own) = own else {
         return Ok(unknown());
     };
+    let place = environment::split(&id.name).map_or("", |(_, place)| place);
+    let table = node.access.table();
+    if account(&own.by).is_some()
+        && !table.account_has(id.tenant, &own.by, "connections.write", place)
+    {
+        return Ok(format!("{} may no longer change it", own.by));
+    }
     let provider = Provider::new(node, id).await?;
     can_keep(node, id).await?;
     let verifier = node.open(id.verifier(), &own.verifier)?;
