@@ -74,8 +74,15 @@ impl Credential {
         {
             return Ok(());
         }
-        let reason = "the permissions of the account have changed; call again";
-        Err(AskError::Unavailable(reason.into()).into())
+        // The usual text says that nothing has happened, which is wrong for a stream of starts.
+        let text =
+            "the permissions of the account have changed; call again, with the same request id";
+        let usual = Status::from(AskError::Unavailable(text.into()));
+        Err(Status::with_details(
+            usual.code(),
+            text,
+            usual.details().to_vec().into(),
+        ))
     }
 }
 
@@ -364,6 +371,9 @@ impl Access {
         path: &str,
         permission: &str,
     ) -> Result<(), Status> {
+        if credential.is_some() && !self.is_current() {
+            return Err(Refusal::Behind.into());
+        }
         let is_outdated = |earlier: &Credential| {
             earlier.revision != self.table.load().revision
                 || earlier.expires_at.is_some_and(|at| at <= clock::now())

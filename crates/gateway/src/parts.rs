@@ -196,6 +196,7 @@ pub(super) async fn rename_self(caller: &Caller, named: Resource) -> Result<(), 
         own.display_name = named.display_name;
     }
     own.labels = named.labels;
+    caller.check_again::<ApplyResourceRequest>()?;
     let permission = declared(&User::default().into()).write;
     let request = ApplyResourceRequest {
         expected_revision: own.revision,

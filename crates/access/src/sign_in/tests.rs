@@ -192,6 +192,9 @@ fn token_is_checked_again_only_after_a_change() {
     let caller = access.sign_in(&mut request(1)).expect("a valid token");
     let again = |permission| access.check_again(caller.credential, PATH, permission);
     assert!(again("flows.read").is_ok(), "nothing has changed");
+    access.set_current(false);
+    assert!(again("logs.read").is_err(), "it may have missed a change");
+    access.set_current(true);
     access.replace(table(2, false));
     assert!(again("logs.read").is_ok(), "the caller still has it");
     let error = again("flows.read").expect_err("not allowed");

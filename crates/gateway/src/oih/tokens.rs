@@ -96,6 +96,7 @@ pub(super) async fn introspect(
 ) -> Answer {
     check::<CheckAccessRequest>(&caller)?;
     let body = body(&headers, content).await?;
+    caller.check_again::<CheckAccessRequest>()?;
     let token = body["token"].as_str().unwrap_or_default();
     let owner = match caller.gateway.node.access.introspect(token).await {
         // Tokens of other tenants seem not to exist.
