@@ -133,13 +133,6 @@ async fn exchange(
     let Some(own) = own else {
         return Ok(unknown());
     };
-    let place = environment::split(&id.name).map_or("", |(_, place)| place);
-    let table = node.access.table();
-    if account(&own.by).is_some()
-        && !table.account_has(id.tenant, &own.by, "connections.write", place)
-    {
-        return Ok(format!("{} may no longer change it", own.by));
-    }
     let provider = Provider::new(node, id).await?;
     can_keep(node, id).await?;
     let verifier = node.open(id.verifier(), &own.verifier)?;
@@ -156,6 +149,14 @@ async fn exchange(
             return Ok(problem);
         }
     };
+    // Only now, because the provider may have taken long.
+    let place = environment::split(&id.name).map_or("", |(_, place)| place);
+    let table = node.access.table();
+    if account(&own.by).is_some()
+        && !table.account_has(id.tenant, &own.by, "connections.write", place)
+    {
+        return Ok(format!("{} may no longer change it", own.by));
+    }
     let issued = IssuedTokens {
         life_ms,
         ..IssuedTokens::default()
