@@ -163,6 +163,7 @@ impl Table {
                     environments: (!environments.is_empty()).then(|| Arc::new(environments)),
                     needed: Permissions::default(),
                     withheld: all.without(limit),
+                    token: None,
                 };
                 let known = KnownToken::new(scope, account.is_disabled, name, created_at, &token);
                 self.tokens.insert(hash, known);

@@ -170,6 +170,15 @@ pub(crate) fn id<T: Resource>(name: &str) -> ResourceId {
     }
 }
 
+/// Returns the id of the account with this name in the journal, such as `user:ada`.
+pub(crate) fn account_id(actor: &str) -> Option<ResourceId> {
+    let (kind, name) = tidemill_types::account(actor)?;
+    Some(ResourceId {
+        kind: Spec::named(kind)?.kind().number,
+        name: name.to_owned(),
+    })
+}
+
 /// Returns an empty spec of the kind with this name, such as `service_account`.
 ///
 /// # Errors

@@ -44,6 +44,8 @@ pub struct Scope {
     /// Permissions that the caller's account has, but this login or token lacks. Only error messages and `whoami` use them,
     /// and only the node that the client has called knows them.
     pub withheld: Permissions,
+    /// The [mark](crate::token::mark) of the caller's token. Only set for changes of the catalog, which checks the token again.
+    pub token: Option<u64>,
 }
 
 /// Permissions by the stored names of their environments.
@@ -61,6 +63,7 @@ impl Scope {
             environments: None,
             needed: Permissions::default(),
             withheld: Permissions::default(),
+            token: None,
         }
     }
 

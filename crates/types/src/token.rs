@@ -161,6 +161,13 @@ fn crc32(bytes: &[u8]) -> u32 {
     !bytes.iter().fold(!0, next)
 }
 
+/// Returns the first bytes of a token's hash, which are enough to tell the tokens of a cluster apart. Never 0.
+#[must_use]
+pub fn mark(hash: &[u8]) -> u64 {
+    let first = hash.first_chunk().copied().unwrap_or_default();
+    u64::from_be_bytes(first).max(1)
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;

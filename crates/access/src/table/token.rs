@@ -52,10 +52,9 @@ impl TokenHash {
         Bytes::copy_from_slice(&self.0)
     }
 
-    /// Returns the first bytes of the hash, which are enough to tell the tokens of a cluster apart. Never 0.
+    /// Returns the [mark](tidemill_types::token::mark) of the token.
     pub fn mark(self) -> u64 {
-        let [a, b, c, d, e, f, g, h, ..] = self.0;
-        u64::from_be_bytes([a, b, c, d, e, f, g, h]).max(1)
+        tidemill_types::token::mark(&self.0)
     }
 
     /// Returns the hash for the keys of rows.

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use prost::Message as _;
-use tidemill_api::v1::{ChangeFlowOwnersRequest, FlowOwner, Resource, resource::Spec};
+use tidemill_api::v1::{ChangeFlowOwnersRequest, FlowOwner, Resource};
 use tidemill_rows::{
     journal::{NewRecord, kind},
     key::after_prefix,
     table::{
-        FlowOwners, FlowRow, ResourceId, owners_change_key, private_flow_key, private_flow_of_key,
+        FlowOwners, FlowRow, owners_change_key, private_flow_key, private_flow_of_key,
         private_flows_prefix,
     },
 };
@@ -441,12 +441,8 @@ impl Catalog {
         name: &str,
         rows: &dyn Rows,
     ) -> Result<Option<Timestamp>, Damage> {
-        let Some((kind, name)) = account(name) else {
+        let Some(id) = crate::resource::account_id(name) else {
             return Ok(None);
-        };
-        let id = ResourceId {
-            kind: Spec::named(kind).map_or(0, |spec| spec.kind().number),
-            name: name.to_owned(),
         };
         let resources = Resources::new(tenant, &self.writes, rows);
         let stored = resources.stored(&id)?;

@@ -9,12 +9,13 @@ use tidemill_api::v1::{Environment, Grant, Role, resource::Spec};
 use tidemill_flow::code;
 use tidemill_rows::table::ResourceId;
 use tidemill_types::{
-    Permissions, Scope, account, environment,
+    Permissions, Scope, environment,
     limits::{ENVIRONMENTS_MAX, GRANTS_MAX},
     scope::EnvironmentPermissions,
+    token::mark,
 };
 
-use super::{Problems, Reference, Resources, micros, role, user};
+use super::{Problems, Reference, Resources, account_id, micros, role, token, user};
 use crate::{DecideError, write_buffer::Damage};
 
 /// Checks that each grant names a role, and that no role is there twice.
@@ -120,16 +121,12 @@ pub fn by_environment(
     (everywhere, environments)
 }
 
-/// Takes the permissions from a caller that its account has lost while the command was on its way. Otherwise, an administrator
-/// who asks for the own role again and again would get it back right after a demotion.
+/// Takes the permissions from a caller that its account or its token has lost while the command was on its way.
+/// Otherwise, an administrator who asks for the own role again and again would get it back right after a demotion.
 pub(crate) fn limit_to_present(scope: &mut Scope, resources: Resources<'_>) -> Result<(), Damage> {
     // Without that time, the server itself acts in the name of the account, such as for a login.
-    let Some((kind, name)) = account(&scope.actor).filter(|_| scope.created_at.0 != 0) else {
+    let Some(id) = account_id(&scope.actor).filter(|_| scope.created_at.0 != 0) else {
         return Ok(());
-    };
-    let id = ResourceId {
-        kind: Spec::named(kind).map_or(0, |spec| spec.kind().number),
-        name: name.to_owned(),
     };
     let stored = resources.stored(&id)?;
     let same = stored.filter(|it| it.created_at.as_ref().map(micros) <= Some(scope.created_at));
@@ -138,18 +135,38 @@ pub(crate) fn limit_to_present(scope: &mut Scope, resources: Resources<'_>) -> R
         Some(Spec::ServiceAccount(service)) if !service.disabled => service.grants,
         _ => Vec::new(),
     };
-    let mut roles = BTreeMap::new();
+    let limit = match scope.token {
+        Some(token) => limit_of_token(&id, token, resources)?,
+        None => Permissions::ALL,
+    };
+    let mut roles = BTreeMap::<_, Permissions>::new();
     for grant in &grants {
         let role = resources.get::<Role>(&grant.role)?.unwrap_or_default();
         roles.insert(grant.role.as_str(), role::permissions(&role.permissions));
     }
-    let (everywhere, environments) = by_environment(&grants, |name| roles[name]);
+    let (everywhere, environments) = by_environment(&grants, |name| roles[name].limited_to(limit));
     scope.permissions = scope.permissions.limited_to(everywhere);
     for (name, own) in scope.environments.iter_mut().flat_map(Arc::make_mut) {
         let there = environments.get(name).copied().unwrap_or_default();
         *own = own.limited_to(everywhere.and(there));
     }
     Ok(())
+}
+
+/// Returns the permissions that the token of an account with this mark can have. A deleted one has none.
+fn limit_of_token(
+    account: &ResourceId,
+    wanted: u64,
+    resources: Resources<'_>,
+) -> Result<Permissions, Damage> {
+    for part in resources.users_of(account, usize::MAX)? {
+        if let Some(Spec::Token(token)) = resources.stored(&part)?.and_then(|it| it.spec)
+            && mark(&token.hash) == wanted
+        {
+            return Ok(token::permissions(&token, Permissions::ALL));
+        }
+    }
+    Ok(Permissions::default())
 }
 
 /// Checks that the caller has all permissions of an account, before and after a change. There are no grants before the

@@ -18,6 +18,9 @@ const ENVIRONMENTS: &str = "tidemill-environments";
 /// Metadata of a forwarded call: when the client's account was created, in microseconds. Older releases do not send it.
 const CREATED_AT: &str = "tidemill-account-created-at";
 
+/// Metadata of a forwarded change of the catalog: the mark of the client's token. Older releases do not send it.
+const TOKEN: &str = "tidemill-token-mark";
+
 /// Returns a request for another node that contains the scope of the client.
 pub fn with_scope<M>(scope: &Scope, message: M) -> Request<M> {
     let Scope {
@@ -29,6 +32,7 @@ pub fn with_scope<M>(scope: &Scope, message: M) -> Request<M> {
         // The other node finds it again from the method.
         needed: _,
         withheld: _,
+        token,
     } = scope;
     let text = format!("{SCOPE_FORMAT} {tenant} {:x} {actor}", permissions.bits());
     let value = MetadataValue::try_from(text.as_bytes());
@@ -37,6 +41,9 @@ pub fn with_scope<M>(scope: &Scope, message: M) -> Request<M> {
     metadata.insert(SCOPE, value.expect("an actor has no control characters"));
     if created_at.0 != 0 {
         metadata.insert(CREATED_AT, created_at.0.into());
+    }
+    if let Some(token) = *token {
+        metadata.insert(TOKEN, token.into());
     }
     if let Some(environments) = environments {
         let parts = environments
@@ -80,6 +87,10 @@ pub fn forwarded_scope(headers: &HeaderMap) -> Result<Scope, Status> {
             Some(text) => text.to_str().ok()?.parse().ok()?,
             None => 0,
         };
+        let token = match headers.get(TOKEN) {
+            Some(text) => Some(text.to_str().ok()?.parse().ok()?),
+            None => None,
+        };
         Some(Scope {
             tenant: TenantId(tenant.parse().ok()?),
             actor: actor.into(),
@@ -88,6 +99,7 @@ pub fn forwarded_scope(headers: &HeaderMap) -> Result<Scope, Status> {
             environments,
             needed: Permissions::default(),
             withheld: Permissions::default(),
+            token,
         })
     };
     read().ok_or_else(|| {
