@@ -91,7 +91,7 @@ fn is_required(field: &FormField) -> bool {
 pub(super) fn read<'f>(fields: &'f [FormField], entered: &Query) -> Result<Value, &'f str> {
     let mut members = Map::new();
     for field in fields {
-        // Whoever deletes the default does not mean it.
+        // The page shows the default. If a person has deleted it, the answer must not contain it.
         let text = entered
             .sent(&field.name)
             .filter(|text| !text.is_empty() || !field.default_json.is_empty());
