@@ -6,6 +6,7 @@ mod columns;
 mod dates;
 mod fields;
 mod kept;
+mod misread;
 mod numbers;
 mod page;
 mod sheet;

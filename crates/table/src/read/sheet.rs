@@ -1,6 +1,9 @@
 //! Turns a sheet of Excel into lines of JSON, one for each row with content.
 
-use std::io::{self, BufReader, Read};
+use std::{
+    collections::BTreeMap,
+    io::{self, BufReader, Read},
+};
 
 use calamine::{DataRef, ExcelDateTime, Reader, SheetType, SheetVisible, Xlsx};
 use chrono::NaiveDate;
@@ -10,12 +13,13 @@ use tidemill_types::limits::{TABLE_ROW_BYTES_MAX, TABLE_UNPACKED_BYTES_MAX};
 
 use super::{
     columns::Cell,
+    misread::{Misread, Search},
     page::row_too_large,
     unpack::{Zip, too_large},
 };
 use crate::{
     faults::{self, at, damaged},
-    format::{WHOLE_MAX, number},
+    format::number,
     threads::Stop,
 };
 
@@ -24,8 +28,10 @@ pub type SheetRow = (u64, Vec<(usize, Cell)>);
 
 /// Returns the rows of the named sheet, or of the first visible one.
 pub fn rows(mut zip: Zip, name: Option<&str>, stop: &Stop) -> Result<Vec<u8>, Fault> {
-    let has_long_integers = inspect(&mut zip, stop)?;
-    let mut workbook = Xlsx::new(zip.into_inner()).map_err(damaged)?;
+    let parts = inspect(&mut zip, stop)?;
+    let file = zip.into_inner();
+    let read_until = file.read_until.clone();
+    let mut workbook = Xlsx::new(file).map_err(damaged)?;
     let sheets = workbook
         .sheets_metadata()
         .iter()
@@ -44,7 +50,10 @@ pub fn rows(mut zip: Zip, name: Option<&str>, stop: &Stop) -> Result<Vec<u8>, Fa
     let is_1904 = workbook.has_1904_epoch();
     // A `Range` would allocate for all empty cells between the first and the last one.
     let mut cells = workbook.worksheet_cells_reader(&name).map_err(damaged)?;
-    let (mut lines, mut previous) = (Vec::new(), None);
+    // calamine does not reveal which part holds the sheet, but it has just read from that part.
+    let part = parts.range(..read_until.get()).next_back();
+    let misread = part.and_then(|(_, misread)| *misread);
+    let (mut lines, mut previous, mut count) = (Vec::new(), None, 0);
     let (mut row, mut row_bytes): (SheetRow, usize) = Default::default();
     while let Some(record) = cells.next_cell_with_formula_metadata().map_err(damaged)? {
         stop.check()?;
@@ -56,12 +65,9 @@ pub fn rows(mut zip: Zip, name: Option<&str>, stop: &Stop) -> Result<Vec<u8>, Fa
             append(&mut lines, &row)?;
             (row, row_bytes) = ((line, Vec::new()), 0);
         }
-        if has_long_integers
-            && matches!(record.value, DataRef::Float(float) if float.abs() > WHOLE_MAX)
-        {
-            let fault = faults::cell(
-                "the number would lose digits: let the program that writes the file store it as text",
-            );
+        count += 1;
+        if let Some(misread) = misread.filter(|misread| misread.number == count) {
+            let fault = faults::cell(misread.reason);
             return Err(at(fault, line, Some(record.pos.1 as usize + 1)));
         }
         let Some(cell) = cell(record.value, record.formula.is_some(), is_1904) else {
@@ -103,9 +109,9 @@ fn append(lines: &mut Vec<u8>, row: &SheetRow) -> Result<(), Fault> {
 /// The bytes alone are not enough: calamine copies a font and a number format for each `<xf/>`, and a path for each
 /// `<sheet/>`. So a few kilobytes could need more memory than the machine has, which no caller can catch.
 ///
-/// Returns whether a value is an integer with more digits than Excel writes. calamine would round it without a word.
-fn inspect(zip: &mut Zip, stop: &Stop) -> Result<bool, Fault> {
-    let (mut is_in_value, mut has_long_integers) = (false, false);
+/// Returns the offset of each part in the file, with the first of its cells that calamine would misread.
+fn inspect(zip: &mut Zip, stop: &Stop) -> Result<BTreeMap<u64, Option<Misread>>, Fault> {
+    let mut parts = BTreeMap::new();
     let mut bytes_left = TABLE_UNPACKED_BYTES_MAX as u64 + 1;
     let (mut memory, mut sheets, mut path_bytes_max) = (0_u64, 0_u64, 0_u64);
     let mut buffer = Vec::new();
@@ -115,26 +121,18 @@ fn inspect(zip: &mut Zip, stop: &Stop) -> Result<bool, Fault> {
         xml.config_mut().check_end_names = false;
         xml.config_mut().allow_unmatched_ends = true;
         let (mut is_root, mut tag_bytes_max) = (true, 0);
+        let mut search = Search::default();
         loop {
             stop.check()?;
             buffer.clear();
-            let tag = match xml.read_event_into(&mut buffer) {
+            let event = xml.read_event_into(&mut buffer);
+            let tag = match event.inspect(|event| search.read(event)) {
                 Ok(Event::Start(tag) | Event::Empty(tag)) => tag,
                 Err(quick_xml::Error::Io(error)) => return Err(damaged(error)),
                 // Pictures are no XML. In any other part, calamine stops at the same error.
                 Ok(Event::Eof) | Err(_) => break,
-                Ok(Event::Text(text)) if is_in_value => {
-                    let digits = text
-                        .trim()
-                        .trim_start_matches('-')
-                        .trim_end_matches(['0', '.']);
-                    has_long_integers |=
-                        digits.len() > 15 && digits.bytes().all(|byte| byte.is_ascii_digit());
-                    continue;
-                }
                 Ok(_) => continue,
             };
-            is_in_value = tag.local_name().as_ref() == "v";
             // The root is long because of its namespaces, and is never copied.
             if !std::mem::take(&mut is_root) {
                 tag_bytes_max = tag_bytes_max.max(tag.len() as u64);
@@ -155,13 +153,14 @@ fn inspect(zip: &mut Zip, stop: &Stop) -> Result<bool, Fault> {
                 ));
             }
         }
+        parts.insert(part.get_ref().header_start(), search.found);
         io::copy(&mut part, &mut io::sink()).map_err(damaged)?;
         bytes_left = part.limit();
         if bytes_left == 0 {
             return Err(too_large("the unpacked workbook has"));
         }
     }
-    Ok(has_long_integers)
+    Ok(parts)
 }
 
 fn cell(value: DataRef, has_formula: bool, is_1904: bool) -> Option<Cell> {

@@ -1,6 +1,10 @@
 //! Turns Excel, gzip and zip files into bytes in which a page can seek. It trusts no size that a file declares.
 
-use std::io::{self, Cursor, Read, Seek, SeekFrom};
+use std::{
+    cell::Cell,
+    io::{self, Cursor, Read, Seek, SeekFrom},
+    rc::Rc,
+};
 
 use bytes::Bytes;
 use flate2::read::MultiGzDecoder;
@@ -164,13 +168,16 @@ fn read_all(reader: impl Read) -> Result<Vec<u8>, Fault> {
 pub struct Stoppable<'a> {
     bytes: Cursor<&'a [u8]>,
     stop: &'a Stop,
+    /// The offset at which the last read has ended.
+    pub read_until: Rc<Cell<u64>>,
 }
 
 impl<'a> Stoppable<'a> {
-    const fn new(bytes: &'a [u8], stop: &'a Stop) -> Self {
+    fn new(bytes: &'a [u8], stop: &'a Stop) -> Self {
         Self {
             bytes: Cursor::new(bytes),
             stop,
+            read_until: Rc::default(),
         }
     }
 }
@@ -178,7 +185,9 @@ impl<'a> Stoppable<'a> {
 impl Read for Stoppable<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.stop.check().map_err(|_| io::ErrorKind::TimedOut)?;
-        self.bytes.read(buffer)
+        let count = self.bytes.read(buffer)?;
+        self.read_until.set(self.bytes.position());
+        Ok(count)
     }
 }
 

@@ -124,3 +124,44 @@ async fn long_integer_fails_instead_of_losing_digits() {
     );
     assert_eq!(of("6.02E+23").await, Ok(json!([{"id": 6.02e23}])));
 }
+
+#[tokio::test]
+async fn long_integer_elsewhere_does_not_fail_a_large_number() {
+    let other = "<sheetData><row><c><v>9007199254740993</v></c></row></sheetData>";
+    let of = |second: &str| {
+        let row = format!("<row><c><v>6.02E+23</v></c>{second}</row>");
+        let file = workbook(&row, &[("xl/other.xml", other)]);
+        read("a.xlsx", file, json!({"header": ["a", "b"]}))
+    };
+    let text = of(r#"<c t="str"><v>9007199254740993</v></c>"#).await;
+    assert_eq!(text, Ok(json!([{"a": 6.02e23, "b": "9007199254740993"}])));
+    let number = of("<c/><c><v>9007199254740993</v></c>").await;
+    assert_fault(number, "TABLE_CELL_INVALID", "line 1, column 3");
+}
+
+#[tokio::test]
+async fn unusual_cell_is_right_or_fails() {
+    let texts = "<sst><si><t>zero</t></si><si><t>12</t></si></sst>";
+    for (kind, content, is_read) in [
+        ("n", "<v>1&#50;</v>", false),
+        ("n", "<v>1<!-- -->2</v>", false),
+        ("n", "<v><![CDATA[12]]></v>", false),
+        ("b", "<v>&#49;</v>", false),
+        ("s", "<v>x</v>", false),
+        ("s", "<v>+1</v>", false),
+        ("s", "<v> 01 </v>", true),
+        ("str", "<v><![CDATA[12]]></v>", false),
+        ("str", "<v>1&#50;</v>", true),
+        ("inlineStr", "<v>12</v>", false),
+        ("inlineStr", "<is><t>12</t></is><v/>", false),
+        ("inlineStr", "<v>0</v><is><t><![CDATA[12]]></t></is>", true),
+    ] {
+        let row = format!(r#"<row><c t="{kind}">{content}</c></row>"#);
+        let file = workbook(&row, &[("xl/sharedStrings.xml", texts)]);
+        let rows = read("a.xlsx", file, json!({"header": ["a"]})).await;
+        match is_read {
+            true => assert_eq!(rows, Ok(json!([{"a": "12"}])), "{row}"),
+            false => assert_fault(rows, "TABLE_CELL_INVALID", "line 1, column 1"),
+        }
+    }
+}
