@@ -257,3 +257,45 @@ async fn worker_connects_to_its_node_with_a_certificate_and_a_token() -> Result<
     cluster.node_mut(1).terminate().await?;
     await_end_of_processes(cluster.node(1)).await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn headers_and_files_cannot_take_the_names_of_the_input() -> Result<()> {
+    let settings = "[python]\nenabled = true";
+    let cluster = Cluster::builder(1).settings(settings).start().await?;
+    let (client, http) = (cluster.client().await?, Http::default());
+    let optional = json!({ "type": "integer", "optional": true });
+    let headers = [
+        ("content-type", "multipart/form-data; boundary=b"),
+        ("amount", "evil"),
+        ("count", "kept"),
+    ];
+    let parts = ["name=id", "name=count; filename=a", "name=scan; filename=b"];
+    let parts =
+        parts.map(|part| format!("--b\r\nContent-Disposition: form-data; {part}\r\n\r\nx\r\n"));
+    let body = parts.concat() + "--b--\r\n";
+    for (name, source) in [
+        (
+            "py",
+            "def workflow(_request, settings): return list(_request)",
+        ),
+        ("js", "export default (request) => Object.keys(request)"),
+    ] {
+        let document = json!({
+            "name": name,
+            "input": { "id": "string", "Amount": optional, "count": optional },
+            "trigger": { "webhook": { "reply": "wait", "timeout": "65s" } },
+            "graph": { "nodes": [{
+                "id": "code", "componentId": "python", "function": "workflow",
+                "fields": { "file": format!("a.{name}"), "source": source },
+            }] },
+        });
+        client.apply_and_start(&document.to_string()).await?;
+        let line = format!("POST /hook/{name}");
+        let answer = http.send(&cluster.node(1).http, &line, &headers, body.as_bytes());
+        let keys = answer.await?.json().to_string();
+        let has = |key| keys.contains(&format!("\"{key}\""));
+        ensure!(has("id") && has("scan") && has("Count"), "{name}: {keys}");
+        ensure!(!has("Amount") && !has("count"), "{name}: {keys}");
+    }
+    Ok(())
+}

@@ -54,7 +54,8 @@ fn plan_of(doc: &FlowDocument) -> Result<Plan, Vec<Problem>> {
         .iter()
         .map(|edge| compile_edge(edge, &node_by_id))
         .collect();
-    let mut nodes: Vec<PlanNode> = doc.graph.nodes.iter().map(compile_node).collect();
+    let nodes = doc.graph.nodes.iter().map(|node| compile_node(node, doc));
+    let mut nodes: Vec<PlanNode> = nodes.collect();
     connect(&mut nodes, &edges);
     let input = doc.input.as_ref();
     Ok(Plan {
@@ -139,7 +140,7 @@ pub(crate) fn keeps_place(node: &FlowNode) -> bool {
         && node.fields.get("new").is_some_and(Value::is_object)
 }
 
-fn compile_node(node: &FlowNode) -> PlanNode {
+fn compile_node(node: &FlowNode, doc: &FlowDocument) -> PlanNode {
     let builtin = Builtin::from_component(&node.component_id);
     let (mut wait, mut expression, mut respond) = (None, None, None);
     match builtin {
@@ -158,7 +159,7 @@ fn compile_node(node: &FlowNode) -> PlanNode {
     }
     let is_connector = builtin.is_some_and(Builtin::is_connector);
     let fields = if python::runs_code(node) {
-        python::task_fields(&node.fields)
+        python::task_fields(&node.fields, doc.input.as_ref())
     } else {
         Value::Object(node.fields.clone())
     };

@@ -70,8 +70,12 @@ pub fn language(fields: &Map<String, Value>) -> Language {
     )
 }
 
-/// Returns the fields of a node as its tasks have them: `code` replaces the source and the requirements.
-pub(super) fn task_fields(fields: &Map<String, Value>) -> Value {
+/// Returns the fields of a node as its tasks have them: `code` replaces the source and the requirements. `declared` lists
+/// the names in the flow's `input`, which the worker must not take from headers or files.
+pub(super) fn task_fields(
+    fields: &Map<String, Value>,
+    input: Option<&Map<String, Value>>,
+) -> Value {
     let kept = fields
         .iter()
         .filter(|(key, _)| !CODE.contains(&key.as_str()));
@@ -79,6 +83,9 @@ pub(super) fn task_fields(fields: &Map<String, Value>) -> Value {
         .map(|(key, value)| (key.clone(), value.clone()))
         .collect();
     task.insert("code".to_owned(), code_hash(fields).into());
+    if let Some(input) = input {
+        task.insert("declared".to_owned(), input.keys().cloned().collect());
+    }
     Value::Object(task)
 }
 
@@ -171,7 +178,7 @@ mod tests {
 
     #[test]
     fn tasks_have_a_hash_instead_of_the_code() {
-        let task = task_fields(&signup());
+        let task = task_fields(&signup(), None);
         let code = task["code"].as_str().expect("a text");
         assert!(code.len() == 64 && code.bytes().all(|byte| byte.is_ascii_hexdigit()));
         let expected = json!({

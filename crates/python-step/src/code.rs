@@ -29,6 +29,9 @@ pub struct Fields {
     pub python: Option<String>,
     pub time_ms: Option<u64>,
     pub memory_mib: Option<u64>,
+    /// The names in the flow's `input`.
+    #[serde(default)]
+    pub declared: Vec<String>,
 }
 
 /// The node's `fields` that tasks lack.

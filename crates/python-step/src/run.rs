@@ -138,6 +138,7 @@ impl Runner {
         }
         let call = Call {
             request: request(task.task()),
+            declared: fields.declared,
             settings: settings.values.clone(),
             secrets: settings.secrets.clone(),
             time: Duration::from_millis(fields.time_ms.unwrap_or(PYTHON_TIME_MS_DEFAULT)),

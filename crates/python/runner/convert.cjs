@@ -17,11 +17,15 @@ const isBytes = (value) => value instanceof Uint8Array || value instanceof Array
 const number = (count) => count.toLocaleString('en-US')
 
 /** Returns the `request` of a workflow: the headers, and over them the files and the keys of the body. */
-function requestOf(headers, data, attachments) {
+function requestOf(headers, data, attachments, declared) {
   const isBodyFree = data === null || isRecord(data)
-  return Object.fromEntries([
+  // The flow's `input` has checked only the body.
+  const unchecked = [
     ...Object.entries(headers).map(([name, value]) => [usualName(name), value]),
     ...attachments.map(([name, content]) => [name === 'payload' && isBodyFree ? 'body' : name, content]),
+  ]
+  return Object.fromEntries([
+    ...unchecked.filter(([name]) => !declared.includes(name)),
     ...(isBodyFree ? Object.entries(data ?? {}) : [['body', data]]),
   ])
 }

@@ -25,12 +25,15 @@ class Refused(Exception):
         self.code = code
 
 
-def request_of(headers, data, attachments):
+def request_of(headers, data, attachments, declared):
     """Returns the `_request` of a workflow: the headers, and over them the files and the keys of the body."""
     request = {usual_name(name): value for name, value in headers.items()}
     is_body_free = data is None or isinstance(data, dict)
     for name, content in attachments.items():
         request["body" if name == "payload" and is_body_free else name] = content
+    # The flow's `input` has checked only the body.
+    for name in declared:
+        request.pop(name, None)
     if isinstance(data, dict):
         request.update(data)
     elif data is not None:

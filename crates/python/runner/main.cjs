@@ -66,7 +66,7 @@ async function run(file, head, body, limits) {
   const { settings } = head
   const before = textsOf(settings)
   const steps = new Steps(head.idempotency_key, recorded, limits.result_bytes)
-  const request = file.takesRequest ? [requestOf(head.headers, JSON.parse(data), files)] : []
+  const request = file.takesRequest ? [requestOf(head.headers, JSON.parse(data), files, head.declared)] : []
   const { workflow } = file
   const { result, sleep } = await steps.around(() => workflow(...request, settings, steps.context()))
   if (sleep) return [{ error: null, sleep }]

@@ -211,7 +211,7 @@ def run(connection, workflow, head, body, limits):
         for name, size in head["attachments"]:
             attachments[name] = bytes(body[end : end + size])
             end += size
-        request = request_of(head["headers"], json.loads(bytes(body[: head["data"]])), attachments)
+        request = request_of(head["headers"], json.loads(bytes(body[: head["data"]])), attachments, head["declared"])
     status, headers, result = 200, {}, workflow.call(request, settings, lambda: steps_of(connection, head, body, limits))
     if workflow.takes_request:
         status, headers, result = answer_of(result, limits)

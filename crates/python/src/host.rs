@@ -95,6 +95,8 @@ pub struct Payload {
 /// The arguments of a workflow, and the limits of a run.
 pub struct Call {
     pub request: Payload,
+    /// The names in the flow's `input`. Headers and files are not checked, so the code gets none under these names.
+    pub declared: Vec<String>,
     pub settings: Map<String, Value>,
     /// Names of settings that runs cannot write.
     pub secrets: Vec<String>,
@@ -230,6 +232,7 @@ impl Host {
         let head = Run {
             settings: &call.settings,
             secrets: &call.secrets,
+            declared: &call.declared,
             headers,
             data: data.len(),
             attachments: attachments

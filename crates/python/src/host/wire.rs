@@ -71,6 +71,7 @@ pub(super) struct FileLoaded {
 pub(super) struct Run<'a> {
     pub(super) settings: &'a Map<String, Value>,
     pub(super) secrets: &'a [String],
+    pub(super) declared: &'a [String],
     pub(super) headers: &'a BTreeMap<String, String>,
     pub(super) data: usize,
     pub(super) attachments: Vec<(&'a str, usize)>,

@@ -113,6 +113,7 @@ fn request(data: Value) -> Call {
         },
         settings: Map::new(),
         secrets: Vec::new(),
+        declared: Vec::new(),
         time: Duration::from_secs(60),
         memory_mib: 512,
     }

@@ -128,6 +128,7 @@ impl Run {
                 request: request.clone(),
                 settings: settings.clone(),
                 secrets: Vec::new(),
+                declared: Vec::new(),
                 time: ready.script.time,
                 memory_mib: ready.script.memory_mib,
                 durable: steps.durable(),
