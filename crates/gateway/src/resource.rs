@@ -21,6 +21,7 @@ use tidemill_leader::{
     actor::AskError,
     checks::{CheckResult, invalid},
     route::Origin,
+    scoped::Scoped,
 };
 use tidemill_steps::Node;
 use tidemill_types::{environment, level::Feature};
@@ -116,10 +117,16 @@ impl Call for ApplyResourceRequest {
             scope: leader.scope.clone(),
             request: self.clone(),
         };
-        let reply = leader.ask(command).await?;
-        enforce_everywhere(&leader.gateway.node).await;
         let asked = self.resource.as_ref();
         let spec = asked.and_then(|asked| Some((asked.spec.as_ref()?, &asked.name)));
+        let old_alert = match spec {
+            Some((spec @ Spec::Alert(_), name)) => {
+                leader.read().await?.stored_resource(spec, name)?
+            }
+            _ => None,
+        };
+        let reply = leader.ask(command).await?;
+        enforce_everywhere(&leader.gateway.node).await;
         let resource = match spec {
             Some((spec, name)) => leader.applied().resource(spec, name)?,
             None => None,
@@ -138,7 +145,10 @@ impl Call for ApplyResourceRequest {
                     )
                 })
             }
-            _ => None,
+            _ => match old_alert {
+                Some(old) => note_of_alert(&leader.applied(), &old.updated_by, reply.changed)?,
+                None => None,
+            },
         };
         Ok(ApplyResourceResponse {
             resource,
@@ -147,6 +157,22 @@ impl Call for ApplyResourceRequest {
             notes: note.into_iter().collect(),
         })
     }
+}
+
+/// Warns of private flows that an alert cannot watch after the caller has applied it. The alert has acted for `former` so far.
+fn note_of_alert(rows: &Scoped, former: &str, is_changed: bool) -> CheckResult<Option<String>> {
+    let caller = &*rows.scope().actor;
+    let [owner, acting] = if is_changed {
+        [former, caller]
+    } else {
+        [caller, former]
+    };
+    Ok(rows.hides_flows([owner, acting])?.then(|| {
+        format!(
+            "This alert acts for {acting}, so it cannot watch some private flows of {owner}: they need a separate alert, \
+             or {acting} as an owner."
+        )
+    }))
 }
 
 impl Call for GetResourceRequest {

@@ -7,6 +7,8 @@ mod environments;
 mod executions;
 mod resource;
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use tidemill_core::{Owned as _, Rejection, Rows, RowsError, catalog::FlowIn};
 use tidemill_rows::{
@@ -15,6 +17,7 @@ use tidemill_rows::{
     table::{
         ArmedFlowRow, ExecutionRow, FlowRow, armed_flow_key, execution_key, execution_of_key,
         flow_by_name_key, flow_key, flow_of_key, flows_by_name_prefix, owners_change_key,
+        private_flows_prefix,
     },
 };
 use tidemill_types::{ExecutionId, FlowId, SHORT_ID_BYTES, Scope, short_id};
@@ -118,6 +121,19 @@ impl<R: Rows + Sync> Scoped<R> {
             flows.push((name.to_owned(), flow));
         }
         Ok(flows)
+    }
+
+    /// Returns whether an account owns a private flow that another account does not own.
+    pub fn hides_flows(&self, [owner, other]: [&str; 2]) -> CheckResult<bool> {
+        let flows_of = |account| -> CheckResult<BTreeSet<Vec<u8>>> {
+            let (from, to) = prefix_range(&private_flows_prefix(self.scope.tenant, account));
+            let rows = scan(&self.rows, &from, &to, usize::MAX, false)?;
+            Ok(rows
+                .iter()
+                .map(|(key, _)| key[from.len()..].to_vec())
+                .collect())
+        };
+        Ok(!flows_of(owner)?.is_subset(&flows_of(other)?))
     }
 
     /// Returns the row of a flow that the caller has just changed. The caller may not see the flow any more.

@@ -1,8 +1,9 @@
 //! Users who do not own a private flow must not notice that it exists.
 
 use tidemill_sdk::api::{
-    ApplyFlowRequest, ChangeFlowOwnersRequest, DeleteFlowRequest, FlowOwner, GetExecutionRequest,
-    GetFlowRequest, ListFlowsRequest, PushCodeRequest, StopFlowRequest, WaitExecutionRequest,
+    Alert, ApplyFlowRequest, ChangeFlowOwnersRequest, DeleteFlowRequest, FlowOwner,
+    GetExecutionRequest, GetFlowRequest, ListFlowsRequest, PushCodeRequest, StopFlowRequest,
+    WaitExecutionRequest,
 };
 use tidemill_types::{ExecutionId, FlowId};
 
@@ -353,5 +354,40 @@ async fn new_account_has_nothing_to_do_with_a_deleted_one_of_its_name() -> Resul
         ran.execution.unwrap_or_default().error_code,
         "SUBFLOW_NOT_ACTIVE"
     );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn apply_warns_when_an_alert_cannot_watch_private_flows() -> Result<()> {
+    let guarded = Guarded::start().await?;
+    guarded.private_flow().await?;
+    let bob = Token::new(&guarded.user("bob", "developer").await?)?;
+    let bob = Client::builder(guarded.cluster.endpoints()).token(bob);
+    let (ada, bob) = (&guarded.admin, &bob.connect().await?);
+    let apply = async |client: &Client, start: &str| -> Result<(bool, bool)> {
+        let alert = Alert {
+            start: start.to_owned(),
+            ..Alert::default()
+        };
+        let request = ApplyResourceRequest {
+            resource: Some(resource("ops", alert.into())),
+            ..ApplyResourceRequest::default()
+        };
+        let answer = client.send(request).await?;
+        let is_right = |note: &String| note.contains("private flows of user:ada");
+        ensure!(answer.notes.iter().all(is_right), "{answer:?}");
+        Ok((answer.changed, !answer.notes.is_empty()))
+    };
+    assert_eq!(apply(ada, "a").await?, (true, false));
+    assert_eq!(apply(bob, "a").await?, (false, false));
+    assert_eq!(apply(bob, "b").await?, (true, true));
+    // Now Ada cannot take the alert back without hiding a flow of Bob.
+    let private = ApplyFlowRequest {
+        document: MARKED.replace("marker-flow", "of-bob"),
+        owners: vec![owner("user", "bob")],
+        ..ApplyFlowRequest::default()
+    };
+    bob.send(private).await?;
+    assert_eq!(apply(ada, "b").await?, (false, true));
     Ok(())
 }
