@@ -187,7 +187,7 @@ stored! {
         name: Arc<str> = 8,
         /// In `Find`: the environment of the caller; empty for `default`.
         environment: Arc<str> = 9,
-        /// In `Find`: the account that has started the calling flow. It must see the called one.
+        /// In `Find`, `Start` and `Signal`: the account that has started the calling flow. It must see the called one.
         account: Arc<str> = 10,
         /// In `Start`: the `traceparent` header of the caller.
         traceparent: String = 11,

@@ -101,8 +101,9 @@ impl Partition {
                     steps: Vec::new(),
                     request_id: format!("call/{round}"),
                 };
-                let redriven =
-                    self.if_room(flow, start, |partition| partition.redrive(redrive, rows));
+                let redriven = self.if_room(flow, start, rows, |partition| {
+                    partition.redrive(redrive, rows)
+                });
                 if self.accepted(start, redriven)?.is_none() {
                     return Ok(());
                 }
@@ -169,7 +170,7 @@ impl Partition {
             notify_end: NotifyEnd::No,
         };
         let is_new = earlier.is_none();
-        let started = self.if_room(flow, start, |partition| {
+        let started = self.if_room(flow, start, rows, |partition| {
             let Some((key, request)) = earlier else {
                 return partition.start_as(command, is_new, rows);
             };
@@ -199,13 +200,23 @@ impl Partition {
         &mut self,
         flow: FlowId,
         start: &CallMessage,
+        rows: &dyn Rows,
         begin: impl FnOnce(&mut Self) -> Result<PartitionReply, DecideError>,
     ) -> Option<Result<PartitionReply, DecideError>> {
         let tenant = start.tenant;
         // The deepest calls are always accepted. Otherwise, flows that call themselves or each other would wait for ever.
         let has_too_many_calls = self.check_calls(Owner { tenant, flow }).is_err()
             && self.outbox.has_deeper(flow, start.parent.depth);
-        (!has_too_many_calls && !self.held.contains(Owner { tenant, flow })).then(|| begin(self))
+        (!has_too_many_calls && !self.held.contains(Owner { tenant, flow })).then(|| {
+            // The flow may have become private since the step found it. Older releases send no account, which sees all flows.
+            let caller = Scope {
+                actor: start.account.clone(),
+                ..scope_of(start)
+            };
+            self.flow_seen_by(&caller, flow, rows)?
+                .ok_or(Rejection::FlowNotActive(flow))?;
+            begin(self)
+        })
     }
 
     /// Returns the reply if the work has begun. Otherwise tells the caller why it has not.

@@ -289,11 +289,11 @@ impl Partition {
         }
         let id = call.step_id();
         let (execution, subflow) = (&self.executions[id.execution].row, self.subflow(id));
+        message.account = execution.account.clone();
         if row.flow.is_none() {
             message.kind = CallKind::Find;
             message.name = subflow.flow.clone();
             message.environment = execution.environment.clone();
-            message.account = execution.account.clone();
             let flow = execution.flow;
             message.started_at = match execution.is_trial() {
                 // The id has whole milliseconds.

@@ -419,3 +419,30 @@ fn items_have_the_same_idempotency_keys_when_they_run_again_after_a_restore() {
     assert_ne!(first, second);
     assert_eq!([first, second], keys(60_000));
 }
+
+#[test]
+fn no_further_item_starts_when_the_called_flow_becomes_private_to_others() {
+    for (owner, started) in [("user:bob", 3), ("user:ada", 1)] {
+        let parent = calling(EACH, "concurrency: 1, retry: {maxAttempts: 1}");
+        let mut pair = Pair::new(&parent, CHILD);
+        pair.caller.scope.actor = "user:bob".into();
+        pair.caller.arm_again(pair.parent, &parent);
+        let id = pair.start(items(3));
+        pair.called.send(PartitionCommand::ChangeOwners {
+            flow: pair.names["child"],
+            tenant: TenantId::DEFAULT,
+            name: "child".into(),
+            owners: tidemill_rows::table::FlowOwners {
+                accounts: vec![owner.into()],
+                is_private: true,
+                revision: 2,
+            },
+            environment: Default::default(),
+        });
+        assert_eq!(pair.double_all(|_| false).len(), started, "{owner}");
+        if started == 1 {
+            assert!(pair.error(id).message.contains("private to others"));
+        }
+        pair.assert_nothing_is_open();
+    }
+}
