@@ -1,6 +1,6 @@
 //! Reads dates and times from text, with the help of a picture such as `[Y]-[M]-[D]`.
 
-use super::calendar::{DAY_MS, Moment, days_from_civil};
+use super::calendar::{DAY_MS, Moment, days_from_civil, days_in_month};
 use super::date_picture::{DAYS, DatePicture, Field, FieldStyle, MONTHS, Part};
 use super::integer_picture::{IntegerPicture, Style};
 use crate::error::{EvaluateError, Result};
@@ -63,6 +63,9 @@ impl<'p> DateReader<'p> {
     /// Returns the instant in `text`, in milliseconds since 1970, or `None` if `text` does not match the picture. If
     /// the picture starts with a less significant component, such as the hour, the more significant ones come from
     /// `now`.
+    ///
+    /// # Errors
+    /// Fails if the date or the time does not exist, such as 31 February.
     pub fn read(&self, text: &str, now: &mut dyn FnMut() -> Result<i64>) -> Result<Option<i64>> {
         let Some(mut found) = self.find(text) else {
             return Ok(None);
@@ -94,7 +97,9 @@ impl<'p> DateReader<'p> {
                 found.values.push((component, value));
             }
         }
-        Ok(found.millis(offset))
+        let message = "the argument of $toMillis() is a date or time that does not exist";
+        let millis = found.millis(offset).map(Some);
+        millis.ok_or_else(|| EvaluateError::failed("D3110", message))
     }
 
     fn find(&self, text: &str) -> Option<Found> {
@@ -147,27 +152,35 @@ impl Found {
         offset
     }
 
+    /// Returns `None` if a component is outside its range.
     fn millis(&self, offset: i64) -> Option<i64> {
+        let within = |component, least, most| {
+            self.get(component)
+                .filter(|value| (least..=most).contains(value))
+        };
         // As in JavaScript, the years 0 to 99 mean 1900 to 1999.
         let year = match self.get('Y')? {
             year @ 0..=99 => year + 1900,
             year => year,
         };
         let days = match self.get('d') {
-            Some(day) if self.get('D').is_none() => days_from_civil(year, 1, day),
+            Some(_) if self.get('D').is_none() => {
+                let length = days_from_civil(year + 1, 1, 1) - days_from_civil(year, 1, 1);
+                days_from_civil(year, 1, within('d', 1, length)?)
+            }
             _ => {
-                let month = self.get('M')? - 1;
-                let (year, month) = (year + month.div_euclid(12), month.rem_euclid(12) + 1);
-                days_from_civil(year, month, self.get('D')?)
+                let month = within('M', 1, 12)?;
+                days_from_civil(year, month, within('D', 1, days_in_month(year, month))?)
             }
         };
         let hour = match self.get('H') {
             Some(hour) => hour,
-            None => self.get('h')? % 12 + 12 * self.get('P')?,
+            None => within('h', 0, 12)? % 12 + 12 * self.get('P')?,
         };
-        let minutes = hour * 60 + self.get('m')? - offset;
-        let seconds = minutes * 60 + self.get('s')?;
-        Some(days * DAY_MS + seconds * 1_000 + self.get('f')?)
+        let minutes = hour * 60 + within('m', 0, 59)?;
+        let time = (minutes * 60 + within('s', 0, 59)?) * 1_000 + self.get('f')?;
+        // 24:00 is the end of the day.
+        (time <= DAY_MS).then_some(days * DAY_MS + time - offset * 60_000)
     }
 }
 
