@@ -22,7 +22,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use tidemill_types::sharing::{HELD_PER_FREE, Tier, room};
+use tidemill_types::sharing::{HELD_BY_FLOW_PER_FREE, HELD_PER_FREE, Tier, room};
 use tokio::sync::oneshot;
 
 use self::subsets::Subsets;
@@ -31,10 +31,6 @@ pub use self::{
     queue::Queue,
     rates::{Bucket, Rate, Rates},
 };
-
-/// How many times the number of free places a flow may hold: seven eighths of its tier's places. That is more than one party
-/// gets, so one slow API does not stop the flow's other requests.
-const HELD_BY_FLOW_PER_FREE: usize = 7;
 
 /// A number of places that the parties `K` share. Clones share the same places.
 pub struct Shares<K: Ord + Clone> {

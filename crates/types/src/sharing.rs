@@ -39,6 +39,10 @@ impl Tier {
 /// places, the next one three quarters of the rest, and so on.
 pub const HELD_PER_FREE: usize = 3;
 
+/// How many times the number of free places a flow may hold: seven eighths of its tier's places. That is more than one party
+/// gets, so one slow API does not stop the flow's other requests.
+pub const HELD_BY_FLOW_PER_FREE: usize = 7;
+
 /// Returns whether a party that holds `held` places may get `more` of the `free` ones.
 #[must_use]
 pub const fn may_have(held: usize, more: usize, free: usize, held_per_free: usize) -> bool {

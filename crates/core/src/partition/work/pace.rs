@@ -13,12 +13,14 @@
 
 use std::collections::BTreeMap;
 
-use tidemill_types::{FlowId, Timestamp, agent::agent_of_account, sharing::Tier};
+use tidemill_types::{
+    FlowId, Timestamp,
+    agent::agent_of_account,
+    sharing::{HELD_BY_FLOW_PER_FREE, Tier},
+};
 
 use super::{Function, large::LargeTasks, shares::give_back, tenant_places::TenantPlaces};
 
-/// How many times the number of free places a flow may hold, with all its connections. It is less than a tenant may hold.
-const HELD_BY_FLOW_PER_FREE: usize = 7;
 /// Number of steps that must end without a pause before one more step may run at the same time.
 const ENDED_FOR_ONE_MORE: u32 = 10;
 /// How long the limit of an idle connection is remembered after its last pause: 10 minutes.
