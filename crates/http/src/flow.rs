@@ -14,7 +14,7 @@ pub fn for_flow<F: Future>(flow: FlowId, future: F) -> impl Future<Output = F::O
 }
 
 /// Returns the flow of this task. All requests without a flow, such as logins, count as one flow.
-pub(crate) fn current() -> FlowId {
+pub fn current() -> FlowId {
     CURRENT.try_with(|flow| *flow).unwrap_or_default()
 }
 

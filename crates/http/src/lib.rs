@@ -38,7 +38,7 @@ pub use client::{Client, Clients, Target};
 pub use credentials::{AwsKeys, Credentials};
 pub use exchange::Answer;
 pub use failure::{Failure, Stage};
-pub use flow::for_flow;
+pub use flow::{current as current_flow, for_flow};
 pub use jwt::signed_jwt;
 pub use outcome::{Event, Outcome, Verdict, judge};
 pub use problem::{OUTCOME_UNKNOWN, Problem};

@@ -1,3 +1,5 @@
+mod flow;
+
 use tidemill_proto::peer::v1::ServedTask;
 use tidemill_types::{ExecutionId, StepId, TaskId};
 
@@ -45,6 +47,21 @@ fn step_waits_longer_than_its_connection_if_the_api_names_no_time() {
     }
 }
 
+fn step_of(served: ServedTask) -> ServedStep {
+    ServedStep {
+        id: TaskId {
+            step: StepId {
+                execution: ExecutionId([0; 16]),
+                step: 0,
+            },
+            attempt: 1,
+        },
+        task: tidemill_proto::v1::Task::default(),
+        connection: "shop".into(),
+        served,
+    }
+}
+
 /// Returns the code of the error with which a request is not sent again.
 fn refused(method: Method, header: &str, served: ServedTask, now: Timestamp) -> Option<String> {
     let connection = Connection {
@@ -64,18 +81,7 @@ fn refused(method: Method, header: &str, served: ServedTask, now: Timestamp) -> 
         timeout: Duration::from_secs(1),
         answer_bytes_max: 1,
     };
-    let step = ServedStep {
-        id: TaskId {
-            step: StepId {
-                execution: ExecutionId([0; 16]),
-                step: 0,
-            },
-            attempt: 1,
-        },
-        task: tidemill_proto::v1::Task::default(),
-        connection: "shop".into(),
-        served,
-    };
+    let step = step_of(served);
     let error = repeat_refused(&step, &request, Some(&connection), true, now);
     error.map(|error| error.code)
 }

@@ -1,0 +1,86 @@
+//! Tests that an attempt uses the shares of its flow in the HTTP client.
+
+use std::path::PathBuf;
+
+use tidemill_http::{Client, current_flow};
+use tidemill_proto::v1::Task;
+use tidemill_types::{FlowId, PartitionId};
+use tokio_util::sync::CancellationToken;
+
+use super::*;
+use crate::{ConnectorSite, Reach, Settings, Token};
+
+/// Fails each attempt with the id of the flow that a client would see.
+#[derive(Default)]
+struct Probe(CancellationToken);
+
+impl Site for Probe {
+    type Found = Connection;
+    type Transport = Client;
+
+    fn connection(found: &Connection) -> (&Connection, Timestamp) {
+        (found, Timestamp(0))
+    }
+
+    fn settings(&self) -> Settings {
+        unreachable!("the attempt fails earlier")
+    }
+
+    fn finishing(&self) -> &CancellationToken {
+        &self.0
+    }
+
+    fn shutdown(&self) -> &CancellationToken {
+        &self.0
+    }
+
+    async fn reach(&self, _: &ServedStep) -> Result<Reach<Connection>, ErrorRow> {
+        Err(fatal("PROBE", current_flow().to_string()))
+    }
+
+    async fn renew(
+        &self,
+        _: &ServedStep,
+        _: &Connection,
+        _: u64,
+    ) -> Result<Option<Token>, ErrorRow> {
+        Ok(None)
+    }
+}
+
+impl ConnectorSite for Probe {
+    fn folders(&self) -> Arc<[PathBuf]> {
+        Arc::default()
+    }
+
+    async fn reach_second(
+        &self,
+        step: &ServedStep,
+        _: &str,
+    ) -> Result<Reach<Connection>, ErrorRow> {
+        self.reach(step).await
+    }
+}
+
+#[tokio::test]
+async fn attempt_passes_its_flow_to_the_client() {
+    let flow = FlowId::new(1, PartitionId(1), 7).to_string();
+    for (component, function, fields) in [
+        ("http", "request", r#"{"url": "https://api.example"}"#),
+        ("file", "read", r#"{"path": "a.csv"}"#),
+    ] {
+        let mut step = step_of(ServedTask::default());
+        step.task = Task {
+            flow_id: flow.clone(),
+            component: component.into(),
+            function: function.into(),
+            fields: fields.into(),
+            ..Task::default()
+        };
+        let (attempts, site) = (Attempts::default(), Probe::default());
+        let (Ended::Failed(error), _) = attempts.run_any(&site, &mut step).await else {
+            panic!("{component} has not asked for its client");
+        };
+        assert_eq!(error.message, flow, "{component}");
+    }
+}
