@@ -360,6 +360,7 @@ fn built_in(id: u32) -> Option<Kind> {
         114 | 3802 => Kind::Json,
         700 | 701 => Kind::Float,
         1082 => Kind::Date,
+        1083 => Kind::TimeOfDay,
         1114 => Kind::Local,
         1184 => Kind::Instant,
         1700 => Kind::Decimal,
@@ -389,10 +390,42 @@ fn parameter(value: &Value, kind: Kind, is_list: bool) -> Result<Cow<'_, str>, F
         )
         .into(),
         // PostgreSQL would ignore the offset.
-        Value::String(text) if kind == Kind::Local => match time::read(text) {
-            Some((utc, true)) => utc.to_string().into(),
-            _ => text.into(),
-        },
+        Value::String(text) if matches!(kind, Kind::Local | Kind::TimeOfDay) => {
+            match time::read(text) {
+                Some((utc, true)) => utc.to_string().into(),
+                None if time::has_other_zone(text) => {
+                    let reason = "a column without a zone would ignore the zone of this time: leave it out, or write the time like 2026-12-01T10:00:00+02:00";
+                    return Err(Fault::field("fields", reason));
+                }
+                _ => text.into(),
+            }
+        }
         _ => value::text(value),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zone_is_never_dropped() {
+        for (text, is_accepted) in [
+            ("2026-01-01T10:00:00+02:00", true),
+            ("Thu, 01 Jan 2026 10:00:00 GMT", true),
+            ("10:00:00.5 pm +00:00", true),
+            ("-infinity", true),
+            ("Thu, 01 Jan 2026 10:00:00 +0200", false),
+            ("2026-01-01 10:00 Europe/Berlin", false),
+            ("10:00:00-02:00", false),
+        ] {
+            for kind in [Kind::Local, Kind::TimeOfDay] {
+                assert_eq!(
+                    parameter(&text.into(), kind, false).is_ok(),
+                    is_accepted,
+                    "{text}"
+                );
+            }
+        }
+    }
 }

@@ -33,6 +33,18 @@ pub fn read(text: &str) -> Option<(NaiveDateTime, bool)> {
     ))
 }
 
+/// Returns whether an offset or a zone other than UTC follows the time of day in a text of any format.
+pub fn has_other_zone(text: &str) -> bool {
+    let rest = text.split_once(':').map_or("", |(_, rest)| rest);
+    let offset = rest.split_once(['+', '-']).map_or("", |(_, offset)| offset);
+    let is_neutral = |word: &str| {
+        let neutral = ["", "Z", "UTC", "GMT", "AM", "PM", "AD", "BC"];
+        neutral.iter().any(|it| it.eq_ignore_ascii_case(word))
+    };
+    offset.contains(|one| matches!(one, '1'..='9'))
+        || !rest.split(|one: char| !one.is_alphabetic()).all(is_neutral)
+}
+
 /// Returns the earliest time that the clocks of a zone show from a moment on.
 ///
 /// That is their time at this moment, except before they are set back. Then the same hour comes again, and its rows

@@ -28,6 +28,8 @@ pub enum Kind {
     Local,
     /// A time with a zone.
     Instant,
+    /// PostgreSQL's `time`, which has neither a date nor a zone.
+    TimeOfDay,
     Bytes,
     Json,
 }
@@ -73,7 +75,7 @@ impl Column {
             (None, Decimals::Number) => Err(self.rounded()),
         };
         Ok(match self.kind {
-            Kind::Unknown | Kind::Text | Kind::Choice | Kind::Date => text.into(),
+            Kind::Unknown | Kind::Text | Kind::Choice | Kind::Date | Kind::TimeOfDay => text.into(),
             Kind::Bool => (text == "t").into(),
             Kind::Integer => exact(integer(text))?,
             Kind::Decimal if decimals == Decimals::Text => text.into(),
