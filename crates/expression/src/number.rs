@@ -42,10 +42,12 @@ pub(crate) fn to_text(number: f64) -> String {
     format!("{sign}{}.{}", &digits[..point], &digits[point..])
 }
 
-/// Returns a number of a JSON value as text, as `$string` writes it.
+/// Returns a number of a JSON value as text, as `$string` writes it. But large fractions are not rounded.
 #[must_use]
 pub fn text_of_number(number: &serde_json::Number) -> String {
     match number.as_f64().filter(|_| number.is_f64()) {
+        // With 15 digits, a Unix time would lose its microseconds.
+        Some(double) if double.abs() >= 1e9 => to_text(double),
         Some(double) => to_text(to_precision_15(double)),
         None => number.to_string(),
     }
