@@ -464,16 +464,21 @@ async fn server_without_access_control_needs_no_login() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn connection_is_authorized_only_in_the_browser_of_the_person_who_asked() -> Result<()> {
-    authorize(false).await
+    authorize(&[]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleted_account_completes_no_authorization() -> Result<()> {
-    authorize(true).await
+    authorize(&["delete", "user", "ada"]).await
 }
 
-/// Lets Ada authorize a connection. Her account may be deleted while she is at the provider.
-async fn authorize(is_deleted: bool) -> Result<()> {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ended_login_completes_no_authorization() -> Result<()> {
+    authorize(&["user", "password", "ada"]).await
+}
+
+/// Lets Ada authorize a connection. Another administrator may run a command while she is at the provider.
+async fn authorize(meanwhile: &[&str]) -> Result<()> {
     let provider = Provider::start(3_600).await?;
     let settings = "[access]\nrequired = true";
     let cluster = Cluster::builder(1).settings(settings);
@@ -523,15 +528,17 @@ async fn authorize(is_deleted: bool) -> Result<()> {
     provider.expect(&query["code_challenge"]);
     // Ada sends the address of the provider to somebody else, who signs in there.
     let back = format!("/oauth/callback?code=c&state={}", query["state"]);
-    if is_deleted {
+    if !meanwhile.is_empty() {
         let config = cluster.node(1).config.display().to_string();
         let create = ["admin", "create", "bob", "--config", &config];
         let bob = cluster.cli().run(&create).await?.success()?.stdout;
-        let mut delete = cluster.cli().command(&["delete", "user", "ada"]);
-        let deleted = delete.env("TIDEMILL_TOKEN", bob.trim()).output().await?;
-        ensure!(deleted.status.success(), "{deleted:?}");
+        std::fs::write(file.path(), "another long password 7")?;
+        let mut command = cluster.cli().command(meanwhile);
+        command.stdin(file.reopen()?);
+        let output = command.env("TIDEMILL_TOKEN", bob.trim()).output().await?;
+        ensure!(output.status.success(), "{output:?}");
     }
-    let of_ada = if is_deleted { 400 } else { 200 };
+    let of_ada = if meanwhile.is_empty() { 200 } else { 400 };
     for (browser, expected) in [(&mut stranger, 403), (&mut ada, of_ada)] {
         let page = browser.get(&node, &back).await?;
         ensure!(page.status == expected, "{page:?}");

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, ensure};
+use futures::future::{FutureExt as _, join_all};
 use reqwest::{
     StatusCode,
     header::{COOKIE, LOCATION, SET_COOKIE},
@@ -522,5 +523,34 @@ async fn login_that_has_ended_or_is_limited_connects_nobody() -> Result<()> {
 
     let ada = user(&admin, "ada").await.context("the user ada")?;
     ensure!(ada.identity.is_none(), "somebody is connected with Ada");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_password_ends_logins_that_are_on_their_way() -> Result<()> {
+    let provider = Provider::start().await?;
+    let (cluster, admin) = start(1, provider.issuer()).await?;
+    let node = cluster.node(1).http.clone();
+    provider.set_claims(json!({ "sub": "m-1", "preferred_username": "mallory" }));
+    let mut browser = Browser::open()?;
+    let stolen = log_in_with_password(&cluster, &admin).await?;
+    browser.cookies.insert("tidemill".to_owned(), stolen);
+    let back = browser.begin_to_connect(&node).await?;
+    browser.get(&node, &back).await?;
+    let mut browsers = Vec::new();
+    for _ in 0..8 {
+        let mut browser = Browser::open()?;
+        browser.log_in(&node, &node).await?;
+        browsers.push(browser);
+    }
+    let repeating = browsers
+        .iter_mut()
+        .map(async |browser| while browser.log_in(&node, &node).await.is_ok() {});
+    let repeating = join_all(repeating).map(Ok);
+    tokio::try_join!(log_in_with_password(&cluster, &admin), repeating)?;
+    for browser in browsers {
+        let known = who_am_i(&cluster, browser.token()?).await;
+        ensure!(known.is_err(), "Mallory is still {known:?}");
+    }
     Ok(())
 }

@@ -245,7 +245,7 @@ async fn answer(node: &Arc<Node>, mut stream: UnixStream, key: &str) -> anyhow::
     let Request { name, invite, .. } = request;
     let by = format!("system user {user} on node {}", node.config.node_id);
     let tenant = TenantId::DEFAULT_NAME.to_owned();
-    let answer = match recover_anywhere(node, tenant, name, by, invite).await {
+    let answer = match recover_anywhere(node, tenant, name, &operator(&by), invite).await {
         Ok(token) => Ok(AdminToken {
             text: token.expose().to_owned(),
             url: if invite {
@@ -334,6 +334,14 @@ async fn create_first(node: &Arc<Node>) {
     }
 }
 
+/// Returns the scope of somebody who needs no account, because they have access to a node's machine.
+fn operator(actor: &str) -> Scope {
+    Scope {
+        actor: actor.into(),
+        ..Scope::open()
+    }
+}
+
 /// Returns a token for an administrator. It has no hash yet.
 fn lasting_token() -> Token {
     let valid_ms = u64::from(TOKEN_DAYS) * 24 * 60 * 60 * 1_000;
@@ -367,12 +375,12 @@ fn recover_request(
 }
 
 /// Creates or resets an administrator of a tenant, and returns the new token. With `invite`, this is an invitation.
-/// Works on every node. `by` is the actor in the journal.
+/// Works on every node.
 pub async fn recover_anywhere(
     node: &Arc<Node>,
     tenant: String,
     name: String,
-    by: String,
+    by: &Scope,
     invite: bool,
 ) -> Result<TokenText, Status> {
     let (text, token) = if invite {
@@ -385,20 +393,24 @@ pub async fn recover_anywhere(
     } else {
         (new_token(), lasting_token())
     };
-    let request = recover_request(tenant, name, text.expose(), token, by);
-    request.ask_catalog(node).await?;
+    let request = recover_request(tenant, name, text.expose(), token, by.actor.to_string());
+    request.ask_leader(node, &node.catalog, Some(by)).await?;
     Ok(text)
 }
 
 impl PeerCall<Node> for RecoverAdminRequest {
     /// Creates or resets an administrator.
-    async fn serve(self, node: &Arc<Node>, _: Option<&Scope>) -> CheckResult<RecoverAdminResponse> {
+    async fn serve(
+        self,
+        node: &Arc<Node>,
+        client: Option<&Scope>,
+    ) -> CheckResult<RecoverAdminResponse> {
         let command = CatalogCommand::RecoverAdmin(RecoverAdmin {
             tenant: self.tenant,
             name: self.name,
             token: self.token.unwrap_or_default(),
             only_new: self.only_new,
-            by: self.by,
+            by: client.cloned().unwrap_or_else(|| operator(&self.by)),
             request_id: self.request_id,
         });
         let reply = node.catalog.ask(command).await?;

@@ -21,6 +21,7 @@ impl PeerCall<Node> for AdmitPersonRequest {
             name,
             display_name,
             request_id,
+            login,
         } = self;
         let identity = identity.unwrap_or_default();
         let command = CatalogCommand::AdmitPerson(AdmitPerson {
@@ -30,6 +31,7 @@ impl PeerCall<Node> for AdmitPersonRequest {
             name,
             display_name,
             request_id,
+            login,
         });
         node.catalog.ask(command).await?;
         // The person may have lost roles, and the session that begins now must be valid on all nodes.

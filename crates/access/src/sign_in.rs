@@ -22,6 +22,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use axum::http::HeaderMap;
+use tidemill_core::Rejection;
 use tidemill_leader::actor::AskError;
 use tidemill_leader::peer::SCOPE;
 use tidemill_node::clock;
@@ -74,15 +75,7 @@ impl Credential {
         {
             return Ok(());
         }
-        // The usual text says that nothing has happened, which is wrong for a stream of starts.
-        let text =
-            "the permissions of the account have changed; call again, with the same request id";
-        let usual = Status::from(AskError::Unavailable(text.into()));
-        Err(Status::with_details(
-            usual.code(),
-            text,
-            usual.details().to_vec().into(),
-        ))
+        Err(AskError::Rejected(Rejection::AccessChanged).into())
     }
 }
 

@@ -163,7 +163,7 @@ impl Table {
                     environments: (!environments.is_empty()).then(|| Arc::new(environments)),
                     needed: Permissions::default(),
                     withheld: all.without(limit),
-                    token: None,
+                    token: Some(hash.mark()),
                 };
                 let known = KnownToken::new(scope, account.is_disabled, name, created_at, &token);
                 self.tokens.insert(hash, known);
@@ -267,26 +267,10 @@ impl Table {
         own.is_some_and(|own| own.accounts.contains_key(principal))
     }
 
-    /// Returns whether an account exists, is not disabled, and has a permission in the environment with this stored name.
-    pub fn account_has(
-        &self,
-        tenant: TenantId,
-        actor: &str,
-        permission: &str,
-        environment: &str,
-    ) -> bool {
-        let has = || {
-            let own = self.tenants.get(&tenant)?;
-            let account = own.accounts.get(actor).filter(|it| !it.is_disabled)?;
-            let (everywhere, environments) = own.by_environment(account);
-            let there = environments.get(environment).copied().unwrap_or_default();
-            Some(
-                everywhere
-                    .and(there)
-                    .contains(Permissions::named(permission)?),
-            )
-        };
-        has() == Some(true)
+    /// Returns the caller who has the token with this [mark](TokenHash::mark), if it is valid. Searches all tokens.
+    pub fn holder(&self, mark: u64, now: Timestamp) -> Option<&Scope> {
+        let hash = self.tokens.keys().find(|hash| hash.mark() == mark)?;
+        Some(&self.token(hash, now).ok()?.scope)
     }
 
     /// Returns whether the caller's workers may run the steps of a component.

@@ -50,7 +50,7 @@ use crate::{
     journal::{self, ChangeJournal},
     jumps::Jumps,
     quarantine::{Aside, contain},
-    resource::{Resources, limit_to_present},
+    resource::{Resources, has_lost_access},
     write_buffer::{Damage, Rows, WriteBuffer},
 };
 
@@ -265,17 +265,9 @@ impl Decider for Catalog {
 impl Catalog {
     fn carry_out(
         &mut self,
-        mut command: CatalogCommand,
+        command: CatalogCommand,
         rows: &dyn Rows,
     ) -> Result<CatalogReply, DecideError> {
-        // These commands decide who may do what afterwards.
-        if let CatalogCommand::ApplyResource { scope, .. }
-        | CatalogCommand::DeleteResource { scope, .. }
-        | CatalogCommand::SetPassword { scope, .. }
-        | CatalogCommand::ChangeOwners { scope, .. } = &mut command
-        {
-            limit_to_present(scope, Resources::new(scope.tenant, &self.writes, rows))?;
-        }
         match command {
             CatalogCommand::Apply(command) => self.apply(command, rows),
             CatalogCommand::Patch(command) => self.patch(command, rows),
@@ -405,7 +397,7 @@ impl Catalog {
     }
 
     /// Returns the first answer if the caller has used this request id before. Rejects the id if it was used for a different
-    /// request.
+    /// request. For a new request, [checks the caller](Self::check_caller).
     fn repeated(
         &self,
         scope: &Scope,
@@ -424,7 +416,18 @@ impl Catalog {
                 Some(_) => return Err(Rejection::RequestIdReused(request_id.into()).into()),
             }
         }
+        // Only now, because the first request may itself have taken the caller's permissions.
+        self.check_caller(scope, rows)?;
         Ok(None)
+    }
+
+    /// Rejects a command whose caller has lost access while it was on its way. Otherwise, an administrator who asks for
+    /// the own role again and again would get it back right after a demotion.
+    fn check_caller(&self, scope: &Scope, rows: &dyn Rows) -> Result<(), DecideError> {
+        if has_lost_access(scope, Resources::new(scope.tenant, &self.writes, rows))? {
+            return Err(Rejection::AccessChanged.into());
+        }
+        Ok(())
     }
 
     /// Stores the answer to a request, for later requests of the same caller with the same id.

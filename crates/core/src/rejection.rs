@@ -270,6 +270,9 @@ pub enum Rejection {
     /// The secrets in the request are encrypted with a key that has just been replaced.
     #[error("the key for the secrets of this tenant has just been replaced; repeat the request")]
     SealReplaced,
+    /// The caller has lost its token or a permission since the call began. A new call gets the exact reason.
+    #[error("the permissions of the account have changed; call again, with the same request id")]
+    AccessChanged,
     /// The flow is archived for good.
     #[error("flow {0} is archived: it cannot be changed or started any more")]
     CodeArchived(FlowId),
@@ -366,6 +369,7 @@ impl Rejection {
             Self::LastAdministrator(_) => "TM0144",
             Self::NoSecretsKey(_) => "TM0145",
             Self::SealReplaced => "TM0146",
+            Self::AccessChanged => "TM0125",
             Self::CodeArchived(_) => "TM0147",
             Self::CodeNotLoaded { .. } => "TM0148",
             Self::Damaged(_) => "TM0149",
@@ -389,9 +393,10 @@ impl Rejection {
             | Self::PermissionMissing { .. }
             | Self::RoleMissing { .. }
             | Self::PermissionElsewhere { .. } => ErrorClass::NotAllowed,
-            Self::FlowBusy { .. } | Self::SealReplaced | Self::DiskFull(_) => {
-                ErrorClass::Unavailable
-            }
+            Self::FlowBusy { .. }
+            | Self::SealReplaced
+            | Self::AccessChanged
+            | Self::DiskFull(_) => ErrorClass::Unavailable,
             Self::BacklogFull { .. } | Self::KeyFull { .. } => ErrorClass::Overloaded,
             Self::FlowNotActive(_)
             | Self::RequestIdReused(_)

@@ -51,7 +51,7 @@ pub use self::{
 };
 pub(crate) use self::{
     connection::keeps_tokens,
-    grant::limit_to_present,
+    grant::has_lost_access,
     secret::{check_seals, keep_secrets},
     service_account::require_all_components,
     settings::SET_AGAIN,

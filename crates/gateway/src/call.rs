@@ -334,16 +334,6 @@ impl<C: Call> Handle for C {
         } else {
             CallKind::Read
         };
-        let is_change_of_catalog = C::IS_WRITE && partition.partition().is_catalog();
-        let marked = caller
-            .credential
-            .filter(|_| is_change_of_catalog)
-            .map(|credential| {
-                let mut marked = Box::new(caller.clone());
-                marked.scope.token = Some(credential.mark());
-                marked
-            });
-        let caller = marked.as_deref().unwrap_or(caller);
         let local = |partition| self.serve(&checked, Leader::new(caller, partition));
         let remote = |channel| caller.forward(channel, self.clone());
         let node = &caller.gateway.node;

@@ -48,7 +48,7 @@ use tonic::{Code, Status};
 use self::{
     attempts::{Attempts, Caller, FailureLog, remember},
     claims::Person,
-    connecting::Connecting,
+    connecting::{Connecting, is_connected},
     pending::{PENDING_MS, Pending, Seal},
     provider::{Provider, REASON_CHARS_MAX},
 };
@@ -323,6 +323,7 @@ impl SignOn {
             connect: connect.map_or_else(String::new, |connecting| connecting.user.clone()),
             name,
             display_name,
+            login: connect.and_then(|connecting| connecting.mark),
             request_id: format!("login-{:032x}", rand::random::<u128>()),
         };
         let admitted = request.ask_catalog(&gateway.node.below).await?;
@@ -342,8 +343,8 @@ impl SignOn {
                 link,
             ));
         }
+        let subject = request.identity.unwrap_or_default().subject;
         if !admitted.has_role {
-            let subject = request.identity.unwrap_or_default().subject;
             groups.truncate(GROUPS_SHOWN_MAX);
             tracing::warn!(
                 subject,
@@ -354,7 +355,10 @@ impl SignOn {
         }
         let tenant = TenantId(admitted.tenant);
         // Only a login without a limit can connect a person, so this one needs none.
-        let token = start_session(gateway, tenant, &admitted.user, Vec::new()).await?;
+        let token = start_session(gateway, tenant, &admitted.user, Vec::new(), |user| {
+            is_connected(user, &subject)
+        })
+        .await?;
         let cookies = self.callers.cookies;
         let mut response = go_on(cookies.set(&token), &pending.next);
         let headers = response.headers_mut();

@@ -31,6 +31,7 @@ fn with(caller: &Caller, permission: &str) -> Caller {
     let added = Permissions::named(permission).expect("the permission exists");
     let scope = Scope {
         permissions: caller.scope.permissions.and(added),
+        token: None,
         ..caller.scope.clone()
     };
     Caller {
@@ -56,11 +57,15 @@ fn system(gateway: &Arc<GatewayState>, tenant: TenantId, actor: &str) -> Caller 
 /// Logs a person in with a browser who has proved to be this user. Works on every node. Give the token to the browser
 /// with [`Cookies::set`](tidemill_access::Cookies::set). `limit` names the permissions that the login can have at most. Empty
 /// means all of the user.
+///
+/// `is_proven` tells whether the proof still holds for the user. A new password ends only the logins that exist, so one that
+/// was on its way must not reach the browser.
 pub(super) async fn start_session(
     gateway: &Arc<GatewayState>,
     tenant: TenantId,
     user: &str,
     limit: Vec<String>,
+    is_proven: impl FnOnce(&Resource) -> bool,
 ) -> Result<TokenText, Status> {
     let caller = system(gateway, tenant, &format!("user:{user}"));
     let request = CreateTokenRequest {
@@ -77,6 +82,12 @@ pub(super) async fn start_session(
         .ok_or_else(|| Status::unavailable("the token was lost on the way: log in again"))?;
     // The user may be disabled.
     gateway.node.access.introspect(token.expose()).await?;
+    let now = resource_of_login(gateway, tenant, User::INFO.name, user).await?;
+    if !now.as_ref().is_some_and(is_proven) {
+        return Err(Status::unauthenticated(
+            "the user has just changed: log in again",
+        ));
+    }
     Ok(token)
 }
 

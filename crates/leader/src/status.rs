@@ -62,7 +62,7 @@ pub fn status(error: AskError) -> Status {
                     });
                     details.set_bad_request(that_fit(all));
                 }
-                Rejection::FlowBusy { .. } | Rejection::SealReplaced => {
+                Rejection::FlowBusy { .. } | Rejection::SealReplaced | Rejection::AccessChanged => {
                     details.set_retry_info(Some(RETRY_AFTER));
                 }
                 Rejection::BacklogFull { .. }

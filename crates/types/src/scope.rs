@@ -44,7 +44,8 @@ pub struct Scope {
     /// Permissions that the caller's account has, but this login or token lacks. Only error messages and `whoami` use them,
     /// and only the node that the client has called knows them.
     pub withheld: Permissions,
-    /// The [mark](crate::token::mark) of the caller's token. Only set for changes of the catalog, which checks the token again.
+    /// The [mark](crate::token::mark) of the token that gives these permissions. The catalog checks it again for each change.
+    /// `None` if the server has chosen the permissions, or if a node with an older release has forwarded the call.
     pub token: Option<u64>,
 }
 

@@ -1,7 +1,10 @@
 //! A token that has ended gets nothing more, also in calls that were already waiting.
 
-use tidemill_sdk::api::{PollTasksRequest, PollTasksResponse, WaitExecutionRequest};
-use tidemill_tests::workspace;
+use tidemill_sdk::api::{
+    Agent, InviteMachineRequest, PollTasksRequest, PollTasksResponse, RecordEventRequest,
+    WaitExecutionRequest,
+};
+use tidemill_tests::{journal::Chain, workspace};
 
 use super::*;
 
@@ -34,6 +37,24 @@ fn of<M: tidemill_api::Method>(message: &M) -> Call {
         path: M::PATH,
         message: message.encode_to_vec(),
         permission: M::PERMISSION,
+    }
+}
+
+fn with_role(role: &str) -> Spec {
+    let grants = vec![Grant {
+        role: role.into(),
+        environments: Vec::new(),
+    }];
+    Spec::User(User {
+        grants,
+        ..User::default()
+    })
+}
+
+fn of_bob() -> TokenSpec {
+    TokenSpec {
+        owner: Some(Owner::User("bob".into())),
+        ..TokenSpec::default()
     }
 }
 
@@ -144,12 +165,8 @@ async fn calls_that_wait_end_with_their_token() -> Result<()> {
         })
     };
     guarded.apply("bob", admin(false)).await?;
-    let of_bob = TokenSpec {
-        owner: Some(Owner::User("bob".into())),
-        ..TokenSpec::default()
-    };
     let deleted = guarded.limited("deleted", Vec::new()).await?;
-    let disabled = guarded.token("disabled", of_bob).await?;
+    let disabled = guarded.token("disabled", of_bob()).await?;
     let valid = guarded.limited("valid", Vec::new()).await?;
     let (mut ending, mut staying) = (Vec::new(), Vec::new());
     for channel in guarded.channels()? {
@@ -237,22 +254,8 @@ async fn thief_of_a_worker_token_gets_and_keeps_no_task_after_its_end() -> Resul
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_method_keeps_the_permissions_from_the_arrival_of_its_headers() -> Result<()> {
     let guarded = Guarded::start().await?;
-    let with_role = |role: &str| {
-        let grants = vec![Grant {
-            role: role.into(),
-            environments: Vec::new(),
-        }];
-        Spec::User(User {
-            grants,
-            ..User::default()
-        })
-    };
     guarded.apply("bob", with_role("admin")).await?;
-    let of_bob = TokenSpec {
-        owner: Some(Owner::User("bob".into())),
-        ..TokenSpec::default()
-    };
-    let token = guarded.token("bob", of_bob).await?;
+    let token = guarded.token("bob", of_bob()).await?;
     let channel = guarded.channels()?.remove(0);
     let (go, is_demoted) = tokio::sync::oneshot::channel::<()>();
     let is_demoted = is_demoted.shared();
@@ -279,5 +282,44 @@ async fn no_method_keeps_the_permissions_from_the_arrival_of_its_headers() -> Re
             status.code() == Code::PermissionDenied || status.message().contains("have changed");
         ensure!(is_rejected, "{}: {status:?}", one.path);
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn journal_has_no_change_by_an_account_after_its_deletion() -> Result<()> {
+    let guarded = Guarded::start().await?;
+    guarded.apply("office", Agent::default().into()).await?;
+    guarded.apply("bob", with_role("admin")).await?;
+    let token = guarded.token("bob", of_bob()).await?;
+    let changes = [
+        of(&InviteMachineRequest {
+            agent: "office".into(),
+            request_id: String::new(),
+        }),
+        of(&RecordEventRequest {
+            name: "tried".into(),
+            service: "shop".into(),
+            payload: "{}".into(),
+            request_id: String::new(),
+        }),
+    ];
+    let channels = guarded.channels()?;
+    for change in &changes {
+        let status = call(channels[0].clone(), change, Some(&token)).await?;
+        ensure!(status.code() == Code::Ok, "{status:?}");
+    }
+    let repeat = async |channel: &Channel, change| {
+        while call(channel.clone(), change, Some(&token)).await?.code() == Code::Ok {}
+        anyhow::Ok(())
+    };
+    let pairs = channels.iter().cycle().zip(changes.iter().cycle());
+    let repeating = pairs
+        .take(24)
+        .map(|(channel, change)| repeat(channel, change));
+    tokio::try_join!(guarded.delete("user", "bob"), try_join_all(repeating))?;
+    let records = Chain::read(&guarded.admin, 0).await?.records;
+    let deleted = records.iter().position(|it| it.kind == "user.deleted");
+    let later = &records[deleted.context("no deletion")?..];
+    ensure!(later.iter().all(|it| it.actor != "user:bob"), "{later:?}");
     Ok(())
 }

@@ -245,6 +245,7 @@ fn apply(
             state,
             verifier,
             redirect_url,
+            token,
             by,
             request_id: _,
         } => {
@@ -255,6 +256,7 @@ fn apply(
                 expires_at: now.plus_millis(CONNECTION_AUTHORIZATION_MS_MAX),
                 attempt: 0,
                 by: by.clone(),
+                token: *token,
             });
         }
         TokenChange::UseCode { state, attempt } => {

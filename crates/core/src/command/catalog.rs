@@ -300,8 +300,8 @@ pub struct RecoverAdmin {
     pub token: tidemill_api::v1::Token,
     /// Changes nothing if the user exists.
     pub only_new: bool,
-    /// Who has asked for it: the actor in the journal of the tenant `default`.
-    pub by: String,
+    /// Who has asked for it. Belongs to the tenant `default`, whatever tenant the administrator belongs to.
+    pub by: Scope,
     /// Makes the request safe to repeat.
     pub request_id: String,
 }
@@ -320,6 +320,8 @@ pub struct AdmitPerson {
     pub identity: tidemill_api::v1::ExternalIdentity,
     /// Connects the person with this existing user, who has asked for it.
     pub connect: Option<String>,
+    /// The [mark](tidemill_types::token::mark) of the login with which that user has asked.
+    pub login: Option<u64>,
     /// Name of a new user. If the name is taken, the user gets a similar one.
     pub name: String,
     /// Display name of a new user.

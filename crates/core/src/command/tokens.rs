@@ -59,6 +59,8 @@ pub enum TokenChange {
         verifier: String,
         /// The URL to which the browser returns.
         redirect_url: String,
+        /// The mark of the token with which it was requested, or 0.
+        token: u64,
         /// The actor who requested it, as in the journal.
         by: String,
         /// The id of the request.

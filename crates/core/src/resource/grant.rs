@@ -1,9 +1,6 @@
 //! Grants: the roles of users and service accounts.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidemill_api::v1::{Environment, Grant, Role, resource::Spec};
 use tidemill_flow::code;
@@ -15,7 +12,7 @@ use tidemill_types::{
     token::mark,
 };
 
-use super::{Problems, Reference, Resources, account_id, micros, role, token, user};
+use super::{Problems, Reference, Resources, account_id, role, token, user};
 use crate::{DecideError, write_buffer::Damage};
 
 /// Checks that each grant names a role, and that no role is there twice.
@@ -121,23 +118,18 @@ pub fn by_environment(
     (everywhere, environments)
 }
 
-/// Takes the permissions from a caller that its account or its token has lost while the command was on its way.
-/// Otherwise, an administrator who asks for the own role again and again would get it back right after a demotion.
-pub(crate) fn limit_to_present(scope: &mut Scope, resources: Resources<'_>) -> Result<(), Damage> {
-    // Without that time, the server itself acts in the name of the account, such as for a login.
-    let Some(id) = account_id(&scope.actor).filter(|_| scope.created_at.0 != 0) else {
-        return Ok(());
+/// Returns whether the caller has lost its token or a permission since a gateway has accepted the call.
+pub(crate) fn has_lost_access(scope: &Scope, resources: Resources<'_>) -> Result<bool, Damage> {
+    let (Some(token), Some(id)) = (scope.token, account_id(&scope.actor)) else {
+        return Ok(false);
     };
-    let stored = resources.stored(&id)?;
-    let same = stored.filter(|it| it.created_at.as_ref().map(micros) <= Some(scope.created_at));
-    let grants = match same.and_then(|it| it.spec) {
+    let grants: Vec<_> = match resources.stored(&id)?.and_then(|it| it.spec) {
         Some(Spec::User(user)) if !user.disabled => user::grants(&user).cloned().collect(),
         Some(Spec::ServiceAccount(service)) if !service.disabled => service.grants,
-        _ => Vec::new(),
+        _ => return Ok(true),
     };
-    let limit = match scope.token {
-        Some(token) => limit_of_token(&id, token, resources)?,
-        None => Permissions::ALL,
+    let Some(limit) = limit_of_token(&id, token, resources)? else {
+        return Ok(true);
     };
     let mut roles = BTreeMap::<_, Permissions>::new();
     for grant in &grants {
@@ -145,28 +137,28 @@ pub(crate) fn limit_to_present(scope: &mut Scope, resources: Resources<'_>) -> R
         roles.insert(grant.role.as_str(), role::permissions(&role.permissions));
     }
     let (everywhere, environments) = by_environment(&grants, |name| roles[name].limited_to(limit));
-    scope.permissions = scope.permissions.limited_to(everywhere);
-    for (name, own) in scope.environments.iter_mut().flat_map(Arc::make_mut) {
+    let mut before = scope.environments.iter().flat_map(|all| all.iter());
+    let has_lost_somewhere = before.any(|(name, had)| {
         let there = environments.get(name).copied().unwrap_or_default();
-        *own = own.limited_to(everywhere.and(there));
-    }
-    Ok(())
+        !everywhere.and(there).contains(*had)
+    });
+    Ok(has_lost_somewhere || !everywhere.contains(scope.permissions))
 }
 
-/// Returns the permissions that the token of an account with this mark can have. A deleted one has none.
+/// Returns the permissions that the token of an account with this mark can have, unless it is deleted.
 fn limit_of_token(
     account: &ResourceId,
     wanted: u64,
     resources: Resources<'_>,
-) -> Result<Permissions, Damage> {
+) -> Result<Option<Permissions>, Damage> {
     for part in resources.users_of(account, usize::MAX)? {
         if let Some(Spec::Token(token)) = resources.stored(&part)?.and_then(|it| it.spec)
             && mark(&token.hash) == wanted
         {
-            return Ok(token::permissions(&token, Permissions::ALL));
+            return Ok(Some(token::permissions(&token, Permissions::ALL)));
         }
     }
-    Ok(Permissions::default())
+    Ok(None)
 }
 
 /// Checks that the caller has all permissions of an account, before and after a change. There are no grants before the

@@ -23,7 +23,7 @@ impl Handle for CreateAdminRequest {
                 "must be another tenant; for this one, run `tidemill admin create` on a node";
             return Err(invalid("tenant", reason).into());
         }
-        let by = caller.scope.actor.to_string();
+        let by = &caller.scope;
         let token = admin::recover_anywhere(&caller.gateway.node, tenant, name, by, false).await?;
         Ok(CreateAdminResponse {
             text: token.expose().to_owned(),

@@ -13,7 +13,7 @@ use tidemill_access::{Cookie, Cookies};
 use tidemill_leader::actor::AskError;
 use tidemill_rows::Hash;
 use tidemill_steps::oauth::{START_PATH, begun, provider_url, read_state};
-use tidemill_types::{Permissions, Scope, environment, limits::CONNECTION_AUTHORIZATION_MS_MAX};
+use tidemill_types::{Scope, environment, limits::CONNECTION_AUTHORIZATION_MS_MAX};
 use tonic::{Code, Status};
 
 use crate::{HttpCallers, late::starting, pages::see_other};
@@ -98,13 +98,14 @@ pub(super) fn has_begun(cookies: Cookies, headers: &HeaderMap, hash: Hash) -> bo
 fn may_continue(by: &str, connection: &str, person: &Scope) -> bool {
     let environment = environment::split(connection).map_or("", |(_, environment)| environment);
     // The person may have lost the permission since then.
-    let held = person.permissions_in(environment);
-    let is_allowed = Permissions::named(PERMISSION).is_some_and(|needed| held.contains(needed));
+    let is_allowed = person.has_in(PERMISSION, environment);
     is_allowed && (!by.starts_with("user:") || by == &*person.actor)
 }
 
 #[cfg(test)]
 mod tests {
+    use tidemill_types::Permissions;
+
     use axum::http::header::COOKIE;
 
     use super::*;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use tidemill_core::resource::is_full_login;
-use tidemill_proto::v1::resource::Spec;
+use tidemill_proto::v1::{Resource, resource::Spec};
 use tidemill_types::TenantId;
 use tonic::Status;
 
@@ -20,6 +20,8 @@ pub(super) struct Connecting {
     pub user: String,
     /// Name of the login's token.
     pub login: String,
+    /// The mark of that token. Older releases do not set it.
+    pub mark: Option<u64>,
 }
 
 impl Connecting {
@@ -29,6 +31,7 @@ impl Connecting {
             tenant: person.scope.tenant.0,
             user: person.scope.actor.strip_prefix("user:")?.to_owned(),
             login: person.login.as_deref()?.to_owned(),
+            mark: person.scope.token,
         })
     }
 
@@ -46,4 +49,13 @@ impl Connecting {
         let account = format!("user:{}", self.user);
         Ok(token.is_some_and(|token| is_full_login(&token, &account)) && !user.disabled)
     }
+}
+
+/// Returns whether the person with this id at the provider may log in as the user.
+pub(super) fn is_connected(user: &Resource, subject: &str) -> bool {
+    let Some(Spec::User(user)) = &user.spec else {
+        return false;
+    };
+    let identity = user.identity.as_ref();
+    identity.is_some_and(|it| it.subject == subject && !it.disconnected)
 }

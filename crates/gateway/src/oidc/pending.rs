@@ -131,6 +131,7 @@ mod tests {
             tenant: 0,
             user: "ada".into(),
             login: "login-1".into(),
+            mark: Some(u64::MAX),
         };
         let pending = Pending::new("/flows".into(), Some(connecting), NOW);
         let cookie = Seal::new("orders", &options()).close(&pending);

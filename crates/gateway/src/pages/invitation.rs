@@ -143,10 +143,11 @@ async fn set_password(
     let Some(Spec::Token(invitation)) = invitation else {
         return Ok(None);
     };
+    let revision = found.unwrap_or_default().revision;
     let request = SetPasswordRequest {
         user: user.to_owned(),
         password: password.to_owned(),
-        expected_revision: found.unwrap_or_default().revision,
+        expected_revision: revision,
         ..SetPasswordRequest::default()
     };
     match answer(&caller, request).await {
@@ -155,6 +156,9 @@ async fn set_password(
         Err(error) => return Err(error),
     }
     // The password has the limit of the invitation, so this login has it too.
-    let session = start_session(gateway, tenant, user, invitation.permissions).await;
+    let session = start_session(gateway, tenant, user, invitation.permissions, |user| {
+        user.revision == revision + 1
+    })
+    .await;
     session.map(Some)
 }

@@ -18,7 +18,7 @@ const ENVIRONMENTS: &str = "tidemill-environments";
 /// Metadata of a forwarded call: when the client's account was created, in microseconds. Older releases do not send it.
 const CREATED_AT: &str = "tidemill-account-created-at";
 
-/// Metadata of a forwarded change of the catalog: the mark of the client's token. Older releases do not send it.
+/// Metadata of a forwarded call: the mark of the client's token. Older releases do not send it.
 const TOKEN: &str = "tidemill-token-mark";
 
 /// Returns a request for another node that contains the scope of the client.
@@ -130,6 +130,7 @@ mod tests {
         let limited = Scope {
             environments: Some(Arc::new(environments.into())),
             created_at: Timestamp(5),
+            token: Some(u64::MAX),
             ..scope("flows.read")
         };
         for scope in [Scope::open(), scope("flows.read"), limited] {

@@ -61,6 +61,8 @@ stored! {
         attempt: u64 = 5,
         /// The actor who began the authorization, as in the journal.
         by: String = 6,
+        /// The mark of that actor's token. 0 without access control, and in older releases.
+        token: u64 = 7,
     }
 }
 
@@ -107,6 +109,7 @@ mod tests {
                 expires_at: Timestamp(8),
                 attempt: 9,
                 by: "user:ada".into(),
+                token: u64::MAX,
             }),
         };
         assert_eq!(ConnectionTokenRow::from_bytes(row.to_bytes()), Ok(row));

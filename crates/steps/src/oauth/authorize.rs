@@ -22,7 +22,7 @@ use tidemill_proto::{
     v1::{AuthorizeConnectionResponse, ConnectionAuth},
 };
 use tidemill_rows::{Hash, table::AuthorizationRow};
-use tidemill_types::{PartitionId, Scope, TenantId, account, environment};
+use tidemill_types::{PartitionId, Scope, TenantId, environment};
 use tokio::time::{Instant, timeout};
 
 use super::{
@@ -92,6 +92,7 @@ pub async fn authorize(
         state: hash(&state),
         verifier: sealed.map_err(|status| AskError::Unavailable(status.message().to_owned()))?,
         redirect_url,
+        token: scope.token.unwrap_or_default(),
         by,
         request_id,
     };
@@ -152,10 +153,12 @@ async fn exchange(
     // Only now, because the provider may have taken long.
     let place = environment::split(&id.name).map_or("", |(_, place)| place);
     let table = node.access.table();
-    if account(&own.by).is_some()
-        && !table.account_has(id.tenant, &own.by, "connections.write", place)
-    {
-        return Ok(format!("{} may no longer change it", own.by));
+    let holder = table.holder(own.token, clock::now());
+    if own.token != 0 && !holder.is_some_and(|it| it.has_in("connections.write", place)) {
+        return Ok(format!(
+            "{} has logged out, or may no longer change it",
+            own.by
+        ));
     }
     let issued = IssuedTokens {
         life_ms,

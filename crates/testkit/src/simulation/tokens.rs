@@ -492,6 +492,7 @@ impl Simulation {
             state: state(id),
             verifier: String::new(),
             redirect_url: String::new(),
+            token: 0,
             by: "client".into(),
             request_id: String::new(),
         };

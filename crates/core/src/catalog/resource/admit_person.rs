@@ -4,7 +4,7 @@ use tidemill_api::{
     Kind as _,
     v1::{ExternalIdentity, Grant, Resource, Role, Tenant, User, resource::Spec},
 };
-use tidemill_types::{Scope, TenantId, limits::RESOURCE_NAME_CHARS_MAX};
+use tidemill_types::{Permissions, Scope, TenantId, limits::RESOURCE_NAME_CHARS_MAX};
 
 use super::{check_apply, check_rules, timestamp};
 use crate::{
@@ -39,6 +39,13 @@ impl Catalog {
             },
             ..Scope::open()
         };
+        // Otherwise, a thief could connect just after a new password has ended the stolen login.
+        let asking = Scope {
+            token: command.login,
+            permissions: Permissions::default(),
+            ..scope.clone()
+        };
+        self.check_caller(&asking, rows)?;
         let resources = Resources::new(scope.tenant, &self.writes, rows);
         let Some((before, after)) = check(&scope, resources, &command)? else {
             return Ok(CatalogReply::default());

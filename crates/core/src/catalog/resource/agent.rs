@@ -49,6 +49,7 @@ impl Catalog {
         } = &command;
         // Another machine may have joined with the same name since the first request.
         let AgentChange::Remove(machine) = change else {
+            self.check_caller(scope, rows)?;
             return self.change_machines(&command, rows);
         };
         let fingerprint = fingerprint("remove machine", &[agent.as_bytes(), machine.as_bytes()]);

@@ -38,7 +38,7 @@ impl Catalog {
             name,
             token,
             only_new,
-            by,
+            by: asking,
             request_id,
         } = command;
         let parts: [&[u8]; 4] = [
@@ -48,11 +48,6 @@ impl Catalog {
             &[u8::from(only_new)],
         ];
         let fingerprint = fingerprint("recover admin", &parts);
-        // The request comes from the tenant `default`, whatever tenant the administrator belongs to.
-        let asking = Scope {
-            actor: by.as_str().into(),
-            ..Scope::open()
-        };
         if let Some(reply) = self.repeated(&asking, &request_id, fingerprint, rows)? {
             return Ok(reply);
         }
@@ -81,7 +76,7 @@ impl Catalog {
                 tenant: asking.tenant,
                 request_id: &request_id,
                 detail: &format!("{name} in {tenant}"),
-                ..NewRecord::of(kind, &by)
+                ..NewRecord::of(kind, &asking.actor)
             });
         }
         let reply = CatalogReply {

@@ -21,7 +21,10 @@ fn recover_in(tenant: &str, name: &str, hash: u8, only_new: bool) -> CatalogComm
             ..Token::default()
         },
         only_new,
-        by: "system user 0 on node 2".into(),
+        by: Scope {
+            actor: "system user 0 on node 2".into(),
+            ..Scope::open()
+        },
         request_id: format!("{tenant} {name} {hash} {only_new}"),
     })
 }

@@ -2,23 +2,69 @@
 
 use tidemill_types::token::mark;
 
-use super::*;
-use crate::resource::micros;
+use super::{single_sign_on::connect, *};
+use crate::command::{AdmitPerson, AgentChange, ChangeAgent, RecoverAdmin};
+
+/// Returns a catalog with two administrators, and the scope of the token `eve`.
+fn with_eve() -> (Bench, Scope) {
+    let mut bench = Bench::new();
+    for name in ["ada", "eve"] {
+        bench.store(name, user(&["admin"])).expect("valid");
+    }
+    bench.store("eve", token("eve")).expect("valid");
+    let eve = Scope {
+        token: Some(mark(&token("eve").hash)),
+        ..caller(&Permissions::ALL.names().collect::<Vec<_>>())
+    };
+    (bench, eve)
+}
+
+fn commands(scope: &Scope) -> [CatalogCommand; 6] {
+    let (scope, id) = (|| scope.clone(), || "late".to_owned());
+    [
+        CatalogCommand::ApplyResource {
+            scope: scope(),
+            request: request("eve", user(&["admin"])),
+        },
+        CatalogCommand::SetPassword {
+            scope: scope(),
+            request: v1::SetPasswordRequest::default(),
+        },
+        CatalogCommand::ChangeCodeSettings {
+            scope: scope(),
+            request: v1::ChangeCodeSettingsRequest::default(),
+        },
+        CatalogCommand::Delete {
+            scope: scope(),
+            flow: "orders".into(),
+            request_id: id(),
+        },
+        CatalogCommand::ChangeAgent(ChangeAgent {
+            scope: scope(),
+            agent: "office".into(),
+            request_id: id(),
+            change: AgentChange::Invite(vec![9; 32].into()),
+        }),
+        CatalogCommand::RecoverAdmin(RecoverAdmin {
+            tenant: "default".into(),
+            name: "bob".into(),
+            token: token(""),
+            only_new: false,
+            by: scope(),
+            request_id: id(),
+        }),
+    ]
+}
 
 #[test]
-fn command_from_before_a_demotion_does_not_undo_it() {
-    let admin = || user(&["admin"]);
+fn command_from_before_a_demotion_changes_nothing() {
     let disabled = User {
         disabled: true,
-        ..admin()
+        ..user(&["admin"])
     };
     let limited = Token {
         permissions: vec!["access.write".into()],
         ..token("eve")
-    };
-    let further = |owner| Token {
-        hash: vec![8; 32].into(),
-        ..token(owner)
     };
     for (kind, after) in [
         ("user", Some(Spec::from(user(&["tenant-admin"])))),
@@ -27,31 +73,46 @@ fn command_from_before_a_demotion_does_not_undo_it() {
         ("token", Some(limited.into())),
         ("token", None),
     ] {
-        let mut bench = Bench::new();
-        for name in ["ada", "eve"] {
-            bench.store(name, admin()).expect("valid");
-        }
-        bench.store("eve", token("eve")).expect("valid");
-        let created_at = bench.resource("user", "eve").and_then(|it| it.created_at);
-        let eve = Scope {
-            actor: "user:eve".into(),
-            created_at: micros(&created_at.expect("a time")),
-            token: Some(mark(&token("eve").hash)),
-            ..Scope::open()
-        };
-        assert!(bench.send(eve.clone(), request("bob", admin())).is_ok());
+        let (mut bench, eve) = with_eve();
+        assert!(
+            bench
+                .send(eve.clone(), request("bob", user(&["admin"])))
+                .is_ok()
+        );
         let changed = match after {
             Some(spec) => bench.store("eve", spec),
             None => bench.remove(kind, "eve"),
         };
         assert!(changed.is_ok());
-        let undo = match kind {
-            "user" => request("eve", admin()),
-            _ => request("eve", token("eve")),
-        };
-        for request in [undo, request("t", further("ada"))] {
-            assert!(bench.send(eve.clone(), request).is_err(), "{kind}");
+        for command in commands(&eve) {
+            let answer = bench.ask(command.clone());
+            assert_eq!(answer, Err(Rejection::AccessChanged), "{command:?}");
         }
-        assert!(bench.set_password(eve, "ada", 1).is_err());
     }
+}
+
+#[test]
+fn repeated_demotion_of_oneself_gets_the_first_answer() {
+    let (mut bench, eve) = with_eve();
+    let demotion = ApplyResourceRequest {
+        request_id: "once".into(),
+        ..request("eve", user(&["viewer"]))
+    };
+    let first = bench.send(eve.clone(), demotion.clone()).expect("allowed");
+    assert_eq!(bench.send(eve, demotion), Ok(first));
+}
+
+#[test]
+fn ended_login_connects_nobody() {
+    let (mut bench, eve) = with_eve();
+    bench.set_password(Scope::open(), "eve", 1).expect("set");
+    let command = |subject| {
+        CatalogCommand::AdmitPerson(AdmitPerson {
+            login: eve.token,
+            ..connect(subject, "eve")
+        })
+    };
+    bench.ask(command("1")).expect("connected");
+    bench.remove("token", "eve").expect("deleted");
+    assert_eq!(bench.ask(command("thief")), Err(Rejection::AccessChanged));
 }

@@ -188,7 +188,7 @@ fn recovered_administrator_has_no_limit() {
         name: "vic".into(),
         token: token(""),
         only_new: false,
-        by: "system user 0".into(),
+        by: Scope::open(),
         request_id: "recover".into(),
     });
     bench.ask(recover).expect("recovered");

@@ -15,13 +15,14 @@ fn person(subject: &str, roles: &[&str]) -> AdmitPerson {
             disconnected: false,
         },
         connect: None,
+        login: None,
         name: "ada".into(),
         display_name: "Ada Lovelace".into(),
         request_id: "login".into(),
     }
 }
 
-fn connect(subject: &str, user: &str) -> AdmitPerson {
+pub(super) fn connect(subject: &str, user: &str) -> AdmitPerson {
     AdmitPerson {
         connect: Some(user.into()),
         ..person(subject, &[])
@@ -209,7 +210,7 @@ fn recovered_administrator_is_not_connected_any_more() {
         name: "ada".into(),
         token: token(""),
         only_new: false,
-        by: "system user 0".into(),
+        by: Scope::open(),
         request_id: "recover".into(),
     });
     bench.ask(recover).expect("recovered");

@@ -188,6 +188,7 @@ fn code_is_used_once_and_within_ten_minutes() {
             state: Hash([state; 32]),
             verifier: "sealed:1:aaaa".into(),
             redirect_url: "https://a.example/oauth/callback".into(),
+            token: 0,
             by: "user:ada".into(),
             request_id: "r".into(),
         }));
