@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     future::Future,
+    time::Duration,
 };
 
 use openraft::{
@@ -14,6 +15,7 @@ use tidemill_proto::peer::v1::{
     change_member_request::Change, change_member_response::Result as Changed,
 };
 use tidemill_types::DirectoryId;
+use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use crate::{
@@ -28,6 +30,8 @@ use crate::{
 /// Tells the caller to repeat its request, because the leader first had to complete an earlier change.
 pub(crate) const FOUND_HALF_MADE: &str = "an incomplete change of the voters was completed first";
 const NOT_CAUGHT_UP: &str = "the node has not caught up yet";
+/// A change of voters is abandoned if its second step has not begun this long after the first one was committed.
+const ABANDONED_AFTER: Duration = Duration::from_secs(2);
 
 /// Changes the members of a partition if this node leads it. Before a voter is removed, `check_rest` gets the remaining
 /// voters and can reject the change.
@@ -126,6 +130,31 @@ where
         Change::Withdraw(_) => view.write(ChangeMembers::RemoveNodes(only), false).await,
         // These were answered above.
         Change::TransferTo(_) | Change::Place(_) | Change::Plan(_) | Change::Barrier(_) => done,
+    }
+}
+
+/// Completes abandoned changes of voters in the partitions that this node leads. Runs until it is dropped.
+///
+/// openraft takes the second step in the future of the request, so a timeout or a new leader prevents it. The partition then
+/// needs a majority of both the old and the new voters. If the request is only slow, one of the two writes is rejected.
+pub(crate) async fn complete_abandoned(groups: impl Fn() -> Vec<Group>) {
+    let mut seen = BTreeMap::new();
+    loop {
+        sleep(ABANDONED_AFTER).await;
+        let before = std::mem::take(&mut seen);
+        for group in groups() {
+            let view = GroupView::of(group.raft());
+            if !(view.leads && view.is_committed && view.is_joint()) {
+                continue;
+            }
+            seen.insert(group.id(), view.entry);
+            // After a timeout, the entry stays in the log and needs no further step.
+            if before.get(&group.id()) == Some(&view.entry)
+                && let Ok(Ok(Changed::Done(_))) = timeout(ABANDONED_AFTER, view.complete()).await
+            {
+                tracing::info!(partition = %group.id(), "an interrupted change of the voters was completed");
+            }
+        }
     }
 }
 
@@ -235,15 +264,24 @@ impl<'a> GroupView<'a> {
         if self.members.get_node(self.raft.node_id()).is_none() {
             return Some(refused("the leadership is being transferred"));
         }
-        if self.members.get_joint_config().len() < 2 {
+        if !self.is_joint() {
             return None;
         }
-        // A change of voters has two steps. The previous leader was lost after the first one, so this leader completes it.
-        let rest = ChangeMembers::AddVoterIds(BTreeSet::new());
-        Some(match self.write(rest, true).await {
+        Some(match self.complete().await {
             Ok(Changed::Done(_)) => refused(FOUND_HALF_MADE),
             answer => answer,
         })
+    }
+
+    /// Returns whether a change of voters has taken only the first of its two steps.
+    fn is_joint(&self) -> bool {
+        self.members.get_joint_config().len() > 1
+    }
+
+    /// Takes the second step. Former voters stay as learners until the request is repeated.
+    async fn complete(&self) -> Result<Changed, Status> {
+        self.write(ChangeMembers::AddVoterIds(BTreeSet::new()), true)
+            .await
     }
 
     /// Changes the members, unless another request has done so since this view. With `retain`, former voters become learners.

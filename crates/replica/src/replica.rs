@@ -106,6 +106,8 @@ impl Replica {
         tasks.spawn(crate::strays::remove(Arc::clone(&directory)));
         tasks.spawn(leaders::log_changes(Arc::clone(&directory)));
         tasks.spawn(others::watch(Arc::clone(&directory)));
+        let groups = Arc::clone(&directory);
+        tasks.spawn(crate::change::complete_abandoned(move || groups.all()));
         let (found, untrusted) = watch::channel(Vec::new());
         tasks.spawn(crate::untrusted::watch(Arc::clone(&directory), found));
         let replica = Self {

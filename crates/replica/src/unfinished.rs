@@ -1,4 +1,4 @@
-//! Finds changes of the members that have not ended. The partitions change one after the other, so an interrupted command
+//! Finds changes of the members that have not ended. The partitions change one after the other, so a change that fails
 //! leaves a cluster that looks whole, but survives fewer failures.
 
 use openraft::async_runtime::WatchReceiver;
@@ -54,8 +54,8 @@ impl Replica {
     }
 }
 
-/// Returns the voters, without those that come or go. A change of voters has two steps, and stays after the first one if the leader
-/// is lost. Both the old and the new voters then need a majority.
+/// Returns the voters, without those that come or go. A change of voters has two steps. Between them, both the old and the
+/// new voters need a majority.
 fn settled_voters(members: &Membership) -> Vec<u64> {
     let is_in_all = |id: &u64| {
         members
@@ -70,7 +70,7 @@ fn sentence(member: &Member, voters: &[(PartitionId, Vec<u64>)]) -> Option<Strin
     let id = member.id;
     if !member.voter {
         return Some(format!(
-            "node {id} does not vote yet: if `tidemill cluster add` has ended, run it again"
+            "node {id} does not vote yet: if `tidemill cluster add` or `remove` has ended, run it again"
         ));
     }
     // A partition without voters has not reached this node yet.
@@ -107,7 +107,7 @@ mod tests {
         );
         assert_eq!(
             of(3),
-            "node 3 does not vote yet: if `tidemill cluster add` has ended, run it again"
+            "node 3 does not vote yet: if `tidemill cluster add` or `remove` has ended, run it again"
         );
     }
 

@@ -114,9 +114,9 @@ fn ignored_flush_error_is_found() {
 
 #[test]
 fn answer_to_another_request_is_found() {
-    // The simulation finds this as an outdated read on a leader that was paused and replaced. Few seeds cause it; the
-    // first one is 300.
-    check_from(250, Options::default(), Planted::AskedTooEarly, &["I1"]);
+    // The simulation finds this as an outdated read on a leader that was paused and replaced. Few seeds cause it;
+    // one of them is 569.
+    check_from(550, Options::default(), Planted::AskedTooEarly, &["I1"]);
 }
 
 #[test]

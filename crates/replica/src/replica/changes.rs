@@ -25,10 +25,19 @@ impl Replica {
         member.check().map_err(ChangeError::Invalid)?;
         let partitions = self.directory.partitions().ok_or_else(not_a_member)?;
         let (directory, member) = (Arc::clone(&self.directory), member.clone());
+        self.detached(async move { adding::add(&directory, &member, partitions).await })
+            .await
+    }
+
+    /// Runs a change in its own task, so that a caller who stops waiting does not leave it half made.
+    async fn detached(
+        &self,
+        change: impl Future<Output = Result<(), ChangeError>> + Send + 'static,
+    ) -> Result<(), ChangeError> {
         let (sender, outcome) = oneshot::channel();
         self.tasks.spawn(async move {
             // The caller may have stopped waiting.
-            let _ = sender.send(adding::add(&directory, &member, partitions).await);
+            let _ = sender.send(change.await);
         });
         let stopping = || ChangeError::Unknown("this node is stopping".to_owned());
         outcome.await.unwrap_or_else(|_| Err(stopping()))
@@ -56,7 +65,7 @@ impl Replica {
     }
 
     /// Removes a node from every partition. This is final: its id can never be used again. If the node leads
-    /// partitions, other nodes take over.
+    /// partitions, other nodes take over. Once the first partition changes, this continues even if the caller stops waiting.
     ///
     /// # Errors
     /// [`ChangeError`] if a partition could not be changed. Call this again to continue.
@@ -65,15 +74,19 @@ impl Replica {
         self.check_removal(node).await?;
         let has_plan = self.vacate(node).await?;
         let partitions = if has_plan { 0 } else { partitions };
-        let changer = Changer::new(&self.directory);
-        // Change the catalog last. The members reject nodes that were removed from it, and after a failure the operator
-        // must be able to repeat the request.
-        for id in (0..=partitions).rev() {
-            changer
-                .change(PartitionId(id), &Change::Remove(node.0))
-                .await?;
-        }
-        Ok(())
+        let directory = Arc::clone(&self.directory);
+        self.detached(async move {
+            let changer = Changer::new(&directory);
+            // Change the catalog last. The members reject nodes that were removed from it, and after a failure the operator
+            // must be able to repeat the request.
+            for id in (0..=partitions).rev() {
+                changer
+                    .change(PartitionId(id), &Change::Remove(node.0))
+                    .await?;
+            }
+            Ok(())
+        })
+        .await
     }
 
     /// Removes a node from one partition only. This is for tests: it creates the state after two requests have crossed.

@@ -4,6 +4,7 @@ mod clones;
 mod copies;
 mod faults;
 mod identity;
+mod interrupted;
 mod measure;
 mod members;
 mod node;

@@ -441,6 +441,11 @@ async fn open(directory: Arc<Directory>, moves: bool) -> Result<Arc<Server>, Str
         let opened = directory.open_or_stop(id).await;
         opened.map_err(|error| error.to_string())?;
     }
+    let own = Arc::clone(&directory);
+    tasks.spawn(crate::change::complete_abandoned(move || {
+        let ids = (0..=own.partitions).map(PartitionId);
+        ids.filter_map(|id| own.get(id)).collect()
+    }));
     if moves {
         tasks.spawn(hosting::run(Arc::clone(&directory)));
         tasks.spawn(placer::run(Arc::clone(&directory)));

@@ -1,0 +1,53 @@
+//! Changes of the members whose caller stops waiting.
+
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use tidemill_replica::{Group, SnapshotPolicy};
+use tokio::time::{sleep, timeout};
+
+use crate::node::{GROUP, PATIENCE, applied, cluster, leader, stop};
+
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Drops a change as soon as its first entry is in the log of the leader. Returns the index of that entry.
+async fn interrupt(group: &Group, change: impl Future) -> u64 {
+    let first = group.start_epoch().await.expect("epoch").index + 1;
+    let mut change = Box::pin(change);
+    while group.stats().last_log < first {
+        assert!(change.as_mut().now_or_never().is_none());
+        sleep(PAUSE).await;
+    }
+    first
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn removal_continues_when_its_caller_is_gone() {
+    let mut nodes = cluster(1, SnapshotPolicy::default()).await;
+    let at = leader(&nodes, GROUP).await;
+    let (replica, other) = (nodes[at].replica(), nodes[(at + 1) % 3].id);
+    interrupt(&nodes[at].group(GROUP), replica.remove_member(other)).await;
+    let removed = async {
+        while replica.member(other).is_some() {
+            sleep(PAUSE).await;
+        }
+    };
+    timeout(PATIENCE, removed).await.expect("removed in time");
+    assert_eq!(replica.unfinished_changes(), [""; 0]);
+    stop(&mut nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_completes_an_abandoned_change_of_voters() {
+    let mut nodes = cluster(1, SnapshotPolicy::default()).await;
+    let at = leader(&nodes, GROUP).await;
+    let (replica, other) = (nodes[at].replica(), nodes[(at + 1) % 3].member());
+    let group = nodes[at].group(GROUP);
+    let joint = interrupt(&group, replica.remove_from(GROUP, other.id)).await;
+    applied(&group, joint + 1).await;
+    // The node is still in the catalog, so the operator must learn of it, and may keep it.
+    assert_eq!(replica.unfinished_changes().len(), 1);
+    replica.add_member(&other).await.expect("added again");
+    drop(group);
+    stop(&mut nodes).await;
+}
