@@ -10,7 +10,7 @@ use tidemill_sdk::{
     Client,
     api::{ExecutionState, Message, OccurrenceOutcome, StartExecutionRequest, StopFlowRequest},
 };
-use tidemill_tests::{Cluster, Load, damage, http, ledger, until, within};
+use tidemill_tests::{Cluster, Load, Tmpfs, damage, http, ledger, until, within};
 use tidemill_types::FlowId;
 
 const STARTERS: usize = 4;
@@ -359,4 +359,52 @@ async fn restore_warns_only_if_the_node_lacks_the_key_for_the_secrets() -> Resul
         );
     }
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cluster_keeps_the_backups_of_a_smaller_namesake() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().display().to_string();
+    let mut newest = Vec::new();
+    // Each backup adds a record to the journal.
+    for count in [1, 3] {
+        let cluster = Cluster::builder(1).name("orders").start().await?;
+        let (cli, mut made) = (cluster.cli(), Value::Null);
+        for _ in 0..count {
+            made = cli.json(&["backup", "create", &place, "--keep=1"]).await?;
+        }
+        newest.insert(0, made["backup"].take());
+        cli.json(&["backup", "prune", &place, "--keep=1"]).await?;
+        let listed = cli.json(&["backup", "list", &place]).await?;
+        let all = listed.as_array().context("a list")?.iter();
+        ensure!(all.map(|one| &one["backup"]).eq(&newest), "{listed}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backup_uses_the_next_endpoint_when_the_first_node_has_no_data() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().display().to_string();
+    let mut cluster = Cluster::start(3).await?;
+    cluster.node_mut(1).kill()?;
+    fs::remove_dir_all(&cluster.node(1).data_dir)?;
+    cluster.node_mut(1).launch()?;
+    until("node 1 answers", async || cluster.status_of(1).await.ok()).await?;
+    cluster.cli().json(&["backup", "create", &place]).await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn mounted_disk_is_free_again_after_a_backup_did_not_fit() -> Result<()> {
+    const DISK_BYTES: usize = 16 << 10;
+    let disk = Tmpfs::mount(DISK_BYTES as u64)?;
+    let place = disk.path().display().to_string();
+    let cluster = Cluster::start(1).await?;
+    let run = cluster.cli().run(&["backup", "create", &place]).await?;
+    ensure!(
+        run.code == 1 && run.stderr.contains("No space left"),
+        "{run}"
+    );
+    Ok(fs::write(disk.path().join("other"), vec![1; DISK_BYTES])?)
 }

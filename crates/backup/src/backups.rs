@@ -38,6 +38,15 @@ pub struct Found {
     pub backup: Result<Backup, BackupError>,
 }
 
+/// The result of [`Backups::keep`].
+#[derive(Debug)]
+pub struct Pruned {
+    /// Names of the deleted backups.
+    pub deleted: Vec<String>,
+    /// The remaining backups of all clusters, newest first.
+    pub kept: Vec<Backup>,
+}
+
 /// A backup that is being written. It does not exist before [`Self::finish`].
 pub struct NewBackup<'a> {
     storage: &'a Storage,
@@ -218,8 +227,8 @@ impl Backups {
         compare(&place, file, len, crc32c)
     }
 
-    /// Deletes all backups of a cluster but the newest `count`, and all files that no backup needs any more. Call it
-    /// only when no backup is under way. Returns the names of the deleted backups.
+    /// Deletes the chosen backups but the newest `count` of each [cluster](Backup::has_cluster_of), and all files that no
+    /// backup needs any more. Call it only when no backup is under way.
     ///
     /// A backup never replaces one that has more [records](Backup::records).
     ///
@@ -227,27 +236,28 @@ impl Backups {
     /// [`BackupError`]. The files that were deleted before the error belong to no backup.
     pub async fn keep(
         &self,
-        cluster: &str,
+        is_chosen: impl Fn(&Backup) -> bool,
         count: usize,
         now: Timestamp,
-    ) -> Result<Vec<String>, BackupError> {
-        let (mut needed, mut deleted) = (HashSet::new(), Vec::new());
-        let mut kept = Vec::new();
+    ) -> Result<Pruned, BackupError> {
+        let (mut kept, mut deleted) = (Vec::<Backup>::new(), Vec::new());
         for Found { name, backup } in self.list().await? {
             // Without its manifest, it is not known which files the backup needs.
             let backup = backup?;
             // A backup from the future has a wrong date, and must not push out the real newest ones.
-            let is_own = backup.cluster == cluster && backup.taken_at <= now;
-            let records = backup.records();
-            if is_own && kept.iter().filter(|newer| **newer >= records).count() >= count {
+            let successors = kept.iter().filter(|newer| {
+                newer.taken_at <= now
+                    && newer.has_cluster_of(&backup)
+                    && newer.records() >= backup.records()
+            });
+            if is_chosen(&backup) && successors.count() >= count {
                 self.storage.delete(&manifest(&name)).await?;
                 deleted.push(name);
-                continue;
+            } else {
+                kept.push(backup);
             }
-            kept.extend(is_own.then_some(records));
-            let files = backup.files();
-            needed.extend(files.map(|(partition, file)| backup.place(partition, file)));
         }
+        let needed: HashSet<_> = kept.iter().flat_map(Backup::paths).collect();
         let unused_before = now.0.div_euclid(1_000_000) - UNUSED_KEPT_SECONDS;
         for folder in FILES {
             for file in self.storage.list(folder).await? {
@@ -260,7 +270,30 @@ impl Backups {
                 }
             }
         }
-        Ok(deleted)
+        Ok(Pruned { deleted, kept })
+    }
+
+    /// Deletes the files of a failed backup with these partitions, unless a complete backup needs them.
+    ///
+    /// # Errors
+    /// [`BackupError`] if a manifest cannot be read, or a file cannot be deleted.
+    pub async fn discard(
+        &self,
+        failed: NewBackup<'_>,
+        partitions: Vec<PartitionCopy>,
+    ) -> Result<(), BackupError> {
+        let mut needed = HashSet::new();
+        for found in self.list().await? {
+            needed.extend(found.backup?.paths());
+        }
+        let failed = Backup {
+            partitions,
+            ..failed.backup
+        };
+        for place in failed.paths().filter(|place| !needed.contains(place)) {
+            self.storage.delete(&place).await?;
+        }
+        Ok(())
     }
 }
 
@@ -287,9 +320,11 @@ impl NewBackup<'_> {
     ///
     /// # Errors
     /// [`BackupError::Damaged`] if a file is missing: somebody has deleted it in the meantime.
-    pub async fn finish(mut self, partitions: Vec<PartitionCopy>) -> Result<Backup, BackupError> {
-        self.backup.partitions = partitions;
-        let backup = self.backup;
+    pub async fn finish(&self, partitions: Vec<PartitionCopy>) -> Result<Backup, BackupError> {
+        let backup = Backup {
+            partitions,
+            ..self.backup.clone()
+        };
         let mut stored = HashMap::new();
         for folder in [
             format!("files/{}", backup.name),

@@ -23,7 +23,7 @@ mod tests;
 mod upload;
 
 pub use archive::Archive;
-pub use backups::{Backups, Found, NewBackup};
+pub use backups::{Backups, Found, NewBackup, Pruned};
 pub use error::BackupError;
 pub use manifest::{Backup, FileCopy, PartitionCopy};
 pub use upload::Upload;

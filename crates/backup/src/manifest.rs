@@ -24,6 +24,8 @@ pub struct Backup {
     pub name: String,
     /// Name of the cluster.
     pub cluster: String,
+    /// Tells clusters with the same name apart, in hex. Backups of older releases have none.
+    pub origin: Option<String>,
     /// When the backup began.
     pub taken_at: Timestamp,
     /// Id of the node that made the copy.
@@ -74,6 +76,17 @@ impl Backup {
         numbers.max().unwrap_or(0)
     }
 
+    /// Returns whether two backups are of one cluster. A restored cluster is another one, because the old one may still run.
+    #[must_use]
+    pub fn has_cluster_of(&self, other: &Self) -> bool {
+        // The data directory connects the backups without an origin to the later ones of their node.
+        let is_same = match (&self.origin, &other.origin) {
+            (Some(_), None) | (None, Some(_)) => self.directory == other.directory,
+            (own, others) => own == others,
+        };
+        is_same && self.cluster == other.cluster
+    }
+
     /// Returns the number of records that all journals have had. It only grows, so a later backup with fewer has another
     /// history: its cluster was created again, was restored from an earlier backup, or only has the same name.
     #[must_use]
@@ -93,6 +106,12 @@ impl Backup {
         self.partitions
             .iter()
             .flat_map(|copy| copy.files.iter().map(move |file| (copy.partition, file)))
+    }
+
+    /// Returns the places of all files in the storage.
+    pub(crate) fn paths(&self) -> impl Iterator<Item = String> {
+        self.files()
+            .map(|(partition, file)| self.place(partition, file))
     }
 
     /// Returns the place of a file in the storage.

@@ -198,12 +198,15 @@ async fn old_backups_are_deleted_with_the_files_that_only_they_need() {
             store(&backups, at * SECOND, &of(number)).await;
         }
         let listed = backups.list().await.expect("a list");
-        let none = backups.keep("other", 0, LATER).await;
-        assert_eq!(none, Ok(Vec::new()), "another cluster");
-        let none = backups.keep("orders", 2, Timestamp(2 * SECOND)).await;
-        assert_eq!(none, Ok(Vec::new()), "one is from the future");
-        let deleted = backups.keep("orders", 2, LATER).await.expect("deleted");
-        assert_eq!(deleted, [listed[2].name.clone()]);
+        let none = backups.keep(|_| false, 0, LATER).await.expect("pruned");
+        assert_eq!(none.deleted, [""; 0], "another cluster");
+        let none = backups
+            .keep(|_| true, 2, Timestamp(2 * SECOND))
+            .await
+            .expect("pruned");
+        assert_eq!(none.deleted, [""; 0], "one is from the future");
+        let pruned = backups.keep(|_| true, 2, LATER).await.expect("pruned");
+        assert_eq!(pruned.deleted, [listed[2].name.clone()]);
         let left = backups.list().await.expect("a list");
         assert_eq!(left, listed[..2]);
         for found in left {
@@ -226,11 +229,59 @@ async fn backups_of_an_empty_namesake_replace_only_each_other() {
             ..PartitionCopy::default()
         };
         new.finish(vec![catalog]).await.expect("complete");
-        backups.keep("orders", 2, LATER).await.expect("deleted");
+        backups.keep(|_| true, 2, LATER).await.expect("deleted");
     }
     let left = backups.list().await.expect("a list").into_iter();
     let left = left.map(|found| found.backup.expect("a manifest").records());
     assert_eq!(Vec::from_iter(left), [5, 4, 900, 900]);
+}
+
+#[tokio::test]
+async fn backup_without_an_origin_is_replaced_only_by_its_own_node() {
+    let backups = Backups::of(Storage::in_memory());
+    let made = [
+        (None, "a1"),
+        (Some("b"), "b1"),
+        (Some("b"), "b2"),
+        (Some("a"), "a1"),
+    ];
+    let mut left = Vec::new();
+    for (at, (origin, directory)) in (1..).zip(made) {
+        let backup = Backup {
+            origin: origin.map(str::to_owned),
+            directory: directory.to_owned(),
+            ..start(at)
+        };
+        let new = backups.begin(backup).await.expect("begun");
+        new.finish(vec![PartitionCopy::default()])
+            .await
+            .expect("complete");
+        let kept = backups.keep(|_| true, 1, LATER).await.expect("pruned").kept;
+        left.push(Vec::from_iter(kept.iter().map(|backup| backup.taken_at.0)));
+    }
+    assert_eq!(left[1..], [[2, 1], [3, 1], [4, 3]]);
+}
+
+#[tokio::test]
+async fn discarded_backup_leaves_only_the_files_of_complete_ones() {
+    let folder = tempfile::tempdir().expect("a folder");
+    for backups in storages(folder.path()) {
+        let (complete, _) = store(&backups, SECOND, &[("1.sst", "")]).await;
+        let mut new = backups.begin(start(2 * SECOND)).await.expect("begun");
+        let files = ["1.sst", "2.sst", "unsent.sst"]
+            .map(|name| file(name, ""))
+            .to_vec();
+        let upload = new.upload(0, &files[1]).await.expect("accepted");
+        upload.finish().await.expect("as announced");
+        let copy = PartitionCopy {
+            files,
+            ..PartitionCopy::default()
+        };
+        assert_eq!(backups.discard(new, vec![copy]).await, Ok(()));
+        assert_eq!(backups.verify(&complete).await, Ok(()));
+        let tables = backups.storage_for_tests().list("tables").await;
+        assert_eq!(tables.expect("a list").len(), complete.files().count());
+    }
 }
 
 #[tokio::test]
@@ -257,7 +308,7 @@ async fn new_files_without_a_backup_are_kept_for_a_day() {
     let written = Timestamp(stored().await[0].modified * SECOND);
     for (at, left) in [(written, 1), (Timestamp(written.0 + DAY + 2 * SECOND), 0)] {
         backups
-            .keep("orders", 1, at)
+            .keep(|_| true, 1, at)
             .await
             .expect("nothing deleted");
         assert_eq!(stored().await.len(), left);

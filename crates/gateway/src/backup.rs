@@ -132,6 +132,7 @@ fn start(node: &Node) -> BackupStart {
         format: FORMAT,
         partitions: node.partition_count().into(),
         level: node.replica.level(),
+        origin: node.replica.origin().0,
         now: Some(tidemill_proto::convert::timestamp((node.clock)())),
     }
 }

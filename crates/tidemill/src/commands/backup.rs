@@ -78,7 +78,8 @@ impl Chosen {
         let backups = self.location.open()?;
         let mut backup = backups.find(self.backup.as_deref()).await?;
         if self.backup.is_none() {
-            let all = readable(&backups).await?;
+            let all = backups.list().await?.into_iter();
+            let all = all.filter_map(|found| found.backup.ok()).collect();
             backup = newest(all, self.of_cluster.as_deref(), clock::now())?;
         }
         Ok((backups, backup))
@@ -111,6 +112,15 @@ fn newest(mut all: Vec<Stored>, cluster: Option<&str>, now: Timestamp) -> Result
 /// Returns a warning if the newest backup cannot be a successor of all others with its cluster's name.
 fn other_history(newest: &Stored, all: &[Stored]) -> Option<String> {
     let mut namesakes = all.iter().filter(|other| other.cluster == newest.cluster);
+    // The backups of a restored cluster follow those of the old one. Those of two live clusters alternate.
+    let is_own = |other: &&Stored| other.origin == newest.origin;
+    let known = namesakes.clone().filter(|other| other.origin.is_some());
+    if known.skip_while(is_own).any(|other| is_own(&other)) {
+        return Some(format!(
+            "several clusters that are called {:?} store their backups here",
+            newest.cluster
+        ));
+    }
     let ahead = namesakes.find(|other| other.records() > newest.records())?;
     Some(format!(
         "the newest backup, {}, has {} journal records, but {} has {}: the cluster was created again, was restored \
@@ -120,12 +130,6 @@ fn other_history(newest: &Stored, all: &[Stored]) -> Option<String> {
         ahead.name,
         ahead.records()
     ))
-}
-
-/// Returns the backups with an intact manifest, newest first.
-async fn readable(backups: &Backups) -> Result<Vec<Stored>, Failure> {
-    let all = backups.list().await?.into_iter();
-    Ok(all.filter_map(|found| found.backup.ok()).collect())
 }
 
 /// Fills the data folder of a new node with a backup.
@@ -220,6 +224,12 @@ mod tests {
         real.partitions.resize_with(1, Default::default);
         real.partitions[0].seq = 900;
         assert_eq!(chosen(&[backup("orders", 5), real], None), None);
+        let live = [("a", 5), ("b", 4), ("a", 3)].map(|(origin, day)| Stored {
+            origin: Some(origin.to_owned()),
+            ..backup("orders", day)
+        });
+        assert_eq!(chosen(&live, None), None);
+        assert_eq!(chosen(&live[..2], None).as_deref(), Some("orders-5"));
     }
 
     #[test]

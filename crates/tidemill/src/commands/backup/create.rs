@@ -5,19 +5,24 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use serde_json::json;
-use tidemill_backup::{Backup, FileCopy, NewBackup, PartitionCopy, Upload};
+use tidemill_backup::{Backup, Backups, FileCopy, NewBackup, PartitionCopy, Pruned, Upload};
 use tidemill_node::clock;
 use tidemill_proto::convert::timestamp_from;
 use tidemill_sdk::{
     BackupReader, ClientError, ErrorKind,
     api::{BackupFileId, BackupPartition, BackupStart, read_backup_response::Part},
 };
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
-use super::{Location, other_history, readable, seconds, size};
-use crate::{context::Context, failure::Failure};
+use super::{Location, other_history, seconds, size};
+use crate::{
+    context::Context,
+    failure::{Exit, Failure},
+};
 
 const MIB: f64 = 1_048_576.0;
+/// How long the command waits for the copy to begin if the user sets no limit. A node with a slow disk tries for a minute.
+const BEGIN_WAIT_DEFAULT: Duration = Duration::from_secs(5 * 60);
 
 /// Store a backup of the whole cluster while it works. Everything acknowledged before the command is in it.
 #[derive(Args, Debug)]
@@ -43,9 +48,7 @@ impl Create {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
         let backups = self.location.open()?;
         let begun = Instant::now();
-        // The cluster may just be electing a leader.
-        let copy = context.until_reached(async || NodeCopy::begin(context).await);
-        let (mut copy, backup) = copy.await?;
+        let (mut copy, backup) = NodeCopy::begin(context).await?;
         let mut copied = Vec::new();
         for _ in 0..=copy.partitions {
             let Part::Partition(partition) = copy.next().await? else {
@@ -53,10 +56,21 @@ impl Create {
             };
             copied.push(copied_partition(partition));
         }
-        let mut backup = backups.begin(backup).await?;
-        let stored = self.store(&mut copy, &mut backup, &copied).await;
-        stored.map_err(incomplete)?;
-        let backup = backup.finish(copied).await?;
+        let mut new = backups.begin(backup).await?;
+        let backup = match self.store(&mut copy, &mut new, &copied).await {
+            Err(failure) if failure.message().contains("No space left") => {
+                // Otherwise, the files would keep the disk full for a day.
+                if let Err(error) = backups.discard(new, copied).await {
+                    context
+                        .output
+                        .note(format!("The files of this backup stay: {error}"));
+                }
+                return Err(
+                    failure.hint("`tidemill backup prune LOCATION --keep N` deletes old backups")
+                );
+            }
+            stored => stored.map_err(incomplete)?,
+        };
         let took = begun.elapsed();
 
         let (bytes, uploaded) = (backup.bytes(), backup.uploaded_bytes);
@@ -77,32 +91,18 @@ impl Create {
             ),
         )?;
         if let Some(keep) = self.keep {
-            let deleted = backups
-                .keep(&backup.cluster, keep.into(), backup.taken_at)
-                .await;
-            if deleted.is_err() {
-                let note = "The new backup is complete, but old ones cannot be deleted:";
-                context.output.note(note);
-            }
-            for name in deleted? {
-                context.output.note(format!("{name}: deleted"));
-            }
-            if let Some(text) = other_history(&backup, &readable(&backups).await?) {
-                context.output.note(format!(
-                    "More than {keep} backups may stay, because {text}."
-                ));
-            }
+            prune(context, &backups, &backup, keep).await?;
         }
         Ok(())
     }
 
-    /// Requests the files that no earlier backup has, and stores them.
+    /// Requests the files that no earlier backup has, stores them, and completes the backup.
     async fn store(
         &self,
         copy: &mut NodeCopy,
         backup: &mut NewBackup<'_>,
         partitions: &[PartitionCopy],
-    ) -> Result<(), Failure> {
+    ) -> Result<Backup, Failure> {
         let files = partitions.iter().flat_map(|copy| {
             let files = copy.files.iter();
             files.map(move |file| (copy.partition, file))
@@ -121,8 +121,40 @@ impl Create {
             copy.fill(&mut upload, &mut pace).await?;
             upload.finish().await?;
         }
-        Ok(())
+        Ok(backup.finish(partitions.to_vec()).await?)
     }
+}
+
+/// Deletes the old backups of the cluster that has made `new`, and says why others with its name stay.
+async fn prune(
+    context: &Context,
+    backups: &Backups,
+    new: &Backup,
+    keep: u16,
+) -> Result<(), Failure> {
+    let output = context.output;
+    let is_own = |other: &Backup| other.has_cluster_of(new);
+    let pruned = backups.keep(is_own, keep.into(), new.taken_at).await;
+    if pruned.is_err() {
+        output.note("The new backup is complete, but old ones cannot be deleted:");
+    }
+    let Pruned { deleted, kept } = pruned?;
+    for name in deleted {
+        output.note(format!("{name}: deleted"));
+    }
+    let why = other_history(new, &kept).or_else(|| {
+        let other = kept
+            .iter()
+            .find(|other| other.cluster == new.cluster && !is_own(other))?;
+        Some(format!(
+            "{} may be of another cluster with this name, such as the one before a restore",
+            other.name
+        ))
+    });
+    if let Some(why) = why {
+        output.note(format!("More than {keep} backups may stay, because {why}."));
+    }
+    Ok(())
 }
 
 /// The copy that the node sends.
@@ -137,9 +169,36 @@ struct NodeCopy {
 impl NodeCopy {
     /// Lets a node copy everything. Returns the copy with its description.
     async fn begin(context: &Context) -> Result<(Self, Backup), Failure> {
+        // The cluster may just be electing a leader.
+        let begun = context.until_reached(async || Self::begin_at_any(context).await);
+        let time_max = context.timeout_given.unwrap_or(BEGIN_WAIT_DEFAULT);
+        timeout(time_max, begun).await.map_err(|_| {
+            let text = format!("no node has made a copy after {time_max:?}");
+            Failure::failed("DEADLINE_EXCEEDED", text)
+                .hint("there is no new backup; `tidemill cluster status` shows problems")
+        })?
+    }
+
+    /// Tries the endpoints in their order. Asks no other member, because each further node sends all its files again.
+    async fn begin_at_any(context: &Context) -> Result<(Self, Backup), Failure> {
+        let mut failures = Vec::new();
+        for endpoint in &context.endpoints {
+            match Self::begin_at(context, endpoint).await {
+                Err(failure) if failure.is_temporary() => failures.push(failure),
+                outcome => return outcome,
+            }
+        }
+        // The answer of a node helps more than the address of one that is down.
+        let best = failures
+            .into_iter()
+            .min_by_key(|failure| failure.exit() == Exit::Unreachable);
+        Err(best.unwrap_or_else(|| Failure::usage("--endpoint names no node")))
+    }
+
+    async fn begin_at(context: &Context, endpoint: &str) -> Result<(Self, Backup), Failure> {
         let asked_at = clock::now();
         let mut copy = Self {
-            reader: context.client().await?.read_backup().await?,
+            reader: context.client_of(endpoint).await?.read_backup().await?,
             partitions: 0,
             rest: Bytes::new(),
         };
@@ -211,6 +270,7 @@ impl Pace {
 fn described(start: BackupStart) -> Backup {
     Backup {
         cluster: start.cluster,
+        origin: (start.origin != 0).then(|| format!("{:016x}", start.origin)),
         node: start.node_id,
         directory: format!("{:016x}", start.directory),
         version: start.version,
@@ -241,8 +301,6 @@ fn incomplete(failure: Failure) -> Failure {
         failure.hint(
             "there is no new backup: run the command again, which uses the files that are already stored",
         )
-    } else if failure.message().contains("No space left") {
-        failure.hint("`tidemill backup prune LOCATION --keep N` deletes old backups")
     } else {
         failure
     }

@@ -24,7 +24,7 @@ impl List {
         context.output.either(
             || found.iter().map(value).collect(),
             || {
-                let header = ["BACKUP", "CLUSTER", "PARTITIONS", "SIZE", "NEW"];
+                let header = ["BACKUP", "CLUSTER", "PARTITIONS", "SIZE", "NEW", "ORIGIN"];
                 let mut table = Table::new(&header, "No complete backups.");
                 for found in &found {
                     table.row(cells(found));
@@ -40,6 +40,7 @@ fn value(found: &Found) -> Value {
         Ok(backup) => json!({
             "backup": backup.name,
             "cluster": backup.cluster,
+            "origin": backup.origin,
             "taken_at": backup.taken_at.to_string(),
             "version": backup.version,
             "partitions": backup.partition_count(),
@@ -58,11 +59,12 @@ fn cells(found: &Found) -> Vec<Cell> {
             backup.partition_count().to_string().into(),
             size(backup.bytes()).into(),
             size(backup.uploaded_bytes).into(),
+            backup.origin.as_deref().unwrap_or_default().into(),
         ],
         Err(error) => {
             let error = Cell::styled(error.to_string(), Style::Red);
             let name = found.name.as_str().into();
-            vec![name, error, "".into(), "".into(), "".into()]
+            vec![name, error, "".into(), "".into(), "".into(), "".into()]
         }
     }
 }

@@ -1,12 +1,10 @@
 //! `tidemill backup prune`
 
-use std::collections::BTreeSet;
-
 use clap::Args;
 use serde_json::json;
 use tidemill_node::clock;
 
-use super::{Location, readable};
+use super::Location;
 use crate::{context::Context, failure::Failure};
 
 /// Delete old backups, for example because their disk is full. Needs no server.
@@ -28,13 +26,8 @@ pub struct Prune {
 impl Prune {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
         let backups = self.location.open()?;
-        let all = readable(&backups).await?.into_iter();
-        let clusters: BTreeSet<String> = all.map(|backup| backup.cluster).collect();
-        let mut deleted = Vec::new();
-        for cluster in clusters {
-            let kept = self.keep.into();
-            deleted.extend(backups.keep(&cluster, kept, clock::now()).await?);
-        }
+        let pruned = backups.keep(|_| true, self.keep.into(), clock::now());
+        let deleted = pruned.await?.deleted;
         let text = match deleted.as_slice() {
             [] => "No backup is old enough.".to_owned(),
             names => format!("deleted: {}", names.join(", ")),
