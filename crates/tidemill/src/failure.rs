@@ -72,6 +72,16 @@ impl Failure {
         Self::new(Exit::Failed, "failed", code, message)
     }
 
+    /// Creates a failure for a change that has not ended in time, and may still take effect.
+    pub fn unknown(message: impl Into<String>) -> Self {
+        Self::new(
+            Exit::Failed,
+            ErrorKind::Unknown.name(),
+            "DEADLINE_EXCEEDED",
+            message,
+        )
+    }
+
     /// Creates a failure caused by invalid input.
     pub fn invalid(code: &str, message: impl Into<String>, problems: Vec<Problem>) -> Self {
         Self {

@@ -9,6 +9,7 @@ mod mock;
 mod moves;
 #[path = "../../../sdk/tests/sdk/server.rs"]
 mod server;
+mod stalled;
 
 use mock::{Node, chain};
 

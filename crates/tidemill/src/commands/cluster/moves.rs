@@ -19,6 +19,7 @@ const LOOK_PAUSE: Duration = Duration::from_secs(1);
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 const STILL_CHANGING: &str = "The partitions change one after the other, which can take minutes. `tidemill cluster status` shows problems. \
                               If you interrupt this command, run it again.";
+const MAY_CONTINUE: &str = "the outcome is unknown, and the change may continue: see `tidemill cluster status`, and repeat the command if necessary";
 const MOVES_GO_ON: &str = "the moves go on without this command: `tidemill cluster status` shows them, and you can repeat the command";
 
 /// Waits until the chosen partitions do not move, in a plan of at least this version. Returns the status that shows it.
@@ -112,7 +113,7 @@ impl<'a> Progress<'a> {
         !self.shown.is_empty()
     }
 
-    /// Prints the moves to and from a node. Returns only if they take too long.
+    /// Prints the moves to and from a node. Returns only if they, or the change of the members, take too long.
     async fn follow(&mut self, node: u64) -> Failure {
         let mut is_silent = true;
         loop {
@@ -128,6 +129,13 @@ impl<'a> Progress<'a> {
                 && let Err(failure) = self.check_time()
             {
                 return failure;
+            }
+            // The client gives a removal at least 10 minutes, whatever its own limit is.
+            if let Some(time_max) = self.context.timeout_given
+                && self.begun.elapsed() >= time_max
+            {
+                let text = format!("the change of node {node} has not ended after {time_max:?}");
+                return Failure::unknown(text).hint(MAY_CONTINUE);
             }
         }
     }
