@@ -231,3 +231,43 @@ async fn node_is_not_removed_when_the_majority_needs_it() -> Result<()> {
     load.finish(&cluster).await?;
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_is_not_added_with_the_grpc_address_of_another_one() -> Result<()> {
+    let cluster = Cluster::start(3).await?;
+    let (peer, grpc) = (&cluster.node(3).peer, &cluster.node(2).grpc);
+    let args = ["cluster", "add", "3", "--peer", peer, "--grpc", grpc];
+    let run = cluster.cli().run(&args).await?;
+    ensure!(
+        run.code == 1 && run.stderr.contains("address of node 2"),
+        "{run}"
+    );
+    add(&cluster, 3).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_advises_a_restore_when_the_majority_has_lost_its_data() -> Result<()> {
+    let mut cluster = Cluster::start(3).await?;
+    for id in 1..=2 {
+        cluster.node_mut(id).kill()?;
+        fs::remove_dir_all(&cluster.node(id).data_dir)?;
+        cluster.node_mut(id).launch()?;
+    }
+    until("node 3 has met both", async || {
+        let members = cluster.status_of(3).await.ok()?.members;
+        let lost = members.iter().filter(|member| !member.fault.is_empty());
+        (lost.count() == 2).then_some(())
+    })
+    .await?;
+    let problems = cluster.status_of(3).await?.problems;
+    ensure!(problems[0].name == "majority_lost", "{problems:?}");
+    for problem in problems {
+        let has = |text| problem.text.contains(text);
+        ensure!(!has("elect"), "{problem:?}");
+        ensure!(
+            !has("cluster remove") || has("restore a backup"),
+            "{problem:?}"
+        );
+    }
+    Ok(())
+}

@@ -80,6 +80,8 @@ kinds! {
     OtherCluster "other_cluster" true false KEEP_ONE_CLUSTER;
     PartitionStopped "partition_stopped" true true "replace the node (docs/operations.md, \"A damaged store\")";
     NoLeader "no_leader" true true "start them, or repair the network; if they run, a machine may be overloaded";
+    MajorityLost "majority_lost" true true
+        "start them with their data; if it is gone, no node can be removed or added: restore a backup (docs/operations.md, \"If a majority of the nodes is lost\")";
     PartitionDown "partition_down" true false
         "start the nodes with its replicas, or repair the network; other partitions continue (docs/scaling.md)";
     Electing "electing" false true "an election takes a few seconds, so look again";
@@ -221,14 +223,27 @@ impl Health {
         }
         let checks = (0..=node.partition_count()).map(|id| self.check(PartitionId(id)));
         let checks = futures::future::join_all(checks);
-        let reaches_majority = self.reaches_majority();
+        // A node that has lost its data answers, but cannot vote.
+        let rejecting = Vec::from_iter(self.replica.others().rejections.into_keys());
+        let mut missing = self.silent();
+        missing.retain(|id| !rejecting.contains(id));
+        missing.extend(&rejecting);
+        let reaches_majority = self.has_majority_without(&missing);
         if !reaches_majority {
             // The others may have leaders, so this says nothing about the partitions.
-            let silent: Vec<_> = self.silent().iter().map(ToString::to_string).collect();
-            let silent = silent.join(", ");
-            let text =
-                format!("too few nodes answer this one, so it knows no leader; missing: {silent}");
-            found.here(Kind::NoLeader, text);
+            let (kind, why) = if rejecting.is_empty() || self.has_majority_without(&rejecting) {
+                (
+                    Kind::NoLeader,
+                    "too few nodes answer this one, so it knows no leader",
+                )
+            } else {
+                (
+                    Kind::MajorityLost,
+                    "too few nodes run with the data of this cluster",
+                )
+            };
+            let missing: Vec<_> = missing.iter().map(ToString::to_string).collect();
+            found.here(kind, format!("{why}; missing: {}", missing.join(", ")));
         }
         let mut checks: Vec<_> = checks.await.into_iter().flatten().collect();
         if self.replica.is_unreachable() {
@@ -299,12 +314,11 @@ impl Health {
         })
     }
 
-    /// Returns whether this node and those that answer it could elect a leader.
-    fn reaches_majority(&self) -> bool {
-        let silent = self.silent();
+    /// Returns whether the voters could elect a leader without these nodes.
+    fn has_majority_without(&self, missing: &[NodeId]) -> bool {
         let members = self.replica.members().into_iter();
         let voters: Vec<_> = members.filter(|member| member.voter).collect();
-        let answering = voters.iter().filter(|voter| !silent.contains(&voter.id));
+        let answering = voters.iter().filter(|voter| !missing.contains(&voter.id));
         answering.count() > voters.len() / 2
     }
 
@@ -350,7 +364,7 @@ impl Health {
             found.everywhere(Kind::ClockDiffers, text);
         }
         // Without a majority, the fault may be on this side.
-        if self.reaches_majority() {
+        if self.has_majority_without(&self.silent()) {
             for node in self.silent() {
                 // `cluster status` recognises this sentence, also in older releases.
                 let text = format!("node {node} does not answer the other nodes");

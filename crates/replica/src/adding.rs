@@ -48,6 +48,7 @@ async fn add_to_all(
     let id = identify(directory, member).await?;
     let node = node_to_wire(member.id.0, &member.to_peer(id, partitions));
     planning::catch_up(directory).await?;
+    check_grpc(&directory.members(), member)?;
     // With a plan, only the partitions that have a replica there need the address.
     let concerns = |id: &PartitionId| {
         let placement = directory.placement(*id);
@@ -82,6 +83,23 @@ async fn add_to_all(
         planning::welcome(directory, member.id).await?;
     }
     Ok(())
+}
+
+/// Rejects a new gRPC address that belongs to another member.
+fn check_grpc(members: &[Member], new: &Member) -> Result<(), ChangeError> {
+    let mut owners = members
+        .iter()
+        .filter(|known| !new.grpc.is_empty() && known.grpc == new.grpc);
+    // A node that answers at the peer address of the owner has taken its place, as when two machines swap addresses.
+    let may_use = owners
+        .clone()
+        .any(|owner| owner.id == new.id || owner.peer == new.peer);
+    match owners.next() {
+        Some(Member { id, grpc, .. }) if !may_use => Err(ChangeError::Conflict(format!(
+            "{grpc} is the gRPC address of node {id}"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// Asks the new node for the id of its data directory. This also proves that the address is right, so this node asks

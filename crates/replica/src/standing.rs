@@ -26,7 +26,8 @@ pub(crate) fn lost(node: u64, dir: Option<&Path>) -> String {
     let dir = dir.map(|dir| format!(" ({} is another one)", dir.display()));
     format!(
         "node {node} has lost the data directory that it joined the cluster with{}, so it has forgotten its votes and what \
-         it acknowledged; if `data_dir` is wrong or its disk is not mounted, correct that and restart the node; otherwise {}",
+         it acknowledged; if `data_dir` is wrong or its disk is not mounted, correct that and restart the node; if no majority \
+         of the nodes has its data any more, restore a backup; otherwise {}",
         dir.unwrap_or_default(),
         replacement(node)
     )

@@ -102,6 +102,7 @@ async fn copied_partitions_begin_a_new_cluster_at_another_address() {
     let member = Member {
         id: NodeId(2),
         peer: second.peer_address().to_string(),
+        grpc: String::new(),
         ..first
     };
     let added = tokio::time::timeout(PATIENCE, replica.add_member(&member)).await;
