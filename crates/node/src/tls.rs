@@ -130,6 +130,7 @@ impl Certificates {
         PeerTls {
             port: self.peer.subscribe(),
             calls: self.calls.subscribe(),
+            has_authority: true,
             is_new: false,
             notice_keys: Vec::new(),
         }

@@ -16,7 +16,8 @@ const INVALID: &str = "invalid peer certificate: ";
 
 /// Keeps a sentence for each such member in `found`. Runs until it is dropped.
 pub(crate) async fn watch(directory: Arc<Directory>, found: watch::Sender<Vec<String>>) {
-    if directory.config().tls.is_none() {
+    let tls = directory.config().tls.as_ref();
+    if !tls.is_some_and(|tls| tls.has_authority) {
         return;
     }
     loop {

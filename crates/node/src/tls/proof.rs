@@ -63,6 +63,7 @@ pub fn peers(keys: Vec<hmac::Key>, cluster: &str, node: NodeId) -> anyhow::Resul
     Ok(PeerTls {
         port: watch::Sender::new(Arc::new(port)).subscribe(),
         calls: watch::Sender::new(Arc::new(calls)).subscribe(),
+        has_authority: false,
         is_new: true,
         notice_keys: Vec::new(),
     })

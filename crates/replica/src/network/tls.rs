@@ -48,6 +48,8 @@ pub struct PeerTls {
     pub port: PortTls,
     /// Settings of the connections to other nodes.
     pub calls: watch::Receiver<Arc<ClientConfig>>,
+    /// Whether an authority signs the certificates. Otherwise, the nodes prove that they have a common key.
+    pub has_authority: bool,
     /// Nodes with the same configuration but an older release do not use TLS. They are tolerated until the cluster has
     /// the level of `Feature::ProvenPeers`.
     pub is_new: bool,
