@@ -58,7 +58,6 @@ class Workflow:
     def result(self, request, settings, steps):
         """Calls the workflow. If it is asynchronous, runs it to its end."""
         values = {"request": request, "settings": settings}
-        steps = steps() if "ctx" in self.parameters else None
         values["ctx"] = steps and Context(steps, inspect.iscoroutinefunction(self.function))
         result = self.function(*(values[name] for name in self.parameters))
         if not hasattr(type(result), "__await__"):
@@ -67,10 +66,13 @@ class Workflow:
 
         async def finish():
             try:
-                return await result
+                returned = await result
             finally:
                 if steps:
                     await steps.settle()
+            if steps:
+                await steps.check_awaited()
+            return returned
 
         return asyncio.run(finish())
 

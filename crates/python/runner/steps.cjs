@@ -2,6 +2,8 @@
 // The `ctx` of a workflow: steps whose results survive a crash, and pauses in which no process waits. See convert.cjs.
 
 const UNITS = { ms: 1, seconds: 1000, minutes: 60_000, hours: 3_600_000, days: 86_400_000 }
+// Maximum number of checkpoints that note which settings were read. The last one notes all of them.
+const NOTES_MAX = 8
 // Has the name of the step whose function runs.
 const enclosing = new (require('node:async_hooks').AsyncLocalStorage)()
 
@@ -15,9 +17,12 @@ class Steps {
   #fallAsleep
   /** Why a result was not saved. Its work is done, so the run fails even if the code catches this. */
   #unsaved
+  /** The first step or sleep that the end of this run has left undone. */
+  #undone
 
   /** `recorded` has the JSON that earlier attempts have saved, by name. */
-  constructor(key, recorded, bytesMax) {
+  constructor(key, recorded, bytesMax, reads) {
+    this.reads = reads
     this.bytesMax = bytesMax
     this.key = key
     this.recorded = recorded
@@ -27,24 +32,44 @@ class Steps {
   async around(workflow) {
     const asleep = new Promise((resolve) => (this.#fallAsleep = (sleep) => resolve({ sleep })))
     const ended = (async () => ({ result: await workflow() }))()
+    let ending
     try {
-      return await Promise.race([asleep, ended])
+      ending = await Promise.race([asleep, ended])
     } finally {
       this.#isAsleep = true
       await Promise.allSettled(this.#running)
       if (this.#unsaved) throw this.#unsaved
     }
+    if (ending.sleep || this.#uses.size === 0) return ending
+    // Code that nobody awaits can now call its next step, and Node.js reports the errors that nobody has handled.
+    await new Promise(setImmediate)
+    if (this.#undone === undefined) return ending
+    const message = `the workflow has returned before ${inspect(this.#undone)} was done: add \`await\``
+    throw new Refused(message, 'CHECKPOINT_REJECTED')
   }
 
   context() {
+    const key = () => this.#currentKey()
     return {
-      idempotencyKey: this.key,
+      get idempotencyKey() {
+        return key()
+      },
       step: async (name, work) => this.#step(this.#name(name), work),
       sleep: async (name, duration) => this.#sleep(this.#name(name), msOf(duration)),
       retry: (policy) => ({
         step: async (name, work) => this.#retry(this.#name(name), work, policy),
       }),
     }
+  }
+
+  /** Returns the key of the caller's step, or that of the task outside of steps. */
+  #currentKey() {
+    const scope = enclosing.getStore()
+    if (scope?.isOpen) return scope.key
+    if (!scope || this.#running.size === 0) return this.key
+    // A queue or timer of a finished step may work for another one.
+    const message = 'cannot tell which step this code works for: use the `idempotencyKey` that the step gets'
+    throw new Refused(message, 'CHECKPOINT_REJECTED')
   }
 
   /** Returns a name that this run has not used yet. */
@@ -72,16 +97,18 @@ class Steps {
 
   async #step(name, work) {
     if (this.recorded.has(name)) return JSON.parse(this.recorded.get(name))
-    if (this.#isAsleep) return never()
-    const hash = require('node:crypto').createHash('sha256').update(name).digest('hex')
+    if (this.#isAsleep) {
+      this.#undone ??= name
+      return never()
+    }
     // The host kills a run that nobody waits for, so the signal only lets code be the same as in a worker.
-    const step = { idempotencyKey: `${this.key}:${hash.slice(0, 16)}`, signal: new AbortController().signal }
+    const step = { idempotencyKey: `${this.key}:${shortHash(name)}`, signal: new AbortController().signal }
     const saved = (async () => {
-      const scope = { name, isOpen: true }
+      const scope = { name, key: step.idempotencyKey, isOpen: true }
       const result = await enclosing.run(scope, async () => work(step)).finally(() => (scope.isOpen = false))
       const json = this.#jsonOf(name, result)
-      send({ checkpoint: name }, [json])
-      receive()
+      this.reads.note()
+      save(name, json)
       return JSON.parse(json)
     })()
     this.#running.add(saved)
@@ -103,6 +130,7 @@ class Steps {
 
   #sleep(name, ms) {
     if (this.recorded.has(name)) return undefined
+    this.#undone ??= name
     this.#isAsleep = true
     this.#fallAsleep({ name, ms })
     return never()
@@ -122,6 +150,63 @@ class Steps {
     }
   }
 }
+
+/** Finds the settings that have changed since stored steps could use them. durable.py has the same rules. */
+class Reads {
+  #read = new Set()
+  #hasReadAll = false
+  #assigned = new Set()
+
+  constructor(texts, secrets, recorded) {
+    this.texts = new Map([...texts].filter(([name]) => !secrets.includes(name)))
+    this.secrets = secrets
+    const notes = Array.from({ length: NOTES_MAX }, (_, at) => recorded.get(`(settings read ${at + 1})`))
+    this.notes = notes.filter(Boolean).map((json) => JSON.parse(json))
+  }
+
+  /** Returns settings that report how the code uses them. */
+  watch(settings) {
+    const read = (name) => typeof name === 'string' && !this.secrets.includes(name) && this.#read.add(name)
+    return new Proxy(settings, {
+      get: (_, name) => (read(name), settings[name]),
+      has: (_, name) => (read(name), name in settings),
+      getOwnPropertyDescriptor: (_, name) => (read(name), Reflect.getOwnPropertyDescriptor(settings, name)),
+      ownKeys: () => ((this.#hasReadAll = true), Reflect.ownKeys(settings)),
+      set: (_, name, value) => (this.#assigned.add(name), Reflect.set(settings, name, value)),
+    })
+  }
+
+  /** Stores the hashes of the settings that the code has read so far, unless they are stored already. */
+  note() {
+    if (this.notes.at(-1)?.all) return
+    const names = [...this.#read].filter((name) => !this.#noteOf(name))
+    if (names.length === 0 && !this.#hasReadAll) return
+    const all = this.#hasReadAll || this.notes.length === NOTES_MAX - 1
+    const hashes = Object.fromEntries((all ? [...this.texts.keys()] : names).map((name) => [name, this.#hashOf(name)]))
+    this.notes.push({ all, hashes })
+    save(`(settings read ${this.notes.length})`, Buffer.from(JSON.stringify({ all, hashes })))
+  }
+
+  /** Fails if the run writes such a setting. A cursor would then pass work that no step has done. */
+  check(changed) {
+    for (const name of [...this.#assigned, ...changed]) {
+      const hashes = this.#noteOf(name)?.hashes
+      if (!hashes || (Object.hasOwn(hashes, name) ? hashes[name] : null) === this.#hashOf(name)) continue
+      const message = `the setting ${inspect(name)} has changed since durable steps ran with it, so this run cannot write it`
+      throw new Refused(`${message}: check their effects, and run one execution at a time`, 'CHECKPOINT_REJECTED')
+    }
+  }
+
+  #hashOf = (name) => (this.texts.has(name) ? shortHash(this.texts.get(name)) : null)
+  #noteOf = (name) => this.notes.find(({ all, hashes }) => all || Object.hasOwn(hashes, name))
+}
+
+function save(name, json) {
+  send({ checkpoint: name }, [json])
+  receive()
+}
+
+const shortHash = (text) => require('node:crypto').createHash('sha256').update(text).digest('hex').slice(0, 16)
 
 /** Returns a promise that stays pending. Unlike an exception, code cannot catch that by accident. */
 const never = () => new Promise(() => {})

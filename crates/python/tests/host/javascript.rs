@@ -297,6 +297,50 @@ async fn sleep_waits_for_running_steps_and_recorded_ones_are_skipped() {
 }
 
 #[tokio::test]
+async fn steps_have_their_own_keys_and_are_neither_stale_nor_dropped() {
+    let workshop = node().await;
+    for (body, text) in [
+        (
+            "return [await ctx.step('a', () => ctx.idempotencyKey), ctx.idempotencyKey].join()",
+            "key:ca978112ca1bbdca,key",
+        ),
+        (
+            "settings.n = await ctx.step('a', () => (settings.n ?? 0) + 1)",
+            "'n' has changed",
+        ),
+        (
+            "const { n = 0 } = { ...settings }; await ctx.step('a', () => n); settings.n = n + 1",
+            "'n' has changed",
+        ),
+        (
+            "await ctx.step('a', () => settings.url); settings.n = (settings.n ?? 0) + 1; return settings",
+            r#"{"n":2}"#,
+        ),
+        (
+            "ctx.step('a', slow).then(() => ctx.step('b', slow))",
+            "before 'b' was done",
+        ),
+        (
+            "ctx.retry().step('a', fail)",
+            "before 'a (retry 1)' was done",
+        ),
+        ("ctx.step('a', fail)", "declined"),
+    ] {
+        let code = workflow(&format!(
+            "const slow = () => new Promise((go) => setTimeout(go, 10))
+             const fail = () => slow().then(() => Promise.reject(new Error('declined')))
+             {body}"
+        ));
+        let report = durable::rerun(&workshop, &code, json!({"n": 1})).await;
+        let found = match &report.result {
+            Ok(_) => data(&report).to_string(),
+            Err(failure) => failure.message.clone(),
+        };
+        assert!(found.contains(text), "{body}: {found}");
+    }
+}
+
+#[tokio::test]
 async fn step_cannot_have_the_name_of_a_pause() {
     let code = workflow("return ctx.step('a (retry 1)', () => 1).catch((error) => error.code)");
     let report = node().await.call(&code, request(Value::Null)).await;
