@@ -186,3 +186,54 @@ def test_fatal_error_in_a_task_group_is_fatal(tidemill: Tidemill) -> None:
 def test_function_that_always_asks_for_later_ends(tidemill: Tidemill) -> None:
     with pytest.raises(Fatal, match="REBOUND_LIMIT"):
         tidemill.run(lambda task: task.run_later(1))
+
+
+def test_thread_that_does_not_know_its_step_gets_no_key(tidemill: Tidemill) -> None:
+    async def process(ctx: Task) -> None:
+        def key() -> str:
+            return ctx.idempotency_key
+
+        async def pay() -> str:
+            assert await asyncio.to_thread(key) == key()
+            return await asyncio.get_running_loop().run_in_executor(None, key)
+
+        await ctx.step("pay", pay)
+
+    with pytest.raises(Fatal, match="which step"):
+        tidemill.run(process)
+
+
+def test_two_steps_cannot_get_the_key_of_the_task(tidemill: Tidemill) -> None:
+    async def process(ctx: Task) -> None:
+        for name in "ab":
+            await ctx.step(name, len, ctx.idempotency_key)
+
+    with pytest.raises(Fatal, match="same idempotency key"):
+        tidemill.run(process)
+
+
+@pytest.mark.parametrize("forget", [id, asyncio.ensure_future])
+def test_step_without_await_fails_the_task(tidemill: Tidemill, forget: Callable[[Any], object]) -> None:
+    async def process(ctx: Task) -> None:
+        asyncio.ensure_future(ctx.step("cancelled", pack, 1)).cancel()
+        forget(ctx.step("pack", pack, 1))
+
+    with pytest.raises(Fatal, match=r"'pack'.*await"):
+        tidemill.run(process)
+
+
+def test_state_is_not_written_if_steps_have_used_an_older_one(tidemill: Tidemill) -> None:
+    async def cursor(ctx: Task) -> None:
+        await ctx.step("pack", pack, ctx.state)
+        ctx.set_state(ctx.state + 1, if_unchanged=True)
+
+    async def counter(ctx: Task) -> None:
+        await ctx.step("pack", pack, 1)
+        ctx.set_state(ctx.state + 1, if_unchanged=True)
+
+    saved: dict[str, Any] = {}
+    assert [tidemill.run(counter, state=n, checkpoints=saved).state for n in (1, 2)] == [2, 3]
+    saved.clear()
+    assert [tidemill.run(cursor, state=n, checkpoints=saved).state for n in (1, 1)] == [2, 2]
+    with pytest.raises(Fatal, match="has changed"):
+        tidemill.run(cursor, state=2, checkpoints=saved)

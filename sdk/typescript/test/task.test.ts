@@ -163,3 +163,34 @@ test('a wrong use of steps fails for good', async () => {
     assert.deepEqual([error?.code, error?.fatal], [code, true], String(handler))
   }
 })
+
+test('inside a step, the task has the key of the step', async () => {
+  const { data } = await runFunction(async (_, task) => {
+    return [await task.step('a', () => nextTurn().then(() => task.idempotencyKey)), task.idempotencyKey]
+  }, null)
+  assert.deepEqual(data, ['test:ca978112ca1bbdca', 'test'])
+})
+
+test('a function that returns before its steps can run fails', async () => {
+  const slow = () => nextTurn().then(() => nextTurn())
+  const uses: Handler[] = [
+    (_, task) => void task.step('a', () => 1),
+    (_, task) => void task.sleep('a', { days: 1 }),
+    (_, task) => nextTurn(void task.step('first', slow).then(() => task.step('a', () => 1))),
+    (_, task) => nextTurn(void task.retry().step('a', () => slow().then(raise))),
+  ]
+  for (const handler of uses) assert.match((await errorOf(handler))?.message ?? '', /"a".*await/, String(handler))
+})
+
+test('the state is not written if steps have used an older one', async () => {
+  const again = async (readsEarly: boolean, state: number) => {
+    const handler: Handler = async (_, task) => {
+      await task.step('invoice', () => readsEarly && task.state)
+      task.setState(Number(task.state) + 1, { ifUnchanged: true })
+    }
+    const { checkpoints } = await runFunction(handler, null, { state: 1 })
+    const run = await runFunction(handler, null, { state, checkpoints })
+    return run.error?.code ?? run.state
+  }
+  assert.deepEqual([await again(false, 2), await again(true, 1), await again(true, 2)], [3, 2, 'CHECKPOINT_REJECTED'])
+})

@@ -12,6 +12,7 @@ import hashlib
 import inspect
 import os
 import re
+import threading
 import traceback
 import unicodedata
 from collections.abc import Callable, Coroutine
@@ -26,6 +27,8 @@ from ._json import decode
 from ._limits import CHECKPOINT_BYTES_MAX, CHECKPOINT_NAME_BYTES_MAX, LOG_BYTES_MAX
 
 _OWN_FOLDER = os.path.dirname(__file__) + os.sep
+# The checkpoint with the hash of the node state that the saved steps could use. All SDKs have this name.
+_STATE_READ = "(state read)"
 # The attempt and the idempotency key of the step that runs.
 _step: contextvars.ContextVar[tuple["Attempt", str] | None] = contextvars.ContextVar("tidemill_step", default=None)
 
@@ -61,7 +64,7 @@ class Policy:
 
 
 class Attempt:
-    def __init__(self, link: Link, idempotency_key: str) -> None:
+    def __init__(self, link: Link, idempotency_key: str, state: bytes, is_async: bool) -> None:
         self.link = link
         self.is_lost = False
         self._key = idempotency_key
@@ -77,6 +80,14 @@ class Attempt:
         self._parked: list[asyncio.Future[None]] = []
         self._names: dict[str, int] = {}
         self._recorded: asyncio.Future[dict[str, bytes]] | None = None
+        self._state, self._is_async = state, is_async
+        self.has_read_state = False
+        self._noted_state: bytes | None = None
+        self._process, self._thread = os.getpid(), threading.get_ident()
+        # The keys of the steps that run, and the step that got the key of the task as an argument.
+        self._open: set[str] = set()
+        self._key_user: str | None = None
+        self._calls: dict[str, Coroutine[Any, Any, Any]] = {}
 
     def start(self, function: Callable[[], Coroutine[Any, Any, Done]]) -> None:
         self.function = self._loop.create_task(self._run(function))
@@ -92,7 +103,14 @@ class Attempt:
 
     def idempotency_key(self) -> str:
         step = _step.get()
-        return step[1] if step and step[0] is self else self._key
+        key = step[1] if step and step[0] is self else self._key
+        # A pool may serve many steps. Its threads inherit no key, and its forks keep the first one.
+        is_function = key == self._key and threading.get_ident() == self._thread
+        is_fork = self._is_async and os.getpid() != self._process
+        if is_fork or (self._open and key not in self._open and not is_function):
+            advice = "read `idempotency_key` in the function of the step, and pass it on"
+            raise _rejected(f"cannot tell which step this thread, task or process works for: {advice}")
+        return key
 
     def log(self, text: str) -> None:
         if (room := LOG_BYTES_MAX - len(self._log)) > 0:
@@ -117,10 +135,19 @@ class Attempt:
             convert = result_converter(function)
         except TypeError as error:
             raise Fatal("INVALID_STEP", f"the result of the step {name!r}: {error}") from None
-        return self._step(name, functools.partial(function, *args, **kwargs), convert, policy)
+        # In `step(name, pay, ctx.idempotency_key)`, Python evaluates the key outside of the step.
+        if any(isinstance(value, str) and value == self._key for value in (*args, *kwargs.values())):
+            if self._key_user:
+                advice = "read it inside the step, as in `lambda: pay(ctx.idempotency_key)`"
+                raise _rejected(f"{self._key_user!r} and {name!r} get the same idempotency key: {advice}")
+            self._key_user = name
+        self._calls[name] = self._step(name, functools.partial(function, *args, **kwargs), convert, policy)
+        return self._calls[name]
 
     def sleep(self, name: str, seconds: float) -> Coroutine[Any, Any, None]:
-        return self._sleep(self._final_name(name), seconds)
+        name = self._final_name(name)
+        self._calls[name] = self._sleep(name, seconds)
+        return self._calls[name]
 
     async def _run(self, function: Callable[[], Coroutine[Any, Any, Done]]) -> None:
         try:
@@ -149,12 +176,31 @@ class Attempt:
         if self._forced is not None:
             self._cancel()
         if self.function.done():
+            if self._forced is None and isinstance(self._returned, Done):
+                self._forced = self._flaw_of(self._returned)
             for parked in self._parked:
                 parked.cancel()
         if self.function.done() and not self._threads:
             self._has_ended = True
             ending = self._returned if self._forced is None else self._forced
             self.link.end(asyncio.CancelledError() if ending is None else ending, bytes(self._log))
+
+    def _flaw_of(self, done: Done) -> Fatal | None:
+        """Returns why the result of the function must not count."""
+        for name, call in self._calls.items():
+            if (state := inspect.getcoroutinestate(call)) != inspect.CORO_CLOSED:
+                if state == inspect.CORO_CREATED:
+                    call.close()
+                return _rejected(f"the function has returned before {name!r} was done: add `await`")
+        if done.if_unchanged and self._noted_state and self._noted_state != self._state_hash():
+            return _rejected(
+                "the node state has changed since durable steps ran with it, so this task cannot write it: "
+                "check their effects, and run one execution at a time"
+            )
+        return None
+
+    def _state_hash(self) -> bytes:
+        return f'"{hashlib.sha256(self._state).hexdigest()[:16]}"'.encode()
 
     async def _in_thread(self, function: Callable[[], Any]) -> Any:
         context = contextvars.copy_context()
@@ -211,10 +257,12 @@ class Attempt:
 
     async def _list(self) -> dict[str, bytes]:
         try:
-            return await self.link.checkpoints()
+            recorded = await self.link.checkpoints()
         except TaskError as error:
             self._forced = error
             return {}
+        self._noted_state = recorded.get(_STATE_READ)
+        return recorded
 
     def _is_over(self) -> bool:
         return self._forced is not None or self._returned is not None
@@ -264,7 +312,9 @@ class Attempt:
         """Runs a step and saves its result. Returns `None` if the attempt is over because it cannot be saved."""
         runner = asyncio.current_task()
         assert runner is not None
-        token = _step.set((self, f"{self._key}:{hashlib.sha256(name.encode()).hexdigest()[:16]}"))
+        key = f"{self._key}:{hashlib.sha256(name.encode()).hexdigest()[:16]}"
+        token = _step.set((self, key))
+        self._open.add(key)
         self._steps.add(runner)
         try:
             result = await self.call(function, inspect.iscoroutinefunction(function))
@@ -273,6 +323,9 @@ class Attempt:
                 if len(value) > CHECKPOINT_BYTES_MAX:
                     sizes = f"{len(value)} bytes, but all steps of a task may have {CHECKPOINT_BYTES_MAX} together"
                     raise Fatal("CHECKPOINT_REJECTED", f"the result of the step {name!r} has {sizes}")
+                if self.has_read_state and not self._noted_state:
+                    await self.link.save(_STATE_READ, self._state_hash())
+                    self._noted_state = self._state_hash()
                 await self.link.save(name, value)
             except TaskError as error:
                 # The function would take this for an error of the step, but the step has had its effect.
@@ -281,9 +334,14 @@ class Attempt:
             return value
         finally:
             self._steps.discard(runner)
+            self._open.discard(key)
             _step.reset(token)
             if self._is_over():
                 self._loop.call_soon(self._settle)
+
+
+def _rejected(message: str) -> Fatal:
+    return Fatal("CHECKPOINT_REJECTED", message)
 
 
 def _check_name(name: str) -> str:

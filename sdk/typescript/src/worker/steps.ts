@@ -47,6 +47,9 @@ interface Tries {
 
 const ONCE: Tries = { attempts: 1, pauseMs: () => 0 }
 
+/** The checkpoint with the hash of the node state that the saved steps could use. All SDKs have this name. */
+const STATE_READ = '(state read)'
+
 /** The step in whose function the caller runs. */
 const enclosing = new AsyncLocalStorage<{ steps: Steps; name: string; isOpen: boolean }>()
 
@@ -59,6 +62,10 @@ export class Steps {
   #recorded?: Promise<Map<string, Uint8Array>>
   #running = 0
   #ending?: Ending
+  /** The steps and sleeps that were called, and have neither a result nor a final error. */
+  readonly #undone = new Set<string>()
+  #notedState?: unknown
+  hasReadState = false
 
   /** Calls `onEnd` when the attempt has an ending and no step runs any more. */
   constructor(task: Task, checkpoints: Checkpoints, onEnd: (ending: Ending) => void) {
@@ -70,7 +77,16 @@ export class Steps {
   /** Lets no further step begin. The first ending counts. */
   end(ending: Ending): void {
     this.#ending ??= ending
-    if (this.#running === 0) this.#onEnd(this.#ending)
+    if (this.#running === 0) this.#onEnd(this.#checked(this.#ending))
+  }
+
+  /** Returns the key of the caller's step, or that of the task outside of steps. */
+  currentKey(): string {
+    const [scope, key] = [enclosing.getStore(), this.#task.raw.idempotencyKey]
+    if (scope?.steps === this && scope.isOpen) return `${key}:${shortHash(scope.name)}`
+    if (!scope || this.#running === 0) return key
+    // A queue or timer of another step may work for this one.
+    throw rejected('cannot tell which step this code works for: use the `idempotencyKey` that the step gets')
   }
 
   retry({ attempts = 8, delay = { seconds: 1 }, factor = 2, maxDelay = { hours: 1 } }: RetryPolicy): Tries {
@@ -85,6 +101,15 @@ export class Steps {
 
   async step(given: string, run: (step: StepContext) => unknown, tries = ONCE): Promise<unknown> {
     const name = this.#name(given, tries.attempts > 1 ? ` (retry ${tries.attempts - 1})` : '')
+    this.#undone.add(name)
+    try {
+      return await this.#step(name, run, tries)
+    } finally {
+      this.#undone.delete(name)
+    }
+  }
+
+  async #step(name: string, run: (step: StepContext) => unknown, tries: Tries): Promise<unknown> {
     const recorded = await this.#load()
     this.#task.signal.throwIfAborted()
     if (this.#ending) return never()
@@ -96,7 +121,8 @@ export class Steps {
     this.#running++
     const ran = await this.#run(name, run)
     this.#running--
-    if (this.#ending) this.end(this.#ending)
+    // Code that nobody awaits can first call its next step, which then counts as undone.
+    if (this.#ending) setImmediate(() => this.end(this.#ending!))
     this.#task.signal.throwIfAborted()
     if ('returned' in ran) return ran.returned
     if ('unsaved' in ran) return this.#fail(ran.unsaved)
@@ -108,16 +134,27 @@ export class Steps {
 
   async sleep(given: string, duration: Duration): Promise<void> {
     const [name, ms] = [this.#name(given, ''), toMs(duration)]
+    this.#undone.add(name)
     const recorded = await this.#load()
     this.#task.signal.throwIfAborted()
-    if (recorded.has(name)) return
+    if (recorded.has(name)) return void this.#undone.delete(name)
     this.end({ sleep: name, ms })
     return never()
   }
 
+  /** Returns a failure instead of a result that must not count. */
+  #checked(ending: Ending): Ending {
+    if (!('returned' in ending)) return ending
+    const [undone] = this.#undone
+    if (undone) return { thrown: rejected(`the function has returned before "${undone}" was done: add \`await\``) }
+    const isStale = this.#notedState && this.#notedState !== shortHash(this.#task.raw.nodeState)
+    if (!isStale || this.#task.success.nodeStateRevision.length === 0) return ending
+    const reason = 'the node state has changed since durable steps ran with it, so this task cannot write it'
+    return { thrown: rejected(`${reason}: check their effects, and run one execution at a time`) }
+  }
+
   async #run(name: string, run: (step: StepContext) => unknown) {
-    const digest = createHash('sha256').update(name).digest('hex').slice(0, 16)
-    const context = { idempotencyKey: `${this.#task.idempotencyKey}:${digest}`, signal: this.#task.signal }
+    const context = { idempotencyKey: `${this.#task.raw.idempotencyKey}:${shortHash(name)}`, signal: this.#task.signal }
     const scope = { steps: this, name, isOpen: true }
     let result
     try {
@@ -131,6 +168,11 @@ export class Steps {
       const value = encode(result, `the step "${name}": result`)
       if (value.length > CHECKPOINT_BYTES_MAX) {
         throw new Fatal('CHECKPOINT_REJECTED', `the result of the step "${name}" is larger than 4 MiB`)
+      }
+      if (this.hasReadState && !this.#notedState) {
+        const hash = shortHash(this.#task.raw.nodeState)
+        await this.#checkpoints.save(STATE_READ, encode(hash, STATE_READ))
+        this.#notedState = hash
       }
       await this.#checkpoints.save(name, value)
       return { returned: decode(value) }
@@ -149,7 +191,11 @@ export class Steps {
 
   #load(): Promise<Map<string, Uint8Array>> {
     this.#recorded ??= (this.#task.raw.checkpoints === 0 ? Promise.resolve([]) : this.#checkpoints.list()).then(
-      (list) => new Map(list.map(({ name, value }) => [name, value])),
+      (list) => {
+        const noted = list.find(({ name }) => name === STATE_READ)
+        this.#notedState = noted && decode(noted.value)
+        return new Map(list.map(({ name, value }) => [name, value]))
+      },
       (thrown) => {
         this.#task.signal.throwIfAborted()
         return this.#fail(thrown)
@@ -184,6 +230,10 @@ export class Steps {
     return name
   }
 }
+
+const rejected = (message: string) => new Fatal('CHECKPOINT_REJECTED', message)
+
+const shortHash = (content: string | Uint8Array) => createHash('sha256').update(content).digest('hex').slice(0, 16)
 
 /** Returns a text for anything that code can throw. */
 export function describe(thrown: unknown): string {

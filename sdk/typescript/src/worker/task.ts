@@ -46,8 +46,6 @@ export class Task {
   readonly attempt: number
   /** How often the step has asked to run again later. */
   readonly rebounds: number
-  /** The same for every attempt of the step. Pass it to the systems that you call. */
-  readonly idempotencyKey: string
   /** An earlier attempt has ended without a result, and may have done its work. */
   readonly mayHaveRun: boolean
   /** The input: one message, or with `join: all` every message that arrived. */
@@ -77,7 +75,6 @@ export class Task {
     this.environment = raw.environment || 'default'
     this.attempt = raw.attempt
     this.rebounds = raw.rebounds
-    this.idempotencyKey = raw.idempotencyKey
     this.mayHaveRun = raw.mayHaveRun
     this.messages = raw.input.map(fromWire)
     this.inputNodes = raw.inputNodes
@@ -86,6 +83,11 @@ export class Task {
     this.#raw = raw
     this.#host = host
     this.#steps = new Steps(this, host.checkpoints, onEnd)
+  }
+
+  /** The same for every attempt. Inside a durable step, it is that step's key. Pass it to the systems that you call. */
+  get idempotencyKey(): string {
+    return this.#steps.currentKey()
   }
 
   /** The `fields` of the flow's node. */
@@ -99,6 +101,7 @@ export class Task {
 
   /** The state of the flow's node, which survives executions. `null` at first. `setState` does not change this copy. */
   get state(): unknown {
+    this.#steps.hasReadState = true
     return (this.#state ??= decode(this.#raw.nodeState))
   }
 
@@ -139,7 +142,8 @@ export class Task {
 
   /**
    * Sets the node's state, at most 256 KiB. It is stored only if this attempt succeeds. With `ifUnchanged`, the step
-   * runs again if another one has changed the state since this attempt began.
+   * runs again if another one has changed the state since this attempt began. It fails instead if its durable steps
+   * have used the older state.
    */
   setState(state: unknown, { ifUnchanged = false } = {}): void {
     this.#success.nodeState = encode(state, 'state')
