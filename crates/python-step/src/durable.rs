@@ -19,7 +19,7 @@ pub async fn durable(task: &TaskContext, settings: &Settings) -> Result<Durable,
     let checkpoints = task.checkpoints().await?.into_iter();
     let (own, secrets) = (task.clone(), settings.hidden.clone());
     Ok(Durable {
-        idempotency_key: task.idempotency_key().to_owned(),
+        idempotency_key: task.idempotency_key(),
         checkpoints: checkpoints.map(|one| (one.name, one.value)).collect(),
         save: Arc::new(move |name, value| {
             let (task, checked) = (own.clone(), check(&secrets, &name, &value));

@@ -7,7 +7,12 @@ use serde_json::Value;
 use tidemill_proto::v1::{Completion, Message, Task, TaskCredentials, TraceContext};
 use tidemill_types::text::truncate;
 
-use super::{Outcome, TaskError, durable::Durable, lease::Lease, outcome::completion};
+use super::{
+    Outcome, TaskError,
+    durable::{Durable, current_key},
+    lease::Lease,
+    outcome::completion,
+};
 use crate::{
     Client,
     limits::{LOG_BYTES_MAX, PROGRESS_BYTES_MAX},
@@ -206,6 +211,7 @@ impl TaskContext {
     /// # Errors
     /// A fatal `INVALID_STATE` if the state does not match the type.
     pub fn node_state<T: DeserializeOwned>(&self) -> Result<T, TaskError> {
+        self.durable.note_state_read();
         parse(&self.task.node_state).map_err(|error| {
             TaskError::fatal("INVALID_STATE", format!("the node's state: {error}"))
         })
@@ -224,10 +230,11 @@ impl TaskContext {
     }
 
     /// Returns a key that is the same for every attempt of the step. Pass it to external systems, so that they can
-    /// detect repeated requests.
+    /// detect repeated requests. Inside a [durable step](Self::step), it is the key of that step. A spawned task is not
+    /// inside the step, so pass the key to it.
     #[must_use]
-    pub fn idempotency_key(&self) -> &str {
-        &self.task.idempotency_key
+    pub fn idempotency_key(&self) -> String {
+        current_key(&self.task.idempotency_key)
     }
 
     /// Returns whether an earlier attempt has ended without a result, because its worker died or was silent for too long,

@@ -14,7 +14,7 @@ const PERSONS: [(&str, &str, &str); 4] = [
 /// Returns a message with a generated person.
 pub fn test_trigger(task: &TaskContext) -> Result<Outcome, TaskError> {
     // The idempotency key selects the person, so every attempt of a step returns the same one.
-    let number = fnv1a(task.idempotency_key());
+    let number = fnv1a(&task.idempotency_key());
     let (username, first, last) = PERSONS[(number % PERSONS.len() as u64) as usize];
     Ok(Outcome::json(json!({
         "username": username,
