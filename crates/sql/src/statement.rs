@@ -18,6 +18,8 @@ pub struct Statement {
     text: String,
     /// The parameter of each placeholder.
     names: Vec<String>,
+    /// The parameters that are items of `IN (…)`.
+    items: Vec<String>,
     /// The outermost query has LIMIT, OFFSET or FETCH.
     pub has_limit: bool,
 }
@@ -33,9 +35,19 @@ impl Statement {
         parameters: &'a Map<String, Value>,
         row: Option<(usize, &'a Map<String, Value>)>,
     ) -> Result<Bound<'a>, Fault> {
+        let value_of = |name: &String| parameters.get(name).or_else(|| row?.1.get(name));
+        // The database would compare with the list's JSON, so `NOT IN` would match all rows.
+        let is_list = |name: &&String| value_of(name).is_some_and(Value::is_array);
+        if let Some(name) = self.items.iter().find(is_list) {
+            let reason = format!(
+                "IN cannot take the list `:{name}`. Write `id = ANY(:{name})` in PostgreSQL, or \
+                 `JSON_CONTAINS(:{name}, JSON_ARRAY(id))` in MySQL"
+            );
+            return Err(Fault::field("sql", reason));
+        }
         let mut values = Vec::new();
         for name in &self.names {
-            let Some(value) = parameters.get(name).or_else(|| row?.1.get(name)) else {
+            let Some(value) = value_of(name) else {
                 let field = row.map_or("parameters".to_owned(), |(index, _)| {
                     format!("rows[{index}]")
                 });
@@ -130,6 +142,7 @@ fn read(sql: &str, dialect: Dialect, access: Access) -> Result<Statement, String
         return Ok(Statement {
             text,
             names,
+            items: items(&parts),
             has_limit: has_limit(&parts),
         });
     }
@@ -138,6 +151,23 @@ fn read(sql: &str, dialect: Dialect, access: Access) -> Result<Statement, String
         Access::Change => "The step is one transaction, and other statements could end it",
     };
     Err(format!("must begin with one of {verbs}. {reason}"))
+}
+
+fn items(parts: &[&str]) -> Vec<String> {
+    // For each open parenthesis, whether it follows IN.
+    let mut open = Vec::new();
+    let mut items = Vec::new();
+    for (before, part) in parts.iter().zip(parts.iter().skip(1)) {
+        match *part {
+            "(" => open.push(is_one_of(before, &["IN"])),
+            ")" => _ = open.pop(),
+            _ if open.last() == Some(&true) && matches!(*before, "(" | ",") => {
+                items.extend(part.strip_prefix(':').map(str::to_owned));
+            }
+            _ => {}
+        }
+    }
+    items
 }
 
 fn has_limit(parts: &[&str]) -> bool {
@@ -389,6 +419,30 @@ mod tests {
         }
         for sql in ["set local a.b = 1", "SET CONSTRAINTS ALL DEFERRED"] {
             assert!(read(sql, Postgres, Access::Change).is_ok(), "{sql}");
+        }
+    }
+
+    #[test]
+    fn list_is_no_item_of_in() {
+        let parameters = Map::from_iter([
+            ("list".into(), vec!["a"].into()),
+            ("one".into(), "a".into()),
+        ]);
+        for (condition, is_accepted) in [
+            ("a NOT IN (:list)", false),
+            ("a in(lower(:one), /**/ :list)", false),
+            ("a IN (:one) AND a = ANY(:list)", true),
+            ("a IN (SELECT unnest(:list))", true),
+        ] {
+            for dialect in [Postgres, MySql] {
+                let sql = format!("DELETE FROM t WHERE {condition}");
+                let statement = read(&sql, dialect, Access::Change).unwrap();
+                assert_eq!(
+                    statement.bind(&parameters, None).is_ok(),
+                    is_accepted,
+                    "{sql}"
+                );
+            }
         }
     }
 }
