@@ -52,7 +52,17 @@ graph:
 }
 
 async fn apply_connection(cluster: &Cluster, api: &Api, auth: Value) -> Result<()> {
+    apply_with_statuses(cluster, api, auth, &[]).await
+}
+
+async fn apply_with_statuses(
+    cluster: &Cluster,
+    api: &Api,
+    auth: Value,
+    expired: &[u16],
+) -> Result<()> {
     let document = json!({
+        "expiredStatus": expired,
         "name": "ledger",
         "baseUrl": api.url,
         "networks": ["127.0.0.0/8"],
@@ -369,5 +379,39 @@ async fn signed_jwt_is_exchanged_for_a_token_in_a_header_of_its_own() -> Result<
         let cluster = start(1, &api, auth).await?;
         assert_eq!(call(&cluster.client().await?).await?.as_deref(), error);
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn login_page_is_no_answer_to_a_post() -> Result<()> {
+    // A new session gets a minute before it is replaced, so the API accepts the same one in the end.
+    let api = Api::start(|number, request| {
+        let (status, name, value) = match request.path.as_str() {
+            "/orders" if number < 3 => (302, "location", "/login/?next=/orders"),
+            "/orders" => (302, "location", "/orders/7"),
+            _ => (200, "set-cookie", "sid=1"),
+        };
+        Reaction::Answer {
+            status,
+            headers: vec![(name, value.to_owned())],
+            body: json!({}),
+        }
+    })
+    .await?;
+    let auth = json!({
+        "type": "session",
+        "username": "ada",
+        "password": "s3cret",
+        "login": { "path": "/login" },
+    });
+    let cluster = start(1, &api, auth.clone()).await?;
+    let client = cluster.client().await?;
+    let code = call(&client).await?;
+    ensure!(code.as_deref() == Some("HTTP_OUTCOME_UNKNOWN"), "{code:?}");
+    apply_with_statuses(&cluster, &api, auth, &[302]).await?;
+    ensure!(call(&client).await?.is_none());
+    let paths: Vec<_> = api.received().into_iter().map(|one| one.path).collect();
+    let expected = ["/login", "/orders", "/orders", "/orders", "/orders/7"];
+    ensure!(paths == expected, "{paths:?}");
     Ok(())
 }

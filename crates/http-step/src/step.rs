@@ -475,6 +475,7 @@ impl<S: Site> Attempt<'_, S> {
                 retry_on: plan.retry_on().to_vec(),
                 fail_on: plan.fail_on().to_vec(),
                 expired_on: connection.map_or_else(Vec::new, expired_on),
+                login: connection.and_then(login_url),
             },
             timeout: Duration::from_millis(timeout_ms),
             answer_bytes_max: if plan.needs_answer() {
@@ -711,6 +712,12 @@ fn interval(connection: &Connection, nodes: u32) -> Duration {
     let per = limit.per.parse::<FlowDuration>();
     let per = Duration::from_millis(per.map_or(1_000, |per| per.ms));
     per * nodes.max(1) / limit.requests.max(1)
+}
+
+/// Returns the page where a connection logs in, if it has one.
+fn login_url(connection: &Connection) -> Option<Url> {
+    let login = connection.auth.as_ref()?.login.as_ref()?;
+    location::below(&Url::parse(&connection.base_url).ok()?, &login.path, &[]).ok()
 }
 
 /// Returns the statuses besides 401 which mean that the token of a connection has expired.

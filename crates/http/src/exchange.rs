@@ -165,6 +165,8 @@ impl Client {
                 .send_once(&sending.request, &url, &headers, credentials, deadline)
                 .await?;
             let status = response.status().as_u16();
+            let status =
+                redirect::meant_status(&sending.request, &url, status, response.headers())?;
             let next = redirect::next(&sending.request, &url, status, response.headers());
             let is_followed = |next: &Next| sending.fetches_answer || matches!(next, Next::Same(_));
             let next = next.filter(is_followed);

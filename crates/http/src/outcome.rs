@@ -73,7 +73,7 @@ pub fn judge(event: Event, is_repeatable: bool, has_key: bool, rules: &Rules) ->
     if rules.retry_on.contains(&status) {
         return Verdict::Retry;
     }
-    if rules.expired_on.contains(&status) {
+    if status >= 400 && rules.expired_on.contains(&status) {
         return Verdict::Expired;
     }
     match status {

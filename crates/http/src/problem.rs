@@ -84,6 +84,12 @@ impl Problem {
                 ),
             ),
             Stage::Sent => ("HTTP_NO_ANSWER", reason.clone()),
+            Stage::Body {
+                status: status @ 300..400,
+            } => (
+                "HTTP_NO_ANSWER",
+                format!("the server answered {status}, but {reason}"),
+            ),
             Stage::Body { status } => (
                 "HTTP_NO_ANSWER",
                 format!("the server answered {status}, but the answer broke off: {reason}"),

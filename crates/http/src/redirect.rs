@@ -40,8 +40,7 @@ pub(crate) fn next(
     if !is_followed {
         return None;
     }
-    let location = std::str::from_utf8(headers.get(LOCATION)?.as_bytes()).ok()?;
-    let mut next = from.join(location).ok()?;
+    let mut next = target(from, headers)?;
     next.set_fragment(None);
     let is_plain = next.username().is_empty() && next.password().is_none();
     if !is_plain || !matches!(next.scheme(), "http" | "https") {
@@ -55,6 +54,44 @@ pub(crate) fn next(
     }
     let may_leave = only_reads && request.body.is_none() && !is_downgrade;
     (is_home(from, &next) || may_leave).then_some(Next::Same(next))
+}
+
+fn target(from: &Url, headers: &HeaderMap) -> Option<Url> {
+    let location = std::str::from_utf8(headers.get(LOCATION)?.as_bytes()).ok()?;
+    from.join(location).ok()
+}
+
+/// Returns the status that an answer counts as: 401 if it redirects to the login page. That page is never a result.
+///
+/// Some servers also go there after an effect, such as a registration. So the outcome of a request that must not be repeated
+/// is unknown, unless its connection says that the status means an expired session.
+pub(crate) fn meant_status(
+    request: &Request,
+    from: &Url,
+    status: u16,
+    headers: &HeaderMap,
+) -> Result<u16, Failure> {
+    let rules = &request.rules;
+    let is_login = |url: &Url| {
+        rules
+            .login
+            .as_ref()
+            .is_some_and(|login| is_same_page(login, url))
+    };
+    let leads_to_login = matches!(status, 302 | 303 | 307)
+        && !is_login(from)
+        && target(from, headers).is_some_and(|to| is_login(&to));
+    if !leads_to_login {
+        return Ok(status);
+    }
+    // 307 itself asks for the same request again.
+    if request.is_repeatable() || status == 307 || rules.expired_on.contains(&status) {
+        return Ok(401);
+    }
+    let reason = format!(
+        "it leads to the login page. If that always means an expired session, add {status} to the connection's `expiredStatus`"
+    );
+    Err(Failure::new(Stage::Body { status }, reason))
 }
 
 /// Returns true if two URLs differ only in their scheme, their port, `www.` or a slash at the end.

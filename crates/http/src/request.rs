@@ -75,8 +75,10 @@ pub struct Rules {
     pub retry_on: Vec<u16>,
     /// After these, the step fails. They take precedence over `retry_on`.
     pub fail_on: Vec<u16>,
-    /// These mean that the credentials have expired, like 401.
+    /// These mean that the credentials have expired, like 401. A redirect counts only if it leads to `login`.
     pub expired_on: Vec<u16>,
+    /// The page where the connection logs in. Many servers redirect there when a session has expired.
+    pub login: Option<Url>,
 }
 
 impl Request {

@@ -145,6 +145,7 @@ pub(crate) fn for_machine(name: &str, found: &Credentials) -> AgentConnection {
         auth: own.auth.as_ref().map(|auth| ConnectionAuth {
             r#type: auth.r#type.clone(),
             username: auth.username.clone(),
+            login: auth.login.clone(),
             ..ConnectionAuth::default()
         }),
         idempotency_table: own.idempotency_table.clone(),

@@ -164,10 +164,12 @@ impl Resource for Connection {
                 problems.error("/connection/rateLimit", code::OUT_OF_RANGE, message);
             }
         }
+        let has_login = self.auth.as_ref().is_some_and(|auth| auth.login.is_some());
         for (position, status) in self.expired_status.iter().enumerate() {
-            if !(400..=599).contains(status) {
+            if !matches!((status, has_login), (400..=599, _) | (302 | 303, true)) {
                 let pointer = format!("/connection/expiredStatus/{position}");
-                problems.error(pointer, code::OUT_OF_RANGE, "must be 400 to 599");
+                let message = "must be 400 to 599, or with a login also 302 or 303";
+                problems.error(pointer, code::OUT_OF_RANGE, message);
             }
         }
         if let Some(test) = &self.test {

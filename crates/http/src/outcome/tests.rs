@@ -7,6 +7,7 @@ const USUAL: Rules = Rules {
     retry_on: Vec::new(),
     fail_on: Vec::new(),
     expired_on: Vec::new(),
+    login: None,
 };
 
 const fn answered(status: u16) -> Event {
@@ -104,6 +105,7 @@ fn rules_of_the_flow_change_single_statuses() {
         retry_on: vec![409, 500, 404],
         fail_on: vec![404, 429, 401],
         expired_on: vec![403, 401, 409],
+        login: None,
     };
     for (status, expected) in [
         (409, Verdict::Retry),
