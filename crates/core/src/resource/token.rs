@@ -95,6 +95,11 @@ impl Resource for Token {
             let reason = "is in the past; to revoke a token, delete it";
             return Err(Rejection::invalid("/token/expiresAt", reason).into());
         }
+        let before = change.before.and_then(|before| before.expires_at.as_ref());
+        if token.invitation && before.is_some() && expires_at.map(micros) > before.map(micros) {
+            let reason = "cannot be later for an invitation: invite the user again";
+            return Err(Rejection::invalid("/token/expiresAt", reason).into());
+        }
         check_number(token, change)?;
         // Otherwise a token with few permissions could create one with many.
         let of_owner = owner_permissions(token, change.resources)?;
