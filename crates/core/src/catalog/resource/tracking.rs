@@ -29,7 +29,7 @@ const BYTES_OF_ITEM: usize = 64;
 
 impl Catalog {
     /// Rejects a change that makes the resources of a tenant too large. People must be able to log in and to disable an
-    /// account when the tenant is full, so logins and existing resources have more room.
+    /// account when the tenant is full, so logins and existing resources have more room, and disabling always works.
     pub(super) fn check_room(
         &self,
         tenant: TenantId,
@@ -41,11 +41,14 @@ impl Catalog {
         let is_login = matches!(&after.spec, Some(Spec::Token(token)) if token.temporary);
         // Developers and test environments must leave room for the accounts and tokens of production.
         let is_small_change = before.is_some() && growth <= BYTES_OF_ITEM as u64;
+        if is_small_change && is_disabled(after) && !before.is_some_and(is_disabled) {
+            return Ok(());
+        }
         let limit = match &after.spec {
             _ if is_login || is_small_change => 2 * TENANT_RESOURCE_BYTES_MAX,
             _ if environment::split(&after.name).is_some() => TENANT_RESOURCE_BYTES_MAX / 2,
             Some(Spec::Code(_)) => TENANT_RESOURCE_BYTES_MAX / 4 * 3,
-            _ if before.is_some() => 2 * TENANT_RESOURCE_BYTES_MAX,
+            _ if before.is_some() => TENANT_RESOURCE_BYTES_MAX / 2 * 3,
             _ => TENANT_RESOURCE_BYTES_MAX,
         };
         if growth > 0 && self.size_of_tenant(tenant, rows)? + growth > limit {
@@ -126,4 +129,12 @@ fn size(resource: &Resource) -> u64 {
     };
     let items = components + resource::references(&own).len();
     (BYTES_OF_RESOURCE + own.encoded_len() + items * BYTES_OF_ITEM) as u64
+}
+
+fn is_disabled(resource: &Resource) -> bool {
+    match &resource.spec {
+        Some(Spec::User(user)) => user.disabled,
+        Some(Spec::ServiceAccount(service)) => service.disabled,
+        _ => false,
+    }
 }

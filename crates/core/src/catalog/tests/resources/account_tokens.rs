@@ -304,3 +304,42 @@ fn account_is_deleted_with_all_the_tokens_that_it_can_have() {
         assert_eq!(left, Ok(Vec::new()));
     }
 }
+
+#[test]
+fn account_is_disabled_although_the_reserve_is_used_up() {
+    use tidemill_rows::table::{TenantResourcesRow, tenant_resources_key};
+
+    let mut bench = Bench::new();
+    bench.store("eve", user(&[])).expect("created");
+    let full = TenantResourcesRow {
+        bytes: 2 * TENANT_RESOURCE_BYTES_MAX,
+        revision: 1,
+    };
+    let key = tenant_resources_key(TenantId::DEFAULT);
+    bench.catalog.writes.put(key, full.to_bytes());
+    let eve = |name: &str, disabled| User {
+        display_name: name.into(),
+        disabled,
+        ..user(&[])
+    };
+    assert!(bench.store("eve", eve("E", false)).is_err());
+    bench.store("eve", eve("", true)).expect("disabled");
+    assert!(bench.store("eve", eve("E", true)).is_err());
+}
+
+#[test]
+fn invitation_is_not_prolonged() {
+    let mut bench = Bench::new();
+    bench.store("ada", user(&[])).expect("created");
+    let until = |seconds| Token {
+        invitation: true,
+        expires_at: Some(ApiTimestamp { seconds, nanos: 0 }),
+        ..token("ada")
+    };
+    bench.store("i", until(4_000_000_001)).expect("created");
+    bench.store("i", until(4_000_000_000)).expect("shortened");
+    assert_eq!(
+        pointers(bench.store("i", until(4_000_000_001))),
+        ["/token/expiresAt"]
+    );
+}
