@@ -393,6 +393,9 @@ pub(super) fn update(resource: &mut Resource, body: &Value, tenant: &str) -> Res
             if !full.is_empty() {
                 user.display_name = full;
             }
+            if body["disabled"] == true || body["canLogin"] == false {
+                return Err(HttpError::bad("to lock a user out, set status to DISABLED"));
+            }
             match body["status"].as_str() {
                 None => {}
                 Some("ACTIVE") => user.disabled = false,
@@ -516,6 +519,7 @@ mod tests {
             (user(), json!({ "tenant": "acme" }), 400),
             (user(), json!({ "roles": "viewer" }), 400),
             (user(), json!({ "status": false }), 400),
+            (user(), json!({ "disabled": true }), 400),
             (
                 resource("t", Tenant::default()),
                 json!({ "status": "DISABLED" }),
