@@ -10,7 +10,9 @@ use tidemill_types::Timestamp;
 use tokio::{fs::File, io::AsyncWriteExt as _};
 
 use crate::{
-    Backup, BackupError, FileCopy, PartitionCopy, Upload, manifest::is_plain, storage::Storage,
+    Backup, BackupError, FileCopy, PartitionCopy, Upload,
+    manifest::{is_place, is_plain},
+    storage::Storage,
     upload::compare,
 };
 
@@ -230,7 +232,7 @@ impl Backups {
     /// Deletes the chosen backups but the newest `count` of each [cluster](Backup::has_cluster_of), and all files that no
     /// backup needs any more. Call it only when no backup is under way.
     ///
-    /// A backup never replaces one that has more [records](Backup::records).
+    /// A backup never replaces one that has more [records](Backup::records), and none if it lacks a file.
     ///
     /// # Errors
     /// [`BackupError`]. The files that were deleted before the error belong to no backup.
@@ -240,34 +242,43 @@ impl Backups {
         count: usize,
         now: Timestamp,
     ) -> Result<Pruned, BackupError> {
-        let (mut kept, mut deleted) = (Vec::<Backup>::new(), Vec::new());
-        for Found { name, backup } in self.list().await? {
+        let all = self.list().await?;
+        let mut stored = HashMap::new();
+        for folder in FILES {
+            let files = self.storage.list(folder).await?.into_iter();
+            stored.extend(files.map(|file| (file.name.clone(), file)));
+        }
+        let (mut kept, mut deleted, mut usable) = (Vec::new(), Vec::new(), Vec::<Backup>::new());
+        for Found { name, backup } in all {
             // Without its manifest, it is not known which files the backup needs.
             let backup = backup?;
-            // A backup from the future has a wrong date, and must not push out the real newest ones.
-            let successors = kept.iter().filter(|newer| {
-                newer.taken_at <= now
-                    && newer.has_cluster_of(&backup)
-                    && newer.records() >= backup.records()
+            let successors = usable.iter().filter(|newer| {
+                newer.has_cluster_of(&backup) && newer.records() >= backup.records()
             });
             if is_chosen(&backup) && successors.count() >= count {
                 self.storage.delete(&manifest(&name)).await?;
                 deleted.push(name);
-            } else {
-                kept.push(backup);
+                continue;
             }
+            let is_whole = backup.files().all(|(partition, file)| {
+                let found = stored.get(&backup.place(partition, file));
+                found.is_some_and(|found| found.len == file.len)
+            });
+            // A backup from the future has a wrong date, and must not push out the real newest ones.
+            if is_whole && backup.taken_at <= now {
+                usable.push(backup.clone());
+            }
+            kept.push(backup);
         }
         let needed: HashSet<_> = kept.iter().flat_map(Backup::paths).collect();
         let unused_before = now.0.div_euclid(1_000_000) - UNUSED_KEPT_SECONDS;
-        for folder in FILES {
-            for file in self.storage.list(folder).await? {
-                let is_deleted = deleted
-                    .iter()
-                    .any(|name| file.name.starts_with(&format!("files/{name}/")));
-                let is_old = file.modified < unused_before;
-                if !needed.contains(&file.name) && (is_old || is_deleted) {
-                    self.storage.delete(&file.name).await?;
-                }
+        for file in stored.values().filter(|file| is_place(&file.name)) {
+            let is_deleted = deleted
+                .iter()
+                .any(|name| file.name.starts_with(&format!("files/{name}/")));
+            let is_old = file.modified < unused_before;
+            if !needed.contains(&file.name) && (is_old || is_deleted) {
+                self.storage.delete(&file.name).await?;
             }
         }
         Ok(Pruned { deleted, kept })

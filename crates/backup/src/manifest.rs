@@ -188,3 +188,18 @@ pub(crate) fn is_plain(name: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
     !name.is_empty() && !name.starts_with('.') && name.bytes().all(is_allowed)
 }
+
+/// Returns whether a path has the form of a backup's [place](Backup::place). All other files belong to somebody else.
+pub(crate) fn is_place(path: &str) -> bool {
+    let [folder, owner, partition, name] = path.split('/').collect::<Vec<_>>()[..] else {
+        return false;
+    };
+    let shape = |radix| owner.replace(|one: char| one.is_digit(radix), "0");
+    let is_own = match folder {
+        "files" => shape(10) == "0000-00-00T000000.000000Z",
+        // An interrupted upload has a further ending.
+        "tables" => shape(16) == "0000000000000000" && name.contains(TABLE),
+        _ => false,
+    };
+    is_own && partition.parse::<u32>().is_ok()
+}

@@ -30,7 +30,7 @@ fn start(at: i64) -> Backup {
     Backup {
         cluster: "orders".into(),
         taken_at: Timestamp(at),
-        directory: "00ff".into(),
+        directory: "00000000000000ff".into(),
         ..Backup::default()
     }
 }
@@ -350,4 +350,35 @@ fn manifest_that_names_other_files_is_rejected() {
         let read = Backup::decode(name, &wrong.encode());
         assert!(matches!(read, Err(BackupError::Damaged(_))), "{wrong:?}");
     }
+}
+
+#[tokio::test]
+async fn files_of_others_are_never_deleted() {
+    let backups = Backups::of(Storage::in_memory());
+    let storage = backups.storage_for_tests();
+    let others = [
+        "files/a.txt",
+        "files/photos/2025/a.jpg",
+        "files/staging/tables/00000000000000ff/0/1.sst",
+        "tables/2025/1/customers.sst",
+    ];
+    for name in others {
+        let file = storage.create(name).await.expect("created");
+        file.finish().await.expect("written");
+    }
+    store(&backups, SECOND, &[("1.sst", "a"), ("CURRENT", "b")]).await;
+    backups.keep(|_| true, 0, LATER).await.expect("pruned");
+    let left = storage.list("").await.expect("a list");
+    assert_eq!(Vec::from_iter(left.iter().map(|file| &file.name)), others);
+}
+
+#[tokio::test]
+async fn backup_without_all_files_replaces_none() {
+    let backups = Backups::of(Storage::in_memory());
+    store(&backups, SECOND, &[("CURRENT", "a")]).await;
+    let (newest, _) = store(&backups, 2 * SECOND, &[("CURRENT", "b")]).await;
+    let lost = newest.paths().next().expect("a file");
+    assert_eq!(backups.storage_for_tests().delete(&lost).await, Ok(()));
+    let pruned = backups.keep(|_| true, 1, LATER).await.expect("pruned");
+    assert_eq!(pruned.deleted, [""; 0]);
 }
