@@ -59,6 +59,10 @@ impl NodeStore {
             error,
         };
         file::create_dir(dir).map_err(failed)?;
+        // A mistyped `data_dir` such as /var/lib must not lock other programs out.
+        if let Err(error @ OpenError::NotOurs { .. }) = identity.find(dir) {
+            return Err(error);
+        }
         file::repair_modes(dir);
         let found = identity.find(dir)?;
         if found.is_none() {

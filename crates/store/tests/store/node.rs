@@ -119,7 +119,12 @@ fn other_format_and_damaged_identity_are_rejected() {
 fn directory_with_unknown_files_is_rejected() {
     let dir = tempfile::tempdir().expect("dir");
     fs::write(dir.path().join("thesis.txt"), "precious").expect("write");
+    let open_to_all = std::os::unix::fs::PermissionsExt::from_mode(0o755);
+    fs::set_permissions(dir.path(), open_to_all).expect("changed");
+    let mode = || fs::metadata(dir.path()).expect("found").permissions();
+    let before = mode();
     let error = open_error(dir.path(), &identity());
+    assert_eq!(mode(), before);
     assert!(matches!(error, OpenError::NotOurs { .. }), "{error}");
     assert_eq!(
         fs::read_dir(dir.path()).expect("list").count(),
