@@ -418,6 +418,7 @@ mod tests {
             ("Thu, 01 Jan 2026 10:00:00 +0200", false),
             ("2026-01-01 10:00 Europe/Berlin", false),
             ("10:00:00-02:00", false),
+            ("20260101T100000+0200", false),
         ] {
             for kind in [Kind::Local, Kind::TimeOfDay] {
                 assert_eq!(

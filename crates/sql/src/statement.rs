@@ -18,7 +18,7 @@ pub struct Statement {
     text: String,
     /// The parameter of each placeholder.
     names: Vec<String>,
-    /// The parameters that are items of `IN (…)`.
+    /// The parameters that are items of `IN (…)` or `ARRAY[…]`.
     items: Vec<String>,
     /// The outermost query has LIMIT, OFFSET or FETCH.
     pub has_limit: bool,
@@ -40,7 +40,7 @@ impl Statement {
         let is_list = |name: &&String| value_of(name).is_some_and(Value::is_array);
         if let Some(name) = self.items.iter().find(is_list) {
             let reason = format!(
-                "IN cannot take the list `:{name}`. Write `id = ANY(:{name})` in PostgreSQL, or \
+                "the list `:{name}` would count as one item. Write `id = ANY(:{name})` in PostgreSQL, or \
                  `JSON_CONTAINS(:{name}, JSON_ARRAY(id))` in MySQL"
             );
             return Err(Fault::field("sql", reason));
@@ -154,14 +154,15 @@ fn read(sql: &str, dialect: Dialect, access: Access) -> Result<Statement, String
 }
 
 fn items(parts: &[&str]) -> Vec<String> {
-    // For each open parenthesis, whether it follows IN.
+    // For each open bracket, whether it contains items.
     let mut open = Vec::new();
     let mut items = Vec::new();
     for (before, part) in parts.iter().zip(parts.iter().skip(1)) {
+        let begins_item = open.last() == Some(&true) && matches!(*before, "(" | "[" | ",");
         match *part {
-            "(" => open.push(is_one_of(before, &["IN"])),
-            ")" => _ = open.pop(),
-            _ if open.last() == Some(&true) && matches!(*before, "(" | ",") => {
+            "(" | "[" => open.push(begins_item || is_one_of(before, &["IN", "ARRAY"])),
+            ")" | "]" => _ = open.pop(),
+            _ if begins_item => {
                 items.extend(part.strip_prefix(':').map(str::to_owned));
             }
             _ => {}
@@ -430,6 +431,8 @@ mod tests {
         ]);
         for (condition, is_accepted) in [
             ("a NOT IN (:list)", false),
+            ("a NOT IN ((:list))", false),
+            ("a <> ALL(ARRAY[:list])", false),
             ("a in(lower(:one), /**/ :list)", false),
             ("a IN (:one) AND a = ANY(:list)", true),
             ("a IN (SELECT unnest(:list))", true),

@@ -35,7 +35,12 @@ pub fn read(text: &str) -> Option<(NaiveDateTime, bool)> {
 
 /// Returns whether an offset or a zone other than UTC follows the time of day in a text of any format.
 pub fn has_other_zone(text: &str) -> bool {
-    let rest = text.split_once(':').map_or("", |(_, rest)| rest);
+    let compact = text
+        .split_once('T')
+        .filter(|(date, _)| date.ends_with(char::is_numeric));
+    let rest = compact
+        .or_else(|| text.split_once(':'))
+        .map_or("", |(_, rest)| rest);
     let offset = rest.split_once(['+', '-']).map_or("", |(_, offset)| offset);
     let is_neutral = |word: &str| {
         let neutral = ["", "Z", "UTC", "GMT", "AM", "PM", "AD", "BC"];
