@@ -76,7 +76,7 @@ pub(crate) fn meant_status(
         rules
             .login
             .as_ref()
-            .is_some_and(|login| is_same_page(login, url))
+            .is_some_and(|login| is_login_page(login, url))
     };
     let leads_to_login = matches!(status, 302 | 303 | 307)
         && !is_login(from)
@@ -92,6 +92,25 @@ pub(crate) fn meant_status(
         "it leads to the login page. If that always means an expired session, add {status} to the connection's `expiredStatus`"
     );
     Err(Failure::new(Stage::Body { status }, reason))
+}
+
+/// Returns whether a URL is the login page. `/` and `index.php` never are, because they also show other pages.
+fn is_login_page(login: &Url, url: &Url) -> bool {
+    // ASP.NET ignores the case, and Java adds `;jsessionid=`.
+    let [login, url] = [login, url].map(|url| {
+        let mut plain = url.clone();
+        plain.set_path(
+            &url.path()
+                .split(';')
+                .next()
+                .unwrap_or_default()
+                .to_lowercase(),
+        );
+        plain
+    });
+    let name = login.path().trim_end_matches('/').rsplit('/').next();
+    name.is_some_and(|name| !name.is_empty() && !name.starts_with("index."))
+        && is_same_page(&login, &url)
 }
 
 /// Returns true if two URLs differ only in their scheme, their port, `www.` or a slash at the end.

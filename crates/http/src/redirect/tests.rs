@@ -72,3 +72,20 @@ fn post_leads_to_its_answer_unless_the_server_has_only_corrected_the_url() {
         assert_eq!(followed(&post, status, location), expected, "{location}");
     }
 }
+
+#[test]
+fn login_page_is_recognized_unless_it_shows_other_pages_too() {
+    for (login, target, expected) in [
+        ("/login", "/Login;jsessionid=1?next=a", true),
+        ("/login", "/logins", false),
+        ("/index.php", "/index.php?page=report", false),
+        ("/", "/", false),
+    ] {
+        let url = |path| Url::parse(&format!("https://a.example{path}")).expect("a URL");
+        assert_eq!(
+            is_login_page(&url(login), &url(target)),
+            expected,
+            "{target}"
+        );
+    }
+}
