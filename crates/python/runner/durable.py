@@ -7,22 +7,21 @@ import os
 
 # The name of the step whose function runs.
 STEP = contextvars.ContextVar("step", default=None)
-# Maximum number of checkpoints that note which settings were read. The last one notes all of them.
-NOTES_MAX = 8
 
 
 class Steps:
     """The steps of one run. `save(name, json)` stores a result, and `end(head)` ends the run with a last frame."""
 
-    def __init__(self, key, recorded, bytes_max, save, end, settings):
+    def __init__(self, key, recorded, bytes_max, save, end):
         # Only workflows with steps need this module, and it makes each fork slower.
         import threading
 
         self.key, self.recorded, self.bytes_max, self.save, self.end = key, recorded, bytes_max, save, end
         self.lock, self.uses, self.running, self.sleep, self.is_over = threading.RLock(), {}, 0, None, False
-        self.settings, self.process, self.thread = settings, os.getpid(), threading.get_ident()
-        # The steps whose functions run, the coroutines of all calls, and the step that got `key` as an argument.
-        self.open, self.calls, self.key_user = set(), {}, None
+        self.process, self.thread = os.getpid(), threading.get_ident()
+        # The steps whose functions run, the coroutines of all calls, and for each function the step that has passed it `key`.
+        self.open, self.calls, self.key_users = set(), {}, {}
+        self.has_failed_step = False
 
     def current(self):
         """Returns the name of the caller's step, or `None` outside of steps. Fails if that is not certain."""
@@ -34,18 +33,21 @@ class Steps:
             raise Refused(message + "function of the step, and pass it on", "CHECKPOINT_REJECTED")
         return name
 
-    def check_arguments(self, name, arguments):
+    def check_arguments(self, name, function, arguments):
         """Rejects a second `step(name, pay, ctx.idempotency_key)`: Python evaluates arguments outside of the step."""
         if any(isinstance(argument, str) and argument == self.key for argument in arguments):
-            self.key_user = self.key_user or name
-            if self.key_user != name:
-                message = f"{self.key_user!r} and {name!r} get the same idempotency key: read it inside the step, as in "
+            first = self.key_users.setdefault(getattr(function, "__qualname__", None), name)
+            if first != name and name not in self.recorded:
+                message = f"{first!r} and {name!r} get the same idempotency key: read it inside the step, as in "
                 raise Refused(message + "`lambda: pay(ctx.idempotency_key)`", "CHECKPOINT_REJECTED")
 
     async def check_awaited(self):
         """Fails if the workflow has returned and left a step or sleep undone."""
         # Lets cancelled calls end.
         await sys.modules["asyncio"].sleep(0)
+        # After an error or a timeout, code may give up the remaining steps on purpose.
+        if self.has_failed_step:
+            return
         for name, call in self.calls.items():
             if inspect.getcoroutinestate(call) != inspect.CORO_CLOSED:
                 raise Refused(f"the workflow has returned before {name!r} was done: add `await`", "CHECKPOINT_REJECTED")
@@ -110,7 +112,6 @@ class Steps:
             except Refused as error:
                 # The work is done, so the workflow must not catch this and go on as if it had failed.
                 self.end({"error": {"code": error.code, "message": cut(str(error), 1000), "traceback": ""}})
-            self.settings._reads.note(self.save)
             self.save(name, value)
         self.recorded[name] = value
 
@@ -124,8 +125,10 @@ class Context:
     @property
     def idempotency_key(self):
         """The same in all runs for this message. Inside a step, it also differs from those of other steps."""
+        import hashlib
+
         name = self._steps.current()
-        return self._steps.key + ("" if name is None else ":" + short_hash(name))
+        return self._steps.key + ("" if name is None else ":" + hashlib.sha256(name.encode()).hexdigest()[:16])
 
     def retry(self, attempts=8, delay=1, factor=2, max_delay=3600):
         """Returns a context whose steps are tried again after an exception. Times are seconds or `timedelta`."""
@@ -134,7 +137,7 @@ class Context:
     def step(self, name, function, /, *args, **kwargs):
         """Calls the function unless an earlier run has, and returns its result as JSON would."""
         name = self._steps.unique(name)
-        self._steps.check_arguments(name, [*args, *kwargs.values()])
+        self._steps.check_arguments(name, function, [*args, *kwargs.values()])
         return self._drive(name, self._step(name, lambda: function(*args, **kwargs)))
 
     def sleep(self, name, duration=0, **parts):
@@ -175,6 +178,7 @@ class Context:
             finally:
                 STEP.reset(outer)
                 steps.open.remove(name)
+                steps.has_failed_step |= name not in steps.recorded
                 steps.leave()
             if name not in steps.recorded:
                 await self._never()
@@ -190,82 +194,6 @@ class Context:
         if self._is_async:
             await sys.modules["asyncio"].Event().wait()
         sys.modules["threading"].Event().wait()
-
-
-class Reads:
-    """Finds the settings that have changed since stored steps could use them. steps.cjs has the same rules."""
-
-    def __init__(self, texts, secrets, recorded):
-        self.texts = {name: text for name, text in texts.items() if name not in secrets}
-        self.secrets, self.read, self.has_read_all, self.assigned = set(secrets), set(), False, set()
-        names = (f"(settings read {number})" for number in range(1, NOTES_MAX + 1))
-        self.notes = [json.loads(recorded[name]) for name in names if name in recorded]
-
-    def hash_of(self, name):
-        return short_hash(self.texts[name]) if name in self.texts else None
-
-    def note_of(self, name):
-        return next((note for note in self.notes if note["all"] or name in note["hashes"]), None)
-
-    def note(self, save):
-        """Stores the hashes of the settings that the code has read so far, unless they are stored already."""
-        if self.notes and self.notes[-1]["all"]:
-            return
-        names = [name for name in self.read - self.secrets if isinstance(name, str) and not self.note_of(name)]
-        if names or self.has_read_all:
-            is_all = self.has_read_all or len(self.notes) == NOTES_MAX - 1
-            hashes = {name: self.hash_of(name) for name in (self.texts if is_all else names)}
-            self.notes.append({"all": is_all, "hashes": hashes})
-            save(f"(settings read {len(self.notes)})", json.dumps(self.notes[-1], ensure_ascii=False).encode())
-
-    def check(self, changed):
-        """Fails if the run writes such a setting. A cursor would then pass work that no step has done."""
-        for name in self.assigned.union(changed):
-            note = self.note_of(name)
-            if note and note["hashes"].get(name) != self.hash_of(name):
-                message = f"the setting {name!r} has changed since durable steps ran with it, so this run cannot write it: "
-                raise Refused(message + "check their effects, and run one execution at a time", "CHECKPOINT_REJECTED")
-
-
-def reading(method):
-    """Returns a method of `dict` that reports the name that it reads. Without a name, it reads all of them."""
-
-    def reporting(self, *arguments):
-        self._reads.read.update(arguments[:1])
-        self._reads.has_read_all |= not arguments
-        return method(self, *arguments)
-
-    return reporting
-
-
-class Settings(dict):
-    """The settings of a workflow with `ctx`. They report how the code uses them."""
-
-    __getitem__, __contains__, __iter__ = map(reading, (dict.__getitem__, dict.__contains__, dict.__iter__))
-    get, pop, popitem, setdefault = map(reading, (dict.get, dict.pop, dict.popitem, dict.setdefault))
-    keys, values, items, copy = map(reading, (dict.keys, dict.values, dict.items, dict.copy))
-
-    def __init__(self, values=(), reads=None):
-        super().__init__(values)
-        # `dataclasses.asdict` copies a dict by calling its class.
-        self._reads = reads or Reads({}, (), {})
-
-    def __setitem__(self, name, value):
-        self.update({name: value})
-
-    def update(self, values=(), /, **named):
-        values = dict(values, **named)
-        self._reads.assigned.update(values)
-        super().update(values)
-
-    def __reduce__(self):
-        return dict, (self.copy(),)
-
-
-def short_hash(text):
-    import hashlib
-
-    return hashlib.sha256(text.encode()).hexdigest()[:16]
 
 
 def seconds_of(duration):

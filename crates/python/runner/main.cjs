@@ -65,19 +65,15 @@ async function run(file, head, body, limits) {
   const recorded = new Map(head.checkpoints.map(([name, size]) => [name, next(size)]))
   const { settings } = head
   const before = textsOf(settings)
-  const reads = new Reads(before, head.secrets, recorded)
-  const steps = new Steps(head.idempotency_key, recorded, limits.result_bytes, reads)
+  const steps = new Steps(head.idempotency_key, recorded, limits.result_bytes)
   const request = file.takesRequest ? [requestOf(head.headers, JSON.parse(data), files, head.declared)] : []
   const { workflow } = file
-  // `structuredClone` rejects a proxy, so code without steps gets the plain object.
-  const given = /\bstep\b/.test(file.source) ? reads.watch(settings) : settings
-  const { result, sleep } = await steps.around(() => workflow(...request, given, steps.context()))
+  const { result, sleep } = await steps.around(() => workflow(...request, settings, steps.context()))
   if (sleep) return [{ error: null, sleep }]
   const [status, headers, answer] = file.takesRequest ? answerOf(result, limits) : [200, {}, result]
   const [json, attachments] = payloadOf(answer, headers, limits)
   const sizes = attachments.map(([name, content]) => [name, content.length])
   const changes = changesOf(settings, before, head.secrets, limits)
-  reads.check([...Object.keys(changes.changed), ...changes.removed])
   const done = { error: null, status, headers, data: json.length, attachments: sizes, ...changes }
   return [done, [json, ...attachments.map(([, content]) => content)]]
 }

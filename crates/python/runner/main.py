@@ -185,7 +185,7 @@ def run_exit_functions():
         pass
 
 
-def steps_of(connection, head, body, limits, before):
+def steps_of(connection, head, body, limits):
     """Returns the durable steps of a run. Their checkpoints are the end of the body."""
     recorded, end = {}, len(body)
     for name, size in reversed(head["checkpoints"]):
@@ -200,8 +200,7 @@ def steps_of(connection, head, body, limits, before):
         finish(connection, done)
         os._exit(0)
 
-    settings = Settings(head["settings"], Reads(before, head["secrets"], recorded))
-    return Steps(head["idempotency_key"], recorded, limits["result_bytes"], save, stop, settings)
+    return Steps(head["idempotency_key"], recorded, limits["result_bytes"], save, stop)
 
 
 def run(connection, workflow, head, body, limits):
@@ -213,15 +212,11 @@ def run(connection, workflow, head, body, limits):
             attachments[name] = bytes(body[end : end + size])
             end += size
         request = request_of(head["headers"], json.loads(bytes(body[: head["data"]])), attachments, head["declared"])
-    steps = steps_of(connection, head, body, limits, before) if "ctx" in workflow.parameters else None
-    settings = steps.settings if steps else settings
-    status, headers, result = 200, {}, workflow.call(request, settings, steps)
+    status, headers, result = 200, {}, workflow.call(request, settings, lambda: steps_of(connection, head, body, limits))
     if workflow.takes_request:
         status, headers, result = answer_of(result, limits)
     data, attachments = payload_of(result, headers, limits)
     changed, removed = changes_of(settings, before, head["secrets"], limits)
-    if steps:
-        settings._reads.check([*changed, *removed])
     done = {
         "error": None,
         "status": status,

@@ -58,6 +58,7 @@ class Workflow:
     def result(self, request, settings, steps):
         """Calls the workflow. If it is asynchronous, runs it to its end."""
         values = {"request": request, "settings": settings}
+        steps = steps() if "ctx" in self.parameters else None
         values["ctx"] = steps and Context(steps, inspect.iscoroutinefunction(self.function))
         result = self.function(*(values[name] for name in self.parameters))
         if not hasattr(type(result), "__await__"):

@@ -2,8 +2,6 @@
 // The `ctx` of a workflow: steps whose results survive a crash, and pauses in which no process waits. See convert.cjs.
 
 const UNITS = { ms: 1, seconds: 1000, minutes: 60_000, hours: 3_600_000, days: 86_400_000 }
-// Maximum number of checkpoints that note which settings were read. The last one notes all of them.
-const NOTES_MAX = 8
 // Has the name of the step whose function runs.
 const enclosing = new (require('node:async_hooks').AsyncLocalStorage)()
 
@@ -17,12 +15,9 @@ class Steps {
   #fallAsleep
   /** Why a result was not saved. Its work is done, so the run fails even if the code catches this. */
   #unsaved
-  /** The first step or sleep that the end of this run has left undone. */
-  #undone
 
   /** `recorded` has the JSON that earlier attempts have saved, by name. */
-  constructor(key, recorded, bytesMax, reads) {
-    this.reads = reads
+  constructor(key, recorded, bytesMax) {
     this.bytesMax = bytesMax
     this.key = key
     this.recorded = recorded
@@ -40,12 +35,9 @@ class Steps {
       await Promise.allSettled(this.#running)
       if (this.#unsaved) throw this.#unsaved
     }
-    if (ending.sleep || this.#uses.size === 0) return ending
-    // Code that nobody awaits can now call its next step, and Node.js reports the errors that nobody has handled.
-    await new Promise(setImmediate)
-    if (this.#undone === undefined) return ending
-    const message = `the workflow has returned before ${inspect(this.#undone)} was done: add \`await\``
-    throw new Refused(message, 'CHECKPOINT_REJECTED')
+    // Lets Node.js report the error of a step that nobody has awaited.
+    if (!ending.sleep && this.#uses.size > 0) await new Promise(setImmediate)
+    return ending
   }
 
   context() {
@@ -97,18 +89,16 @@ class Steps {
 
   async #step(name, work) {
     if (this.recorded.has(name)) return JSON.parse(this.recorded.get(name))
-    if (this.#isAsleep) {
-      this.#undone ??= name
-      return never()
-    }
+    if (this.#isAsleep) return never()
+    const hash = require('node:crypto').createHash('sha256').update(name).digest('hex')
     // The host kills a run that nobody waits for, so the signal only lets code be the same as in a worker.
-    const step = { idempotencyKey: `${this.key}:${shortHash(name)}`, signal: new AbortController().signal }
+    const step = { idempotencyKey: `${this.key}:${hash.slice(0, 16)}`, signal: new AbortController().signal }
     const saved = (async () => {
       const scope = { name, key: step.idempotencyKey, isOpen: true }
       const result = await enclosing.run(scope, async () => work(step)).finally(() => (scope.isOpen = false))
       const json = this.#jsonOf(name, result)
-      this.reads.note()
-      save(name, json)
+      send({ checkpoint: name }, [json])
+      receive()
       return JSON.parse(json)
     })()
     this.#running.add(saved)
@@ -130,7 +120,6 @@ class Steps {
 
   #sleep(name, ms) {
     if (this.recorded.has(name)) return undefined
-    this.#undone ??= name
     this.#isAsleep = true
     this.#fallAsleep({ name, ms })
     return never()
@@ -150,63 +139,6 @@ class Steps {
     }
   }
 }
-
-/** Finds the settings that have changed since stored steps could use them. durable.py has the same rules. */
-class Reads {
-  #read = new Set()
-  #hasReadAll = false
-  #assigned = new Set()
-
-  constructor(texts, secrets, recorded) {
-    this.texts = new Map([...texts].filter(([name]) => !secrets.includes(name)))
-    this.secrets = secrets
-    const notes = Array.from({ length: NOTES_MAX }, (_, at) => recorded.get(`(settings read ${at + 1})`))
-    this.notes = notes.filter(Boolean).map((json) => JSON.parse(json))
-  }
-
-  /** Returns settings that report how the code uses them. */
-  watch(settings) {
-    const read = (name) => typeof name === 'string' && !this.secrets.includes(name) && this.#read.add(name)
-    return new Proxy(settings, {
-      get: (_, name) => (read(name), settings[name]),
-      has: (_, name) => (read(name), name in settings),
-      getOwnPropertyDescriptor: (_, name) => (read(name), Reflect.getOwnPropertyDescriptor(settings, name)),
-      ownKeys: () => ((this.#hasReadAll = true), Reflect.ownKeys(settings)),
-      set: (_, name, value) => (this.#assigned.add(name), Reflect.set(settings, name, value)),
-    })
-  }
-
-  /** Stores the hashes of the settings that the code has read so far, unless they are stored already. */
-  note() {
-    if (this.notes.at(-1)?.all) return
-    const names = [...this.#read].filter((name) => !this.#noteOf(name))
-    if (names.length === 0 && !this.#hasReadAll) return
-    const all = this.#hasReadAll || this.notes.length === NOTES_MAX - 1
-    const hashes = Object.fromEntries((all ? [...this.texts.keys()] : names).map((name) => [name, this.#hashOf(name)]))
-    this.notes.push({ all, hashes })
-    save(`(settings read ${this.notes.length})`, Buffer.from(JSON.stringify({ all, hashes })))
-  }
-
-  /** Fails if the run writes such a setting. A cursor would then pass work that no step has done. */
-  check(changed) {
-    for (const name of [...this.#assigned, ...changed]) {
-      const hashes = this.#noteOf(name)?.hashes
-      if (!hashes || (Object.hasOwn(hashes, name) ? hashes[name] : null) === this.#hashOf(name)) continue
-      const message = `the setting ${inspect(name)} has changed since durable steps ran with it, so this run cannot write it`
-      throw new Refused(`${message}: check their effects, and run one execution at a time`, 'CHECKPOINT_REJECTED')
-    }
-  }
-
-  #hashOf = (name) => (this.texts.has(name) ? shortHash(this.texts.get(name)) : null)
-  #noteOf = (name) => this.notes.find(({ all, hashes }) => all || Object.hasOwn(hashes, name))
-}
-
-function save(name, json) {
-  send({ checkpoint: name }, [json])
-  receive()
-}
-
-const shortHash = (text) => require('node:crypto').createHash('sha256').update(text).digest('hex').slice(0, 16)
 
 /** Returns a promise that stays pending. Unlike an exception, code cannot catch that by accident. */
 const never = () => new Promise(() => {})

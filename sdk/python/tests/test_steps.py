@@ -222,18 +222,16 @@ def test_step_without_await_fails_the_task(tidemill: Tidemill, forget: Callable[
         tidemill.run(process)
 
 
-def test_state_is_not_written_if_steps_have_used_an_older_one(tidemill: Tidemill) -> None:
-    async def cursor(ctx: Task) -> None:
-        await ctx.step("pack", pack, ctx.state)
-        ctx.set_state(ctx.state + 1, if_unchanged=True)
+def test_steps_may_be_given_up_after_an_error(tidemill: Tidemill) -> None:
+    async def process(ctx: Task) -> None:
+        async def both() -> None:
+            await ctx.step("slow", asyncio.sleep, 0)
+            await ctx.step("given up", pack, 1)
 
-    async def counter(ctx: Task) -> None:
-        await ctx.step("pack", pack, 1)
-        ctx.set_state(ctx.state + 1, if_unchanged=True)
+        with pytest.raises(ValueError, match="invalid literal"):
+            await asyncio.gather(ctx.step("wrong", fail), both())
 
-    saved: dict[str, Any] = {}
-    assert [tidemill.run(counter, state=n, checkpoints=saved).state for n in (1, 2)] == [2, 3]
-    saved.clear()
-    assert [tidemill.run(cursor, state=n, checkpoints=saved).state for n in (1, 1)] == [2, 2]
-    with pytest.raises(Fatal, match="has changed"):
-        tidemill.run(cursor, state=2, checkpoints=saved)
+    async def fail() -> None:
+        int("x")
+
+    tidemill.run(process)

@@ -172,25 +172,6 @@ test('inside a step, the task has the key of the step', async () => {
 })
 
 test('a function that returns before its steps can run fails', async () => {
-  const slow = () => nextTurn().then(() => nextTurn())
-  const uses: Handler[] = [
-    (_, task) => void task.step('a', () => 1),
-    (_, task) => void task.sleep('a', { days: 1 }),
-    (_, task) => nextTurn(void task.step('first', slow).then(() => task.step('a', () => 1))),
-    (_, task) => nextTurn(void task.retry().step('a', () => slow().then(raise))),
-  ]
+  const uses: Handler[] = [(_, task) => void task.step('a', () => 1), (_, task) => void task.sleep('a', { days: 1 })]
   for (const handler of uses) assert.match((await errorOf(handler))?.message ?? '', /"a".*await/, String(handler))
-})
-
-test('the state is not written if steps have used an older one', async () => {
-  const again = async (readsEarly: boolean, state: number) => {
-    const handler: Handler = async (_, task) => {
-      await task.step('invoice', () => readsEarly && task.state)
-      task.setState(Number(task.state) + 1, { ifUnchanged: true })
-    }
-    const { checkpoints } = await runFunction(handler, null, { state: 1 })
-    const run = await runFunction(handler, null, { state, checkpoints })
-    return run.error?.code ?? run.state
-  }
-  assert.deepEqual([await again(false, 2), await again(true, 1), await again(true, 2)], [3, 2, 'CHECKPOINT_REJECTED'])
 })

@@ -183,59 +183,18 @@ async fn code_does_not_go_on_without_its_checkpoint() {
     }
 }
 
-/// Runs code without settings, and then again with its checkpoints and these settings.
-pub async fn rerun(workshop: &Workshop, code: &Code, settings: Value) -> Report {
-    let stored = Arc::new(Mutex::new(Vec::new()));
-    let call = |settings: Value| {
-        let (mut call, stored) = (request(Value::Null), Arc::clone(&stored));
-        call.settings = serde_json::from_value(settings).expect("an object");
-        call.durable.idempotency_key = "key".into();
-        call.durable.checkpoints = stored.lock().expect("no panic").clone();
-        call.durable.save = Arc::new(move |name, value| {
-            stored.lock().expect("no panic").push((name, value));
-            Box::pin(async { Ok(()) })
-        });
-        call
-    };
-    let first = workshop.call(code, call(json!({}))).await;
-    if first.result.is_err() {
-        return first;
-    }
-    workshop.call(code, call(settings)).await
-}
-
 #[tokio::test]
-async fn setting_is_not_written_if_steps_have_used_an_older_value() {
-    let workshop = Workshop::new();
-    for (body, is_stale) in [
-        (
-            "n = s.get('n', 0) + 1; ctx.step('a', int, n); s['n'] = n",
-            true,
-        ),
-        ("s['n'] = ctx.step('a', lambda: s.get('n', 0) + 1)", true),
-        (
-            "s.update(n=ctx.step('a', int, dict(s).get('n', 0) + 1))",
-            true,
-        ),
-        (
-            "[ctx.step('a', s.get, name) for name in 'abcdefghijn']; s['n'] = 2",
-            true,
-        ),
-        (
-            "ctx.step('a', s.get, 'url'); s['n'] = s.get('n', 0) + 1",
-            false,
-        ),
-        ("ctx.step('a', s.get, 'n'); s['last'] = 1; return s", false),
-    ] {
-        let code = code(&format!("def workflow(ctx, _request, s): {body}"));
-        data(&rerun(&workshop, &code, json!({"other": 1})).await);
-        let report = rerun(&workshop, &code, json!({"n": 1})).await;
-        let found = report
-            .result
-            .err()
-            .map(|failure| failure.message.contains("'n' has changed"));
-        assert_eq!(found, is_stale.then_some(true), "{body}");
-    }
+async fn code_may_give_up_steps_and_pass_the_key_to_different_functions() {
+    let source = "
+import asyncio
+async def workflow(ctx):
+    await ctx.step('a', str, ctx.idempotency_key)
+    await ctx.step('b', len, ctx.idempotency_key)
+    try:
+        for call in [ctx.step('c', int, text) for text in 'x1']: await call
+    except ValueError: return {'handled': True}";
+    let (report, ..) = until_done(source).await;
+    assert_eq!(data(&report), json!({"handled": true}));
 }
 
 #[tokio::test]

@@ -297,32 +297,12 @@ async fn sleep_waits_for_running_steps_and_recorded_ones_are_skipped() {
 }
 
 #[tokio::test]
-async fn steps_have_their_own_keys_and_are_neither_stale_nor_dropped() {
+async fn steps_have_their_own_keys_and_their_errors_are_not_lost() {
     let workshop = node().await;
     for (body, text) in [
         (
             "return [await ctx.step('a', () => ctx.idempotencyKey), ctx.idempotencyKey].join()",
             "key:ca978112ca1bbdca,key",
-        ),
-        (
-            "settings.n = await ctx.step('a', () => (settings.n ?? 0) + 1)",
-            "'n' has changed",
-        ),
-        (
-            "const { n = 0 } = { ...settings }; await ctx.step('a', () => n); settings.n = n + 1",
-            "'n' has changed",
-        ),
-        (
-            "await ctx.step('a', () => settings.url); settings.n = (settings.n ?? 0) + 1; return settings",
-            r#"{"n":2}"#,
-        ),
-        (
-            "ctx.step('a', slow).then(() => ctx.step('b', slow))",
-            "before 'b' was done",
-        ),
-        (
-            "ctx.retry().step('a', fail)",
-            "before 'a (retry 1)' was done",
         ),
         ("ctx.step('a', fail)", "declined"),
     ] {
@@ -331,7 +311,10 @@ async fn steps_have_their_own_keys_and_are_neither_stale_nor_dropped() {
              const fail = () => slow().then(() => Promise.reject(new Error('declined')))
              {body}"
         ));
-        let report = durable::rerun(&workshop, &code, json!({"n": 1})).await;
+        let mut call = request(Value::Null);
+        call.durable.idempotency_key = "key".into();
+        call.durable.save = std::sync::Arc::new(|_, _| Box::pin(async { Ok(()) }));
+        let report = workshop.call(&code, call).await;
         let found = match &report.result {
             Ok(_) => data(&report).to_string(),
             Err(failure) => failure.message.clone(),

@@ -6,10 +6,7 @@
 use std::{
     collections::HashMap,
     future::pending,
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
@@ -26,8 +23,6 @@ use crate::{Client, ErrorKind, backoff::Backoff};
 
 /// The code of a checkpoint that cannot be stored, or that does not fit the code.
 const REJECTED: &str = "CHECKPOINT_REJECTED";
-/// The checkpoint with the hash of the node state that the stored steps could use. All SDKs have this name.
-const STATE_READ: &str = "(state read)";
 
 tokio::task_local! {
     /// The name of the step whose function runs.
@@ -46,9 +41,6 @@ pub(super) struct Durable {
     awake: RwLock<()>,
     /// Ends the attempt whatever the handler does: a sleep, or a result that cannot be stored.
     end: SetOnce<Result<Outcome, TaskError>>,
-    has_read_state: AtomicBool,
-    /// Set when this attempt has stored [`STATE_READ`].
-    state_saved: OnceCell<()>,
 }
 
 impl Durable {
@@ -59,13 +51,7 @@ impl Durable {
             uses: Mutex::default(),
             awake: RwLock::default(),
             end: SetOnce::new(),
-            has_read_state: AtomicBool::new(false),
-            state_saved: OnceCell::new(),
         }
-    }
-
-    pub(super) fn note_state_read(&self) {
-        self.has_read_state.store(true, Relaxed);
     }
 
     /// Returns the name of a call's checkpoint.
@@ -221,28 +207,9 @@ impl TaskContext {
     ) -> Result<Outcome, TaskError> {
         tokio::select! {
             biased;
-            result = handler => self.durable.end.get().cloned().unwrap_or_else(|| self.unless_stale(result?)),
+            result = handler => self.durable.end.get().cloned().unwrap_or(result),
             end = self.durable.end.wait() => end.clone(),
         }
-    }
-
-    /// Rejects a new state if the stored steps have used an older one. A cursor would pass work that no step has done.
-    fn unless_stale(&self, outcome: Outcome) -> Result<Outcome, TaskError> {
-        let noted = self
-            .durable
-            .recorded
-            .get()
-            .and_then(|all| all.get(STATE_READ));
-        if outcome.needs_unchanged_state() && noted.is_some_and(|hash| *hash != self.state_hash()) {
-            let message = "the node state has changed since durable steps ran with it, so this task cannot write it: \
-                           check their effects, and run one execution at a time";
-            return Err(TaskError::fatal(REJECTED, message));
-        }
-        Ok(outcome)
-    }
-
-    fn state_hash(&self) -> Bytes {
-        format!("\"{}\"", short_hash(&self.task().node_state)).into()
     }
 
     /// The inner error is that of `work`.
@@ -273,11 +240,6 @@ impl TaskContext {
                 Err(error) => return Ok(Err(error)),
             };
             let saved = async {
-                if self.durable.has_read_state.load(Relaxed) {
-                    // The server keeps the value of the first attempt.
-                    let save = || self.save_checkpoint(STATE_READ, self.state_hash());
-                    self.durable.state_saved.get_or_try_init(save).await?;
-                }
                 self.save_checkpoint(name, value.clone()?).await?;
                 value
             };
@@ -434,56 +396,16 @@ impl Retry<'_> {
 
 /// Returns the idempotency key of the caller's step, or that of the task outside of steps.
 pub(super) fn current_key(task_key: &str) -> String {
-    STEP.try_with(|name| format!("{task_key}:{}", short_hash(name.as_bytes())))
-        .unwrap_or_else(|_| task_key.to_owned())
-}
-
-fn short_hash(content: &[u8]) -> String {
-    let hash = Sha256::digest(content);
+    let Ok(hash) = STEP.try_with(|name| Sha256::digest(name)) else {
+        return task_key.to_owned();
+    };
     let hash = u64::from_be_bytes(*hash.first_chunk().expect("SHA-256 has 32 bytes"));
-    format!("{hash:016x}")
+    format!("{task_key}:{hash:016x}")
 }
 
 #[cfg(test)]
 mod tests {
-    use tidemill_proto::v1::Task;
-
     use super::*;
-
-    fn task_with_state(state: &'static str) -> TaskContext {
-        let task = Task {
-            idempotency_key: "key".into(),
-            node_state: state.into(),
-            ..Task::default()
-        };
-        let (progress, log, lease) = Default::default();
-        TaskContext::new(task, progress, log, lease, None).expect("a task without fields")
-    }
-
-    #[test]
-    fn task_has_the_key_of_the_step_inside_a_step() {
-        let task = task_with_state("1");
-        let inside = STEP.sync_scope("a".to_owned(), || task.idempotency_key());
-        assert_eq!(
-            [inside, task.idempotency_key()],
-            ["key:ca978112ca1bbdca", "key"]
-        );
-    }
-
-    #[tokio::test]
-    async fn state_is_not_written_if_steps_have_used_an_older_one() {
-        for (state, counts) in [("1", true), ("2", false)] {
-            let task = task_with_state(state);
-            let noted = [(STATE_READ.to_owned(), task_with_state("1").state_hash())];
-            task.durable.recorded.set(noted.into()).expect("unset");
-            assert!(task.unless_stale(Outcome::none()).is_ok());
-            let outcome = Outcome::none().set_state_if_unchanged(&3.into(), &task);
-            assert_eq!(
-                task.until_asleep(async { Ok(outcome) }).await.is_ok(),
-                counts
-            );
-        }
-    }
 
     #[test]
     fn names_are_unique_also_if_the_code_numbers_them_itself() {
@@ -496,6 +418,22 @@ mod tests {
         assert_eq!(
             nested.expect_err("inside of a step").code,
             "CHECKPOINT_NESTED"
+        );
+    }
+
+    #[test]
+    fn task_has_the_key_of_the_step_inside_a_step() {
+        let task = tidemill_proto::v1::Task {
+            idempotency_key: "key".into(),
+            ..Default::default()
+        };
+        let (progress, log, lease) = Default::default();
+        let task =
+            TaskContext::new(task, progress, log, lease, None).expect("a task without fields");
+        let inside = STEP.sync_scope("a".to_owned(), || task.idempotency_key());
+        assert_eq!(
+            [inside, task.idempotency_key()],
+            ["key:ca978112ca1bbdca", "key"]
         );
     }
 }

@@ -93,7 +93,6 @@ impl Outcome {
     /// Sets the node's state like [`Self::set_state`], but only if it is still the state that the task has received.
     /// Otherwise the outcome has no effect, and the step runs again with the new state. Use this for states that several
     /// steps change at the same time. The server counts each further run as a rebound, and allows 20 in a row.
-    /// The step fails instead if its durable steps have used the older state.
     #[must_use]
     pub fn set_state_if_unchanged(self, state: &Value, task: &TaskContext) -> Self {
         let mut outcome = self.set_state(state);
@@ -102,10 +101,6 @@ impl Outcome {
             success.node_state_revision = revision.to_vec().into();
         }
         outcome
-    }
-
-    pub(super) fn needs_unchanged_state(&self) -> bool {
-        matches!(&self.0, Inner::Success(success) if !success.node_state_revision.is_empty())
     }
 
     fn push(mut self, message: Message, targets: Option<Vec<String>>) -> Self {

@@ -211,7 +211,6 @@ impl TaskContext {
     /// # Errors
     /// A fatal `INVALID_STATE` if the state does not match the type.
     pub fn node_state<T: DeserializeOwned>(&self) -> Result<T, TaskError> {
-        self.durable.note_state_read();
         parse(&self.task.node_state).map_err(|error| {
             TaskError::fatal("INVALID_STATE", format!("the node's state: {error}"))
         })

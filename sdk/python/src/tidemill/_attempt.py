@@ -27,8 +27,6 @@ from ._json import decode
 from ._limits import CHECKPOINT_BYTES_MAX, CHECKPOINT_NAME_BYTES_MAX, LOG_BYTES_MAX
 
 _OWN_FOLDER = os.path.dirname(__file__) + os.sep
-# The checkpoint with the hash of the node state that the saved steps could use. All SDKs have this name.
-_STATE_READ = "(state read)"
 # The attempt and the idempotency key of the step that runs.
 _step: contextvars.ContextVar[tuple["Attempt", str] | None] = contextvars.ContextVar("tidemill_step", default=None)
 
@@ -64,7 +62,7 @@ class Policy:
 
 
 class Attempt:
-    def __init__(self, link: Link, idempotency_key: str, state: bytes, is_async: bool) -> None:
+    def __init__(self, link: Link, idempotency_key: str, is_async: bool) -> None:
         self.link = link
         self.is_lost = False
         self._key = idempotency_key
@@ -80,13 +78,12 @@ class Attempt:
         self._parked: list[asyncio.Future[None]] = []
         self._names: dict[str, int] = {}
         self._recorded: asyncio.Future[dict[str, bytes]] | None = None
-        self._state, self._is_async = state, is_async
-        self.has_read_state = False
-        self._noted_state: bytes | None = None
+        self._is_async = is_async
+        self._has_failed_step = False
         self._process, self._thread = os.getpid(), threading.get_ident()
-        # The keys of the steps that run, and the step that got the key of the task as an argument.
+        # The keys of the steps that run, and for each function the step that has passed it the task's key.
         self._open: set[str] = set()
-        self._key_user: str | None = None
+        self._key_users: dict[str, str] = {}
         self._calls: dict[str, Coroutine[Any, Any, Any]] = {}
 
     def start(self, function: Callable[[], Coroutine[Any, Any, Done]]) -> None:
@@ -137,10 +134,10 @@ class Attempt:
             raise Fatal("INVALID_STEP", f"the result of the step {name!r}: {error}") from None
         # In `step(name, pay, ctx.idempotency_key)`, Python evaluates the key outside of the step.
         if any(isinstance(value, str) and value == self._key for value in (*args, *kwargs.values())):
-            if self._key_user:
+            first = self._key_users.setdefault(getattr(function, "__qualname__", ""), name)
+            if first != name:
                 advice = "read it inside the step, as in `lambda: pay(ctx.idempotency_key)`"
-                raise _rejected(f"{self._key_user!r} and {name!r} get the same idempotency key: {advice}")
-            self._key_user = name
+                raise _rejected(f"{first!r} and {name!r} get the same idempotency key: {advice}")
         self._calls[name] = self._step(name, functools.partial(function, *args, **kwargs), convert, policy)
         return self._calls[name]
 
@@ -176,8 +173,9 @@ class Attempt:
         if self._forced is not None:
             self._cancel()
         if self.function.done():
-            if self._forced is None and isinstance(self._returned, Done):
-                self._forced = self._flaw_of(self._returned)
+            # After an error or a timeout, code may give up the remaining steps on purpose.
+            if self._forced is None and isinstance(self._returned, Done) and not self._has_failed_step:
+                self._forced = self._forgotten_call()
             for parked in self._parked:
                 parked.cancel()
         if self.function.done() and not self._threads:
@@ -185,22 +183,14 @@ class Attempt:
             ending = self._returned if self._forced is None else self._forced
             self.link.end(asyncio.CancelledError() if ending is None else ending, bytes(self._log))
 
-    def _flaw_of(self, done: Done) -> Fatal | None:
-        """Returns why the result of the function must not count."""
+    def _forgotten_call(self) -> Fatal | None:
+        """Returns an error if the function has left a step or sleep undone."""
         for name, call in self._calls.items():
             if (state := inspect.getcoroutinestate(call)) != inspect.CORO_CLOSED:
                 if state == inspect.CORO_CREATED:
                     call.close()
                 return _rejected(f"the function has returned before {name!r} was done: add `await`")
-        if done.if_unchanged and self._noted_state and self._noted_state != self._state_hash():
-            return _rejected(
-                "the node state has changed since durable steps ran with it, so this task cannot write it: "
-                "check their effects, and run one execution at a time"
-            )
         return None
-
-    def _state_hash(self) -> bytes:
-        return f'"{hashlib.sha256(self._state).hexdigest()[:16]}"'.encode()
 
     async def _in_thread(self, function: Callable[[], Any]) -> Any:
         context = contextvars.copy_context()
@@ -257,12 +247,10 @@ class Attempt:
 
     async def _list(self) -> dict[str, bytes]:
         try:
-            recorded = await self.link.checkpoints()
+            return await self.link.checkpoints()
         except TaskError as error:
             self._forced = error
             return {}
-        self._noted_state = recorded.get(_STATE_READ)
-        return recorded
 
     def _is_over(self) -> bool:
         return self._forced is not None or self._returned is not None
@@ -323,15 +311,15 @@ class Attempt:
                 if len(value) > CHECKPOINT_BYTES_MAX:
                     sizes = f"{len(value)} bytes, but all steps of a task may have {CHECKPOINT_BYTES_MAX} together"
                     raise Fatal("CHECKPOINT_REJECTED", f"the result of the step {name!r} has {sizes}")
-                if self.has_read_state and not self._noted_state:
-                    await self.link.save(_STATE_READ, self._state_hash())
-                    self._noted_state = self._state_hash()
                 await self.link.save(name, value)
             except TaskError as error:
                 # The function would take this for an error of the step, but the step has had its effect.
                 self._forced = error
                 return None
             return value
+        except BaseException:
+            self._has_failed_step = True
+            raise
         finally:
             self._steps.discard(runner)
             self._open.discard(key)

@@ -39,7 +39,7 @@ class Function:
 
     def start(self, link: Link, head: dict[str, Any], parts: list[bytes]) -> Attempt:
         """Starts an attempt, which reports its end to the link."""
-        attempt = Attempt(link, head["key"], parts[2], self._is_async)
+        attempt = Attempt(link, head["key"], self._is_async)
         attempt.start(functools.partial(self._run, attempt, Task(attempt, head, parts)))
         return attempt
 

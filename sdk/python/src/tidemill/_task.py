@@ -140,7 +140,6 @@ class Task(Steps):
     @cached_property
     def state(self) -> Any:
         """The state of the flow node when this attempt began. It survives executions, and is `None` at first."""
-        self._attempt.has_read_state = True
         return decode(self._parts[2])
 
     @cached_property
@@ -183,7 +182,6 @@ class Task(Steps):
         """Sets the state of the flow node (at most 256 KiB). It is stored only if the task succeeds.
 
         With `if_unchanged`, the step runs again if another one has changed the state since this attempt began.
-        It fails instead if its durable steps have used the older state.
         """
         self._done.state, self._done.if_unchanged = result_json(state, "the state"), bool(if_unchanged)
 

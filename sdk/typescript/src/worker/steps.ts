@@ -47,9 +47,6 @@ interface Tries {
 
 const ONCE: Tries = { attempts: 1, pauseMs: () => 0 }
 
-/** The checkpoint with the hash of the node state that the saved steps could use. All SDKs have this name. */
-const STATE_READ = '(state read)'
-
 /** The step in whose function the caller runs. */
 const enclosing = new AsyncLocalStorage<{ steps: Steps; name: string; isOpen: boolean }>()
 
@@ -62,10 +59,8 @@ export class Steps {
   #recorded?: Promise<Map<string, Uint8Array>>
   #running = 0
   #ending?: Ending
-  /** The steps and sleeps that were called, and have neither a result nor a final error. */
-  readonly #undone = new Set<string>()
-  #notedState?: unknown
-  hasReadState = false
+  /** The steps and sleeps that were called, and wait for the checkpoints. */
+  readonly #notBegun = new Set<string>()
 
   /** Calls `onEnd` when the attempt has an ending and no step runs any more. */
   constructor(task: Task, checkpoints: Checkpoints, onEnd: (ending: Ending) => void) {
@@ -76,17 +71,25 @@ export class Steps {
 
   /** Lets no further step begin. The first ending counts. */
   end(ending: Ending): void {
+    const [forgotten] = this.#notBegun
+    if (forgotten && 'returned' in ending) {
+      this.#ending ??= { thrown: rejected(`the function has returned before "${forgotten}" was done: add \`await\``) }
+    }
     this.#ending ??= ending
-    if (this.#running === 0) this.#onEnd(this.#checked(this.#ending))
+    if (this.#running === 0) this.#onEnd(this.#ending)
   }
 
   /** Returns the key of the caller's step, or that of the task outside of steps. */
   currentKey(): string {
-    const [scope, key] = [enclosing.getStore(), this.#task.raw.idempotencyKey]
-    if (scope?.steps === this && scope.isOpen) return `${key}:${shortHash(scope.name)}`
-    if (!scope || this.#running === 0) return key
+    const scope = enclosing.getStore()
+    if (scope?.steps === this && scope.isOpen) return this.#keyOf(scope.name)
+    if (!scope || this.#running === 0) return this.#task.raw.idempotencyKey
     // A queue or timer of another step may work for this one.
     throw rejected('cannot tell which step this code works for: use the `idempotencyKey` that the step gets')
+  }
+
+  #keyOf(name: string): string {
+    return `${this.#task.raw.idempotencyKey}:${createHash('sha256').update(name).digest('hex').slice(0, 16)}`
   }
 
   retry({ attempts = 8, delay = { seconds: 1 }, factor = 2, maxDelay = { hours: 1 } }: RetryPolicy): Tries {
@@ -101,16 +104,9 @@ export class Steps {
 
   async step(given: string, run: (step: StepContext) => unknown, tries = ONCE): Promise<unknown> {
     const name = this.#name(given, tries.attempts > 1 ? ` (retry ${tries.attempts - 1})` : '')
-    this.#undone.add(name)
-    try {
-      return await this.#step(name, run, tries)
-    } finally {
-      this.#undone.delete(name)
-    }
-  }
-
-  async #step(name: string, run: (step: StepContext) => unknown, tries: Tries): Promise<unknown> {
+    this.#notBegun.add(name)
     const recorded = await this.#load()
+    this.#notBegun.delete(name)
     this.#task.signal.throwIfAborted()
     if (this.#ending) return never()
     const value = recorded.get(name)
@@ -121,8 +117,7 @@ export class Steps {
     this.#running++
     const ran = await this.#run(name, run)
     this.#running--
-    // Code that nobody awaits can first call its next step, which then counts as undone.
-    if (this.#ending) setImmediate(() => this.end(this.#ending!))
+    if (this.#ending) this.end(this.#ending)
     this.#task.signal.throwIfAborted()
     if ('returned' in ran) return ran.returned
     if ('unsaved' in ran) return this.#fail(ran.unsaved)
@@ -134,27 +129,17 @@ export class Steps {
 
   async sleep(given: string, duration: Duration): Promise<void> {
     const [name, ms] = [this.#name(given, ''), toMs(duration)]
-    this.#undone.add(name)
+    this.#notBegun.add(name)
     const recorded = await this.#load()
+    this.#notBegun.delete(name)
     this.#task.signal.throwIfAborted()
-    if (recorded.has(name)) return void this.#undone.delete(name)
+    if (recorded.has(name)) return
     this.end({ sleep: name, ms })
     return never()
   }
 
-  /** Returns a failure instead of a result that must not count. */
-  #checked(ending: Ending): Ending {
-    if (!('returned' in ending)) return ending
-    const [undone] = this.#undone
-    if (undone) return { thrown: rejected(`the function has returned before "${undone}" was done: add \`await\``) }
-    const isStale = this.#notedState && this.#notedState !== shortHash(this.#task.raw.nodeState)
-    if (!isStale || this.#task.success.nodeStateRevision.length === 0) return ending
-    const reason = 'the node state has changed since durable steps ran with it, so this task cannot write it'
-    return { thrown: rejected(`${reason}: check their effects, and run one execution at a time`) }
-  }
-
   async #run(name: string, run: (step: StepContext) => unknown) {
-    const context = { idempotencyKey: `${this.#task.raw.idempotencyKey}:${shortHash(name)}`, signal: this.#task.signal }
+    const context = { idempotencyKey: this.#keyOf(name), signal: this.#task.signal }
     const scope = { steps: this, name, isOpen: true }
     let result
     try {
@@ -168,11 +153,6 @@ export class Steps {
       const value = encode(result, `the step "${name}": result`)
       if (value.length > CHECKPOINT_BYTES_MAX) {
         throw new Fatal('CHECKPOINT_REJECTED', `the result of the step "${name}" is larger than 4 MiB`)
-      }
-      if (this.hasReadState && !this.#notedState) {
-        const hash = shortHash(this.#task.raw.nodeState)
-        await this.#checkpoints.save(STATE_READ, encode(hash, STATE_READ))
-        this.#notedState = hash
       }
       await this.#checkpoints.save(name, value)
       return { returned: decode(value) }
@@ -191,11 +171,7 @@ export class Steps {
 
   #load(): Promise<Map<string, Uint8Array>> {
     this.#recorded ??= (this.#task.raw.checkpoints === 0 ? Promise.resolve([]) : this.#checkpoints.list()).then(
-      (list) => {
-        const noted = list.find(({ name }) => name === STATE_READ)
-        this.#notedState = noted && decode(noted.value)
-        return new Map(list.map(({ name, value }) => [name, value]))
-      },
+      (list) => new Map(list.map(({ name, value }) => [name, value])),
       (thrown) => {
         this.#task.signal.throwIfAborted()
         return this.#fail(thrown)
@@ -231,10 +207,6 @@ export class Steps {
   }
 }
 
-const rejected = (message: string) => new Fatal('CHECKPOINT_REJECTED', message)
-
-const shortHash = (content: string | Uint8Array) => createHash('sha256').update(content).digest('hex').slice(0, 16)
-
 /** Returns a text for anything that code can throw. */
 export function describe(thrown: unknown): string {
   try {
@@ -250,3 +222,5 @@ export function describe(thrown: unknown): string {
 export function never(): Promise<never> {
   return new Promise(() => {})
 }
+
+const rejected = (message: string) => new Fatal('CHECKPOINT_REJECTED', message)

@@ -101,7 +101,6 @@ export class Task {
 
   /** The state of the flow's node, which survives executions. `null` at first. `setState` does not change this copy. */
   get state(): unknown {
-    this.#steps.hasReadState = true
     return (this.#state ??= decode(this.#raw.nodeState))
   }
 
@@ -142,8 +141,7 @@ export class Task {
 
   /**
    * Sets the node's state, at most 256 KiB. It is stored only if this attempt succeeds. With `ifUnchanged`, the step
-   * runs again if another one has changed the state since this attempt began. It fails instead if its durable steps
-   * have used the older state.
+   * runs again if another one has changed the state since this attempt began.
    */
   setState(state: unknown, { ifUnchanged = false } = {}): void {
     this.#success.nodeState = encode(state, 'state')
