@@ -300,7 +300,7 @@ pub struct RecoverAdmin {
     pub token: tidemill_api::v1::Token,
     /// Changes nothing if the user exists.
     pub only_new: bool,
-    /// Who has asked for it. Belongs to the tenant `default`, whatever tenant the administrator belongs to.
+    /// The caller. Its tenant is always `default`, even if the administrator is in another one.
     pub by: Scope,
     /// Makes the request safe to repeat.
     pub request_id: String,
