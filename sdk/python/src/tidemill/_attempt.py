@@ -10,6 +10,7 @@ import contextvars
 import functools
 import hashlib
 import inspect
+import logging
 import os
 import re
 import threading
@@ -20,10 +21,10 @@ from dataclasses import dataclass
 from typing import Any, NoReturn, Protocol
 
 from . import _threads
-from ._ending import Done, Ending, Later, cause_of, pause_ms, result_json, utf8
+from ._checkpoint import Codec
+from ._ending import Done, Ending, Later, Output, cause_of, pause_ms, utf8
 from ._errors import Fatal, TaskError
-from ._hints import Converter, Mismatch, result_converter
-from ._json import decode
+from ._hints import Converter, result_converter
 from ._limits import CHECKPOINT_BYTES_MAX, CHECKPOINT_NAME_BYTES_MAX, LOG_BYTES_MAX
 
 _OWN_FOLDER = os.path.dirname(__file__) + os.sep
@@ -65,6 +66,8 @@ class Attempt:
     def __init__(self, link: Link, idempotency_key: str, is_async: bool) -> None:
         self.link = link
         self.is_lost = False
+        self.done = Done()
+        self._codec = Codec(self._warn)
         self._key = idempotency_key
         self._loop = asyncio.get_running_loop()
         self._log = bytearray()
@@ -81,8 +84,9 @@ class Attempt:
         self._is_async = is_async
         self._has_failed_step = False
         self._process, self._thread = os.getpid(), threading.get_ident()
-        # The keys of the steps that run, and for each function the step that has passed it the task's key.
-        self._open: set[str] = set()
+        # The steps that run, by key, with the messages that they have sent.
+        self._open: dict[str, list[Output]] = {}
+        # For each function, the step that has passed it the task's key.
         self._key_users: dict[str, str] = {}
         self._calls: dict[str, Coroutine[Any, Any, Any]] = {}
 
@@ -98,13 +102,43 @@ class Attempt:
             step.cancel()
         self._cancel()
 
-    def idempotency_key(self) -> str:
+    def send(self, output: Output) -> None:
+        if self._is_late("send"):
+            return
+        self.done.outputs.append(output)
+        if (key := self._current_key()) is None:
+            self._warn("cannot tell which step calls `send`, so the message is lost if a later attempt skips that step")
+        elif (sent := self._open.get(key)) is not None:
+            sent.append(output)
+
+    def set_state(self, state: bytes, if_unchanged: bool) -> None:
+        if self._is_late("set_state"):
+            return
+        self.done.state, self.done.if_unchanged = state, if_unchanged
+        if self._current_key() != self._key:
+            # It is not saved with the step, because a replay would overwrite newer state.
+            self._warn("`set_state` inside a step is lost if a later attempt skips the step: call it outside")
+
+    def _is_late(self, call: str) -> bool:
+        if self._has_ended and self._forced is None and isinstance(self._returned, Done):
+            logging.getLogger("tidemill").warning("`%s` after the function has returned is lost", call, stack_info=True)
+        return self._has_ended
+
+    def _warn(self, text: str) -> None:
+        if utf8(text) not in self._log:
+            self.log(f"Warning: {text}")
+
+    def _current_key(self) -> str | None:
+        """Returns the key of the caller's step, or that of the task outside of steps, or `None` if it is uncertain."""
         step = _step.get()
         key = step[1] if step and step[0] is self else self._key
         # A pool may serve many steps. Its threads inherit no key, and its forks keep the first one.
         is_function = key == self._key and threading.get_ident() == self._thread
         is_fork = self._is_async and os.getpid() != self._process
-        if is_fork or (self._open and key not in self._open and not is_function):
+        return None if is_fork or (self._open and key not in self._open and not is_function) else key
+
+    def idempotency_key(self) -> str:
+        if (key := self._current_key()) is None:
             advice = "read `idempotency_key` in the function of the step, and pass it on"
             raise _rejected(f"cannot tell which step this thread, task or process works for: {advice}")
         return key
@@ -278,11 +312,16 @@ class Attempt:
     async def _step(self, name: str, function: Callable[[], Any], convert: Converter, policy: Policy) -> Any:
         recorded = await self._checkpoints()
         value = recorded.get(name)
-        if value is None:
+        if value is not None:
+            try:
+                self.done.outputs += self._codec.messages(name, value)
+            except Fatal as error:
+                self._forced, value = error, None
+        else:
             pauses = (f"{name} (retry {number})" for number in range(1, policy.attempts))
             number, pause = next(((n, p) for n, p in enumerate(pauses, 1) if p not in recorded), (0, None))
             try:
-                value = await self._try(name, function)
+                value = await self._try(name, function, convert)
             except Exception as error:
                 if pause is None or isinstance(cause_of(error), Fatal):
                     raise
@@ -291,23 +330,20 @@ class Attempt:
                 await self._pause(pause, policy.pause_after(number))
         if value is None:
             await self._park()
-        try:
-            return convert(decode(value))
-        except Mismatch as error:
-            raise Fatal("INVALID_RESULT", f"the result of the step {name!r} does not fit its type: {error}") from None
+        return self._codec.result(name, value, convert)
 
-    async def _try(self, name: str, function: Callable[[], Any]) -> bytes | None:
+    async def _try(self, name: str, function: Callable[[], Any], convert: Converter) -> bytes | None:
         """Runs a step and saves its result. Returns `None` if the attempt is over because it cannot be saved."""
         runner = asyncio.current_task()
         assert runner is not None
         key = f"{self._key}:{hashlib.sha256(name.encode()).hexdigest()[:16]}"
         token = _step.set((self, key))
-        self._open.add(key)
+        self._open[key] = []
         self._steps.add(runner)
         try:
             result = await self.call(function, inspect.iscoroutinefunction(function))
             try:
-                value = result_json(result, f"the result of the step {name!r}")
+                value = self._codec.write(name, result, convert, self._open[key])
                 if len(value) > CHECKPOINT_BYTES_MAX:
                     sizes = f"{len(value)} bytes, but all steps of a task may have {CHECKPOINT_BYTES_MAX} together"
                     raise Fatal("CHECKPOINT_REJECTED", f"the result of the step {name!r} has {sizes}")
@@ -322,7 +358,7 @@ class Attempt:
             raise
         finally:
             self._steps.discard(runner)
-            self._open.discard(key)
+            del self._open[key]
             _step.reset(token)
             if self._is_over():
                 self._loop.call_soon(self._settle)

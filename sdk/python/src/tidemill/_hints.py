@@ -19,7 +19,7 @@ import uuid
 from collections.abc import Callable
 from typing import Any
 
-from ._json import member
+from ._json import encode, member
 
 Converter = Callable[[Any], Any]
 
@@ -33,6 +33,17 @@ class Mismatch(ValueError):
 
     def __str__(self) -> str:
         return f"${self.path}: {self.problem}"
+
+
+class Instance(dict[str, Any]):
+    """The fields of an object whose class a checkpoint names. The data of messages never contains one."""
+
+    name = ""
+
+
+def class_name(kind: type) -> str:
+    """Leaves out the arguments of a generic model."""
+    return kind.__qualname__.partition("[")[0]
 
 
 @functools.lru_cache(maxsize=1024)
@@ -187,15 +198,30 @@ def _named(hint: Any, known: dict[Any, Converter]) -> Converter:
         if issubclass(hint, enum.Enum):
             return _choice(tuple(hint))
         if hasattr(hint, "model_validate_json") or hasattr(hint, "parse_raw"):
-            return _pydantic(hint)
+            return _or_subclass(hint, _pydantic(hint))
         if dataclasses.is_dataclass(hint):
-            return _dataclass(hint, known)
+            return _or_subclass(hint, _dataclass(hint, known))
         if issubclass(hint, dict) and hasattr(hint, "__required_keys__"):
             return _typed_dict(hint, known)
     raise TypeError(
         f"JSON cannot be converted to {hint!r}. Use str, int, float, bool, None, Decimal, UUID, date, time, datetime, "
         "enums, Literal, unions, list, tuple, dict, dataclasses, TypedDict, pydantic models or Any"
     )
+
+
+def _or_subclass(kind: type, own: Converter) -> Converter:
+    def convert(value: Any) -> Any:
+        if not isinstance(value, Instance) or value.name == class_name(kind):
+            return own(value)
+        family = [kind]
+        for relative in family:
+            if class_name(relative) == value.name:
+                return converter(relative)(value)
+            # The latest one first, because `slots=True` leaves an earlier class with the same name behind.
+            family.extend(reversed(relative.__subclasses__()))
+        raise Mismatch(f"expected the class {class_name(kind)}, got {value.name}")
+
+    return convert
 
 
 def _choice(options: tuple[Any, ...]) -> Converter:
@@ -259,7 +285,7 @@ def _mapping(key: Converter, content: Converter) -> Converter:
             raise Mismatch(f"the key is invalid: {error.problem}") from None
 
     def convert(value: Any) -> Any:
-        if type(value) is not dict:
+        if not isinstance(value, dict):
             raise _expected("an object", value)
         return {_at(name, convert_key, name): _at(name, content, one) for name, one in value.items()}
 
@@ -267,7 +293,7 @@ def _mapping(key: Converter, content: Converter) -> Converter:
 
 
 def _members(value: Any, members: dict[str, Converter], required: set[str]) -> dict[str, Any]:
-    if type(value) is not dict:
+    if not isinstance(value, dict):
         raise _expected("an object", value)
     found = {}
     for name, convert in members.items():
@@ -287,9 +313,15 @@ def _dataclass(kind: Any, known: dict[Any, Converter]) -> Converter:
     def convert(value: Any) -> Any:
         arguments = _members(value, members, required)
         try:
-            return kind(**arguments)
+            made = kind(**arguments)
         except ValueError as error:  # from `__post_init__`
             raise Mismatch(str(error)) from None
+        if isinstance(value, Instance):
+            # `init=False` and `__post_init__` have computed these fields again.
+            for name in value.keys() & hints.keys():
+                if encode(getattr(made, name, None)) != encode(value[name]):
+                    object.__setattr__(made, name, _at(name, converter(hints[name]), value[name]))
+        return made
 
     return convert
 
@@ -312,10 +344,12 @@ def _typed_dict(kind: Any, known: dict[Any, Converter]) -> Converter:
 def _pydantic(model: Any) -> Converter:
     # Strict models accept dates as strings only if they parse the JSON themselves.
     parse = getattr(model, "model_validate_json", None) or model.parse_raw
+    # pydantic has these options since 2.11.
+    by_name = {"by_name": True, "by_alias": False} if "by_name" in inspect.signature(parse).parameters else {}
 
     def convert(value: Any) -> Any:
         try:
-            return parse(json.dumps(value))
+            return parse(json.dumps(value), **(by_name if isinstance(value, Instance) else {}))
         except ValueError as error:
             first = typing.cast(Any, error).errors()[0]
             raise Mismatch(first["msg"], "".join(map(member, first["loc"]))) from None

@@ -8,6 +8,8 @@ TEXT_CHARS_MAX = 4 * 1024
 CHECKPOINTS_MAX = 1000
 CHECKPOINT_NAME_BYTES_MAX = 256
 CHECKPOINT_BYTES_MAX = 4 * 1024 * 1024
+# The part of the checkpoints that the messages of durable steps may take. The rest stays free for results.
+SAVED_MESSAGES_BYTES_MAX = 1024 * 1024
 PAUSE_SECONDS_MAX = 30 * 24 * 3600
 REBOUNDS_MAX = 20
 # Time for cancelled functions to clean up when the worker ends.

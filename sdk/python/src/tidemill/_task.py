@@ -74,7 +74,6 @@ class Task(Steps):
         """Only workers create tasks. `Given` in the host's `relay.rs` describes the arguments."""
         super().__init__(attempt, _ONCE)
         self._head, self._parts = head, parts
-        self._done = Done()
         self.id: str = head["id"]
         self.component: str = head["component"]
         self.function: str = head["function"]
@@ -176,14 +175,14 @@ class Task(Steps):
             output = Output(result_json(data, "the result"))
         if targets is not None:
             output.to = [_text(target) for target in ([targets] if isinstance(targets, str) else targets)]
-        self._done.outputs.append(output)
+        self._attempt.send(output)
 
     def set_state(self, state: object, *, if_unchanged: bool = False) -> None:
         """Sets the state of the flow node (at most 256 KiB). It is stored only if the task succeeds.
 
         With `if_unchanged`, the step runs again if another one has changed the state since this attempt began.
         """
-        self._done.state, self._done.if_unchanged = result_json(state, "the state"), bool(if_unchanged)
+        self._attempt.set_state(result_json(state, "the state"), bool(if_unchanged))
 
     def run_later(self, after: Duration) -> NoReturn:
         """Ends this attempt. The step runs again after this number of seconds, at most 20 times in a row."""
@@ -230,7 +229,7 @@ def data_as(task: Task, convert: Converter) -> Any:
 def finish(task: Task, result: object) -> Done:
     if result is not None:
         task.send(result)
-    return task._done
+    return task._attempt.done
 
 
 def _checked(convert: Converter, value: object, code: str, subject: str) -> Any:
