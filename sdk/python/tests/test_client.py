@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import enum
 import os
 import socket
 import threading
@@ -78,6 +79,19 @@ def test_signal_answers_an_execution_that_is_still_running(server: Server, waiti
     assert client.signal(waiting, "go", {"paid": True}, key="4711")
     assert not client.signal(waiting, "go", key="nobody", keep=0)
     assert "paid" in str(client.execution(execution.id).result(PATIENCE).data)
+
+
+class Region(str, enum.Enum):
+    NORTH = "north"
+
+
+@pytest.mark.parametrize("key", [Region.NORTH, 8.0, 1.5])
+def test_signal_finds_the_step_whose_data_had_the_same_key(server: Server, waiting: str, key: Any) -> None:
+    execution = server.client.start(waiting, {"key": key})
+    server.client.signal(waiting, "go", key=key)
+    execution.result(PATIENCE)
+    with pytest.raises(ClientError, match="the key"):
+        server.client.signal(waiting, "go", key=None)  # type: ignore[arg-type]
 
 
 def test_calls_that_wait_do_not_hold_up_the_others(server: Server, waiting: str) -> None:

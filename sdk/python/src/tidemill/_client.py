@@ -62,7 +62,7 @@ class _Api:
     def signal(
         self, flow: str, name: str, data: object, key: str, keep: Duration, request_id: str
     ) -> Coroutine[Any, Any, Fields]:
-        request = field(1, self._flow(flow)) + field(2, name) + field(3, str(key)) + field(4, _json(data))
+        request = field(1, self._flow(flow)) + field(2, name) + field(3, _key(key)) + field(4, _json(data))
         request += field(5, f"{math.ceil(seconds_of(keep) * 1000)}ms") + field(6, request_id)
         return self._change("SendSignal", request, request_id)
 
@@ -237,6 +237,17 @@ def _or_new(request_id: str | None) -> str:
         return f"req_{time.time_ns() // 1_000_000:012x}{os.urandom(10).hex()}"
     # As a number, protobuf would write another kind of field.
     return str(request_id)
+
+
+def _key(key: object) -> str:
+    """Returns the text that `waitFor.key` makes of the same value in the data of an execution."""
+    try:
+        value = decode(encode(key))
+    except NoJson:
+        return str(key)
+    if type(value) not in (str, int, float):
+        raise ClientError("invalid", "INVALID_ARGUMENT", f"the key must be a text or number, not {type(key).__name__}")
+    return value if isinstance(value, str) else encode(value).decode().removesuffix(".0")
 
 
 def _json(data: object) -> bytes:
