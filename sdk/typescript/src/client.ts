@@ -5,8 +5,9 @@ import { ClientError } from './error.js'
 import { ExecutionService, ExecutionState } from './generated/tidemill/v1/execution_pb.js'
 import { encode } from './json.js'
 import { CALL_TIMEOUT_MS, WAIT_POLL_MS, within } from './limits.js'
-import { fromWire, toWire, type Message, type MessageParts } from './message.js'
+import { fromWire, MESSAGE_KEYS, toWire, type Message, type MessageParts } from './message.js'
 import { Nodes } from './nodes.js'
+import { checkOptions } from './options.js'
 import { Settings, type ConnectionOptions } from './settings.js'
 
 const { startExecution, waitExecution, cancelExecution, sendSignal } = ExecutionService.method
@@ -74,6 +75,7 @@ export class Client {
 
   /** Starts an execution of an active flow. Resolves when a majority of the nodes has it on disk. */
   async start(flow: string, data: unknown = {}, options: StartOptions = {}): Promise<Execution> {
+    checkOptions(options, ['requestId', 'trace', ...MESSAGE_KEYS])
     const requestId = options.requestId || newRequestId()
     const message = toWire(data, 'data', options)
     const request = { flow: this.#inEnvironment(flow), message, requestId, trace: options.trace }
@@ -88,6 +90,7 @@ export class Client {
 
   /** Answers the steps of a flow that wait for a signal. Resolves to false if none waits: the signal is then kept. */
   async signal(flow: string, name: string, options: SignalOptions = {}): Promise<boolean> {
+    checkOptions(options, ['key', 'data', 'keep', 'requestId'])
     const { key, keep, data = {} } = options
     const requestId = options.requestId || newRequestId()
     const request = { flow: this.#inEnvironment(flow), name, key, keep, data: encode(data, 'data'), requestId }
@@ -118,7 +121,9 @@ export class Execution {
   }
 
   /** Waits for the end, by default without a limit. Rejects with `ExecutionFailed`, `StillRunning` or `ClientError`. */
-  async result({ timeoutMs = Infinity, signal }: { timeoutMs?: number; signal?: AbortSignal } = {}): Promise<Result> {
+  async result(options: { timeoutMs?: number; signal?: AbortSignal } = {}): Promise<Result> {
+    checkOptions(options, ['timeoutMs', 'signal'])
+    const { timeoutMs = Infinity, signal } = options
     const deadline = performance.now() + timeoutMs
     do {
       const waitMs = Math.ceil(Math.max(1, Math.min(WAIT_POLL_MS, deadline - performance.now())))

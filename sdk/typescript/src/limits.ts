@@ -54,8 +54,13 @@ export const STOP_LINGER_MS = 150
 export const STEP_NAME_BYTES_MAX = 256
 /** For the checkpoints of a step, together. */
 export const CHECKPOINT_BYTES_MAX = 4 * 1024 * 1024
+/** The part of the checkpoints that the messages of durable steps may take. The rest stays free for results. */
+export const SAVED_MESSAGES_BYTES_MAX = 1024 * 1024
 export const CHECKPOINTS_MAX = 1_000
 export const SLEEP_MAX_MS = 30 * 24 * 3_600_000
+
+/** Number of unknown options that a process warns of. */
+export const WARNED_OPTIONS_MAX = 100
 
 /** Throws unless a setting is a whole number within its limits. */
 export function within(setting: string, value: number, min: number, max: number): number {

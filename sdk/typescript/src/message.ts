@@ -18,6 +18,9 @@ export interface Message extends Required<MessageParts> {
   json: string
 }
 
+/** @internal A whole message may serve as `MessageParts`. */
+export const MESSAGE_KEYS = ['metadata', 'headers', 'attachments', 'data', 'json']
+
 /** @internal */
 export function fromWire({ data, metadata, headers, attachments }: wire.Message): Message {
   const json = text(data) || 'null'

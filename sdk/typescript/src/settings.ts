@@ -3,6 +3,7 @@
 import { X509Certificate } from 'node:crypto'
 import { closeSync, openSync, readFileSync, readSync, statSync } from 'node:fs'
 import { NODES_MAX, TOKEN_BYTES_MAX } from './limits.js'
+import { checkOptions } from './options.js'
 
 /** How to reach a cluster. The defaults are the variables that the command line reads. */
 export interface ConnectionOptions {
@@ -20,6 +21,12 @@ export interface ConnectionOptions {
   discover?: boolean
 }
 
+/** One object may have the options of both a client and a worker. */
+const OPTIONS = [
+  ...['endpoints', 'token', 'tokenFile', 'ca', 'environment', 'discover', 'timeoutMs'],
+  ...['name', 'concurrency', 'leaseMs', 'drainTimeoutMs', 'confirmDeliveries', 'keepRunning', 'warn'],
+]
+
 /** @internal */
 export class Settings {
   readonly seeds: string[]
@@ -32,6 +39,7 @@ export class Settings {
   #token: string | undefined
 
   constructor(options: ConnectionOptions) {
+    checkOptions(options, OPTIONS)
     const variable = (name: string) => process.env[name] || undefined
     this.#caFile = options.ca === undefined ? variable('TIDEMILL_CA') : undefined
     this.#ca = options.ca ?? (this.#caFile && readFileSync(this.#caFile, 'utf8'))

@@ -4,6 +4,7 @@ import { create } from '@bufbuild/protobuf'
 import { HelloSchema } from './generated/tidemill/v1/worker_pb.js'
 import * as limits from './limits.js'
 import { Nodes } from './nodes.js'
+import { printWarning } from './options.js'
 import { Settings, type ConnectionOptions } from './settings.js'
 import { checked, type Handler, type Schema } from './worker/handler.js'
 import { link } from './worker/link.js'
@@ -54,7 +55,7 @@ export class Worker {
       concurrency: limits.within('concurrency', concurrency, 1, limits.CONCURRENCY_MAX),
       drainTimeoutMs: limits.within('drainTimeoutMs', drainTimeoutMs, 0, Number.MAX_SAFE_INTEGER),
       keepRunning: options.keepRunning ?? false,
-      warn: options.warn ?? ((text) => console.warn(`tidemill: ${text}`)),
+      warn: options.warn ?? printWarning,
     }
   }
 

@@ -3,6 +3,7 @@ import { TaskSchema } from '../generated/tidemill/v1/worker_pb.js'
 import { decode, encode } from '../json.js'
 import { CHECKPOINT_BYTES_MAX, CHECKPOINTS_MAX } from '../limits.js'
 import { fromWire, toWire, type Message, type MessageParts } from '../message.js'
+import { printWarning } from '../options.js'
 import { runHandler, type Handler } from '../worker/handler.js'
 import { Lease } from '../worker/lease.js'
 import { Fatal } from '../worker/errors.js'
@@ -63,7 +64,7 @@ export async function runFunction<Data>(
       credentials: input.credentials,
       checkpoints: stored.size,
     })
-    const host = { lease: new Lease(), checkpoints: { list, save } }
+    const host = { lease: new Lease(), checkpoints: { list, save }, warn: printWarning }
     const { outcome, log } = await runHandler(handler as Handler, task, host)
     run.log += log && `${log}\n`
     if (outcome.case === 'rebound' && outcome.value.checkpoint) {

@@ -103,7 +103,7 @@ function toOutcome(ending: Ending, task: Task): wire.Completion['outcome'] {
     return { case: 'rebound', value }
   }
   if (ending.returned !== undefined) task.send(ending.returned)
-  return { case: 'success', value: task.success }
+  return { case: 'success', value: task.succeed() }
 }
 
 function failure(thrown: unknown): wire.Completion['outcome'] {

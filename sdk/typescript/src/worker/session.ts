@@ -197,6 +197,7 @@ export class Session {
     const running: Running = {
       lease,
       checkpoints: new ServerCheckpoints(this.#options.nodes, task.id, lease),
+      warn: this.#options.warn,
       progress: undefined,
       name: `${task.component}/${task.function}`,
       leaseMs: task.leaseMs,

@@ -2,8 +2,10 @@
 
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { createHash } from 'node:crypto'
+import type { OutputMessage } from '../generated/tidemill/v1/worker_pb.js'
 import { decode, encode } from '../json.js'
 import { CHECKPOINT_BYTES_MAX, CHECKPOINTS_MAX, SLEEP_MAX_MS, STEP_NAME_BYTES_MAX } from '../limits.js'
+import { Codec } from './codec.js'
 import { toMs, type Duration } from './duration.js'
 import { Fatal } from './errors.js'
 import type { Task } from './task.js'
@@ -40,6 +42,13 @@ export interface Checkpoints {
 /** How an attempt ends. A sleep without a name is a rebound. */
 export type Ending = { returned: unknown } | { thrown: unknown } | { sleep: string; ms: number }
 
+interface Scope {
+  steps: Steps
+  name: string
+  isOpen: boolean
+  sent: OutputMessage[]
+}
+
 interface Tries {
   attempts: number
   pauseMs(failures: number): number
@@ -48,10 +57,11 @@ interface Tries {
 const ONCE: Tries = { attempts: 1, pauseMs: () => 0 }
 
 /** The step in whose function the caller runs. */
-const enclosing = new AsyncLocalStorage<{ steps: Steps; name: string; isOpen: boolean }>()
+const enclosing = new AsyncLocalStorage<Scope>()
 
 export class Steps {
   readonly #task: Task
+  readonly #codec = new Codec()
   readonly #checkpoints: Checkpoints
   readonly #onEnd: (ending: Ending) => void
   /** How often each name was used. */
@@ -79,12 +89,18 @@ export class Steps {
     if (this.#running === 0) this.#onEnd(this.#ending)
   }
 
+  /** @internal Returns the caller's step, if any. */
+  current(): Scope | 'uncertain' | undefined {
+    const scope = enclosing.getStore()
+    if (scope?.steps === this && scope.isOpen) return scope
+    // A queue or timer of another step may work for this one.
+    return scope && this.#running > 0 ? 'uncertain' : undefined
+  }
+
   /** Returns the key of the caller's step, or that of the task outside of steps. */
   currentKey(): string {
-    const scope = enclosing.getStore()
-    if (scope?.steps === this && scope.isOpen) return this.#keyOf(scope.name)
-    if (!scope || this.#running === 0) return this.#task.raw.idempotencyKey
-    // A queue or timer of another step may work for this one.
+    const scope = this.current()
+    if (scope !== 'uncertain') return scope ? this.#keyOf(scope.name) : this.#task.raw.idempotencyKey
     throw rejected('cannot tell which step this code works for: use the `idempotencyKey` that the step gets')
   }
 
@@ -110,7 +126,7 @@ export class Steps {
     this.#task.signal.throwIfAborted()
     if (this.#ending) return never()
     const value = recorded.get(name)
-    if (value) return decode(value)
+    if (value) return this.#replay(name, value)
     let failures = 0
     while (failures + 1 < tries.attempts && recorded.has(`${name} (retry ${failures + 1})`)) failures++
 
@@ -138,9 +154,17 @@ export class Steps {
     return never()
   }
 
+  #replay(name: string, value: Uint8Array): unknown {
+    const { result, sent } = this.#codec.read(value)
+    const advice = 'call `send` outside of steps'
+    if (!sent) return this.#fail(rejected(`the messages of the step "${name}" were too large to save: ${advice}`))
+    this.#task.resend(sent)
+    return result
+  }
+
   async #run(name: string, run: (step: StepContext) => unknown) {
     const context = { idempotencyKey: this.#keyOf(name), signal: this.#task.signal }
-    const scope = { steps: this, name, isOpen: true }
+    const scope: Scope = { steps: this, name, isOpen: true, sent: [] }
     let result
     try {
       result = await enclosing.run(scope, run, context)
@@ -150,12 +174,13 @@ export class Steps {
       scope.isOpen = false
     }
     try {
-      const value = encode(result, `the step "${name}": result`)
+      const json = encode(result, `the step "${name}": result`)
+      const value = this.#codec.write(json, scope.sent)
       if (value.length > CHECKPOINT_BYTES_MAX) {
         throw new Fatal('CHECKPOINT_REJECTED', `the result of the step "${name}" is larger than 4 MiB`)
       }
       await this.#checkpoints.save(name, value)
-      return { returned: decode(value) }
+      return { returned: decode(json) }
     } catch (unsaved) {
       // Here already, so that a sleep that waits for this step does not hide the failure.
       this.#ending = { thrown: unsaved }

@@ -5,7 +5,8 @@ import { create } from '@bufbuild/protobuf'
 import * as wire from '../generated/tidemill/v1/worker_pb.js'
 import { decode, encode, truncate } from '../json.js'
 import { LOG_BYTES_MAX, PROGRESS_BYTES_MAX } from '../limits.js'
-import { fromWire, toWire, type Message, type MessageParts } from '../message.js'
+import { fromWire, MESSAGE_KEYS, toWire, type Message, type MessageParts } from '../message.js'
+import { checkOptions } from '../options.js'
 import { toMs, type Duration } from './duration.js'
 import type { Lease } from './lease.js'
 import { never, Steps, type Checkpoints, type Ending, type RetryPolicy, type Step } from './steps.js'
@@ -29,6 +30,7 @@ export interface SendOptions extends MessageParts {
 export interface Host {
   lease: Lease
   checkpoints: Checkpoints
+  warn(text: string): void
   /** The latest progress text that was not sent yet. */
   progress?: string
 }
@@ -65,6 +67,7 @@ export class Task {
   #state?: unknown
   #log = ''
   #logBytes = 0
+  #hasSucceeded = false
 
   /** @internal */
   constructor(raw: wire.Task, host: Host, onEnd: (ending: Ending) => void) {
@@ -133,17 +136,31 @@ export class Task {
 
   /** Adds a copy of a message to the result. It is sent only if this attempt succeeds. */
   send(data: unknown, options: SendOptions = {}): void {
+    if (this.#isLate('send')) return
+    checkOptions(options, ['targets', ...MESSAGE_KEYS])
     const { messages } = this.#success
     const message = toWire(data, messages.length === 0 ? 'result' : `result[${messages.length}]`, options)
     const targets = options.targets?.map(String)
-    messages.push(create(wire.OutputMessageSchema, { message, targets, noTarget: targets?.length === 0 }))
+    const output = create(wire.OutputMessageSchema, { message, targets, noTarget: targets?.length === 0 })
+    messages.push(output)
+    const step = this.#steps.current()
+    if (step === 'uncertain') {
+      this.#warn('cannot tell which step calls `send`, so the message is lost if a later attempt skips that step')
+    } else step?.sent.push(output)
   }
 
   /**
    * Sets the node's state, at most 256 KiB. It is stored only if this attempt succeeds. With `ifUnchanged`, the step
    * runs again if another one has changed the state since this attempt began.
    */
-  setState(state: unknown, { ifUnchanged = false } = {}): void {
+  setState(state: unknown, options: { ifUnchanged?: boolean } = {}): void {
+    if (this.#isLate('setState')) return
+    checkOptions(options, ['ifUnchanged'])
+    const { ifUnchanged } = options
+    if (this.#steps.current()) {
+      // It is not saved with the step, because a replay would overwrite newer state.
+      this.#warn('`setState` inside a step is lost if a later attempt skips the step: call it outside')
+    }
     this.#success.nodeState = encode(state, 'state')
     const revision = ifUnchanged ? createHash('sha256').update(this.#raw.nodeState).digest() : new Uint8Array()
     this.#success.nodeStateRevision = revision
@@ -163,6 +180,7 @@ export class Task {
 
   /** Returns a `step` that is tried again after durable sleeps, unless its error is `Fatal`. */
   readonly retry = (policy: RetryPolicy = {}): { step: Step } => {
+    checkOptions(policy, ['attempts', 'delay', 'factor', 'maxDelay'])
     const tries = this.#steps.retry(policy)
     return { step: ((name, run) => this.#guard(this.#steps.step(name, run, tries))) as Step }
   }
@@ -172,9 +190,15 @@ export class Task {
     return this.#raw
   }
 
-  /** @internal Returns a copy, because code that nobody has awaited may still call `send`. */
-  get success(): wire.Success {
-    return { ...this.#success, messages: [...this.#success.messages] }
+  /** @internal Adds the messages of a recorded step. */
+  resend(messages: wire.OutputMessage[]): void {
+    for (const message of messages) this.#success.messages.push(message)
+  }
+
+  /** @internal */
+  succeed(): wire.Success {
+    this.#hasSucceeded = true
+    return this.#success
   }
 
   /** @internal */
@@ -185,6 +209,16 @@ export class Task {
   /** @internal */
   end(ending: Ending): void {
     this.#steps.end(ending)
+  }
+
+  /** Only warns, because an exception in code that nobody awaits would end the process. */
+  #isLate(call: string): boolean {
+    if (this.#hasSucceeded) this.#host.warn(`${this.id}: \`${call}\` after the function has returned is lost`)
+    return this.#hasSucceeded
+  }
+
+  #warn(text: string): void {
+    if (!this.#log.includes(text)) this.log(`Warning: ${text}`)
   }
 
   /** A lost lease also rejects calls that nobody awaits yet. Node.js would end the process for that. */
