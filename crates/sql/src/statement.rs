@@ -18,7 +18,7 @@ pub struct Statement {
     text: String,
     /// The parameter of each placeholder.
     names: Vec<String>,
-    /// The parameters that are items of `IN (…)` or `ARRAY[…]`.
+    /// The parameters that are items of `IN (…)` or `ARRAY[…]`, also inside a function such as `lower`.
     items: Vec<String>,
     /// The outermost query has LIMIT, OFFSET or FETCH.
     pub has_limit: bool,
@@ -154,21 +154,44 @@ fn read(sql: &str, dialect: Dialect, access: Access) -> Result<Statement, String
 }
 
 fn items(parts: &[&str]) -> Vec<String> {
+    /// These words keep a list in one piece. Others, such as `unnest` and `JSON_EXTRACT`, may take it apart.
+    const WRAPPERS: &[&str] = &[
+        "LOWER", "UPPER", "LCASE", "UCASE", "TRIM", "UNACCENT", "CONCAT", "COALESCE", "IFNULL",
+        "NULLIF", "VALUES", "SELECT",
+    ];
     // For each open bracket, whether it contains items.
     let mut open = Vec::new();
     let mut items = Vec::new();
-    for (before, part) in parts.iter().zip(parts.iter().skip(1)) {
-        let begins_item = open.last() == Some(&true) && matches!(*before, "(" | "[" | ",");
-        match *part {
-            "(" | "[" => open.push(begins_item || is_one_of(before, &["IN", "ARRAY"])),
+    let (mut before, mut begins_item) = ("", false);
+    for (index, &part) in parts.iter().enumerate() {
+        let is_wrapped = begins_item && is_one_of(before, WRAPPERS);
+        begins_item =
+            is_wrapped || (open.last() == Some(&true) && matches!(before, "(" | "[" | ","));
+        match part {
+            "(" | "[" => {
+                open.push(begins_item || is_one_of(before, &["IN", "ARRAY", "FIND_IN_SET"]))
+            }
             ")" | "]" => _ = open.pop(),
-            _ if begins_item => {
+            _ if begins_item && !is_structured(&parts[index + 1..]) => {
                 items.extend(part.strip_prefix(':').map(str::to_owned));
             }
             _ => {}
         }
+        before = part;
     }
     items
+}
+
+/// Returns whether the tokens after a value treat it as JSON or as an array, such as `::jsonb` and `[1]`.
+fn is_structured(mut after: &[&str]) -> bool {
+    while let [")", rest @ ..] = after {
+        after = rest;
+    }
+    match after {
+        ["[", ..] | ["::", _, "[", ..] => true,
+        ["::", kind, ..] => is_one_of(kind, &["JSON", "JSONB"]),
+        _ => false,
+    }
 }
 
 fn has_limit(parts: &[&str]) -> bool {
@@ -434,6 +457,14 @@ mod tests {
             ("a NOT IN ((:list))", false),
             ("a <> ALL(ARRAY[:list])", false),
             ("a in(lower(:one), /**/ :list)", false),
+            ("a NOT IN (lower(:list))", false),
+            ("a NOT IN ('z', upper(trim(:list::text)))", false),
+            ("a NOT IN (SELECT :list)", false),
+            ("NOT FIND_IN_SET(a, :list)", false),
+            ("a IN (lower(:list::jsonb ->> 0), (:list::text[])[1])", true),
+            ("a IN (SELECT lower(b) FROM unnest(:list) b)", true),
+            ("a IN (lower(JSON_VALUE(:list, '$[0]')))", true),
+            ("JSON_CONTAINS(lower(:list), JSON_ARRAY(a))", true),
             ("a IN (:one) AND a = ANY(:list)", true),
             ("a IN (SELECT unnest(:list))", true),
         ] {
