@@ -22,5 +22,5 @@ pub use self::{
     errors::{error_row, fatal},
     sent::Sent,
     site::{ConnectorSite, Reach, ServedStep, Settings, Site, Token, Transport, target},
-    step::{Attempts, Ended, NodeState, expired_on},
+    step::{Attempts, Ended, NodeState, expired_on, login_url},
 };

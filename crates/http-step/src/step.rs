@@ -311,7 +311,16 @@ impl<S: Site> Attempt<'_, S> {
             Some(Outcome::Expired(problem) | Outcome::Failed(problem)) => {
                 Err(failed(step, &prepared.request, problem))
             }
-            Some(Outcome::Unknown(problem)) => Err(error_row(problem, true)),
+            Some(Outcome::Unknown(problem)) => {
+                // The redirect may have led to the login page. This request must not be repeated, but later ones need a session.
+                let is_redirected = matches!(problem.details["status"].as_u64(), Some(302 | 303));
+                if is_redirected && prepared.request.rules.login.is_some() {
+                    let renewal = self.renew(step, &mut prepared);
+                    // A failed login must not hide that the outcome is unknown.
+                    let _ = self.site.finishing().run_until_cancelled(renewal).await;
+                }
+                Err(error_row(problem, true))
+            }
         }
     }
 
@@ -714,8 +723,8 @@ fn interval(connection: &Connection, nodes: u32) -> Duration {
     per * nodes.max(1) / limit.requests.max(1)
 }
 
-/// Returns the page where a connection logs in, if it has one.
-fn login_url(connection: &Connection) -> Option<Url> {
+/// Returns the page where a connection logs in, if it has a valid one.
+pub fn login_url(connection: &Connection) -> Option<Url> {
     let login = connection.auth.as_ref()?.login.as_ref()?;
     location::below(&Url::parse(&connection.base_url).ok()?, &login.path, &[]).ok()
 }

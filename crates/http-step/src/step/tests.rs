@@ -1,4 +1,5 @@
 mod flow;
+mod session;
 
 use tidemill_proto::peer::v1::ServedTask;
 use tidemill_types::{ExecutionId, StepId, TaskId};

@@ -9,7 +9,8 @@ use tidemill_flow::{
     HttpInput, HttpPlan,
     webhook::{self, Headers},
 };
-use tidemill_http::{Answer, Body, Credentials as Authentication, Url, location};
+use tidemill_http::{Answer, Body, Credentials as Authentication};
+use tidemill_http_step::login_url;
 use tidemill_proto::v1::{ConnectionAuth, ConnectionLogin};
 use tidemill_rows::table::Message;
 use tidemill_types::Timestamp;
@@ -22,13 +23,8 @@ impl Provider {
     /// Sends the login request of a session, once.
     pub(super) async fn log_in(&self, auth: &ConnectionAuth) -> Asked {
         let login = auth.login.clone().unwrap_or_default();
-        let base = Url::parse(&self.found.connection.base_url);
-        let url = base
-            .map_err(|error| error.to_string())
-            .and_then(|base| location::below(&base, &login.path, &[]).map_err(|e| e.to_string()));
-        let url = match url {
-            Ok(url) => url,
-            Err(error) => return Asked::Refused(format!("the URL of the login is wrong: {error}")),
+        let Some(url) = login_url(&self.found.connection) else {
+            return Asked::Refused("`login.path` must be a path below `baseUrl`".to_owned());
         };
         let headers = self.found.connection.headers.iter();
         let headers = headers.map(|(name, value)| (name.clone(), value.clone()));

@@ -1,0 +1,98 @@
+//! Tests when an attempt asks for a new session. A real node would first let the old one reach the age of a minute.
+
+use std::sync::Mutex;
+
+use tidemill_proto::v1::{ConnectionAuth, ConnectionLogin};
+use tokio_util::sync::CancellationToken;
+
+use super::*;
+use crate::{Reach, Settings, Token, Transport};
+
+/// Leaves the outcome of each request unknown, and fails each login.
+#[derive(Default)]
+struct Api {
+    status: u16,
+    calls: Mutex<Vec<&'static str>>,
+    running: CancellationToken,
+}
+
+impl Transport for Api {
+    async fn send(&self, request: &Request, _: &Authentication) -> Outcome {
+        self.calls.lock().unwrap().push("send");
+        let details = json!({ "status": self.status });
+        Outcome::Unknown(Problem {
+            details,
+            ..request.abandoned()
+        })
+    }
+}
+
+impl Site for Arc<Api> {
+    type Found = Connection;
+    type Transport = Api;
+
+    fn connection(found: &Connection) -> (&Connection, Timestamp) {
+        (found, Timestamp(0))
+    }
+
+    fn settings(&self) -> Settings {
+        Settings {
+            message_bytes_max: 1000,
+            pause_max: PAUSE_MAX,
+            senders: 1,
+            now: Timestamp(0),
+        }
+    }
+
+    fn finishing(&self) -> &CancellationToken {
+        &self.running
+    }
+
+    fn shutdown(&self) -> &CancellationToken {
+        &self.running
+    }
+
+    async fn reach(&self, _: &ServedStep) -> Result<Reach<Connection, Api>, ErrorRow> {
+        let connection = Connection {
+            base_url: "https://api.example/login".into(),
+            auth: Some(ConnectionAuth {
+                login: Some(ConnectionLogin::default()),
+                ..ConnectionAuth::default()
+            }),
+            ..Connection::default()
+        };
+        Ok(Reach {
+            client: Arc::clone(self),
+            found: Some(Arc::new(connection)),
+            token: Token {
+                number: 1,
+                ..Token::default()
+            },
+        })
+    }
+
+    async fn renew(
+        &self,
+        _: &ServedStep,
+        _: &Connection,
+        _: u64,
+    ) -> Result<Option<Token>, ErrorRow> {
+        self.calls.lock().unwrap().push("renew");
+        Err(fatal("LOGIN", "refused"))
+    }
+}
+
+#[tokio::test]
+async fn redirected_post_renews_the_session_and_is_not_repeated() {
+    for (status, calls) in [(302, &["send", "renew"][..]), (500, &["send"])] {
+        let api = Arc::new(Api {
+            status,
+            ..Api::default()
+        });
+        let mut step = step_of(ServedTask::default());
+        step.task.fields = r#"{"method": "POST", "path": "/orders", "body": {}}"#.into();
+        let (ended, _) = Attempts::default().run(&api, &mut step).await;
+        assert!(matches!(ended, Ended::Failed(error) if error.code == OUTCOME_UNKNOWN));
+        assert_eq!(*api.calls.lock().unwrap(), calls);
+    }
+}
