@@ -432,7 +432,7 @@ pub(super) fn update(resource: &mut Resource, body: &Value, tenant: &str) -> Res
                 text.clone_into(&mut role.description);
             }
             if let Some(names) = body["permissions"].as_array() {
-                role.permissions = permissions::read(names)?;
+                role.permissions = permissions::replace(&role.permissions, names)?;
             }
         }
         Some(Spec::Tenant(tenant)) => {

@@ -69,7 +69,7 @@ pub(super) fn names(permissions: Permissions) -> Vec<&'static str> {
 }
 
 /// Converts names of either system to Tidemill's names.
-pub(super) fn read(names: &[Value]) -> Result<Vec<String>, HttpError> {
+fn read(names: &[Value]) -> Result<Vec<String>, HttpError> {
     let mut permissions = BTreeSet::new();
     for name in names {
         let known = all().find(|(known, _)| name == known);
@@ -80,6 +80,34 @@ pub(super) fn read(names: &[Value]) -> Result<Vec<String>, HttpError> {
         permissions.extend(known.names().map(str::to_owned));
     }
     Ok(permissions.into_iter().collect())
+}
+
+/// Reads the new permissions of a role. Rejects an edited answer that drops one name of a permission and keeps another.
+pub(super) fn replace(old: &[String], sent: &[Value]) -> Result<Vec<String>, HttpError> {
+    let new = read(sent)?;
+    let (had, has) = (role::permissions(old), role::permissions(&new));
+    let shown = all().filter(|(_, needed)| had.contains(*needed));
+    let (kept, dropped): (Vec<_>, Vec<_>) =
+        shown.partition(|(name, _)| sent.iter().any(|one| one == name));
+    // A list that somebody has written from scratch lacks most names, or uses one prefix for each permission.
+    let has_synonyms = kept.iter().any(|(name, meant)| {
+        kept.iter()
+            .any(|(other, same)| meant == same && name.split('.').next() != other.split('.').next())
+    });
+    if has_synonyms
+        && kept.len() > dropped.len()
+        && let Some((name, meant)) = dropped.iter().find(|(_, meant)| has.contains(*meant))
+    {
+        let others = kept
+            .iter()
+            .filter(|(_, other)| other.contains(*meant) || meant.contains(*other));
+        let others: Vec<_> = others.map(|(other, _)| *other).collect();
+        return Err(HttpError::bad(format!(
+            "the role would keep {name} through {}: remove these too, or send only one name for each permission",
+            others.join(", ")
+        )));
+    }
+    Ok(new)
 }
 
 /// `GET /api/v1/permissions`: returns the names of all permissions that accounts of the tenant can have.
@@ -110,5 +138,22 @@ mod tests {
         let shown = names(role::permissions(&flows));
         assert_eq!(read(json!(shown)).expect("known"), flows);
         assert!(shown.contains(&"tenant.flows.delete") && !shown.contains(&"all"));
+    }
+
+    #[test]
+    fn permission_does_not_stay_silently_under_another_name() {
+        let old = ["access.write", "flows.read"].map(str::to_owned);
+        let without = |part: &str| {
+            let kept = names(role::permissions(&old))
+                .into_iter()
+                .filter(|name| !name.contains(part));
+            replace(&old, &kept.map(Value::from).collect::<Vec<_>>()).ok()
+        };
+        assert_eq!(without("access.write"), None);
+        assert_eq!(without("tenant.flows.read"), None);
+        assert_eq!(without("flows.read").expect("all names"), ["access.write"]);
+        assert_eq!(without("nothing").expect("no change"), old);
+        let written = ["iam.token.create", "flows.read"].map(Value::from);
+        assert_eq!(replace(&old, &written).expect("a new list"), old);
     }
 }
