@@ -140,6 +140,12 @@ fn inspect(zip: &mut Zip, stop: &Stop) -> Result<BTreeMap<u64, Option<Misread>>,
             match tag.local_name().as_ref() {
                 "si" => memory += 48,
                 "xf" => memory += 512 + 3 * tag_bytes_max,
+                // calamine counts open brackets in one byte. A character reference may be a bracket too.
+                "numFmt"
+                    if tag.matches('[').count() + tag.matches("&#").count() > u8::MAX.into() =>
+                {
+                    return Err(damaged("a number format has more than 255 brackets"));
+                }
                 "font" | "fill" | "border" | "numFmt" | "definedName" => memory += 128,
                 "Relationship" => {
                     (memory, path_bytes_max) = (memory + 128, path_bytes_max.max(tag.len() as u64))

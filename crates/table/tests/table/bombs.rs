@@ -100,3 +100,19 @@ async fn everything_that_the_library_copies_is_counted_before() {
         assert_too_large(workbook("", parts), "texts, styles and sheets").await;
     }
 }
+
+#[tokio::test]
+async fn number_format_with_many_brackets_causes_no_panic() {
+    for bracket in ["[", "&#91;"] {
+        let code = bracket.repeat(256);
+        let styles = format!(
+            r#"<styleSheet><numFmts><numFmt numFmtId="164" formatCode="{code}"/></numFmts><cellXfs><xf numFmtId="164"/></cellXfs></styleSheet>"#
+        );
+        let file = workbook("", &[("xl/styles.xml", &styles)]);
+        assert_fault(
+            read("a", file, json!({})).await.map(drop),
+            "TABLE_INVALID",
+            "255 brackets",
+        );
+    }
+}
