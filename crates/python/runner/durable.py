@@ -7,6 +7,7 @@ import os
 
 # The name of the step whose function runs.
 STEP = contextvars.ContextVar("step", default=None)
+PAUSE = r" \(retry [0-9]+\)$"
 
 
 class Steps:
@@ -22,6 +23,11 @@ class Steps:
         # The steps whose functions run, the coroutines of all calls, and for each function the step that has passed it `key`.
         self.open, self.calls, self.key_users = set(), {}, {}
         self.has_failed_step = False
+        # The pauses that the failed tries of this run need, in milliseconds by name.
+        self.pauses = {}
+        for name, value in list(recorded.items()):
+            if value.startswith(b"[") and re.search(PAUSE, name):
+                recorded.update(dict.fromkeys(json.loads(value), b"null"))
 
     def current(self):
         """Returns the name of the caller's step, or `None` outside of steps. Fails if that is not certain."""
@@ -65,7 +71,7 @@ class Steps:
         if not isinstance(name, str) or not re.fullmatch(r"[^\x00-\x1f\x7f-\x9f\ud800-\udfff]{1,200}", name):
             message = "the first argument of a step or sleep must be its name: 1 to 200 printable characters"
             raise Refused(message, "CHECKPOINT_REJECTED")
-        if re.search(r" \(retry [0-9]+\)$", name):
+        if re.search(PAUSE, name):
             raise Refused(f"{name!r} ends like the names of the pauses of `retry`: choose another", "CHECKPOINT_REJECTED")
         with self.lock:
             unique = name
@@ -93,12 +99,16 @@ class Steps:
         with self.lock:
             self.running -= 1
             if self.sleep and not self.running:
-                self.end({"sleep": self.sleep})
+                name, ms = self.sleep
+                # All pauses share this sleep. One checkpoint lists the others, so that their tries count too.
+                if others := [pause for pause in self.pauses if pause != name]:
+                    self.store(others[0], others)
+                self.end({"sleep": {"name": name, "ms": max([ms, *self.pauses.values()])}})
 
-    def fall_asleep(self, name, seconds):
+    def fall_asleep(self, name, ms):
         """Ends the run now, or after the steps that run."""
         with self.lock:
-            self.sleep = self.sleep or {"name": name, "ms": min(max(round(seconds * 1000), 0), 2**53)}
+            self.sleep = self.sleep or (name, ms)
             self.running += 1
             self.leave()
 
@@ -174,7 +184,12 @@ class Context:
                 if tries >= attempts or isinstance(error, Refused):
                     raise
                 print(f"{name}: try {tries} of {attempts} has failed: {text_of(error)}", file=sys.stderr)
-                steps.fall_asleep(f"{name} (retry {tries})", min(delay, longest))
+                pause = f"{name} (retry {tries})"
+                steps.pauses[pause] = ms_of(min(delay, longest))
+                if self._is_async:
+                    # Lets the other steps of a `gather` begin, even if this one has failed without waiting.
+                    await sys.modules["asyncio"].sleep(0)
+                steps.fall_asleep(pause, steps.pauses[pause])
             finally:
                 STEP.reset(outer)
                 steps.open.remove(name)
@@ -186,7 +201,7 @@ class Context:
 
     async def _sleep(self, name, seconds):
         if name not in self._steps.recorded:
-            self._steps.fall_asleep(name, seconds)
+            self._steps.fall_asleep(name, ms_of(seconds))
             await self._never()
 
     async def _never(self):
@@ -194,6 +209,10 @@ class Context:
         if self._is_async:
             await sys.modules["asyncio"].Event().wait()
         sys.modules["threading"].Event().wait()
+
+
+def ms_of(seconds):
+    return min(max(round(seconds * 1000), 0), 2**53)
 
 
 def seconds_of(duration):

@@ -2,6 +2,7 @@
 // The `ctx` of a workflow: steps whose results survive a crash, and pauses in which no process waits. See convert.cjs.
 
 const UNITS = { ms: 1, seconds: 1000, minutes: 60_000, hours: 3_600_000, days: 86_400_000 }
+const PAUSE = / \(retry \d+\)$/
 // Has the name of the step whose function runs.
 const enclosing = new (require('node:async_hooks').AsyncLocalStorage)()
 
@@ -11,6 +12,8 @@ class Steps {
   #uses = new Map()
   /** The steps that have begun, and whose results are not saved yet. */
   #running = new Set()
+  /** The pauses that the failed tries of this run need, in milliseconds by name. */
+  #pauses = new Map()
   #isAsleep = false
   #fallAsleep
   /** Why a result was not saved. Its work is done, so the run fails even if the code catches this. */
@@ -21,6 +24,9 @@ class Steps {
     this.bytesMax = bytesMax
     this.key = key
     this.recorded = recorded
+    for (const [name, json] of [...recorded]) {
+      if (PAUSE.test(name) && String(json).startsWith('[')) for (const pause of JSON.parse(json)) recorded.set(pause, 'null')
+    }
   }
 
   /** Calls a workflow. Returns its `result`, or the `sleep` that it has begun, as soon as no step runs any more. */
@@ -37,7 +43,14 @@ class Steps {
     }
     // Lets Node.js report the error of a step that nobody has awaited.
     if (!ending.sleep && this.#uses.size > 0) await new Promise(setImmediate)
-    return ending
+    return ending.sleep ? { sleep: this.#share(ending.sleep) } : ending
+  }
+
+  /** Lets all pauses share a sleep. One checkpoint lists the others, so that their tries count too. */
+  #share({ name, ms }) {
+    const others = [...this.#pauses.keys()].filter((pause) => pause !== name)
+    if (others.length > 0) this.#save(others[0], others)
+    return { name, ms: Math.max(ms, ...this.#pauses.values()) }
   }
 
   context() {
@@ -77,7 +90,7 @@ class Steps {
       const message = 'the first argument of a step or sleep must be its name: 1 to 200 printable characters'
       throw new Refused(message, 'CHECKPOINT_REJECTED')
     }
-    if (/ \(retry \d+\)$/.test(name)) {
+    if (PAUSE.test(name)) {
       const message = `${inspect(name)} ends like the names of the pauses of \`retry\`: choose another`
       throw new Refused(message, 'CHECKPOINT_REJECTED')
     }
@@ -87,7 +100,7 @@ class Steps {
     return uses === 1 ? name : this.#name(`${name}#${uses}`)
   }
 
-  async #step(name, work) {
+  async #step(name, work, onError) {
     if (this.recorded.has(name)) return JSON.parse(this.recorded.get(name))
     if (this.#isAsleep) return never()
     const hash = require('node:crypto').createHash('sha256').update(name).digest('hex')
@@ -96,13 +109,19 @@ class Steps {
     const saved = (async () => {
       const scope = { name, key: step.idempotencyKey, isOpen: true }
       const result = await enclosing.run(scope, async () => work(step)).finally(() => (scope.isOpen = false))
-      const json = this.#jsonOf(name, result)
-      send({ checkpoint: name }, [json])
-      receive()
-      return JSON.parse(json)
+      return JSON.parse(this.#save(name, result))
     })()
+    // Runs before `around` sees the end of the step.
+    if (onError) saved.catch(onError)
     this.#running.add(saved)
     return saved.finally(() => this.#running.delete(saved))
+  }
+
+  #save(name, result) {
+    const json = this.#jsonOf(name, result)
+    send({ checkpoint: name }, [json])
+    receive()
+    return json
   }
 
   #jsonOf(name, result) {
@@ -130,12 +149,17 @@ class Steps {
     if (!(attempts >= 1 && factor >= 1)) throw new RangeError('retry: `attempts` and `factor` must be at least 1')
     let attempt = 1
     while (this.recorded.has(`${name} (retry ${attempt})`)) attempt += 1
-    try {
-      return await this.#step(name, work)
-    } catch (error) {
-      if (attempt >= attempts || error instanceof Refused) throw error
+    const [pause, ms] = [`${name} (retry ${attempt})`, Math.round(Math.min(first * factor ** (attempt - 1) || 0, most))]
+    const onError = (error) => {
+      if (attempt >= attempts || error instanceof Refused) return
       console.error(`${name}: try ${attempt} of ${attempts} has failed: ${error}`)
-      return this.#sleep(`${name} (retry ${attempt})`, Math.round(Math.min(first * factor ** (attempt - 1) || 0, most)))
+      this.#pauses.set(pause, ms)
+    }
+    try {
+      return await this.#step(name, work, onError)
+    } catch (error) {
+      if (!this.#pauses.has(pause)) throw error
+      return this.#sleep(pause, ms)
     }
   }
 }

@@ -113,6 +113,21 @@ def test_retry_sleeps_longer_each_time_and_raises_the_last_error(tidemill: Tidem
     assert "OSError: try 3" in run.log
 
 
+def test_parallel_retries_share_the_longest_pause_and_count_each_try(tidemill: Tidemill) -> None:
+    tries: list[int] = []
+
+    async def fail(number: int) -> None:
+        tries.append(number)
+        raise OSError
+
+    async def process(ctx: Task) -> None:
+        steps = [ctx.retry(attempts=2, delay=n).step(str(n), fail, n) for n in (1, 3, 2)]
+        await asyncio.gather(*steps, return_exceptions=True)
+
+    assert tidemill.run(process).pauses == [("1 (retry 1)", 3)]
+    assert tries == [1, 3, 2] * 2
+
+
 def refuse() -> None:
     raise Fatal("REFUSED")
 

@@ -175,3 +175,13 @@ test('a function that returns before its steps can run fails', async () => {
   const uses: Handler[] = [(_, task) => void task.step('a', () => 1), (_, task) => void task.sleep('a', { days: 1 })]
   for (const handler of uses) assert.match((await errorOf(handler))?.message ?? '', /"a".*await/, String(handler))
 })
+
+test('parallel retries share the longest pause, and each try counts', async () => {
+  const tries: number[] = []
+  const { sleeps } = await runFunction(async (_, task) => {
+    const fail = (n: number) => raise(new Error(`try ${tries.push(n)}`))
+    const step = (n: number) => task.retry({ attempts: 2, delay: { seconds: n } }).step(`${n}`, () => fail(n))
+    await Promise.allSettled([1, 3, 2].map(step))
+  }, null)
+  assert.deepEqual([tries.join(''), sleeps], ['132132', [{ name: '1 (retry 1)', ms: 3000 }]])
+})

@@ -11,7 +11,10 @@ use super::*;
 /// Runs a workflow again after each sleep, as the server does. Returns the last report, everything that the runs have
 /// printed, and their checkpoints and sleeps.
 async fn until_done(source: &str) -> (Report, String, Vec<String>) {
-    let (workshop, code) = (Workshop::new(), code(source));
+    until_done_in(&Workshop::new(), code(source)).await
+}
+
+pub async fn until_done_in(workshop: &Workshop, code: Code) -> (Report, String, Vec<String>) {
     let stored = Arc::new(Mutex::new(Vec::<(String, Bytes)>::new()));
     let mut printed = String::new();
     loop {
@@ -134,6 +137,27 @@ def workflow(ctx, _request, settings):
     assert!(
         printed.contains("ship: try 3 of 4 has failed: ZeroDivisionError"),
         "{printed}"
+    );
+}
+
+#[tokio::test]
+async fn parallel_retries_share_the_longest_pause_and_count_each_try() {
+    let source = "
+import asyncio
+async def workflow(ctx):
+    steps = [ctx.retry(attempts=2, delay=n).step(str(n), lambda: print('ran') / 0) for n in (1, 3, 2)]
+    await asyncio.gather(*steps, return_exceptions=True)";
+    assert_shared_pause(until_done(source).await);
+}
+
+pub fn assert_shared_pause((_, printed, stored): (Report, String, Vec<String>)) {
+    assert_eq!(printed.matches("ran\n").count(), 6, "{printed}");
+    assert_eq!(
+        stored,
+        [
+            r#"3 (retry 1)=["3 (retry 1)","2 (retry 1)"]"#,
+            "1 (retry 1)=3000"
+        ]
     );
 }
 

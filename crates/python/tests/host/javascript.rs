@@ -324,6 +324,15 @@ async fn steps_have_their_own_keys_and_their_errors_are_not_lost() {
 }
 
 #[tokio::test]
+async fn parallel_retries_share_the_longest_pause_and_count_each_try() {
+    let code = workflow(
+        "const fail = () => new Promise((_, reject) => setTimeout(reject, 1, console.log('ran')))
+         await Promise.allSettled([1, 3, 2].map((n) => ctx.retry({ attempts: 2, delay: { seconds: n } }).step(`${n}`, fail)))",
+    );
+    durable::assert_shared_pause(durable::until_done_in(&node().await, code).await);
+}
+
+#[tokio::test]
 async fn step_cannot_have_the_name_of_a_pause() {
     let code = workflow("return ctx.step('a (retry 1)', () => 1).catch((error) => error.code)");
     let report = node().await.call(&code, request(Value::Null)).await;

@@ -25,8 +25,10 @@ from ._checkpoint import Codec
 from ._ending import Done, Ending, Later, Output, cause_of, pause_ms, utf8
 from ._errors import Fatal, TaskError
 from ._hints import Converter, result_converter
+from ._json import decode, encode
 from ._limits import CHECKPOINT_BYTES_MAX, CHECKPOINT_NAME_BYTES_MAX, LOG_BYTES_MAX
 
+_PAUSE = re.compile(r" \(retry [0-9]+\)$")
 _OWN_FOLDER = os.path.dirname(__file__) + os.sep
 # The attempt and the idempotency key of the step that runs.
 _step: contextvars.ContextVar[tuple["Attempt", str] | None] = contextvars.ContextVar("tidemill_step", default=None)
@@ -79,6 +81,8 @@ class Attempt:
         self._threads = 0
         self._steps: set[asyncio.Task[Any]] = set()
         self._parked: list[asyncio.Future[None]] = []
+        # The pauses that the failed tries of this attempt need, in milliseconds by name.
+        self._pauses: dict[str, int] = {}
         self._names: dict[str, int] = {}
         self._recorded: asyncio.Future[dict[str, bytes]] | None = None
         self._is_async = is_async
@@ -204,6 +208,12 @@ class Attempt:
         """Ends the attempt if nothing of it runs any more."""
         if self._steps or self._has_ended or not self.function:
             return
+        if self._pauses and isinstance(self._forced, Later):
+            sharing = self._loop.create_task(self._share(self._forced))
+            self._steps.add(sharing)
+            sharing.add_done_callback(self._steps.discard)
+            sharing.add_done_callback(self._settle)
+            return
         if self._forced is not None:
             self._cancel()
         if self.function.done():
@@ -216,6 +226,16 @@ class Attempt:
             self._has_ended = True
             ending = self._returned if self._forced is None else self._forced
             self.link.end(asyncio.CancelledError() if ending is None else ending, bytes(self._log))
+
+    async def _share(self, sleep: Later) -> None:
+        """Lets all pauses share a sleep. One checkpoint lists the others, so that their tries count too."""
+        pauses, self._pauses = self._pauses, {}
+        sleep.ms = max(sleep.ms, *pauses.values())
+        if others := [pause for pause in pauses if pause != sleep.checkpoint]:
+            try:
+                await self.link.save(others[0], encode(others))
+            except TaskError as error:
+                self._forced = error
 
     def _forgotten_call(self) -> Fatal | None:
         """Returns an error if the function has left a step or sleep undone."""
@@ -263,7 +283,7 @@ class Attempt:
         if not is_here:
             raise Fatal("INVALID_STEP", f"{given!r} is durable, so it needs `await` in a function with `async def`")
         name = _check_name(given)
-        if re.search(r" \(retry [0-9]+\)$", name):
+        if _PAUSE.search(name):
             raise Fatal("CHECKPOINT_REJECTED", f"{name!r} ends like the names of the pauses of `retry`: choose another")
         while name in self._names:
             self._names[given] += 1
@@ -281,10 +301,12 @@ class Attempt:
 
     async def _list(self) -> dict[str, bytes]:
         try:
-            return await self.link.checkpoints()
+            recorded = await self.link.checkpoints()
         except TaskError as error:
             self._forced = error
             return {}
+        lists = (decode(value) for name, value in recorded.items() if value.startswith(b"[") and _PAUSE.search(name))
+        return recorded | {pause: b"null" for pauses in lists for pause in pauses}
 
     def _is_over(self) -> bool:
         return self._forced is not None or self._returned is not None
@@ -327,6 +349,9 @@ class Attempt:
                     raise
                 self.log(f"Try {number} of {policy.attempts} of the step {name!r} has failed:")
                 self._log_error(error)
+                self._pauses[pause] = pause_ms(policy.pause_after(number))
+                # Lets the other steps of a `gather` begin, even if this one has failed without waiting.
+                await asyncio.sleep(0)
                 await self._pause(pause, policy.pause_after(number))
         if value is None:
             await self._park()

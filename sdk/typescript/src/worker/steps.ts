@@ -54,6 +54,7 @@ interface Tries {
   pauseMs(failures: number): number
 }
 
+const PAUSE = / \(retry \d+\)$/
 const ONCE: Tries = { attempts: 1, pauseMs: () => 0 }
 
 /** The step in whose function the caller runs. */
@@ -67,6 +68,8 @@ export class Steps {
   /** How often each name was used. */
   readonly #names = new Map<string, number>()
   #recorded?: Promise<Map<string, Uint8Array>>
+  /** The pauses that the failed tries of this attempt need, in milliseconds by name. */
+  readonly #pauses = new Map<string, number>()
   #running = 0
   #ending?: Ending
   /** The steps and sleeps that were called, and wait for the checkpoints. */
@@ -86,7 +89,24 @@ export class Steps {
       this.#ending ??= { thrown: rejected(`the function has returned before "${forgotten}" was done: add \`await\``) }
     }
     this.#ending ??= ending
-    if (this.#running === 0) this.#onEnd(this.#ending)
+    if (this.#running > 0) return
+    if ('sleep' in this.#ending && this.#ending.sleep && this.#pauses.size > 0) void this.#share(this.#ending)
+    else this.#onEnd(this.#ending)
+  }
+
+  /** Lets all pauses share a sleep. One checkpoint lists the others, so that their tries count too. */
+  async #share({ sleep, ms }: { sleep: string; ms: number }): Promise<void> {
+    const others = [...this.#pauses.keys()].filter((pause) => pause !== sleep)
+    this.#ending = { sleep, ms: Math.max(ms, ...this.#pauses.values()) }
+    this.#pauses.clear()
+    this.#running++
+    try {
+      if (others[0]) await this.#checkpoints.save(others[0], encode(others, 'the pauses'))
+    } catch (thrown) {
+      this.#ending = { thrown }
+    }
+    this.#running--
+    this.end(this.#ending)
   }
 
   /** @internal Returns the caller's step, if any. */
@@ -133,13 +153,16 @@ export class Steps {
     this.#running++
     const ran = await this.#run(name, run)
     this.#running--
+    const isRetried = 'thrown' in ran && !(ran.thrown instanceof Fatal) && ++failures < tries.attempts
+    const pause = { sleep: `${name} (retry ${failures})`, ms: tries.pauseMs(failures) }
+    if (isRetried) this.#pauses.set(pause.sleep, pause.ms)
     if (this.#ending) this.end(this.#ending)
     this.#task.signal.throwIfAborted()
     if ('returned' in ran) return ran.returned
     if ('unsaved' in ran) return this.#fail(ran.unsaved)
-    if (ran.thrown instanceof Fatal || ++failures >= tries.attempts) throw ran.thrown
+    if (!isRetried) throw ran.thrown
     this.#task.log(`try ${failures} of the step "${name}" has failed: ${describe(ran.thrown)}`)
-    this.end({ sleep: `${name} (retry ${failures})`, ms: tries.pauseMs(failures) })
+    this.end(pause)
     return never()
   }
 
@@ -196,7 +219,7 @@ export class Steps {
 
   #load(): Promise<Map<string, Uint8Array>> {
     this.#recorded ??= (this.#task.raw.checkpoints === 0 ? Promise.resolve([]) : this.#checkpoints.list()).then(
-      (list) => new Map(list.map(({ name, value }) => [name, value])),
+      (list) => new Map(list.flatMap(({ name, value }) => namesOf(name, value).map((one) => [one, value]))),
       (thrown) => {
         this.#task.signal.throwIfAborted()
         return this.#fail(thrown)
@@ -222,7 +245,7 @@ export class Steps {
       typeof given !== 'string' ||
       // Half of a surrogate pair would be stored as another character, so a replay would not find the name.
       !/^[^\p{Cc}\p{Cs}]+$/u.test(given) ||
-      / \(retry \d+\)$/.test(given) ||
+      PAUSE.test(given) ||
       Buffer.byteLength(name + ending) > STEP_NAME_BYTES_MAX
     ) {
       const rule = `1 to ${STEP_NAME_BYTES_MAX} bytes of whole, printable characters are allowed, but not "(retry N)" at the end`
@@ -246,6 +269,12 @@ export function describe(thrown: unknown): string {
 /** Stops the caller in a way that it cannot catch. A shared promise would keep all stopped callers in memory. */
 export function never(): Promise<never> {
   return new Promise(() => {})
+}
+
+/** Returns the names that a checkpoint stands for: its own, or the pauses that it lists. */
+function namesOf(name: string, value: Uint8Array): string[] {
+  const listed: unknown = PAUSE.test(name) && decode(value)
+  return Array.isArray(listed) ? listed : [name]
 }
 
 const rejected = (message: string) => new Fatal('CHECKPOINT_REJECTED', message)
