@@ -430,3 +430,40 @@ def workflow(ctx, order, settings):
     ensure!(steps.contains("[1,2]"), "{output}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn run_warns_if_its_cursor_has_moved_since_its_steps() -> Result<()> {
+    let story = Story::start().await?;
+    let source = "
+def workflow(ctx, request, settings):
+    number = settings.get('number', 0) + 1
+    sent = ctx.step('invoice', int, number)
+    ctx.sleep('pause', 0.01)
+    while request['name'] == 'slow' and sent == number:
+        ctx.sleep('until overtaken', 0.1)
+    settings.update(number=number, constant=1)
+";
+    let file = story.file("signup.py", source)?;
+    story.json(&["code", "push", &file]).await?;
+    for _ in 0..2 {
+        story.sign_up("fast").await?;
+    }
+    let logs = story.run(&["code", "logs", "signup"]).await?.success()?;
+    ensure!(!logs.stdout.contains("warning"), "{logs}");
+
+    let start = [
+        "execution",
+        "start",
+        "signup",
+        "--data",
+        r#"{"name": "slow"}"#,
+    ];
+    story.run(&start).await?.success()?;
+    until("the warning", async || {
+        story.sign_up("fast").await.ok()?;
+        let logs = story.run(&["code", "logs", "signup"]).await.ok()?;
+        logs.stdout.contains("steps began: number.").then_some(())
+    })
+    .await?;
+    Ok(())
+}

@@ -7,29 +7,43 @@ use serde_json::Value;
 use tidemill_python::{Durable, Failure};
 use tidemill_sdk::{TaskContext, TaskError};
 
-use super::outcome::{Secrets, Settings};
+use super::{
+    baseline::Baseline,
+    outcome::{Secrets, Settings},
+};
 
 const REJECTED: &str = "CHECKPOINT_REJECTED";
 
-/// Returns the checkpoints of earlier attempts, and the way to store further ones.
-pub async fn durable(task: &TaskContext, settings: &Settings) -> Result<Durable, TaskError> {
+/// Returns the checkpoints of earlier attempts with the way to store further ones, and the baseline of the settings.
+pub async fn durable(
+    task: &TaskContext,
+    settings: &Settings,
+) -> Result<(Durable, Arc<Baseline>), TaskError> {
     if !task.is_durable() {
-        return Ok(Durable::default());
+        return Ok((Durable::default(), Arc::new(Baseline::new(settings, &[]))));
     }
-    let checkpoints = task.checkpoints().await?.into_iter();
+    let checkpoints = task.checkpoints().await?;
+    let baseline = Arc::new(Baseline::new(settings, &checkpoints));
+    let shared = Arc::clone(&baseline);
     let (own, secrets) = (task.clone(), settings.hidden.clone());
-    Ok(Durable {
+    let durable = Durable {
         idempotency_key: task.idempotency_key(),
-        checkpoints: checkpoints.map(|one| (one.name, one.value)).collect(),
+        checkpoints: checkpoints
+            .into_iter()
+            .map(|one| (one.name, one.value))
+            .collect(),
         save: Arc::new(move |name, value| {
             let (task, checked) = (own.clone(), check(&secrets, &name, &value));
+            let baseline = Arc::clone(&shared);
             Box::pin(async move {
                 checked?;
-                let saved = task.save_checkpoint(&name, value).await;
-                saved.map_err(|error| Failure::new(REJECTED, error.message))
+                let rejected = |error: TaskError| Failure::new(REJECTED, error.message);
+                baseline.save(&task).await.map_err(rejected)?;
+                task.save_checkpoint(&name, value).await.map_err(rejected)
             })
         }),
-    })
+    };
+    Ok((durable, baseline))
 }
 
 /// Rejects a checkpoint that contains a secret setting.

@@ -124,6 +124,12 @@ impl Settings {
         })
     }
 
+    /// Returns the settings whose values come from earlier runs.
+    pub fn set_by_runs(&self) -> impl Iterator<Item = (&String, &Value)> {
+        let values = self.values.iter();
+        values.filter(|(name, _)| self.written.is_set_by_run(name, &self.changes))
+    }
+
     /// Returns the node's state after a run that has changed these settings.
     fn after(&mut self, changed: BTreeMap<String, Option<Value>>) -> Result<Value, Failure> {
         let fail = |reason: String| Err(Failure::new("PYTHON_SETTINGS", reason));
@@ -249,7 +255,7 @@ fn message(answer: Answer) -> Message {
 }
 
 /// Returns names as a text, such as `crm, token`. Leaves out what would make it long.
-fn names<'a>(names: impl ExactSizeIterator<Item = &'a String>) -> String {
+pub fn names<'a>(names: impl ExactSizeIterator<Item = &'a String>) -> String {
     let more = names.len().saturating_sub(NAMES_MAX);
     let short = |name: &String| name.chars().take(NAME_CHARS_MAX).collect();
     let mut shown: Vec<String> = names.take(NAMES_MAX).map(short).collect();

@@ -136,6 +136,7 @@ impl Runner {
             let loaded = self.host.load(&environment, &code, memory_mib).await;
             return after_load(task, &settings.mask, &code, loaded);
         }
+        let (durable, baseline) = durable(task, &settings).await?;
         let call = Call {
             request: request(task.task()),
             declared: fields.declared,
@@ -143,7 +144,7 @@ impl Runner {
             secrets: settings.secrets.clone(),
             time: Duration::from_millis(fields.time_ms.unwrap_or(PYTHON_TIME_MS_DEFAULT)),
             memory_mib,
-            durable: durable(task, &settings).await?,
+            durable,
         };
         let printed = Mutex::<Printed>::default();
         let lock = || printed.lock().unwrap_or_else(PoisonError::into_inner);
@@ -165,6 +166,12 @@ impl Runner {
             && lost.is_lost()
         {
             return Ok(postpone(task, &settings.mask, lost));
+        }
+        if report.sleep.is_some() {
+            baseline.save(task).await?;
+        }
+        if let Some(warning) = baseline.warning(&report) {
+            task.log(settings.mask.text(&warning));
         }
         finish(task, settings, &code.file, &environment.version, report)
     }
