@@ -27,6 +27,9 @@ const LOOK_MS = 25;
 const LEVELS = ["trace", "debug", "info", "warn", "error", "fatal"];
 /** These need services of the hub that Tidemill does not have. */
 const IGNORED_SETTINGS = ["idLinking", "storeRawRecord", "governance", "applyPolicy"];
+const MESSAGE_KEYS = ["id", "data", "body", "metadata", "headers", "attachments", "passthrough"];
+const RESULT_EVENTS = ["data", "error", "rebound", "snapshot", "updateSnapshot"];
+const SHARED_THIS_ADVICE = "if the component keeps `this` between steps, set nodeSettings.freshProcess";
 
 /** The step that runs now, or null. */
 let current = null;
@@ -115,13 +118,23 @@ const pendingWork = () => process.getActiveResourcesInfo().length;
 /** Returns whether an HTTP request waits for its answer, or somebody still reads that. */
 const isOpen = ({ destroyed, res }) => !destroyed && (!res || (!res.complete && res.readableFlowing !== null));
 
+/** Returns whether this is a list of the results of `emit`, as from `Promise.all` or `Promise.allSettled`. */
+function isListOfEmits(list) {
+  const isEmpty = (item) =>
+    item instanceof Promise || (item?.status === "fulfilled" && "value" in item ? item.value : item) === undefined;
+  const items = list.flat();
+  return items.length > 0 && items.every(isEmpty);
+}
+
 class Step {
   requests = new Set();
+  /** The requests of `fetch`, each with its socket once it has one. */
+  fetches = new Map();
+  notes = new Set();
   messages = [];
   bytes = 0;
   hasReturned = false;
   hasEnded = false;
-  isLast = false;
   /** The time of the last event. */
   activeAt = performance.now();
   apiKey = randomUUID();
@@ -129,6 +142,7 @@ class Step {
   constructor(request) {
     this.request = request;
     this.settings = request.settings;
+    this.isLast = Boolean(this.settings.freshProcess);
     this.workBefore = pendingWork();
     // This timer does not count as work.
     this.looking = setInterval(() => this.look(), LOOK_MS).unref();
@@ -144,8 +158,9 @@ class Step {
       const tokenData = { ...ids, apiKey: this.apiKey, fields: request.fields, nodeSettings: settings };
       const returned = await run.call(this.self(), this.input(), cfg, parse(request.state, {}), ids, tokenData);
       // `return this.emit(…)` and `return setTimeout(…)` return no message.
-      const isData = Array.isArray(returned) || Object.getPrototypeOf(returned ?? 0) === Object.prototype;
-      if (isData) this.emit("data", returned);
+      const isPlain = Object.getPrototypeOf(returned ?? 0) === Object.prototype;
+      const isData = isPlain || (Array.isArray(returned) && !isListOfEmits(returned));
+      if (isData || returned instanceof Error) this.emit("data", returned);
     } catch (error) {
       this.emit("error", error);
     }
@@ -173,6 +188,7 @@ class Step {
       message = transform(message, this.settings.transformFunction);
     }
     if (!isObject(message) || "body" in message) return message;
+    this.given = message;
     // Older components know `data` by this name.
     const body = { get: () => message.data, set: (value) => (message.data = value) };
     return Object.defineProperty(message, "body", body);
@@ -180,9 +196,11 @@ class Step {
 
   /** Copies the value at once, because components change an object after they have emitted it. */
   emit(event, value) {
-    if (current !== this) {
-      if (event !== "end") note(`an earlier step has emitted "${event}" after its end; this is lost`);
-      return;
+    if (current !== this) return this.emitLate(event);
+    // This is also how the callback of a shared connection looks, so the event must count.
+    if (RESULT_EVENTS.includes(event) && (origin.getStore() ?? this) !== this) {
+      const source = "a timer or connection of an earlier step, and may belong to that step";
+      this.noteOnce(`"${event}" comes from ${source}: ${SHARED_THIS_ADVICE}`);
     }
     this.activeAt = performance.now();
     try {
@@ -198,6 +216,19 @@ class Step {
     } catch (error) {
       this.fail(error instanceof Fatal ? error : new Fatal("NOT_JSON", `cannot copy "${event}": ${error?.message}`));
     }
+  }
+
+  emitLate(event) {
+    if (RESULT_EVENTS.includes(event) && origin.getStore() === current) {
+      // The event may belong to either step. The next attempt does not get this process.
+      current.isLast = true;
+      current.fail(`the function has emitted "${event}" with the \`this\` of an earlier step: ${SHARED_THIS_ADVICE}`);
+    } else if (event !== "end") note(`an earlier step has emitted "${event}" after its end; this is lost`);
+  }
+
+  noteOnce(text) {
+    if (!this.notes.has(text)) note(text);
+    this.notes.add(text);
   }
 
   add(emitted) {
@@ -219,7 +250,7 @@ class Step {
   convert(emitted) {
     const isMessage = isObject(emitted) && ["data", "body", "metadata"].some((key) => key in emitted);
     const message = isMessage ? emitted : { data: emitted };
-    const data = "data" in message ? message.data : message.body;
+    const data = this.dataOf(message);
     const metadata = isObject(message.metadata) ? { ...message.metadata } : {};
     const passthrough = { ...this.passthrough };
     if (this.settings.passthrough) passthrough[this.request.ids.stepId] = { data, metadata: { ...metadata } };
@@ -232,6 +263,19 @@ class Step {
       metadata: JSON.stringify(metadata),
       headers: Object.fromEntries(headers.filter(([, value]) => typeof value === "string")),
     };
+  }
+
+  dataOf(message) {
+    const { id, data, body } = message;
+    const other = Object.keys(message).find((key) => !MESSAGE_KEYS.includes(key));
+    // A record may have a field `metadata` of its own.
+    if (!("data" in message || "body" in message)) return other === undefined ? undefined : message;
+    if (other !== undefined) this.noteOnce(`keys beside "data" or "body" are dropped, such as "${other}"`);
+    if (body === undefined || body === data) return data;
+    // `{...msg, body}` still contains the data of the input.
+    if (data === undefined || (id === this.given?.id && data === this.given?.data)) return body;
+    this.noteOnce('a message has both "data" and "body"; "body" is dropped');
+    return data;
   }
 
   /** Sends the step's own message to the steps that a logic gateway has chosen. */
@@ -262,6 +306,12 @@ class Step {
     // The next page of an API is worth waiting for, however slow it is.
     if (this.requests.size > 0) this.activeAt = performance.now();
     for (const request of this.requests) if (!isOpen(request)) this.requests.delete(request);
+    for (const [request, socket] of this.fetches) {
+      // Bytes stay in the socket only if nobody reads the answer.
+      if (!socket?.readableLength) this.activeAt = performance.now();
+      if (request.completed || request.aborted || socket?.destroyed) this.fetches.delete(request);
+      else if (!socket?.readableLength) return;
+    }
     if (this.requests.size > 0 || (!this.hasReturned && !this.hasEnded)) return;
     const hasResult = this.hasEnded || this.messages.length > 0 || this.error || this.rebound !== undefined;
     const limit = this.hasReturned && hasResult ? WAIT_AFTER_RESULT_MS : WAIT_MS;
@@ -325,6 +375,10 @@ const snapshots = http.createServer((request, response) => {
 });
 
 diagnostics.subscribe("http.client.request.start", ({ request }) => current?.requests.add(request));
+for (const channel of ["undici:request:create", "undici:client:sendHeaders"]) {
+  // The request of a WebSocket never completes.
+  diagnostics.subscribe(channel, ({ request, socket }) => request.upgrade || current?.fetches.set(request, socket));
+}
 // The timer of a step that has ended must not fail the next one.
 globalThis.setTimeout = new Proxy(setTimeout, {
   apply(original, self, [callback, ...rest]) {

@@ -25,9 +25,8 @@ async fn step_waits_for_a_slow_request_after_its_first_message() {
 
 #[tokio::test]
 async fn forgotten_timer_delays_a_step_once_and_its_messages_are_reported_as_lost() {
-    let body =
-        "if (global.earlier) earlier.emit('data', {data: 'late'}); else setInterval(() => {}, 1e6);
-                global.earlier = this; this.emit('data', {data: 1});";
+    let body = "if (global.go) go(); else setInterval(() => {}, 1e6);
+        new Promise((go) => global.go = go).then(() => this.emit('data', {data: 'late'})); this.emit('data', {data: 1});";
     let site = Site::new(&[("f", body)]);
     let host = site.host().await;
     let result = run(&host, "f", json!({})).await;
@@ -233,4 +232,55 @@ async fn timer_of_an_earlier_step_does_not_fail_the_next_one() {
         log(&result).contains("timer of an earlier step"),
         "{result}"
     );
+}
+
+#[tokio::test]
+async fn step_waits_for_a_fetch_unless_nobody_reads_its_answer() {
+    let body = "this.emit('data', {data: 1});
+        const api = require('http').createServer(({url}, answer) => {
+            answer.write('x'.repeat(1e6)); if (url === '/slow') setTimeout(() => answer.end(), 2000); });
+        await require('events').once(api.listen(0, '127.33.0.1'), 'listening');
+        const url = `http://127.33.0.1:${api.address().port}`; global.unread = await fetch(url);
+        fetch(`${url}/slow`).then((answer) => answer.text()).then(() => this.emit('data', {data: 2}));";
+    assert_eq!(data(&once(body, json!({})).await), json!([1, 2]));
+}
+
+#[tokio::test]
+async fn step_that_emits_with_an_earlier_this_fails_unless_its_process_is_fresh() {
+    let body = "(global.first ??= this).emit('data', {data: 1});";
+    let site = Site::new(&[("f", body)]);
+    let host = site.host().await;
+    run(&host, "f", json!({})).await;
+    assert_eq!(run(&host, "f", json!({})).await["error"]["fatal"], false);
+    for _ in 0..2 {
+        let fresh = json!({ "nodeSettings": { "freshProcess": true } });
+        assert_eq!(data(&run(&host, "f", fresh).await), json!([1]));
+    }
+}
+
+#[tokio::test]
+async fn message_from_the_work_of_an_earlier_step_is_reported() {
+    let body = "global.me = this; global.go?.(); new Promise((go) => global.go = go).then(() => me.emit('data', {data: 1}));";
+    let site = Site::new(&[("f", body)]);
+    let host = site.host().await;
+    run(&host, "f", json!({})).await;
+    let result = run(&host, "f", json!({})).await;
+    assert_eq!(data(&result), json!([1]));
+    assert!(log(&result).contains("may belong to that step"), "{result}");
+}
+
+#[tokio::test]
+async fn message_keeps_its_data_or_the_log_names_the_dropped_key() {
+    let body = "const all = [{...msg, body: 1}, {data: 2, body: {}}, {amount: 3, metadata: {}}, {title: 't', body: 4}];
+        return Promise.all(all.map((one) => this.emit('data', one)));";
+    let result = once(body, json!({})).await;
+    let expected = json!([1, 2, { "amount": 3, "metadata": {} }, 4]);
+    assert_eq!(data(&result), expected);
+    assert!(log(&result).contains("such as \"title\""), "{result}");
+}
+
+#[tokio::test]
+async fn returned_error_fails_the_step() {
+    let body = "return new Error('no');";
+    assert_eq!(once(body, json!({})).await["error"]["message"], "no");
 }
