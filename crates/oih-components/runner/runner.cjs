@@ -26,7 +26,7 @@ const WAIT_AFTER_RESULT_MS = 1_000;
 const LOOK_MS = 25;
 const LEVELS = ["trace", "debug", "info", "warn", "error", "fatal"];
 /** These need services of the hub that Tidemill does not have. */
-const IGNORED_SETTINGS = ["idLinking", "storeRawRecord", "governance", "applyPolicy"];
+const IGNORED_SETTINGS = ["idLinking", "storeRawRecord", "governance", "applyPolicy", "flowPolicy", "autoSaveSnapshots"];
 const MESSAGE_KEYS = ["id", "data", "body", "metadata", "headers", "attachments", "passthrough"];
 const RESULT_EVENTS = ["data", "error", "rebound", "snapshot", "updateSnapshot"];
 const SHARED_THIS_ADVICE = "if the component keeps `this` between steps, set nodeSettings.freshProcess";
@@ -153,14 +153,14 @@ class Step {
       const { request, settings } = this;
       const run = load(request.function);
       for (const name of IGNORED_SETTINGS) if (settings[name]) note(`nodeSettings.${name} has no effect`);
+      if (settings.applyTransform && !["before", "after", "both"].includes(settings.applyTransform)) {
+        note('nodeSettings.applyTransform has no effect unless it is "before", "after" or "both"');
+      }
       const cfg = { ...request.fields, ...request.secret, nodeSettings: settings };
       const ids = { ...request.ids, function: request.function };
       const tokenData = { ...ids, apiKey: this.apiKey, fields: request.fields, nodeSettings: settings };
       const returned = await run.call(this.self(), this.input(), cfg, parse(request.state, {}), ids, tokenData);
-      // `return this.emit(…)` and `return setTimeout(…)` return no message.
-      const isPlain = Object.getPrototypeOf(returned ?? 0) === Object.prototype;
-      const isData = isPlain || (Array.isArray(returned) && !isListOfEmits(returned));
-      if (isData || returned instanceof Error) this.emit("data", returned);
+      this.emitReturned(returned);
     } catch (error) {
       this.emit("error", error);
     }
@@ -216,6 +216,16 @@ class Step {
     } catch (error) {
       this.fail(error instanceof Fatal ? error : new Fatal("NOT_JSON", `cannot copy "${event}": ${error?.message}`));
     }
+  }
+
+  emitReturned(value) {
+    // `return this.emit(…)`, `return setTimeout(…)` and `return http.get(…)` return no message.
+    if (!value || typeof value.unref === "function" || value instanceof EventEmitter) return;
+    // Unlike the prototype, this also finds the objects of JSONata, of `vm` and of classes.
+    const kind = Object.prototype.toString.call(value).slice(8, -1);
+    if (kind === "Array" && isListOfEmits(value)) return;
+    if (kind === "Array" || kind === "Object" || value instanceof Error) this.emit("data", value);
+    else note(`the function has returned a value of the type ${kind}, which is no message`);
   }
 
   emitLate(event) {

@@ -284,3 +284,15 @@ async fn returned_error_fails_the_step() {
     let body = "return new Error('no');";
     assert_eq!(once(body, json!({})).await["error"]["message"], "no");
 }
+
+#[tokio::test]
+async fn returned_object_is_a_message_whatever_its_prototype() {
+    for body in [
+        "return {__proto__: null, data: 1};",
+        "return new (class { data = 1 })();",
+        "return require('vm').runInNewContext('({data: 1})');",
+        "return setTimeout(() => this.emit('data', {data: 1}));",
+    ] {
+        assert_eq!(data(&once(body, json!({})).await), json!([1]), "{body}");
+    }
+}
