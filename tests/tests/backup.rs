@@ -290,7 +290,8 @@ async fn damaged_or_incomplete_backup_is_rejected() -> Result<()> {
         Ok(())
     };
     flip()?;
-    for args in [&verify[..], &drill[..], &restore[..]] {
+    let prune = ["backup", "prune", &place, "--keep=1"];
+    for args in [&verify[..], &drill[..], &restore[..], &prune[..]] {
         let run = cli.run(args).await?;
         ensure!(run.code == 1 && run.stderr.contains("damaged"), "{run}");
         let left = fs::read_dir(data).map_or(0, Iterator::count);
@@ -379,6 +380,32 @@ async fn cluster_keeps_the_backups_of_a_smaller_namesake() -> Result<()> {
         let all = listed.as_array().context("a list")?.iter();
         ensure!(all.map(|one| &one["backup"]).eq(&newest), "{listed}");
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cluster_on_an_old_copy_of_its_disk_keeps_the_backup_of_the_lost_work() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let [place, elsewhere] = ["a", "b"].map(|name| folder.path().join(name).display().to_string());
+    let mut cluster = Cluster::start(1).await?;
+    let (cli, data) = (cluster.cli(), cluster.node(1).data_dir.clone());
+    let create = async |place| cli.json(&["backup", "create", place, "--keep=1"]).await;
+    cluster.node_mut(1).kill()?;
+    damage::copy_folder(&data, &data.with_file_name("old"))?;
+    cluster.restart(1).await?;
+    // Each backup adds a record to the journal.
+    create(&place).await?;
+    let real = create(&place).await?;
+    cluster.node_mut(1).kill()?;
+    fs::remove_dir_all(&data)?;
+    fs::rename(data.with_file_name("old"), &data)?;
+    cluster.restart(1).await?;
+    for place in [&elsewhere, &elsewhere, &place, &place] {
+        create(place).await?;
+    }
+    cli.json(&["backup", "prune", &place, "--keep=1"]).await?;
+    let listed = cli.json(&["backup", "list", &place]).await?;
+    ensure!(listed[1]["backup"] == real["backup"], "{listed}");
     Ok(())
 }
 

@@ -12,7 +12,7 @@ use tokio::{fs::File, io::AsyncWriteExt as _};
 use crate::{
     Backup, BackupError, FileCopy, PartitionCopy, Upload,
     manifest::{is_place, is_plain},
-    storage::Storage,
+    storage::{Storage, StoredFile},
     upload::compare,
 };
 
@@ -53,8 +53,8 @@ pub struct Pruned {
 pub struct NewBackup<'a> {
     storage: &'a Storage,
     backup: Backup,
-    /// The table files of earlier backups with their lengths.
-    stored: HashMap<String, u64>,
+    /// The table files of earlier backups.
+    stored: Listing,
 }
 
 impl Backups {
@@ -156,10 +156,9 @@ impl Backups {
         let name = backup.taken_at.to_string().replace(':', "");
         let backup = Backup::new(Backup { name, ..backup });
         let tables = format!("tables/{}", backup.directory);
-        let stored = self.storage.list(&tables).await?.into_iter();
         Ok(NewBackup {
             storage: &self.storage,
-            stored: stored.map(|file| (file.name, file.len)).collect(),
+            stored: Listing::of(&self.storage, &[&tables]).await?,
             backup,
         })
     }
@@ -232,10 +231,11 @@ impl Backups {
     /// Deletes the chosen backups but the newest `count` of each [cluster](Backup::has_cluster_of), and all files that no
     /// backup needs any more. Call it only when no backup is under way.
     ///
-    /// A backup never replaces one that has more [records](Backup::records), and none if it lacks a file.
+    /// A backup replaces only those of its own [history](Backup::fork), and none if it lacks a file. The newest one that replaces
+    /// another is verified first. To verify all would read the whole location after each backup.
     ///
     /// # Errors
-    /// [`BackupError`]. The files that were deleted before the error belong to no backup.
+    /// [`BackupError::Damaged`] before anything is deleted. The files that were deleted before another error belong to no backup.
     pub async fn keep(
         &self,
         is_chosen: impl Fn(&Backup) -> bool,
@@ -243,36 +243,35 @@ impl Backups {
         now: Timestamp,
     ) -> Result<Pruned, BackupError> {
         let all = self.list().await?;
-        let mut stored = HashMap::new();
-        for folder in FILES {
-            let files = self.storage.list(folder).await?.into_iter();
-            stored.extend(files.map(|file| (file.name.clone(), file)));
-        }
+        let stored = Listing::of(&self.storage, &FILES).await?;
+        let mut verified = HashSet::new();
         let (mut kept, mut deleted, mut usable) = (Vec::new(), Vec::new(), Vec::<Backup>::new());
         for Found { name, backup } in all {
             // Without its manifest, it is not known which files the backup needs.
             let backup = backup?;
-            let successors = usable.iter().filter(|newer| {
-                newer.has_cluster_of(&backup) && newer.records() >= backup.records()
-            });
-            if is_chosen(&backup) && successors.count() >= count {
-                self.storage.delete(&manifest(&name)).await?;
+            let replaces = |newer: &&Backup| newer.fork == backup.fork && newer.may_follow(&backup);
+            let successors: Vec<_> = usable.iter().filter(replaces).collect();
+            if is_chosen(&backup) && successors.len() >= count {
+                if let Some(newest) = successors.first()
+                    && verified.insert(newest.name.clone())
+                {
+                    self.verify(newest).await?;
+                }
                 deleted.push(name);
                 continue;
             }
-            let is_whole = backup.files().all(|(partition, file)| {
-                let found = stored.get(&backup.place(partition, file));
-                found.is_some_and(|found| found.len == file.len)
-            });
             // A backup from the future has a wrong date, and must not push out the real newest ones.
-            if is_whole && backup.taken_at <= now {
+            if stored.missing(&backup).is_none() && backup.taken_at <= now {
                 usable.push(backup.clone());
             }
             kept.push(backup);
         }
+        for name in &deleted {
+            self.storage.delete(&manifest(name)).await?;
+        }
         let needed: HashSet<_> = kept.iter().flat_map(Backup::paths).collect();
         let unused_before = now.0.div_euclid(1_000_000) - UNUSED_KEPT_SECONDS;
-        for file in stored.values().filter(|file| is_place(&file.name)) {
+        for file in stored.0.values().filter(|file| is_place(&file.name)) {
             let is_deleted = deleted
                 .iter()
                 .any(|name| file.name.starts_with(&format!("files/{name}/")));
@@ -312,8 +311,7 @@ impl NewBackup<'_> {
     /// Returns whether a file must be uploaded. Otherwise, an earlier backup has it.
     #[must_use]
     pub fn needs(&self, partition: u32, file: &FileCopy) -> bool {
-        let place = self.backup.place(partition, file);
-        self.stored.get(&place) != Some(&file.len)
+        !self.stored.has(&self.backup.place(partition, file), file)
     }
 
     /// Begins to store a file.
@@ -330,30 +328,50 @@ impl NewBackup<'_> {
     /// Completes the backup by storing its manifest. All files must be stored before.
     ///
     /// # Errors
-    /// [`BackupError::Damaged`] if a file is missing: somebody has deleted it in the meantime.
+    /// [`BackupError::Storage`] if a file is missing: somebody has deleted it in the meantime.
     pub async fn finish(&self, partitions: Vec<PartitionCopy>) -> Result<Backup, BackupError> {
         let backup = Backup {
             partitions,
             ..self.backup.clone()
         };
-        let mut stored = HashMap::new();
-        for folder in [
-            format!("files/{}", backup.name),
-            format!("tables/{}", backup.directory),
-        ] {
-            let files = self.storage.list(&folder).await?.into_iter();
-            stored.extend(files.map(|file| (file.name, file.len)));
-        }
-        for (partition, file) in backup.files() {
-            let place = backup.place(partition, file);
-            if stored.get(&place) != Some(&file.len) {
-                return Err(BackupError::Damaged(format!("{place} is missing")));
-            }
+        let files = format!("files/{}", backup.name);
+        let tables = format!("tables/{}", backup.directory);
+        let stored = Listing::of(self.storage, &[&files, &tables]).await?;
+        if let Some(place) = stored.missing(&backup) {
+            return Err(BackupError::storage(
+                format!("{place} was deleted during the backup"),
+                &"run the command again when no other backup or `prune` uses this location",
+            ));
         }
         let mut file = self.storage.create(&manifest(&backup.name)).await?;
         file.write(backup.encode().into()).await?;
         file.finish().await?;
         Ok(backup)
+    }
+}
+
+/// The files in some folders, by their places.
+struct Listing(HashMap<String, StoredFile>);
+
+impl Listing {
+    async fn of(storage: &Storage, folders: &[&str]) -> Result<Self, BackupError> {
+        let mut stored = HashMap::new();
+        for folder in folders {
+            let files = storage.list(folder).await?.into_iter();
+            stored.extend(files.map(|file| (file.name.clone(), file)));
+        }
+        Ok(Self(stored))
+    }
+
+    fn has(&self, place: &str, file: &FileCopy) -> bool {
+        self.0.get(place).is_some_and(|found| found.len == file.len)
+    }
+
+    /// Returns the place of the first file of a backup that is absent, or has another length.
+    fn missing(&self, backup: &Backup) -> Option<String> {
+        backup.files().find_map(|(partition, file)| {
+            Some(backup.place(partition, file)).filter(|place| !self.has(place, file))
+        })
     }
 }
 

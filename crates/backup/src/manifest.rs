@@ -26,6 +26,9 @@ pub struct Backup {
     pub cluster: String,
     /// Tells clusters with the same name apart, in hex. Backups of older releases have none.
     pub origin: Option<String>,
+    /// Tells the histories of one cluster apart, which fork if it starts from old copies of its disks. Contains the time of
+    /// the first backup after the fork, and nothing in the first history.
+    pub fork: Option<Timestamp>,
     /// When the backup began.
     pub taken_at: Timestamp,
     /// Id of the node that made the copy.
@@ -85,6 +88,44 @@ impl Backup {
             (own, others) => own == others,
         };
         is_same && self.cluster == other.cluster
+    }
+
+    /// Returns whether this backup may continue the journals of an earlier one. The manifests alone cannot prove that it does.
+    #[must_use]
+    pub fn may_follow(&self, earlier: &Self) -> bool {
+        self.has_cluster_of(earlier)
+            && earlier.partitions.iter().all(|old| {
+                self.partition(old.partition).is_some_and(|new| {
+                    new.seq > old.seq || (new.seq == old.seq && new.hash == old.hash)
+                })
+            })
+    }
+
+    /// Returns the value for [`Self::fork`] of a new backup. `earlier` has the backups that were complete before it began, newest
+    /// first. `lacks` returns whether the cluster is known to lack the last journal record of a copy.
+    pub async fn find_fork(
+        &self,
+        earlier: &[Self],
+        lacks: impl AsyncFn(&PartitionCopy) -> bool,
+    ) -> Option<Timestamp> {
+        let mut seen = HashSet::new();
+        for old in earlier {
+            let is_last_of_history =
+                old.has_cluster_of(self) && old.taken_at <= self.taken_at && seen.insert(old.fork);
+            // Each backup adds a record to the catalog, so disks from before that backup lack it.
+            if is_last_of_history
+                && self.may_follow(old)
+                && let Some(catalog) = old.partition(0)
+                && !lacks(catalog).await
+            {
+                return old.fork;
+            }
+        }
+        (!seen.is_empty()).then_some(self.taken_at)
+    }
+
+    fn partition(&self, number: u32) -> Option<&PartitionCopy> {
+        self.partitions.iter().find(|copy| copy.partition == number)
     }
 
     /// Returns the number of records that all journals have had. It only grows, so a later backup with fewer has another

@@ -125,7 +125,7 @@ async fn interrupted_backup_does_not_exist() {
         };
         let missing = new.finish(vec![copy]).await;
         assert!(
-            matches!(missing, Err(BackupError::Damaged(_))),
+            matches!(missing, Err(BackupError::Storage { .. })),
             "{missing:?}"
         );
         assert_eq!(backups.list().await, Ok(Vec::new()));
@@ -381,4 +381,36 @@ async fn backup_without_all_files_replaces_none() {
     assert_eq!(backups.storage_for_tests().delete(&lost).await, Ok(()));
     let pruned = backups.keep(|_| true, 1, LATER).await.expect("pruned");
     assert_eq!(pruned.deleted, [""; 0]);
+}
+
+#[tokio::test]
+async fn overlapping_backups_can_store_the_same_table() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let [backups, _] = storages(folder.path());
+    let mut slow = backups.begin(start(SECOND)).await.expect("begun");
+    let upload = slow.upload(0, &file("1.sst", "")).await.expect("accepted");
+    store(&backups, 2 * SECOND, &[("1.sst", "")]).await;
+    assert_eq!(upload.finish().await, Ok(()));
+}
+
+#[tokio::test]
+async fn fork_stays_apart_when_it_overtakes_the_first_history() {
+    let mut earlier = Vec::new();
+    // The journal cannot be read, except for the last backup, which is of the first history again.
+    for (at, seq, expected) in [
+        (1, 5, None),
+        (2, 9, None),
+        (3, 7, Some(3)),
+        (4, 12, Some(3)),
+        (5, 20, None),
+    ] {
+        let mut new = start(at);
+        new.partitions.push(PartitionCopy {
+            seq,
+            ..PartitionCopy::default()
+        });
+        new.fork = new.find_fork(&earlier, async |copy| copy.seq == 12).await;
+        assert_eq!(new.fork, expected.map(Timestamp), "{at}");
+        earlier.insert(0, new);
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::{
     fs::{self, Metadata},
+    hash::{BuildHasher as _, RandomState},
     io,
     path::{Path, PathBuf},
     time::UNIX_EPOCH,
@@ -81,7 +82,9 @@ impl Folder {
 
     pub async fn create(&self, name: &str) -> Result<NewFile, BackupError> {
         let path = self.0.join(name);
-        let partial = self.0.join(format!("{name}{PARTIAL}"));
+        // Backups that overlap may write the same table file.
+        let random = RandomState::new().hash_one(name);
+        let partial = self.0.join(format!("{name}.{random:x}{PARTIAL}"));
         if let Some(folder) = path.parent() {
             let mut builder = DirBuilder::new();
             let created = builder.recursive(true).mode(0o700).create(folder).await;

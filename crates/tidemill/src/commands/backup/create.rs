@@ -4,13 +4,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use data_encoding::HEXLOWER;
 use serde_json::json;
 use tidemill_backup::{Backup, Backups, FileCopy, NewBackup, PartitionCopy, Pruned, Upload};
 use tidemill_node::clock;
 use tidemill_proto::convert::timestamp_from;
 use tidemill_sdk::{
-    BackupReader, ClientError, ErrorKind,
-    api::{BackupFileId, BackupPartition, BackupStart, read_backup_response::Part},
+    BackupReader, Client, ClientError, ErrorKind,
+    api::{
+        BackupFileId, BackupPartition, BackupStart, ReadJournalRequest, read_backup_response::Part,
+    },
 };
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -48,14 +51,27 @@ impl Create {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
         let backups = self.location.open()?;
         let begun = Instant::now();
-        let (mut copy, backup) = NodeCopy::begin(context).await?;
-        let mut copied = Vec::new();
+        let earlier = backups.list().await?.into_iter();
+        let earlier: Vec<_> = earlier.filter_map(|found| found.backup.ok()).collect();
+        let (mut copy, mut backup) = NodeCopy::begin(context).await?;
         for _ in 0..=copy.partitions {
             let Part::Partition(partition) = copy.next().await? else {
                 return Err(unexpected("lacks a partition"));
             };
-            copied.push(copied_partition(partition));
+            backup.partitions.push(copied_partition(partition));
         }
+        let lacks = async |old: &PartitionCopy| {
+            let lacks = lacks_last_record(&copy.client, old).await;
+            if let (Err(error), Some(_)) = (&lacks, self.keep) {
+                context.output.note(format!(
+                    "Not checked whether the journal continues that of the last backup: {}",
+                    error.message
+                ));
+            }
+            lacks.unwrap_or(false)
+        };
+        backup.fork = backup.find_fork(&earlier, lacks).await;
+        let copied = backup.partitions.clone();
         let mut new = backups.begin(backup).await?;
         let backup = match self.store(&mut copy, &mut new, &copied).await {
             Err(failure) if failure.message().contains("No space left") => {
@@ -125,6 +141,24 @@ impl Create {
     }
 }
 
+/// Returns whether the journal has another record where an earlier copy ends.
+async fn lacks_last_record(client: &Client, old: &PartitionCopy) -> Result<bool, ClientError> {
+    // In a request, these numbers mean the oldest record that is left.
+    if old.seq <= 1 {
+        return Ok(false);
+    }
+    let mut reader = client.read_journal(ReadJournalRequest {
+        partition: old.partition,
+        from_seq: old.seq,
+        limit: 1,
+        ..ReadJournalRequest::default()
+    });
+    let entries = reader.next().await?.unwrap_or_default();
+    Ok(entries
+        .iter()
+        .any(|entry| HEXLOWER.encode(&entry.hash) != old.hash))
+}
+
 /// Deletes the old backups of the cluster that has made `new`, and says why others with its name stay.
 async fn prune(
     context: &Context,
@@ -133,12 +167,14 @@ async fn prune(
     keep: u16,
 ) -> Result<(), Failure> {
     let output = context.output;
-    let is_own = |other: &Backup| other.has_cluster_of(new);
+    let is_own = |other: &Backup| other.has_cluster_of(new) && other.fork == new.fork;
     let pruned = backups.keep(is_own, keep.into(), new.taken_at).await;
     if pruned.is_err() {
-        output.note("The new backup is complete, but old ones cannot be deleted:");
+        output.note("The new backup is stored, but old ones cannot be deleted:");
     }
-    let Pruned { deleted, kept } = pruned?;
+    let Pruned { deleted, mut kept } = pruned?;
+    // A backup that began later may have ended first.
+    kept.retain(|other| other.taken_at <= new.taken_at);
     for name in deleted {
         output.note(format!("{name}: deleted"));
     }
@@ -147,7 +183,7 @@ async fn prune(
             .iter()
             .find(|other| other.cluster == new.cluster && !is_own(other))?;
         Some(format!(
-            "{} may be of another cluster with this name, such as the one before a restore",
+            "{} may be of another cluster with this name, or from before a restore or a start from old copies of disks",
             other.name
         ))
     });
@@ -159,6 +195,7 @@ async fn prune(
 
 /// The copy that the node sends.
 struct NodeCopy {
+    client: Client,
     reader: BackupReader,
     /// Number of partitions without the catalog.
     partitions: u32,
@@ -169,9 +206,11 @@ struct NodeCopy {
 impl NodeCopy {
     /// Lets a node copy everything. Returns the copy with its description.
     async fn begin(context: &Context) -> Result<(Self, Backup), Failure> {
-        // The cluster may just be electing a leader.
-        let begun = context.until_reached(async || Self::begin_at_any(context).await);
         let time_max = context.timeout_given.unwrap_or(BEGIN_WAIT_DEFAULT);
+        let asked_at = Instant::now();
+        let time_left = || time_max.saturating_sub(asked_at.elapsed());
+        // The cluster may just be electing a leader.
+        let begun = context.until_reached(async || Self::begin_at_any(context, time_left).await);
         timeout(time_max, begun).await.map_err(|_| {
             let text = format!("no node has made a copy after {time_max:?}");
             Failure::failed("DEADLINE_EXCEEDED", text)
@@ -180,12 +219,26 @@ impl NodeCopy {
     }
 
     /// Tries the endpoints in their order. Asks no other member, because each further node sends all its files again.
-    async fn begin_at_any(context: &Context) -> Result<(Self, Backup), Failure> {
+    async fn begin_at_any(
+        context: &Context,
+        time_left: impl Fn() -> Duration,
+    ) -> Result<(Self, Backup), Failure> {
         let mut failures = Vec::new();
-        for endpoint in &context.endpoints {
-            match Self::begin_at(context, endpoint).await {
-                Err(failure) if failure.is_temporary() => failures.push(failure),
-                outcome => return outcome,
+        for (number, endpoint) in (1..).zip(&context.endpoints) {
+            // A node that hangs must leave time for the next ones.
+            let is_last = number == context.endpoints.len();
+            let share = if is_last {
+                Duration::MAX
+            } else {
+                time_left() / 2
+            };
+            match timeout(share, Self::begin_at(context, endpoint)).await {
+                Ok(Err(failure)) if failure.is_temporary() => failures.push(failure),
+                Ok(outcome) => return outcome,
+                Err(_) => context.output.note(format!(
+                    "{endpoint} has made no copy after {}; trying the next endpoint",
+                    seconds(share)
+                )),
             }
         }
         // The answer of a node helps more than the address of one that is down.
@@ -197,8 +250,10 @@ impl NodeCopy {
 
     async fn begin_at(context: &Context, endpoint: &str) -> Result<(Self, Backup), Failure> {
         let asked_at = clock::now();
+        let client = context.client_of(endpoint).await?;
         let mut copy = Self {
-            reader: context.client_of(endpoint).await?.read_backup().await?,
+            reader: client.read_backup().await?,
+            client,
             partitions: 0,
             rest: Bytes::new(),
         };
@@ -290,7 +345,7 @@ fn copied_partition(partition: BackupPartition) -> PartitionCopy {
     PartitionCopy {
         partition: head.partition,
         seq: head.seq,
-        hash: data_encoding::HEXLOWER.encode(&head.hash),
+        hash: HEXLOWER.encode(&head.hash),
         files: files.collect(),
     }
 }
