@@ -29,6 +29,8 @@ use crate::{
 
 /// Maximum time that a node has to finish its steps before it is removed. Then the client repeats the request.
 const FINISH_WAIT: Duration = Duration::from_secs(10);
+/// Interval in which a removal extends the pause of the node's steps.
+const PAUSE_RENEWAL: Duration = Duration::from_secs(5);
 /// Maximum time that another node has to answer a health check.
 const REACH_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -206,9 +208,28 @@ impl Handle for RemoveMemberRequest {
         if replica.is_in_last_partition(node) {
             finish_steps(replica, node).await.map_err(change_error)?;
         }
-        replica.remove_member(node).await.map_err(change_error)?;
+        // The removal continues if the caller stops waiting, so the pause must too.
+        let removal = tokio::spawn(remove_paused(Arc::clone(replica), node)).await;
+        let removal = removal.unwrap_or_else(|error| Err(ChangeError::Unknown(error.to_string())));
+        removal.map_err(change_error)?;
         tracing::info!(node_id = %node, "member removed");
         Ok(RemoveMemberResponse {})
+    }
+}
+
+/// Removes a node, and keeps its steps paused meanwhile.
+async fn remove_paused(replica: Arc<Replica>, node: NodeId) -> Result<(), ChangeError> {
+    let renew = async {
+        loop {
+            let _ = tokio::join!(
+                finish_steps(&replica, node),
+                tokio::time::sleep(PAUSE_RENEWAL)
+            );
+        }
+    };
+    tokio::select! {
+        removed = replica.remove_member(node) => removed,
+        never = renew => never,
     }
 }
 

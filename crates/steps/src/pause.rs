@@ -9,9 +9,9 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
-/// For how long the workers take no steps. If the node still belongs to the cluster then, its removal has failed, and they
-/// continue. A removal takes less time.
-const PAUSE: Duration = Duration::from_secs(120);
+/// For how long the workers take no steps after a request. A removal repeats its request at least every 10 seconds, so the
+/// workers continue soon after it has failed.
+const PAUSE: Duration = Duration::from_secs(20);
 
 /// Whether the node's own workers take steps, and whether they have some.
 pub struct Pause {
@@ -37,6 +37,9 @@ impl Pause {
     /// Lets the workers take no more steps for a while, and waits until those that run have ended. Returns false if that
     /// takes longer than `wait`.
     pub async fn begin(&self, wait: Duration) -> bool {
+        if !self.lasts() {
+            tracing::info!("the node begins no steps while it is being removed");
+        }
         self.until.send_replace(Instant::now() + PAUSE);
         let ended = async {
             // An error is impossible: this struct has the senders.
