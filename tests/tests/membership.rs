@@ -233,7 +233,7 @@ async fn node_is_not_removed_when_the_majority_needs_it() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_is_not_added_with_the_grpc_address_of_another_one() -> Result<()> {
+async fn wrong_grpc_address_of_a_node_is_rejected_or_reported() -> Result<()> {
     let cluster = Cluster::start(3).await?;
     let (peer, grpc) = (&cluster.node(3).peer, &cluster.node(2).grpc);
     let args = ["cluster", "add", "3", "--peer", peer, "--grpc", grpc];
@@ -242,7 +242,20 @@ async fn node_is_not_added_with_the_grpc_address_of_another_one() -> Result<()> 
         run.code == 1 && run.stderr.contains("address of node 2"),
         "{run}"
     );
-    add(&cluster, 3).await
+    // Only the node itself knows which port is which.
+    let (grpc, http) = (&cluster.node(3).grpc, &cluster.node(3).http);
+    let args = [
+        "cluster", "add", "3", "--peer", peer, "--grpc", http, "--http", grpc,
+    ];
+    cluster.cli().run(&args).await?.success()?;
+    let reports = async |expected| {
+        let problems = cluster.status_of(3).await.ok()?.problems;
+        let is_swapped = problems.iter().any(|one| one.name == "addresses_swapped");
+        (is_swapped == expected).then_some(())
+    };
+    until("the swapped addresses", async || reports(true).await).await?;
+    add(&cluster, 3).await?;
+    until("the right addresses", async || reports(false).await).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

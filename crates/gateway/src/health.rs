@@ -3,6 +3,7 @@
 //! `tidemill cluster status`, the console, `/ready` and the alerts all show this list. Nobody else may decide what counts as a
 //! problem, how it is called, or what to do about it. The command only merges the lists of the nodes, and knows who has answered it.
 
+mod membership;
 mod paused;
 
 use std::{
@@ -104,6 +105,8 @@ kinds! {
     NodeRejects "node_rejects" false false "";
     CloneRejected "clone_rejected" false false "stop the clone, and do not remove the node";
     ChangeUnfinished "change_unfinished" false false "";
+    NoVote "no_vote" true true "if `tidemill cluster remove` or `add` has ended, run it again at another node";
+    AddressesSwapped "addresses_swapped" false false "run `tidemill cluster add` again with the right ones";
     OlderRelease "older_release" false false "upgrade it when you no longer want to go back";
     CertificateEnds "certificate_ends" false false "run `tidemill cert renew`, and copy the new files to the nodes";
     CertificateUnused "certificate_unused" false false "correct the files: the node cannot start again with them";
@@ -208,6 +211,7 @@ impl Health {
             return;
         };
         let node = &gateway.node;
+        membership::add(found, node);
         add_fault(found, PartitionId::CATALOG, node.catalog.fault());
         if let Some(text) = set_aside(PartitionId::CATALOG, &node.catalog.system().stale()) {
             found.everywhere(Kind::WorkSetAside, text);
@@ -262,7 +266,8 @@ impl Health {
             match kind {
                 // What this node knows about the partitions is out of date. `add_machine` names the cause.
                 _ if self.replica.disk_hangs() => {}
-                Kind::Electing | Kind::ElectionsFail | Kind::NoLeader if !reaches_majority => {}
+                Kind::Electing | Kind::ElectionsFail | Kind::NoLeader | Kind::NoVote
+                    if !reaches_majority => {}
                 // Any node can be the leader, so this concerns all of them.
                 Kind::Electing | Kind::ElectionsFail | Kind::OldCopy | Kind::PartitionDown => {
                     found.everywhere(kind, text)
@@ -296,7 +301,14 @@ impl Health {
             || !replica.slot(id).is_leaderless()
             || group.as_ref().is_some_and(has_old_copy)
         {
-            return check(&group?).await;
+            let group = group?;
+            return match check(&group).await? {
+                (Kind::ElectionsFail, _) if group.lacks_vote() => Some((
+                    Kind::NoVote,
+                    format!("the node does not vote in partition {id}, and knows no leader of it"),
+                )),
+                problem => Some(problem),
+            };
         }
         let nodes = replica.nodes_of(id);
         let nodes: Vec<_> = nodes.iter().map(ToString::to_string).collect();

@@ -40,6 +40,8 @@ pub struct Others {
     pub clones: Vec<String>,
     /// A sentence for each setting that differs between the nodes although it must not.
     pub differences: Vec<String>,
+    /// The nodes without data that run at a known address, but are no members.
+    pub waiting: Vec<NodeId>,
     /// Why members reject this node, by their ids. For example, they have lost their data.
     pub rejections: BTreeMap<NodeId, String>,
     /// The members whose release knows fewer levels than that of this node.
@@ -73,23 +75,28 @@ pub(crate) async fn ask_all(directory: &Directory) {
     let further: BTreeSet<_> = further
         .filter(|address| members.iter().all(|member| member.peer != **address))
         .collect();
+    // The nodes of its own cluster reject a removed node, and may have the addresses of the old ones.
+    let is_member =
+        members.iter().any(|member| member.id == own) && directory.excluded().borrow().is_none();
     let former = &former;
     let of_further = further.into_iter().map(|address| async move {
         let answer = ask_address(directory, address, None).await;
-        let found = stranger(directory, address, &answer);
+        let mut found = stranger(directory, address, &answer);
         // With new certificates, this node cannot talk to the old ones. But it can see that something is there.
-        let is_unclear = answer.is_err() && former.addresses.contains(address);
-        if found.is_some() || !is_unclear || !is_open(address).await {
-            return found;
+        let is_unclear = is_member && answer.is_err() && former.addresses.contains(address);
+        if found.is_none() && is_unclear && is_open(address).await {
+            notify(directory, address).await;
+            let text = format!(
+                "a program still answers at {address}, the address of a node of the old cluster"
+            );
+            found = Some((text, None));
         }
-        notify(directory, address).await;
-        let text = format!(
-            "a program still answers at {address}, the address of a node of the old cluster"
-        );
-        Some((text, None))
+        let empty = answer.ok().filter(|status| status.nodes.is_empty());
+        (found, empty.map(|status| NodeId(status.node)))
     });
     let (of_members, of_further) = tokio::join!(join_all(of_members), join_all(of_further));
-    let mut strangers: Vec<_> = of_further.into_iter().flatten().collect();
+    let (strangers, waiting): (Vec<_>, Vec<_>) = of_further.into_iter().unzip();
+    let mut strangers: Vec<_> = strangers.into_iter().flatten().collect();
     let (mut rejections, mut older) = (BTreeMap::new(), Vec::new());
     let mut settings = BTreeMap::from([(own, directory.settings())]);
     for (member, answer) in of_members {
@@ -122,6 +129,7 @@ pub(crate) async fn ask_all(directory: &Directory) {
         callers: directory.callers().sentences(cluster, &known),
         clones: directory.clones.sentences(),
         differences: settings::differences(&settings),
+        waiting: waiting.into_iter().flatten().collect(),
         rejections,
         older,
     });

@@ -12,24 +12,37 @@ use crate::{
 };
 
 impl Replica {
-    /// Returns a sentence for each member that does not vote in all its partitions, and for replicas that move or are missing.
+    /// Returns a sentence for each member that does not vote in all its partitions, for replicas that move or are missing,
+    /// and for nodes that wait to be added.
     #[must_use]
     pub fn unfinished_changes(&self) -> Vec<String> {
-        let voters = |group: &Group| {
-            let metrics = group.raft().metrics();
-            let stored = metrics.borrow_watched().membership_config.clone();
-            (group.id(), settled_voters(stored.membership()))
-        };
         let members = self.members();
         let plan = self.directory.plan();
         let mut groups = self.groups();
         groups.retain(|group| plan.is_none() || group.id() == PartitionId::CATALOG);
-        let voters: Vec<_> = groups.iter().map(voters).collect();
+        // A replica that was removed hears of no later change.
+        groups.retain(|group| !group.lacks_vote());
+        let voters = Vec::from_iter(
+            groups
+                .iter()
+                .map(|group| (group.id(), group.settled_voters())),
+        );
         let of_plan = plan.iter().flat_map(|plan| self.unfinished_in(plan));
         let of_members = members
             .iter()
             .filter_map(|member| sentence(member, &voters));
-        of_members.chain(of_plan).collect()
+        // The last search may be older than the members.
+        let waiting = self
+            .others()
+            .waiting
+            .into_iter()
+            .filter(|id| self.member(*id).is_none());
+        let waiting = waiting.map(|id| {
+            format!(
+                "node {id} runs, but is no member: add it with `tidemill cluster add`, or stop it"
+            )
+        });
+        of_members.chain(of_plan).chain(waiting).collect()
     }
 
     fn unfinished_in(&self, plan: &Plan) -> Vec<String> {
@@ -54,6 +67,24 @@ impl Replica {
     }
 }
 
+impl Group {
+    /// Returns whether this replica knows the voters, and is not among them or is leaving them.
+    #[must_use]
+    pub fn lacks_vote(&self) -> bool {
+        lacks(&self.settled_voters(), self.replica())
+    }
+
+    fn settled_voters(&self) -> Vec<u64> {
+        let metrics = self.raft().metrics();
+        settled_voters(metrics.borrow_watched().membership_config.membership())
+    }
+}
+
+fn lacks(voters: &[u64], id: u64) -> bool {
+    // A partition without voters has not reached this node yet.
+    !voters.is_empty() && !voters.contains(&id)
+}
+
 /// Returns the voters, without those that come or go. A change of voters has two steps. Between them, both the old and the
 /// new voters need a majority.
 fn settled_voters(members: &Membership) -> Vec<u64> {
@@ -73,11 +104,11 @@ fn sentence(member: &Member, voters: &[(PartitionId, Vec<u64>)]) -> Option<Strin
             "node {id} does not vote yet: if `tidemill cluster add` or `remove` has ended, run it again"
         ));
     }
-    // A partition without voters has not reached this node yet.
-    let lacks = |voters: &[u64]| !voters.is_empty() && !voters.contains(&id.0);
-    let (partition, _) = voters.iter().find(|(_, voters)| lacks(voters))?;
+    let lacking = voters.iter().filter(|(_, voters)| lacks(voters, id.0));
+    let ids: Vec<_> = lacking.map(|(partition, _)| partition).collect();
+    let partitions = (!ids.is_empty()).then(|| numbered("partition", &ids))?;
     Some(format!(
-        "node {id} does not vote in partition {partition}: if `tidemill cluster remove {id}` or `add` has ended, run it again"
+        "node {id} does not vote in {partitions}: if `tidemill cluster remove {id}` or `add` has ended, run it again"
     ))
 }
 
@@ -89,7 +120,7 @@ mod tests {
 
     #[test]
     fn learner_and_half_removed_node_get_the_advice_to_repeat_the_command() {
-        let voters = [vec![1, 2], vec![], vec![1]];
+        let voters = [vec![1, 2], vec![], vec![1], vec![1]];
         let voters: Vec<_> = (0..).map(PartitionId).zip(voters).collect();
         let of = |id| {
             let member = Member {
@@ -101,7 +132,7 @@ mod tests {
         };
         assert_eq!(of(1), "");
         assert!(
-            of(2).contains("in partition 2: if `tidemill cluster remove 2`"),
+            of(2).contains("in partitions 2 and 3: if `tidemill cluster remove 2`"),
             "{}",
             of(2)
         );

@@ -206,6 +206,33 @@ async fn restored_node_waits_for_the_end_of_its_former_cluster() {
         }
     };
     timeout(2 * PATIENCE, begins).await.expect("it begins");
+
+    // An empty node at an old address is reported until it is added.
+    let config = ReplicaConfig::new(NodeId(2), node::CLUSTER, second);
+    let empty = node::start(config, &folder.path().join("empty"))
+        .await
+        .expect("start");
+    strangers(&restored, |_| {
+        restored
+            .unfinished_changes()
+            .concat()
+            .contains("node 2 runs")
+    })
+    .await;
+    let member = Member {
+        id: NodeId(2),
+        peer: second.to_string(),
+        voter: true,
+        ..Member::default()
+    };
+    restored.add_member(&member).await.expect("added");
+    assert!(
+        !restored
+            .unfinished_changes()
+            .concat()
+            .contains("node 2 runs")
+    );
+    empty.stop().await;
     restored.stop().await;
 }
 
