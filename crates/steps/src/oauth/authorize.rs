@@ -153,8 +153,10 @@ async fn exchange(
     // Only now, because the provider may have taken long.
     let place = environment::split(&id.name).map_or("", |(_, place)| place);
     let table = node.access.table();
+    // An authorization that an older release has begun names no token, so it must be begun again.
     let holder = table.holder(own.token, clock::now());
-    if own.token != 0 && !holder.is_some_and(|it| it.has_in("connections.write", place)) {
+    if node.access.needs_token() && !holder.is_some_and(|it| it.has_in("connections.write", place))
+    {
         return Ok(format!(
             "{} has logged out, or may no longer change it",
             own.by
