@@ -25,6 +25,7 @@ impl Catalog {
         rows: &dyn Rows,
     ) -> Result<CatalogReply, DecideError> {
         let scope = &command.scope;
+        self.check_caller(scope, rows)?;
         let found = self.find(scope, &command.flow, rows)?;
         let (id, row) = (found.flow, &found.row);
         for permission in ["executions.start", CONTROL] {

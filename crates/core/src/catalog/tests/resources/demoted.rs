@@ -3,7 +3,7 @@
 use tidemill_types::token::mark;
 
 use super::{single_sign_on::connect, *};
-use crate::command::{AdmitPerson, AgentChange, ChangeAgent, RecoverAdmin};
+use crate::command::{AdmitPerson, AgentChange, ChangeAgent, PrepareTrial, RecoverAdmin};
 
 /// Returns a catalog with two administrators, and the scope of the token `eve`.
 fn with_eve() -> (Bench, Scope) {
@@ -19,7 +19,7 @@ fn with_eve() -> (Bench, Scope) {
     (bench, eve)
 }
 
-fn commands(scope: &Scope) -> [CatalogCommand; 6] {
+fn commands(scope: &Scope) -> [CatalogCommand; 7] {
     let (scope, id) = (|| scope.clone(), || "late".to_owned());
     [
         CatalogCommand::ApplyResource {
@@ -39,6 +39,13 @@ fn commands(scope: &Scope) -> [CatalogCommand; 6] {
             flow: "orders".into(),
             request_id: id(),
         },
+        CatalogCommand::PrepareTrial(PrepareTrial {
+            scope: scope(),
+            flow: "orders".into(),
+            revision: 1,
+            node: String::new(),
+            calls_apis: true,
+        }),
         CatalogCommand::ChangeAgent(ChangeAgent {
             scope: scope(),
             agent: "office".into(),
