@@ -246,7 +246,7 @@ pub async fn start_unless(
     };
     let port = Port {
         observer: Observer::new(Arc::clone(&metrics), addresses(&replica)),
-        early: early_calls(health_service, cluster, access)?,
+        early: early_calls(health_service, cluster)?,
         late: Arc::clone(&public_calls),
     };
     let router = http::router(Arc::clone(&monitor), hosts, single_sign_on, port.clone());
@@ -633,7 +633,6 @@ fn addresses(replica: &Arc<Replica>) -> impl Fn(NodeId) -> Option<HeaderValue> +
 fn early_calls<H: tonic_health::pb::health_server::Health>(
     health: HealthServer<H>,
     cluster: Cluster,
-    access: &Arc<Access>,
 ) -> anyhow::Result<Arc<Calls>> {
     let reflection = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(tidemill_proto::DESCRIPTORS)
@@ -641,7 +640,7 @@ fn early_calls<H: tonic_health::pb::health_server::Health>(
         .build_v1()
         .context("the build makes valid descriptors")?;
     let cluster = Arc::new(cluster);
-    let calls = Calls::new(Origin::Client, access)
+    let calls = Calls::new(Origin::Client, &cluster.access)
         .unary::<GetStatusRequest>(&cluster)
         .unary::<AddMemberRequest>(&cluster)
         .unary::<RemoveMemberRequest>(&cluster)

@@ -101,7 +101,7 @@ impl Partition {
                     steps: Vec::new(),
                     request_id: format!("call/{round}"),
                 };
-                let redriven = self.if_room(flow, start, rows, |partition| {
+                let redriven = self.begin_if_allowed(flow, start, rows, |partition| {
                     partition.redrive(redrive, rows)
                 });
                 if self.accepted(start, redriven)?.is_none() {
@@ -170,7 +170,7 @@ impl Partition {
             notify_end: NotifyEnd::No,
         };
         let is_new = earlier.is_none();
-        let started = self.if_room(flow, start, rows, |partition| {
+        let started = self.begin_if_allowed(flow, start, rows, |partition| {
             let Some((key, request)) = earlier else {
                 return partition.start_as(command, is_new, rows);
             };
@@ -195,8 +195,8 @@ impl Partition {
         Ok(())
     }
 
-    /// Begins new work for a call. Returns `None` if the flow must not grow at present.
-    fn if_room(
+    /// Begins new work for a call whose account sees the flow. Returns `None` if the flow must not grow at present.
+    fn begin_if_allowed(
         &mut self,
         flow: FlowId,
         start: &CallMessage,
