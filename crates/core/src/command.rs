@@ -604,6 +604,13 @@ pub enum PartitionEffect {
         /// Session of its worker, if it still exists.
         session: Option<SessionKey>,
     },
+    /// Tells a worker to stop, because the execution was cancelled or has timed out.
+    LeaseCancelled {
+        /// The attempt that lost its lease.
+        task: TaskId,
+        /// Session of its worker, if this leader knows it. Otherwise, the worker hears of it when it renews the lease.
+        session: Option<SessionKey>,
+    },
     /// Reports that a lease was freed because its worker does not hold the task.
     LeaseFreed {
         /// The attempt that lost its lease.

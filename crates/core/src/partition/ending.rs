@@ -9,11 +9,12 @@ use tidemill_rows::{
     journal::{NewRecord, kind},
     table::{EndingRow, ExecutionState, StepState, Timer, TimerKind},
 };
-use tidemill_types::{ExecutionId, StepId};
+use tidemill_types::{ExecutionId, StepId, TaskId};
 
 use super::{Partition, execution::step_bytes, timers::SLICE_PAUSE_MS};
 use crate::{
     Culprit, Decider as _,
+    command::PartitionEffect,
     write_buffer::{Damage, Rows},
 };
 
@@ -150,6 +151,12 @@ impl Partition {
                 execution: id,
                 step: number,
             };
+            // Otherwise, the step would work on beside the next execution with the same key.
+            if let Some((attempt, session)) = self.work.holder_of(step) {
+                let task = TaskId { step, attempt };
+                self.effects
+                    .push(PartitionEffect::LeaseCancelled { task, session });
+            }
             self.take_out(step);
             self.cancel_step(step, &ending.actor);
         }

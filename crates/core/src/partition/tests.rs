@@ -88,6 +88,7 @@ struct Bench {
     mail: Vec<tidemill_rows::table::CallMessage>,
     completed: Vec<(TaskId, CompletionStatus)>,
     superseded: Vec<SessionKey>,
+    cancelled: Vec<(TaskId, Option<SessionKey>)>,
     /// Notifications about executions that have ended.
     notified: Vec<EndedExecution>,
     /// Executions without such a notification. The caller has to read their end from rows.
@@ -128,6 +129,7 @@ impl Bench {
             mail: Vec::new(),
             completed: Vec::new(),
             superseded: Vec::new(),
+            cancelled: Vec::new(),
             notified: Vec::new(),
             not_notified: Vec::new(),
             failures: Vec::new(),
@@ -216,6 +218,9 @@ impl Bench {
                     self.completed.push((task, status))
                 }
                 PartitionEffect::SessionSuperseded { session } => self.superseded.push(session),
+                PartitionEffect::LeaseCancelled { task, session } => {
+                    self.cancelled.push((task, session))
+                }
                 PartitionEffect::Ended(ended) => self.notified.push(*ended),
                 PartitionEffect::EndUntold { execution } => {
                     self.not_notified.push(execution);

@@ -278,6 +278,12 @@ impl Work {
         self.leases.get(&step).map(|lease| &lease.row)
     }
 
+    /// Returns the attempt of a step that has a lease, and the session of its worker.
+    pub fn holder_of(&self, step: StepId) -> Option<(u32, Option<SessionKey>)> {
+        let lease = self.leases.get(&step)?;
+        Some((lease.row.attempt, lease.session))
+    }
+
     /// Ends the lease of a step if this account has it. Otherwise returns false.
     pub fn end_lease(&mut self, step: StepId, account: &str, writes: &mut WriteBuffer) -> bool {
         let hash_map::Entry::Occupied(lease) = self.leases.entry(step) else {

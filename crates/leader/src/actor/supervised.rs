@@ -317,6 +317,7 @@ impl Supervised for Partition {
                 }
                 PartitionEffect::Ended(_)
                 | PartitionEffect::Call(_)
+                | PartitionEffect::LeaseCancelled { .. }
                 | PartitionEffect::EndUntold { .. }
                 | PartitionEffect::RowsContradict { .. }
                 | PartitionEffect::SetAside { .. }

@@ -189,7 +189,8 @@ impl EffectSink<PartitionEffect> for PartitionSink {
                     };
                     state.send(self.partition, gateway, event);
                 }
-                PartitionEffect::LeaseExpired { task, session } => {
+                PartitionEffect::LeaseExpired { task, session }
+                | PartitionEffect::LeaseCancelled { task, session } => {
                     state.progress.remove(task.step);
                     if let Some(SessionKey { gateway, session }) = session {
                         let event = GatewayEvent::LostLease { session, task };

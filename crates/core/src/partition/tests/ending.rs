@@ -364,3 +364,23 @@ fn deleted_flow_has_no_running_executions() {
         "{redriven:?}"
     );
 }
+
+#[test]
+fn worker_hears_at_once_that_its_execution_has_ended() {
+    let mut bench = Bench::with_worker(2);
+    let flow = bench.arm(&format!("timeout: 1s\n{}", chain(1)));
+    let [first, second] = [1, 2].map(|number| {
+        bench.start(flow, json!(number));
+        let grant = bench.take();
+        (grant.task, Some(grant.session))
+    });
+    bench.send(PartitionCommand::Cancel(CancelExecution {
+        scope: Scope::open(),
+        execution: first.0.step.execution,
+        reason: String::new(),
+        request_id: "c".into(),
+    }));
+    assert_eq!(bench.cancelled, [first]);
+    bench.advance(1_000);
+    assert_eq!(bench.cancelled, [first, second]);
+}
