@@ -361,7 +361,7 @@ async fn snapshot_of_another_history_does_not_replace_the_only_copy_of_work() ->
     for id in 1..=2 {
         cluster.node_mut(id).kill()?;
     }
-    // With later terms and a short log, only the snapshot shows the difference.
+    // With later terms and a short log, only the journals show the difference.
     for round in 0..6 {
         for id in 1..=2 {
             if round == 0 {
@@ -383,11 +383,11 @@ async fn snapshot_of_another_history_does_not_replace_the_only_copy_of_work() ->
         }
     }
     cluster.node_mut(3).launch()?;
-    until("node 3 rejects the snapshot", async || {
+    until("node 3 rejects the leader", async || {
         cluster
             .node(3)
             .log_text()
-            .contains("the leader's snapshot lacks record")
+            .contains("the leader lacks record")
             .then_some(())
     })
     .await

@@ -1,6 +1,7 @@
 //! Compares the histories of replicas. They differ if nodes were restored from different backups. Raft cannot detect it,
 //! because it compares the positions of log entries and not their content.
 
+use bytes::Bytes;
 use tidemill_rows::journal::JournalHead;
 
 use crate::{acknowledged::Indexes, raft::LogId, replica_id::node_of, standing};
@@ -84,10 +85,17 @@ pub(crate) fn journals_differ_at(applied: u64) -> String {
     format!("the journal after entry {applied} differs from the leader's; {REMEDY}")
 }
 
-/// Returns the text for a snapshot that does not continue the journal of this replica.
-pub(crate) fn snapshot_lacks(own: JournalHead) -> String {
+/// Returns whether a journal contains the record `end`, or has been trimmed beyond it. `first` is its first row with this
+/// or a higher number.
+pub(crate) fn continues(end: JournalHead, first: Option<(impl AsRef<[u8]>, Bytes)>) -> bool {
+    let first = first.and_then(|(key, value)| JournalHead::of_row(key.as_ref(), value));
+    first.is_some_and(|first| first.seq > end.seq || first == end)
+}
+
+/// Returns the text for a leader that does not continue the journal of this replica.
+pub(crate) fn leader_lacks(own: JournalHead) -> String {
     format!(
-        "the leader's snapshot lacks record {} ({}) of the journal here; {REMEDY}",
+        "the leader lacks record {} ({}) of the journal here; {REMEDY}",
         own.seq, own.hash
     )
 }
@@ -109,4 +117,26 @@ pub(crate) fn log_ends_early(applied: u64, last: u64) -> String {
     format!(
         "entry {applied} is applied here, and the leader's log ends with entry {last}; {REMEDY}"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use tidemill_rows::journal::NewRecord;
+    use tidemill_types::{PartitionId, Timestamp};
+
+    use super::*;
+
+    #[test]
+    fn journal_continues_if_it_has_the_record_or_is_trimmed_beyond_it() {
+        let after = |end: JournalHead, kind| {
+            let (key, row, end) =
+                end.append(&NewRecord::of(kind, ""), Timestamp(1), PartitionId(1));
+            (Some((key, row)), end)
+        };
+        let (same, end) = after(JournalHead::default(), "own");
+        assert!(continues(end, same));
+        assert!(continues(end, after(end, "later").0));
+        assert!(!continues(end, after(JournalHead::default(), "other").0));
+        assert!(!continues(end, None::<(Bytes, _)>));
+    }
 }

@@ -63,6 +63,8 @@ pub(crate) const COMMIT_WAIT: Duration = Duration::from_millis(2);
 pub(crate) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(900);
 /// Maximum time for a follower's answer to an append message, including the follower's fsync.
 pub(crate) const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum time for which a replica that returns waits for the comparison of its journal. Less than [`APPEND_TIMEOUT`].
+pub(crate) const COMPARE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A member has caught up if it lacks at most this number of log entries. With more, a new voter would delay commits.
 pub(crate) const CAUGHT_UP_LAG_MAX: u64 = 100;
 /// Maximum time for which the log keeps all entries since a member's snapshot, with the transfer of the snapshot.

@@ -13,6 +13,7 @@ mod heartbeat;
 mod link;
 mod notice;
 mod proxy;
+mod returning;
 mod serve;
 mod session;
 mod snapshot;

@@ -60,8 +60,18 @@ async fn compare_once(directory: &Directory, copies: &OldCopies, waiting: &[Grou
     let others = voters.filter(|id| *id != directory.node() && has_copy(id));
     let answers = others.map(|id| async move { (id, ask(directory, id).await) });
     let answers: Vec<_> = join_all(answers).await;
+    // A new node has no members at all.
+    let is_alone = answers.is_empty() && directory.peer(directory.node()).is_some();
     for group in waiting {
         let (shared, id) = (group.shared(), u32::from(group.id().0));
+        if is_alone && matches!(copies, OldCopies::OfAll) {
+            let node = directory.node().0;
+            shared.prevent_election(format!(
+                "node {node} is the only member in this copy, but later members would have newer copies: start them, or \
+                 set accept_old_copies to \"{node}\" if there are none (docs/operations.md)"
+            ));
+            continue;
+        }
         let (mut silent, mut newest) = (Vec::new(), shared.started_with());
         let placement = directory.placement(group.id());
         let has_replica = |node| placement.is_none() || group.member(node).is_some();

@@ -22,7 +22,7 @@ use crate::{
     acknowledged::Acknowledged,
     catching_up::CatchingUp,
     history::{self, Led, Report},
-    limits::APPEND_TIMEOUT,
+    limits::{APPEND_TIMEOUT, COMPARE_TIMEOUT},
     plan::Plan,
     progress::Progress,
     raft::{LogId, SnapshotMeta, Vote},
@@ -85,6 +85,8 @@ pub(crate) struct Shared {
     progress: Notify,
     durable: Mutex<Option<SnapshotMeta>>,
     heard: Mutex<Option<Heard>>,
+    /// Until when messages of a leader wait for the comparison of the journals. `None` after one is accepted.
+    compares_until: Mutex<Option<Instant>>,
     settled: AtomicBool,
     severed: AtomicBool,
     /// Since when all messages of a leader say that its log ends before the last entry applied here.
@@ -143,6 +145,7 @@ impl Shared {
             progress: Notify::new(),
             durable: Mutex::new(None),
             heard: Mutex::new(None),
+            compares_until: Mutex::new(None),
             settled: AtomicBool::new(true),
             severed: AtomicBool::new(false),
             ends_early_since: Mutex::new(None),
@@ -279,14 +282,41 @@ impl Shared {
         }
     }
 
+    /// The log of a former leader may well be shorter, so its messages do not count.
+    fn is_current(&self, leader: &Vote) -> bool {
+        leader.committed && leader.leader_id.term >= self.voted_term.load(Relaxed)
+    }
+
+    /// If this replica has been away and the leader is ahead, returns the index of the last applied entry, the end of the
+    /// journal, and until when the leader may be asked about it.
+    pub fn journal_to_compare(
+        &self,
+        leader: &Vote,
+        report: &Report,
+    ) -> Option<(u64, JournalHead, Instant)> {
+        if self
+            .heard()
+            .is_some_and(|it| it.at.elapsed() < ELECTION_MAX)
+            || self.is_severed()
+        {
+            return None;
+        }
+        let Position { id, journal } = *lock(&self.applied_to);
+        let applied = id?.index();
+        (journal.seq > 0 && report.applied > applied && self.is_current(leader)).then(|| {
+            // All messages share one deadline, because a heartbeat gives up much earlier.
+            let until = *lock(&self.compares_until).get_or_insert(Instant::now() + COMPARE_TIMEOUT);
+            (applied, journal, until)
+        })
+    }
+
     /// Compares this replica's data with that of the leader. Returns an explanation if they cannot have the same history.
     /// `node` is the id of this node.
     fn contradiction(&self, node: u64, leader: &Vote, report: &Report) -> Option<String> {
         // Read the applied entry first and the voted term second. A vote reaches the log before its entries are
         // applied, so the voted term is then at least as new as this entry.
         let Position { id, journal } = *lock(&self.applied_to);
-        // The log of a former leader may well be shorter, so its messages do not count.
-        if !leader.committed || leader.leader_id.term < self.voted_term.load(Relaxed) {
+        if !self.is_current(leader) {
             return None;
         }
         // This also works if this node was the leader of that term itself.
@@ -302,10 +332,6 @@ impl Shared {
             && *acknowledged > last
         {
             return Some(history::forgotten(node, *acknowledged, last));
-        }
-        // Reports of older releases are empty.
-        if !report.acknowledged.is_empty() {
-            self.acknowledged.learn(&report.acknowledged);
         }
         let applied = id?;
         // openraft relies on the order of the entries. It would panic, or replace entries that are applied.
@@ -433,6 +459,10 @@ impl Shared {
             && let Some(why) = self.contradiction(node, leader, report)
         {
             self.sever(why);
+        }
+        // Acknowledgements of another history would make the right disks look like old copies. Older releases report none.
+        if !self.is_severed() && self.is_current(leader) && !report.acknowledged.is_empty() {
+            self.acknowledged.learn(&report.acknowledged);
         }
         !self.is_severed()
     }
@@ -564,6 +594,7 @@ impl Shared {
             at: Instant::now(),
         });
         drop(heard);
+        *lock(&self.compares_until) = None;
         if changed {
             self.wake.notify_one();
         }

@@ -20,7 +20,7 @@ use tidemill_store::{
 };
 use tidemill_types::PartitionId;
 
-use crate::log::io_error;
+use crate::{history, log::io_error};
 
 /// The source of a snapshot's data.
 pub(crate) enum SnapshotSource {
@@ -89,8 +89,7 @@ impl SnapshotDir {
     pub fn continues(&self, group: PartitionId, own: JournalHead) -> Result<bool, StoreError> {
         let [from, to] = [own.seq, u64::MAX].map(|seq| journal_key(group, seq));
         let first = first_in_checkpoint(&self.0, &from, &to)?;
-        let first = first.and_then(|(key, value)| JournalHead::of_row(&key, value));
-        Ok(first.is_some_and(|first| first.seq > own.seq || first == own))
+        Ok(history::continues(own, first))
     }
 
     /// Verifies the checksums of all rows. Blocks.

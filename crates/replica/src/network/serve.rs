@@ -15,6 +15,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     link::{PROCESS, caller, within},
+    returning,
     snapshot::Incoming,
     wire,
 };
@@ -127,8 +128,7 @@ impl PeerServer {
         }
         let prev = request.prev_log_id;
         let vote = request.vote;
-        let node = group.replica();
-        if !group.shared().agrees_with(node, &vote, &report) {
+        if !returning::agrees(&self.directory, &group, &vote, &report).await {
             return Err(of_other_history());
         }
         let response = group
@@ -164,25 +164,26 @@ impl PeerService for PeerServer {
         })?;
         self.check_space()?;
         let group = self.replica(group, generation).await?;
-        let shared = Arc::clone(group.shared());
         let (directory, sender) = (Arc::clone(&self.directory), Sender::of(&request)?);
-        let node = group.replica();
+        let replica = group.clone();
         // An invalid request ends the stream. The leader then opens another one.
         let requests = request
             .into_inner()
-            .map(move |request| {
+            .then(move |request| {
+                let (directory, group) = (Arc::clone(&directory), replica.clone());
+                async move {
                 if directory.space().is_critical() || directory.clones.check(sender).is_err() {
                     return None;
                 }
                 let request = request.ok()?;
                 let report = wire::report_from_wire(&request);
                 let request: AppendEntriesRequest<Types> = wire::append_from_wire(request).ok()?;
-                if !shared.agrees_with(node, &request.vote, &report) {
+                if !returning::agrees(&directory, &group, &request.vote, &report).await {
                     return None;
                 }
-                shared.hear(&request.vote);
+                group.shared().hear(&request.vote);
                 Some(request)
-            })
+            }})
             .take_while(|request| std::future::ready(request.is_some()))
             .filter_map(std::future::ready)
             // openraft's stream ends only when its input ends, and the input may be silent for a long time.
@@ -341,6 +342,16 @@ impl PeerService for PeerServer {
         let terms = request.into_inner().terms.into_iter();
         elsewhere::hear(&self.directory, NodeId(node), terms);
         Ok(Response::new(peer::AnnounceResponse {}))
+    }
+
+    async fn compare_journal(
+        &self,
+        request: Request<peer::CompareJournalRequest>,
+    ) -> Result<Response<peer::CompareJournalResponse>, Status> {
+        let request = request.into_inner();
+        let group = self.group(request.group).await?;
+        let differs = returning::differs(&group, request).await?;
+        Ok(Response::new(peer::CompareJournalResponse { differs }))
     }
 
     async fn change_member(

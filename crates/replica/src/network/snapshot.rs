@@ -256,7 +256,7 @@ impl Incoming {
         .await
         .map_err(|error| io_status(&error))?;
         if let (Ok(false), Some(own)) = (&verified, own) {
-            shared.sever(history::snapshot_lacks(own));
+            shared.sever(history::leader_lacks(own));
             return Err(super::serve::of_other_history());
         }
         if let Err(error) = verified {

@@ -3,7 +3,11 @@
 use std::time::Duration;
 
 use tidemill_replica::{ChangeError, Member, OldCopies, SnapshotPolicy};
-use tidemill_types::{NodeId, PartitionId};
+use tidemill_rows::{
+    Batch, Mutation,
+    journal::{JournalHead, NewRecord, journal_key},
+};
+use tidemill_types::{NodeId, PartitionId, Timestamp};
 use tokio::time::timeout;
 
 use crate::node::{
@@ -191,6 +195,115 @@ async fn newest_of_all_copies_wins_although_most_are_older() {
     };
     timeout(PATIENCE, asked).await.expect("they say why");
     nodes[2].start().await;
+    write(&nodes, 3).await;
+    all_have_rows(&nodes, 3).await;
+    stop(&mut nodes).await;
+}
+
+/// Starts the nodes, and adds a record to the journal that ends with `journal`. Returns its new end.
+async fn start_and_record(nodes: &mut [Node], journal: JournalHead, kind: &str) -> JournalHead {
+    for node in &mut *nodes {
+        node.start().await;
+    }
+    let time = Timestamp(1);
+    let (key, value, end) = journal.append(&NewRecord::of(kind, "test"), time, GROUP);
+    loop {
+        let group = nodes[leader(nodes, GROUP).await].group(GROUP);
+        let Ok(epoch) = group.start_epoch().await else {
+            continue;
+        };
+        if group.state().get(&key).expect("read").is_some() {
+            replicas_are_equal(nodes, GROUP).await;
+            return end;
+        }
+        let (key, value) = (key.clone(), value.clone());
+        let mutations = vec![Mutation::Put { key, value }];
+        let batch = Batch {
+            epoch,
+            seq: 1,
+            time,
+            journal,
+            mutations,
+        };
+        // The next round finds out what has happened.
+        let _ = group.propose(batch.encoded()).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn newest_copy_still_starts_after_it_has_met_another_history() {
+    let mut nodes = cluster(1, SnapshotPolicy::default()).await;
+    replicas_are_equal(&nodes, GROUP).await;
+    stop(&mut nodes).await;
+    let old = [nodes[0].back_up().await, nodes[1].back_up().await];
+    let real = start_and_record(&mut nodes, JournalHead::default(), "real").await;
+    stop(&mut nodes).await;
+    for (node, copy) in nodes.iter_mut().zip(old) {
+        node.restore(copy);
+    }
+    // Unless an election is repeated, this entry has the same term and index as the real one.
+    let other = start_and_record(&mut nodes[..2], JournalHead::default(), "other").await;
+    stop(&mut nodes).await;
+    start_and_record(&mut nodes[..2], other, "later").await;
+
+    nodes[2].start().await;
+    let found = async {
+        while nodes.iter().all(|node| node.group(GROUP).fault().is_none()) {
+            tokio::time::sleep(Duration::from_millis(5)).await; // between two checks
+        }
+    };
+    timeout(PATIENCE, found).await.expect("it is noticed");
+    stop(&mut nodes).await;
+
+    nodes[2].start().await;
+    assert_eq!(nodes[2].group(GROUP).fault(), None);
+    let key = journal_key(GROUP, 1);
+    let row = nodes[2].group(GROUP).state().get(&key).expect("read");
+    assert_eq!(
+        row.and_then(|row| JournalHead::of_row(&key, row)),
+        Some(real)
+    );
+    stop(&mut nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copy_of_the_only_member_waits_for_later_members() {
+    let mut nodes = Vec::new();
+    for id in 1..=3 {
+        nodes.push(Node::new(id, SnapshotPolicy::default()).await);
+    }
+    let members: Vec<_> = nodes.iter().map(Node::member).collect();
+    let created = nodes[0].replica().bootstrap(&members[..1], 1).await;
+    created.expect("created");
+    write(&nodes[..1], 1).await;
+    nodes[0].stop().await;
+    let copy = nodes[0].back_up().await;
+    nodes[0].start().await;
+    for id in [PartitionId::CATALOG, GROUP] {
+        leader(&nodes[..1], id).await;
+    }
+    for member in &members[1..] {
+        nodes[0].replica().add_member(member).await.expect("added");
+    }
+    write(&nodes, 2).await;
+    stop(&mut nodes).await;
+    nodes[0].restore(copy);
+    for node in &mut nodes {
+        node.accept_old_copies = Some(OldCopies::OfAll);
+    }
+
+    nodes[0].start().await;
+    let asked = async {
+        let group = nodes[0].group(GROUP);
+        while group.stats().outdated.is_none() {
+            assert_eq!(group.leadership().borrow().leader, None);
+            tokio::time::sleep(Duration::from_millis(5)).await; // between two checks
+        }
+    };
+    timeout(PATIENCE, asked).await.expect("it says why");
+    for node in &mut nodes[1..] {
+        node.start().await;
+    }
     write(&nodes, 3).await;
     all_have_rows(&nodes, 3).await;
     stop(&mut nodes).await;
