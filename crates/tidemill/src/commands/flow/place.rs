@@ -52,6 +52,13 @@ impl Place {
             // Its caller may lack the permission to read the place.
             let before = client.send(read).await.unwrap_or_default().state;
             let value = set.map(|text| serde_json::from_str(&text).unwrap_or(Value::String(text)));
+            let effect = match &value {
+                Some(value) if value == "now" => {
+                    "skips all files that exist by then, so start one now"
+                }
+                Some(_) => "continues at the new place",
+                None => "begins at `new.from`",
+            };
             let request = SetPlaceRequest {
                 flow: flow.clone(),
                 node: node.clone(),
@@ -62,8 +69,7 @@ impl Place {
             };
             let changed = client.send(request).await?.changed;
             let before: Value = serde_json::from_slice(&before).unwrap_or_default();
-            let mut text =
-                format!("{flow}, node {node}: the next execution continues at the new place");
+            let mut text = format!("{flow}, node {node}: the next execution {effect}");
             if !before.is_null() {
                 text = format!("{text}; it was {}", shown(&before));
             }
