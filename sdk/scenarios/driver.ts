@@ -135,6 +135,9 @@ const scenarios: Record<string, (stage: Stage) => Promise<string | void>> = {
     const run = await stage.start('retry', { attempts: 3, failures: 9 })
     await assert.rejects(run.result(), { state: 'failed' })
     assert.deepEqual(run.lines(), ['try', 'try', 'try'])
+    const parallel = await stage.start('retries', { attempts: 3 })
+    await parallel.result()
+    assert.equal(parallel.lines().length, 9)
   },
 
   async 'durable steps continue in their first attempt although the server is killed'(stage) {

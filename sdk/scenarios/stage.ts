@@ -12,7 +12,7 @@ import { Server } from 'tidemill/testing'
 
 /** For every wait. It only ends a test that has failed, so it can be generous. */
 const PATIENCE_MS = 60_000
-const FUNCTIONS = ['echo', 'split', 'fatal', 'flaky', 'count', 'later', 'hold', 'steps', 'sleep', 'retry']
+const FUNCTIONS = ['echo', 'split', 'fatal', 'flaky', 'count', 'later', 'hold', 'steps', 'sleep', 'retry', 'retries']
 
 // This file runs in sdk/typescript/build/scenarios.
 const here = dirname(fileURLToPath(import.meta.url))

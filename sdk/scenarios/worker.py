@@ -112,5 +112,15 @@ async def retry(data: Data, task: Task) -> dict[str, int]:
     return {"tries": await task.retry(attempts=data.attempts, delay=0.01).step("try", attempt)}
 
 
+@worker.function("scenario", "retries")
+async def retries(data: Data, task: Task) -> None:
+    def fail() -> None:
+        data.append("try")
+        raise ConnectionError("never")
+
+    retry = task.retry(attempts=data.attempts, delay=0.01)
+    await asyncio.gather(*(retry.step(name, fail) for name in "abc"), return_exceptions=True)
+
+
 if __name__ == "__main__":
     worker.run()

@@ -63,6 +63,15 @@ const functions: Record<string, Handler<Data>> = {
       return { tries }
     })
   },
+  async retries({ file, attempts }, task) {
+    const fail = () => {
+      append(file, 'try')
+      throw new Error('never')
+    }
+    await Promise.allSettled(
+      ['a', 'b', 'c'].map((name) => task.retry({ attempts, delay: { ms: 10 } }).step(name, fail)),
+    )
+  },
 }
 
 const { SCENARIO_LEASE_MS = 30_000, SCENARIO_CONCURRENCY = 16 } = process.env

@@ -103,6 +103,16 @@ async fn scenario(task: TaskContext) -> Result<Outcome, TaskError> {
             let retry = task.retry(data.attempts).delay(Duration::from_millis(10));
             json!({ "tries": retry.step("try", work).await? })
         }
+        "retries" => {
+            let fail = |_| async {
+                data.note("try")?;
+                Err::<(), _>(TaskError::retryable("FLAKY", "never"))
+            };
+            let retry = task.retry(data.attempts).delay(Duration::from_millis(10));
+            let step = |name| retry.step(name, fail);
+            let _ = tokio::join!(step("a"), step("b"), step("c"));
+            json!({})
+        }
         _ => return Err(TaskError::fatal("NO_TOTAL", "the order has no total")),
     };
     Ok(Outcome::json(result))

@@ -6,7 +6,7 @@
 use std::{
     collections::HashMap,
     future::pending,
-    sync::{Mutex, PoisonError},
+    sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
@@ -37,6 +37,8 @@ pub(super) struct Durable {
     recorded: OnceCell<HashMap<String, Bytes>>,
     /// How often each name was used.
     uses: Mutex<HashMap<String, u32>>,
+    /// The pauses that the failed tries of this attempt need.
+    pauses: Mutex<HashMap<String, Duration>>,
     /// Steps share it, and a sleep takes it alone. So a sleep waits for the steps that run, and no others begin.
     awake: RwLock<()>,
     /// Ends the attempt whatever the handler does: a sleep, or a result that cannot be stored.
@@ -49,9 +51,14 @@ impl Durable {
             client,
             recorded: OnceCell::new(),
             uses: Mutex::default(),
+            pauses: Mutex::default(),
             awake: RwLock::default(),
             end: SetOnce::new(),
         }
+    }
+
+    fn pauses(&self) -> MutexGuard<'_, HashMap<String, Duration>> {
+        self.pauses.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the name of a call's checkpoint.
@@ -78,10 +85,7 @@ impl Durable {
             );
             return Err(TaskError::fatal(REJECTED, message));
         }
-        let number = name
-            .strip_suffix(')')
-            .and_then(|name| name.rsplit_once(" (retry "));
-        if number.is_some_and(|(_, number)| number.parse::<u32>().is_ok()) {
+        if is_pause(name) {
             let message =
                 format!("{name:?} ends like the names of the pauses of `retry`: choose another");
             return Err(TaskError::fatal(REJECTED, message));
@@ -97,6 +101,9 @@ impl TaskContext {
     /// If the worker dies after the work and before its result is stored, the work runs again. So `work` gets an idempotency
     /// key, which differs between steps and is the same in all attempts. A name that is used again becomes `name#2`: use
     /// different names for steps whose order may change. A task may have 1,000 steps and sleeps, with 4 MiB of results.
+    ///
+    /// Every attempt gets the result as it is read back from JSON. So skipped fields are lost, and an `untagged` enum can
+    /// become another variant.
     ///
     /// Await each step to its end: one that is dropped, as by `try_join!`, runs again, and one that nobody polls keeps a
     /// [sleep](Self::sleep) waiting.
@@ -126,7 +133,9 @@ impl TaskContext {
         T: Serialize + DeserializeOwned,
         F: Future<Output = Result<T, TaskError>>,
     {
-        self.run_step(&self.durable.unique(name)?, work).await?
+        let name = self.durable.unique(name)?;
+        let _awake = self.durable.awake.read().await;
+        self.run_step(&name, work).await?
     }
 
     /// Continues after this time, which may be up to 30 days. Meanwhile the task needs no worker: this attempt ends as soon
@@ -212,7 +221,7 @@ impl TaskContext {
         }
     }
 
-    /// The inner error is that of `work`.
+    /// The inner error is that of `work`. The caller must hold `awake`.
     async fn run_step<T, F>(
         &self,
         name: &str,
@@ -228,7 +237,6 @@ impl TaskContext {
             value
         } else {
             self.client()?;
-            let _awake = self.durable.awake.read().await;
             if self.is_lease_lost() {
                 return Err(self.give_up());
             }
@@ -258,15 +266,36 @@ impl TaskContext {
         }
         self.client()?;
         let _alone = self.durable.awake.write().await;
+        let sleep = self.share(name, duration).await;
         // Fails only if the attempt ends already.
-        let _ = self.durable.end.set(Ok(Outcome::sleep(name, duration)));
+        let _ = self.durable.end.set(sleep);
         pending().await
+    }
+
+    /// Lets all pauses share a sleep. One checkpoint lists the others, so that their tries count too.
+    async fn share(&self, name: &str, duration: Duration) -> Result<Outcome, TaskError> {
+        let pauses = self.durable.pauses().clone();
+        let others: Vec<_> = pauses.keys().filter(|pause| *pause != name).collect();
+        if let Some(first) = others.first() {
+            let list = serde_json::json!(others).to_string();
+            self.save_checkpoint(first, list.into()).await?;
+        }
+        let longest = pauses.into_values().fold(duration, Duration::max);
+        Ok(Outcome::sleep(name, longest))
     }
 
     async fn recorded(&self, name: &str) -> Result<Option<Bytes>, TaskError> {
         let read = async || {
-            let all = self.checkpoints().await?.into_iter();
-            Ok::<_, TaskError>(all.map(|one| (one.name, one.value)).collect())
+            let mut all = HashMap::new();
+            for Checkpoint { name, value } in self.checkpoints().await? {
+                if is_pause(&name)
+                    && let Ok(listed) = serde_json::from_slice::<Vec<String>>(&value)
+                {
+                    all.extend(listed.into_iter().map(|pause| (pause, Bytes::new())));
+                }
+                all.insert(name, value);
+            }
+            Ok::<_, TaskError>(all)
         };
         let recorded = self.durable.recorded.get_or_try_init(read).await?;
         Ok(recorded.get(name).cloned())
@@ -365,6 +394,8 @@ impl Retry<'_> {
     {
         let task = self.task;
         let name = task.durable.unique(name)?;
+        // Taken before the checkpoints are loaded, so that the pause of another step cannot overtake this try.
+        let awake = task.durable.awake.read().await;
         // Each pause ends the attempt, so the recorded pauses count the tries.
         let (mut tries, mut delay) = (1, self.delay.min(self.max_delay));
         while task
@@ -387,8 +418,12 @@ impl Retry<'_> {
                 "{name}: try {tries} of {} has failed: {error}",
                 self.attempts
             ));
-            task.run_sleep(&format!("{name} (retry {tries})"), delay)
-                .await?;
+            let pause = format!("{name} (retry {tries})");
+            task.durable.pauses().insert(pause.clone(), delay);
+            // Lets the other steps of a `join!` begin, even if this one has failed without waiting.
+            tokio::task::yield_now().await;
+            drop(awake);
+            task.run_sleep(&pause, delay).await?;
         }
         Err(error)
     }
@@ -401,6 +436,13 @@ pub(super) fn current_key(task_key: &str) -> String {
     };
     let hash = u64::from_be_bytes(*hash.first_chunk().expect("SHA-256 has 32 bytes"));
     format!("{task_key}:{hash:016x}")
+}
+
+fn is_pause(name: &str) -> bool {
+    let parts = name
+        .strip_suffix(')')
+        .and_then(|name| name.rsplit_once(" (retry "));
+    parts.is_some_and(|(_, number)| number.parse::<u32>().is_ok())
 }
 
 #[cfg(test)]
