@@ -15,6 +15,7 @@ use tidemill_types::{
 };
 use tokio::{net::TcpListener, runtime::Handle, sync::watch, task::AbortHandle, time::timeout};
 use tonic::{
+    Request, Status,
     service::{InterceptorLayer, Routes, interceptor::InterceptedService},
     transport::Server,
 };
@@ -31,7 +32,7 @@ use crate::{
     },
     network::{
         CallerCertificate, Notice, PeerChannel, PeerIdentity, PeerServer, Peers, accept_nodes,
-        members_only,
+        caller, members_only,
     },
     old_copies,
     others::{self, Others},
@@ -153,6 +154,14 @@ impl Replica {
             .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
         let own = InterceptedService::new(own, members_only(Arc::clone(&self.directory)));
+        let directory = Arc::clone(&self.directory);
+        let is_member = InterceptorLayer::new(move |request: Request<()>| {
+            let (node, of) = caller(request.metadata())?;
+            // The node may pass this on to a client, which must try another node.
+            let refusal = directory.refusal(node, of).map(Status::unavailable);
+            refusal.map_or(Ok(request), Err)
+        });
+        let services = Routes::from(services.into_axum_router().layer(is_member));
         let config = self.directory.config();
         let (cluster, tls) = (config.cluster.clone(), config.tls.as_ref());
         let directory = Arc::clone(&self.directory);

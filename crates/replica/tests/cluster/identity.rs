@@ -405,7 +405,23 @@ async fn removed_node_is_notified_and_can_never_return() {
     leader(&nodes, GROUP).await;
     let removed = nodes[2].member();
     let replica = nodes[0].replica().clone();
+    // These nodes offer no such service, but one check covers all that the server adds.
+    let channel = nodes[2]
+        .replica()
+        .peer_channel(NodeId(1))
+        .expect("a member");
+    let mut client = tonic::client::Grpc::new(channel);
+    let mut call = async || {
+        client.ready().await.expect("connected");
+        let path = "/any.Service/Method".parse().expect("a path");
+        let codec = tonic_prost::ProstCodec::<(), ()>::default();
+        let answer = client.unary(tonic::Request::new(()), path, codec).await;
+        answer.expect_err("no such method")
+    };
+    assert_eq!(call().await.code(), tonic::Code::Unimplemented);
     replica.remove_member(removed.id).await.expect("removed");
+    let rejected = async { while !call().await.message().contains("node 3 was removed") {} };
+    timeout(PATIENCE, rejected).await.expect("in time");
     let reason = timeout(PATIENCE, nodes[2].replica().excluded()).await;
     let reason = reason.expect("in time");
     assert!(reason.contains("node 3 was removed"), "{reason}");
