@@ -147,10 +147,11 @@ impl Sftp {
             Ok(bytes)
         };
         let bytes = self.close(path, handle, reading.await).await?;
-        if self.state(path).await?.as_ref() != Some(&before) {
-            return Err(faults::changed(path));
+        match self.state(path).await? {
+            Some(after) if after != before => Err(faults::changed(path)),
+            // Mailboxes remove a file after its download, so these bytes may be all that is left of it.
+            _ => Ok((bytes.into(), before)),
         }
-        Ok((bytes.into(), before))
     }
 
     pub async fn put(&self, target: &Target<'_>, content: &Content<'_>) -> Result<bool, Fault> {
@@ -282,6 +283,10 @@ impl Sftp {
 
     /// Gives a finished upload its name. Returns false if the target exists and must stay.
     async fn publish(&self, temporary: &FilePath, target: &Target<'_>) -> Result<bool, Fault> {
+        // Against the standard, the plain rename of some servers replaces a file that has arrived during the upload.
+        if !target.overwrite && matches!(self.state(target.path).await, Ok(Some(_))) {
+            return Ok(false);
+        }
         let renamed = self.try_rename(temporary, target).await;
         if matches!(renamed, Err(Error::Status(_))) && self.state(target.path).await?.is_some() {
             if !target.overwrite {
