@@ -8,7 +8,8 @@ use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::FutureExt;
 use object_store::{
-    GetOptions, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode,
+    Attributes, GetOptions, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode,
+    PutOptions,
     list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore},
     path::Path,
 };
@@ -19,12 +20,12 @@ use tidemill_types::{
 };
 use tokio::runtime::Handle;
 
-use self::transport::Refusal;
+use self::transport::{Refusal, Transport};
 use crate::{
     faults,
     path::{FilePath, join},
     pool::Permit,
-    store::{Content, Listing, State, Target},
+    store::{Content, Listing, State, Store, Target},
 };
 
 trait Objects: ObjectStore + PaginatedListStore {}
@@ -38,8 +39,12 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    pub fn new(endpoint: &Endpoint, permit: Arc<Permit>) -> Result<Self, Fault> {
-        let (objects, prefix) = login::open(endpoint)?;
+    pub fn new(
+        endpoint: &Endpoint,
+        permit: Arc<Permit>,
+        is_idempotent: bool,
+    ) -> Result<Self, Fault> {
+        let (objects, prefix) = login::open(endpoint, Transport::new(endpoint, is_idempotent))?;
         Ok(Self {
             objects,
             prefix,
@@ -117,10 +122,13 @@ impl Bucket {
         }
         let key = self.key(target.path)?;
         let bytes = content.part(0, FILE_PART_BYTES_MAX).await?;
+        let attributes = self.attributes(content).await?;
         let put = |mode: PutMode| {
-            ask(self
-                .objects
-                .put_opts(&key, bytes.clone().into(), mode.into()))
+            let options = PutOptions {
+                mode,
+                ..attributes.clone().into()
+            };
+            ask(self.objects.put_opts(&key, bytes.clone().into(), options))
         };
         if !target.overwrite {
             match put(PutMode::Create).await {
@@ -144,6 +152,22 @@ impl Bucket {
         match ask(self.objects.delete(&self.key(path)?)).await {
             Err(refusal) if refusal.fault.code != faults::NOT_FOUND => Err(refusal.about(path)),
             _ => Ok(()),
+        }
+    }
+
+    /// Returns the type, the encoding and the metadata of a file of this connection. Another store may be a partner's, or
+    /// reject their names.
+    async fn attributes(&self, content: &Content<'_>) -> Result<Attributes, Fault> {
+        match content {
+            Content::File(Store::Bucket(source), path, _) if std::ptr::eq(source, self) => {
+                let options = GetOptions {
+                    head: true,
+                    ..GetOptions::default()
+                };
+                let found = ask(self.objects.get_opts(&self.key(path)?, options)).await;
+                Ok(found.map_err(|refusal| refusal.about(path))?.attributes)
+            }
+            _ => Ok(Attributes::new()),
         }
     }
 
@@ -241,7 +265,8 @@ impl Bucket {
             )));
         }
         let failed = |refusal: Refusal| refusal.about(target.path);
-        let begun = ask(self.objects.put_multipart(&self.key(target.path)?))
+        let (key, attributes) = (self.key(target.path)?, self.attributes(content).await?);
+        let begun = ask(self.objects.put_multipart_opts(&key, attributes.into()))
             .await
             .map_err(failed)?;
         let mut unfinished = Unfinished(None, Arc::clone(&self.permit));

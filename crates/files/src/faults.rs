@@ -14,7 +14,11 @@ pub fn failed(code: &'static str, message: impl Into<String>) -> Fault {
 }
 
 pub fn not_found(path: &str) -> Fault {
-    failed(NOT_FOUND, format!("the file {path:?} does not exist"))
+    let hint = match path.contains(char::REPLACEMENT_CHARACTER) {
+        true => "; if `list` has returned it, its real name is not UTF-8: rename it",
+        false => "",
+    };
+    failed(NOT_FOUND, format!("the file {path:?} does not exist{hint}"))
 }
 
 /// `folder` is empty for the folder of the connection.

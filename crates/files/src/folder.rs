@@ -370,7 +370,12 @@ fn rename(from: &Path, to: &Path, overwrite: bool) -> io::Result<bool> {
     if !overwrite {
         // Unlike a rename, a link never replaces a file.
         if fs::hard_link(from, to).is_ok() {
-            return found(fs::remove_file(from)).map(|_| true);
+            let removed = found(fs::remove_file(from));
+            // Only after a refusal is it certain that the old name still exists.
+            if matches!(&removed, Err(error) if error.kind() == ErrorKind::PermissionDenied) {
+                let _ = fs::remove_file(to);
+            }
+            return removed.map(|_| true);
         }
         // The target exists, or the file system has no links.
         if found(fs::symlink_metadata(to))?.is_some() {

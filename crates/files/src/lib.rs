@@ -1,6 +1,6 @@
 //! Lists, reads and writes files in buckets, in folders and by SFTP.
 //!
-//! Every function can be repeated without harm, so no outcome is unknown. A file never appears half-written, and the
+//! Every function can be repeated, unless its node has `idempotent: false`. A file never appears half-written, and the
 //! source of a move is deleted only after its target is complete.
 
 mod bucket;
@@ -48,7 +48,7 @@ impl Files {
         let time_left = || call.timeout.saturating_sub(begun.elapsed());
         for endpoint in call.endpoint.iter().chain(&call.second) {
             if let Err(fault) = within(time_left(), self.test(endpoint)).await
-                && fault.verdict == Verdict::Retry
+                && matches!(fault.verdict, Verdict::Retry | Verdict::Expired)
             {
                 return Err(fault);
             }
@@ -57,6 +57,8 @@ impl Files {
             .await
             .map_err(|fault| match fault.verdict {
                 Verdict::Retry => unknown(&fault.message),
+                // The target may be written already.
+                Verdict::Expired if call.function == "move" => unknown(&fault.message),
                 _ => fault,
             })
     }

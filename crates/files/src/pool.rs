@@ -60,7 +60,17 @@ pub struct Lease {
 }
 
 impl Pool {
+    /// Returns a store for reading.
     pub async fn lease(&self, endpoint: &Endpoint) -> Result<Lease, Fault> {
+        self.lease_to_change(endpoint, true).await
+    }
+
+    /// Returns a store that repeats a change only if the step `is_idempotent`.
+    pub async fn lease_to_change(
+        &self,
+        endpoint: &Endpoint,
+        is_idempotent: bool,
+    ) -> Result<Lease, Fault> {
         let deadline = Instant::now() + Duration::from_millis(FILE_SOCKET_WAIT_MS_MAX);
         let (permit, idle) = loop {
             let freed = self.0.freed.notified();
@@ -76,7 +86,7 @@ impl Pool {
             ("sftp", None) => Store::Sftp(Sftp::connect(endpoint).await?),
             ("file", _) => Store::Folder(Folder::new(endpoint, Arc::clone(&permit))?),
             ("s3" | "azure" | "gs", _) => {
-                Store::Bucket(Bucket::new(endpoint, Arc::clone(&permit))?)
+                Store::Bucket(Bucket::new(endpoint, Arc::clone(&permit), is_idempotent)?)
             }
             _ => {
                 let reason = "`baseUrl` must begin with `file:///`, `sftp://`, `s3://`, `azure://` or `gs://`";

@@ -71,7 +71,9 @@ pub async fn write(pool: &Pool, call: &Call) -> Result<Reply, Fault> {
         overwrite: fields.overwrite,
         key: &call.key,
     };
-    let lease = pool.lease(call.endpoint()?).await?;
+    let lease = pool
+        .lease_to_change(call.endpoint()?, call.is_idempotent)
+        .await?;
     let result = save(call, &lease.store, &target, &content).await;
     Ok(reply(&path, content.size(), "written", lease.end(result)?))
 }
@@ -100,15 +102,16 @@ pub async fn transfer(pool: &Pool, call: &Call) -> Result<Reply, Fault> {
     if second.is_none() && path == *target.path {
         return Err(same_file());
     }
+    let lease = |endpoint| pool.lease_to_change(endpoint, call.is_idempotent);
     // With a fixed order, copies in opposite directions cannot each hold the socket that the other one waits for.
     let (from, to) = match second {
-        None => (pool.lease(endpoint).await?, None),
+        None => (lease(endpoint).await?, None),
         Some(second) if endpoint.id < second.id => {
-            (pool.lease(endpoint).await?, Some(pool.lease(second).await?))
+            (lease(endpoint).await?, Some(lease(second).await?))
         }
         Some(second) => {
-            let to = pool.lease(second).await?;
-            (pool.lease(endpoint).await?, Some(to))
+            let to = lease(second).await?;
+            (lease(endpoint).await?, Some(to))
         }
     };
     let store = &to.as_ref().unwrap_or(&from).store;
@@ -125,12 +128,27 @@ pub async fn transfer(pool: &Pool, call: &Call) -> Result<Reply, Fault> {
 
 pub async fn delete(pool: &Pool, call: &Call) -> Result<Reply, Fault> {
     let path = FilePath::parse("path", &call.fields::<DeleteFields>()?.path)?;
-    let lease = pool.lease(call.endpoint()?).await?;
+    let lease = pool
+        .lease_to_change(call.endpoint()?, call.is_idempotent)
+        .await?;
     let result = match lease.store.state(&path).await {
         Ok(Some(_)) => lease.store.delete(&path).await.map(|()| true),
-        other => other.map(|_| false),
+        Ok(None) => confirm_missing(&lease.store, &path).await.map(|()| false),
+        Err(fault) => Err(fault),
     };
     Ok(json!({"path": &*path, "name": path.name(), "deleted": lease.end(result)?}).into())
+}
+
+/// Fails if a file only seems to be missing, because its name or `baseUrl` is wrong.
+async fn confirm_missing(store: &Store, path: &FilePath) -> Result<(), Fault> {
+    if path.contains(char::REPLACEMENT_CHARACTER) {
+        return Err(faults::not_found(path));
+    }
+    match store.test().await {
+        Err(fault) if fault.code == faults::FOLDER_NOT_FOUND => Err(fault),
+        // Not every account may look at its base.
+        _ => Ok(()),
+    }
 }
 
 async fn copy_file(
@@ -156,6 +174,7 @@ async fn move_file(
     target: &Target<'_>,
 ) -> Result<Reply, Fault> {
     let Some(state) = from.state(path).await? else {
+        confirm_missing(from, path).await?;
         // An earlier attempt may have moved the file, and lost its connection before the answer.
         let moved = to
             .state(target.path)
@@ -175,7 +194,17 @@ async fn move_file(
     }
     match from.state(path).await? {
         Some(now) if now != state => Err(faults::changed(path)),
-        _ => from.delete(path).await.map(|()| moved),
+        _ => from
+            .delete(path)
+            .await
+            .map(|()| moved)
+            .map_err(|fault| Fault {
+                message: format!(
+                    "the target is written, but deleting the source has failed: {}",
+                    fault.message
+                ),
+                ..fault
+            }),
     }
 }
 

@@ -18,7 +18,10 @@ use tidemill_connector::{Endpoint, Fault, Login};
 use super::{Objects, transport::Transport};
 
 /// Returns the client, and the prefix of all keys.
-pub(super) fn open(endpoint: &Endpoint) -> Result<(Box<dyn Objects>, String), Fault> {
+pub(super) fn open(
+    endpoint: &Endpoint,
+    transport: Transport,
+) -> Result<(Box<dyn Objects>, String), Fault> {
     let host = name(
         "the first name in `baseUrl`",
         endpoint.url.host_str().unwrap_or_default(),
@@ -33,18 +36,26 @@ pub(super) fn open(endpoint: &Endpoint) -> Result<(Box<dyn Objects>, String), Fa
         path.map_err(|_| Fault::connection("the prefix in `baseUrl` is not a valid path"))?;
     let (path, address) = (path.as_ref(), address(endpoint)?);
     let (objects, prefix) = match endpoint.url.scheme() {
-        "s3" => (s3(endpoint, host, address)?, path),
-        "gs" => (google(endpoint, host, address)?, path),
+        "s3" => (s3(endpoint, host, address, transport)?, path),
+        "gs" => (google(endpoint, host, address, transport)?, path),
         _ => {
             let (container, prefix) = path.split_once('/').unwrap_or((path, ""));
             let container = name("the container in `azure://account/container`", container)?;
-            (azure(endpoint, host, container, address)?, prefix)
+            (
+                azure(endpoint, host, container, address, transport)?,
+                prefix,
+            )
         }
     };
     Ok((objects, prefix.to_owned()))
 }
 
-fn s3(endpoint: &Endpoint, bucket: &str, address: Option<&str>) -> Result<Box<dyn Objects>, Fault> {
+fn s3(
+    endpoint: &Endpoint,
+    bucket: &str,
+    address: Option<&str>,
+    transport: Transport,
+) -> Result<Box<dyn Objects>, Fault> {
     let Login::Aws(keys) = &endpoint.login else {
         return Err(Fault::connection(
             "`s3://` needs `auth` of the type `awsSigV4`",
@@ -61,7 +72,7 @@ fn s3(endpoint: &Endpoint, bucket: &str, address: Option<&str>) -> Result<Box<dy
     };
     let builder = AmazonS3Builder::new()
         .with_credentials(Arc::new(StaticCredentialProvider::new(credential)))
-        .with_http_connector(Transport::new(endpoint))
+        .with_http_connector(transport)
         .with_retry(retry())
         .with_region(name("`auth.region`", &keys.region)?)
         .with_bucket_name(bucket)
@@ -79,6 +90,7 @@ fn azure(
     account: &str,
     container: &str,
     address: Option<&str>,
+    transport: Transport,
 ) -> Result<Box<dyn Objects>, Fault> {
     let credential = match &endpoint.login {
         Login::Key { key, .. } => AzureCredential::AccessKey(
@@ -95,7 +107,7 @@ fn azure(
     };
     let mut builder = MicrosoftAzureBuilder::new()
         .with_credentials(Arc::new(StaticCredentialProvider::new(credential)))
-        .with_http_connector(Transport::new(endpoint))
+        .with_http_connector(transport)
         .with_retry(retry())
         .with_account(account)
         .with_container_name(container);
@@ -109,6 +121,7 @@ fn google(
     endpoint: &Endpoint,
     bucket: &str,
     address: Option<&str>,
+    transport: Transport,
 ) -> Result<Box<dyn Objects>, Fault> {
     let Login::Token { token, .. } = &endpoint.login else {
         return Err(Fault::connection(
@@ -120,7 +133,7 @@ fn google(
         .with_credentials(Arc::new(StaticCredentialProvider::new(GcpCredential {
             bearer,
         })))
-        .with_http_connector(Transport::new(endpoint))
+        .with_http_connector(transport)
         .with_retry(retry())
         .with_bucket_name(bucket);
     if let Some(address) = address {

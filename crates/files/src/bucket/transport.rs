@@ -25,6 +25,8 @@ const TAGS_MAX: usize = 200_000;
 pub struct Transport {
     client: Arc<Client>,
     has_token: bool,
+    /// Whether a request that changes a file may be sent again after its answer is lost.
+    is_idempotent: bool,
 }
 
 /// A request that has failed.
@@ -34,10 +36,11 @@ pub struct Refusal {
 }
 
 impl Transport {
-    pub fn new(endpoint: &Endpoint) -> Self {
+    pub fn new(endpoint: &Endpoint, is_idempotent: bool) -> Self {
         Self {
             client: Arc::clone(&endpoint.client),
             has_token: matches!(endpoint.login, Login::Token { .. }),
+            is_idempotent,
         }
     }
 
@@ -108,12 +111,15 @@ impl HttpService for Transport {
         'this: 'future,
         Self: 'future,
     {
+        let is_repeatable = self.is_idempotent || changes_no_file(&request);
         Box::pin(async move {
             self.send(request)
                 .await
                 .map_err(|refusal| match refusal.fault.verdict {
                     // The library repeats requests with this kind of error.
-                    Verdict::Retry => HttpError::new(HttpErrorKind::Request, refusal),
+                    Verdict::Retry if is_repeatable => {
+                        HttpError::new(HttpErrorKind::Request, refusal)
+                    }
                     _ => HttpError::new(HttpErrorKind::Unknown, refusal),
                 })
         })
@@ -142,7 +148,7 @@ impl Refusal {
                 Verdict::Failed,
                 format!(
                     "the bucket has a key that is no path; rename it: {}",
-                    faults::short(source)
+                    faults::short(format!("{source:?}"))
                 ),
             ),
             _ => faults::store(
@@ -187,6 +193,13 @@ impl fmt::Display for Refusal {
 }
 
 impl Error for Refusal {}
+
+/// Returns true for reads, and for the parts of an upload, which nobody sees before its end.
+fn changes_no_file(request: &HttpRequest) -> bool {
+    let mut query = request.uri().query().unwrap_or_default().split('&');
+    request.method().is_safe()
+        || query.any(|pair| pair.starts_with("partNumber=") || pair == "comp=block")
+}
 
 fn unanswered(Failure { stage, reason }: Failure) -> Fault {
     match stage {

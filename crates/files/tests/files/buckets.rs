@@ -83,13 +83,13 @@ async fn s3_passes_all_scenarios() {
         ["e.csv"],
         "buckets need no second listing"
     );
-    assert_eq!(
-        connect("s3://none", server.port)
-            .await
-            .code("list", json!({}))
-            .await,
-        "FOLDER_NOT_FOUND"
-    );
+    let none = connect("s3://none", server.port).await;
+    for function in ["list", "delete"] {
+        assert_eq!(
+            none.code(function, json!({"path": "a"})).await,
+            "FOLDER_NOT_FOUND"
+        );
+    }
     let root = connect("s3://files", server.port).await;
     root.write("top", "").await;
     assert_eq!(root.names("").await, ["top"]);
@@ -291,4 +291,54 @@ async fn file_with_too_many_parts_is_not_begun() {
         connect(URLS[0], port).await.code("copy", fields).await,
         "FILE_TOO_LARGE"
     );
+}
+
+/// Answers like a bucket whose only file is the empty `a`. All changes get the answer `changed`.
+fn with_one_file(request: &str, changed: &str) -> String {
+    match request.split(' ').collect::<Vec<_>>()[..2] {
+        ["HEAD", "/files/base/a"] => {
+            "200 OK\r\ncontent-length: 0\r\ncontent-type: text/csv\r\nx-amz-meta-batch: 7\r\n\r\n"
+        }
+        ["HEAD", _] => "404 No\r\n\r\n",
+        ["GET", "/files/base/a"] => "416 Empty\r\n\r\n",
+        ["GET", _] => "200 OK\r\n\r\n<ListBucketResult/>",
+        _ => changed,
+    }
+    .into()
+}
+
+#[tokio::test]
+async fn change_whose_answer_is_lost_is_repeated_only_if_it_is_idempotent() {
+    for (function, fields) in [
+        ("write", json!({"path": "b", "text": ""})),
+        ("copy", json!({"path": "a", "to": {"path": "b"}})),
+        ("move", json!({"path": "a", "to": {"path": "b"}})),
+        ("delete", json!({"path": "a"})),
+    ] {
+        for (is_idempotent, expected) in
+            [(false, (1, Verdict::Unknown)), (true, (3, Verdict::Retry))]
+        {
+            let (port, requests) = serve(|request| with_one_file(request, "502 No\r\n\r\n")).await;
+            let rig = connect(URLS[0], port).await;
+            let mut call = rig.call(function, fields.clone());
+            call.is_idempotent = is_idempotent;
+            let fault = rig.files.run(&call).await.unwrap_err();
+            let mut sent = requests.lock().unwrap();
+            sent.retain(|one| one.starts_with("PUT") || one.starts_with("DELETE"));
+            assert_eq!((sent.len(), fault.verdict), expected, "{function}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn move_within_a_bucket_keeps_type_and_metadata() {
+    let (port, requests) =
+        serve(|request| with_one_file(request, "200 OK\r\netag: b\r\n\r\n")).await;
+    let fields = json!({"path": "a", "to": {"path": "b"}});
+    connect(URLS[0], port).await.ok("move", fields).await;
+    let sent = requests.lock().unwrap();
+    let put = sent.iter().find(|one| one.starts_with("PUT")).unwrap();
+    for header in ["content-type: text/csv", "x-amz-meta-batch: 7"] {
+        assert!(put.contains(header), "{put}");
+    }
 }

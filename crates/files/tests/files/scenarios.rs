@@ -118,6 +118,8 @@ async fn new_returns_each_version_once_when_it_is_still(rig: &Rig) {
 }
 
 async fn copy_move_and_delete_can_be_repeated(rig: &Rig) {
+    let not_utf8 = json!({"path": "M\u{fffd}ller"});
+    assert_eq!(rig.code("delete", not_utf8).await, "FILE_NOT_FOUND");
     rig.write("c/a", "one").await;
     rig.write("c/other", "two").await;
     let to = |from: &str, to: &str| json!({"path": from, "to": {"path": to}});

@@ -185,3 +185,17 @@ async fn sftp_keeps_the_old_file_if_the_account_may_not_rename() {
     assert_eq!(entries(&server.folder), ["a"]);
     assert_eq!(rig.text("a").await, "old");
 }
+
+#[tokio::test]
+async fn sftp_move_that_cannot_delete_says_that_the_target_is_written() {
+    let (server, other) = (
+        Sshd::start_with("ed25519", "-R"),
+        tempfile::tempdir().unwrap(),
+    );
+    let rig = connect(&server, "ed25519", server.port).await;
+    fs::write(server.folder.join("a"), "a").unwrap();
+    let call = rig.transfer("move", "a", &Rig::folder(other.path()).await.endpoint, "b");
+    let fault = rig.files.run(&call).await.unwrap_err();
+    assert!(fault.message.contains("the target is written"), "{fault:?}");
+    assert_eq!(entries(other.path()), ["b"]);
+}
