@@ -11,9 +11,6 @@
 //! and calls [`Group::propose`] with this epoch and the numbers 1, 2, 3 and so on. After the first error of a proposal,
 //! it drops its state in memory. If it is still the leader, it then starts a new epoch.
 
-// The futures of openraft and tonic are nested so deeply that the default is not always enough to compute their layout.
-#![recursion_limit = "256"]
-
 mod acknowledged;
 mod adding;
 mod balance;

@@ -132,7 +132,8 @@ impl<'a> Changer<'a> {
                     "this node is not part of a cluster".to_owned(),
                 ));
             };
-            let why = match self.ask(node, group, change.clone()).await {
+            // Without the box, the futures of callers are nested too deeply for the compiler.
+            let why = match Box::pin(self.ask(node, group, change.clone())).await {
                 Ok(Changed::Done(index)) => return Ok(index),
                 Ok(Changed::NotLeader(leader)) => {
                     next = Some(NodeId(leader)).filter(|leader| leader.0 != 0 && *leader != node);
