@@ -120,7 +120,8 @@ export class Nodes {
       }
       if (!isPassing(error)) {
         // The server looks the request id up first, so its answer covers earlier attempts, unless it refuses the caller.
-        const isRefused = error.kind === 'not_signed_in' || error.kind === 'not_allowed'
+        // A flow that has become private is not found.
+        const isRefused = ['not_signed_in', 'not_allowed', 'not_found'].includes(error.kind)
         throw outcome(error, requestId, perhapsDone && isRefused)
       }
       this.leave(node)

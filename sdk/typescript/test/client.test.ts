@@ -44,15 +44,19 @@ test('a part of a result is no result', async (t) => {
 
 test('a start is unknown if an attempt got no answer, and unreachable if none was sent', async (t) => {
   let calls = 0
+  let code = Code.PermissionDenied
   const node = await serve(t, (router) =>
     router.rpc(startExecution, () => {
       if (++calls === 1) node.cut()
-      throw new ConnectError('no', Code.PermissionDenied)
+      throw new ConnectError('no', code)
     }),
   )
   const client = new Client(node.endpoint)
   await assert.rejects(client.start('orders', {}, { requestId: 'mine' }), { kind: 'unknown', requestId: 'mine' })
   await assert.rejects(client.start('orders'), { kind: 'not_allowed' })
+  calls = 0
+  code = Code.NotFound
+  await assert.rejects(client.start('orders'), { kind: 'unknown' })
   await assert.rejects(new Client({ endpoints: NOWHERE, timeoutMs: 100 }).start('orders'), { kind: 'unreachable' })
 })
 

@@ -286,9 +286,13 @@ impl<'a> Retries<'a> {
 }
 
 /// Whether this response also tells the outcome of earlier attempts. The server looks the request id up first, but only
-/// for callers who may send the request.
+/// for callers who may send the request and still see its flow.
 fn settles(reached: Reached, kind: &ErrorKind) -> bool {
-    reached == Reached::Answered && !matches!(kind, ErrorKind::NotSignedIn | ErrorKind::NotAllowed)
+    reached == Reached::Answered
+        && !matches!(
+            kind,
+            ErrorKind::NotSignedIn | ErrorKind::NotAllowed | ErrorKind::NotFound
+        )
 }
 
 pub(super) fn timed_out(rpc: &str, endpoint: &str) -> ClientError {

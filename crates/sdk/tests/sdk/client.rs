@@ -120,6 +120,7 @@ async fn refused_caller_does_not_learn_whether_an_earlier_attempt_succeeded() {
     for refusal in [
         Status::unauthenticated("the token has expired"),
         Status::permission_denied("executions.start is missing"),
+        Status::not_found("there is no such flow"),
     ] {
         let message = refusal.message().to_owned();
         node.answer([Answer::Hang, Answer::Status(refusal)]);
