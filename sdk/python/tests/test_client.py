@@ -178,6 +178,11 @@ def test_silent_server_gives_an_unknown_outcome_and_a_closed_port_does_not(down:
         assert any(failure(client).kind == "unknown" for _ in range(100))
 
 
+def test_flow_that_may_have_become_private_settles_nothing() -> None:
+    with fake(b"", answer(5)) as (address, _):
+        assert failure(Client(address, timeout=PATIENCE)).kind == "unknown"
+
+
 def test_rejection_of_the_request_id_settles_an_unknown_outcome() -> None:
     with fake(b"", answer(9)) as (address, _):
         assert failure(Client(address, timeout=PATIENCE)).kind == "rejected"

@@ -142,3 +142,19 @@ def test_function_that_no_task_can_call_is_rejected(tidemill: Tidemill) -> None:
     for function, message in functions:
         with pytest.raises(TypeError, match=message):
             tidemill.run(function)
+
+
+@dataclass
+class Sale:
+    id: int
+
+
+class Refund(pydantic.BaseModel):
+    id: int
+    reason: str = pydantic.Field("", alias="Reason")
+
+
+def test_union_of_classes_prefers_the_one_that_keeps_most_keys() -> None:
+    convert = converter(Sale | Refund | None)
+    assert convert({"id": 1, "Reason": "broken"}) == Refund(id=1, Reason="broken")
+    assert convert({"id": 1, "other": 2}) == Sale(1)

@@ -236,14 +236,28 @@ def _choice(options: tuple[Any, ...]) -> Converter:
     return convert
 
 
+def _keys(hint: Any) -> set[str]:
+    """Returns the keys that a class reads from an object. Other types have none."""
+    if hasattr(hint, "model_fields"):
+        return {field.alias or name for name, field in hint.model_fields.items()}
+    kinds = ("__dataclass_fields__", "__required_keys__", "__optional_keys__")
+    return {key for kind in kinds for key in getattr(hint, kind, ())}
+
+
 def _union(options: list[Converter], hints: tuple[Any, ...]) -> Converter:
     is_optional = type(None) in hints
+    keys = dict(zip(options, (_keys(hint) for hint in hints if hint is not type(None)), strict=True))
+    has_only_classes = len(keys) > 1 and all(keys.values())
 
     def convert(value: Any) -> Any:
         if value is None and is_optional:
             return None
         errors: list[Mismatch] = []
-        for option in options:
+        ordered = options
+        if has_only_classes and isinstance(value, dict):
+            # Classes ignore unknown keys, so a small one would also accept the objects of a larger one.
+            ordered = sorted(options, key=lambda option: -len(value.keys() & keys[option]))
+        for option in ordered:
             try:
                 return option(value)
             except Mismatch as error:
