@@ -224,6 +224,11 @@ class Step {
     // Unlike the prototype, this also finds the objects of JSONata, of `vm` and of classes.
     const kind = Object.prototype.toString.call(value).slice(8, -1);
     if (kind === "Array" && isListOfEmits(value)) return;
+    // A function that emits its messages often ends with a call of a library, which returns an object of its own.
+    const isInstance = kind === "Object" && Object.getPrototypeOf(Object.getPrototypeOf(value) ?? value) !== null;
+    if (isInstance && this.messages.length > 0 && !(value instanceof Error)) {
+      return note("the function has emitted messages, so the instance of a class that it returns is none");
+    }
     if (kind === "Array" || kind === "Object" || value instanceof Error) this.emit("data", value);
     else note(`the function has returned a value of the type ${kind}, which is no message`);
   }

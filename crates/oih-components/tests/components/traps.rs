@@ -290,6 +290,7 @@ async fn returned_object_is_a_message_whatever_its_prototype() {
     for body in [
         "return {__proto__: null, data: 1};",
         "return new (class { data = 1 })();",
+        "await this.emit('data', {data: 1}); return new (class { self = this })();",
         "return require('vm').runInNewContext('({data: 1})');",
         "return setTimeout(() => this.emit('data', {data: 1}));",
     ] {
