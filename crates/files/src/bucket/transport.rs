@@ -117,7 +117,7 @@ impl HttpService for Transport {
                 .await
                 .map_err(|refusal| match refusal.fault.verdict {
                     // The library repeats requests with this kind of error.
-                    Verdict::Retry if is_repeatable => {
+                    Verdict::Retry if is_repeatable || refusal.is_throttled() => {
                         HttpError::new(HttpErrorKind::Request, refusal)
                     }
                     _ => HttpError::new(HttpErrorKind::Unknown, refusal),
@@ -166,6 +166,15 @@ impl Refusal {
     /// Returns true if a conditional request has found a file.
     pub fn says_exists(&self) -> bool {
         matches!(self.status(), 304 | 412) || self.fault.details["code"] == "BlobAlreadyExists"
+    }
+
+    /// Returns true if the store says that it was too busy to begin the request.
+    fn is_throttled(&self) -> bool {
+        self.status() == 429
+            || matches!(
+                self.fault.details["code"].as_str(),
+                Some("SlowDown" | "ServerBusy")
+            )
     }
 
     pub fn about(self, path: &str) -> Fault {

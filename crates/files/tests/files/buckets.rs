@@ -315,10 +315,16 @@ async fn change_whose_answer_is_lost_is_repeated_only_if_it_is_idempotent() {
         ("move", json!({"path": "a", "to": {"path": "b"}})),
         ("delete", json!({"path": "a"})),
     ] {
-        for (is_idempotent, expected) in
-            [(false, (1, Verdict::Unknown)), (true, (3, Verdict::Retry))]
-        {
-            let (port, requests) = serve(|request| with_one_file(request, "502 No\r\n\r\n")).await;
+        for (is_idempotent, answer, expected) in [
+            (false, "502 No\r\n\r\n", (1, Verdict::Unknown)),
+            (
+                false,
+                "503 No\r\n\r\n<Code>SlowDown</Code>",
+                (3, Verdict::Unknown),
+            ),
+            (true, "502 No\r\n\r\n", (3, Verdict::Retry)),
+        ] {
+            let (port, requests) = serve(move |request| with_one_file(request, answer)).await;
             let rig = connect(URLS[0], port).await;
             let mut call = rig.call(function, fields.clone());
             call.is_idempotent = is_idempotent;
