@@ -84,10 +84,8 @@ impl Keeper {
             if self.space.is_scarce() && self.trim(&mut trimmed).await.is_err() {
                 break;
             }
-            let has_copies =
-                !self.shared.awaits_copies() || self.leadership.borrow().leader.is_some();
             let may_settle =
-                !self.shared.is_settled() && self.shared.fault().is_none() && has_copies;
+                !self.shared.is_settled() && self.shared.fault().is_none() && self.may_use_copy();
             if may_settle && (Instant::now() >= self.settles_at || self.is_alone()) {
                 self.shared.set_settled(true);
                 self.raft.runtime_config().elect(true);
@@ -200,6 +198,15 @@ impl Keeper {
             self.raft.trigger().purge_log(to).await?;
         }
         Ok(())
+    }
+
+    /// Returns whether enough is known about the copies of the other nodes to take part in elections.
+    fn may_use_copy(&self) -> bool {
+        if self.is_alone() {
+            // It would elect itself, so no other voter compares the copies.
+            return self.shared.has_newest_copy(self.shared.started_with());
+        }
+        !self.shared.awaits_copies() || self.leadership.borrow().leader.is_some()
     }
 
     /// Returns whether this node is the only voter, so that no other node can be the leader.
