@@ -390,6 +390,11 @@ impl Directory {
         self.with_committed_members(refusal).flatten()
     }
 
+    /// Returns whether a committed change has made this node a member.
+    pub fn has_member(&self, node: u64) -> bool {
+        self.with_committed_members(|members| members.get_node(&node).is_some()) == Some(true)
+    }
+
     /// Returns the level of the cluster. Only committed changes of the members count, because a new leader could still
     /// withdraw the others.
     pub fn level(&self) -> u32 {

@@ -30,7 +30,7 @@ pub(crate) use self::{
     accept::accept_nodes,
     link::{PROCESS, Peers, caller, member_client, node_of_another_cluster, process_of, within},
     notice::Notice,
-    serve::{PeerServer, members_only},
+    serve::{PeerServer, members_only, recent_members_only},
     tls::CallerCertificate,
 };
 pub use self::{

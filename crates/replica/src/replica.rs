@@ -15,7 +15,6 @@ use tidemill_types::{
 };
 use tokio::{net::TcpListener, runtime::Handle, sync::watch, task::AbortHandle, time::timeout};
 use tonic::{
-    Request, Status,
     service::{InterceptorLayer, Routes, interceptor::InterceptedService},
     transport::Server,
 };
@@ -32,7 +31,7 @@ use crate::{
     },
     network::{
         CallerCertificate, Notice, PeerChannel, PeerIdentity, PeerServer, Peers, accept_nodes,
-        caller, members_only,
+        members_only, recent_members_only,
     },
     old_copies,
     others::{self, Others},
@@ -154,13 +153,7 @@ impl Replica {
             .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
         let own = InterceptedService::new(own, members_only(Arc::clone(&self.directory)));
-        let directory = Arc::clone(&self.directory);
-        let is_member = InterceptorLayer::new(move |request: Request<()>| {
-            let (node, of) = caller(request.metadata())?;
-            // The node may pass this on to a client, which must try another node.
-            let refusal = directory.refusal(node, of).map(Status::unavailable);
-            refusal.map_or(Ok(request), Err)
-        });
+        let is_member = InterceptorLayer::new(recent_members_only(Arc::clone(&self.directory)));
         let services = Routes::from(services.into_axum_router().layer(is_member));
         let config = self.directory.config();
         let (cluster, tls) = (config.cluster.clone(), config.tls.as_ref());

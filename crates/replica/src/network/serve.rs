@@ -1,6 +1,11 @@
 //! Answers the calls of other nodes.
 
-use std::{pin::Pin, sync::Arc};
+use std::{
+    collections::HashMap,
+    pin::Pin,
+    sync::{Arc, Mutex, PoisonError},
+    time::Instant,
+};
 
 use futures::{Stream, StreamExt, future::join_all};
 use openraft::{
@@ -25,7 +30,7 @@ use crate::{
     directory::Directory,
     elsewhere,
     group::Group,
-    limits::PARTITIONS_MAX,
+    limits::{PARTITIONS_MAX, REMOVAL_GRACE},
     members,
     raft::Types,
     replica_id::generation_of,
@@ -76,6 +81,33 @@ pub(crate) fn members_only(
             directory.inbound.note_call();
         }
         Ok(request)
+    }
+}
+
+/// Returns the check for all other services. It rejects nodes that have lost their data, or were removed a while ago.
+pub(crate) fn recent_members_only(
+    directory: Arc<Directory>,
+) -> impl Fn(Request<()>) -> Result<Request<()>, Status> + Clone + Send + Sync + 'static {
+    let last_calls = Arc::new(Mutex::new(HashMap::new()));
+    move |request| {
+        let (node, of) = caller(request.metadata())?;
+        let refusal = directory.refusal(node, of);
+        // A node that has just started refuses nobody, so that alone must not begin a grace period.
+        let is_member = refusal.is_none() && directory.has_member(node);
+        let mut last_calls = last_calls.lock().unwrap_or_else(PoisonError::into_inner);
+        if is_member {
+            last_calls.insert((node, of.0), Instant::now());
+        }
+        match refusal {
+            Some(why)
+                if last_calls
+                    .get(&(node, of.0))
+                    .is_none_or(|at| at.elapsed() > REMOVAL_GRACE) =>
+            {
+                Err(Status::unavailable(why))
+            }
+            _ => Ok(request),
+        }
     }
 }
 
