@@ -29,6 +29,7 @@ pub use self::{
 use crate::{
     GroupStats, ProposeError, ReadError,
     limits::ENTRY_BYTES_MAX,
+    log::Log,
     raft::{Command, Peer, Raft, WriteReceiver},
     replica_id::node_of,
     shared::Shared,
@@ -55,6 +56,7 @@ pub struct Group {
 struct Inner {
     id: PartitionId,
     raft: Raft,
+    log: Log,
     state: StateStore,
     shared: Arc<Shared>,
     leadership: watch::Receiver<Leadership>,
@@ -205,6 +207,10 @@ impl Group {
         let members = server.membership_config.membership();
         let found = members.nodes().find(|(id, _)| node_of(**id) == node);
         found.map(|(_, peer)| peer.clone())
+    }
+
+    pub(crate) fn log(&self) -> &Log {
+        &self.inner.log
     }
 
     /// Returns why the partition has stopped on this node, if it has.

@@ -95,7 +95,7 @@ pub(crate) fn continues(end: JournalHead, first: Option<(impl AsRef<[u8]>, Bytes
 /// Returns the text for a leader that does not continue the journal of this replica.
 pub(crate) fn leader_lacks(own: JournalHead) -> String {
     format!(
-        "the leader lacks record {} ({}) of the journal here; {REMEDY}",
+        "the leader lacks record {} ({}) of the journal here, or a later entry; {REMEDY}",
         own.seq, own.hash
     )
 }

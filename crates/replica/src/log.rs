@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 
 use crate::{
     codec, history,
-    limits::{APPEND_BYTES_MAX, APPLY_READ_BYTES_MAX},
+    limits::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX, APPLY_READ_BYTES_MAX},
     platform::run_blocking,
     raft::{Entry, Types},
     shared::Shared,
@@ -101,6 +101,12 @@ impl Log {
             self.store.check().map_err(io_error)?;
         }
         Ok(entries)
+    }
+
+    /// Returns the entries after this index, as many as fit into one message.
+    pub async fn after(&self, index: u64) -> Result<Vec<Entry>, io::Error> {
+        let [from, to] = [1, APPEND_ENTRIES_MAX + 1].map(|more| index.saturating_add(more));
+        Self::entries(self.read(from, to, APPEND_BYTES_MAX).await)
     }
 
     /// Stores what the members have acknowledged and who leads, if that has changed. Does not wait for the disk.

@@ -85,7 +85,7 @@ pub(crate) struct Shared {
     progress: Notify,
     durable: Mutex<Option<SnapshotMeta>>,
     heard: Mutex<Option<Heard>>,
-    /// Until when messages of a leader wait for the comparison of the journals. `None` after one is accepted.
+    /// Until when messages of a leader wait for the comparison of the journals. A deadline that is long past belongs to an earlier return.
     compares_until: Mutex<Option<Instant>>,
     settled: AtomicBool,
     severed: AtomicBool,
@@ -303,10 +303,15 @@ impl Shared {
         }
         let Position { id, journal } = *lock(&self.applied_to);
         let applied = id?.index();
-        (journal.seq > 0 && report.applied > applied && self.is_current(leader)).then(|| {
+        (report.applied > applied && self.is_current(leader)).then(|| {
             // All messages share one deadline, because a heartbeat gives up much earlier.
-            let until = *lock(&self.compares_until).get_or_insert(Instant::now() + COMPARE_TIMEOUT);
-            (applied, journal, until)
+            let mut until = lock(&self.compares_until);
+            until.take_if(|until| until.elapsed() > COMPARE_TIMEOUT);
+            (
+                applied,
+                journal,
+                *until.get_or_insert(Instant::now() + COMPARE_TIMEOUT),
+            )
         })
     }
 
@@ -594,7 +599,6 @@ impl Shared {
             at: Instant::now(),
         });
         drop(heard);
-        *lock(&self.compares_until) = None;
         if changed {
             self.wake.notify_one();
         }

@@ -140,7 +140,7 @@ impl Group {
                 replica,
                 raft: raft.clone(),
                 shared: Arc::clone(&shared),
-                log,
+                log: log.clone(),
                 space: Arc::clone(&space),
                 leadership: leadership_sender,
                 heard_within: config.election_min / 2,
@@ -155,6 +155,7 @@ impl Group {
             inner: Arc::new(Inner {
                 id,
                 raft,
+                log,
                 state,
                 shared,
                 leadership,

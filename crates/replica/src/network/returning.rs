@@ -3,22 +3,28 @@
 //! If the other nodes went back to old copies meanwhile, their entries can have the same positions as those here. The
 //! state machine would notice that too late: the log would already contain entries that it can never apply.
 
-use tidemill_proto::peer::v1::CompareJournalRequest;
+use std::time::Duration;
+
+use tidemill_proto::peer::v1::{BatchChecksum, CompareJournalRequest};
 use tidemill_rows::{
     Hash,
     journal::{JournalHead, journal_key},
 };
-use tokio::time::timeout_at;
-use tonic::Status;
+use tidemill_types::NodeId;
+use tokio::time::{sleep, timeout_at};
+use tonic::{Code, Status};
 
 use crate::{
+    codec::log_id_to_wire,
     directory::Directory,
     group::Group,
     history::{self, Report},
     platform::run_blocking,
-    raft::Vote,
+    raft::{Command, Payload, Vote},
     replica_id::node_of,
 };
+
+const PAUSE: Duration = Duration::from_millis(20);
 
 /// Returns whether the replica may accept a message of this leader. Stops it if their histories differ.
 pub(super) async fn agrees(
@@ -28,26 +34,38 @@ pub(super) async fn agrees(
     report: &Report,
 ) -> bool {
     let shared = group.shared();
-    let node = node_of(leader.leader_id.voted_for);
-    if let Some((applied, own, deadline)) = shared.journal_to_compare(leader, report)
-        && let Some(peer) = directory.peer(node)
-    {
+    if let Some((applied, own, deadline)) = shared.journal_to_compare(leader, report) {
         let request = CompareJournalRequest {
             group: group.id().0.into(),
             applied,
             seq: own.seq,
             hash: own.hash.0.to_vec().into(),
+            batches: batches_after(group, applied).await,
         };
-        let mut client = directory.peers().link(node.0, &peer).client();
-        // Without an answer, the replica follows: older releases give none, and a majority may need it.
-        if let Ok(Ok(answer)) =
-            timeout_at(deadline, Box::pin(client.compare_journal(request))).await
-            && answer.get_ref().differs
-        {
+        let answer = Box::pin(ask(directory, node_of(leader.leader_id.voted_for), request));
+        // Without an answer, the replica follows, because a majority may need it.
+        if timeout_at(deadline, answer).await == Ok(true) {
             shared.sever(history::leader_lacks(own));
         }
     }
     shared.agrees_with(group.replica(), leader, report)
+}
+
+/// Asks the leader whether the journals differ, until it answers.
+async fn ask(directory: &Directory, leader: NodeId, request: CompareJournalRequest) -> bool {
+    loop {
+        // The first messages after a start arrive before the catalog tells its members.
+        if let Some(peer) = directory.peer(leader) {
+            let mut client = directory.peers().link(leader.0, &peer).client();
+            match client.compare_journal(request.clone()).await {
+                Ok(answer) => return answer.get_ref().differs,
+                // The leader has an older release.
+                Err(status) if status.code() == Code::Unimplemented => return false,
+                Err(_) => {}
+            }
+        }
+        sleep(PAUSE).await;
+    }
 }
 
 /// Returns whether the caller's journal is certainly not the beginning of the one here.
@@ -57,8 +75,19 @@ pub(super) async fn differs(group: &Group, request: CompareJournalRequest) -> Re
         seq: request.seq,
         hash: Hash(hash.map_err(|_| Status::invalid_argument("a hash has 32 bytes"))?),
     };
+    if !request.batches.is_empty() {
+        for own in batches_after(group, request.applied).await {
+            if request
+                .batches
+                .iter()
+                .any(|other| other.id == own.id && other.crc32c != own.crc32c)
+            {
+                return Ok(true);
+            }
+        }
+    }
     // This node may have restarted since its message.
-    if group.applied() < request.applied {
+    if other.seq == 0 || group.applied() < request.applied {
         return Ok(false);
     }
     let state = group.state();
@@ -67,4 +96,17 @@ pub(super) async fn differs(group: &Group, request: CompareJournalRequest) -> Re
         Ok(Ok(mut first)) => Ok(!history::continues(other, first.pop())),
         _ => Err(Status::unavailable("the journal cannot be read")),
     }
+}
+
+/// Returns the checksums of the next batches in the log, or none if they are purged.
+async fn batches_after(group: &Group, index: u64) -> Vec<BatchChecksum> {
+    let entries = group.log().after(index).await.unwrap_or_default();
+    let batches = entries.iter().filter_map(|entry| match &entry.payload {
+        Payload::Normal(Command::Batch(bytes)) => Some(BatchChecksum {
+            id: Some(log_id_to_wire(entry.log_id)),
+            crc32c: crc32c::crc32c(bytes),
+        }),
+        _ => None,
+    });
+    batches.collect()
 }

@@ -232,12 +232,21 @@ async fn start_and_record(nodes: &mut [Node], journal: JournalHead, kind: &str) 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn newest_copy_still_starts_after_it_has_met_another_history() {
+    tokio::join!(meet_another_history(false), meet_another_history(true));
+}
+
+async fn meet_another_history(has_crashed: bool) {
     let mut nodes = cluster(1, SnapshotPolicy::default()).await;
     replicas_are_equal(&nodes, GROUP).await;
     stop(&mut nodes).await;
     let old = [nodes[0].back_up().await, nodes[1].back_up().await];
+    let third = nodes[2].back_up().await;
     let real = start_and_record(&mut nodes, JournalHead::default(), "real").await;
     stop(&mut nodes).await;
+    let new = nodes[0].back_up().await;
+    if has_crashed {
+        nodes[2].forget_since(&third).await;
+    }
     for (node, copy) in nodes.iter_mut().zip(old) {
         node.restore(copy);
     }
@@ -246,17 +255,29 @@ async fn newest_copy_still_starts_after_it_has_met_another_history() {
     stop(&mut nodes).await;
     start_and_record(&mut nodes[..2], other, "later").await;
 
+    let last = nodes[0].group(GROUP).applied();
     nodes[2].start().await;
+    // In another term, Raft replaces an entry that is not known to be committed.
+    let follows = || has_crashed && nodes[2].group(GROUP).applied() >= last;
     let found = async {
-        while nodes.iter().all(|node| node.group(GROUP).fault().is_none()) {
+        while nodes.iter().all(|node| node.group(GROUP).fault().is_none()) && !follows() {
             tokio::time::sleep(Duration::from_millis(5)).await; // between two checks
         }
     };
     timeout(PATIENCE, found).await.expect("it is noticed");
+    let follows = follows();
     stop(&mut nodes).await;
+    if follows {
+        return;
+    }
 
-    nodes[2].start().await;
-    assert_eq!(nodes[2].group(GROUP).fault(), None);
+    nodes[0].restore(new);
+    for index in [0, 2] {
+        // The catalog had no newer work, so it has followed the others.
+        nodes[index].accept_old_copies = Some(OldCopies::Of(vec![NodeId(1), NodeId(3)]));
+        nodes[index].start().await;
+    }
+    replicas_are_equal(&nodes, GROUP).await;
     let key = journal_key(GROUP, 1);
     let row = nodes[2].group(GROUP).state().get(&key).expect("read");
     assert_eq!(
@@ -420,7 +441,11 @@ async fn removed_node_is_notified_and_can_never_return() {
     };
     assert_eq!(call().await.code(), tonic::Code::Unimplemented);
     replica.remove_member(removed.id).await.expect("removed");
-    let rejected = async { while !call().await.message().contains("node 3 was removed") {} };
+    let rejected = async {
+        while !call().await.message().contains("node 3 was removed") {
+            tokio::time::sleep(Duration::from_millis(50)).await; // between two checks
+        }
+    };
     timeout(PATIENCE, rejected).await.expect("in time");
     let reason = timeout(PATIENCE, nodes[2].replica().excluded()).await;
     let reason = reason.expect("in time");

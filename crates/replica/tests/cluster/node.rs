@@ -112,6 +112,22 @@ impl Node {
         self.dir = copy;
     }
 
+    /// Keeps the log of [`GROUP`], but forgets what was committed and applied since this copy, as after a crash.
+    pub async fn forget_since(&self, copy: &TempDir) {
+        let committed = open(&self.config(), copy.path())
+            .await
+            .log(GROUP)
+            .read_committed();
+        let store = open(&self.config(), self.dir.path()).await;
+        store
+            .log(GROUP)
+            .save_committed(committed.expect("read").expect("a position"));
+        drop(store);
+        let state = format!("state/{GROUP}");
+        std::fs::remove_dir_all(self.dir.path().join(&state)).expect("removed");
+        copy_folder(&copy.path().join(&state), &self.dir.path().join(&state));
+    }
+
     pub fn is_running(&self) -> bool {
         self.running.is_some()
     }
