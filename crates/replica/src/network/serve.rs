@@ -204,18 +204,20 @@ impl PeerService for PeerServer {
             .then(move |request| {
                 let (directory, group) = (Arc::clone(&directory), replica.clone());
                 async move {
-                if directory.space().is_critical() || directory.clones.check(sender).is_err() {
-                    return None;
+                    if directory.space().is_critical() || directory.clones.check(sender).is_err() {
+                        return None;
+                    }
+                    let request = request.ok()?;
+                    let report = wire::report_from_wire(&request);
+                    let request: AppendEntriesRequest<Types> =
+                        wire::append_from_wire(request).ok()?;
+                    if !returning::agrees(&directory, &group, &request.vote, &report).await {
+                        return None;
+                    }
+                    group.shared().hear(&request.vote);
+                    Some(request)
                 }
-                let request = request.ok()?;
-                let report = wire::report_from_wire(&request);
-                let request: AppendEntriesRequest<Types> = wire::append_from_wire(request).ok()?;
-                if !returning::agrees(&directory, &group, &request.vote, &report).await {
-                    return None;
-                }
-                group.shared().hear(&request.vote);
-                Some(request)
-            }})
+            })
             .take_while(|request| std::future::ready(request.is_some()))
             .filter_map(std::future::ready)
             // openraft's stream ends only when its input ends, and the input may be silent for a long time.
