@@ -140,9 +140,13 @@ struct Rowset {
 
 impl Rowset {
     fn with_changes<T>(&self, call: impl FnOnce(&[Change<'_>]) -> T) -> T {
-        let batches = self.batches.iter().flat_map(CheckedBatch::changes);
-        let changes = batches.chain(self.own.iter().map(Mutation::as_change));
-        call(&changes.collect::<Vec<_>>())
+        let rows: usize = self.batches.iter().map(|batch| batch.changes().len()).sum();
+        let mut changes = Vec::with_capacity(rows + self.own.len());
+        for batch in &self.batches {
+            changes.extend(batch.changes());
+        }
+        changes.extend(self.own.iter().map(Mutation::as_change));
+        call(&changes)
     }
 }
 

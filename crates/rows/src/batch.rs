@@ -104,6 +104,16 @@ impl Mutation {
 }
 
 impl Change<'_> {
+    /// Returns the total size of the keys and the value.
+    #[must_use]
+    pub const fn bytes(self) -> usize {
+        match self {
+            Self::Put { key, value } => key.len() + value.len(),
+            Self::Delete { key } => key.len(),
+            Self::DeleteRange { from, to } => from.len() + to.len(),
+        }
+    }
+
     /// Copies the borrowed bytes.
     #[must_use]
     pub fn to_mutation(self) -> Mutation {
@@ -149,6 +159,8 @@ pub struct CheckedBatch {
     pub journal: JournalHead,
     /// The encoded mutations.
     body: Bytes,
+    /// Number of mutations.
+    rows: usize,
     /// Key and value of the last journal record in the batch.
     last_record: Option<(Bytes, Bytes)>,
 }
@@ -358,8 +370,9 @@ impl CheckedBatch {
             .try_copy_to_slice(&mut hash.0)
             .map_err(|_| BatchError::Malformed)?;
         let mut rest = &*bytes;
-        let mut last_record = None;
+        let (mut rows, mut last_record) = (0, None);
         while !rest.is_empty() {
+            rows += 1;
             if let Change::Put { key, value } = next(&mut rest).ok_or(BatchError::Malformed)?
                 && key.get(PREFIX_LEN - 1) == Some(&(Table::Journal as u8))
             {
@@ -377,6 +390,7 @@ impl CheckedBatch {
                 hash,
             },
             body: bytes,
+            rows,
             last_record,
         })
     }
@@ -392,13 +406,14 @@ impl CheckedBatch {
     }
 
     /// Returns the changes in the order in which replicas apply them.
-    pub fn changes(&self) -> impl Iterator<Item = Change<'_>> {
+    pub fn changes(&self) -> impl ExactSizeIterator<Item = Change<'_>> {
         let mut rest = &*self.body;
-        std::iter::from_fn(move || next(&mut rest))
+        (0..self.rows).map(move |_| next(&mut rest).expect("`read` has checked all changes"))
     }
 }
 
 /// Removes the next change from `rest` and returns it. Returns `None` at the end and for malformed bytes.
+#[inline]
 fn next<'a>(rest: &mut &'a [u8]) -> Option<Change<'a>> {
     let (op, after) = rest.split_first()?;
     *rest = after;

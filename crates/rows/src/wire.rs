@@ -60,6 +60,7 @@ pub trait Element: Field {
 macro_rules! scalar {
     ($type:ty, $codec:ident, |$value:ident, $tag:ident, $out:ident| $put:expr) => {
         impl Field for $type {
+            #[inline]
             fn put(&self, tag: u32, out: &mut Vec<u8>) {
                 if *self != <$type>::default() {
                     self.put_always(tag, out);
@@ -76,6 +77,7 @@ macro_rules! scalar {
         }
 
         impl Element for $type {
+            #[inline]
             fn put_always(&self, $tag: u32, $out: &mut Vec<u8>) {
                 let $value = self;
                 $put;
@@ -109,6 +111,7 @@ scalar!(Bytes, bytes, |value, tag, out| put_slice(tag, value, out));
 macro_rules! number {
     ($type:ident) => {
         impl Field for $type {
+            #[inline]
             fn put(&self, tag: u32, out: &mut Vec<u8>) {
                 self.0.put(tag, out);
             }
@@ -123,6 +126,7 @@ macro_rules! number {
         }
 
         impl Element for $type {
+            #[inline]
             fn put_always(&self, tag: u32, out: &mut Vec<u8>) {
                 self.0.put_always(tag, out);
             }
@@ -134,6 +138,7 @@ number!(Timestamp);
 number!(TenantId);
 
 impl Field for Arc<str> {
+    #[inline]
     fn put(&self, tag: u32, out: &mut Vec<u8>) {
         if !self.is_empty() {
             self.put_always(tag, out);
@@ -166,6 +171,7 @@ pub(crate) fn invalid() -> prost::DecodeError {
 macro_rules! fixed {
     ($type:ident) => {
         impl Field for $type {
+            #[inline]
             fn put(&self, tag: u32, out: &mut Vec<u8>) {
                 if *self != Self::default() {
                     self.put_always(tag, out);
@@ -188,6 +194,7 @@ macro_rules! fixed {
         }
 
         impl Element for $type {
+            #[inline]
             fn put_always(&self, tag: u32, out: &mut Vec<u8>) {
                 put_slice(tag, &self.0, out);
             }
@@ -234,6 +241,7 @@ pub struct Salt(pub [u8; 16]);
 fixed!(Salt);
 
 impl<T: Element> Field for Option<T> {
+    #[inline]
     fn put(&self, tag: u32, out: &mut Vec<u8>) {
         if let Some(value) = self {
             value.put_always(tag, out);
@@ -310,12 +318,30 @@ pub(crate) fn skip(wire: WireType, tag: u32, bytes: &mut Bytes) -> Result<(), pr
 }
 
 #[inline]
-pub(crate) fn put_varint(mut value: u64, out: &mut Vec<u8>) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
+pub(crate) fn put_varint(value: u64, out: &mut Vec<u8>) {
+    if value < 0x80 {
+        out.push(value as u8);
+    } else {
+        put_long_varint(value, out);
+    }
+}
+
+/// Collects the bytes first, because each `push` checks the capacity and stores the length. A time has eight bytes.
+fn put_long_varint(mut value: u64, out: &mut Vec<u8>) {
+    let mut bytes = [0; 10];
+    let mut len = out.len();
+    for byte in &mut bytes {
+        len += 1;
+        if value < 0x80 {
+            *byte = value as u8;
+            break;
+        }
+        *byte = value as u8 | 0x80;
         value >>= 7;
     }
-    out.push(value as u8);
+    // A fixed length needs no call of `memcpy`.
+    out.extend_from_slice(&bytes);
+    out.truncate(len);
 }
 
 #[inline]
@@ -522,3 +548,19 @@ macro_rules! stored_enum {
 }
 
 pub(crate) use {stored, stored_enum, stored_fields};
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn varints_of_all_lengths_equal_those_of_prost() {
+        let borders = (0..64).flat_map(|bits| [(1 << bits) - 1, 1 << bits]);
+        let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+        for value in borders.chain([u64::MAX]) {
+            put_varint(value, &mut ours);
+            encoding::encode_varint(value, &mut theirs);
+            assert_eq!(ours, theirs, "{value}");
+        }
+    }
+}
