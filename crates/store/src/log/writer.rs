@@ -32,6 +32,8 @@ use crate::{
 
 /// A batch is written when it reaches this size, even if more commands wait.
 const BATCH_BYTES: usize = 4 << 20;
+/// Room for the keys and positions of a usual batch. A batch that grows copies all its entries again.
+const BATCH_SPARE_BYTES: usize = 4 << 10;
 /// Interval between checks of the free disk space and of RocksDB's background errors.
 const HEALTH_CHECK_EVERY: Duration = Duration::from_secs(1);
 
@@ -186,7 +188,8 @@ impl Writer {
                 self.database.create_family(group.id)?;
             }
         }
-        let mut batch = WriteBatch::default();
+        let bytes: usize = commands.iter().map(Command::bytes).sum();
+        let mut batch = WriteBatch::with_capacity_bytes(bytes + BATCH_SPARE_BYTES);
         let mut appends = BTreeMap::new();
         for command in commands {
             self.put(&mut batch, command);

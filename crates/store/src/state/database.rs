@@ -53,6 +53,8 @@ const NEVER: &str = "4294967295";
 /// RocksDB searches the place of a row in memory from the last row of the same table, whose keys begin with the same 3
 /// bytes. The rows of a batch are sorted, so the way is short.
 const INSERT_HINTS: &str = "memtable_insert_with_hint_prefix_extractor=rocksdb.CappedPrefix.3";
+/// Room for the header of a change, or of its batch. A batch that grows copies all its rows again.
+const CHANGE_SPARE_BYTES: usize = 12;
 /// Number of rows in one batch when rows move to the column family of their table.
 const MOVED_TOGETHER: usize = 1_000;
 
@@ -296,7 +298,9 @@ impl StateDatabase {
     ) -> Result<Option<u64>, StoreError> {
         let handles = Family::ALL.map(|family| self.family(family));
         let of = |key: &[u8]| handles[self.families.of(key) as usize];
-        let mut batch = WriteBatch::default();
+        let sizes = changes.iter().map(|change| change.as_change().bytes());
+        let bytes = sizes.sum::<usize>() + (changes.len() + 1) * CHANGE_SPARE_BYTES;
+        let mut batch = WriteBatch::with_capacity_bytes(bytes);
         for change in changes {
             match change.as_change() {
                 Change::Put { key, value } => batch.put_cf(of(key), key, value),
