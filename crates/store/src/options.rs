@@ -79,6 +79,10 @@ const INFO_LOG_FILES: usize = 2;
 const INFO_LOG_BYTES: usize = 4 << 20;
 /// RocksDB writes data to the disk in pieces of this size, so that a sync of the WAL never has much left to write.
 const BYTES_PER_SYNC: u64 = 1 << 20;
+/// Maximum size of one write to a table file. A sync of the WAL waits on the disk behind one or two of them. RocksDB's
+/// default of 1 MiB takes 8 ms on a disk with 125 MB/s, so commits nearly stopped during each flush. With 128 KiB, flushes
+/// fell behind a log of large messages.
+const WRITE_BYTES_MAX: u64 = 256 << 10;
 /// Space that RocksDB allocates for a manifest. RocksDB's default of 4 MiB is too much for a disk that is nearly full.
 const MANIFEST_ALLOCATION_BYTES: usize = 64 << 10;
 const FLUSH_THREADS: i32 = 1;
@@ -90,6 +94,7 @@ pub(crate) fn database(store: &StoreOptions) -> Options {
     options.set_paranoid_checks(true);
     options.set_max_open_files(store.open_files_max);
     options.set_bytes_per_sync(BYTES_PER_SYNC);
+    options.set_writable_file_max_buffer_size(WRITE_BYTES_MAX);
     options.set_use_direct_io_for_flush_and_compaction(true);
     options.set_max_background_jobs(FLUSH_THREADS + COMPACTION_THREADS);
     options.set_manifest_preallocation_size(MANIFEST_ALLOCATION_BYTES);

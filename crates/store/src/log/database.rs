@@ -90,7 +90,8 @@ fn family_options(store: &StoreOptions, memory: &SharedMemory) -> Options {
     options.set_level_zero_file_num_compaction_trigger(FLUSHED_FILES);
     options.set_level_zero_slowdown_writes_trigger(1 << 10);
     options.set_level_zero_stop_writes_trigger(1 << 11);
-    options.set_compression_type(DBCompressionType::None);
+    // Uncompressed, these files were three quarters of everything that flushes write.
+    options.set_compression_type(DBCompressionType::Lz4);
     options.set_block_based_table_factory(&memory.blocks());
     options
 }

@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use tidemill_rows::Mutation;
-use tidemill_store::{NodeStore, StoreError, StoreOptions};
+use tidemill_store::{LogEntry, NodeStore, StoreError, StoreOptions};
 use tidemill_types::{ErrorClass, PartitionId};
 
 use super::{
@@ -248,6 +248,25 @@ fn purge_deletes_files() {
     let store = NodeStore::open(dir.path(), &identity(), options).expect("open");
     assert_eq!(read_all(&store.log(GROUP), end - 49).len(), 49);
     assert_eq!(read_all(&store.log(PartitionId(2)), 0).len(), 5);
+}
+
+#[test]
+fn flushed_entries_are_compressed() {
+    let dir = tempfile::tempdir().expect("dir");
+    let bytes = Bytes::from(r#"{"order": 4711}"#.repeat(1_000));
+    let entries = (0..50).map(|index| LogEntry {
+        index,
+        bytes: bytes.clone(),
+    });
+    let entries: Vec<_> = entries.collect();
+    let store = open(dir.path());
+    sync(|done| store.log(GROUP).append(entries.clone(), done)).expect("append");
+    drop(store);
+    // RocksDB flushes the WAL when it opens the log.
+    let store = open(dir.path());
+    let (files, written) = (store.stats().log_file_bytes, 50 * bytes.len() as u64);
+    assert!((1..written / 4).contains(&files), "{files} of {written}");
+    assert_eq!(read_all(&store.log(GROUP), 0), entries);
 }
 
 /// WAL files are reused, because a sync of a growing file has to wait for the file system's journal and for other

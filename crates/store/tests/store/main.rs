@@ -12,6 +12,7 @@ mod sync;
 use std::{
     collections::BTreeMap,
     fs,
+    hash::{DefaultHasher, Hash as _, Hasher as _},
     path::{Path, PathBuf},
     sync::mpsc::{Receiver, sync_channel},
     time::Duration,
@@ -69,12 +70,16 @@ fn sync(run: impl FnOnce(Done)) -> Result<(), StoreError> {
     wait(&receiver)
 }
 
-/// Returns an entry whose bytes depend on its index and on `salt`.
+/// Returns an entry whose bytes depend on its index and on `salt`. Compression does not make it smaller, because tests
+/// compare the sizes of files.
 fn entry(index: u64, salt: u8, len: usize) -> LogEntry {
-    let seed = index.to_be_bytes();
-    let bytes: Vec<u8> = (0..len)
-        .map(|at| seed[at % 8] ^ salt ^ (at / 8) as u8)
-        .collect();
+    let mut bytes = Vec::with_capacity(len + size_of::<u64>());
+    while bytes.len() < len {
+        let mut word = DefaultHasher::new();
+        (index, salt, bytes.len()).hash(&mut word);
+        bytes.extend_from_slice(&word.finish().to_be_bytes());
+    }
+    bytes.truncate(len);
     LogEntry {
         index,
         bytes: Bytes::from(bytes),
