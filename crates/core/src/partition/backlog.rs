@@ -257,7 +257,7 @@ impl MessagesKept {
         }
         self.bytes.fetch_add(bytes, Relaxed);
         Some(KeptMessage {
-            row,
+            row: Box::new(row),
             bytes,
             of: Arc::clone(&self.bytes),
         })
@@ -272,13 +272,14 @@ impl MessagesKept {
 /// A message in memory. Dropping it frees its room.
 #[derive(Debug)]
 pub(super) struct KeptMessage {
-    row: Message,
+    /// Boxed, because the map of its execution would take memory for eleven messages at once.
+    row: Box<Message>,
     bytes: usize,
     of: Arc<AtomicUsize>,
 }
 
 impl KeptMessage {
-    pub const fn row(&self) -> &Message {
+    pub fn row(&self) -> &Message {
         &self.row
     }
 }

@@ -101,7 +101,7 @@ impl Partition {
             return live + arrivals <= 1;
         }
         let steps = execution.steps.values().filter(|step| step.state.is_live());
-        let bytes: usize = steps.map(step_bytes).sum();
+        let bytes: usize = steps.map(|step| step_bytes(step)).sum();
         live + arrivals <= 1 || self.batch_bytes() + bytes <= self.config.batch.bytes
     }
 

@@ -39,7 +39,8 @@ use crate::{
 pub(super) struct Execution {
     pub row: ExecutionRow,
     pub plan: Arc<Plan>,
-    pub steps: BTreeMap<u32, StepRow>,
+    /// Boxed, because the map would take memory for eleven rows at once.
+    pub steps: BTreeMap<u32, Box<StepRow>>,
     /// True if some steps are only in their rows, see `kept_steps`.
     pub is_outline: bool,
     /// No step before this number is live.
@@ -164,7 +165,7 @@ impl Execution {
 
     /// Returns the dead steps in memory with their numbers, in order.
     pub fn dead_steps(&self) -> impl Iterator<Item = (&u32, &StepRow)> {
-        let steps = self.steps.iter();
+        let steps = self.steps.iter().map(|(number, step)| (number, &**step));
         steps.filter(|(_, step)| step.state == StepState::Dead)
     }
 
@@ -192,8 +193,11 @@ impl Execution {
 
     /// Sets the cause of a failure: the first dead step.
     pub fn note_cause(&mut self) {
-        let dead = |step: &&StepRow| step.state == StepState::Dead;
-        let Some(step) = self.steps.values().find(dead) else {
+        let Some(step) = self
+            .steps
+            .values()
+            .find(|step| step.state == StepState::Dead)
+        else {
             return;
         };
         let error = step.error.as_ref();
@@ -204,7 +208,7 @@ impl Execution {
     /// Drops the details of a step's new error if those of all steps would be too large together. They are read whenever
     /// the execution continues, and other executions wait meanwhile.
     pub fn limit_details(&mut self, step: u32, error: &mut ErrorRow) {
-        let replaced = self.steps.get(&step).map_or(0, details_bytes);
+        let replaced = self.steps.get(&step).map_or(0, |step| details_bytes(step));
         let others = self.details_bytes.saturating_sub(replaced);
         if others + error.details.len() > EXECUTION_DETAILS_BYTES_MAX {
             error.details.clear();
@@ -273,8 +277,10 @@ impl Executions {
             return Vec::new();
         }
         let mut ids: Vec<_> = self.keys().copied().collect();
+        let count = ids.len() - max + max / 20;
+        ids.select_nth_unstable(count - 1);
+        ids.truncate(count);
         ids.sort_unstable();
-        ids.truncate(ids.len() - max + max / 20);
         ids
     }
 
@@ -413,7 +419,7 @@ impl Partition {
         for step in steps.values().filter(|s| s.state.is_live()) {
             *live_at.entry(step.node).or_insert(0) += 1;
         }
-        let details_bytes = steps.values().map(details_bytes).sum();
+        let details_bytes = steps.values().map(|step| details_bytes(step)).sum();
         let execution = Execution {
             is_unsuccessful: row.state.is_unsuccessful(),
             counted_bytes: row.bytes,

@@ -25,7 +25,9 @@ impl Execution {
         self.pass_ended_steps();
         let kept = [self.dead_steps().next(), self.step_with_unknown_outcome()];
         let kept = kept.into_iter().flatten();
-        self.steps = kept.map(|(number, step)| (*number, step.clone())).collect();
+        self.steps = kept
+            .map(|(number, step)| (*number, Box::new(step.clone())))
+            .collect();
         self.is_outline = true;
     }
 
@@ -43,7 +45,7 @@ impl Execution {
     /// Adds steps from their rows to an outline. Those in memory may be newer, so they stay.
     fn add_stored(
         &mut self,
-        steps: impl IntoIterator<Item = (u32, StepRow)>,
+        steps: impl IntoIterator<Item = (u32, Box<StepRow>)>,
     ) -> Result<(), Damage> {
         for (number, step) in steps {
             // A former leader can see the rows of its successor, which do not match its counters.
@@ -126,7 +128,7 @@ impl Partition {
         }
         let step = self.writes.read::<StepRow>(rows, &step_key(id))?;
         let state = step.as_ref().map(|step| step.state);
-        execution.add_stored(step.map(|step| (id.step, step)))?;
+        execution.add_stored(step.map(|step| (id.step, Box::new(step))))?;
         self.count_read_steps(1);
         Ok(state)
     }
@@ -155,13 +157,13 @@ impl Partition {
         step: u32,
         count: usize,
         rows: &dyn Rows,
-    ) -> Result<BTreeMap<u32, StepRow>, Damage> {
+    ) -> Result<BTreeMap<u32, Box<StepRow>>, Damage> {
         let from = step_key(StepId { execution, step });
         let to = after_prefix(&steps_prefix(execution));
         let mut steps = BTreeMap::new();
         for (key, value) in self.writes.scan(rows, &from, &to, count)? {
             let id = step_of_key(&key).ok_or_else(|| Damage::Missing("a step's number".into()))?;
-            steps.insert(id.step, StepRow::from_bytes(value)?);
+            steps.insert(id.step, Box::new(StepRow::from_bytes(value)?));
         }
         self.count_read_steps(steps.len());
         Ok(steps)

@@ -44,7 +44,7 @@ impl Partition {
         execution.row.bytes += STEP_BYTES;
         *execution.live_at.entry(node.0).or_insert(0) += 1;
         let from = inputs.first().map_or(0, |input| input.from_step);
-        let row = StepRow {
+        let row = Box::new(StepRow {
             node: node.0,
             state: StepState::Pending,
             created_at: now,
@@ -52,7 +52,7 @@ impl Partition {
             // `touch` sets this revision below.
             revision: execution.row.revision + 1,
             ..StepRow::default()
-        };
+        });
         self.unwritten.add(step_bytes(&row));
         execution.steps.insert(step.step, row);
         self.steps_added += 1;
