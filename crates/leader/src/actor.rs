@@ -145,7 +145,8 @@ pub struct ActorOptions<D: Supervised> {
 
 /// A command on its way to the decider, with the sender for its reply.
 struct Envelope<D: Decider> {
-    command: D::Command,
+    /// Boxed, because the mailbox and the queues move an envelope about thirty times.
+    command: Box<D::Command>,
     lane: Lane,
     /// The command's [weight](Supervised::weight).
     bytes: usize,
@@ -164,7 +165,7 @@ impl<D: Supervised> Envelope<D> {
         Self {
             lane: D::lane(&command),
             bytes: D::weight(&command),
-            command,
+            command: Box::new(command),
             reply: None,
             _room: None,
             at: Instant::now(),
@@ -416,7 +417,7 @@ impl<D: Supervised> PartitionHandle<D> {
             }
         };
         let envelope = Envelope {
-            command,
+            command: Box::new(command),
             lane,
             bytes,
             reply,

@@ -112,12 +112,11 @@ impl<D: Supervised> EpochIo<'_, D> {
         let answer = if let Some(reason) = quarantine {
             Err(Rejection::Quarantined(reason.to_owned()))
         } else {
-            // This copy is needed if the decider panics. It is cheap, because payloads are shared.
-            let kept = command.clone();
-            match handle(name, decider, command, now, &*self.rows) {
+            // The original is needed if the decider panics. The copy is cheap, because payloads are shared.
+            match handle(name, decider, D::Command::clone(&command), now, &*self.rows) {
                 Ok(answer) => answer,
                 Err(failure) => {
-                    self.failed = Some((caller, kept));
+                    self.failed = Some((caller, *command));
                     return Err(failure);
                 }
             }

@@ -1,8 +1,7 @@
 //! What the actor must know about commands and effects, beyond the trait [`Decider`]: how to identify a command that
 //! panicked, which commands are new work, and what to count.
 
-use std::collections::BTreeMap;
-
+use rustc_hash::{FxBuildHasher, FxHashMap};
 use sha2::{Digest, Sha256};
 use tidemill_core::{
     Catalog, Decider, Partition, Rows,
@@ -118,7 +117,7 @@ pub fn digest_of(text: &str) -> Hash {
 #[derive(Debug)]
 pub struct Sequences {
     since: Timestamp,
-    commits: BTreeMap<ExecutionId, u32>,
+    commits: FxHashMap<ExecutionId, u32>,
 }
 
 /// Maximum number of executions in [`Sequences`]. Each needs 48 bytes, so a partition needs at most 5 MB.
@@ -131,7 +130,7 @@ impl Sequences {
     pub fn new(since: Timestamp) -> Self {
         Self {
             since,
-            commits: BTreeMap::new(),
+            commits: FxHashMap::default(),
         }
     }
 
@@ -287,14 +286,17 @@ impl Supervised for Partition {
             .with(&[&partition.to_string()])
             .add(started as u64);
         // An execution may change several times in one batch. Only its last state counts.
-        let mut changed = BTreeMap::new();
-        let mut granted = 0;
+        let mut changed = FxHashMap::with_capacity_and_hasher(effects.len(), FxBuildHasher);
+        let (mut granted, mut accepted) = (0, 0);
         for effect in effects {
             match effect {
                 PartitionEffect::Grant(_) => granted += 1,
                 PartitionEffect::Completed { status, .. } => {
                     let status = match status {
-                        CompletionStatus::Accepted => "accepted",
+                        CompletionStatus::Accepted => {
+                            accepted += 1;
+                            continue;
+                        }
                         CompletionStatus::Already => "already",
                         CompletionStatus::LeaseLost => "lease_lost",
                         CompletionStatus::Invalid(_) => "invalid",
@@ -325,9 +327,12 @@ impl Supervised for Partition {
             }
         }
         metrics.tasks_leased.add(granted);
+        if accepted > 0 {
+            metrics.tasks_completed.with(&["accepted"]).add(accepted);
+        }
         for (execution, state) in changed {
             if state.is_ended() {
-                metrics.executions_ended.with(&[&state.to_string()]).add(1);
+                metrics.executions_ended.with(&[state.as_str()]).add(1);
             }
             if let Some(commits) = sequences.changed(execution, state.is_ended()) {
                 metrics.commits_in_sequence.observe(f64::from(commits));
