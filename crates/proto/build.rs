@@ -30,6 +30,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             // Share payloads instead of copying them: the bytes of a message are a slice of the frame that it arrived
             // in.
             .bytes(".")
+            // A task has 700 bytes, and is moved about twenty times on its way through a gateway.
+            .boxed(".tidemill.peer.v1.SessionTask.task")
             // `src/lib.rs` has the debug output of these messages.
             .skip_debug([
                 ".tidemill.peer.v1.FinishAuthorizationRequest",

@@ -311,7 +311,9 @@ async fn write(
         let tasks = taken
             .iter()
             .filter(|event| matches!(event, GatewayEvent::Task(_)));
-        response.tasks.reserve(tasks.count());
+        let tasks = tasks.count();
+        response.tasks.reserve(tasks);
+        response.results.reserve(taken.len() - tasks);
         let mut batch = Batch::default();
         for event in taken.drain(..) {
             let bytes = add(node, event, &mut response);

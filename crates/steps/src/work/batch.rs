@@ -7,7 +7,7 @@ use prost::Message;
 /// A message accepts no further item when it has reached this size in bytes. A single item may be larger.
 const BYTES: usize = 1024 * 1024;
 /// Maximum number of items in one message.
-const ITEMS: usize = 512;
+pub(super) const ITEMS: usize = 512;
 
 /// How full a message is.
 #[derive(Default)]

@@ -57,16 +57,16 @@ pub(super) async fn next_message(
             match credentials(node, session.tenant, &connection, &task) {
                 Ok(credentials) => task.credentials = credentials,
                 Err(error) => {
-                    fail(node, hub, session, task, error).await;
+                    Box::pin(fail(node, hub, session, *task, error)).await;
                     continue;
                 }
             }
         }
         if let Err(error) = add_settings(node, session.tenant, &mut task) {
-            fail(node, hub, session, task, error).await;
+            Box::pin(fail(node, hub, session, *task, error)).await;
             continue;
         }
-        message.tasks.push(task);
+        message.tasks.push(*task);
         all_on_way.push(on_way);
     }
     Some((message, all_on_way))

@@ -13,7 +13,7 @@ use tidemill_core::command::EndedExecution;
 use tidemill_types::{ExecutionId, limits::WATCHERS_MAX};
 use tokio::sync::oneshot;
 
-type Waiting = HashMap<u64, oneshot::Sender<EndedExecution>>;
+type Waiting = HashMap<u64, oneshot::Sender<Box<EndedExecution>>>;
 
 /// The registered callers of one partition.
 #[derive(Default)]
@@ -48,13 +48,10 @@ impl ExpectedEnds {
     }
 
     /// Sends the results of ended executions to their callers.
-    pub(super) fn notify(&self, ended: Vec<EndedExecution>) {
-        if ended.is_empty() {
-            return;
-        }
-        let mut waiting = self.lock();
+    pub(super) fn notify(&self, ended: impl IntoIterator<Item = Box<EndedExecution>>) {
         for ended in ended {
-            if let Some(sender) = waiting.remove(&ended.execution.entropy()) {
+            let sender = self.lock().remove(&ended.execution.entropy());
+            if let Some(sender) = sender {
                 // The caller may have stopped waiting.
                 let _ = sender.send(ended);
             }
@@ -75,13 +72,13 @@ impl ExpectedEnds {
 /// The registration of a caller. Dropping it removes the caller.
 pub struct ExpectedEnd {
     entropy: u64,
-    receiver: oneshot::Receiver<EndedExecution>,
+    receiver: oneshot::Receiver<Box<EndedExecution>>,
     ends: Arc<ExpectedEnds>,
 }
 
 impl ExpectedEnd {
     /// Waits for the end of this execution. Returns `None` if the caller must read the result from rows.
-    pub async fn of(&mut self, execution: ExecutionId) -> Option<EndedExecution> {
+    pub async fn of(&mut self, execution: ExecutionId) -> Option<Box<EndedExecution>> {
         let ended = (&mut self.receiver).await.ok()?;
         (ended.execution == execution).then_some(ended)
     }
@@ -103,12 +100,12 @@ mod tests {
 
     use super::*;
 
-    fn ended(at_ms: i64, entropy: u64) -> EndedExecution {
-        EndedExecution {
+    fn ended(at_ms: i64, entropy: u64) -> Box<EndedExecution> {
+        Box::new(EndedExecution {
             execution: ExecutionId::new(at_ms, PartitionId(1), entropy),
             row: ExecutionRow::default(),
             output: Vec::new(),
-        }
+        })
     }
 
     #[tokio::test]

@@ -195,7 +195,7 @@ fn step(received: ReceivedTask) -> Option<ServedStep> {
     } = received;
     Some(ServedStep {
         id: task.id.parse().ok()?,
-        task,
+        task: *task,
         connection,
         served: served.unwrap_or_default(),
     })

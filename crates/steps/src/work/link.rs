@@ -43,7 +43,7 @@ use tonic::Status;
 
 use super::{
     attach,
-    batch::{Batch, Size as _},
+    batch::{self, Batch, Size as _},
     hub::Hub,
     session::{ReceivedTask, Session},
     translate,
@@ -428,6 +428,8 @@ impl Link {
         }
         // A completion must not overtake earlier messages about its session.
         if state.unsent.is_empty() {
+            let waiting = state.completions.len();
+            request.completions.reserve(waiting.min(batch::ITEMS));
             while let Some(next) = state.completions.front() {
                 if !batch.admits(next.completion.encoded_len()) {
                     break;

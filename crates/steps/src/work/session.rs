@@ -33,7 +33,7 @@ const SPARE_ITEMS: usize = 64;
 
 /// A task from a partition's leader, with the size that the leader counts for it.
 pub(super) struct ReceivedTask {
-    pub task: Task,
+    pub task: Box<Task>,
     /// Name of the flow node's connection. Empty if it has none.
     pub connection: String,
     /// Only in tasks for the worker inside this node.

@@ -217,7 +217,7 @@ impl EffectSink<PartitionEffect> for PartitionSink {
                     changed.push((execution, changes));
                 }
                 PartitionEffect::Call(message) => self.courier.send(*message),
-                PartitionEffect::Ended(ended) => ended_executions.push(*ended),
+                PartitionEffect::Ended(ended) => ended_executions.push(ended),
                 PartitionEffect::EndUntold { execution } => {
                     self.expected.forget(execution);
                 }

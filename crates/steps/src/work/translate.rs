@@ -48,7 +48,7 @@ pub(super) fn session_task(node: &crate::Node, mut grant: TaskGrant) -> SessionT
         bytes: grant.bytes,
         connection: String::from(&*grant.connection),
         served,
-        task: Some(task(grant, address.unwrap_or_default())),
+        task: Some(Box::new(task(grant, address.unwrap_or_default()))),
     }
 }
 

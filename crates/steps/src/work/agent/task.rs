@@ -43,12 +43,13 @@ impl Line {
 
     pub(super) async fn prepare(&self, received: ReceivedTask) -> Prepared {
         let ReceivedTask {
-            mut task,
+            task,
             connection: name,
             served,
             on_way,
             ..
         } = received;
+        let mut task = *task;
         if task.component == python::COMPONENT {
             return self.prepare_code(task, &name, on_way).await;
         }

@@ -45,12 +45,19 @@ impl Link {
     /// Waits for room in the queue. Returns `None` if there is none, and the partition is down.
     pub(super) async fn room_for(&self, party: Party, bytes: usize) -> Option<Share<Party>> {
         let units = bytes.div_ceil(ROOM_UNIT_BYTES).max(1);
-        let is_down = async { self.down.subscribe().wait_for(|down| *down).await.is_ok() };
-        tokio::select! {
-            biased;
-            room = self.room.take_many(party, units) => Some(room),
-            _ = is_down => None,
+        if let Some(room) = self.room.try_take_many(party.clone(), units) {
+            return Some(room);
         }
+        // Boxed, because each completion would copy this large future several times.
+        Box::pin(async {
+            let mut down = self.down.subscribe();
+            tokio::select! {
+                biased;
+                room = self.room.take_many(party, units) => Some(room),
+                _ = down.wait_for(|down| *down) => None,
+            }
+        })
+        .await
     }
 
     /// Remembers that a completion had no room.

@@ -19,7 +19,7 @@ fn task(id: &str) -> ReceivedTask {
         ..Task::default()
     };
     ReceivedTask {
-        task,
+        task: Box::new(task),
         connection: String::new(),
         served: None,
         bytes: 10,
