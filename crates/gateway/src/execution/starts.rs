@@ -3,7 +3,7 @@
 //! A stream has no task and no queue of its own: all work happens when the server polls the stream for answers.
 //! Results that are ready at the same time share a message.
 
-use std::{cell::Cell, future::Future, sync::Arc, task::Poll, time::Duration};
+use std::{cell::Cell, future::Future, pin::pin, sync::Arc, task::Poll, time::Duration};
 
 use axum::http::HeaderMap;
 use futures::{
@@ -115,7 +115,7 @@ fn serve(
             while answer_bytes < STARTS_ANSWER_BYTES
                 && let Poll::Ready(Some(one)) = under_way.poll_next_unpin(context)
             {
-                let (answer, flow, bytes): (NumberedAnswer, String, usize) = one;
+                let (answer, flow, bytes): (Box<NumberedAnswer>, String, usize) = one;
                 bytes_under_way -= bytes;
                 if let Some(Outcome::Error(error)) = &answer.outcome
                     && error.code == i32::from(Code::ResourceExhausted)
@@ -125,7 +125,7 @@ fn serve(
                     rejections.note(&caller.scope, flow, error.clone(), now);
                 }
                 answer_bytes += answer.encoded_len();
-                answers.push(answer);
+                answers.push(*answer);
             }
             if message.len() == 0 {
                 // An idle stream must not keep the list.
@@ -210,34 +210,33 @@ async fn run_start(
     caller: Arc<Caller>,
     start: NumberedStart,
     bytes: usize,
-) -> (NumberedAnswer, String, usize) {
+) -> (Box<NumberedAnswer>, String, usize) {
     let begun = Instant::now();
     let mut request = start.request.unwrap_or_default();
     let flow = request.flow.clone();
     let span = request_span(RPC, &HeaderMap::new());
-    let serve = async {
+    // Pinned here, because each wrapper would copy this large future.
+    let serve = pin!(async {
         // The headers belong to the whole stream. The trace context of a start is in its request.
         let received = request.receive(&MetadataMap::new(), caller.origin);
         let result = match received {
             Ok(()) => answer(&caller, request).await,
             Err(error) => Err(error.into()),
         };
-        (result, ANSWERED_BY.with(Cell::take))
-    };
+        let node = &caller.gateway.node;
+        let code = result.as_ref().map_or_else(Status::code, |_| Code::Ok);
+        node.metrics.requested(RPC, code, begun);
+        Box::new(NumberedAnswer {
+            number: start.number,
+            outcome: Some(outcome(result)),
+            leader: (ANSWERED_BY.with(Cell::take))
+                .and_then(|leader| node.replica.member(leader))
+                .map(|member| member.grpc)
+                .unwrap_or_default(),
+        })
+    });
     let scoped = ANSWERED_BY.scope(Cell::new(None), serve);
-    let (result, answered_by) = scoped.instrument(span).await;
-    let node = &caller.gateway.node;
-    let code = result.as_ref().map_or_else(Status::code, |_| Code::Ok);
-    node.metrics.requested(RPC, code, begun);
-    let answer = NumberedAnswer {
-        number: start.number,
-        outcome: Some(outcome(result)),
-        leader: answered_by
-            .and_then(|leader| node.replica.member(leader))
-            .map(|member| member.grpc)
-            .unwrap_or_default(),
-    };
-    (answer, flow, bytes)
+    (scoped.instrument(span).await, flow, bytes)
 }
 
 fn outcome(result: Result<StartExecutionResponse, Status>) -> Outcome {
