@@ -117,7 +117,8 @@ impl Client {
             .await?;
         if !ran.ended {
             let left = at_most.saturating_sub(begun.elapsed());
-            let waited = self.wait(&ran.execution_id, left).await;
+            // Boxed, because short executions do not need this large future.
+            let waited = Box::pin(self.wait(&ran.execution_id, left)).await;
             // The wait's own error would say that nothing has happened, and the caller would start a second execution.
             let waited = waited.map_err(|error| ClientError {
                 kind: ErrorKind::Unknown,

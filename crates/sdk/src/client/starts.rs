@@ -99,7 +99,8 @@ impl Starts {
                 Err(request) => request,
             };
         }
-        unary(channel, Request::new(request)).await
+        // Boxed, because each start would copy this large future several times.
+        Box::pin(unary(channel, Request::new(request))).await
     }
 
     /// Queues a start for the stream. Returns the request if too many starts are pending.
@@ -350,6 +351,20 @@ mod tests {
             answers,
             refused: Vec::new(),
         }
+    }
+
+    #[tokio::test]
+    async fn future_of_a_start_has_no_room_for_a_separate_call() {
+        let client = crate::Client::builder(["http://127.0.0.1:1"]).lazy();
+        let node = client.expect("a client").node();
+        let separate = unary(
+            node.channel.clone(),
+            Request::new(StartExecutionRequest::default()),
+        );
+        let start = node
+            .starts
+            .start(node.channel, StartExecutionRequest::default());
+        assert!(size_of_val(&start) < size_of_val(&separate));
     }
 
     #[tokio::test]
