@@ -149,6 +149,15 @@ impl Partition {
         Ok(())
     }
 
+    fn schedule_control(
+        &self,
+        flow: FlowId,
+        rows: &dyn Rows,
+    ) -> Result<ScheduleControlRow, Damage> {
+        let row = self.writes.read(rows, &schedule_control_key(flow))?;
+        Ok(row.unwrap_or_default())
+    }
+
     /// Sets the execution that one schedule of a flow leaves to the next one. Returns the row as it was before.
     fn swap_last_execution(
         &mut self,
@@ -156,14 +165,14 @@ impl Partition {
         last_execution: Option<ExecutionId>,
         rows: &dyn Rows,
     ) -> Result<ScheduleControlRow, Damage> {
-        let key = schedule_control_key(flow);
-        let before: ScheduleControlRow = self.writes.read(rows, &key)?.unwrap_or_default();
+        let before = self.schedule_control(flow, rows)?;
         if before.last_execution != last_execution {
             let after = ScheduleControlRow {
                 last_execution,
                 ..before.clone()
             };
-            self.writes.put(key, after.to_bytes());
+            self.writes
+                .put(schedule_control_key(flow), after.to_bytes());
         }
         Ok(before)
     }

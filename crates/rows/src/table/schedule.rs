@@ -76,7 +76,7 @@ stored! {
 }
 
 stored! {
-    /// The pause of a flow's schedule. This row remains when the flow is stopped, unlike the [`ScheduleRow`].
+    /// The state of a flow's schedule that remains when the flow is stopped, unlike the [`ScheduleRow`].
     pub struct ScheduleControlRow {
         /// When the schedule was paused; `None` if it is not.
         paused_at: Option<Timestamp> = 1,
@@ -86,6 +86,8 @@ stored! {
         requests: Vec<ScheduleRequest> = 3,
         /// The last execution of a disarmed schedule, for `overlap` of the next one. Older releases ignore or drop it.
         last_execution: Option<ExecutionId> = 4,
+        /// Ledger rows before this time may have been deleted. If an older leader drops it, the next deletion sets it again.
+        forgotten_to: Option<Timestamp> = 5,
     }
 }
 

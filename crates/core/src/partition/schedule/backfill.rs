@@ -74,7 +74,7 @@ impl Partition {
             )
             .into());
         }
-        let kept_from = self.jumps.ago(now, self.config.ledger_kept_ms);
+        let kept_from = self.ledger_kept_from(flow, rows)?;
         if command.only_missed && command.from < kept_from {
             return Err(Rejection::invalid(
                 "from",

@@ -8,10 +8,7 @@
 use tidemill_rows::{
     Stored,
     journal::{NewRecord, kind},
-    table::{
-        ScheduleChange, ScheduleControlRow, ScheduleRequest, ScheduleRow, schedule_control_key,
-        schedule_key,
-    },
+    table::{ScheduleChange, ScheduleRequest, ScheduleRow, schedule_control_key, schedule_key},
 };
 use tidemill_types::{FlowId, limits::SCHEDULE_REQUESTS_KEPT_MAX};
 
@@ -43,11 +40,7 @@ impl Partition {
         if self.flow_seen_by(&command.scope, flow, rows)?.is_none() {
             return Err(Rejection::FlowNotActive(flow).into());
         }
-        let key = schedule_control_key(flow);
-        let mut control = self
-            .writes
-            .read::<ScheduleControlRow>(rows, &key)?
-            .unwrap_or_default();
+        let control = self.schedule_control(flow, rows)?;
         let known = control
             .requests
             .iter()
@@ -62,6 +55,8 @@ impl Partition {
         }
         self.require_schedule(flow, rows)?;
         self.settle_schedule(flow, rows)?;
+        // That may have trimmed the ledger, which changes this row.
+        let mut control = self.schedule_control(flow, rows)?;
         let Some(mut row) = self.writes.read::<ScheduleRow>(rows, &schedule_key(flow))? else {
             return Err(Damage::Missing(format!("the schedule of {flow}")).into());
         };
@@ -101,7 +96,8 @@ impl Partition {
         if control.requests.len() > SCHEDULE_REQUESTS_KEPT_MAX {
             control.requests.remove(0);
         }
-        self.writes.put(key, control.to_bytes());
+        self.writes
+            .put(schedule_control_key(flow), control.to_bytes());
         Ok(PartitionReply::Done { changed })
     }
 }

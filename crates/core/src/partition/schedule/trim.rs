@@ -2,8 +2,12 @@
 //! The journal keeps its records of these occurrences.
 
 use tidemill_rows::{
+    Stored as _,
     journal::{NewRecord, kind},
-    table::{BackfillState, ScheduleRow, occurrence_key, occurrence_of_key, occurrences_prefix},
+    table::{
+        BackfillState, ScheduleRow, occurrence_key, occurrence_of_key, occurrences_prefix,
+        schedule_control_key,
+    },
 };
 use tidemill_types::{FlowId, Timestamp, limits::LEDGER_ROWS_TRIMMED_PER_TURN_MAX};
 
@@ -16,6 +20,19 @@ use crate::{
 const TRIM_INTERVAL_MS: u64 = 60 * 60 * 1_000;
 
 impl Partition {
+    /// Returns the time from which the ledger is complete. The retention alone does not tell, because it may have been raised.
+    pub(super) fn ledger_kept_from(
+        &self,
+        flow: FlowId,
+        rows: &dyn Rows,
+    ) -> Result<Timestamp, Damage> {
+        let kept_from = self
+            .jumps
+            .ago(self.writes.now(), self.config.ledger_kept_ms);
+        let forgotten_to = self.schedule_control(flow, rows)?.forgotten_to;
+        Ok(forgotten_to.map_or(kept_from, |to| to.max(kept_from)))
+    }
+
     /// Deletes some of the expired ledger rows, if the last check is long enough ago.
     /// This runs when an occurrence is decided, because a schedule without occurrences gets no new rows either.
     pub(super) fn trim_ledger(
@@ -49,9 +66,16 @@ impl Partition {
             .writes
             .scan(rows, &from, &to, LEDGER_ROWS_TRIMMED_PER_TURN_MAX)?;
         let gone = old.len();
+        let last = old.last().and_then(|(key, _)| occurrence_of_key(key));
+        if let Some((last, _)) = last {
+            let mut control = self.schedule_control(flow, rows)?;
+            control.forgotten_to = control.forgotten_to.max(Some(last.plus_millis(1)));
+            self.writes
+                .put(schedule_control_key(flow), control.to_bytes());
+        }
         // A backfill may still add rows of earlier occurrences.
         if !row.backfilling {
-            row.trimmed_to = match old.last().and_then(|(key, _)| occurrence_of_key(key)) {
+            row.trimmed_to = match last {
                 Some((last, _)) if gone == LEDGER_ROWS_TRIMMED_PER_TURN_MAX => last,
                 _ => row.trimmed_to.max(before),
             };

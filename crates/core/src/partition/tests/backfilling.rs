@@ -91,6 +91,39 @@ fn occurrences_that_the_ledger_has_forgotten_do_not_count_as_missed() {
 }
 
 #[test]
+fn forgotten_occurrences_do_not_count_as_missed_after_the_retention_was_raised() {
+    for is_trimmed_by_pause in [false, true] {
+        let mut bench = Bench::with_config(PartitionConfig {
+            ledger_kept_ms: 5_000,
+            ..PartitionConfig::default()
+        });
+        let flow = bench.arm(&every_second(""));
+        bench.advance_seconds(3);
+        // The ledger is trimmed once an hour.
+        bench.now = bench.now.plus_millis(3_600_000);
+        if is_trimmed_by_pause {
+            let paused = bench.change(flow, ScheduleChange::Pause, "p1");
+            paused.expect("it pauses");
+        } else {
+            bench.advance_seconds(30);
+        }
+        assert_eq!(bench.started_before(flow, 4), []);
+        bench.config.ledger_kept_ms = u64::MAX;
+        bench.fail_over();
+        // Another schedule gets a new row.
+        bench.arm_version(flow, 2, &every_second(", overlap: skip"));
+        let command = bench.missed_command(flow, (3, 4));
+        match bench.ask(PartitionCommand::Backfill(command)) {
+            Err(Rejection::Invalid { reason, .. }) => {
+                assert!(reason.contains("ledger"), "{reason}")
+            }
+            other => panic!("{other:?}"),
+        }
+        bench.backfilled(bench.missed_command(flow, (3_600, 3_602)));
+    }
+}
+
+#[test]
 fn ledger_keeps_the_rows_that_a_slow_backfill_has_not_reached() {
     let mut bench = Bench::with_config(PartitionConfig {
         ledger_kept_ms: 5_000,
