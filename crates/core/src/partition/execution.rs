@@ -179,6 +179,9 @@ impl Execution {
 
     /// Returns a flow node that may have got items from `new`, by itself or from a called flow. No other execution gets them.
     pub fn source_of_new_items(&self) -> Option<&PlanNode> {
+        if self.row.serves_trial() {
+            return None;
+        }
         let own = if self.is_outline {
             self.plan.nodes.iter().find(|node| node.keeps_place)
         } else {

@@ -314,6 +314,15 @@ impl Bench {
         }
     }
 
+    fn cancel_by_hand(&mut self, execution: ExecutionId) {
+        self.send(PartitionCommand::Cancel(CancelExecution {
+            scope: Scope::open(),
+            execution,
+            reason: String::new(),
+            request_id: "cancel".into(),
+        }));
+    }
+
     /// Returns the oldest task that no test has taken yet.
     fn take(&mut self) -> TaskGrant {
         assert!(!self.grants.is_empty(), "no task was sent");

@@ -143,6 +143,8 @@ stored! {
         key_seed: Option<Hash> = 7,
         /// Whether somebody else has redriven the execution in this round, so that the caller may not know its error.
         was_redriven: bool = 8,
+        /// Whether the output goes to a trial, directly or through other callers. An older leader ignores or drops it.
+        returns_to_trial: bool = 9,
     }
 }
 

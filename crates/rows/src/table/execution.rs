@@ -202,6 +202,14 @@ impl ExecutionRow {
     pub const fn is_trial(&self) -> bool {
         matches!(self.trigger, ExecutionTrigger::Trial)
     }
+
+    /// Returns whether the execution is a trial, or returns its output to one. It must not change the states of flow nodes: they
+    /// may say which data was handled, and real executions must still handle it.
+    #[must_use]
+    pub fn serves_trial(&self) -> bool {
+        let parent = self.parent.as_ref();
+        self.is_trial() || parent.is_some_and(|parent| parent.returns_to_trial)
+    }
 }
 
 /// Returns the key of an execution.

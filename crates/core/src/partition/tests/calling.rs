@@ -3,6 +3,7 @@
 mod accounts;
 mod each;
 mod seeds;
+mod trials;
 
 use tidemill_rows::table::{CallKind, CallMessage};
 use tidemill_types::limits::{CALL_DEPTH_MAX, CALLS_UNANSWERED_BYTES_MAX, CALLS_UNANSWERED_MAX};
@@ -163,17 +164,6 @@ impl Pair {
             );
             assert_eq!(bench.partition.outbox.next_due(bench.now), None);
         }
-    }
-}
-
-impl Bench {
-    pub(super) fn cancel_by_hand(&mut self, execution: ExecutionId) {
-        self.send(PartitionCommand::Cancel(CancelExecution {
-            scope: Scope::open(),
-            execution,
-            reason: String::new(),
-            request_id: "cancel".into(),
-        }));
     }
 }
 
