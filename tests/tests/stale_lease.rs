@@ -1,7 +1,10 @@
 //! A worker completes a task after its lease has expired and another worker has received the step. The late completion
-//! must get the result `LEASE_LOST` and change nothing.
+//! must get the result `LEASE_LOST` and change nothing. A task that no worker has received must not wait for its lease.
+
+use std::{cell::Cell, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
+use rustix::process::Signal;
 use tidemill_sdk::api::{
     Completion, CompletionResult, CompletionStatus, ComponentFunction, Hello, Message,
     OutputMessage, PollTasksRequest, StartExecutionRequest, Success, Task, WaitExecutionRequest,
@@ -130,4 +133,63 @@ async fn completion_changes_nothing_when_the_lease_has_expired() -> Result<()> {
         );
     }
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tasks_do_not_wait_for_their_leases_when_the_leader_pauses_and_stays_leader() -> Result<()>
+{
+    const TASKS: usize = 20;
+    const DELAYED: &str = "name: one
+graph:
+  nodes:
+    - {id: wait, componentId: wait, function: delay, fields: {duration: 2s}}
+    - {id: a, componentId: shop, function: buy}
+  edges: [{source: wait, target: a}]";
+    let settings = "[raft]\nelection_min = \"10s\"\nelection_max = \"12s\"";
+    let cluster = Cluster::builder(3)
+        .partitions(1)
+        .settings(settings)
+        .start()
+        .await?;
+    let client = cluster.client().await?;
+    client.apply_and_start(DELAYED).await?;
+    for _ in 0..TASKS {
+        let request = StartExecutionRequest {
+            flow: "one".into(),
+            ..StartExecutionRequest::default()
+        };
+        client.start_execution(request).await?;
+    }
+    let leader = cluster.leader_of(1).await?;
+    let workers = WorkerServiceClient::connect(cluster.node(leader % 3 + 1).endpoint()).await?;
+    let poll = async |max_tasks| {
+        let request = PollTasksRequest {
+            hello: Some(Hello {
+                lease_ms: 600_000,
+                ..hello("tester")
+            }),
+            max_tasks,
+            wait_ms: 2_000,
+            ..PollTasksRequest::default()
+        };
+        let answer = workers.clone().poll_tasks(request).await;
+        answer.map_or(0, |answer| answer.into_inner().tasks.len())
+    };
+    // The steps become due during the pause. The leader then leases them to polls that have ended, before it notices
+    // that the gateway has closed the connection.
+    let pause = async {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        cluster.node(leader).signal(Signal::STOP)
+    };
+    let polls = futures::future::join_all((0..TASKS).map(|_| poll(1)));
+    let (early, paused) = tokio::join!(polls, pause);
+    paused?;
+    cluster.node(leader).signal(Signal::CONT)?;
+    let received = Cell::new(early.into_iter().sum::<usize>());
+    until("all tasks", async || {
+        let more = poll(100).await;
+        received.set(received.get() + more);
+        (received.get() == TASKS).then_some(())
+    })
+    .await
 }

@@ -4,6 +4,7 @@
 //! delays workers that send completions. When the leader changes, completions without an answer get the answer `RETRY`,
 //! because their outcome is not known. Then all sessions are sent to the new leader.
 
+mod give_back;
 mod outage;
 
 use std::{
@@ -41,6 +42,7 @@ use tokio::{
 use tokio_stream::{Stream, StreamExt as _, wrappers::ReceiverStream};
 use tonic::Status;
 
+use self::give_back::gone;
 use super::{
     attach,
     batch::{self, Batch, Size as _},
@@ -78,6 +80,8 @@ struct Unanswered {
     session: u64,
     /// Why the completion is invalid. The leader received a failure of the step instead.
     invalid: Option<String>,
+    /// The description of an ended session whose arrival this marker confirms.
+    given_back: Option<Box<PeerSession>>,
 }
 
 struct State {
@@ -86,6 +90,8 @@ struct State {
     unsent: BTreeSet<u64>,
     /// Sessions that the present leader knows from this stream.
     known: HashSet<u64>,
+    /// Sessions that were sent on an earlier stream. They may have leases, although they are not `known`.
+    known_before: HashSet<u64>,
     gone: Vec<u64>,
     /// The last descriptions of ended sessions. They let the leader free the leases of tasks that were never sent.
     given_back: VecDeque<PeerSession>,
@@ -125,6 +131,7 @@ impl Link {
             sessions: HashMap::new(),
             unsent: BTreeSet::new(),
             known: HashSet::new(),
+            known_before: HashSet::new(),
             gone: Vec::new(),
             given_back: VecDeque::new(),
             completions: VecDeque::new(),
@@ -163,26 +170,12 @@ impl Link {
         self.news.notify_one();
     }
 
-    /// Ends a session, and lets the leader free all of its leases as not begun, except those of the tasks in `holds`.
-    pub fn give_back(&self, session: &Session, holds: Vec<String>) {
-        let mut state = self.lock();
-        state.sessions.remove(&session.id);
-        if state.known.remove(&session.id) {
-            state.gone.push(session.id);
-            let mut last = session.to_peer(self.index(), true);
-            // The worker has gone, so this description must restore no leases.
-            (last.limit, last.first_number, last.holds) = (0, 0, holds);
-            // A description names at least one function, but the leader needs no others here.
-            last.serves.truncate(1);
-            state.given_back.push_back(last);
-        }
-    }
-
     pub fn close(&self, session: u64) {
         let mut state = self.lock();
         state.sessions.remove(&session);
         state.unsent.remove(&session);
         state.dropped.remove(&session);
+        state.known_before.remove(&session);
         if state.known.remove(&session) {
             state.gone.push(session);
         }
@@ -248,26 +241,27 @@ impl Link {
 
     /// Queues a marker, which is a completion of a task that does not exist. Returns the id of that task.
     pub async fn send_marker(&self, session: &Session) -> String {
-        let number = {
-            let mut state = self.lock();
-            state.last_marker += 1;
-            state.last_marker
-        };
+        let marker = self.new_marker(&mut self.lock());
+        let task = marker.task_id.clone();
+        self.complete(session.tenant, session.id, marker).await;
+        task
+    }
+
+    fn new_marker(&self, state: &mut State) -> Completion {
+        state.last_marker += 1;
         // An execution of 1970 and attempt 0. No real task has such an id.
         let task = TaskId {
             step: StepId {
-                execution: ExecutionId::new(0, self.partition, number),
+                execution: ExecutionId::new(0, self.partition, state.last_marker),
                 step: 0,
             },
             attempt: 0,
         };
-        let completion = Completion {
+        Completion {
             task_id: task.to_string(),
             outcome: Some(completion::Outcome::Error(StepError::default())),
             ..Completion::default()
-        };
-        self.complete(session.tenant, session.id, completion).await;
-        task.to_string()
+        }
     }
 
     /// Queues a renewal from a worker. `tenant` is that of the task. Waits only for room.
@@ -397,22 +391,10 @@ impl Link {
             state.window.report(&mut request);
         }
         let mut batch = Batch::default();
-        let gone = |id| PeerSession {
-            id,
-            gone: true,
-            ..PeerSession::default()
-        };
         let ended = std::mem::take(&mut state.gone);
         request.sessions.extend(ended.into_iter().map(gone));
         // The session must be gone before the leader reads its new description.
-        while let Some(given_back) = state.given_back.front() {
-            if !batch.admits(given_back.encoded_len()) {
-                break;
-            }
-            let id = given_back.id;
-            request.sessions.extend(state.given_back.pop_front());
-            request.sessions.push(gone(id));
-        }
+        self.send_given_back(state, &mut batch, &mut request);
         while let Some(id) = state.unsent.first().copied() {
             let Some(session) = state.sessions.get(&id) else {
                 state.unsent.remove(&id);
@@ -441,6 +423,7 @@ impl Link {
                     let unanswered = Unanswered {
                         session: next.completion.session,
                         invalid: next.invalid,
+                        given_back: None,
                     };
                     state
                         .unanswered
@@ -556,11 +539,7 @@ impl Link {
     fn detached(&self, hub: &Hub) {
         let (unanswered, sessions) = {
             let mut state = self.lock();
-            state.known.clear();
-            state.gone.clear();
-            state.given_back.clear();
-            let unanswered = std::mem::take(&mut state.unanswered);
-            (unanswered, state.sessions.clone())
+            (state.end_stream(), state.sessions.clone())
         };
         for (task_id, unanswered) in unanswered {
             if let Some(session) = sessions.get(&unanswered.session) {

@@ -2,7 +2,7 @@
 //!
 //! Before the call ends, it sets its limits back to 0 and sends a marker to the leaders. When a leader answers the
 //! marker, all tasks that it has leased before have arrived. If the call ends before that answer, it asks the leader to
-//! free the leases of all tasks that the worker does not get. If the stream to that leader breaks, these leases expire.
+//! free the leases of all tasks that the worker does not get.
 //!
 //! If the call ends without an answer, because the client has gone or its token was revoked, the leaders free the leases at
 //! once: nobody has seen these tasks.
@@ -42,6 +42,8 @@ struct Poll<'a> {
     on_way: Vec<OnWay>,
     /// Number of turns whose leaders have not confirmed that they lease no more tasks.
     open_turns: usize,
+    /// A stream to a leader has broken before it answered one of the latest markers.
+    has_lost_marker: bool,
 }
 
 impl WorkerGateway {
@@ -97,6 +99,7 @@ async fn poll(
         answer: PollTasksResponse::default(),
         on_way: Vec::new(),
         open_turns: 0,
+        has_lost_marker: false,
     };
     *poll.connected.has_delivered.get_mut() = false;
     // Tasks of other partitions do not wait for an answer that cannot come.
@@ -163,9 +166,13 @@ impl Poll<'_> {
             {
                 self.on_way.extend(on_way);
                 for result in news.results {
-                    let is_own = missing.remove(&result.task_id);
+                    if !missing.remove(&result.task_id) {
+                        continue;
+                    }
                     // Answers to markers are not for the client.
-                    if is_own && !result.task_id.ends_with("/0") {
+                    if result.task_id.ends_with("/0") {
+                        self.has_lost_marker |= result.status() == CompletionStatus::Retry;
+                    } else {
                         self.answer.results.push(result);
                     }
                 }
@@ -230,6 +237,7 @@ impl Poll<'_> {
             let session = &self.connected.session;
             markers.insert(self.hub.send_marker(session, *partition).await);
         }
-        self.results(markers, MARKER_WAIT).await.is_empty()
+        self.has_lost_marker = false;
+        self.results(markers, MARKER_WAIT).await.is_empty() && !self.has_lost_marker
     }
 }

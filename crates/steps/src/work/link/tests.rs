@@ -220,3 +220,37 @@ async fn leader_frees_the_leases_of_a_worker_that_has_received_nothing() {
     assert_eq!(again.serves.len(), 1);
     assert!(link.next_request().is_none());
 }
+
+#[test]
+fn tasks_are_given_back_on_each_stream_until_the_leader_answers() {
+    for breaks_first in [false, true] {
+        let (link, session) = (link(), Arc::new(session(1)));
+        link.open(&session);
+        link.next_request().expect("its description");
+        if breaks_first {
+            link.lock().end_stream();
+        }
+        link.give_back(&session, vec![task(7)]);
+        link.close(session.id);
+        let mut marker = String::new();
+        for _ in 0..2 {
+            link.lock().end_stream();
+            let mut request = link.next_request().expect("a request");
+            let [last, end] = &request.sessions[..] else {
+                panic!("{request:?}");
+            };
+            assert!(last.holds == [task(7)] && end.gone);
+            marker = request
+                .completions
+                .remove(0)
+                .completion
+                .expect("a marker")
+                .task_id;
+        }
+        // `take` does this when the answer arrives.
+        link.lock().unanswered.remove(&marker);
+        link.lock().end_stream();
+        assert!(link.next_request().is_none());
+        assert!(link.lock().known_before.is_empty());
+    }
+}
