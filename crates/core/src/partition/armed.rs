@@ -140,12 +140,14 @@ impl Partition {
             .read::<PlanVersionRow>(rows, &plan_version_key(id, version))?
             .ok_or_else(|| Damage::Missing(format!("version {version} of {id}")))?;
         let environment = self.environment_of(id, rows)?;
+        // A failure costs time too, and each execution of the version repeats it.
+        self.spend(fuel_of_bytes(row.document.len()));
         let plan = compile(&row.document, &environment).map_err(|reason| Damage::Plan {
             flow: id,
             version,
             reason,
         })?;
-        self.spend(fuel_of_bytes(row.document.len() + plan.expression_bytes));
+        self.spend(fuel_of_bytes(plan.expression_bytes));
         Ok(self.plans.insert(id, version, plan, &row.document))
     }
 

@@ -108,6 +108,11 @@ impl Partition {
         rows: &dyn Rows,
     ) -> Result<(), Damage> {
         let culprit = Culprit::Execution(step.execution);
+        if matches!(damage, Damage::Plan { .. }) && self.aside.culprits.len() >= SET_ASIDE_MAX {
+            // One flow may have any number of executions. They need no rows: each leader of this build fails in the same way.
+            self.skip_from_now_on(culprit);
+            return Ok(());
+        }
         match self.set_aside(culprit, &damage.to_string(), rows)? {
             true => Ok(()),
             false => Err(damage),

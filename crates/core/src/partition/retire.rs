@@ -119,10 +119,24 @@ impl Partition {
         if skipped_ms == 0 {
             return Ok(None);
         }
-        let plan = self.plan(row.flow, row.version, rows)?;
-        let retention_ms = plan.retention_ms.unwrap_or(self.config.retention_ms);
+        let retention_ms = self
+            .retention_ms(row, rows)?
+            .unwrap_or(self.config.retention_ms);
         let due = ended_at.plus_millis(retention_ms.saturating_add(skipped_ms));
         Ok((due > self.writes.now()).then_some(due))
+    }
+
+    /// Returns for how long an execution is kept. `None` if its version no longer compiles: to fail here would cost two
+    /// epochs for each of its executions.
+    pub(super) fn retention_ms(
+        &mut self,
+        row: &ExecutionRow,
+        rows: &dyn Rows,
+    ) -> Result<Option<u64>, Damage> {
+        match self.plan(row.flow, row.version, rows) {
+            Err(Damage::Plan { .. }) => Ok(None),
+            plan => Ok(Some(plan?.retention_ms.unwrap_or(self.config.retention_ms))),
+        }
     }
 
     pub(super) fn retire_later(&mut self, id: ExecutionId, mut row: ExecutionRow, due: Timestamp) {

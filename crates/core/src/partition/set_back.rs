@@ -119,8 +119,9 @@ impl Partition {
                 let Some(row) = row.filter(|row| row.retire_at == Some(timer.due)) else {
                     return Ok(());
                 };
-                let plan = self.plan(row.flow, row.version, rows)?;
-                let retention_ms = plan.retention_ms.unwrap_or(self.config.retention_ms);
+                let Some(retention_ms) = self.retention_ms(&row, rows)? else {
+                    return Ok(());
+                };
                 let last = now.plus_millis(retention_ms);
                 if timer.due > last {
                     // The row in memory may have changes that are not written yet.

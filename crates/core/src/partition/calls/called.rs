@@ -224,6 +224,10 @@ impl Partition {
     ) -> Result<Option<PartitionReply>, Damage> {
         let rejection = match reply {
             Some(Ok(reply)) => return Ok(Some(reply)),
+            // Without an answer, the caller would wait for ever.
+            Some(Err(DecideError::Damaged(damage @ Damage::Plan { .. }))) => {
+                Some(Rejection::Damaged(damage.to_string()))
+            }
             Some(Err(error)) => Some(error.rejection()?),
             None => None,
         };

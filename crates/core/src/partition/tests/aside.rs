@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use tidemill_rows::{
     Key,
-    table::{QuarantineRow, plan_version_key, step_key},
+    table::{PlanVersionRow, QuarantineRow, plan_version_key, step_key},
 };
 use tidemill_types::limits::{PANICS_BEFORE_QUARANTINE, SET_ASIDE_MAX};
 
@@ -54,6 +54,17 @@ impl Bench {
 
     fn damage(&mut self, key: Key) {
         let value = Bytes::from_static(b"\xff\xff");
+        self.rows.apply(&[Mutation::Put { key, value }]);
+        self.fail_over();
+    }
+
+    /// Replaces the first version of a flow with a document that does not compile, as after a release with a new rule.
+    pub(super) fn outdate(&mut self, flow: FlowId) {
+        let row = PlanVersionRow {
+            document: "{}".into(),
+            ..PlanVersionRow::default()
+        };
+        let (key, value) = (plan_version_key(flow, 1), row.to_bytes());
         self.rows.apply(&[Mutation::Put { key, value }]);
         self.fail_over();
     }
@@ -252,4 +263,45 @@ fn partition_stops_if_too_much_is_damaged() {
     let tick = bench.partition.tick(due, &bench.rows);
     assert!(matches!(tick, Err(Damage::Row(_))), "{tick:?}");
     assert_eq!(bench.partition.culprit(&bench.rows), None);
+}
+
+#[test]
+fn flow_that_no_longer_compiles_stops_no_partition_with_its_many_executions() {
+    let mut bench = Bench::new();
+    let flows = [WAITS; 2].map(|document| bench.arm(document));
+    let [broken, other] = flows.map(|flow| bench.start(flow, json!(1)));
+    bench.outdate(flows[0]);
+    for number in 0..SET_ASIDE_MAX as u64 {
+        let earlier = ExecutionId::new(0, HOME, number);
+        bench.partition.leave_alone(Culprit::Execution(earlier));
+    }
+    bench.advance(2_000);
+    assert_eq!(bench.state(other), ExecutionState::Succeeded);
+    assert_eq!(bench.state(broken), ExecutionState::Running);
+
+    // Its timer has stayed, so it continues when its version compiles again.
+    let document = bench.rows.get(&plan_version_key(flows[1], 1));
+    bench.rows.apply(&[Mutation::Put {
+        key: plan_version_key(flows[0], 1),
+        value: document.expect("rows").expect("a version"),
+    }]);
+    bench.fail_over();
+    bench.advance(0);
+    assert_eq!(bench.state(broken), ExecutionState::Succeeded);
+}
+
+#[test]
+fn executions_of_a_flow_that_no_longer_compiles_are_removed_after_a_clock_jump() {
+    let mut bench = Bench::new();
+    let flow = bench.arm(WAITS);
+    let ended = bench.start(flow, json!(1));
+    bench.advance(2_000);
+    bench.outdate(flow);
+    let by_ms = 2 * bench.config.retention_ms;
+    bench.now = bench.now.plus_millis(by_ms);
+    bench.send(PartitionCommand::ClockJumped { by_ms });
+    bench.advance(0);
+    assert_eq!(bench.state(ended), ExecutionState::Succeeded);
+    bench.advance(by_ms);
+    assert_eq!(bench.rows.get(&execution_key(ended)), Ok(None));
 }
