@@ -6,7 +6,7 @@ use std::fs;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use tidemill_sdk::api::{ReadJournalRequest, journal_service_client::JournalServiceClient};
-use tidemill_tests::{Cli, Cluster, Load, until};
+use tidemill_tests::{Cli, Cluster, Load, Node, until};
 use tonic::Code;
 
 const STARTERS: usize = 4;
@@ -234,7 +234,7 @@ async fn node_is_not_removed_when_the_majority_needs_it() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wrong_grpc_address_of_a_node_is_rejected_or_reported() -> Result<()> {
-    let cluster = Cluster::start(3).await?;
+    let mut cluster = Cluster::start(3).await?;
     let (peer, grpc) = (&cluster.node(3).peer, &cluster.node(2).grpc);
     let args = ["cluster", "add", "3", "--peer", peer, "--grpc", grpc];
     let run = cluster.cli().run(&args).await?;
@@ -247,7 +247,17 @@ async fn wrong_grpc_address_of_a_node_is_rejected_or_reported() -> Result<()> {
     let args = [
         "cluster", "add", "3", "--peer", peer, "--grpc", http, "--http", grpc,
     ];
-    cluster.cli().run(&args).await?.success()?;
+    let run = cluster.cli().run(&args).await?;
+    ensure!(run.code != 0 && run.stderr.contains("swapped"), "{run}");
+    // The ports can also change after the node was added.
+    let node = cluster.node_mut(3);
+    node.terminate().await?;
+    let listen = |node: &Node| format!("grpc = \"{}\"\nhttp = \"{}\"", node.grpc, node.http);
+    let before = listen(node);
+    std::mem::swap(&mut node.grpc, &mut node.http);
+    let config = fs::read_to_string(&node.config)?.replace(&before, &listen(node));
+    fs::write(&node.config, config)?;
+    cluster.restart(3).await?;
     let reports = async |expected| {
         let problems = cluster.status_of(3).await.ok()?.problems;
         let is_swapped = problems.iter().any(|one| one.name == "addresses_swapped");

@@ -392,6 +392,8 @@ impl Config {
     #[must_use]
     pub fn replica(&self) -> ReplicaConfig {
         ReplicaConfig {
+            grpc_port: self.grpc.port(),
+            http_port: self.http.port(),
             heartbeat: self.heartbeat,
             election_min: self.election_min,
             election_max: self.election_max,

@@ -45,13 +45,20 @@ async fn add_to_all(
     member: &Member,
     partitions: u16,
 ) -> Result<(), ChangeError> {
-    let id = identify(directory, member).await?;
+    let status = identify(directory, member).await?;
+    if member.has_swapped_ports(status.grpc_port, status.http_port) {
+        return Err(ChangeError::Invalid(format!(
+            "the addresses for gRPC and HTTP are swapped: node {} serves gRPC on port {}, and HTTP on port {}",
+            member.id, status.grpc_port, status.http_port
+        )));
+    }
     if member.peer == member.grpc || member.peer == member.http {
         return Err(ChangeError::Invalid(format!(
             "{} is the peer port of node {}, which serves no clients: name its addresses for gRPC and HTTP",
             member.peer, member.id
         )));
     }
+    let id = DirectoryId(status.directory);
     let node = node_to_wire(member.id.0, &member.to_peer(id, partitions));
     planning::catch_up(directory).await?;
     check_grpc(&directory.members(), member)?;
@@ -108,9 +115,9 @@ fn check_grpc(members: &[Member], new: &Member) -> Result<(), ChangeError> {
     }
 }
 
-/// Asks the new node for the id of its data directory. This also proves that the address is right, so this node asks
+/// Asks the new node for its status. This also proves that the address is right, so this node asks
 /// even itself.
-async fn identify(directory: &Directory, member: &Member) -> Result<DirectoryId, ChangeError> {
+async fn identify(directory: &Directory, member: &Member) -> Result<StatusResponse, ChangeError> {
     let status = match ask_at(directory, &member.peer, Some(member.id)).await {
         // The other node says that this node does not belong to its cluster, so it belongs to another one.
         Err(ChangeError::Excluded(why)) => Err(ChangeError::Conflict(why)),
@@ -131,7 +138,7 @@ async fn identify(directory: &Directory, member: &Member) -> Result<DirectoryId,
     if let Some(why) = levels_of(&status).refusal(&subject, directory.level()) {
         return Err(ChangeError::Conflict(why));
     }
-    Ok(DirectoryId(status.directory))
+    Ok(status)
 }
 
 /// Returns whether the node belongs to another cluster. This is the case if it knows members, but none of them is a

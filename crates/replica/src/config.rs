@@ -17,6 +17,10 @@ pub struct ReplicaConfig {
     /// Address on which this node listens for other nodes. With port 0, the system chooses a free port; see
     /// `Replica::peer_address`.
     pub peer_listen: SocketAddr,
+    /// The port on which this node serves gRPC; 0 if unknown. With it, the members check the addresses that an operator names.
+    pub grpc_port: u16,
+    /// The same for HTTP.
+    pub http_port: u16,
     /// The TLS settings for connections between nodes. `None` means that these connections are not encrypted, and that
     /// anyone who can reach the peer port can pretend to be a node.
     pub tls: Option<PeerTls>,
@@ -90,6 +94,8 @@ impl ReplicaConfig {
             node,
             cluster: cluster.into(),
             peer_listen,
+            grpc_port: 0,
+            http_port: 0,
             tls: None,
             levels: Levels::KNOWN,
             heartbeat: Duration::from_millis(125),

@@ -521,6 +521,8 @@ impl Directory {
             level_min: self.config.levels.min,
             level_max: self.config.levels.max,
             settings: self.settings(),
+            grpc_port: self.config.grpc_port.into(),
+            http_port: self.config.http_port.into(),
         })
     }
 }
