@@ -196,16 +196,12 @@ impl Execution {
 
     /// Sets the cause of a failure: the first dead step.
     pub fn note_cause(&mut self) {
-        let Some(step) = self
-            .steps
-            .values()
-            .find(|step| step.state == StepState::Dead)
-        else {
+        let Some((_, step)) = self.dead_steps().next() else {
             return;
         };
-        let error = step.error.as_ref();
-        self.row.error_code = error.map_or_else(String::new, |error| error.code.clone());
-        self.row.failed_node = self.node(step.node).id.to_string();
+        let code = step.error.as_ref().map(|error| error.code.clone());
+        let node = self.node(step.node).id.to_string();
+        (self.row.error_code, self.row.failed_node) = (code.unwrap_or_default(), node);
     }
 
     /// Drops the details of a step's new error if those of all steps would be too large together. They are read whenever

@@ -19,7 +19,9 @@ use tidemill_rows::{
 };
 use tidemill_types::{ExecutionId, FlowId, TenantId, Timestamp, level::Feature, scope::account};
 
-use super::{Partition, activity::Counted, budget::fuel_of_bytes, execution::Execution};
+use super::{
+    Partition, activity::Counted, armed::ArmedFlow, budget::fuel_of_bytes, execution::Execution,
+};
 use crate::{
     DecideError, Owner, Rejection,
     command::{NotifyEnd, PartitionReply, StartExecution},
@@ -233,18 +235,27 @@ impl Partition {
     /// Returns the account whose share of the places for Python code an execution uses: the one that has started the flow,
     /// or the trial. Nobody can choose another one: everybody may change the flows of their tenant, and name its owners.
     /// The same account must see the flows that the execution calls.
-    fn account_of(&mut self, begin: &Begin<'_>, rows: &dyn Rows) -> Result<Arc<str>, Damage> {
+    /// Also returns when the account has started the flow.
+    fn account_of(
+        &mut self,
+        begin: &Begin<'_>,
+        rows: &dyn Rows,
+    ) -> Result<(Arc<str>, Option<Timestamp>), Damage> {
         let needs_account =
             |node: &PlanNode| *node.component == *COMPONENT || node.subflow.is_some();
         if !begin.plan.nodes.iter().any(needs_account) {
-            return Ok(Arc::default());
+            return Ok(Default::default());
         }
         if begin.trigger == ExecutionTrigger::Trial {
             let account = account(begin.actor).map(|_| begin.actor.into());
-            return Ok(account.unwrap_or_default());
+            return Ok((account.unwrap_or_default(), None));
         }
-        let flow = self.armed_flow(begin.flow, rows)?;
-        Ok(flow.map_or_else(Arc::default, |flow| flow.row.started_by))
+        Ok(match self.known_flow(begin.flow, rows)? {
+            Some(ArmedFlow { row }) if !row.started_by.is_empty() => {
+                (row.started_by.clone(), Some(row.armed_at))
+            }
+            _ => Default::default(),
+        })
     }
 
     /// Returns the label of a new execution; empty if its flow has none.
@@ -281,12 +292,7 @@ impl Partition {
         let knows_starter = self.level >= Feature::RequestsOfAccounts.level();
         let starter = account(begin.actor).filter(|_| knows_starter);
         let starter = starter.map_or("", |_| begin.actor);
-        let account = self.account_of(&begin, rows)?;
-        let armed_at = if account.is_empty() || begin.trigger == ExecutionTrigger::Trial {
-            None
-        } else {
-            self.known_flow(flow, rows)?.map(|known| known.row.armed_at)
-        };
+        let (account, armed_at) = self.account_of(&begin, rows)?;
         let label = self.label_of(&begin);
         let row = ExecutionRow {
             flow,
