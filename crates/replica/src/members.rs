@@ -70,18 +70,22 @@ impl Surroundings for Here<'_> {
 /// Rejects the removal of a voter if one of these partitions does not work on a majority of the remaining voters. Without
 /// that majority, neither the removal nor any later entry could be committed.
 ///
-/// Voters with a nearly full disk do not count if `leaving`, the status of the voter that leaves, shows a working replica with
+/// Voters with a nearly full disk do not count if `leaving`, the voter that leaves, has a working replica with
 /// space. Otherwise, they count: the removal of a dead node lets them shorten their logs.
 pub(crate) async fn check_rest(
     directory: &Directory,
     groups: impl IntoIterator<Item = PartitionId>,
     others: Vec<u64>,
-    leaving: Option<&peer::StatusResponse>,
+    leaving: Option<NodeId>,
 ) -> Result<(), Status> {
     let answers = others.iter().map(|id| status_of(directory, NodeId(*id)));
-    let answers = futures::future::join_all(answers).await;
+    let leaving = async { status_of(directory, leaving?).await.ok() };
+    let (answers, leaving) =
+        futures::future::join(futures::future::join_all(answers), leaving).await;
     for group in groups {
-        let needs_space = leaving.is_some_and(|status| can_follow(status, group));
+        let needs_space = leaving
+            .as_ref()
+            .is_some_and(|status| can_follow(status, group));
         let works = if needs_space { can_follow } else { can_store };
         let statuses = answers.iter().flatten();
         let working = statuses.filter(|status| works(status, group)).count();

@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 use super::not_a_member;
 use crate::{
     ChangeError, Member, Replica, adding,
-    handover::{ask, status_of},
+    handover::ask,
     members::{Changer, check_rest},
     words::numbered,
 };
@@ -63,9 +63,7 @@ impl Replica {
         let partitions: Vec<_> = partitions
             .filter(|id| id.is_catalog() || !self.has_plan())
             .collect();
-        let is_voter = self.directory.voters().contains(&node);
-        let leaving = status_of(&self.directory, node).await.ok();
-        let leaving = leaving.as_ref().filter(|_| is_voter);
+        let leaving = self.directory.voters().contains(&node).then_some(node);
         let checked = check_rest(&self.directory, partitions, others, leaving).await;
         checked.map_err(|status| ChangeError::Conflict(status.message().to_owned()))
     }
