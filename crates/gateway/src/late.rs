@@ -2,7 +2,6 @@
 //! other nodes may be waiting for it.
 
 use std::{
-    collections::HashMap,
     pin::Pin,
     sync::{Arc, OnceLock},
     task::{Context, Poll, Waker},
@@ -15,18 +14,14 @@ use axum::{
     response::IntoResponse as _,
 };
 use http_body::Frame;
-use tidemill_leader::status::DOMAIN;
+use tidemill_leader::actor::AskError;
 use tokio::runtime::Handle;
 use tokio_util::task::AbortOnDropHandle;
-use tonic::{Code, Status, codegen::Service as _, service::Routes};
-use tonic_types::{ErrorDetails, StatusExt as _};
-
-const STARTING: &str = "the node is starting; nothing has happened";
+use tonic::{Status, codegen::Service as _, service::Routes};
 
 /// Returns the error for clients that call before the routes are set. Its code tells it from the error of a proxy.
 pub fn starting() -> Status {
-    let details = ErrorDetails::with_error_info("TM0201", DOMAIN, HashMap::new());
-    Status::with_error_details(Code::Unavailable, STARTING, details)
+    AskError::Unavailable("the node is starting".to_owned()).into()
 }
 
 /// Routes that are set once. All clones share them.
@@ -52,7 +47,7 @@ impl LateRoutes {
             async move {
                 let Some(router) = late.0.get() else {
                     // An error code would make the forwarding node give up, instead of waiting for the next leader.
-                    return Status::unavailable(STARTING)
+                    return Status::unavailable("the node is starting; nothing has happened")
                         .into_http::<Body>()
                         .into_response();
                 };

@@ -225,6 +225,11 @@ pub fn code_of(status: &Status) -> Option<String> {
     (info.domain == DOMAIN).then_some(info.reason)
 }
 
+/// Returns whether the call failed because another request has used its request id.
+pub fn is_request_id_reused(status: &Status) -> bool {
+    code_of(status).as_deref() == Some(Rejection::RequestIdReused(String::new()).code())
+}
+
 /// Returns whether the call failed only because the node is not the leader.
 pub fn is_not_leader(status: &Status) -> bool {
     status

@@ -1,13 +1,10 @@
 //! Stores the result of a `PATCH`, so that a repeated request changes nothing.
 
-use tidemill_leader::status::code_of;
+use tidemill_leader::status::is_request_id_reused;
 use tidemill_proto::v1::{ApplyResourceRequest, Resource};
 use tonic::Status;
 
 use crate::{Caller, answer};
-
-/// Code of the error for a request id that another request has used.
-const REQUEST_ID_REUSED: &str = "TM0103";
 
 /// Stores a resource that the caller has read and changed. The whole `PATCH` adds at most `revisions_max` revisions to it.
 pub(super) async fn replace(
@@ -26,8 +23,8 @@ pub(super) async fn replace(
     };
     loop {
         let changed = answer(caller, request.clone()).await;
-        let code = changed.as_ref().err().and_then(code_of);
-        if code.as_deref() != Some(REQUEST_ID_REUSED) || request.expected_revision <= oldest {
+        if !changed.as_ref().is_err_and(is_request_id_reused) || request.expected_revision <= oldest
+        {
             return Ok(changed?.resource.unwrap_or_default());
         }
         // The catalog recognizes a repeat only with the revision that the first request has replaced. That revision is

@@ -8,7 +8,7 @@ use axum::{
 };
 use serde_json::{Value, json};
 use tidemill_flow::webhook::{SignatureError, WebhookError};
-use tidemill_leader::status::code_of;
+use tidemill_leader::status::{code_of, is_request_id_reused};
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
@@ -207,7 +207,7 @@ impl ErrorAnswer {
                 Self::unavailable(error)
             }
             // The status that the IETF's draft for the header `Idempotency-Key` demands.
-            Code::FailedPrecondition if code_of(status).as_deref() == Some("TM0103") => Self::new(
+            Code::FailedPrecondition if is_request_id_reused(status) => Self::new(
                 StatusCode::UNPROCESSABLE_ENTITY,
                 "another request had the same idempotency key or request id: repeat a request with the same method, \
                  path, query, body and account, and send a new request with a new key",
