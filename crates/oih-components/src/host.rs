@@ -237,7 +237,7 @@ impl Host {
                 .credentials()
                 .map(|all| all.connection.clone())
                 .unwrap_or_default(),
-            secrets: secrets(task),
+            secrets: secrets(task, settings),
             has_legacy_tls: settings.get("legacyTls") == Some(&Value::Bool(true)),
         };
         let share = self

@@ -5,7 +5,14 @@ use tidemill_sdk::{TaskContext, api::TaskCredentials};
 use tidemill_types::limits::{MESSAGE_BYTES_MAX, STEP_FAN_OUT_MAX};
 
 /// A field or a header counts as secret if its name, in lower case, contains one of these.
-const SECRET_WORDS: [&str; 5] = ["authorization", "token", "secret", "pass", "key"];
+const SECRET_WORDS: [&str; 6] = [
+    "authorization",
+    "credential",
+    "token",
+    "secret",
+    "pass",
+    "key",
+];
 
 pub(crate) fn request(task: &TaskContext, settings: Map<String, Value>) -> Vec<u8> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -60,11 +67,13 @@ fn secret(credentials: &TaskCredentials) -> Value {
 }
 
 /// Returns the texts that the log must hide, sorted.
-pub(crate) fn secrets(task: &TaskContext) -> Vec<String> {
+pub(crate) fn secrets(task: &TaskContext, settings: &Map<String, Value>) -> Vec<String> {
     let mut found = Vec::new();
-    collect(task.fields(), false, &mut found);
+    let connection = task.credentials().map(secret).unwrap_or_default();
+    for value in [task.fields(), &Value::from(settings.clone()), &connection] {
+        collect(value, false, true, &mut found);
+    }
     if let Some(credentials) = task.credentials() {
-        collect(&secret(credentials), false, &mut found);
         let headers = credentials
             .headers
             .iter()
@@ -72,19 +81,43 @@ pub(crate) fn secrets(task: &TaskContext) -> Vec<String> {
         found.extend(headers.map(|(_, value)| value.clone()));
     }
     found.sort();
+    found.dedup();
     found
 }
 
-/// The parser of JSON has limited the depth.
-fn collect(value: &Value, has_secret_name: bool, found: &mut Vec<String>) {
+/// Adds everything below a secret name, however deep it is. With `parses`, this also looks into texts that are JSON, such as
+/// the key file of a service account. The parser limits the depth, but not that of JSON in JSON, so this parses only once.
+fn collect(value: &Value, is_below_secret: bool, parses: bool, found: &mut Vec<String>) {
     match value {
-        Value::String(text) if has_secret_name => found.push(text.clone()),
-        Value::Array(items) => items
-            .iter()
-            .for_each(|item| collect(item, has_secret_name, found)),
-        Value::Object(fields) => fields
-            .iter()
-            .for_each(|(name, field)| collect(field, is_secret(name), found)),
+        Value::String(text) => {
+            if is_below_secret {
+                found.push(text.clone());
+                let schemes = ["Bearer ", "Basic "].iter();
+                let tokens = schemes.filter_map(|scheme| text.strip_prefix(scheme));
+                found.extend(tokens.map(str::to_owned));
+            }
+            if parses && let Ok(inner) = serde_json::from_str(text) {
+                collect(&inner, is_below_secret, false, found);
+            }
+        }
+        Value::Number(number) if is_below_secret => found.push(number.to_string()),
+        Value::Array(items) => {
+            for item in items {
+                collect(item, is_below_secret, parses, found);
+            }
+        }
+        Value::Object(fields) => {
+            // Lists of headers have the form `{key: "Authorization", value: "…"}`.
+            let mut labels = ["name", "key"]
+                .iter()
+                .filter_map(|label| fields.get(*label)?.as_str());
+            let has_secret_label = labels.any(is_secret);
+            for (name, field) in fields {
+                let is_hidden =
+                    is_below_secret || is_secret(name) || (has_secret_label && name == "value");
+                collect(field, is_hidden, parses, found);
+            }
+        }
         _ => {}
     }
 }

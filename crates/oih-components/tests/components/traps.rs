@@ -163,6 +163,27 @@ async fn log_and_error_hide_the_secrets_of_connection_and_fields() {
 }
 
 #[tokio::test]
+async fn log_and_error_hide_nested_secrets() {
+    let body = "console.log(JSON.stringify(cfg), JSON.parse(cfg.keyFile).pem, cfg.headers[0].value.slice(7)); \
+                throw new Error(cfg.secrets.shop.live);";
+    let fields = json!({
+        "shop": "visible-name",
+        "secrets": { "shop": { "live": "hidden-deep" } },
+        "credentials": [{ "pin": 1_234_567_890 }],
+        "keyFile": r#"{"pem": "hidden-in-text"}"#,
+        "config": r#"{"password": "hidden-by-inner-name"}"#,
+        "headers": [{ "key": "Authorization", "value": "Bearer hidden-header" }],
+    });
+    let input = json!({ "fields": fields, "nodeSettings": { "apiToken": "hidden-setting" } });
+    let result = once(body, input).await;
+    let shown = result.to_string();
+    assert!(!shown.contains("hidden"), "{shown}");
+    assert!(!shown.contains("1234567890"), "{shown}");
+    assert!(shown.contains("visible-name"), "{shown}");
+    assert_eq!(result["error"]["message"], "***");
+}
+
+#[tokio::test]
 async fn state_of_modules_reaches_no_other_flow_connection_or_token() {
     let site = Site::new(&[(
         "f",
