@@ -111,7 +111,7 @@ impl MySql {
     pub async fn run(&mut self, statements: &[Bound<'_>], rows: &mut Rows) -> Result<u64, Fault> {
         let mut count = 0_u64;
         for statement in statements {
-            if let Some((_, name)) = statement.compared_lists.first() {
+            if let Some((_, name)) = statement.misplaced_lists.first() {
                 return Err(statement::misplaced_list(name));
             }
             let id = match self.prepared.get(statement.sql.as_ref()) {

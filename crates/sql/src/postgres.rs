@@ -132,7 +132,7 @@ impl Postgres {
 
     /// Queues one run of the statement that was parsed last.
     fn send(&mut self, statement: &Bound<'_>, description: &Description) -> Result<(), Fault> {
-        for (index, name) in &statement.compared_lists {
+        for (index, name) in &statement.misplaced_lists {
             if description.parameters.get(*index) == Some(&(Kind::Text, false)) {
                 return Err(misplaced_list(name));
             }

@@ -1,6 +1,6 @@
 //! Reads the statements that people write: finds their parameters, and rejects those that could leave the transaction.
 
-mod compared;
+mod lists;
 
 use std::collections::{HashMap, HashSet};
 
@@ -28,8 +28,8 @@ pub struct Statement {
     names: Vec<String>,
     /// The parameters that are items of `IN (…)` or `ARRAY[…]`, also inside a function such as `lower`.
     items: Vec<String>,
-    /// The parameters that are operands of comparisons.
-    compared: HashSet<String>,
+    /// The parameters that are used as texts, even if their value is a list.
+    texts: HashSet<String>,
     /// The outermost query has LIMIT, OFFSET or FETCH.
     pub has_limit: bool,
 }
@@ -62,8 +62,8 @@ impl Statement {
                     format!("has no value for `:{name}`. For NULL, write null"),
                 ));
             };
-            if value.is_array() && self.compared.contains(name) {
-                bound.compared_lists.push((bound.values.len(), name));
+            if value.is_array() && self.texts.contains(name) {
+                bound.misplaced_lists.push((bound.values.len(), name));
             }
             bound.values.push((value, Kind::Unknown));
         }
@@ -71,11 +71,11 @@ impl Statement {
     }
 }
 
-/// Returns the error for a list that the database would compare as one text.
+/// Returns the error for a list that the database would take for one text.
 pub fn misplaced_list(name: &str) -> Fault {
     let reason = format!(
         "the list `:{name}` would count as one item. Write `id = ANY(:{name})` in PostgreSQL, or \
-         `JSON_CONTAINS(:{name}, JSON_ARRAY(id))` in MySQL. To compare with its JSON, pass it through `$string()`"
+         `JSON_CONTAINS(:{name}, JSON_ARRAY(id))` in MySQL. To use its JSON as a text, pass it through `$string()`"
     );
     Fault::field("sql", reason)
 }
@@ -158,7 +158,7 @@ fn read(sql: &str, dialect: Dialect, access: Access) -> Result<Statement, String
             text,
             names,
             items: items(&parts),
-            compared: compared::compared(&parts),
+            texts: lists::used_as_text(&parts),
             has_limit: has_limit(&parts),
         });
     }

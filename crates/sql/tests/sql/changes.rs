@@ -212,6 +212,16 @@ pub async fn list_is_stored_as_text_but_not_compared_with_one(db: &Database) {
         .unwrap();
     let delete = "DELETE FROM kept WHERE name <> :list";
     assert_failed(run(delete).await, "FIELD_INVALID", "the list `:list`");
+    for condition in db.pick(
+        [
+            "strpos(name, :list) = 0",
+            "name <> (SELECT :list FROM kept)",
+        ],
+        ["name <> IF(true, :list, '')", "FIELD(name, :list) = 0"],
+    ) {
+        let delete = format!("DELETE FROM kept WHERE {condition}");
+        assert_failed(run(&delete).await, "FIELD_INVALID", "the list `:list`");
+    }
     if db.pick(true, false) {
         for value in ["ARRAY[1, 2]", "'[1, 2]'::jsonb", "int4range(1, 3)"] {
             run(&delete.replace("name", value)).await.unwrap();
