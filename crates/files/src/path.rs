@@ -8,6 +8,8 @@ use tidemill_types::limits::FILE_PATH_BYTES_MAX;
 
 /// Begins the names of our own unfinished uploads.
 pub const TEMPORARY: &str = ".tidemill-";
+/// Maximum number of moves that rely on one target at the same time.
+const MARKERS_MAX: usize = 4;
 
 /// The path of a file below the base URL, with `/` between its parts.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,6 +74,12 @@ impl FilePath {
             temporary_prefix(key),
             rand::random::<u64>()
         ))
+    }
+
+    /// Returns the paths of the markers that tell other moves to keep this file. They are known without a listing.
+    pub fn markers(&self) -> [Self; MARKERS_MAX] {
+        let prefix = temporary_prefix(self.name());
+        std::array::from_fn(|number| self.sibling(&format!("{prefix}{number}.part")))
     }
 }
 

@@ -236,14 +236,12 @@ async fn move_file(
     }
     // This move relies on a target that it has not written. An empty file beside the target tells other moves so.
     // Each of two opposite moves writes its marker before it looks, so at least one sees the other, or misses its target.
-    let marker = target.path.temporary(target.path.name());
-    let beside = Target {
-        path: &marker,
-        ..*target
-    };
-    to.put(&beside, &Content::Bytes(Bytes::new())).await?;
+    let marker = mark(call, to, target).await?;
+    // Only a name that no other move uses can show whether two folders are one.
+    let probe = target.path.temporary(target.path.name());
     let deleting = async {
-        if is_same_file(from, path, target.path, &marker).await? {
+        put_empty(to, &probe, target.overwrite, target).await?;
+        if is_same_file(from, path, target.path, &probe).await? {
             return Err(same_file());
         }
         if is_marked(call, from, path).await? {
@@ -255,9 +253,44 @@ async fn move_file(
         delete_source(from, path, &state).await
     };
     let result = deleting.await;
-    // If this fails, the marker expires.
+    // If this fails, they expire.
+    let _ = to.delete(&probe).await;
     let _ = to.delete(&marker).await;
     result.map(|()| moved)
+}
+
+/// Creates a marker of the target, and returns its path. Moves share no marker, because each one deletes its own.
+async fn mark(call: &Call, store: &Store, target: &Target<'_>) -> Result<FilePath, Fault> {
+    for marker in target.path.markers() {
+        if put_empty(store, &marker, false, target).await? {
+            return Ok(marker);
+        }
+        let found = store.state(&marker).await?;
+        let has_expired = found.is_some_and(|found| !is_recent(call, &found));
+        if has_expired && put_empty(store, &marker, true, target).await? {
+            return Ok(marker);
+        }
+    }
+    Err(faults::contested(target.path))
+}
+
+/// Creates an empty file beside the target. Returns false if it exists and must not be replaced.
+async fn put_empty(
+    store: &Store,
+    path: &FilePath,
+    overwrite: bool,
+    target: &Target<'_>,
+) -> Result<bool, Fault> {
+    let beside = Target {
+        path,
+        overwrite,
+        key: target.key,
+    };
+    store.put(&beside, &Content::Bytes(Bytes::new())).await
+}
+
+fn is_recent(call: &Call, marker: &State) -> bool {
+    marker.changed_at.as_millis() > call.now.as_millis() - MARKER_LIFE_MS
 }
 
 /// Ends a move whose target is complete.
@@ -278,18 +311,23 @@ async fn delete_source(store: &Store, path: &FilePath, state: &State) -> Result<
 /// Returns true if another move relies on this file as its target.
 async fn is_marked(call: &Call, store: &Store, path: &FilePath) -> Result<bool, Fault> {
     let prefix = temporary_prefix(path.name());
-    let since = call.now.as_millis() - MARKER_LIFE_MS;
+    // A listing also finds the probes, which count where a bucket ignores conditions, and the markers of older releases.
     match store
         .list(path.folder(), move |name| name.starts_with(&prefix))
         .await
     {
-        Ok(markers) => Ok(markers
-            .values()
-            .any(|one| one.changed_at.as_millis() > since)),
-        // A repeated move must also finish in a folder that cannot be listed.
-        Err(fault) if fault.verdict == Verdict::Failed => Ok(false),
-        Err(fault) => Err(fault),
+        Ok(markers) => return Ok(markers.values().any(|one| is_recent(call, one))),
+        // The account may not list the folder, or it is too large.
+        Err(fault) if fault.verdict == Verdict::Failed => {}
+        Err(fault) => return Err(fault),
     }
+    for marker in path.markers() {
+        let found = store.state(&marker).await?;
+        if found.is_some_and(|found| is_recent(call, &found)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Makes the target have this content. Returns false if it had it already.
@@ -362,14 +400,14 @@ async fn delete_leftovers(store: &Store, target: &Target<'_>) {
 }
 
 /// Returns true if both paths lead to one file. Their texts cannot tell: two connections may reach one folder, even by
-/// different protocols. So this looks for the marker of the target beside the source.
+/// different protocols. So this looks for the probe of the target beside the source.
 async fn is_same_file(
     from: &Store,
     path: &FilePath,
     target: &FilePath,
-    marker: &FilePath,
+    probe: &FilePath,
 ) -> Result<bool, Fault> {
-    if from.state(&path.sibling(marker.name())).await?.is_none() {
+    if from.state(&path.sibling(probe.name())).await?.is_none() {
         return Ok(false);
     }
     // Some file systems ignore the case of names, so only a listing shows whether there are two files.

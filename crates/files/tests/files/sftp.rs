@@ -98,6 +98,23 @@ async fn sftp_replaces_files_without_the_extensions_of_openssh() {
 }
 
 #[tokio::test]
+async fn sftp_opposite_moves_keep_a_file_without_listings() {
+    let server = Sshd::start_with("ed25519", "-P opendir");
+    let mut rig = connect(&server, "ed25519", server.port).await;
+    rig.endpoint.sockets_max = 2;
+    let run = |from: &str, to: &str| rig.run("move", json!({"path": from, "to": {"path": to}}));
+    let names = || ["a", "b"].map(|folder| entries(&server.folder.join(folder)).join(" "));
+    for _ in 0..10 {
+        tokio::join!(rig.write("a/x", "same"), rig.write("b/x", "same"));
+        let results = tokio::join!(run("a/x", "b/x"), run("b/x", "a/x"));
+        assert_ne!(names(), ["", ""], "{results:?}");
+        // A repeated move finishes, and no marker is left.
+        run("a/x", "b/x").await.unwrap();
+        assert_eq!(names(), ["", "x"]);
+    }
+}
+
+#[tokio::test]
 async fn sftp_needs_the_right_host_key_login_and_address() {
     let server = Sshd::start();
     let mut rig = connect(&server, "ed25519", server.port).await;
