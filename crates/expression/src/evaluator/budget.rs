@@ -71,14 +71,32 @@ impl<'a> Evaluator<'a> {
         self.charge_reading(object.members().map(|(name, _)| name.len()).sum())
     }
 
-    /// Returns the member `name` of an object, and charges for the lookup.
+    /// Returns the member `name` of an object, and charges for the lookup. The name of a header may have any case, also in an
+    /// object that the expression has built, such as with `$merge`. There, its value shows that a member is the header.
     pub(crate) fn member(&mut self, object: &Value<'a>, name: &str) -> Result<Value<'a>> {
-        self.charge(1 + name.len() as u64 / BYTES_PER_FUEL)?;
-        if let (Value::JsonObject(entries), Some(headers)) = (object, self.headers)
-            && std::ptr::eq(*entries, headers)
-        {
-            return Ok(object.member(&name.to_ascii_lowercase()));
+        let found = self.exact_member(object, name)?;
+        let (Value::Undefined, Some(headers)) = (&found, self.headers) else {
+            return Ok(found);
+        };
+        let may_have_headers = match object {
+            Value::JsonObject(entries) => std::ptr::eq(*entries, headers),
+            other => other.is_object(),
+        };
+        if !may_have_headers {
+            return Ok(found);
         }
+        let name = name.to_ascii_lowercase();
+        let Some(header) = headers.get(&name) else {
+            return Ok(found);
+        };
+        let member = self.exact_member(object, &name)?;
+        let is_header = self.equal(&member, &Value::from_json(header))?;
+        Ok(if is_header { member } else { found })
+    }
+
+    /// Returns the member with exactly this name, and charges for the lookup.
+    pub(crate) fn exact_member(&mut self, object: &Value<'a>, name: &str) -> Result<Value<'a>> {
+        self.charge(1 + name.len() as u64 / BYTES_PER_FUEL)?;
         Ok(object.member(name))
     }
 

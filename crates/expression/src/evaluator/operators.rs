@@ -286,7 +286,7 @@ impl<'a> Evaluator<'a> {
 
     fn members_equal(&mut self, left: &Value<'a>, right: &Value<'a>) -> Result<bool> {
         for (name, value) in left.members() {
-            let other = self.member(right, &name)?;
+            let other = self.exact_member(right, &name)?;
             if other.is_undefined() || !self.equal(&value, &other)? {
                 return Ok(false);
             }

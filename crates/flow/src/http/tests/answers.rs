@@ -274,6 +274,21 @@ fn headers_of_the_answer_are_found_in_any_case() {
         ("($all := $response.headers; $all.`X-Total`)", json!("3")),
         ("$response.headers", json!({"x-total": "3"})),
         ("$exists($response.body.Id)", json!(false)),
+        ("$merge([$response.headers]).`X-Total`", json!("3")),
+        (
+            "$merge([{'x-total': '0'}, $response.headers]).`X-Total`",
+            json!("3"),
+        ),
+        (
+            "$merge([$response.headers, {'X-Total': 1}]).`X-Total`",
+            json!(1),
+        ),
+        (
+            "$sift($response.headers, function($v) { true }).`X-Total`",
+            json!("3"),
+        ),
+        ("$exists({'x-total': '4'}.`X-Total`)", json!(false)),
+        ("{'X-Total': '3'} = $response.headers", json!(false)),
     ] {
         let fields = json!({"output": format!("{{% {source} %}}")});
         let result = answer(&fields, &data, &body).expect(source);
