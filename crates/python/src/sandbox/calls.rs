@@ -309,7 +309,9 @@ fn forbidden(and_signals: bool) -> Result<Rules, BackendError> {
         let kind = is(1, SeccompCmpOp::MaskedEq(TYPE), kind.cast_unsigned())?;
         forbid(libc::SYS_socketpair, SeccompRule::new(vec![kind])?);
     }
-    // If a user may run a program but not read it, `/proc` hides its open files and its writes from `watch.rs`.
+    // If a user may run a program but not read it, `/proc` hides its open files and its writes from `watch.rs`. The watcher
+    // ends a run that starts such a program of the system. That does not replace this rule: where `/proc` hides the whole
+    // process, as under our systemd unit, the watcher notices it but cannot kill it.
     let unreadable = |mode: u8| {
         let bits = SeccompCmpOp::MaskedEq((libc::S_IRUSR | libc::S_IXUSR).into());
         is(mode, bits, libc::S_IXUSR)
