@@ -43,6 +43,8 @@ const CERTIFICATES: &str = "SSL_CERT_FILE";
 const CERTIFICATES_OF_REQUESTS: &str = "REQUESTS_CA_BUNDLE";
 /// Node.js trusts the certificates in this file besides its own.
 pub(crate) const CERTIFICATES_OF_NODE: &str = "NODE_EXTRA_CA_CERTS";
+/// git ends if `/etc/gitconfig` exists and cannot be read. That file may contain tokens, so git must skip it.
+const WITHOUT_GITCONFIG: &str = "GIT_CONFIG_NOSYSTEM";
 /// The variables that code gets, besides the addresses of proxies. All others could contain secrets of the server.
 const VARIABLES: [&str; 2] = ["TZ", CERTIFICATES];
 /// The variables with addresses of proxies, which may contain passwords.
@@ -149,7 +151,7 @@ impl Confined {
 }
 
 impl Sandbox {
-    /// Returns the command that runs a program in the sandbox. The program gets no variables.
+    /// Returns the command that runs a program in the sandbox. The program gets no variables of this process.
     pub(crate) fn command(&self, program: Program) -> Confined {
         let is_kept = program.is_kept && self.launcher.is_some();
         let mut command = match &self.launcher {
@@ -173,7 +175,7 @@ impl Sandbox {
                 command
             }
         };
-        command.env_clear();
+        command.env_clear().env(WITHOUT_GITCONFIG, "1");
         Confined {
             command,
             is_kept,
@@ -327,7 +329,14 @@ mod tests {
         let command = command.edit();
         let words: Vec<&OsStr> = command.get_args().collect();
         assert_eq!(words, ["-V", "none: no launcher"]);
-        let known = ["LANG", "PATH", "HOME", "TMPDIR", CERTIFICATES_OF_REQUESTS];
+        let known = [
+            "LANG",
+            "PATH",
+            "HOME",
+            "TMPDIR",
+            CERTIFICATES_OF_REQUESTS,
+            WITHOUT_GITCONFIG,
+        ];
         let known: Vec<&str> = known.into_iter().chain(VARIABLES).chain(PROXIES).collect();
         for (name, value) in command.get_envs() {
             let name = name.to_str().expect("UTF-8");

@@ -273,6 +273,21 @@ async fn errors_of_the_sandbox_say_what_is_allowed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn git_works_without_the_settings_of_the_machine() {
+    let file = r#"
+import subprocess
+
+def workflow(_request, settings):
+    # Debian's git reads /etc/gitconfig.
+    script = "PATH=/usr/bin:$PATH\n"
+    script += "git init -q a && cd a && touch b && git add b && git -c user.name=c -c user.email=d commit -qm e && git ls-files"
+    return subprocess.run(script, shell=True, stdout=-1, stderr=-2, text=True).stdout
+"#;
+    let printed = result(&Workshop::confined(), file, Value::Null).await;
+    assert_eq!(printed, "b\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn harmless_code_works() {
     let file = r#"
 import asyncio, concurrent.futures, fcntl, multiprocessing, os, pathlib, shutil, signal, socket
