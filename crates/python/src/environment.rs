@@ -39,7 +39,7 @@ use crate::{
     Failure, Language, Sandbox, Script,
     remove::remove,
     sandbox::Confined,
-    watch::{WROTE, free},
+    watch::{WROTE, free, lacks_files},
 };
 
 pub(crate) use self::{folder::hold, npm_lock::dependency, specifiers::Specifiers};
@@ -224,8 +224,11 @@ impl Built {
         known.entry(hash.finalize().into()).or_default().clone()
     }
 
-    /// Returns how many bytes can still be written to the disk.
+    /// Returns how many bytes can still be written to the disk. Without room for files, there is none for bytes.
     fn free(&self) -> u64 {
+        if lacks_files(self.folder.path()) {
+            return 0;
+        }
         free(self.folder.path(), self.uv.options.keep_free)
     }
 

@@ -16,9 +16,13 @@ use std::{
     env,
     ffi::{OsStr, OsString},
     fs, io,
-    os::unix::{fs::MetadataExt as _, process::CommandExt as _},
+    net::Shutdown,
+    os::{
+        fd::OwnedFd,
+        unix::{fs::MetadataExt as _, net::UnixStream, process::CommandExt as _},
+    },
     path::{Path, PathBuf},
-    process::{Child, Command},
+    process::{Child, Command, Stdio},
 };
 
 use self::start::Start;
@@ -87,7 +91,8 @@ pub(crate) struct Program {
     /// Whether the program is kept, and is a single run. It then has the open files of a run, and prints everything to
     /// stderr, because its keeper reports its end on stdout.
     pub(crate) is_run: bool,
-    /// Whether the program installs packages, whose files may be larger than those of a run.
+    /// Whether the program installs packages, whose files may be larger than those of a run. If it is kept, it prints
+    /// everything to stderr.
     pub(crate) installs: bool,
 }
 
@@ -96,6 +101,8 @@ pub(crate) struct Confined {
     command: Command,
     is_kept: bool,
     written_bytes_max: Option<u64>,
+    /// The folders in which it may write.
+    writes: Vec<PathBuf>,
 }
 
 impl Confined {
@@ -107,6 +114,15 @@ impl Confined {
     /// Sets the maximum number of bytes that the program may write, if its allowance permits more.
     pub(crate) const fn limit_written(&mut self, bytes: u64) {
         self.written_bytes_max = Some(bytes);
+    }
+
+    /// Keeps a file open until the program has ended, even if this process is killed.
+    pub(crate) fn hold(&mut self, lock: Stdio) {
+        if self.is_kept {
+            self.command.stdout(lock);
+        } else {
+            self.command.stdin(lock);
+        }
     }
 
     /// Returns whether the command starts a process that starts the program, and ends after everything below it.
@@ -125,19 +141,32 @@ impl Confined {
         Ok((child, watched))
     }
 
-    /// Starts a program that is killed when the result is dropped.
+    /// Starts a program that is killed when the result is dropped. It prints into pipes, but a kept one has none for stdout.
     pub(crate) fn spawn_async(
         self,
-        allowance: Allowance,
-    ) -> io::Result<(tokio::process::Child, Watched)> {
-        let allowance = match self.written_bytes_max {
-            Some(bytes) => allowance.with_written(bytes),
-            None => allowance,
-        };
+        mut allowance: Allowance,
+    ) -> io::Result<(tokio::process::Child, Watched, Option<UnixStream>)> {
+        if let Some(bytes) = self.written_bytes_max {
+            allowance = allowance.with_written(bytes);
+        }
         let mut command = tokio::process::Command::from(self.command);
-        let child = command.kill_on_drop(true).spawn()?;
+        let leash = if self.is_kept {
+            // Nobody kills the keeper: it must live until it has ended everything below it.
+            allowance = allowance.with_keeper();
+            let (leash, remote) = UnixStream::pair()?;
+            // A program that reads its input must find the end. The keeper waits until both directions are closed.
+            leash.shutdown(Shutdown::Write)?;
+            command.stdin(OwnedFd::from(remote));
+            Some(leash)
+        } else {
+            command.stdout(Stdio::piped()).kill_on_drop(true);
+            None
+        };
+        let child = command.stderr(Stdio::piped()).spawn()?;
         let id = child.id().expect("nobody has waited for its end");
-        Ok((child, watch::begin(id, allowance, None)))
+        let watched = watch::begin(id, allowance, None);
+        watched.limit_files(self.writes);
+        Ok((child, watched, leash))
     }
 
     /// Wraps a program of the system that runs no code of users, so it needs no sandbox.
@@ -146,6 +175,7 @@ impl Confined {
             command,
             is_kept: false,
             written_bytes_max: None,
+            writes: Vec::new(),
         }
     }
 }
@@ -154,6 +184,7 @@ impl Sandbox {
     /// Returns the command that runs a program in the sandbox. The program gets no variables of this process.
     pub(crate) fn command(&self, program: Program) -> Confined {
         let is_kept = program.is_kept && self.launcher.is_some();
+        let writes = program.writes.clone();
         let mut command = match &self.launcher {
             Some(launcher) => {
                 let role = if program.is_kept { KEEPER } else { NAME };
@@ -180,6 +211,7 @@ impl Sandbox {
             command,
             is_kept,
             written_bytes_max: None,
+            writes,
         }
     }
 

@@ -24,11 +24,13 @@
 
 mod allowance;
 mod disk;
+mod inodes;
 mod machine;
 mod priority;
 mod rest;
 
 use std::{
+    path::PathBuf,
     sync::{
         Arc, Condvar, Mutex, MutexGuard, Once, OnceLock, PoisonError,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
@@ -45,11 +47,13 @@ use tidemill_types::limits::{
 pub(crate) use self::{
     allowance::Allowance,
     disk::{Place, free},
+    inodes::lacks_files,
     machine::{cpu_ms_of_children, parent_of},
     priority::STEPS_BELOW_NODE,
 };
 use self::{
     disk::Used,
+    inodes::Quota,
     machine::{
         Machine, Seen, deleted_bytes, has_hidden_child, has_hidden_files, has_more_watches,
         is_unreadable, memory, open_files, page_tables, shown_by, written,
@@ -102,6 +106,8 @@ struct Entry {
     /// The folder in which it may write, and what is there.
     place: Option<Place>,
     used: Used,
+    /// Only for installations.
+    quotas: OnceLock<Vec<Quota>>,
     busy: Mutex<Busy>,
     /// What it does while it only waits for requests, and the number of these requests.
     work: Mutex<Work>,
@@ -162,6 +168,12 @@ impl Watched {
     /// Notes the id that the parent has reported.
     pub(crate) fn set_process(&self, process: u32) {
         let _ = self.0.process.set(process);
+    }
+
+    /// Limits the files that an installation adds to the disks with these folders.
+    pub(crate) fn limit_files(&self, folders: Vec<PathBuf>) {
+        let quotas = folders.into_iter().map(Quota::new);
+        let _ = self.0.quotas.set(quotas.collect());
     }
 
     /// Returns whether the kernel knows the same parent of the process.
@@ -295,6 +307,7 @@ impl Entry {
             allowance,
             place,
             used: Used::default(),
+            quotas: OnceLock::new(),
             busy: Mutex::default(),
             work: Mutex::default(),
             requests: AtomicU64::new(0),
@@ -441,7 +454,7 @@ impl Entry {
                 "had more than {PYTHON_FOLDER_FILES_MAX} files and folders, or too many inside each other"
             ));
         }
-        None
+        excess(self.quotas.get()?.iter().find_map(Quota::excess)?)
     }
 
     /// Adds what the process, and the programs that it has started itself, have done since the last look. Returns whether

@@ -737,6 +737,8 @@ pub const PYTHON_PRINTED_BYTES_MAX: u64 = 256 * 1024 * 1024;
 pub const PYTHON_BUILD_MEMORY_MIB_MAX: u64 = 8_192;
 /// Maximum number of bytes that such a program writes to the disk.
 pub const PYTHON_BUILD_WRITTEN_BYTES_MAX: u64 = 32 * 1024 * 1024 * 1024;
+/// Maximum number of files and folders that are added to a disk while such a program writes to it.
+pub const PYTHON_BUILD_FILES_MAX: u64 = 500_000;
 /// Free space on the disk that Python code and its packages leave to others, besides `storage.reserve` of the node: 1 GiB.
 pub const PYTHON_FREE_BYTES_MIN: u64 = 1024 * 1024 * 1024;
 /// However full the disk is, a run may always write this number of bytes.

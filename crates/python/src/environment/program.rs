@@ -1,6 +1,6 @@
 //! Runs uv, npm and interpreters to their end, with limits for time and output.
 
-use std::{fmt, io, process::Stdio, time::Duration};
+use std::{fmt, io, time::Duration};
 
 use tidemill_types::limits::PYTHON_REQUIREMENTS_BYTES_MAX;
 use tokio::{
@@ -34,11 +34,9 @@ impl fmt::Display for Stopped {
 }
 
 /// Runs a program to its end, and returns what it has written to stdout. Dropping the future kills the program.
-pub(super) async fn output(mut command: Confined, ms_max: u64) -> Result<String, Stopped> {
-    let streams = command.edit().stdout(Stdio::piped());
-    streams.stderr(Stdio::piped());
+pub(super) async fn output(command: Confined, ms_max: u64) -> Result<String, Stopped> {
     let spawned = command.spawn_async(Allowance::build());
-    let (mut child, watched) = spawned.map_err(Stopped::Missing)?;
+    let (mut child, watched, _leash) = spawned.map_err(Stopped::Missing)?;
     let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
     let ended = async { tokio::try_join!(read(stdout), read(stderr), child.wait()) };
     let failed = |reason: &str| Stopped::Failed(reason.to_owned());

@@ -18,6 +18,8 @@ use crate::own_file;
 
 /// Maximum number of files that are counted for the size of an environment.
 const FILES_MAX: usize = 1_000_000;
+/// Each file counts with at least this size, so an account with many empty files loses its packages first.
+const FILE_BYTES_MIN: u64 = 4_096;
 
 /// An environment on the disk.
 struct Installed {
@@ -130,7 +132,7 @@ pub(super) fn size(folder: &Path) -> u64 {
                 folders.push(entry.path());
             }
             // A file with holes can have any length.
-            bytes = file.len().saturating_add(bytes);
+            bytes = file.len().max(FILE_BYTES_MIN).saturating_add(bytes);
         }
     }
     bytes

@@ -278,7 +278,7 @@ async fn start(
     what: &str,
     hint: &str,
 ) -> Result<String, Failure> {
-    program.edit().stdin(input);
+    program.hold(input);
     let output = program::output(program, PYTHON_BUILD_MS_MAX).await;
     output.map_err(|stopped| {
         let reason = stopped.to_string();

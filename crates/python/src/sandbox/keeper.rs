@@ -50,7 +50,8 @@ pub(super) fn keep(mut start: Start) -> io::Result<Infallible> {
     start.keeper = std::process::id();
     let is_run = start.program.is_run;
     let mut command = Command::new(PROGRAM);
-    if is_run {
+    // The standard output is the leash of a run, or the lock of an environment. The program gets neither.
+    if is_run || start.program.installs {
         command.stdout(stderr());
     }
     let child = command.arg(NAME).args(start.write()).spawn()?;

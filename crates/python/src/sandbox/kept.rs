@@ -103,11 +103,15 @@ impl Sandbox {
         let keeper = Command::from(command).spawn()?;
         let id = keeper.id().expect("nobody has waited for its end");
         let allowance = launch.memory_mib.map_or(Allowance::build(), Allowance::run);
+        let watched = watch::begin(id, allowance.with_keeper(), None);
+        if launch.memory_mib.is_none() {
+            watched.limit_files(vec![launch.work]);
+        }
         Ok(Kept {
             socket,
             output,
             keeper,
-            watched: watch::begin(id, allowance.with_keeper(), None),
+            watched,
         })
     }
 }

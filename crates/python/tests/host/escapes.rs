@@ -347,16 +347,13 @@ def workflow(settings):
     run.await;
 }
 
-#[tokio::test]
-async fn build_of_a_package_leaves_no_process_behind() {
-    let root = tempfile::tempdir().expect("a folder");
-    let uv = root.path().join("uv");
-    // TMPDIR is the environment.
-    let script = "#!/bin/sh\nsleep 60 >/dev/null 2>&1 &\nprintf $! > \"$TMPDIR/daemon\"\n";
-    fs::write(&uv, script).expect("written");
+/// Installs a package from its source, with a script in the place of uv. TMPDIR is the environment.
+async fn build(root: &Path, package: &str, script: &str) -> Result<Environment, String> {
+    let uv = root.join("uv");
+    fs::write(&uv, format!("#!/bin/sh\n{script}\n")).expect("written");
     fs::set_permissions(&uv, fs::Permissions::from_mode(0o755)).expect("executable");
     let environments = Environments::new(EnvironmentOptions {
-        folder: root.path().to_owned(),
+        folder: root.to_owned(),
         uv,
         downloads: false,
         source_packages: true,
@@ -366,8 +363,62 @@ async fn build_of_a_package_leaves_no_process_behind() {
         },
         keep_free: 0,
     });
-    let locked = format!("a==1 --hash=sha256:{}", "0".repeat(64));
+    let locked = format!("{package}==1 --hash=sha256:{}", "0".repeat(64));
     let built = environments.get(Language::Python, "", &locked, "").await;
+    built.map_err(|failure| failure.message)
+}
+
+const STARTS_DAEMON: &str = "setsid sleep 60 >/dev/null 2>&1 &\nprintf $! > \"$TMPDIR/daemon\"";
+
+#[tokio::test]
+async fn build_of_a_package_leaves_no_process_behind() {
+    let root = tempfile::tempdir().expect("a folder");
+    // `cat` waits for the end of its input.
+    let built = build(root.path(), "a", &format!("cat\n{STARTS_DAEMON}")).await;
     let daemon = fs::read_to_string(built.expect("built").folder.join("daemon"));
     assert!(!Path::new("/proc").join(daemon.expect("its id")).exists());
+}
+
+#[tokio::test]
+async fn cancelled_build_of_a_package_leaves_no_process_behind() {
+    let root = tempfile::tempdir().expect("a folder");
+    let find = || -> Option<Value> {
+        let folders = fs::read_dir(root.path().join("environments")).ok()?;
+        let mut files = folders.flatten().map(|folder| folder.path().join("daemon"));
+        files.find_map(|file| serde_json::from_slice(&fs::read(file).ok()?).ok())
+    };
+    let started = async {
+        loop {
+            if let Some(daemon) = find() {
+                return daemon;
+            }
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+    };
+    let script = format!("{STARTS_DAEMON}\nexec sleep 60");
+    let daemon = tokio::select! {
+        built = build(root.path(), "a", &script) => panic!("{built:?}"),
+        daemon = started => daemon,
+    };
+    wait_for_end(&daemon).await;
+    build(root.path(), "a", "").await.expect("the lock is free");
+}
+
+#[tokio::test]
+async fn mounted_installation_cannot_use_up_the_files_of_the_disk() {
+    let root = tempfile::tempdir().expect("a folder");
+    let mut mount = Command::new("mount");
+    mount.args(["-t", "tmpfs", "-o", "size=8g,nr_inodes=2000", "tmpfs"]);
+    assert!(mount.arg(root.path()).status().expect("it runs").success());
+    let script = "for name in $(seq 1900); do true > \"$TMPDIR/$name\"; done; sleep 10";
+    let greedy = build(root.path(), "a", script).await;
+    // Its files make way for others. One of these may share its lock, which keeps them.
+    let script = "for name in $(seq 100); do true > \"$TMPDIR/$name\" || exit 1; done";
+    let next = build(root.path(), "b", script).await;
+    let next = next.or(build(root.path(), "c", script).await);
+    let unmounted = Command::new("umount").arg("-l").arg(root.path()).status();
+    assert!(unmounted.expect("it runs").success());
+    let message = greedy.expect_err("too many files");
+    assert!(message.contains("files and folders"), "{message}");
+    next.expect("installed");
 }

@@ -1,0 +1,84 @@
+//! Limits the files that an installation creates. Empty files need no bytes, but a disk has room for only a number of them.
+//!
+//! The numbers are those of the whole disk. uv unpacks packages in a cache that all installations share, so no folder shows
+//! what one of them has created.
+
+use std::path::{Path, PathBuf};
+
+use rustix::fs::statvfs;
+use tidemill_types::limits::PYTHON_BUILD_FILES_MAX;
+
+/// Installations leave one in this number of files to others, but at most as many as one of them may create.
+const ALL_PER_RESERVED: u64 = 10;
+
+/// The files of a disk. Both numbers are 0 if it does not count them, as with Btrfs.
+#[derive(Default)]
+struct Disk {
+    used: u64,
+    free: u64,
+}
+
+impl Disk {
+    fn of(folder: &Path) -> Self {
+        statvfs(folder).map_or_else(
+            |_| Self::default(),
+            |disk| Self {
+                used: disk.f_files.saturating_sub(disk.f_ffree),
+                free: disk.f_ffree,
+            },
+        )
+    }
+
+    /// Returns how many files an installation may create. `None` if others need all that are left.
+    fn room(&self) -> Option<u64> {
+        let reserved = self.used.saturating_add(self.free) / ALL_PER_RESERVED;
+        let room = self
+            .free
+            .checked_sub(reserved.min(PYTHON_BUILD_FILES_MAX))?;
+        Some(room.min(PYTHON_BUILD_FILES_MAX))
+    }
+}
+
+/// Returns whether the disk with this folder has no room for more files of packages.
+pub(crate) fn lacks_files(folder: &Path) -> bool {
+    Disk::of(folder).room().is_none()
+}
+
+/// The number of files that may be added to a disk from now on.
+pub(super) struct Quota {
+    folder: PathBuf,
+    used: u64,
+    room: u64,
+}
+
+impl Quota {
+    pub(super) fn new(folder: PathBuf) -> Self {
+        let disk = Disk::of(&folder);
+        Self {
+            folder,
+            used: disk.used,
+            room: disk.room().unwrap_or_default(),
+        }
+    }
+
+    /// Returns the reason to end the installation, if there is one.
+    pub(super) fn excess(&self) -> Option<String> {
+        let added = Disk::of(&self.folder).used.saturating_sub(self.used);
+        (added > self.room).then(|| format!("created more than {} files and folders", self.room))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn installation_leaves_files_of_the_disk_to_others() {
+        let room = |used, free| Disk { used, free }.room();
+        assert_eq!(room(0, u64::MAX), Some(PYTHON_BUILD_FILES_MAX));
+        assert_eq!(room(100_000_000, PYTHON_BUILD_FILES_MAX + 7), Some(7));
+        assert_eq!(room(500, 500), Some(400));
+        assert_eq!(room(901, 99), None);
+        assert_eq!(room(0, 0), Some(0));
+    }
+}
