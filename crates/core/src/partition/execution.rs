@@ -177,9 +177,22 @@ impl Execution {
         })
     }
 
+    /// Returns whether the execution must not change the states of flow nodes. They may say which data was handled, and real
+    /// executions must still handle it. A called flow that may act on its items does change them, or it would act twice.
+    pub fn leaves_states(&self) -> bool {
+        let only_reads = |node: &PlanNode| {
+            let has_connection = node.credentials_id.is_some();
+            node.keeps_place
+                || node
+                    .builtin
+                    .is_some_and(|own| !own.calls_others(has_connection))
+        };
+        self.row.is_trial() || (self.row.serves_trial() && self.plan.nodes.iter().all(only_reads))
+    }
+
     /// Returns a flow node that may have got items from `new`, by itself or from a called flow. No other execution gets them.
     pub fn source_of_new_items(&self) -> Option<&PlanNode> {
-        if self.row.serves_trial() {
+        if self.leaves_states() {
             return None;
         }
         let own = if self.is_outline {

@@ -86,7 +86,7 @@ impl Partition {
             return Ok(false);
         };
         let (execution, step) = self.executions.step(id);
-        if execution.row.serves_trial() {
+        if execution.leaves_states() {
             // A trial changes no state, so it cannot undo a change.
             return Ok(false);
         }
@@ -101,7 +101,7 @@ impl Partition {
     pub(super) fn has_lost_place(&self, id: StepId, rows: &dyn Rows) -> Result<bool, Damage> {
         let (execution, step) = self.executions.step(id);
         let (own, node) = (&execution.row, execution.node(step.node));
-        if !node.keeps_place || own.serves_trial() {
+        if !node.keeps_place || execution.leaves_states() {
             return Ok(false);
         }
         let set = self
@@ -196,7 +196,7 @@ impl Partition {
     /// Stores a new state of a flow node. Later steps of the same flow node receive it.
     pub(super) fn put_node_state(&mut self, by: ExecutionId, node: u32, state: Bytes) {
         let execution = &self.executions[by];
-        if execution.row.serves_trial() {
+        if execution.leaves_states() {
             return;
         }
         let (flow, node) = (execution.row.flow, execution.node(node).id.clone());

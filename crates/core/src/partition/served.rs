@@ -165,7 +165,7 @@ impl Partition {
             return self.refuse(id, reason, actor);
         }
         let (execution, step) = self.executions.step(id);
-        if execution.row.serves_trial() && execution.node(step.node).keeps_place {
+        if execution.leaves_states() && execution.node(step.node).keeps_place {
             // A trial does not move the place, so each page would have the same items.
             self.succeed_with(id, with_targets(messages), None, actor);
             return CompletionStatus::Accepted;

@@ -203,8 +203,7 @@ impl ExecutionRow {
         matches!(self.trigger, ExecutionTrigger::Trial)
     }
 
-    /// Returns whether the execution is a trial, or returns its output to one. It must not change the states of flow nodes: they
-    /// may say which data was handled, and real executions must still handle it.
+    /// Returns whether the execution is a trial, or returns its output to one.
     #[must_use]
     pub fn serves_trial(&self) -> bool {
         let parent = self.parent.as_ref();

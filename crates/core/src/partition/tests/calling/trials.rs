@@ -51,3 +51,20 @@ fn called_flow_that_returns_nothing_to_a_trial_moves_its_place() {
     pair.read_pages();
     assert_eq!(pair.caller.outputs(real, 0), [json!(null)]);
 }
+
+#[test]
+fn called_flow_that_acts_on_its_items_handles_them_once() {
+    let writes = "    - {id: write, componentId: c, function: f}
+  edges: [{source: rows, target: write, config: {condition: 'false'}}]
+";
+    let document = calling("flow: child", "");
+    let mut pair = Pair::new(&document, &[SOURCE, writes].concat());
+    pair.try_draft(&document);
+    assert_eq!(pair.read_pages(), 2);
+    pair.start(json!(1));
+    assert_eq!(
+        pair.read_pages(),
+        1,
+        "only the empty page after the last row"
+    );
+}
