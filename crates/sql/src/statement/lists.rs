@@ -6,19 +6,20 @@ use std::collections::{HashMap, HashSet};
 use super::is_structured;
 
 /// The first argument of these functions is a JSON document. Their other arguments are texts, like those of `JSON_ARRAY`.
-const FIRST_IS_JSON: &str = "JSON_ARRAY_APPEND JSON_ARRAY_INSERT JSON_COMPACT JSON_CONTAINS_PATH JSON_DEPTH JSON_EXISTS \
-    JSON_EXTRACT JSON_INSERT JSON_KEYS JSON_LENGTH JSON_NORMALIZE JSON_PRETTY JSON_QUERY JSON_REMOVE JSON_REPLACE \
-    JSON_SEARCH JSON_SET JSON_TABLE JSON_TYPE JSON_VALID JSON_VALUE";
+const FIRST_IS_JSON: &str = "JSON_ARRAY_APPEND JSON_ARRAY_INSERT JSON_COMPACT JSON_CONTAINS_PATH JSON_DEPTH JSON_DETAILED \
+    JSON_EXISTS JSON_EXTRACT JSON_INSERT JSON_KEYS JSON_LENGTH JSON_LOOSE JSON_NORMALIZE JSON_PRETTY JSON_QUERY \
+    JSON_REMOVE JSON_REPLACE JSON_SEARCH JSON_SET JSON_TABLE JSON_TYPE JSON_VALID JSON_VALUE";
 /// All arguments of these functions are JSON documents. `OF` is the end of `MEMBER OF`.
 const ALL_ARE_JSON: &str = "JSON_ARRAY_INTERSECT JSON_CONTAINS JSON_EQUALS JSON_MERGE JSON_MERGE_PATCH \
     JSON_MERGE_PRESERVE JSON_OVERLAPS JSON_SCHEMA_VALID OF";
 /// These functions return the JSON of their argument, so the place of their result decides.
-const PASS_ON: &str = "CAST COALESCE IFNULL LCASE LOWER ROW TRIM UCASE UPPER";
+const PASS_ON: &str = "CAST COALESCE CONVERT IFNULL LCASE LOWER ROW TRIM UCASE UPPER";
 const EQUALITIES: &str = "= <> != <=>";
 /// No operator stands before a value that follows one of these.
 const STARTS: &str = "( , AND ELSE HAVING NOT ON OR RETURNING SELECT THEN WHEN WHERE";
 /// No operator stands after a value that precedes one of these.
-const ENDS: &str = ") , ; AND AS ELSE END FROM LIMIT ON OR ORDER RETURNING THEN UNION WHEN WHERE";
+const ENDS: &str =
+    ") , ; AND AS ELSE END FROM LIMIT ON OR ORDER RETURNING THEN UNION USING WHEN WHERE";
 /// Maximum number of brackets, casts and CASEs around a list. It keeps the work linear.
 const DEPTH_MAX: usize = 16;
 
@@ -128,7 +129,7 @@ impl<'a> Tokens<'a> {
             if self.at(last + 1) != ")" && is_structured(&self.texts[last + 1..]) {
                 return true;
             }
-            if self.at(last + 1) == "::" && last + 2 < self.texts.len() {
+            if is(self.at(last + 1), ":: COLLATE") && last + 2 < self.texts.len() {
                 last += 2;
                 continue;
             }
@@ -142,9 +143,13 @@ impl<'a> Tokens<'a> {
             if before == "=" {
                 return true;
             }
+            let is_result = place.clause == Clause::Results && is(before, ", SELECT RETURNING");
             let Some(opener) = place.opener else {
-                return place.clause == Clause::Results && is(before, ", SELECT RETURNING");
+                return is_result;
             };
+            if is_result && self.places[opener].clause == Clause::Insert {
+                return true;
+            }
             let Some(&end) = self.ends.get(&opener) else {
                 return false;
             };
@@ -221,7 +226,12 @@ impl<'a> Tokens<'a> {
     }
 
     fn ends(&self, last: usize) -> bool {
-        last + 1 == self.texts.len() || is(self.at(last + 1), ENDS)
+        let ends_at = |next, words| next == self.texts.len() || is(self.at(next), words);
+        // The name of a result needs no AS.
+        let has_name = self.places[last].clause == Clause::Results
+            && self.at(last + 1).starts_with(char::is_alphabetic)
+            && ends_at(last + 2, ") , ; FROM UNION");
+        has_name || ends_at(last + 1, ENDS)
     }
 
     fn at(&self, index: usize) -> &'a str {
@@ -282,6 +292,9 @@ mod tests {
             "b <> CASE WHEN c IS NULL OR d THEN :a ELSE '' END",
             "(CASE WHEN c THEN CASE WHEN d THEN :a END END) <> b",
             "b ORDER BY c, :a",
+            "b <> :a COLLATE c",
+            "b <> CONVERT(:a USING c)",
+            "b NOT IN (SELECT :a x)",
             ":a",
         ] {
             let sql = format!("UPDATE t SET c = 1 WHERE {condition}");
@@ -296,6 +309,8 @@ mod tests {
             assert!(is_text(&format!("UPDATE t SET c = {value}")), "{value}");
         }
         assert!(is_text("INSERT INTO t VALUES (1, FIELD(b, :a))"));
+        assert!(is_text("INSERT INTO t (SELECT b FROM u WHERE b <> :a)"));
+        assert!(is_text("SELECT :a LIKE b FROM u"));
     }
 
     #[test]
@@ -326,6 +341,9 @@ mod tests {
             "REPLACE t (b) VALUE (NULLIF(:a, '[]'))",
             "WITH u AS (INSERT INTO t VALUES (:a::text) RETURNING b) SELECT 1",
             "INSERT INTO t SELECT :a FROM u WHERE b = 1",
+            "INSERT INTO t (b, c) (SELECT 1, :a FROM u)",
+            "SELECT :a x UNION ALL SELECT :a y",
+            "SELECT JSON_SEARCH(:a COLLATE c, 'one', b), JSON_LOOSE(CONVERT(:a USING c))",
             "UPDATE t SET b = c IS DISTINCT FROM d, (e, f) = (:a, 1) WHERE g = 1",
             "UPDATE t SET b = CASE WHEN c = 1 THEN :a END, d = coalesce(:a, d)",
             "UPDATE t SET b = IF(c = 1, :a, b);",
