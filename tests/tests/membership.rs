@@ -249,6 +249,8 @@ async fn wrong_grpc_address_of_a_node_is_rejected_or_reported() -> Result<()> {
     ];
     let run = cluster.cli().run(&args).await?;
     ensure!(run.code != 0 && run.stderr.contains("swapped"), "{run}");
+    let run = cluster.cli().run(&args[..7]).await?;
+    ensure!(run.code != 0 && run.stderr.contains("swapped"), "{run}");
     // The ports can also change after the node was added.
     let node = cluster.node_mut(3);
     node.terminate().await?;

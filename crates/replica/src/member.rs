@@ -34,12 +34,14 @@ impl Member {
         }
     }
 
-    /// Returns whether each address for clients has the port on which the node serves the other protocol. Any other difference
-    /// may be intended, because a proxy can map ports.
+    /// Returns whether each given address for clients has the port on which the node serves the other protocol. Any other
+    /// difference may be intended, because a proxy can map ports.
     #[must_use]
     pub fn has_swapped_ports(&self, grpc_port: u32, http_port: u32) -> bool {
         let has_port = |address: &str, port| address.ends_with(&format!(":{port}"));
-        grpc_port != http_port && has_port(&self.grpc, http_port) && has_port(&self.http, grpc_port)
+        grpc_port != http_port
+            && has_port(&self.grpc, http_port)
+            && (self.http.is_empty() || has_port(&self.http, grpc_port))
     }
 
     /// Checks the id and the addresses. The error names the invalid field and the allowed values.
