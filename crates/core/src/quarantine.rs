@@ -60,6 +60,8 @@ impl Culprit {
 #[derive(Debug, Default)]
 pub(crate) struct Aside {
     pub culprits: BTreeSet<Culprit>,
+    /// Further executions whose versions do not compile. They need no rows: each leader of this build fails in the same way.
+    pub unreported: BTreeSet<Culprit>,
     pub works_on: Option<Culprit>,
 }
 

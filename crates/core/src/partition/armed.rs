@@ -135,18 +135,23 @@ impl Partition {
         if let Some(plan) = self.plans.get(id, version) {
             return Ok(plan);
         }
+        let failure = |reason| Damage::Plan {
+            flow: id,
+            version,
+            reason,
+        };
+        if let Some(reason) = self.plans.failure(id, version) {
+            return Err(failure(reason.clone()));
+        }
         let row = self
             .writes
             .read::<PlanVersionRow>(rows, &plan_version_key(id, version))?
             .ok_or_else(|| Damage::Missing(format!("version {version} of {id}")))?;
         let environment = self.environment_of(id, rows)?;
-        // A failure costs time too, and each execution of the version repeats it.
         self.spend(fuel_of_bytes(row.document.len()));
-        let plan = compile(&row.document, &environment).map_err(|reason| Damage::Plan {
-            flow: id,
-            version,
-            reason,
-        })?;
+        let plan = compile(&row.document, &environment)
+            .inspect_err(|reason| self.plans.note_failure(id, version, reason))
+            .map_err(failure)?;
         self.spend(fuel_of_bytes(plan.expression_bytes));
         Ok(self.plans.insert(id, version, plan, &row.document))
     }

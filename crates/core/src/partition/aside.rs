@@ -57,7 +57,7 @@ impl Partition {
     }
 
     pub(super) fn is_set_aside(&self, culprit: Culprit) -> bool {
-        self.aside.culprits.contains(&culprit)
+        self.aside.culprits.contains(&culprit) || self.aside.unreported.contains(&culprit)
     }
 
     pub(super) fn skip_from_now_on(&mut self, culprit: Culprit) {
@@ -108,9 +108,9 @@ impl Partition {
         rows: &dyn Rows,
     ) -> Result<(), Damage> {
         let culprit = Culprit::Execution(step.execution);
-        if matches!(damage, Damage::Plan { .. }) && self.aside.culprits.len() >= SET_ASIDE_MAX {
-            // One flow may have any number of executions. They need no rows: each leader of this build fails in the same way.
-            self.skip_from_now_on(culprit);
+        // One flow may have any number of executions. They must leave room for other damage, which would stop the partition.
+        if matches!(damage, Damage::Plan { .. }) && self.aside.culprits.len() >= SET_ASIDE_MAX / 2 {
+            self.aside.unreported.insert(culprit);
             return Ok(());
         }
         match self.set_aside(culprit, &damage.to_string(), rows)? {
@@ -151,8 +151,11 @@ impl Partition {
 
     /// Works on an execution or a flow again, because somebody has asked for it.
     pub(super) fn stop_skipping(&mut self, culprit: Culprit) {
-        if self.aside.culprits.remove(&culprit) {
+        let is_reported = self.aside.culprits.remove(&culprit);
+        if is_reported {
             quarantine::release(&mut self.writes, culprit);
+        }
+        if self.aside.unreported.remove(&culprit) || is_reported {
             // The timers that were skipped are only in rows.
             self.timers = Timers::default();
         }

@@ -13,6 +13,9 @@ use super::Partition;
 /// Approximate memory of a JSON value, besides its text.
 const VALUE_BYTES: usize = 100;
 
+/// How much is kept of the reason why a version does not compile.
+const REASON_BYTES_MAX: usize = 1_000;
+
 /// A flow and one of its versions.
 type Version = (FlowId, u32);
 
@@ -34,12 +37,26 @@ pub(super) struct Plans {
     bytes: usize,
     /// Memory of the removed plans that executions still used, since these were last released.
     held_bytes: usize,
+    /// Why versions no longer compile. Otherwise each of their executions would try it again.
+    failures: BTreeMap<Version, String>,
 }
 
 impl Plans {
     pub fn get(&self, flow: FlowId, version: u32) -> Option<Arc<Plan>> {
         let cached = self.cached.get(&(flow, version))?;
         Some(Arc::clone(&cached.plan))
+    }
+
+    pub fn failure(&self, flow: FlowId, version: u32) -> Option<&String> {
+        self.failures.get(&(flow, version))
+    }
+
+    pub fn note_failure(&mut self, flow: FlowId, version: u32, reason: &str) {
+        if self.failures.len() >= PLANS_CACHED_MAX {
+            self.failures.pop_first();
+        }
+        let reason = &reason[..reason.floor_char_boundary(REASON_BYTES_MAX)];
+        self.failures.insert((flow, version), reason.to_owned());
     }
 
     /// Adds the plan of this document.
@@ -72,6 +89,7 @@ impl Plans {
     }
 
     pub fn remove(&mut self, flow: FlowId, version: u32) {
+        self.failures.remove(&(flow, version));
         if let Some(gone) = self.cached.remove(&(flow, version)) {
             self.order.remove(&gone.number);
             self.bytes -= gone.bytes;
@@ -92,6 +110,7 @@ impl Plans {
 
     /// Removes the plans of all versions of a flow.
     pub fn remove_all_of(&mut self, flow: FlowId) {
+        self.failures.retain(|(failed, _), _| *failed != flow);
         let versions = self.cached.range((flow, 0)..=(flow, u32::MAX));
         let versions: Vec<u32> = versions.map(|((_, version), _)| *version).collect();
         for version in versions {

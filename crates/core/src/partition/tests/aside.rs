@@ -270,14 +270,20 @@ fn flow_that_no_longer_compiles_stops_no_partition_with_its_many_executions() {
     let mut bench = Bench::new();
     let flows = [WAITS; 2].map(|document| bench.arm(document));
     let [broken, other] = flows.map(|flow| bench.start(flow, json!(1)));
+    let damaged = bench.start(flows[1], json!(1));
+    bench.damage(step_key(StepId {
+        execution: damaged,
+        step: 0,
+    }));
     bench.outdate(flows[0]);
-    for number in 0..SET_ASIDE_MAX as u64 {
+    for number in 1..SET_ASIDE_MAX as u64 {
         let earlier = ExecutionId::new(0, HOME, number);
         bench.partition.leave_alone(Culprit::Execution(earlier));
     }
     bench.advance(2_000);
     assert_eq!(bench.state(other), ExecutionState::Succeeded);
     assert_eq!(bench.state(broken), ExecutionState::Running);
+    assert_eq!(bench.set_aside(), [Culprit::Execution(damaged)]);
 
     // Its timer has stayed, so it continues when its version compiles again.
     let document = bench.rows.get(&plan_version_key(flows[1], 1));
