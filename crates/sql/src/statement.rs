@@ -14,11 +14,9 @@ use crate::{
     value::Kind,
 };
 
-/// These words keep a list in one piece. Others, such as `unnest` and `JSON_EXTRACT`, may take it apart.
-const WRAPPERS: &[&str] = &[
-    "LOWER", "UPPER", "LCASE", "UCASE", "TRIM", "UNACCENT", "CONCAT", "COALESCE", "IFNULL",
-    "NULLIF", "VALUES", "SELECT",
-];
+/// These words keep a list in one piece. Others, such as `unnest` and `JSON_VALUE`, may take it apart.
+const WRAPPERS: &str =
+    "COALESCE CONCAT IFNULL LCASE LOWER NULLIF SELECT TRIM UCASE UNACCENT UPPER VALUES";
 
 #[derive(Debug)]
 pub struct Statement {
@@ -85,7 +83,7 @@ pub fn is_change(sql: &str) -> bool {
     let mut rest = sql;
     while let Ok((token, text)) = token(rest, Dialect::MySql) {
         if token != Token::Space {
-            return is_one_of(text, &["INSERT", "UPDATE", "DELETE", "REPLACE"]);
+            return is(text, "INSERT UPDATE DELETE REPLACE");
         }
         rest = &rest[text.len()..];
     }
@@ -133,9 +131,8 @@ fn read(sql: &str, dialect: Dialect, access: Access) -> Result<Statement, String
             // The second word counts too, because the first one can hide, as in `1e0INTO`.
             Token::Other
                 if access == Access::Read
-                    && (is_one_of(part, &["INTO"])
-                        || (dialect == Dialect::MySql
-                            && is_one_of(part, &["OUTFILE", "DUMPFILE"]))) =>
+                    && (is(part, "INTO")
+                        || (dialect == Dialect::MySql && is(part, "OUTFILE DUMPFILE"))) =>
             {
                 return Err(format!(
                     "a query cannot have {part}. To change data, use the function `execute`"
@@ -146,7 +143,7 @@ fn read(sql: &str, dialect: Dialect, access: Access) -> Result<Statement, String
     }
     // `SET local.a` names a setting of the session.
     let is_local = matches!(parts[..], [_, scope, next, ..]
-        if is_one_of(scope, &["LOCAL", "CONSTRAINTS"]) && next != ".");
+        if is(scope, "LOCAL CONSTRAINTS") && next != ".");
     if (dialect, access, verb.as_deref()) == (Dialect::Postgres, Access::Change, Some("SET"))
         && !is_local
     {
@@ -175,13 +172,12 @@ fn items(parts: &[&str]) -> Vec<String> {
     let mut items = Vec::new();
     let (mut before, mut begins_item) = ("", false);
     for (index, &part) in parts.iter().enumerate() {
-        let is_wrapped = begins_item && is_one_of(before, WRAPPERS);
+        let is_wrapped =
+            begins_item && (is(before, WRAPPERS) || extracts_list(before, &parts[index..]));
         begins_item =
             is_wrapped || (open.last() == Some(&true) && matches!(before, "(" | "[" | ","));
         match part {
-            "(" | "[" => {
-                open.push(begins_item || is_one_of(before, &["IN", "ARRAY", "FIND_IN_SET"]))
-            }
+            "(" | "[" => open.push(begins_item || is(before, "IN ARRAY FIND_IN_SET")),
             ")" | "]" => _ = open.pop(),
             _ if begins_item && !is_structured(&parts[index + 1..]) => {
                 items.extend(part.strip_prefix(':').map(str::to_owned));
@@ -193,6 +189,12 @@ fn items(parts: &[&str]) -> Vec<String> {
     items
 }
 
+/// Returns whether a JSON function of MySQL returns a list again, as `JSON_EXTRACT(:ids, '$[*]')` does.
+fn extracts_list(function: &str, after: &[&str]) -> bool {
+    is(function, "JSON_EXTRACT JSON_QUERY")
+        && matches!(after, ["(", _, ",", path, ..] if *path == "'$'" || path.contains('*'))
+}
+
 /// Returns whether the tokens after a value treat it as JSON or as an array, such as `::jsonb` and `[1]`.
 fn is_structured(mut after: &[&str]) -> bool {
     while let [")", rest @ ..] = after {
@@ -200,8 +202,8 @@ fn is_structured(mut after: &[&str]) -> bool {
     }
     match after {
         ["[", ..] | ["::", _, "[", ..] => true,
-        ["::", _, "::", kind, ..] if is_one_of(kind, &["JSON", "JSONB"]) => true,
-        [cast, kind, ..] => is_one_of(cast, &["::", "AS"]) && is_one_of(kind, &["JSON", "JSONB"]),
+        ["::", _, "::", kind, ..] if is(kind, "JSON JSONB") => true,
+        [cast, kind, ..] => is(cast, ":: AS") && is(kind, "JSON JSONB"),
         _ => false,
     }
 }
@@ -210,11 +212,11 @@ fn has_limit(parts: &[&str]) -> bool {
     // Parentheses at the beginning enclose the outermost query, so they do not count.
     let (mut depth, mut before) = (0_usize, "");
     for &part in parts.iter().skip_while(|part| **part == "(") {
-        let is_name = is_one_of(before, &[".", "AS"]);
+        let is_name = is(before, ". AS");
         match part {
             "(" => depth += 1,
             ")" => depth = depth.saturating_sub(1),
-            _ if depth == 0 && !is_name && is_one_of(part, &["LIMIT", "OFFSET", "FETCH"]) => {
+            _ if depth == 0 && !is_name && is(part, "LIMIT OFFSET FETCH") => {
                 return true;
             }
             _ => {}
@@ -224,8 +226,11 @@ fn has_limit(parts: &[&str]) -> bool {
     false
 }
 
-fn is_one_of(part: &str, words: &[&str]) -> bool {
-    words.iter().any(|word| word.eq_ignore_ascii_case(part))
+/// Returns whether a token is one of these words, which spaces separate.
+fn is(token: &str, words: &str) -> bool {
+    words
+        .split(' ')
+        .any(|word| word.eq_ignore_ascii_case(token))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -473,6 +478,9 @@ mod tests {
             ("a NOT IN ('z', upper(trim(:list::text)))", false),
             ("a NOT IN (SELECT :list)", false),
             ("NOT FIND_IN_SET(a, :list)", false),
+            ("a NOT IN (JSON_EXTRACT(:list, '$'))", false),
+            ("a NOT IN (SELECT json_extract(:list, '$[*].id'))", false),
+            ("a IN (JSON_EXTRACT(:list, '$[0]'))", true),
             ("a IN (lower(:list::jsonb ->> 0), (:list::text[])[1])", true),
             ("a IN (SELECT lower(b) FROM unnest(:list) b)", true),
             ("a IN (lower(JSON_VALUE(:list, '$[0]')))", true),

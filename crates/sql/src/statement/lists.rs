@@ -3,7 +3,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use super::is_structured;
+use super::{is, is_structured};
 
 /// The first argument of these functions is a JSON document. Their other arguments are texts, like those of `JSON_ARRAY`.
 const FIRST_IS_JSON: &str = "JSON_ARRAY_APPEND JSON_ARRAY_INSERT JSON_COMPACT JSON_CONTAINS_PATH JSON_DEPTH JSON_DETAILED \
@@ -241,13 +241,6 @@ impl<'a> Tokens<'a> {
     fn before(&self, index: usize) -> &'a str {
         index.checked_sub(1).map_or("", |index| self.at(index))
     }
-}
-
-/// Returns whether a token is one of these words, which spaces separate.
-fn is(token: &str, words: &str) -> bool {
-    words
-        .split(' ')
-        .any(|word| word.eq_ignore_ascii_case(token))
 }
 
 /// Returns the same text for all spellings of a column. Databases allow 64 characters.
