@@ -17,9 +17,13 @@ pub(super) fn hidden(text: &[u8], secrets: &[String]) -> Option<Vec<u8>> {
     let secrets: BTreeSet<Vec<u8>> = secrets
         .iter()
         .flat_map(|secret| {
-            let unchanged = secret.bytes().filter(|byte| !is_filler(*byte));
-            let unchanged = unchanged.map(without_plus).collect();
-            [compared(secret.as_bytes()), unchanged]
+            in_latin_1(secret)
+                .into_iter()
+                .chain([secret.clone().into_bytes()])
+        })
+        .flat_map(|secret| {
+            let unchanged = secret.iter().copied().filter(|byte| !is_filler(*byte));
+            [compared(&secret), unchanged.map(without_plus).collect()]
         })
         .filter(|secret| secret.len() >= BYTES_MIN)
         .collect();
@@ -73,68 +77,114 @@ const fn without_plus(byte: u8) -> u8 {
     if byte == b'+' { b' ' } else { byte }
 }
 
-/// Decodes `%2F`, JSON's `\/` and `\u002f`, and HTML's `&amp;` and `&#47;`. Returns each byte with its encoded form.
+/// Returns a secret as servers with the character set Latin-1 repeat it: read as Latin-1, and written as Latin-1.
+fn in_latin_1(secret: &str) -> [Vec<u8>; 2] {
+    let misread: String = secret.bytes().map(char::from).collect();
+    let written = secret.chars().map(|one| u8::try_from(one).unwrap_or(b'?'));
+    [misread.into_bytes(), written.collect()]
+}
+
+/// Decodes `%2F`, JSON's `\/` and `\u002f`, and HTML's `&amp;` and `&#47;`. Returns each byte with its encoded form. If a
+/// letter has several bytes, its first one has the whole form.
 fn decoded(mut text: &[u8]) -> impl Iterator<Item = (u8, &[u8])> {
+    let (mut letter, mut left) = ([0; 4], 0..0);
     std::iter::from_fn(move || {
-        let byte = *text.first()?;
-        let escaped = match (byte, text.get(1).copied()) {
-            // A URL inside a URL is encoded twice.
-            (b'%', _) if text.starts_with(b"%25") && hexadecimal(text.get(3..5)).is_some() => {
-                hexadecimal(text.get(3..5)).map(|byte| (byte, 5))
-            }
-            (b'%', _) => hexadecimal(text.get(1..3)).map(|byte| (byte, 3)),
-            (b'\\', Some(b'\\'))
-                if text.starts_with(br"\\u00")
-                    && hexadecimal(text.get(3..7)).is_some_and(|byte| byte.is_ascii()) =>
-            {
-                hexadecimal(text.get(3..7)).map(|byte| (byte, 7))
-            }
-            (b'\\', Some(b'u')) => hexadecimal(text.get(2..6))
-                .filter(u8::is_ascii)
-                .map(|byte| (byte, 6)),
-            (b'\\', Some(next @ (b'"' | b'\\' | b'/'))) => Some((next, 2)),
+        if let Some(at) = left.next() {
+            return Some((letter[at], &b""[..]));
+        }
+        let first = *text.first()?;
+        let escaped = match (first, text.get(1).copied()) {
+            (b'\\', next) => json_escape(text).or(match next {
+                Some(next @ (b'"' | b'\\' | b'/')) => Some((char::from(next), 2)),
+                _ => None,
+            }),
             (b'&', _) => reference(text),
             _ => None,
         };
-        let (byte, length) = escaped.unwrap_or((byte, 1));
+        let (byte, length) = if let Some((one, length)) = escaped {
+            left = 1..one.encode_utf8(&mut letter).len();
+            (letter[0], length)
+        } else {
+            percent_escape(text).unwrap_or((first, 1))
+        };
         let (encoded, rest) = text.split_at(length);
         text = rest;
         Some((byte, encoded))
     })
 }
 
-/// Returns the byte and the length of the character reference at the beginning of a text.
-fn reference(text: &[u8]) -> Option<(u8, usize)> {
-    let end = text
-        .iter()
-        .take("&#x002f;".len())
-        .position(|byte| *byte == b';')?;
-    let byte = match &text[1..end] {
-        b"amp" => b'&',
-        b"lt" => b'<',
-        b"gt" => b'>',
-        b"quot" => b'"',
-        b"apos" => b'\'',
-        [b'#', b'x' | b'X', digits @ ..] => hexadecimal(Some(digits))?,
-        [b'#', digits @ ..] => str::from_utf8(digits).ok()?.parse().ok()?,
-        _ => return None,
+/// Returns the byte and the length of the `%2F` at the beginning of a text.
+fn percent_escape(text: &[u8]) -> Option<(u8, usize)> {
+    let after = |prefix: &[u8]| {
+        let digits = text.strip_prefix(prefix)?.get(..2)?;
+        Some((number(digits, 16)?.try_into().ok()?, prefix.len() + 2))
     };
-    Some((byte, end + 1))
+    // A URL inside a URL is encoded twice.
+    after(b"%25").or_else(|| after(b"%"))
 }
 
-/// Returns the value of a number with these digits if it fits into a byte.
-fn hexadecimal(digits: Option<&[u8]>) -> Option<u8> {
-    digits?.iter().try_fold(0_u8, |value, digit| {
-        let digit = char::from(*digit).to_digit(16)?;
-        value
-            .checked_mul(16)?
-            .checked_add(u8::try_from(digit).ok()?)
+/// Returns the letter and the length of the `\u00fc` or the surrogate pair at the beginning of a text (RFC 8259, section 7).
+fn json_escape(text: &[u8]) -> Option<(char, usize)> {
+    let unit_at = |at: usize| {
+        // JSON inside JSON has a second backslash.
+        let rest = text.get(at..)?;
+        let rest = rest.strip_prefix(br"\u").or(rest.strip_prefix(br"\\u"))?;
+        let unit = u16::try_from(number(rest.get(..4)?, 16)?).ok()?;
+        Some((unit, text.len() - rest.len() + 4))
+    };
+    let (first, end) = unit_at(0)?;
+    if let Some(one) = char::from_u32(first.into()) {
+        return Some((one, end));
+    }
+    let (second, end) = unit_at(end)?;
+    Some((char::decode_utf16([first, second]).next()?.ok()?, end))
+}
+
+/// Returns the letter and the length of the character reference at the beginning of a text.
+fn reference(text: &[u8]) -> Option<(char, usize)> {
+    let end = text
+        .iter()
+        .take("&#x10ffff;".len())
+        .position(|byte| *byte == b';')?;
+    let letter = match &text[1..end] {
+        b"amp" => '&',
+        b"lt" => '<',
+        b"gt" => '>',
+        b"quot" => '"',
+        b"apos" => '\'',
+        [b'#', b'x' | b'X', digits @ ..] => char::from_u32(number(digits, 16)?)?,
+        [b'#', digits @ ..] => char::from_u32(number(digits, 10)?)?,
+        _ => return None,
+    };
+    Some((letter, end + 1))
+}
+
+fn number(digits: &[u8], radix: u32) -> Option<u32> {
+    digits.iter().try_fold(0_u32, |value, digit| {
+        let digit = char::from(*digit).to_digit(radix)?;
+        value.checked_mul(radix)?.checked_add(digit)
     })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn secret_with_other_letters_than_ascii_is_hidden() {
+        let secrets = ["grün-€-😀-12".to_owned(), "Grüße, 12".to_owned()];
+        for form in [
+            r"gr\u00fcn-\u20AC-\ud83d\ude00-12".as_bytes(),
+            br"gr\\u00fcn-\\u20ac-\\ud83d\\ude00-12",
+            b"gr&#252;n-&#x20ac;-&#128512;-12",
+            b"gr%C3%BCn-%E2%82%AC-%F0%9F%98%80-12",
+            br"Gr\u00c3\u00bc\u00c3\u009fe, 12",
+            b"Gr\xfc\xdfe, 12",
+        ] {
+            let found = hidden(&[br"\u00e4", form, br"\ud83d&#228;"].concat(), &secrets);
+            assert_eq!(found.as_deref(), Some(&br"\u00e4***\ud83d&#228;"[..]));
+        }
+    }
 
     #[test]
     fn secret_is_hidden_in_json_inside_json_and_in_utf_16() {
