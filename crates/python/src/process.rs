@@ -81,6 +81,7 @@ impl Runner {
         command: Confined,
         work: Work,
         packages: Option<File>,
+        allowance: Allowance,
         time: Duration,
     ) -> Result<Self, String> {
         let no_socket = |error| format!("cannot create a socket: {error}");
@@ -96,7 +97,7 @@ impl Runner {
         std::thread::Builder::new()
             .name("python-runner".into())
             .spawn(move || {
-                let complaint = supervise(command, remotes, started);
+                let complaint = supervise(command, allowance, remotes, started);
                 ends.store(true, Relaxed);
                 let _ = ended.send(complaint);
                 drop(work);
@@ -123,7 +124,6 @@ impl Runner {
                 let keeper = starting.process().filter(|_| is_kept);
                 let parent = keeper.unwrap_or_else(std::process::id);
                 // The process that keeps it does not count.
-                let allowance = Allowance::build().to_start_runs();
                 let watched = watch::request(parent, allowance, Some(place.clone()));
                 watched.set_process(process);
                 watched.rest().await;
@@ -167,6 +167,7 @@ impl Runner {
 /// Starts a runner, and waits for its end, and for that of everything that it has started. Returns its error text.
 fn supervise(
     mut command: Confined,
+    allowance: Allowance,
     [control, signals]: [OwnedFd; 2],
     started: oneshot::Sender<io::Result<Watched>>,
 ) -> String {
@@ -175,7 +176,7 @@ fn supervise(
     command_line.stdout(Stdio::from(signals));
     command_line.stderr(Stdio::piped());
     // This also drops the command, which has the runner's ends of the sockets.
-    let (mut child, watched) = match command.spawn(Allowance::build().to_start_runs(), None) {
+    let (mut child, watched) = match command.spawn(allowance, None) {
         Ok(spawned) => spawned,
         Err(error) => {
             let _ = started.send(Err(error));

@@ -222,8 +222,8 @@ impl Workflows {
         files: SystemFiles,
         log: &mut Log<'_>,
     ) -> Result<Arc<Workflow>, Failure> {
-        let runner = self.runner(environment, files).await?;
         let memory_mib = key.2;
+        let runner = self.runner(environment, files, memory_mib).await?;
         let allowance = Allowance::run(memory_mib).to_start_runs();
         let process = Process::fork(&runner.control, runner.process, &runner.place, allowance);
         let mut process = process.await.map_err(|error| {
@@ -334,6 +334,7 @@ impl Workflows {
         &self,
         environment: &Environment,
         files: SystemFiles,
+        memory_mib: u64,
     ) -> Result<Arc<Runner>, Failure> {
         let slot = Arc::clone(
             lock(&self.runners)
@@ -354,16 +355,16 @@ impl Workflows {
             .cloned()
             .collect::<Vec<_>>()
             .join(",");
-        let mut runner = self.start(environment, &names).await;
+        let mut runner = self.start(environment, &names, memory_mib).await;
         let is_usable = runner.as_ref().is_ok_and(|runner| !runner.has_threads);
         if !is_usable && !names.is_empty() {
-            // A module that starts a thread, or never ends, must be imported by each workflow itself.
+            // A module that starts a thread, never ends or is too large must be imported by each workflow itself.
             tracing::info!(
                 environment = environment.id,
                 "packages are not shared between Python workflows"
             );
             preload::forbid(&environment.folder).await;
-            runner = self.start(environment, "").await;
+            runner = self.start(environment, "", memory_mib).await;
         }
         let runner = Arc::new(runner.map_err(lost)?);
         if known.is_some() {
@@ -388,7 +389,12 @@ impl Workflows {
         Ok((folder, folder.work().map_err(cannot)?))
     }
 
-    async fn start(&self, environment: &Environment, modules: &str) -> Result<Runner, String> {
+    async fn start(
+        &self,
+        environment: &Environment,
+        modules: &str,
+        memory_mib: u64,
+    ) -> Result<Runner, String> {
         let (folder, work) = self.work().await?;
         let program = folder.runner();
         let arguments = [
@@ -404,7 +410,8 @@ impl Workflows {
         let sandbox = &self.options.sandbox;
         let command = sandbox.code(environment, work.path(), &arguments);
         let packages = hold(&environment.folder);
-        Runner::start(command, work, packages, LOAD_TIME).await
+        let allowance = Allowance::runner(memory_mib);
+        Runner::start(command, work, packages, allowance, LOAD_TIME).await
     }
 
     /// Ends processes that nobody needs any more.

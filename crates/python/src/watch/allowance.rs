@@ -2,7 +2,7 @@
 
 use tidemill_types::limits::{
     PYTHON_BUILD_MEMORY_MIB_MAX, PYTHON_BUILD_WRITTEN_BYTES_MAX, PYTHON_FILES_MAX,
-    PYTHON_PROCESS_FILES_MAX, PYTHON_WRITTEN_BYTES_MAX,
+    PYTHON_MEMORY_MIB_DEFAULT, PYTHON_PROCESS_FILES_MAX, PYTHON_WRITTEN_BYTES_MAX,
 };
 
 /// The limits of a process together with all processes that it starts.
@@ -32,7 +32,7 @@ impl Allowance {
         }
     }
 
-    /// Returns the allowance of a program that installs, compiles or imports packages.
+    /// Returns the allowance of a program that installs or compiles packages.
     pub(crate) const fn build() -> Self {
         Self {
             memory_mib: PYTHON_BUILD_MEMORY_MIB_MAX,
@@ -41,6 +41,16 @@ impl Allowance {
             written_bytes: PYTHON_BUILD_WRITTEN_BYTES_MAX,
             starts_runs: false,
             keeps: false,
+        }
+    }
+
+    /// Returns the allowance of a runner that imports the packages of a file with this memory. Other files share it, so it
+    /// has at least their default.
+    pub(crate) fn runner(memory_mib: u64) -> Self {
+        Self {
+            memory_mib: memory_mib.max(PYTHON_MEMORY_MIB_DEFAULT),
+            written_bytes: PYTHON_WRITTEN_BYTES_MAX,
+            ..Self::build().to_start_runs()
         }
     }
 

@@ -422,3 +422,24 @@ async fn mounted_installation_cannot_use_up_the_files_of_the_disk() {
     assert!(message.contains("files and folders"), "{message}");
     next.expect("installed");
 }
+
+#[tokio::test]
+async fn package_has_no_more_memory_than_its_file() {
+    let mut workshop = Workshop::confined();
+    let environment = &mut workshop.environment;
+    let mut venv = Command::new(&environment.program);
+    venv.args(["-m", "venv", "--without-pip"]);
+    let created = venv.arg(&environment.folder).status();
+    assert!(created.expect("it runs").success());
+    environment.program = environment.folder.join("bin/python");
+    let mut versions = fs::read_dir(environment.folder.join("lib")).expect("a folder");
+    let version = versions.next().expect("one version").expect("readable");
+    // Python runs such a line when it starts, before the runner has set any limit.
+    let line =
+        "import os, time; os.wait() if os.fork() else (b'x' * 2**30, time.sleep(20), os._exit(0))";
+    fs::write(version.path().join("site-packages/a.pth"), line).expect("written");
+    let code = code("def workflow(request): return 1");
+    let report = workshop.run(&code, Value::Null).await;
+    let (_, message) = failure(&report);
+    assert!(message.contains("more than 512 MiB"), "{message}");
+}
