@@ -3,7 +3,7 @@
 
 mod console;
 mod grpc_web;
-mod headers;
+pub(crate) mod headers;
 mod hosts;
 
 use std::{net::SocketAddr, sync::Arc};

@@ -34,7 +34,10 @@ use tonic::{Status, TimeoutExpired, body::Body, codegen::Service as _};
 
 pub use self::answers::Answers;
 use self::answers::{Answer, Sends};
-use crate::calls::{Port, Streams};
+use crate::{
+    calls::{Port, Streams},
+    http::headers,
+};
 
 /// A client of the gRPC port that does not answer a ping within this time is disconnected.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -132,8 +135,15 @@ pub async fn serve_grpc(port: PublicPort, calls: Port, close: CancellationToken)
         let mut request = request.map(Body::new);
         // `Calls` finds the address here.
         request.extensions_mut().insert(address);
-        let answer = calls.clone().call(request);
+        let answer = match headers::too_many(request.headers()) {
+            None => Ok(calls.clone().call(request)),
+            Some(error) => Err(error),
+        };
         async move {
+            let answer = match answer {
+                Ok(answer) => answer,
+                Err(error) => return Status::out_of_range(error).into_http(),
+            };
             let Some(deadline) = deadline else {
                 let Ok(response) = answer.await;
                 return response;

@@ -55,7 +55,7 @@ use self::{
     answer::{ErrorAnswer, accepted, empty, method_not_allowed},
     body::Body,
     pages::Page,
-    permits::{Party, Permits},
+    permits::{Party, Permits, Sender},
     rates::{RateLimits, Rates, rate_of},
     triggers::{Trigger, Triggers},
 };
@@ -204,6 +204,9 @@ impl Webhooks {
         {
             return Ok((answer::plain(text), "async"));
         }
+        let admitted = self
+            .permits
+            .admit(sender(&caller, &found, &request), &request)?;
         let access = &self.callers.access;
         let mut credential = None;
         if trigger.authentication == Authentication::Token {
@@ -240,6 +243,7 @@ impl Webhooks {
         };
         let request_id = checked.request_id.clone();
         let execution_id = self.start(caller, &found, &flow, checked).await?;
+        drop(admitted);
         if held.is_none() {
             return Ok((accepted(&request_id, &execution_id), "async"));
         }
@@ -341,7 +345,7 @@ impl Webhooks {
             ..caller.scope.clone()
         };
         processor::enter(&of_flow).await;
-        let sender = ((tier, flow), site(caller_of(&request)));
+        let sender = sender(caller, found, &request);
         let (parts, body) = request.into_parts();
         let bytes_max = config.message_bytes_max;
         let mut body = Body::read(sender, body, bytes_max, &self.permits).await?;
@@ -429,6 +433,10 @@ fn party(caller: &Caller, found: &Trigger) -> Party {
         Tier::of(caller.scope.tenant, &found.environment),
         found.flow,
     )
+}
+
+fn sender(caller: &Caller, found: &Trigger, request: &Request) -> Sender {
+    (party(caller, found), site(caller_of(request)))
 }
 
 fn headers(headers: &HeaderMap) -> Headers {

@@ -517,6 +517,8 @@ pub const ANSWERS_WAITING_BYTES_MAX: usize = 256 * 1024 * 1024;
 pub const ANSWER_STALLED_MS_MAX: u64 = 30_000;
 /// Maximum total size of the headers of one request.
 pub const REQUEST_HEADERS_BYTES_MAX: u32 = 64 * 1024;
+/// Maximum number of headers of one request in HTTP/2, where each cookie may be one. HTTP/1.1 allows 100.
+pub const REQUEST_HEADERS_MAX: usize = 256;
 /// Maximum number of members in a bootstrap list.
 pub const BOOTSTRAP_MEMBERS_MAX: usize = 64;
 /// Maximum number of partitions in a cluster.
@@ -577,7 +579,7 @@ pub const WEBHOOK_SIGNATURES_MAX: usize = 16;
 pub const WEBHOOKS_PER_NODE_MAX: usize = 1_024;
 /// Maximum number of webhook requests whose flow a node looks up at the same time.
 pub const WEBHOOK_LOOKUPS_MAX: usize = 1_024;
-/// Maximum total size of the webhook bodies that a node has in memory.
+/// Maximum total size of the webhook requests that a node has in memory. Each one counts 16 KiB besides its headers and body.
 pub const WEBHOOK_BODIES_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Maximum number of connections to the HTTP port. Many of them are idle and cost little.
 pub const HTTP_CONNECTIONS_MAX: usize = 20_000;

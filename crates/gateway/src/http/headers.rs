@@ -7,7 +7,7 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use serde_json::json;
-use tidemill_types::limits::REQUEST_HEADERS_BYTES_MAX;
+use tidemill_types::limits::{REQUEST_HEADERS_BYTES_MAX, REQUEST_HEADERS_MAX};
 use tonic::Status;
 
 use super::grpc_web::GRPC_WEB;
@@ -21,17 +21,30 @@ pub(super) async fn limit(request: Request, next: Next) -> Response {
     }
 }
 
-/// Returns the answer to a request with too large headers.
-fn refusal(headers: &HeaderMap) -> Option<Response> {
+/// Returns the size of the names and values of headers.
+pub(crate) fn bytes_of(headers: &HeaderMap) -> usize {
     let sizes = headers
         .iter()
         .map(|(name, value)| name.as_str().len() + value.len());
-    let (bytes, bytes_max) = (sizes.sum::<usize>(), REQUEST_HEADERS_BYTES_MAX as usize);
-    if bytes <= bytes_max {
-        return None;
-    }
+    sizes.sum()
+}
+
+/// Returns an error if there are too many headers. In HTTP/2, a header may cost its sender one byte, and the node a hundred.
+pub(crate) fn too_many(headers: &HeaderMap) -> Option<String> {
+    let count = headers.len();
+    (count > REQUEST_HEADERS_MAX).then(|| {
+        format!("the request has {count} headers, at most {REQUEST_HEADERS_MAX} are allowed")
+    })
+}
+
+/// Returns the answer to a request with too many or too large headers.
+fn refusal(headers: &HeaderMap) -> Option<Response> {
+    let error = too_many(headers).or_else(|| {
+        let (bytes, bytes_max) = (bytes_of(headers), REQUEST_HEADERS_BYTES_MAX as usize);
+        (bytes > bytes_max)
+            .then(|| format!("the headers have {bytes} bytes, at most {bytes_max} are allowed"))
+    })?;
     let code = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
-    let error = format!("the headers have {bytes} bytes, at most {bytes_max} are allowed");
     // `error` is for callers of webhooks, and the rest for those of REST.
     let errors = [json!({ "message": error, "code": code.as_u16() })];
     let body = json!({ "error": error, "errors": errors, "message": error });
@@ -52,6 +65,16 @@ mod tests {
     use tonic::Code;
 
     use super::*;
+
+    #[test]
+    fn request_with_too_many_headers_gets_431() {
+        let mut headers = HeaderMap::new();
+        for _ in 0..=REQUEST_HEADERS_MAX {
+            assert!(refusal(&headers).is_none());
+            headers.append("a", HeaderValue::from_static(""));
+        }
+        assert_eq!(refusal(&headers).expect("too many").status().as_u16(), 431);
+    }
 
     #[test]
     fn request_with_too_large_headers_gets_431_with_the_limit() {

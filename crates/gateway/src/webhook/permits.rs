@@ -6,6 +6,7 @@ use std::{
     sync::Arc,
 };
 
+use axum::extract::Request;
 use tidemill_node::metrics::{Gauge, Metrics};
 use tidemill_shares::{Share, Shares};
 use tidemill_types::{
@@ -17,9 +18,13 @@ use tidemill_types::{
 };
 
 use super::answer::ErrorAnswer;
+use crate::http::headers;
 
 /// Unit of the memory for bodies. Each unit is one place.
 const MEMORY_UNIT_BYTES: usize = 1024;
+/// Approximate memory of a request that waits, and of each of its headers, besides their texts.
+const REQUEST_BYTES: usize = 16 * 1024;
+const HEADER_BYTES: usize = 100;
 
 /// A flow with its tier.
 pub(super) type Party = (Tier, FlowId);
@@ -36,7 +41,7 @@ pub(super) const ANY_SITE: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
 pub(super) struct Permits {
     /// Requests whose flow is being looked up.
     lookups: Shares<IpAddr>,
-    /// Memory for bodies, in units of [`MEMORY_UNIT_BYTES`].
+    /// Memory for requests and their bodies, in units of [`MEMORY_UNIT_BYTES`].
     bodies: Shares<Sender>,
     /// Requests that are starting an execution.
     starts: Shares<Party>,
@@ -130,6 +135,18 @@ impl Permits {
         })
     }
 
+    /// Reserves memory for a request without its body. Otherwise, any number of them could wait for a body or a turn.
+    pub fn admit(&self, sender: Sender, request: &Request) -> Result<BodyMemory, ErrorAnswer> {
+        let address = request.uri().path_and_query();
+        let bytes = REQUEST_BYTES
+            + address.map_or(0, |address| address.as_str().len())
+            + headers::bytes_of(request.headers())
+            + HEADER_BYTES * request.headers().len();
+        let mut memory = BodyMemory::new(sender);
+        self.reserve_memory(&mut memory, bytes)?;
+        Ok(memory)
+    }
+
     /// Increases the reserved memory to at least `bytes`.
     pub fn reserve_memory(&self, memory: &mut BodyMemory, bytes: usize) -> Result<(), ErrorAnswer> {
         let units = bytes.div_ceil(MEMORY_UNIT_BYTES);
@@ -141,7 +158,7 @@ impl Permits {
         let share = share.ok_or_else(|| {
             ErrorAnswer::overloaded(
                 "bodies",
-                "the node has no memory for more bodies: try again",
+                "the node has no memory for more requests: try again",
             )
         })?;
         match &mut memory.share {
@@ -225,6 +242,23 @@ mod tests {
         let large = from_fn(|| reserve(1, MESSAGE_BYTES_MAX));
         let _slow: Vec<_> = large.chain(from_fn(|| reserve(1, 1))).collect();
         assert!(reserve(2, MESSAGE_BYTES_MAX).is_some());
+    }
+
+    #[test]
+    fn requests_count_before_their_bodies_arrive() {
+        let permits = Permits::new(&Metrics::new());
+        let admit = |site, header_bytes| {
+            let request = Request::builder().header("a", "x".repeat(header_bytes));
+            let request = request.body(axum::body::Body::empty()).expect("valid");
+            let sender = (flow(1, 1), IpAddr::from([192, 0, site, 0]));
+            permits.admit(sender, &request).ok()
+        };
+        for header_bytes in [0, 60_000] {
+            let most = WEBHOOK_BODIES_BYTES_MAX / (REQUEST_BYTES + header_bytes);
+            let waiting: Vec<_> = from_fn(|| admit(1, header_bytes)).take(most).collect();
+            assert!((most / 2..most).contains(&waiting.len()));
+            assert!(admit(2, header_bytes).is_some());
+        }
     }
 
     #[test]
