@@ -221,6 +221,50 @@ async fn nothing_is_archived_into_the_empty_folder_under_a_lost_mount() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nothing_is_removed_while_the_archive_lacks_the_file_of_another_partition() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let archive = folder.path();
+    let cluster = Cluster::builder(1)
+        .variable(FILE_RECORDS.0, FILE_RECORDS.1)
+        .settings(&format!(
+            "[journal]\narchive = {archive:?}\nkeep = \"48KiB\"\n"
+        ))
+        .start()
+        .await?;
+    let client = cluster.client().await?;
+    for number in 0..100 {
+        let graph = "{nodes: [{id: a, componentId: c, function: f}], edges: []}";
+        let flow = format!("{{name: f{number}, graph: {graph}}}");
+        client.apply_and_start(&flow).await?;
+    }
+    within(
+        ARCHIVED_WITHIN,
+        "the catalog has all its files",
+        async || {
+            let heads = client.send(GetHeadsRequest::default()).await.ok()?.heads;
+            let head = heads.into_iter().find(|head| head.partition == 0)?;
+            (head.seq < head.cut?.archived_seq + 100).then_some(())
+        },
+    )
+    .await?;
+    fs::rename(archive.join("journal/0"), archive.join("elsewhere"))?;
+    let load = Load::start(&cluster, STARTERS).await?;
+    let archived = async |records| {
+        within(ARCHIVED_WITHIN, "the node archives", async || {
+            let cut = cut(&cluster, 1, load.home()).await?;
+            (cut.archived_seq > records).then_some(cut)
+        })
+        .await
+    };
+    // One look archives at most 1,000 records, and then removes. The first look may have begun before the files were moved.
+    let before = archived(0).await?;
+    let before = archived(before.archived_seq + 1_000).await?;
+    let after = archived(before.archived_seq + 1_000).await?;
+    ensure!(after.removed_seq == before.removed_seq, "{after:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_reports_the_file_that_its_leader_has_written_elsewhere() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut cluster = Cluster::builder(3)

@@ -89,7 +89,7 @@ struct Keeper<'a> {
     node: &'a Arc<Node>,
     /// Maximum number of records in a file.
     file_records_max: u64,
-    /// Whether this node has written the file that explains the archive.
+    /// Whether this node has seen the file that explains the archive.
     has_readme: bool,
     /// The last file of each partition that this node has seen as a follower.
     seen: BTreeMap<PartitionId, String>,
@@ -140,10 +140,28 @@ impl Keeper<'_> {
             return Ok(());
         };
         let file = self.cut(partition)?.file;
+        if !self.has_readme && partition == self.node.catalog.partition() {
+            // Otherwise, this node would take a lost mount for a new archive when it leads for the first time.
+            let archive = Archive::open(place).map_err(text)?;
+            self.has_readme = within_time(archive.has(README)).await?;
+        }
         if !file.is_empty() && self.seen.get(&partition) != Some(&file) && !self.may_be_lost(&file)
         {
             check_place(&Archive::open(place).map_err(text)?, &file).await?;
             self.seen.insert(partition, file);
+        }
+        Ok(())
+    }
+
+    /// Returns an error unless the archive has the last files of all partitions. A leader's own files prove nothing: without
+    /// the mount, it has written them to its own disk.
+    async fn check_all_partitions(&self, archive: &Archive) -> Result<(), String> {
+        for id in 0..=self.node.partition_count() {
+            let file = archived_file(self.node, PartitionId(id)).await;
+            let file = file.map_err(|error| error.message().to_owned())?;
+            if !self.may_be_lost(&file) {
+                check_place(archive, &file).await?;
+            }
         }
         Ok(())
     }
@@ -163,13 +181,7 @@ impl Keeper<'_> {
         if !self.has_readme {
             if !within_time(archive.has(README)).await? {
                 // After a restart, only the files of the partitions tell a new archive from a lost mount.
-                for id in 0..=self.node.partition_count() {
-                    let file = archived_file(self.node, PartitionId(id)).await;
-                    let file = file.map_err(|error| error.message().to_owned())?;
-                    if !self.may_be_lost(&file) {
-                        check_place(archive, &file).await?;
-                    }
-                }
+                self.check_all_partitions(archive).await?;
                 let readme = include_str!("journal/readme.txt").into();
                 within_time(archive.write(README, readme)).await?;
             }
@@ -261,7 +273,10 @@ impl Keeper<'_> {
         while to > cut.removed {
             let to = match archive {
                 Some(_) if cut.archived <= cut.removed => break,
-                Some(archive) => self.confirm_oldest_file(partition, archive, &cut).await?,
+                Some(archive) => {
+                    self.check_all_partitions(archive).await?;
+                    self.confirm_oldest_file(partition, archive, &cut).await?
+                }
                 None => to,
             };
             change(leader, ChangeJournal::Remove { to, unarchived }).await;
@@ -384,7 +399,8 @@ async fn check_place(archive: &Archive, last_file: &str) -> Result<(), String> {
 fn lacks(file: &str) -> String {
     format!(
         "the journal's archive lacks the file {file}, which this cluster has written. It must be mounted, and all nodes must \
-         use the same archive. If it is lost for good, set `journal.lost_until` to the day in the name of that file, or later"
+         use the same archive. A node without the mount may have the file on its own disk, under the mount point: copy it to \
+         the archive. If it is lost for good, set `journal.lost_until` to the day in the name of that file, or later"
     )
 }
 
