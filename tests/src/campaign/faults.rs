@@ -57,7 +57,9 @@ pub struct Faults {
     joined: BTreeMap<u64, JoinHandle<()>>,
     /// Nodes that had joined, and have given their host to the next one.
     departed: Vec<u64>,
-    /// The task that replaces a node after the loss of its disk.
+    /// Whether a node runs without its data, and nobody has begun to replace it.
+    has_empty_node: bool,
+    /// The task that removes a node that is gone for good, and replaces it if it has lost its disk.
     replacing: Option<JoinHandle<()>>,
     /// The task that replaces the workers' token.
     rotating: Option<JoinHandle<()>>,
@@ -85,6 +87,7 @@ impl Faults {
             next_id,
             joined: BTreeMap::new(),
             departed: Vec::new(),
+            has_empty_node: false,
             replacing: None,
             rotating: None,
             continued: BTreeMap::new(),
@@ -293,10 +296,10 @@ impl Faults {
             }
             Fault::Member => return self.add_node(),
             Fault::Empty(n) => {
-                // Raft tolerates the loss of only one disk at a time.
-                if self.is_replacing() {
+                if self.lacks_node() {
                     return Ok(false);
                 }
+                self.has_empty_node = true;
                 let member = self.fleet.member(*n)?;
                 member.lose_data()?;
                 member.launch()?;
@@ -468,14 +471,13 @@ impl Faults {
     /// Starts another node, which the cluster adds as soon as it can.
     fn add_node(&mut self) -> Result<bool> {
         // There is only one spare host, and the previous node uses it until it is removed.
-        if self
-            .joined
-            .values()
-            .any(|under_way| !under_way.is_finished())
-        {
+        let must_stay = |under_way: &JoinHandle<()>| !under_way.is_finished() || self.lacks_node();
+        if self.joined.values().any(must_stay) {
             return Ok(false);
         }
         for id in std::mem::take(&mut self.joined).into_keys() {
+            // It may be a voter, if the cluster has added it only after the removal.
+            self.replacing = Some(tokio::spawn(remove_until_gone(self.client()?, id)));
             self.departed.push(id);
             if let Some(mut member) = self.fleet.members.remove(&id) {
                 member.kill()?;
@@ -496,14 +498,16 @@ impl Faults {
         Ok(true)
     }
 
-    fn is_replacing(&self) -> bool {
+    /// Returns whether a voter may be gone for good. The loss of a second one could cost the majority.
+    fn lacks_node(&self) -> bool {
         let replacing = self.replacing.as_ref();
-        replacing.is_some_and(|replacing| !replacing.is_finished())
+        self.has_empty_node || replacing.is_some_and(|replacing| !replacing.is_finished())
     }
 
     /// Replaces a node that lost its disk, as docs/operations.md says: removes the old id and adds the node with a new
     /// one.
     fn replace(&mut self, n: u64) -> Result<()> {
+        self.has_empty_node = false;
         let id = self.next_id;
         self.next_id += 1;
         let lost = self.fleet.replace(n, id)?;
