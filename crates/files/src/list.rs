@@ -117,8 +117,12 @@ fn new_files(
     for (name, state) in files {
         let path = pattern.sibling(name);
         let mark = place::mark(&path, state);
-        let since = before.waiting.get(&mark).copied().unwrap_or(now);
-        let is_still = now.saturating_sub(since) >= still.ms;
+        // A time in the future comes from a wrong clock. The file would wait until then.
+        let since = before
+            .waiting
+            .get(&mark)
+            .map_or(now, |since| now.min(*since));
+        let is_still = now - since >= still.ms;
         if skips_all || before.returned.contains(&mark) || (is_still && page.offer(&path, state)?) {
             after.returned.insert(mark);
         } else {

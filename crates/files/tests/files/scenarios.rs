@@ -106,6 +106,8 @@ async fn new_returns_each_version_once_when_it_is_still(rig: &Rig) {
     );
     rig.write("n/a", "whole").await;
     rig.write("n/b", "ha").await;
+    // The clock is a year ahead at first.
+    assert_eq!(rig.poll(&fields, place, 32_000_000).await, (vec![], true));
     assert_eq!(rig.poll(&fields, place, 0).await, (vec![], true));
     assert_eq!(rig.poll(&fields, place, 29).await, (vec![], false));
     rig.write("n/b", "half").await;
