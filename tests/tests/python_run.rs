@@ -375,3 +375,23 @@ async fn uv_installs_the_dependencies_of_a_file() -> Result<()> {
     );
     Ok(())
 }
+
+#[tokio::test]
+async fn namespaces_code_leaves_a_quarter_of_the_memory_of_its_container() -> Result<()> {
+    let user = User::new()?;
+    let source =
+        "import time\ndef workflow(settings):\n    held = b'x' * (400 << 20)\n    time.sleep(20)\n";
+    let file = user.write("greedy.py", source)?;
+    let script = "mount -t tmpfs tmpfs /sys/fs/cgroup; cd /sys/fs/cgroup; mkdir memory
+        echo $((400 << 20)) | tee memory.max > memory/memory.limit_in_bytes; exec \"$0\" run \"$1\"";
+    let mut command = tokio::process::Command::new("unshare");
+    command.args(["--mount", "sh", "-ec", script]);
+    command.arg(tidemill_binary()?).arg(file);
+    command.env("XDG_CACHE_HOME", user.home.path());
+    let error = String::from_utf8(command.output().await?.stderr)?;
+    ensure!(
+        error.contains("all code on this machine needed more than 300 MiB"),
+        "{error}"
+    );
+    Ok(())
+}

@@ -15,7 +15,8 @@
 //!   a [`Watched`] kills its process.
 //! - What the top of a file has started before may live on, but nobody pays for its work (`watch/rest.rs`).
 //!
-//! Runs with many busy processes get a lower priority (`watch/priority.rs`).
+//! Runs with many busy processes get a lower priority (`watch/priority.rs`). All code together has a limit of memory too
+//! (`watch/total.rs`).
 
 #![allow(
     clippy::disallowed_methods,
@@ -28,6 +29,7 @@ mod inodes;
 mod machine;
 mod priority;
 mod rest;
+mod total;
 
 use std::{
     path::PathBuf,
@@ -60,6 +62,7 @@ use self::{
     },
     priority::Busy,
     rest::Work,
+    total::Total,
 };
 
 /// Time between two looks while code runs. It is longer if the machine has very many processes, but not much: an attack
@@ -244,6 +247,7 @@ fn present() -> Vec<Arc<Entry>> {
 fn watch() {
     let mut pause = PAUSE;
     let mut chased = Instant::now();
+    let mut total = Total::new();
     loop {
         wait(IDLE_PAUSE);
         thread::sleep(pause);
@@ -266,11 +270,13 @@ fn watch() {
             );
             machine::end(Machine::look, |machine| machine.leftovers.clone());
         }
+        let largest = total.too_much(&machine);
         for (index, entry) in machine.entries.iter().enumerate() {
             if !entry.is_idle() {
                 entry.share_processor(index, &machine);
             }
-            if let Some(excess) = entry.check(index, &machine) {
+            let of_total = || largest.contains(&index).then(|| total.excess());
+            if let Some(excess) = entry.check(index, &machine).or_else(of_total) {
                 tracing::warn!(
                     process = entry.process.get(),
                     reason = excess.message,
