@@ -18,6 +18,7 @@ A frame has the length of the rest and the length of the head (4 bytes each, big
 """
 
 import atexit
+import fcntl
 import gc
 import importlib
 import os
@@ -30,7 +31,7 @@ import warnings
 # Packages such as gevent replace these functions in their modules when a workflow imports them.
 from os import fork
 from select import POLLIN, poll
-from socket import recv_fds, send_fds, socket as Socket, socketpair
+from socket import AF_INET, AF_INET6, SOCK_STREAM, recv_fds, send_fds, socket as Socket, socketpair
 
 try:
     import ctypes
@@ -126,18 +127,23 @@ def serve_workflow(connection, folder, sandbox, readable):
         # The file has forked when it was loaded. Only the original process answers.
         return
     limit(resource.RLIMIT_DATA, memory + REPORT_BYTES, memory + REPORT_BYTES)
+    opened = [descriptor for descriptor in range(3, limits["files"]) if kind_of(descriptor)]
+    if workflow and "connection" in map(kind_of, opened):
+        print(f"{file}: runs cannot use the connections that the top of the file has left open: connect in `workflow`")
     flush()
     if workflow:
         discard(1, 2)
         share_memory()
     send(connection, loaded)
     if workflow:
-        serve(connection, folder, lambda *place: serve_run(*place, shared, workflow, file, limits))
+        serve(connection, folder, lambda *place: serve_run(*place, shared, opened, workflow, file, limits))
 
 
-def serve_run(connection, folder, readable, workflow, file, limits):
+def serve_run(connection, folder, readable, opened, workflow, file, limits):
     """Calls the workflow once, and sends its result."""
     # Other runs of the file may have the data of other people.
+    for descriptor in opened:
+        separate(descriptor)
     isolate(folder if readable else None, readable)
     head, body = receive(connection)
     separate_multiprocessing()
@@ -163,6 +169,46 @@ def serve_run(connection, folder, readable, workflow, file, limits):
         # The workflow has forked. Only the original process answers.
         return
     finish(connection, done, parts)
+
+
+def kind_of(descriptor):
+    """Returns "connection" for a TCP connection and "file" for a file that can be read. Forks would disturb each other there."""
+    try:
+        mode = os.fstat(descriptor).st_mode
+        if stat.S_ISREG(mode):
+            return "file" if fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE != os.O_WRONLY else None
+        if stat.S_ISSOCK(mode):
+            is_blocking = os.get_blocking(descriptor)
+            with Socket(fileno=os.dup(descriptor)) as copy:
+                # A default timeout of the module `socket` has just changed this.
+                os.set_blocking(descriptor, is_blocking)
+                if copy.family in (AF_INET, AF_INET6) and copy.type == SOCK_STREAM and copy.getpeername():
+                    return "connection"
+    except OSError:
+        pass
+    return None
+
+
+def separate(descriptor):
+    """Gives this run its own position in a file, and takes a connection away: it could read the answer for another run there."""
+    kind = kind_of(descriptor)
+    if kind == "connection":
+        # Clients see that the other side has closed it. Those with a pool connect again.
+        closed, other = socketpair()
+        other.close()
+        own = closed.detach()
+    elif kind == "file":
+        flags = fcntl.fcntl(descriptor, fcntl.F_GETFL) & (os.O_ACCMODE | os.O_APPEND)
+        try:
+            own = os.open(f"/proc/self/fd/{descriptor}", flags)
+        except OSError:
+            # It is no file of a folder, such as shared memory.
+            return
+        os.lseek(own, os.lseek(descriptor, 0, os.SEEK_CUR), os.SEEK_SET)
+    else:
+        return
+    os.dup2(own, descriptor, os.get_inheritable(descriptor))
+    os.close(own)
 
 
 def finish(connection, done, parts=()):

@@ -426,3 +426,28 @@ async fn mistakes_of_a_file_name_their_line() {
         assert!(failure.is_fatal());
     }
 }
+
+#[tokio::test]
+async fn runs_share_neither_connections_nor_positions_in_files() {
+    let workshop = Workshop::confined();
+    let code = code(
+        r#"
+import pathlib, socket
+
+server = socket.create_server(("127.0.0.1", 0))
+client = socket.create_connection(server.getsockname())
+server.accept()[0].sendall(b"the answer for another run")
+pathlib.Path("lines").write_text("a b")
+lines = open("lines", "rb", buffering=0)
+lines.read(2)
+
+def workflow(settings):
+    return [client.recv(3).decode(), lines.read().decode()]
+"#,
+    );
+    for is_first in [true, false] {
+        let report = workshop.run(&code, Value::Null).await;
+        assert_eq!(data(&report), json!(["", "b"]));
+        assert_eq!(report.log.contains("connect in `workflow`"), is_first);
+    }
+}
