@@ -127,6 +127,7 @@ impl Runner {
             // Runs share what the top of the file has opened, so each flow and environment loads it anew. Versions with the
             // same source may have different names, which tracebacks show.
             id: format!("{} {} {}", task.task().flow_id, fields.code, fields.file),
+            group: format!("{} {}", task.task().environment, task.task().account),
             file: fields.file,
             source: source.source,
         };

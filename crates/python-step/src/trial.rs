@@ -15,6 +15,7 @@ pub async fn try_languages(host: &Host, environments: &Environments) -> Result<S
         let environment = environments.get(language, "", "", "").await?;
         let code = Code {
             id: "trial".to_owned(),
+            group: String::new(),
             file: file.to_owned(),
             source: source.into(),
         };

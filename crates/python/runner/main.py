@@ -1,6 +1,6 @@
 """Starts processes for the host: one for each workflow, and from these one for each run. See also convert.py.
 
-Started as `python runner.py MODULE,MODULE… SANDBOX READABLE…` with a Unix socket as standard input. This first process imports
+Started as `python runner.py MODULE,MODULE:NAME… SANDBOX READABLE…` with a Unix socket as standard input. This first process imports
 the modules, and forks a workflow process whenever the host asks for one. That process loads a file, and forks a process
 for each run. Forks begin within a millisecond, and share the memory of everything that was loaded before.
 
@@ -20,7 +20,6 @@ A frame has the length of the rest and the length of the head (4 bytes each, big
 import atexit
 import fcntl
 import gc
-import importlib
 import os
 import resource
 import signal
@@ -83,17 +82,29 @@ def main():
     mmap.mmap = SharedMemoryMap
     if confines:
         provide_multiprocessing()
-    for name in filter(None, modules.split(",")):
-        try:
-            importlib.import_module(name)
-        except BaseException:
-            # The workflow that imports this module reports the problem.
-            continue
-    threading = sys.modules.get("threading")
-    has_threads = threading is not None and threading.active_count() > 1
-    send(control, {"has_threads": has_threads, "process": os.getpid()})
+    send(control, {"is_clean": preload(modules), "process": os.getpid()})
     share_memory()
     serve(control, os.getcwd(), lambda *place: serve_workflow(*place, sandbox, readable if confines else None))
+
+
+def preload(modules):
+    """Imports what files have in common. Returns whether that works, and leaves neither a thread nor an open file."""
+
+    def free_descriptors():
+        free = [os.dup(0) for _ in range(16)]
+        for descriptor in free:
+            os.close(descriptor)
+        return free
+
+    before = free_descriptors()
+    try:
+        for module in filter(None, modules.split(",")):
+            name, *parts = module.split(":")
+            __import__(name, fromlist=parts)
+    except BaseException:
+        return False
+    threading = sys.modules.get("threading")
+    return (threading is None or threading.active_count() == 1) and free_descriptors() == before
 
 
 def serve_workflow(connection, folder, sandbox, readable):
@@ -118,7 +129,6 @@ def serve_workflow(connection, folder, sandbox, readable):
             "takes_request": workflow.takes_request,
             "version": sys.version.split()[0],
             "sandbox": sandbox,
-            "modules": workflow.modules,
         }
     except BaseException as error:
         limit(resource.RLIMIT_DATA, memory + REPORT_BYTES, memory + REPORT_BYTES)

@@ -41,7 +41,6 @@ class Workflow:
             raise Refused("has no function `workflow(_request, settings)` or `workflow(settings)`", "PYTHON_LOAD")
         self.parameters = parameters_of(self.function)
         self.takes_request = "request" in self.parameters
-        self.modules = imported_by(code)
         if inspect.iscoroutinefunction(self.function):
             # Otherwise each run would import it again.
             import asyncio  # noqa: F401
@@ -140,16 +139,6 @@ def names_in(expression):
     nodes = list(ast.walk(expression))
     variables = {node.id for node in nodes if isinstance(node, ast.Name)}
     return variables | {node.attr for node in nodes if isinstance(node, ast.Attribute)}
-
-
-def imported_by(code):
-    """Returns the modules that a file has imported, so that other workflows can share their memory."""
-    # Names of variables are among these names too. If a module has such a name, it does no harm to import it.
-    names = set(code.co_names)
-    modules = names.intersection(sys.modules)
-    # `from google.cloud import storage` may import the module `google.cloud.storage`.
-    inner = {f"{module}.{name}" for module in modules for name in names}
-    return sorted(modules.union(inner.intersection(sys.modules)) - {"__main__", MODULE})
 
 
 def failure_of(error, file, limits, is_confined, code="PYTHON_EXCEPTION"):

@@ -59,6 +59,8 @@ pub struct HostOptions {
 pub struct Code {
     /// Differs between versions.
     pub id: String,
+    /// Files of different groups never share the imported packages, which may have a state.
+    pub group: String,
     /// The name of the file in messages and tracebacks.
     pub file: String,
     pub source: Arc<str>,

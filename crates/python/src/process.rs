@@ -53,8 +53,9 @@ const LEFTOVERS_MAX: usize = 32;
 /// A process that imports the packages of an environment. Others are forked from it.
 pub(crate) struct Runner {
     pub(crate) control: UnixStream,
-    /// Whether one of the imported packages has started a thread. Forks of such a process may hang.
-    pub(crate) has_threads: bool,
+    /// Whether it has imported all packages, and none has left a thread or an open file. Forks would lack the thread, and
+    /// share the file.
+    pub(crate) is_clean: bool,
     /// Its process id.
     pub(crate) process: u32,
     pub(crate) place: Place,
@@ -67,7 +68,7 @@ pub(crate) struct Runner {
 /// The first frame of a runner.
 #[derive(Deserialize)]
 struct Ready {
-    has_threads: bool,
+    is_clean: bool,
     process: u32,
 }
 
@@ -117,10 +118,7 @@ impl Runner {
         // After an error, the socket is closed, which ends the runner.
         match ready {
             Ok(Ok((ready, _))) => {
-                let Ready {
-                    has_threads,
-                    process,
-                } = ready;
+                let Ready { is_clean, process } = ready;
                 let keeper = starting.process().filter(|_| is_kept);
                 let parent = keeper.unwrap_or_else(std::process::id);
                 // The process that keeps it does not count.
@@ -132,7 +130,7 @@ impl Runner {
                 }
                 Ok(Self {
                     control,
-                    has_threads,
+                    is_clean,
                     process,
                     place,
                     has_ended,

@@ -87,6 +87,7 @@ impl LocalPython {
         }
         let code = Code {
             id: HEXLOWER.encode(&Sha256::digest(&script.source)),
+            group: String::new(),
             file: script.file.clone(),
             source: script.source.as_str().into(),
         };

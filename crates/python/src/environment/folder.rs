@@ -21,8 +21,6 @@ pub(super) const READY: &str = "ready";
 /// The extension of a file beside an environment that is incomplete. Packages can install a file [`READY`] themselves, but
 /// cannot write beside their environment.
 const UNFINISHED: &str = "unfinished";
-/// Begins the names of the files with the modules that runners import in advance. See `host/preload.rs`.
-const PRELOAD: &str = "preload";
 /// Contains the files of uv, unless it has a place of its own.
 const UV: &str = "uv";
 /// Contains what is about to be deleted.
@@ -167,25 +165,18 @@ pub(crate) fn hold(environment: &Path) -> Option<File> {
 
 /// Marks an environment as complete. The caller has locked it.
 pub(super) fn set_ready(environment: &Path, owner: &str) -> io::Result<()> {
-    // Packages can install files here too. A link with one of our names would lead to a file of the server.
-    for entry in fs::read_dir(environment)? {
-        let entry = entry?;
-        let name = entry.file_name();
-        let name = name.to_string_lossy();
-        if name != READY && !name.starts_with(PRELOAD) {
-            continue;
-        }
-        if entry.file_type()?.is_dir() {
-            remove(&entry.path())?;
-        } else {
-            fs::remove_file(entry.path())?;
-        }
+    // Packages can install files here too. A link with this name would lead to a file of the server.
+    let ready = environment.join(READY);
+    match fs::symlink_metadata(&ready) {
+        Ok(planted) if planted.is_dir() => remove(&ready)?,
+        Ok(_) => fs::remove_file(&ready)?,
+        Err(_) => {}
     }
     // After a power failure, the mark must not be there without the packages.
     #[cfg(target_os = "linux")]
     rustix::fs::syncfs(File::open(environment)?)?;
     let bytes = room::size(environment);
-    own_file::write(&environment.join(READY), &format!("{bytes} {owner}"))?;
+    own_file::write(&ready, &format!("{bytes} {owner}"))?;
     remove(&environment.with_extension(UNFINISHED))
 }
 
@@ -298,11 +289,9 @@ mod tests {
     fn links_of_packages_do_not_lead_to_other_files() {
         let root = tempfile::tempdir().expect("a folder");
         let (environment, key) = (root.path().join(ID), root.path().join("secrets.key"));
-        fs::create_dir_all(environment.join("preload")).expect("created");
+        fs::create_dir_all(&environment).expect("created");
         fs::write(&key, "secret").expect("written");
-        for name in [READY, "preload.1"] {
-            std::os::unix::fs::symlink(&key, environment.join(name)).expect("a link");
-        }
+        std::os::unix::fs::symlink(&key, environment.join(READY)).expect("a link");
         set_ready(&environment, "").expect("marked");
         assert!(is_ready(&environment).expect("read"));
         assert_eq!(fs::read_to_string(&key).expect("read"), "secret");

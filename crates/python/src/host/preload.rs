@@ -1,133 +1,122 @@
-//! The modules that a runner imports before any workflow needs them, in the file `preload` of an environment.
+//! Finds the packages that a runner imports before it forks the process of a file. Files with the same ones share their memory.
 //!
-//! All workflows then share the memory of these modules. The names come from processes that run code of flows, so they
-//! are checked. They can only name modules that are installed.
+//! Only the imports at the very beginning of a file count. Any other statement may change what a later import does, as
+//! `os.environ["LOGURU_LEVEL"] = "INFO"` does.
 
-use std::collections::BTreeSet;
-use std::path::Path;
-use std::{fs, io};
+use std::{fs, path::Path};
 
-use tokio::task::spawn_blocking;
+/// Maximum number of imports that count.
+const IMPORTS_MAX: usize = 100;
+/// Maximum length of one of them, in the form for the runner.
+const IMPORT_BYTES_MAX: usize = 1_000;
 
-use crate::own_file;
-
-/// Maximum number of modules.
-const MODULES_MAX: usize = 300;
-/// Maximum length of the name of a module.
-const MODULE_CHARS_MAX: usize = 100;
-/// Maximum size of the file.
-const FILE_BYTES_MAX: usize = MODULES_MAX * (MODULE_CHARS_MAX + 1);
-/// The content of the file if nothing may be imported in advance.
-const NOTHING: &str = "-";
-
-/// Returns the modules, and `None` if no workflow of the environment was loaded yet.
-pub(super) async fn read(environment: &Path) -> Option<BTreeSet<String>> {
-    let text = read_text(environment).await;
-    let text = text.ok().filter(|text| text.len() <= FILE_BYTES_MAX)?;
-    Some(valid(text.split(',').map(str::to_owned)))
-}
-
-/// Adds the modules that a workflow has imported.
-pub(super) async fn add(environment: &Path, modules: Vec<String>) {
-    let known = read_text(environment).await;
-    if known.as_ref().is_ok_and(|known| known == NOTHING) {
-        return;
-    }
-    let known = known.as_deref().unwrap_or(NOTHING);
-    let all = known.split(',').map(str::to_owned).chain(modules);
-    let all: Vec<String> = valid(all).into_iter().collect();
-    let all = all.join(",");
-    if all != known {
-        write(environment, &all).await;
-    }
-}
-
-/// From now on, nothing is imported in advance.
-pub(super) async fn forbid(environment: &Path) {
-    write(environment, NOTHING).await;
-}
-
-async fn read_text(environment: &Path) -> io::Result<String> {
-    let file = environment.join("preload");
-    spawn_blocking(move || own_file::read(&file)).await?
-}
-
-async fn write(environment: &Path, text: &str) {
-    // Two processes may write at the same time. Each one then renames a complete file.
-    let temporary = environment.join(format!("preload.{}", std::process::id()));
-    let (file, text) = (environment.join("preload"), text.to_owned());
-    let written = spawn_blocking(move || {
-        own_file::write(&temporary, &text)?;
-        fs::rename(temporary, file)
-    });
-    if let Err(error) = written.await.map_err(io::Error::other).flatten() {
-        tracing::warn!(%error, "cannot store which modules Python code needs, so it uses more memory");
-    }
-}
-
-fn valid(modules: impl Iterator<Item = String>) -> BTreeSet<String> {
-    let is_valid = |module: &String| {
-        let is_name = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.');
-        // Importing such a module runs a program.
-        let is_program = module.contains("__main__");
-        (1..=MODULE_CHARS_MAX).contains(&module.len()) && module.bytes().all(is_name) && !is_program
+/// Returns the argument for the runner, such as `pandas,google.cloud:storage:bigquery`. Reads the disk.
+///
+/// It names only installed packages, so that files share a runner even if they need other parts of the standard library.
+pub(super) fn packages(environment: &Path, source: &str) -> String {
+    let versions = fs::read_dir(environment.join("lib")).into_iter().flatten();
+    let Some(version) = versions.flatten().next() else {
+        return String::new();
     };
-    modules.filter(is_valid).take(MODULES_MAX).collect()
+    let folder = version.path().join("site-packages");
+    let mut imports = first_imports(source);
+    imports.retain(|import| {
+        let package = folder.join(import.split(['.', ':']).next().unwrap_or_default());
+        package.is_dir() || package.with_extension("py").is_file()
+    });
+    imports.join(",")
+}
+
+/// Returns the imports before the first statement that is none, or that has an unusual form.
+fn first_imports(source: &str) -> Vec<String> {
+    let lines = without_docstring(source).lines();
+    let mut lines = lines.map(|line| line.split('#').next().unwrap_or_default().trim_end());
+    let mut imports = Vec::new();
+    while let Some(line) = lines.find(|line| !line.is_empty()) {
+        let mut statement = line.to_owned();
+        let mut is_open = line.contains('(') && !line.contains(')');
+        while is_open && let Some(line) = lines.next() {
+            statement.extend([" ", line]);
+            is_open = !line.contains(')');
+        }
+        match imported_by(&statement) {
+            Some(more) if imports.len() + more.len() <= IMPORTS_MAX => imports.extend(more),
+            _ => break,
+        }
+    }
+    imports
+}
+
+/// Returns the rest of a file after its docstring, or all of it.
+fn without_docstring(source: &str) -> &str {
+    let mut rest = source.trim_start_matches('\u{feff}').trim_start();
+    while rest.starts_with('#') {
+        rest = rest.split_once('\n').unwrap_or_default().1.trim_start();
+    }
+    let after = |quotes| Some(rest.strip_prefix(quotes)?.split_once(quotes)?.1);
+    after("\"\"\"").or_else(|| after("'''")).unwrap_or(rest)
+}
+
+/// Returns what a statement imports: `a.b` for `import a.b as c`, and `a:b:c` for `from a import b, c`.
+fn imported_by(statement: &str) -> Option<Vec<String>> {
+    let imports = if let Some(modules) = statement.strip_prefix("import ") {
+        names(modules)?
+    } else {
+        let (module, parts) = statement.strip_prefix("from ")?.split_once(" import ")?;
+        let parts = parts.trim_matches([' ', '(', ')', ',']);
+        vec![names(&format!("{module},{parts}"))?.join(":")]
+    };
+    let fits = imports.iter().all(|one| one.len() <= IMPORT_BYTES_MAX);
+    fits.then_some(imports)
+}
+
+/// Returns `a` and `b` for `a as c, b`.
+fn names(list: &str) -> Option<Vec<String>> {
+    let is_name = |word: &str| {
+        let is_letter = |byte: u8| byte.is_ascii_alphanumeric() || b"_.*".contains(&byte);
+        // Importing `__main__` runs a program.
+        word.bytes().all(is_letter) && !word.starts_with('.') && !word.contains("__main__")
+    };
+    let name = |item: &str| match item.split_whitespace().collect::<Vec<_>>()[..] {
+        [name] if is_name(name) => Some(name.to_owned()),
+        [name, "as", other] if is_name(name) && is_name(other) => Some(name.to_owned()),
+        _ => None,
+    };
+    list.split(',').map(name).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn names(names: &[&str]) -> Vec<String> {
-        names.iter().map(|&name| name.to_owned()).collect()
-    }
-
-    #[tokio::test]
-    async fn modules_of_all_workflows_are_imported_in_advance() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let folder = folder.path();
-        assert_eq!(read(folder).await, None);
-        add(folder, names(&["json", "os; import x", "", "--help"])).await;
-        add(folder, names(&["http.client", "json", "venv.__main__"])).await;
-        let known = read(folder).await.expect("known modules");
-        assert_eq!(
-            known,
-            BTreeSet::from(["http.client", "json"].map(str::to_owned))
-        );
-        add(folder, (0..1_000).map(|n| format!("m{n}")).collect()).await;
-        assert_eq!(
-            read(folder).await.map(|known| known.len()),
-            Some(MODULES_MAX)
-        );
-    }
-
-    #[tokio::test]
-    async fn list_of_modules_follows_no_link() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let folder = folder.path();
-        let key = folder.join("secrets.key");
-        fs::write(&key, "secret").expect("written");
-        for name in [
-            "preload".to_owned(),
-            format!("preload.{}", std::process::id()),
+    #[test]
+    fn imports_count_until_the_first_other_statement() {
+        let begin = "# /// script\n\n'''Text\nimport no\n'''\nimport a.b as c, d  # e\n\n\
+                     from f import (\n    g as h,  # (i)\n    j,\n)\nfrom k import *\n";
+        for other in [
+            "os.environ['A'] = 'b'",
+            "import os; os.chdir('a')",
+            "import a as b; c()",
+            "from a import (b); c(d)",
+            "try:\n    import b",
+            "print(\n1)",
+            "from . import a",
+            "import a.__main__",
+            "import a, \\\n b",
         ] {
-            std::os::unix::fs::symlink(&key, folder.join(name)).expect("a link");
+            let found = first_imports(&format!("{begin}{other}\nimport late\n"));
+            assert_eq!(found, ["a.b", "d", "f:g:j", "k:*"], "{other}");
         }
-        assert_eq!(read(folder).await, None);
-        add(folder, names(&["json"])).await;
-        assert_eq!(fs::read_to_string(&key).expect("read"), "secret");
     }
 
-    #[tokio::test]
-    async fn nothing_is_imported_in_advance_after_trouble() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let folder = folder.path();
-        // A workflow without imports is known too.
-        add(folder, Vec::new()).await;
-        assert_eq!(read(folder).await, Some(BTreeSet::new()));
-        forbid(folder).await;
-        add(folder, names(&["json"])).await;
-        assert_eq!(read(folder).await, Some(BTreeSet::new()));
+    #[test]
+    fn only_installed_packages_are_named() {
+        let environment = tempfile::tempdir().expect("a folder");
+        let source = "import json, a.b\nfrom c import d";
+        assert_eq!(packages(environment.path(), source), "");
+        let folder = environment.path().join("lib/python3.11/site-packages");
+        fs::create_dir_all(folder.join("a")).expect("created");
+        fs::write(folder.join("c.py"), "").expect("written");
+        assert_eq!(packages(environment.path(), source), "a.b,c:d");
     }
 }

@@ -63,7 +63,6 @@ pub(super) struct FileLoaded {
     pub(super) takes_request: bool,
     pub(super) version: String,
     pub(super) sandbox: String,
-    pub(super) modules: Vec<String>,
 }
 
 /// Asks a new process for a run. The body has the data, the attachments, and then the checkpoints.

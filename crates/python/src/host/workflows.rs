@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use tidemill_types::limits::{PYTHON_IDLE_MS, PYTHON_LOAD_MS_MAX, PYTHON_WORKFLOWS_MAX};
 use tokio::net::UnixStream;
 use tokio::sync::OnceCell;
+use tokio::task::spawn_blocking;
 
 use super::{
     Code, Failure, HostOptions, Kind, LOST, LOUD, Loaded, ended,
@@ -55,16 +56,17 @@ pub(super) struct Workflows {
     options: HostOptions,
     folder: OnceCell<Folder>,
     entries: Mutex<HashMap<Key, Entry>>,
-    /// By environment.
-    runners: Mutex<HashMap<String, Arc<Slot>>>,
+    runners: Mutex<HashMap<RunnerKey, Arc<Slot>>>,
     is_swept: OnceLock<()>,
 }
 
 /// The ids of an environment and of a version of code, and its memory in MiB, which is fixed before a file is loaded.
 type Key = (String, String, u64);
+/// The id of an environment, a group of files, and the packages that they import first.
+type RunnerKey = (String, String, String);
 /// Only one caller loads a file. The others wait for its result.
 type Attempt = OnceCell<Result<Arc<Workflow>, Failure>>;
-/// The runner for further workflows of an environment. Locked while it starts.
+/// The runner for further workflows. Locked while it starts.
 type Slot = tokio::sync::Mutex<Option<(Arc<Runner>, SystemFiles)>>;
 
 struct Entry {
@@ -223,7 +225,7 @@ impl Workflows {
         log: &mut Log<'_>,
     ) -> Result<Arc<Workflow>, Failure> {
         let memory_mib = key.2;
-        let runner = self.runner(environment, files, memory_mib).await?;
+        let runner = self.runner(environment, code, files, memory_mib).await?;
         let allowance = Allowance::run(memory_mib).to_start_runs();
         let process = Process::fork(&runner.control, runner.process, &runner.place, allowance);
         let mut process = process.await.map_err(|error| {
@@ -231,12 +233,11 @@ impl Workflows {
             lost(format!("cannot load a file: {error}"))
         })?;
         let give_up = || runner.give_up();
-        let mut loaded = self
+        let loaded = self
             .ask_to_load(&mut process, code, memory_mib, give_up, log)
             .await?;
         let id = process.leash.process().unwrap_or_default();
         process.leash.rest().await;
-        preload::add(&environment.folder, std::mem::take(&mut loaded.modules)).await;
         Ok(Arc::new(Workflow {
             loaded: loaded.into(),
             key: key.clone(),
@@ -328,19 +329,19 @@ impl Workflows {
         Ok((loaded.await?.into(), process))
     }
 
-    /// Returns a runner that has imported what earlier workflows of the environment have imported, so that all of them
-    /// share this memory. If nothing is known about the environment, the runner is for one workflow only.
+    /// Returns a runner that has imported the first packages of a file. All files that begin with them share this memory.
     async fn runner(
         &self,
         environment: &Environment,
+        code: &Code,
         files: SystemFiles,
         memory_mib: u64,
     ) -> Result<Arc<Runner>, Failure> {
-        let slot = Arc::clone(
-            lock(&self.runners)
-                .entry(environment.id.clone())
-                .or_default(),
-        );
+        let (folder, source) = (environment.folder.clone(), Arc::clone(&code.source));
+        let packages = spawn_blocking(move || preload::packages(&folder, &source)).await;
+        let packages = packages.unwrap_or_default();
+        let key = (environment.id.clone(), code.group.clone(), packages.clone());
+        let slot = Arc::clone(lock(&self.runners).entry(key).or_default());
         let mut slot = slot.lock().await;
         if let Some((runner, of_files)) = &*slot
             && *of_files == files
@@ -348,28 +349,15 @@ impl Workflows {
         {
             return Ok(Arc::clone(runner));
         }
-        let known = preload::read(&environment.folder).await;
-        let names = known
-            .iter()
-            .flatten()
-            .cloned()
-            .collect::<Vec<_>>()
-            .join(",");
-        let mut runner = self.start(environment, &names, memory_mib).await;
-        let is_usable = runner.as_ref().is_ok_and(|runner| !runner.has_threads);
-        if !is_usable && !names.is_empty() {
-            // A module that starts a thread, never ends or is too large must be imported by each workflow itself.
-            tracing::info!(
-                environment = environment.id,
-                "packages are not shared between Python workflows"
-            );
-            preload::forbid(&environment.folder).await;
+        let mut runner = self.start(environment, &packages, memory_mib).await;
+        if !packages.is_empty() && !runner.as_ref().is_ok_and(|runner| runner.is_clean) {
+            // Each workflow imports them itself, and reports their errors.
+            tracing::info!(packages, "packages are not shared between Python workflows");
+            drop(runner);
             runner = self.start(environment, "", memory_mib).await;
         }
         let runner = Arc::new(runner.map_err(lost)?);
-        if known.is_some() {
-            *slot = Some((Arc::clone(&runner), files));
-        }
+        *slot = Some((Arc::clone(&runner), files));
         Ok(runner)
     }
 
@@ -382,7 +370,7 @@ impl Workflows {
         let create = || async {
             let (parent, keep_free) = (self.options.folder.clone(), self.options.keep_free);
             let create = move || Folder::create(&parent, keep_free);
-            let folder = tokio::task::spawn_blocking(create).await;
+            let folder = spawn_blocking(create).await;
             folder.unwrap_or_else(|error| Err(io::Error::other(error)))
         };
         let folder = self.folder.get_or_try_init(create).await.map_err(cannot)?;

@@ -114,9 +114,6 @@ def workflow(_request, settings):
 async fn leftovers_of_a_run_do_not_end_the_runs_of_others() {
     let workshop = Workshop::confined();
     let victim = code("import os\ndef workflow(settings): return os.getppid()");
-    // Only later files share a runner.
-    workshop.run(&victim, Value::Null).await;
-    let victim = code("import os\ndef workflow(settings):  return os.getppid()");
     let before = data(&workshop.run(&victim, Value::Null).await);
     let attack = code(
         r#"
@@ -146,19 +143,19 @@ async fn runner_that_was_killed_is_replaced_and_its_workflows_are_loaded_again()
     let workshop = Workshop::confined();
     let source =
         "import os\nRUNNER = os.getppid()\ndef workflow(settings): return [RUNNER, os.getppid()]";
-    let codes = ["", "\n", "\n\n"].map(|end| code(&format!("{source}{end}")));
+    let codes = ["", "\n"].map(|end| code(&format!("{source}{end}")));
     let mut runners = Vec::new();
     for code in &codes {
         runners.push(data(&workshop.run(code, Value::Null).await));
     }
-    assert_eq!(runners[1][0], runners[2][0]);
+    assert_eq!(runners[0][0], runners[1][0]);
     kill_process(pid(&runners[1][0]), Signal::KILL).expect("the process exists");
     wait_for_end(&runners[1][0]).await;
-    for code in &codes[1..] {
+    for code in &codes {
         let other = data(&workshop.run(code, Value::Null).await);
         assert_ne!(other[0], runners[1][0]);
     }
-    for workflow in &runners[1..] {
+    for workflow in &runners {
         wait_for_end(&workflow[1]).await;
     }
 }
@@ -426,18 +423,10 @@ async fn mounted_installation_cannot_use_up_the_files_of_the_disk() {
 #[tokio::test]
 async fn package_has_no_more_memory_than_its_file() {
     let mut workshop = Workshop::confined();
-    let environment = &mut workshop.environment;
-    let mut venv = Command::new(&environment.program);
-    venv.args(["-m", "venv", "--without-pip"]);
-    let created = venv.arg(&environment.folder).status();
-    assert!(created.expect("it runs").success());
-    environment.program = environment.folder.join("bin/python");
-    let mut versions = fs::read_dir(environment.folder.join("lib")).expect("a folder");
-    let version = versions.next().expect("one version").expect("readable");
     // Python runs such a line when it starts, before the runner has set any limit.
     let line =
         "import os, time; os.wait() if os.fork() else (b'x' * 2**30, time.sleep(20), os._exit(0))";
-    fs::write(version.path().join("site-packages/a.pth"), line).expect("written");
+    workshop.install(&[("a.pth", line)]);
     let code = code("def workflow(request): return 1");
     let report = workshop.run(&code, Value::Null).await;
     let (_, message) = failure(&report);

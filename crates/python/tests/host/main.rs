@@ -7,6 +7,7 @@ mod durable;
 mod escapes;
 #[cfg(target_os = "linux")]
 mod javascript;
+mod packages;
 mod runs;
 #[cfg(target_os = "linux")]
 mod sandbox;
@@ -86,6 +87,22 @@ impl Workshop {
         }
     }
 
+    /// Puts these files with these contents among the packages.
+    fn install(&mut self, files: &[(&str, &str)]) {
+        let environment = &mut self.environment;
+        let mut venv = Command::new(&environment.program);
+        venv.args(["-m", "venv", "--without-pip"]);
+        let created = venv.arg(&environment.folder).status();
+        assert!(created.expect("it runs").success());
+        environment.program = environment.folder.join("bin/python");
+        let mut versions = std::fs::read_dir(environment.folder.join("lib")).expect("a folder");
+        let version = versions.next().expect("one version").expect("readable");
+        for (name, content) in files {
+            let file = version.path().join("site-packages").join(name);
+            std::fs::write(file, content).expect("written");
+        }
+    }
+
     async fn call(&self, code: &Code, call: Call) -> Report {
         self.host.call(&self.environment, code, call, &|_| ()).await
     }
@@ -99,6 +116,7 @@ impl Workshop {
 fn code(source: &str) -> Code {
     Code {
         id: source.into(),
+        group: String::new(),
         file: "signup.py".into(),
         source: source.into(),
     }

@@ -303,17 +303,15 @@ def workflow(settings):
 async fn workflows_of_an_environment_share_a_runner_that_ends_with_the_host() {
     let workshop = Workshop::new();
     let mut processes = Vec::new();
-    for number in 0..3 {
+    for number in 0..2 {
         let code = code(&format!(
             "import os, json\nRUNNER = os.getppid()\n\
              def workflow(settings): return [RUNNER, os.getppid(), {number}]"
         ));
         processes.push(data(&workshop.run(&code, Value::Null).await));
     }
-    // Only after the first workflow, it is known what the others may need.
-    assert_ne!(processes[0][0], processes[1][0]);
-    assert_eq!(processes[1][0], processes[2][0]);
-    assert_ne!(processes[1][1], processes[2][1]);
+    assert_eq!(processes[0][0], processes[1][0]);
+    assert_ne!(processes[0][1], processes[1][1]);
     drop(workshop);
     for process in processes {
         wait_for_end(&process[0]).await;

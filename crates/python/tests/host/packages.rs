@@ -1,0 +1,60 @@
+//! Files share the memory of imported packages, but each one gets what Python would import for it.
+
+use super::*;
+
+fn workshop() -> Workshop {
+    let mut workshop = Workshop::new();
+    let package = "import os\nMODE = os.environ.get('MODE', 'live')\nIMPORTER = os.getpid()";
+    workshop.install(&[
+        ("lib.py", package),
+        ("patch.py", "import lib\nlib.MODE = 'patched'"),
+        ("opens.py", "import os\nPIPE = os.pipe()"),
+        ("fails.py", "raise ValueError('no licence')"),
+    ]);
+    workshop
+}
+
+/// Returns the mode of the package in a file that begins with these lines, and the process that has imported it.
+async fn imported(workshop: &Workshop, group: &str, top: &str) -> (Value, Value) {
+    let source =
+        format!("{top}\ndef workflow(settings): return [lib.MODE, lib.IMPORTER] # {group}");
+    let code = Code {
+        group: group.into(),
+        ..code(&source)
+    };
+    let found = data(&workshop.run(&code, Value::Null).await);
+    (found[0].clone(), found[1].clone())
+}
+
+#[tokio::test]
+async fn other_files_do_not_change_what_a_file_imports() {
+    let workshop = workshop();
+    for (top, mode) in [
+        ("import lib, patch", "patched"),
+        ("import lib", "live"),
+        ("import os\nos.environ['MODE'] = 'test'\nimport lib", "test"),
+    ] {
+        assert_eq!(imported(&workshop, "", top).await.0, mode, "{top}");
+    }
+}
+
+#[tokio::test]
+async fn packages_are_shared_only_in_a_group_and_without_open_files() {
+    let workshop = workshop();
+    let importer = async |group, top| imported(&workshop, group, top).await.1;
+    let first = importer("", "import lib").await;
+    assert_eq!(importer("", "import json\nimport lib\nA = 1").await, first);
+    assert_ne!(importer("staging", "import lib").await, first);
+    assert_ne!(
+        importer("", "import lib, opens").await,
+        importer("", "import lib, opens\n").await
+    );
+}
+
+#[tokio::test]
+async fn error_of_a_package_is_reported_with_its_line() {
+    let code = code("import lib\nimport fails\ndef workflow(settings): return 1");
+    let report = workshop().run(&code, Value::Null).await;
+    let expected = ("PYTHON_LOAD", "signup.py:2: ValueError: no licence");
+    assert_eq!(failure(&report), expected);
+}
