@@ -157,16 +157,21 @@ pub fn escaped(text: &str) -> String {
 /// Returns a text as it appears in JSON, in printed objects, in URLs and in the headers of HTTP Basic. Errors of HTTP clients
 /// contain the URL.
 fn encodings(text: &str) -> impl Iterator<Item = String> {
-    let in_urls = ["/", ""].map(|kept| url_encoded(text, kept));
+    // Python's `quote` keeps the first, and JavaScript's `encodeURIComponent` the second.
+    let in_urls = ["/", "!'()*", ""].map(|kept| url_encoded(text, kept));
     let in_forms = in_urls.clone().map(|text| text.replace("%20", "+"));
     let in_json = [escaped(text), in_ascii(&escaped(text))];
     // Python's `repr` and Node's `inspect` prefer single quotation marks.
     let printed = escaped(text).replace("\\\"", "\"");
     let printed = [printed.replace('\'', "\\'"), printed];
+    let as_bytes = text.as_bytes().escape_ascii().to_string();
+    let as_bytes = as_bytes.replace("\\\"", "\"");
+    let as_bytes = [as_bytes.replace("\\'", "'"), as_bytes];
     let in_base64 = (0..3).flat_map(|before| in_base64(text, before));
     in_json
         .into_iter()
         .chain(printed)
+        .chain(as_bytes)
         .chain(in_urls)
         .chain(in_forms)
         .chain(in_base64)
@@ -238,6 +243,13 @@ mod tests {
         let mask = Mask::new([r#"pass"word\1"#, r#"it's "secret""#]);
         let printed = r#"{'a': 'pass"word\\1', 'b': 'it\'s "secret"'}"#;
         assert_eq!(mask.text(printed), "{'a': '***', 'b': '***'}");
+    }
+
+    #[test]
+    fn secrets_are_hidden_in_bytes_of_python_and_in_urls_of_javascript() {
+        let mask = Mask::new(["it's grün/1"]);
+        let printed = r#"b"it's gr\xc3\xbcn/1" it's%20gr%C3%BCn%2F1"#;
+        assert_eq!(mask.text(printed), r#"b"***" ***"#);
     }
 
     #[test]
