@@ -127,7 +127,7 @@ impl Catalog {
             bytes: 0,
         };
         let size = BYTES_OF_ROWS + draft.json.len() + draft.source.len();
-        self.resize_flow(&mut row, [0, size], true, rows)?;
+        self.resize_flow(scope, &mut row, [0, size], true, rows)?;
         let deployment = DeploymentRow {
             flow: id,
             tenant: *tenant,
@@ -231,6 +231,7 @@ impl Catalog {
             let known = known.map_or(0, |known| known.len());
             let kept = if keeps_source { known } else { source.len() };
             self.resize_flow(
+                scope,
                 &mut row,
                 [old.len() + known, json.len() + kept],
                 false,

@@ -67,7 +67,7 @@ impl Catalog {
             None => {
                 let source = self.writes.get(rows, &flow_source_key(id, 0))?;
                 let size = BYTES_OF_ROWS + draft.len() + source.as_ref().map_or(0, Bytes::len);
-                self.resize_flow(&mut row, [0, size], false, rows)?;
+                self.resize_flow(scope, &mut row, [0, size], false, rows)?;
                 row.latest_version += 1;
                 row.updated_at = self.writes.now();
                 let version = FlowVersionRow {

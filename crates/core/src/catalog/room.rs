@@ -2,6 +2,7 @@
 //! without a limit, one tenant could fill the disks of all nodes for good.
 
 use tidemill_rows::table::{FlowRow, tenant_flow_bytes_key};
+use tidemill_types::Scope;
 
 use super::Catalog;
 use crate::{
@@ -18,8 +19,10 @@ impl Catalog {
     /// Counts that a part of a flow changes its size, or rejects the change. Call it after all other checks, because it writes.
     ///
     /// Small flows that exist have twice the room, so that they can be mended while a colleague has filled the tenant.
+    /// Accounts that work only in other environments stop at half, so that production can still be changed.
     pub(super) fn resize_flow(
         &mut self,
+        scope: &Scope,
         row: &mut FlowRow,
         [before, after]: [usize; 2],
         is_new: bool,
@@ -28,6 +31,13 @@ impl Catalog {
         let bytes = row.bytes.saturating_sub(before as u64) + after as u64;
         let of_others = self.size_of_other_flows(row, rows)?;
         let limit = self.config.flow_bytes_max;
+        let only_tests = scope.environments.is_some() && !scope.has_in("flows.control", "");
+        if only_tests && after > before && of_others + bytes > limit / 2 {
+            let what = "the size in bytes of the tenant's flows for accounts that cannot start flows in `default` (half of \
+                        limits.flows)";
+            let limit = limit / 2;
+            return Err(Rejection::LimitReached { what, limit }.into());
+        }
         let room = match !is_new && bytes < limit / SMALL_DIVISOR {
             true => limit.saturating_mul(2),
             false => limit,

@@ -360,3 +360,27 @@ fn other_environments_wait_until_all_nodes_know_them() {
     );
     assert!(bench.start(0).is_ok(), "nothing changes for default");
 }
+
+#[test]
+fn developer_of_staging_leaves_room_for_the_flows_of_production() {
+    let mut bench = Bench::new();
+    bench.catalog.config.flow_bytes_max = 400_000;
+    let mut publish = |scope: Scope, number: usize| {
+        let document = DOCUMENT.replace("orders", &format!("orders\ndescription: x{number:0>400}"));
+        let request_id = bench.request();
+        bench.apply_as(&document, 0, &request_id)?;
+        let request_id = bench.request();
+        bench.ask(CatalogCommand::Publish {
+            scope,
+            flow: "orders".into(),
+            expected_revision: 0,
+            request_id,
+        })
+    };
+    let error = (0..1_000).find_map(|number| publish(environments::of_staging(), number).err());
+    assert!(
+        matches!(error, Some(Rejection::LimitReached { limit: 200_000, .. })),
+        "{error:?}"
+    );
+    publish(Scope::open(), 1_000).expect("room");
+}
