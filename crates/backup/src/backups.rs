@@ -22,7 +22,7 @@ const ENDING: &str = ".json";
 const FILES: [&str; 2] = ["files", "tables"];
 /// A manifest lists about 100 bytes for each file.
 const MANIFEST_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Files that no backup needs are deleted only after this time, because a backup may be under way.
+/// Files that no backup has needed are deleted only after this time, because a backup may be under way.
 const UNUSED_KEPT_SECONDS: i64 = 24 * 60 * 60;
 
 /// The backups in a folder or a bucket.
@@ -245,7 +245,7 @@ impl Backups {
     ) -> Result<Pruned, BackupError> {
         let all = self.list().await?;
         let stored = Listing::of(&self.storage, &FILES).await?;
-        let mut verified = HashSet::new();
+        let (mut verified, mut of_deleted) = (HashSet::new(), HashSet::new());
         let (mut kept, mut deleted, mut usable) = (Vec::new(), Vec::new(), Vec::<Backup>::new());
         for Found { name, backup } in all {
             // Without its manifest, it is not known which files the backup needs.
@@ -258,6 +258,7 @@ impl Backups {
                 {
                     self.verify(newest).await?;
                 }
+                of_deleted.extend(backup.paths());
                 deleted.push(name);
                 continue;
             }
@@ -273,11 +274,8 @@ impl Backups {
         let needed: HashSet<_> = kept.iter().flat_map(Backup::paths).collect();
         let unused_before = now.0.div_euclid(1_000_000) - UNUSED_KEPT_SECONDS;
         for file in stored.0.values().filter(|file| is_place(&file.name)) {
-            let is_deleted = deleted
-                .iter()
-                .any(|name| file.name.starts_with(&format!("files/{name}/")));
             let is_old = file.modified < unused_before;
-            if !needed.contains(&file.name) && (is_old || is_deleted) {
+            if !needed.contains(&file.name) && (is_old || of_deleted.contains(&file.name)) {
                 self.storage.delete(&file.name).await?;
             }
         }

@@ -205,8 +205,9 @@ async fn old_backups_are_deleted_with_the_files_that_only_they_need() {
             .await
             .expect("pruned");
         assert_eq!(none.deleted, [""; 0], "one is from the future");
-        let pruned = backups.keep(|_| true, 2, LATER).await.expect("pruned");
-        assert_eq!(pruned.deleted, [listed[2].name.clone()]);
+        // All files are less than a day old.
+        let pruned = backups.keep(|_| true, 2, Timestamp(3 * SECOND)).await;
+        assert_eq!(pruned.expect("pruned").deleted, [listed[2].name.clone()]);
         let left = backups.list().await.expect("a list");
         assert_eq!(left, listed[..2]);
         for found in left {
