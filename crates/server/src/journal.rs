@@ -255,7 +255,10 @@ impl Keeper<'_> {
         }
         let mut unarchived = true;
         if let Some(archive) = archive {
-            check_place(archive, &cut.file).await?;
+            match cut.archived > cut.removed {
+                true => self.check_all_partitions(archive).await?,
+                false => check_place(archive, &cut.file).await?,
+            }
             unarchived = false;
         } else if node.config.journal.archive == JournalArchive::NotChosen {
             let free_percent = node.replica.free_percent(partition);
@@ -273,10 +276,7 @@ impl Keeper<'_> {
         while to > cut.removed {
             let to = match archive {
                 Some(_) if cut.archived <= cut.removed => break,
-                Some(archive) => {
-                    self.check_all_partitions(archive).await?;
-                    self.confirm_oldest_file(partition, archive, &cut).await?
-                }
+                Some(archive) => self.confirm_oldest_file(partition, archive, &cut).await?,
                 None => to,
             };
             change(leader, ChangeJournal::Remove { to, unarchived }).await;
