@@ -6,6 +6,7 @@ use tidemill_flow::Plan;
 use tidemill_types::{
     FlowId,
     limits::{PLANS_CACHED_BYTES_MAX, PLANS_CACHED_MAX},
+    text::truncated,
 };
 
 use super::Partition;
@@ -55,7 +56,7 @@ impl Plans {
         if self.failures.len() >= PLANS_CACHED_MAX {
             self.failures.pop_first();
         }
-        let reason = &reason[..reason.floor_char_boundary(REASON_BYTES_MAX)];
+        let reason = truncated(reason, REASON_BYTES_MAX);
         self.failures.insert((flow, version), reason.to_owned());
     }
 
