@@ -152,8 +152,7 @@ def serve_workflow(connection, folder, sandbox, readable):
 def serve_run(connection, folder, readable, opened, workflow, file, limits):
     """Calls the workflow once, and sends its result."""
     # Other runs of the file may have the data of other people.
-    for descriptor in opened:
-        separate(descriptor)
+    separate(opened)
     isolate(folder if readable else None, readable)
     head, body = receive(connection)
     separate_multiprocessing()
@@ -182,11 +181,13 @@ def serve_run(connection, folder, readable, opened, workflow, file, limits):
 
 
 def kind_of(descriptor):
-    """Returns "connection" for a TCP connection and "file" for a file that can be read. Forks would disturb each other there."""
+    """Returns "connection" for TCP, "pipe", or "file" for a file that can be read. Forks would disturb each other there."""
     try:
         mode = os.fstat(descriptor).st_mode
         if stat.S_ISREG(mode):
             return "file" if fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE != os.O_WRONLY else None
+        if stat.S_ISFIFO(mode):
+            return "pipe"
         if stat.S_ISSOCK(mode):
             is_blocking = os.get_blocking(descriptor)
             with Socket(fileno=os.dup(descriptor)) as copy:
@@ -199,26 +200,36 @@ def kind_of(descriptor):
     return None
 
 
-def separate(descriptor):
-    """Gives this run its own position in a file, and takes a connection away: it could read the answer for another run there."""
-    kind = kind_of(descriptor)
-    if kind == "connection":
-        # Clients see that the other side has closed it. Those with a pool connect again.
-        closed, other = socketpair()
-        other.close()
-        own = closed.detach()
-    elif kind == "file":
-        flags = fcntl.fcntl(descriptor, fcntl.F_GETFL) & (os.O_ACCMODE | os.O_APPEND)
-        try:
-            own = os.open(f"/proc/self/fd/{descriptor}", flags)
-        except OSError:
-            # It is no file of a folder, such as shared memory.
-            return
-        os.lseek(own, os.lseek(descriptor, 0, os.SEEK_CUR), os.SEEK_SET)
-    else:
-        return
-    os.dup2(own, descriptor, os.get_inheritable(descriptor))
-    os.close(own)
+def separate(descriptors):
+    """Gives this run its own pipes and positions in files, and closed connections: it could read the answers for other runs."""
+    pipes, spare = {}, []
+    for descriptor, kind in [(descriptor, kind_of(descriptor)) for descriptor in descriptors]:
+        flags = kind and fcntl.fcntl(descriptor, fcntl.F_GETFL)
+        if kind == "connection":
+            # Clients see that the other side has closed it. Those with a pool connect again.
+            own, other = (end.detach() for end in socketpair())
+            spare += [own, other]
+        elif kind == "pipe":
+            # If another program had the other end, nobody has it now.
+            pipe = os.fstat(descriptor).st_ino
+            if pipe not in pipes:
+                pipes[pipe] = os.pipe()
+                spare += pipes[pipe]
+            own = pipes[pipe][flags & os.O_ACCMODE == os.O_WRONLY]
+            os.set_blocking(own, not flags & os.O_NONBLOCK)
+        elif kind == "file":
+            try:
+                own = os.open(f"/proc/self/fd/{descriptor}", flags & (os.O_ACCMODE | os.O_APPEND))
+            except OSError:
+                # It is no file of a folder, such as shared memory.
+                continue
+            spare.append(own)
+            os.lseek(own, os.lseek(descriptor, 0, os.SEEK_CUR), os.SEEK_SET)
+        else:
+            continue
+        os.dup2(own, descriptor, os.get_inheritable(descriptor))
+    for descriptor in spare:
+        os.close(descriptor)
 
 
 def finish(connection, done, parts=()):

@@ -426,11 +426,11 @@ async fn mistakes_of_a_file_name_their_line() {
 }
 
 #[tokio::test]
-async fn runs_share_neither_connections_nor_positions_in_files() {
+async fn runs_share_no_connections_pipes_or_positions_in_files() {
     let workshop = Workshop::confined();
     let code = code(
         r#"
-import pathlib, socket
+import os, pathlib, socket
 
 server = socket.create_server(("127.0.0.1", 0))
 client = socket.create_connection(server.getsockname())
@@ -438,14 +438,17 @@ server.accept()[0].sendall(b"the answer for another run")
 pathlib.Path("lines").write_text("a b")
 lines = open("lines", "rb", buffering=0)
 lines.read(2)
+reader, writer = os.pipe()
+os.write(writer, b"of another run")
 
 def workflow(settings):
-    return [client.recv(3).decode(), lines.read().decode()]
+    os.write(writer, b"own")
+    return [client.recv(3).decode(), lines.read().decode(), os.read(reader, 99).decode()]
 "#,
     );
     for is_first in [true, false] {
         let report = workshop.run(&code, Value::Null).await;
-        assert_eq!(data(&report), json!(["", "b"]));
+        assert_eq!(data(&report), json!(["", "b", "own"]));
         assert_eq!(report.log.contains("connect in `workflow`"), is_first);
     }
 }
