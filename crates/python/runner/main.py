@@ -88,15 +88,17 @@ def main():
 
 
 def preload(modules):
-    """Imports what files have in common. Returns whether that works, and leaves neither a thread nor an open file."""
+    """Imports what files have in common. Returns whether that works, and leaves no thread and no open or new file."""
 
-    def free_descriptors():
+    def files():
+        # A new open file has taken one of these numbers.
         free = [os.dup(0) for _ in range(16)]
         for descriptor in free:
             os.close(descriptor)
-        return free
+        return free, os.listdir(folder)
 
-    before = free_descriptors()
+    folder = os.getcwd()
+    before = files()
     try:
         for module in filter(None, modules.split(",")):
             name, *parts = module.split(":")
@@ -104,7 +106,7 @@ def preload(modules):
     except BaseException:
         return False
     threading = sys.modules.get("threading")
-    return (threading is None or threading.active_count() == 1) and free_descriptors() == before
+    return (threading is None or threading.active_count() == 1) and files() == before
 
 
 def serve_workflow(connection, folder, sandbox, readable):

@@ -53,8 +53,8 @@ const LEFTOVERS_MAX: usize = 32;
 /// A process that imports the packages of an environment. Others are forked from it.
 pub(crate) struct Runner {
     pub(crate) control: UnixStream,
-    /// Whether it has imported all packages, and none has left a thread or an open file. Forks would lack the thread, and
-    /// share the file.
+    /// Whether it has imported all packages, and none has left a thread or a file. Forks would lack the thread, share an open
+    /// file, and could not read a new one.
     pub(crate) is_clean: bool,
     /// Its process id.
     pub(crate) process: u32,

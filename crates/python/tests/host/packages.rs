@@ -9,6 +9,7 @@ fn workshop() -> Workshop {
         ("lib.py", package),
         ("patch.py", "import lib\nlib.MODE = 'patched'"),
         ("opens.py", "import os\nPIPE = os.pipe()"),
+        ("writes.py", "open('cache', 'w').close()"),
         ("fails.py", "raise ValueError('no licence')"),
     ]);
     workshop
@@ -39,16 +40,18 @@ async fn other_files_do_not_change_what_a_file_imports() {
 }
 
 #[tokio::test]
-async fn packages_are_shared_only_in_a_group_and_without_open_files() {
+async fn packages_are_shared_only_in_a_group_and_without_files() {
     let workshop = workshop();
     let importer = async |group, top| imported(&workshop, group, top).await.1;
     let first = importer("", "import lib").await;
     assert_eq!(importer("", "import json\nimport lib\nA = 1").await, first);
     assert_ne!(importer("staging", "import lib").await, first);
-    assert_ne!(
-        importer("", "import lib, opens").await,
-        importer("", "import lib, opens\n").await
-    );
+    for [one, other] in [
+        ["import lib, opens", "import lib, opens\n"],
+        ["import lib, writes", "import lib, writes\n"],
+    ] {
+        assert_ne!(importer("", one).await, importer("", other).await);
+    }
 }
 
 #[tokio::test]
