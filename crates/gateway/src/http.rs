@@ -3,7 +3,7 @@
 
 mod console;
 mod grpc_web;
-pub(crate) mod headers;
+mod headers;
 mod hosts;
 
 use std::{net::SocketAddr, sync::Arc};

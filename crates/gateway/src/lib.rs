@@ -17,6 +17,7 @@ mod data_permission;
 mod execution;
 mod flow;
 mod gather;
+mod headers;
 pub mod health;
 pub mod http;
 mod journal;

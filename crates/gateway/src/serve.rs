@@ -36,7 +36,7 @@ pub use self::answers::Answers;
 use self::answers::{Answer, Sends};
 use crate::{
     calls::{Port, Streams},
-    http::headers,
+    headers,
 };
 
 /// A client of the gRPC port that does not answer a ping within this time is disconnected.

@@ -7,11 +7,14 @@ use axum::{
     response::{IntoResponse as _, Response},
 };
 use serde_json::json;
-use tidemill_types::limits::{REQUEST_HEADERS_BYTES_MAX, REQUEST_HEADERS_MAX};
+use tidemill_types::limits::REQUEST_HEADERS_BYTES_MAX;
 use tonic::Status;
 
 use super::grpc_web::GRPC_WEB;
-use crate::json::Json;
+use crate::{
+    headers::{bytes_of, too_many},
+    json::Json,
+};
 
 /// Rejects requests whose headers are too large, in the form that all callers of this port can read.
 pub(super) async fn limit(request: Request, next: Next) -> Response {
@@ -19,22 +22,6 @@ pub(super) async fn limit(request: Request, next: Next) -> Response {
         None => next.run(request).await,
         Some(response) => response,
     }
-}
-
-/// Returns the size of the names and values of headers.
-pub(crate) fn bytes_of(headers: &HeaderMap) -> usize {
-    let sizes = headers
-        .iter()
-        .map(|(name, value)| name.as_str().len() + value.len());
-    sizes.sum()
-}
-
-/// Returns an error if there are too many headers. In HTTP/2, a header may cost its sender one byte, and the node a hundred.
-pub(crate) fn too_many(headers: &HeaderMap) -> Option<String> {
-    let count = headers.len();
-    (count > REQUEST_HEADERS_MAX).then(|| {
-        format!("the request has {count} headers, at most {REQUEST_HEADERS_MAX} are allowed")
-    })
 }
 
 /// Returns the answer to a request with too many or too large headers.
@@ -62,6 +49,7 @@ fn refusal(headers: &HeaderMap) -> Option<Response> {
 #[cfg(test)]
 mod tests {
     use axum::http::{HeaderName, HeaderValue};
+    use tidemill_types::limits::REQUEST_HEADERS_MAX;
     use tonic::Code;
 
     use super::*;

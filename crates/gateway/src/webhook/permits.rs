@@ -18,7 +18,7 @@ use tidemill_types::{
 };
 
 use super::answer::ErrorAnswer;
-use crate::http::headers;
+use crate::headers;
 
 /// Unit of the memory for bodies. Each unit is one place.
 const MEMORY_UNIT_BYTES: usize = 1024;
