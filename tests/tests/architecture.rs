@@ -121,7 +121,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "gateway",
         &[
             "types", "api", "shares", "console", "rows", "flow", "core", "proto", "store",
-            "replica", "node", "leader", "access", "steps", "tunnel",
+            "replica", "node", "leader", "access", "steps", "tunnel", "backup",
         ],
     ),
     (

@@ -221,47 +221,41 @@ async fn nothing_is_archived_into_the_empty_folder_under_a_lost_mount() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_removed_while_the_archive_lacks_the_file_of_another_partition() -> Result<()> {
+async fn file_counts_as_archived_only_when_another_node_sees_it() -> Result<()> {
     let folder = tempfile::tempdir()?;
-    let archive = folder.path();
-    let cluster = Cluster::builder(1)
+    let (archive, own_disk) = (folder.path().join("archive"), folder.path().join("own"));
+    let mut cluster = Cluster::builder(3)
         .variable(FILE_RECORDS.0, FILE_RECORDS.1)
         .settings(&format!(
             "[journal]\narchive = {archive:?}\nkeep = \"48KiB\"\n"
         ))
         .start()
         .await?;
-    let client = cluster.client().await?;
-    for number in 0..100 {
-        let graph = "{nodes: [{id: a, componentId: c, function: f}], edges: []}";
-        let flow = format!("{{name: f{number}, graph: {graph}}}");
-        client.apply_and_start(&flow).await?;
-    }
+    let node = cluster.node_mut(3);
+    node.set_variable("TIDEMILL_JOURNAL_ARCHIVE", own_disk.to_str());
+    node.terminate().await?;
+    cluster.restart(3).await?;
+    let cli = cluster.cli();
+    let transfer = async |to| cli.run(&["cluster", "transfer", "--to", to]).await;
+    transfer("3").await?.success()?;
+    let load = Load::start(&cluster, STARTERS).await?;
+    let home = load.home();
     within(
         ARCHIVED_WITHIN,
-        "the catalog has all its files",
-        async || {
-            let heads = client.send(GetHeadsRequest::default()).await.ok()?.heads;
-            let head = heads.into_iter().find(|head| head.partition == 0)?;
-            (head.seq < head.cut?.archived_seq + 100).then_some(())
-        },
+        "node 3 learns that it is alone",
+        async || has_problem(&cluster, 3, "no other node sees").await,
     )
     .await?;
-    fs::rename(archive.join("journal/0"), archive.join("elsewhere"))?;
-    let load = Load::start(&cluster, STARTERS).await?;
-    let archived = async |records| {
-        within(ARCHIVED_WITHIN, "the node archives", async || {
-            let cut = cut(&cluster, 1, load.home()).await?;
-            (cut.archived_seq > records).then_some(cut)
-        })
-        .await
-    };
-    // One look archives at most 1,000 records, and then removes. The first look may have begun before the files were moved.
-    let before = archived(0).await?;
-    let before = archived(before.archived_seq + 1_000).await?;
-    let after = archived(before.archived_seq + 1_000).await?;
-    ensure!(after.removed_seq == before.removed_seq, "{after:?}");
-    Ok(())
+    ensure!(cut(&cluster, 3, home).await.is_none());
+
+    // The next leader needs no help of the operator.
+    transfer("1").await?.success()?;
+    within(ARCHIVED_WITHIN, "the nodes remove records", async || {
+        (cut(&cluster, 1, home).await?.removed_seq > 0).then_some(())
+    })
+    .await?;
+    load.finish(&cluster).await?;
+    run_documented_program(&archive.join(format!("journal/{home}")))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

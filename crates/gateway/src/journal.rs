@@ -1,6 +1,7 @@
 //! `JournalService`: reads this node's own replica, whether or not the node is the leader. If it has none, it asks
 //! a node that has one.
 
+mod archive;
 mod heads;
 mod read;
 pub(super) mod record;
@@ -18,7 +19,10 @@ use tidemill_types::PartitionId;
 use tokio_stream::Stream;
 use tonic::Status;
 
-pub use self::heads::{archived_file, cut, head};
+pub use self::{
+    archive::find_elsewhere,
+    heads::{archived_file, cut, head},
+};
 pub(super) use self::{heads::head_of, read::read, replicas::ASKED_MAX};
 use super::Caller;
 

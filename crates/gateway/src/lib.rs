@@ -65,7 +65,10 @@ use tonic::{Status, body::Body, service::Routes};
 
 pub use self::{
     call::{Call, Caller, Found, Gateway, Handle, Leader, SMALL_REQUEST_BYTES_MAX, answer},
-    journal::{archived_file, cut as journal_cut, head as journal_head, rows_of_all_tenants},
+    journal::{
+        archived_file, cut as journal_cut, find_elsewhere, head as journal_head,
+        rows_of_all_tenants,
+    },
 };
 use crate::{calls::Calls, late::starting};
 
@@ -347,6 +350,7 @@ fn peer_calls(gateway: &Arc<GatewayState>) -> PeerCalls {
         .with::<peer::BeginHoldRequest, _>(node)
         .with::<peer::EndHoldRequest, _>(node)
         .with::<peer::GetHeadRequest, _>(gateway)
+        .with::<peer::FindFileRequest, _>(gateway)
         .with::<peer::ReadRecordsRequest, _>(gateway)
         .with::<peer::BeginCopyRequest, _>(gateway)
         .with::<peer::CompleteCopyRequest, _>(gateway)

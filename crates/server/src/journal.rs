@@ -10,7 +10,9 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use tidemill_backup::Archive;
 use tidemill_core::{Rows, journal::ChangeJournal};
-use tidemill_gateway::{archived_file, journal_cut, journal_head, rows_of_all_tenants};
+use tidemill_gateway::{
+    archived_file, find_elsewhere, journal_cut, journal_head, rows_of_all_tenants,
+};
 use tidemill_leader::{
     Faults,
     actor::{AskError, PartitionHandle, Supervised},
@@ -133,18 +135,13 @@ impl Keeper<'_> {
         self.remove(leader, archive.as_ref()).await
     }
 
-    /// Checks that this node sees the last file of another leader. A leader without the mount fills a folder on its own disk,
-    /// and cannot notice that itself.
+    /// Checks that this node sees the last file of another leader, so that operators hear of a lost mount before this node
+    /// leads.
     async fn check_as_follower(&mut self, partition: PartitionId) -> Result<(), String> {
         let JournalArchive::At(place) = &self.node.config.journal.archive else {
             return Ok(());
         };
         let file = self.cut(partition)?.file;
-        if !self.has_readme && partition == self.node.catalog.partition() {
-            // Otherwise, this node would take a lost mount for a new archive when it leads for the first time.
-            let archive = Archive::open(place).map_err(text)?;
-            self.has_readme = within_time(archive.has(README)).await?;
-        }
         if !file.is_empty() && self.seen.get(&partition) != Some(&file) && !self.may_be_lost(&file)
         {
             check_place(&Archive::open(place).map_err(text)?, &file).await?;
@@ -153,8 +150,7 @@ impl Keeper<'_> {
         Ok(())
     }
 
-    /// Returns an error unless the archive has the last files of all partitions. A leader's own files prove nothing: without
-    /// the mount, it has written them to its own disk.
+    /// Returns an error unless the archive has the last files of all partitions.
     async fn check_all_partitions(&self, archive: &Archive) -> Result<(), String> {
         for id in 0..=self.node.partition_count() {
             let file = archived_file(self.node, PartitionId(id)).await;
@@ -164,6 +160,28 @@ impl Keeper<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Stores a file, and makes sure that it is not only on this node's own disk.
+    async fn write(
+        &self,
+        partition: PartitionId,
+        archive: &Archive,
+        file: &file::File,
+    ) -> Result<(), String> {
+        within_time(archive.write(&file.name, file.content.clone().into())).await?;
+        self.check_shared(partition, &file.name).await
+    }
+
+    /// Returns an error unless another node sees a file that this node sees.
+    async fn check_shared(&self, partition: PartitionId, file: &str) -> Result<(), String> {
+        let found = find_elsewhere(self.node, partition, file).await;
+        found.map_err(|reasons| {
+            format!(
+                "no other node sees the file {file} of the journal's archive ({reasons}). The archive must be mounted on all \
+                 nodes, and they must use the same one. The nodes keep these records until then"
+            )
+        })
     }
 
     /// Archives the records that fill a file.
@@ -198,7 +216,7 @@ impl Keeper<'_> {
             if cut.file.is_empty() && !within_time(archive.has(README)).await? {
                 return Err(lacks(README));
             }
-            within_time(archive.write(&file.name, file.content.into())).await?;
+            self.write(partition, archive, &file).await?;
             tracing::info!(%partition, file = file.name, "journal records archived");
             let archived = ChangeJournal::Archived {
                 last: file.last,
@@ -255,9 +273,9 @@ impl Keeper<'_> {
         }
         let mut unarchived = true;
         if let Some(archive) = archive {
-            match cut.archived > cut.removed {
-                true => self.check_all_partitions(archive).await?,
-                false => check_place(archive, &cut.file).await?,
+            check_place(archive, &cut.file).await?;
+            if cut.archived > cut.removed {
+                self.check_shared(partition, &cut.file).await?;
             }
             unarchived = false;
         } else if node.config.journal.archive == JournalArchive::NotChosen {
@@ -322,7 +340,7 @@ impl Keeper<'_> {
             return Ok(*records.end());
         }
         let file = file.ok_or_else(|| lacks(&format!("with record {}", cut.removed + 1)))?;
-        within_time(archive.write(&file.name, file.content.into())).await?;
+        self.write(partition, archive, &file).await?;
         tracing::warn!(%partition, file = file.name, "a file of the journal's archive was damaged or missing, and is written again");
         Ok(file.last.seq)
     }

@@ -61,23 +61,39 @@ pub(super) async fn ask_others<T, F: Future<Output = Result<T, Status>>>(
     partition: PartitionId,
     ask: impl Fn(PeerChannel) -> F,
 ) -> Result<T, Status> {
+    let answer = first_answer(node, partition, ask).await?;
+    answer.map_err(|mut reasons| {
+        reasons.insert(
+            0,
+            format!("no replica of partition {partition} can be read"),
+        );
+        AskError::Unavailable(reasons.join("; ")).into()
+    })
+}
+
+/// Works like [`ask_others`], but returns the reason of each node if none has an answer.
+pub(super) async fn first_answer<T, F: Future<Output = Result<T, Status>>>(
+    node: &Node,
+    partition: PartitionId,
+    ask: impl Fn(PeerChannel) -> F,
+) -> Result<Result<T, Vec<String>>, Status> {
     let leader = leader(node, partition);
     let mut others = node.replica.nodes_of(partition);
     others.retain(|other| *other != node.replica.node());
     others.sort_by_key(|other| Some(*other) != leader);
-    let mut reasons = vec![format!("no replica of partition {partition} can be read")];
+    let mut reasons = Vec::new();
     for other in others {
         let Some(channel) = node.replica.peer_channel(other) else {
             continue;
         };
         match timeout(ANSWER_TIMEOUT, ask(channel)).await {
-            Ok(Ok(answer)) => return Ok(answer),
+            Ok(Ok(answer)) => return Ok(Ok(answer)),
             Ok(Err(error)) if is_final(&error) => return Err(error),
             Ok(Err(error)) => reasons.push(format!("node {other}: {}", error.message())),
             Err(_) => reasons.push(format!("node {other} does not answer")),
         }
     }
-    Err(AskError::Unavailable(reasons.join("; ")).into())
+    Ok(Err(reasons))
 }
 
 /// Returns whether the client must correct its request or slow down.
