@@ -332,12 +332,11 @@ impl Keeper<'_> {
         }
         // Older releases have removed a part of a file. Such a file cannot be made again.
         let names = within_time(archive.names()).await?;
-        let ranges = names
-            .iter()
-            .filter_map(|name| file::records_of(partition, name));
-        let mut begun = ranges.filter(|records| records.contains(&cut.removed));
-        if let Some(records) = begun.find(|records| *records.end() > cut.removed) {
-            return Ok(*records.end());
+        let rows = rows_of_all_tenants(self.node, partition).ok_or("the partition is not open")?;
+        let begun = file::end_of_begun(&names, partition, cut.removed, &*rows).map_err(text)?;
+        drop(rows);
+        if let Some(last) = begun {
+            return Ok(last);
         }
         let file = file.ok_or_else(|| lacks(&format!("with record {}", cut.removed + 1)))?;
         self.write(partition, archive, &file).await?;

@@ -119,11 +119,11 @@ pub(super) fn next(
     let mut content = content.finish().map_err(damaged)?;
     content.extend(lines.finish().map_err(damaged)?);
     let name = format!(
-        "{partition}/{:012}-{:012}-{}-{}.jsonl.gz",
+        "{partition}/{:012}-{:012}-{}{}",
         before.seq + 1,
         last.seq,
         &first.at.to_string()[..10],
-        &hex(last.hash)[..16]
+        ending(last.hash)
     );
     Ok(Some(File {
         name,
@@ -137,10 +137,38 @@ pub(super) fn day_of(name: &str) -> Option<&str> {
     name.splitn(3, '-').nth(2)?.get(..10)
 }
 
+/// Returns the number of the last record in the file that has the record `seq` and the next one, if one of these names is such a
+/// file. After a restore, the archive also has files of another history. They do not count.
+pub(super) fn end_of_begun(
+    names: &[String],
+    partition: PartitionId,
+    seq: u64,
+    rows: &dyn Rows,
+) -> Result<Option<u64>, AskError> {
+    for name in names {
+        let Some(last) = records_of(partition, name)
+            .filter(|records| records.contains(&seq) && records.contains(&(seq + 1)))
+            .map(|records| *records.end())
+        else {
+            continue;
+        };
+        let entry: Option<JournalEntry> = stored(rows, &journal_key(partition, last))?;
+        if entry.is_some_and(|entry| name.ends_with(&ending(entry.hash))) {
+            return Ok(Some(last));
+        }
+    }
+    Ok(None)
+}
+
 /// Returns the numbers of the records in a file, from its name. Returns `None` if it is no file of this partition.
-pub(super) fn records_of(partition: PartitionId, name: &str) -> Option<RangeInclusive<u64>> {
+fn records_of(partition: PartitionId, name: &str) -> Option<RangeInclusive<u64>> {
     let mut parts = name.strip_prefix(&format!("{partition}/"))?.split('-');
     Some(parts.next()?.parse().ok()?..=parts.next()?.parse().ok()?)
+}
+
+/// Returns the end of the name of a file whose last record has this hash.
+fn ending(hash: Hash) -> String {
+    format!("-{}.jsonl.gz", &hex(hash)[..16])
 }
 
 fn line<'a>(record: &'a JournalRecord, entry: &JournalEntry) -> Line<'a> {
@@ -252,6 +280,19 @@ mod tests {
         }
         let file = next("c", PARTITION, JournalHead::default(), 6, 6, &rows);
         assert_eq!(file.expect("no damage").expect("complete").last.seq, 4);
+    }
+
+    #[test]
+    fn file_of_another_history_does_not_count_as_begun() {
+        let (rows, head) = rows(&[1, 1, 1, 2]);
+        let file = next("c", PARTITION, JournalHead::default(), head.seq, 100, &rows);
+        let own = file.expect("no damage").expect("complete").name;
+        let other = format!("1/1-3-1970-01-02{}", ending(Hash::default()));
+        let end = |name: &str, seq| end_of_begun(&[name.into()], PARTITION, seq, &rows).ok();
+        assert_eq!(end(&own, 2), Some(Some(3)));
+        assert_eq!(end(&own, 3), Some(None));
+        assert_eq!(end(&other, 2), Some(None));
+        assert_eq!(end(&format!("{own}.partial"), 2), Some(None));
     }
 
     #[test]
