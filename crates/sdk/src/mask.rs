@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, ops::Range};
 
 use aho_corasick::{AhoCorasick, AhoCorasickKind};
-use data_encoding::{BASE64_NOPAD, BASE64URL_NOPAD};
+use data_encoding::{BASE64_NOPAD, BASE64URL_NOPAD, HEXLOWER_PERMISSIVE};
 use tidemill_types::text::url_encoded;
 
 /// Secrets with fewer characters are not hidden. Otherwise, a secret such as `1` would make every text unreadable.
@@ -75,6 +75,12 @@ impl Mask {
         for found in finder.find_overlapping_iter(text) {
             join(&mut hidden, found.range());
         }
+        if text.contains('%') {
+            let mut all = std::mem::take(&mut hidden);
+            all.extend(in_urls(finder, text));
+            all.sort_unstable_by_key(|range| range.end);
+            all.into_iter().for_each(|range| join(&mut hidden, range));
+        }
         if is_cut.1 {
             // The line break belongs to the marker.
             let text = text.strip_suffix('\n').unwrap_or(text);
@@ -118,6 +124,32 @@ pub fn finder_of<'a>(secrets: impl IntoIterator<Item = &'a String>) -> AhoCorasi
     builder.kind(Some(AhoCorasickKind::NoncontiguousNFA));
     let finder = builder.build(secrets);
     finder.expect("the secrets of a task are small")
+}
+
+/// Returns where a text has secrets of which any bytes are written as `%2F`. Each part of a URL, and each library, encodes others.
+fn in_urls(finder: &AhoCorasick, text: &str) -> Vec<Range<usize>> {
+    let mut decoded = Vec::with_capacity(text.len());
+    // Where the decoded text has a byte that was encoded.
+    let mut escapes = Vec::new();
+    let mut rest = text.as_bytes();
+    while let [first, after @ ..] = rest {
+        let digits = after.get(..2).filter(|_| *first == b'%');
+        let byte = digits.and_then(|digits| HEXLOWER_PERMISSIVE.decode(digits).ok());
+        if let Some(byte) = byte {
+            escapes.push(decoded.len());
+            decoded.extend(byte);
+            rest = &after[2..];
+        } else {
+            decoded.push(*first);
+            rest = after;
+        }
+    }
+    let place = |at: usize| at + 2 * escapes.partition_point(|escape| *escape < at);
+    let mut ranges = Vec::new();
+    for found in finder.find_overlapping_iter(&decoded) {
+        join(&mut ranges, place(found.start())..place(found.end()));
+    }
+    ranges
 }
 
 /// Adds a range to ranges in ascending order, and joins it with those that it overlaps.
@@ -250,6 +282,14 @@ mod tests {
         let mask = Mask::new(["it's grün/1"]);
         let printed = r#"b"it's gr\xc3\xbcn/1" it's%20gr%C3%BCn%2F1"#;
         assert_eq!(mask.text(printed), r#"b"***" ***"#);
+    }
+
+    #[test]
+    fn secrets_are_hidden_whichever_of_their_bytes_a_url_encodes() {
+        let mask = Mask::new(["Xk9/q+Zr=7@Lü!2w"]);
+        let printed =
+            "ä%20 a:Xk9%2Fq+Zr%3d7%40L%C3%BC!2w@b %58k9/q+Zr=7@Lü!2%77 Xk9/q+Zr=7@Lü!2w%2";
+        assert_eq!(mask.text(printed), "ä%20 a:***@b *** ***%2");
     }
 
     #[test]

@@ -9,7 +9,29 @@ export function hide(text: string, { credentials }: Task): string {
   const lines = (credentials?.secrets ?? []).flatMap((secret) => [secret, ...secret.trim().split(/\r?\n/)])
   const secrets = [...new Set(lines)].filter(({ length }) => length >= SECRET_CHARS_MIN)
   const forms = [...new Set(secrets.flatMap(encodings))].sort((a, b) => b.length - a.length)
-  return forms.reduce((rest, form) => rest.replaceAll(form, '***'), text)
+  const hidden = forms.reduce((rest, form) => rest.replaceAll(form, '***'), text)
+  return hidden.includes('%') ? secrets.reduce(hideInUrls, hidden) : hidden
+}
+
+/** Hides a secret of which any bytes are written as `%2F`. Each part of a URL encodes others. */
+function hideInUrls(text: string, secret: string): string {
+  const [bytes, wanted] = [text, secret].map((one) => Buffer.from(one).toString('latin1')) as [string, string]
+  // Where the decoded text has a byte that was encoded.
+  const escapes: number[] = []
+  const decoded = bytes.replace(/%([0-9a-f]{2})/gi, (_, digits: string, at: number) => {
+    escapes.push(at - 2 * escapes.length)
+    return String.fromCharCode(parseInt(digits, 16))
+  })
+  let [kept, copied, passed] = ['', 0, 0]
+  const place = (at: number) => {
+    while ((escapes[passed] ?? at) < at) passed++
+    return at + 2 * passed
+  }
+  for (let at = decoded.indexOf(wanted); at >= 0; at = decoded.indexOf(wanted, at + wanted.length)) {
+    kept += `${bytes.slice(copied, place(at))}***`
+    copied = place(at + wanted.length)
+  }
+  return Buffer.from(kept + bytes.slice(copied), 'latin1').toString()
 }
 
 /** Returns a copy of a JSON value without secrets in its texts and keys. */
