@@ -205,8 +205,8 @@ impl Browser {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn person_has_the_roles_of_the_groups_until_they_change() -> Result<()> {
     let provider = Provider::start().await?;
-    let (cluster, admin) = start(3, provider.issuer()).await?;
-    let admin = client(&cluster, &admin).await?;
+    let (cluster, of_admin) = start(3, provider.issuer()).await?;
+    let admin = client(&cluster, &of_admin).await?;
     let [first, second, third] = [1, 2, 3].map(|id| cluster.node(id).http.clone());
     let bob =
         |groups: Value| json!({ "sub": "b-1", "preferred_username": "Bob", "groups": groups });
@@ -250,6 +250,14 @@ async fn person_has_the_roles_of_the_groups_until_they_change() -> Result<()> {
         "{}",
         page.text
     );
+
+    // A document without his identity may be meant for a namesake.
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, "{name: bob, user: {grants: [{role: admin}]}}")?;
+    let mut command = cluster.cli().command(&["apply", "-f"]);
+    let applied = command.arg(file.path()).env("TIDEMILL_TOKEN", &of_admin);
+    let said = String::from_utf8(applied.output().await?.stderr)?;
+    ensure!(said.contains("OTHER_PERSON"), "{said}");
 
     // Other groups replace the roles of the former ones. The role that an administrator has given stays.
     let worker = Grant {
