@@ -16,11 +16,7 @@ pub(super) fn hidden(text: &[u8], secrets: &[String]) -> Option<Vec<u8>> {
     // A secret may itself look like an encoded text. The text contains it as it is, or encoded once more.
     let secrets: BTreeSet<Vec<u8>> = secrets
         .iter()
-        .flat_map(|secret| {
-            in_latin_1(secret)
-                .into_iter()
-                .chain([secret.clone().into_bytes()])
-        })
+        .flat_map(|secret| in_latin_1(secret).chain([secret.clone().into_bytes()]))
         .flat_map(|secret| {
             let unchanged = secret.iter().copied().filter(|byte| !is_filler(*byte));
             [compared(&secret), unchanged.map(without_plus).collect()]
@@ -78,10 +74,15 @@ const fn without_plus(byte: u8) -> u8 {
 }
 
 /// Returns a secret as servers with the character set Latin-1 repeat it: read as Latin-1, and written as Latin-1.
-fn in_latin_1(secret: &str) -> [Vec<u8>; 2] {
-    let misread: String = secret.bytes().map(char::from).collect();
-    let written = secret.chars().map(|one| u8::try_from(one).unwrap_or(b'?'));
-    [misread.into_bytes(), written.collect()]
+fn in_latin_1(secret: &str) -> impl Iterator<Item = Vec<u8>> {
+    let forms = (!secret.is_ascii()).then(|| {
+        let misread: String = secret.bytes().map(char::from).collect();
+        let written = secret.chars().map(|one| u8::try_from(one).unwrap_or(b'?'));
+        [misread.into_bytes(), written.collect()]
+    });
+    // Only question marks remain of a secret in Cyrillic letters. They reveal nothing, and harmless texts contain them.
+    let reveals = |form: &Vec<u8>| form.iter().any(|byte| *byte != b'?');
+    forms.into_iter().flatten().filter(reveals)
 }
 
 /// Decodes `%2F`, JSON's `\/` and `\u002f`, and HTML's `&amp;` and `&#47;`. Returns each byte with its encoded form. If a
@@ -184,6 +185,11 @@ mod tests {
             let found = hidden(&[br"\u00e4", form, br"\ud83d&#228;"].concat(), &secrets);
             assert_eq!(found.as_deref(), Some(&br"\u00e4***\ud83d&#228;"[..]));
         }
+    }
+
+    #[test]
+    fn question_marks_are_no_secret() {
+        assert_eq!(hidden(b"????????????", &["секретслово".to_owned()]), None);
     }
 
     #[test]
