@@ -59,7 +59,8 @@ pub struct HostOptions {
 pub struct Code {
     /// Differs between versions.
     pub id: String,
-    /// Files of different groups never share the imported packages, which may have a state.
+    /// Files of different groups never share the imported packages, which may have a state. If all code needs too much
+    /// memory, the group with the most loses a process.
     pub group: String,
     /// The name of the file in messages and tracebacks.
     pub file: String,

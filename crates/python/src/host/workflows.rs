@@ -160,7 +160,7 @@ impl Workflows {
         loop {
             let workflow = self.get(environment, code, memory_mib, log).await?;
             let (control, leash) = (&workflow.control, &workflow.leash);
-            let allowance = Allowance::run(memory_mib);
+            let allowance = Allowance::run(memory_mib).of_group(&code.group);
             match Process::fork(control, workflow.process, &leash.place, allowance).await {
                 Ok(process) => return Ok((Parent(Some(workflow)), process)),
                 // The process has ended while it was idle. The kernel may have needed its memory.
@@ -226,7 +226,8 @@ impl Workflows {
     ) -> Result<Arc<Workflow>, Failure> {
         let memory_mib = key.2;
         let runner = self.runner(environment, code, files, memory_mib).await?;
-        let allowance = Allowance::run(memory_mib).to_start_runs();
+        let allowance = Allowance::run(memory_mib).of_group(&code.group);
+        let allowance = allowance.to_start_runs();
         let process = Process::fork(&runner.control, runner.process, &runner.place, allowance);
         let mut process = process.await.map_err(|error| {
             runner.give_up();
@@ -321,7 +322,8 @@ impl Workflows {
             .options
             .sandbox
             .code(environment, work.path(), &arguments);
-        let (packages, allowance) = (hold(&environment.folder), Allowance::run(memory_mib));
+        let packages = hold(&environment.folder);
+        let allowance = Allowance::run(memory_mib).of_group(&code.group);
         let process = Process::start_alone(command, work, packages, allowance).await;
         let mut process =
             process.map_err(|error| lost(format!("cannot start Node.js: {error}")))?;
@@ -349,12 +351,13 @@ impl Workflows {
         {
             return Ok(Arc::clone(runner));
         }
-        let mut runner = self.start(environment, &packages, memory_mib).await;
+        let allowance = Allowance::runner(memory_mib).of_group(&code.group);
+        let mut runner = self.start(environment, &packages, allowance).await;
         if !packages.is_empty() && !runner.as_ref().is_ok_and(|runner| runner.is_clean) {
             // Each workflow imports them itself, and reports their errors.
             tracing::info!(packages, "packages are not shared between Python workflows");
             drop(runner);
-            runner = self.start(environment, "", memory_mib).await;
+            runner = self.start(environment, "", allowance).await;
         }
         let runner = Arc::new(runner.map_err(lost)?);
         *slot = Some((Arc::clone(&runner), files));
@@ -381,7 +384,7 @@ impl Workflows {
         &self,
         environment: &Environment,
         modules: &str,
-        memory_mib: u64,
+        allowance: Allowance,
     ) -> Result<Runner, String> {
         let (folder, work) = self.work().await?;
         let program = folder.runner();
@@ -398,7 +401,6 @@ impl Workflows {
         let sandbox = &self.options.sandbox;
         let command = sandbox.code(environment, work.path(), &arguments);
         let packages = hold(&environment.folder);
-        let allowance = Allowance::runner(memory_mib);
         Runner::start(command, work, packages, allowance, LOAD_TIME).await
     }
 

@@ -1,5 +1,10 @@
 //! How much of the machine a process may use.
 
+use std::{
+    hash::{BuildHasher as _, RandomState},
+    sync::LazyLock,
+};
+
 use tidemill_types::limits::{
     PYTHON_BUILD_MEMORY_MIB_MAX, PYTHON_BUILD_WRITTEN_BYTES_MAX, PYTHON_FILES_MAX,
     PYTHON_MEMORY_MIB_DEFAULT, PYTHON_PROCESS_FILES_MAX, PYTHON_WRITTEN_BYTES_MAX,
@@ -17,6 +22,8 @@ pub(crate) struct Allowance {
     pub(super) starts_runs: bool,
     /// Whether the process only keeps the others. It is not killed with them, because it ends those that have escaped.
     pub(super) keeps: bool,
+    /// Stands for the group of files whose share of the machine's memory it uses. All installations have 0.
+    pub(super) group: u64,
 }
 
 impl Allowance {
@@ -29,6 +36,7 @@ impl Allowance {
             written_bytes: PYTHON_WRITTEN_BYTES_MAX,
             starts_runs: false,
             keeps: false,
+            group: 0,
         }
     }
 
@@ -41,6 +49,7 @@ impl Allowance {
             written_bytes: PYTHON_BUILD_WRITTEN_BYTES_MAX,
             starts_runs: false,
             keeps: false,
+            group: 0,
         }
     }
 
@@ -58,6 +67,16 @@ impl Allowance {
     pub(crate) const fn to_start_runs(self) -> Self {
         Self {
             starts_runs: true,
+            ..self
+        }
+    }
+
+    /// Returns the same allowance for a process of this group of files.
+    pub(crate) fn of_group(self, name: &str) -> Self {
+        // Nobody can choose a name with the number of another group.
+        static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+        Self {
+            group: HASHER.hash_one(name),
             ..self
         }
     }

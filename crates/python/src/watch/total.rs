@@ -3,7 +3,7 @@
 //! Each file chooses its own limit. Without this one, the kernel would end processes when the machine runs out of memory: a
 //! single large one instead of the many small ones of a run, and in a container of Kubernetes all of them, also the node.
 
-use std::{fs, path::Path, time::Instant};
+use std::{collections::BTreeMap, fs, path::Path, time::Instant};
 
 use super::{
     Excess, MIB, PAUSE_PER_LOOK,
@@ -51,7 +51,8 @@ impl Total {
         }
         let exact = sums(&|id, resident| memory(id).unwrap_or(resident) + page_tables(id));
         self.next = begun + begun.elapsed() * PAUSE_PER_LOOK;
-        largest(&exact, self.bytes_max)
+        let groups = machine.entries.iter().map(|entry| entry.allowance.group);
+        largest(groups.zip(exact), self.bytes_max)
     }
 
     pub(super) fn excess(&self) -> Excess {
@@ -59,22 +60,36 @@ impl Total {
         Excess {
             is_memory: true,
             message: format!(
-                "had the most memory when all code on this machine needed more than {mib} MiB"
+                "had the most memory of the account with the most, when all code on this machine needed more than {mib} MiB"
             ),
         }
     }
 }
 
-/// Returns the indexes of the largest sizes, without which the others fit.
-fn largest(sizes: &[u64], bytes_max: u64) -> Vec<usize> {
-    let mut indexes: Vec<usize> = (0..sizes.len()).collect();
-    indexes.sort_unstable_by_key(|index| sizes[*index]);
+/// Returns the indexes of the sizes without which the others fit. Each is the largest one of the group that has the most then,
+/// so that many small runs of one account cannot end the large run of another.
+fn largest(sizes: impl Iterator<Item = (u64, u64)>, bytes_max: u64) -> Vec<usize> {
+    let mut groups: BTreeMap<u64, Vec<(u64, usize)>> = BTreeMap::new();
+    for (index, (group, bytes)) in sizes.enumerate() {
+        groups.entry(group).or_default().push((bytes, index));
+    }
+    // Each size, after what its group has without the larger ones.
+    let mut order = Vec::new();
+    for mut sizes in groups.into_values() {
+        sizes.sort_unstable();
+        let mut held = 0;
+        for (bytes, index) in sizes {
+            held += bytes;
+            order.push((held, bytes, index));
+        }
+    }
+    order.sort_unstable();
     let mut sum = 0;
-    indexes.retain(|index| {
-        sum += sizes[*index];
+    order.retain(|(_, bytes, _)| {
+        sum += bytes;
         sum > bytes_max
     });
-    indexes
+    order.into_iter().map(|(_, _, index)| index).collect()
 }
 
 /// Returns the smallest limit of memory of these control groups and of those above them, in version 1 or 2.
@@ -102,9 +117,18 @@ mod tests {
 
     #[test]
     fn code_with_the_most_memory_ends_until_the_rest_fits() {
-        assert_eq!(largest(&[5, 1, 4], 10), [0; 0]);
-        assert_eq!(largest(&[5, 1, 4], 9), [0]);
-        assert_eq!(largest(&[5, 1, 4], 4), [2, 0]);
+        let ended = |bytes_max| largest([(0, 5), (0, 1), (0, 4)].into_iter(), bytes_max);
+        assert_eq!(ended(10), [0; 0]);
+        assert_eq!(ended(9), [0]);
+        assert_eq!(ended(4), [2, 0]);
+    }
+
+    #[test]
+    fn many_small_runs_of_one_account_do_not_end_the_large_run_of_another() {
+        let sizes = [(1, 5), (2, 2), (2, 2), (2, 2), (2, 3)];
+        assert_eq!(largest(sizes.into_iter(), 13), [4]);
+        assert_eq!(largest(sizes.into_iter(), 9), [3, 4]);
+        assert_eq!(largest(sizes.into_iter(), 8), [0, 3, 4]);
     }
 
     #[test]
