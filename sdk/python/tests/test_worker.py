@@ -61,7 +61,7 @@ def test_task_has_fields_state_trace_and_credentials(server: Server) -> None:
             assert server.client.start(name, trace=trace).result(PATIENCE).data == expected
 
 
-def test_log_and_error_hide_the_secret_of_the_connection(server: Server) -> None:
+def test_log_and_error_hide_the_secret_of_the_connection(server: Server, caplog: pytest.LogCaptureFixture) -> None:
     def leak(task: Task) -> None:
         assert task.credentials
         task.log(task.credentials.headers)
@@ -77,6 +77,7 @@ def test_log_and_error_hide_the_secret_of_the_connection(server: Server) -> None
             execution.result(PATIENCE)
         shown = str(server.command("execution", "steps", execution.id, "--messages"))
         assert "plain-text" in shown and "key=***" in shown and "s3cret" not in shown
+    assert "has failed with Fatal" in caplog.text and "s3cret" not in caplog.text
 
 
 def test_state_that_has_changed_runs_the_step_again(server: Server) -> None:
