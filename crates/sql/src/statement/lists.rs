@@ -56,6 +56,8 @@ struct Tokens<'a> {
     ends: HashMap<usize, usize>,
     /// Each column that is set to a parameter, with that parameter.
     assignments: HashSet<(String, &'a str)>,
+    /// The words after HAVING. In MySQL, they may name a result.
+    having: HashSet<String>,
 }
 
 /// Returns the names of the parameters that would be texts. `parts` are the tokens without spaces and comments.
@@ -76,11 +78,13 @@ pub fn used_as_text(parts: &[&str]) -> HashSet<String> {
 
 impl<'a> Tokens<'a> {
     fn new(texts: &'a [&'a str]) -> Self {
+        let having = texts.iter().skip_while(|text| !is(text, "HAVING"));
         let mut all = Self {
             texts,
             places: Vec::new(),
             ends: HashMap::new(),
             assignments: HashSet::new(),
+            having: having.skip(1).map(|text| column(text)).collect(),
         };
         let mut place = Place::default();
         for (index, &text) in texts.iter().enumerate() {
@@ -145,7 +149,9 @@ impl<'a> Tokens<'a> {
             }
             let is_result = place.clause == Clause::Results && is(before, ", SELECT RETURNING");
             let Some(opener) = place.opener else {
-                return is_result;
+                let name = self.at(last + 1 + usize::from(is(self.at(last + 1), "AS")));
+                let is_used = !is(name, ENDS) && self.having.contains(&column(name));
+                return is_result && !is_used;
             };
             if is_result && self.places[opener].clause == Clause::Insert {
                 return true;
@@ -304,6 +310,8 @@ mod tests {
         assert!(is_text("INSERT INTO t VALUES (1, FIELD(b, :a))"));
         assert!(is_text("INSERT INTO t (SELECT b FROM u WHERE b <> :a)"));
         assert!(is_text("SELECT :a LIKE b FROM u"));
+        assert!(is_text("SELECT b, :a AS c FROM u HAVING b <> `C`"));
+        assert!(is_text("SELECT b, :a c FROM u HAVING b <> c"));
     }
 
     #[test]
@@ -336,6 +344,7 @@ mod tests {
             "INSERT INTO t SELECT :a FROM u WHERE b = 1",
             "INSERT INTO t (b, c) (SELECT 1, :a FROM u)",
             "SELECT :a x UNION ALL SELECT :a y",
+            "SELECT :a, :a AS x FROM u HAVING coalesce(b, c) > 1",
             "SELECT JSON_SEARCH(:a COLLATE c, 'one', b), JSON_LOOSE(CONVERT(:a USING c))",
             "UPDATE t SET b = c IS DISTINCT FROM d, (e, f) = (:a, 1) WHERE g = 1",
             "UPDATE t SET b = CASE WHEN c = 1 THEN :a END, d = coalesce(:a, d)",
