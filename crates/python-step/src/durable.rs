@@ -20,7 +20,11 @@ pub async fn durable(
     settings: &Settings,
 ) -> Result<(Durable, Arc<Baseline>), TaskError> {
     if !task.is_durable() {
-        return Ok((Durable::default(), Arc::new(Baseline::new(settings, &[]))));
+        let durable = Durable {
+            idempotency_key: task.idempotency_key(),
+            ..Durable::default()
+        };
+        return Ok((durable, Arc::new(Baseline::new(settings, &[]))));
     }
     let checkpoints = task.checkpoints().await?;
     let baseline = Arc::new(Baseline::new(settings, &checkpoints));
@@ -32,7 +36,7 @@ pub async fn durable(
             .into_iter()
             .map(|one| (one.name, one.value))
             .collect(),
-        save: Arc::new(move |name, value| {
+        save: Some(Arc::new(move |name, value| {
             let (task, checked) = (own.clone(), check(&secrets, &name, &value));
             let baseline = Arc::clone(&shared);
             Box::pin(async move {
@@ -41,7 +45,7 @@ pub async fn durable(
                 baseline.save(&task).await.map_err(rejected)?;
                 task.save_checkpoint(&name, value).await.map_err(rejected)
             })
-        }),
+        })),
     };
     Ok((durable, baseline))
 }

@@ -11,7 +11,7 @@ PAUSE = r" \(retry [0-9]+\)$"
 
 
 class Steps:
-    """The steps of one run. `save(name, json)` stores a result, and `end(head)` ends the run with a last frame."""
+    """The steps of one run. `save(name, json)` stores a result, or is `None`. `end(head)` ends the run with a last frame."""
 
     def __init__(self, key, recorded, bytes_max, save, end):
         # Only workflows with steps need this module, and it makes each fork slower.
@@ -83,7 +83,7 @@ class Steps:
 
     def unique(self, name):
         """Returns the name of a call's checkpoint."""
-        if not self.key:
+        if not self.save:
             raise Refused("durable steps do not work at agents yet: run this code on the nodes", "CHECKPOINT_REJECTED")
         if os.getpid() != self.process:
             # Forks would number their names alike, and share the socket of the host.

@@ -65,7 +65,7 @@ async function run(file, head, body, limits) {
   const recorded = new Map(head.checkpoints.map(([name, size]) => [name, next(size)]))
   const { settings } = head
   const before = textsOf(settings)
-  const steps = new Steps(head.idempotency_key, recorded, limits.result_bytes)
+  const steps = new Steps(head.idempotency_key, recorded, limits.result_bytes, head.can_store)
   const request = file.takesRequest ? [requestOf(head.headers, JSON.parse(data), files, head.declared)] : []
   const { workflow } = file
   const { result, sleep } = await steps.around(() => workflow(...request, settings, steps.context()))

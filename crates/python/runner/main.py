@@ -269,7 +269,7 @@ def steps_of(connection, head, body, limits):
         finish(connection, done)
         os._exit(0)
 
-    return Steps(head["idempotency_key"], recorded, limits["result_bytes"], save, stop)
+    return Steps(head["idempotency_key"], recorded, limits["result_bytes"], save if head["can_store"] else None, stop)
 
 
 def run(connection, workflow, head, body, limits):

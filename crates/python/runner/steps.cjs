@@ -27,7 +27,8 @@ class Steps {
   #warnings = new Set()
 
   /** `recorded` has the JSON that earlier attempts have saved, by name. */
-  constructor(key, recorded, bytesMax) {
+  constructor(key, recorded, bytesMax, canStore) {
+    this.canStore = canStore
     this.bytesMax = bytesMax
     this.key = key
     this.recorded = recorded
@@ -109,6 +110,9 @@ class Steps {
 
   /** Returns a name that this run has not used yet. */
   #name(name) {
+    if (!this.canStore) {
+      throw new Refused('durable steps do not work at agents yet: run this code on the nodes', 'CHECKPOINT_REJECTED')
+    }
     const outer = enclosing.getStore()
     if (outer?.isOpen) {
       // A later run would skip the inner name, and a sleep would wait for the step that waits for it.

@@ -244,6 +244,7 @@ impl Host {
                 .collect(),
             memory_mib: memory,
             idempotency_key: &call.durable.idempotency_key,
+            can_store: call.durable.save.is_some(),
             checkpoints: checkpoints
                 .iter()
                 .map(|(name, value)| (name.as_str(), value.len()))
@@ -267,7 +268,7 @@ impl Host {
                         parts: &parts,
                         body_bytes_max: MESSAGE_BYTES_MAX,
                         time: call.time,
-                        save: Some(&*call.durable.save),
+                        save: call.durable.save.as_deref(),
                     },
                     log,
                 )

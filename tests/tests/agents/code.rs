@@ -8,9 +8,9 @@ use super::*;
 const CODE: &str = r#"
 import json, urllib.request
 
-def workflow(_request, settings):
+def workflow(ctx, _request, settings):
     print("the key is", settings.get("key"))
-    body = json.dumps({"n": _request["n"]}).encode()
+    body = json.dumps({"n": _request["n"], "key": ctx.idempotency_key}).encode()
     urllib.request.build_opener(urllib.request.ProxyHandler({})).open(settings["api"], body)
     try:
         open(settings.get("file", "/none")).read()
@@ -178,6 +178,11 @@ async fn code_runs_once_when_the_line_is_cut_and_again_when_the_agent_is_killed(
     machine.run()?;
     site.all_succeed(&[killed]).await?;
     ensure!(orders(&api) == [1, 2, 3, 3], "{:?}", orders(&api));
+    // The API can tell the repeated order from the others.
+    let received = api.received().into_iter();
+    let mut keys: Vec<_> = received.map(|one| one.json()["key"].clone()).collect();
+    keys.dedup();
+    ensure!(keys.len() == 3, "{keys:?}");
     Ok(())
 }
 

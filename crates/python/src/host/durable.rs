@@ -13,30 +13,14 @@ pub type Save = dyn Fn(String, Bytes) -> Pin<Box<dyn Future<Output = Result<(), 
     + Sync;
 
 /// The state that a run needs for `ctx.step` and `ctx.sleep`.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Durable {
-    /// The same in all runs of a task. Empty if nothing can be stored: the runner then begins no step.
+    /// The same in all runs of a task.
     pub idempotency_key: String,
     /// The results that earlier runs have stored, as JSON, with their names.
     pub checkpoints: Vec<(String, Bytes)>,
-    pub save: Arc<Save>,
-}
-
-impl Default for Durable {
-    /// Rejects all steps.
-    fn default() -> Self {
-        let failure = || {
-            Failure::new(
-                "CHECKPOINT_REJECTED",
-                "this run cannot store the results of steps",
-            )
-        };
-        Self {
-            idempotency_key: String::new(),
-            checkpoints: Vec::new(),
-            save: Arc::new(move |_, _| Box::pin(std::future::ready(Err(failure())))),
-        }
-    }
+    /// `None` if nothing can be stored. The runner then begins no step.
+    pub save: Option<Arc<Save>>,
 }
 
 /// The reason why a run has ended without a result. The next run must get a checkpoint with this name.

@@ -75,6 +75,8 @@ pub(super) struct Run<'a> {
     pub(super) data: usize,
     pub(super) attachments: Vec<(&'a str, usize)>,
     pub(super) idempotency_key: &'a str,
+    /// Whether the results of steps can be stored.
+    pub(super) can_store: bool,
     pub(super) checkpoints: Vec<(&'a str, usize)>,
     pub(super) memory_mib: u64,
 }

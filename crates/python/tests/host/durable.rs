@@ -24,10 +24,10 @@ pub async fn until_done_in(workshop: &Workshop, code: Code) -> (Report, String, 
         let durable = Durable {
             idempotency_key: "key".into(),
             checkpoints,
-            save: Arc::new(move |name, value| {
+            save: Some(Arc::new(move |name, value| {
                 store.lock().expect("no panic").push((name, value));
                 Box::pin(async { Ok(()) })
-            }),
+            })),
         };
         let report = workshop
             .call(
@@ -196,9 +196,13 @@ async fn wrong_steps_fail_for_good_and_store_nothing() {
 #[tokio::test]
 async fn code_does_not_go_on_without_its_checkpoint() {
     let code = code("def workflow(ctx):\n    ctx.step('a', print, 'effect')\n    print('next')");
-    for (key, printed) in [("", ""), ("key", "effect\n")] {
+    for (can_store, printed) in [(false, ""), (true, "effect\n")] {
         let mut call = request(json!(null));
-        call.durable.idempotency_key = key.into();
+        call.durable.idempotency_key = "key".into();
+        if can_store {
+            let rejected = || Err(tidemill_python::Failure::new("CHECKPOINT_REJECTED", "no"));
+            call.durable.save = Some(Arc::new(move |_, _| Box::pin(async move { rejected() })));
+        }
         let report = Workshop::new().call(&code, call).await;
         assert_eq!(
             (failure(&report).0, report.log.as_str()),

@@ -265,10 +265,10 @@ async fn sleep_waits_for_running_steps_and_recorded_ones_are_skipped() {
         let (mut call, saved) = (request(Value::Null), saved.clone());
         call.durable.idempotency_key = "key".into();
         call.durable.checkpoints = saved.lock().expect("no panic").clone();
-        call.durable.save = std::sync::Arc::new(move |name, value| {
+        call.durable.save = Some(std::sync::Arc::new(move |name, value| {
             saved.lock().expect("no panic").push((name, value));
             Box::pin(async { Ok(()) })
-        });
+        }));
         call
     };
     let code = workflow(
@@ -313,7 +313,7 @@ async fn steps_have_their_own_keys_and_their_errors_are_not_lost() {
         ));
         let mut call = request(Value::Null);
         call.durable.idempotency_key = "key".into();
-        call.durable.save = std::sync::Arc::new(|_, _| Box::pin(async { Ok(()) }));
+        call.durable.save = Some(std::sync::Arc::new(|_, _| Box::pin(async { Ok(()) })));
         let report = workshop.call(&code, call).await;
         let found = match &report.result {
             Ok(_) => data(&report).to_string(),
@@ -321,6 +321,30 @@ async fn steps_have_their_own_keys_and_their_errors_are_not_lost() {
         };
         assert!(found.contains(text), "{body}: {found}");
     }
+}
+
+#[tokio::test]
+async fn no_step_or_sleep_begins_if_nothing_can_be_stored() {
+    let workshop = node().await;
+    for body in [
+        "ctx.step('a', () => console.log('effect'))",
+        "ctx.retry().step('a', () => console.log('effect'))",
+        "ctx.sleep('a', { seconds: 1 })",
+    ] {
+        let code = workflow(&format!("await {body}"));
+        let report = workshop.call(&code, request(Value::Null)).await;
+        assert_eq!(failure(&report).0, "CHECKPOINT_REJECTED", "{body}");
+        assert!(!report.log.lines().any(|line| line == "effect"), "{body}");
+    }
+}
+
+#[tokio::test]
+async fn failed_step_that_nobody_awaits_is_tried_again() {
+    let code = workflow("ctx.retry().step('a', () => Promise.reject(new Error('busy'))); return 1");
+    let mut call = request(Value::Null);
+    call.durable.save = Some(std::sync::Arc::new(|_, _| Box::pin(async { Ok(()) })));
+    let sleep = node().await.call(&code, call).await.sleep;
+    assert_eq!(sleep.expect("a pause").name, "a (retry 1)");
 }
 
 #[tokio::test]

@@ -37,7 +37,9 @@ impl Steps {
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
                 .clone(),
-            save: Arc::new(move |name, value| Box::pin(ready(steps.add(name, value)))),
+            save: Some(Arc::new(move |name, value| {
+                Box::pin(ready(steps.add(name, value)))
+            })),
         }
     }
 
