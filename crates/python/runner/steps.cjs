@@ -50,6 +50,9 @@ class Steps {
       await Promise.allSettled(this.#running)
       if (this.#unsaved) throw this.#unsaved
     }
+    // A step that nobody has awaited may need another try.
+    const [pause] = this.#pauses
+    if (pause && !ending.sleep) ending = { sleep: { name: pause[0], ms: pause[1] } }
     // Lets Node.js report the error of a step that nobody has awaited.
     if (!ending.sleep && this.#uses.size > 0) await new Promise(setImmediate)
     if (ending.sleep && this.#givenUp) {
