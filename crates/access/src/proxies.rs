@@ -34,7 +34,8 @@ impl Proxies {
         let mut caller = peer.to_canonical();
         // Each proxy appends an address, so the last one comes from the nearest proxy.
         let lines = headers.get_all(FORWARDED_FOR).iter().rev();
-        let mut entries = lines.flat_map(|line| line.to_str().unwrap_or_default().rsplit(','));
+        // A caller's own entries need not be text, and must not spoil those of the proxies.
+        let mut entries = lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b','));
         while self.trusts(caller)
             && let Some(next) = entries.next().and_then(address_of)
         {
@@ -42,11 +43,16 @@ impl Proxies {
         }
         caller
     }
+
+    /// Removes the addresses from the headers of a request that no proxy can have seen.
+    pub fn forget_callers(headers: &mut HeaderMap) {
+        headers.remove(FORWARDED_FOR);
+    }
 }
 
 /// Reads an address, which some proxies write with a port.
-fn address_of(text: &str) -> Option<IpAddr> {
-    let text = text.trim();
+fn address_of(entry: &[u8]) -> Option<IpAddr> {
+    let text = str::from_utf8(entry).ok()?.trim();
     let with_port = || text.parse().ok().map(|address: SocketAddr| address.ip());
     let address = text.trim_matches(['[', ']']).parse().ok();
     address
@@ -62,7 +68,7 @@ mod tests {
         let networks = ["10.0.0.0/8", "fd00::/8"].map(|text| text.parse().expect("a network"));
         let headers = lines.iter().map(|line| {
             let name = FORWARDED_FOR.parse().expect("a name");
-            (name, line.parse().expect("ASCII"))
+            (name, line.parse().expect("a value"))
         });
         let mut all = HeaderMap::new();
         for (name, value) in headers {
@@ -83,6 +89,7 @@ mod tests {
             // The caller has invented the first address.
             ("10.0.0.1", &["198.51.100.1, 203.0.113.9"], "203.0.113.9"),
             ("10.0.0.1", &["198.51.100.1", "203.0.113.9"], "203.0.113.9"),
+            ("10.0.0.1", &["ü, 203.0.113.9"], "203.0.113.9"),
             // Two proxies, one behind the other.
             ("10.0.0.1", &["203.0.113.9, 10.0.0.2"], "203.0.113.9"),
             ("10.0.0.1", &["10.0.0.3, 10.0.0.2"], "10.0.0.3"),

@@ -23,7 +23,7 @@ use hyper_util::{
     rt::{TokioIo, TokioTimer},
     server::{conn::auto::Builder, graceful::GracefulShutdown},
 };
-use tidemill_access::Access;
+use tidemill_access::{Access, Proxies};
 use tidemill_replica::{PortTls, SendsProxyHeader, accept_connections};
 use tidemill_types::limits::{
     HTTP_STREAMS_PER_CONNECTION_MAX, REQUEST_HEADERS_BYTES_MAX, STREAMS_PER_CONNECTION_MAX,
@@ -256,7 +256,14 @@ async fn serve<A, F, B>(
                 let (http2, watcher, close) = (http2.clone(), graceful.watcher(), close.clone());
                 tokio::spawn(async move {
                     let opened = close.run_until_cancelled(timeout(TUNNEL_TIMEOUT, opened));
-                    if let Some(Ok(Ok(stream))) = opened.await {
+                    if let Some(Ok(Ok((stream, is_tunnel)))) = opened.await {
+                        let service = service_fn(move |mut request: Request<Incoming>| {
+                            // A trusted proxy may carry the tunnel, but only its caller writes what is inside.
+                            if is_tunnel {
+                                Proxies::forget_callers(request.headers_mut());
+                            }
+                            hyper::service::Service::call(&service, request)
+                        });
                         let connection = http2.serve_connection(TokioIo::new(stream), service);
                         // An error means that the caller has disconnected.
                         let _ = watcher.watch(connection.into_owned()).await;

@@ -48,23 +48,23 @@ pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
 /// Returns the stream with HTTP/2 of a caller that has not named this protocol in its TLS handshake. It is either the
-/// connection itself, or inside a tunnel.
+/// connection itself, or inside a tunnel. The second value is true for a tunnel.
 ///
 /// # Errors
 /// The caller has sent something else, or has left.
 pub async fn accept(
     connection: impl Duplex + 'static,
     tls: Arc<ServerConfig>,
-) -> io::Result<Box<dyn Duplex>> {
+) -> io::Result<(Box<dyn Duplex>, bool)> {
     let mut connection = BufReader::new(connection);
     if connection.fill_buf().await?.starts_with(b"PRI") {
-        return Ok(Box::new(connection));
+        return Ok((Box::new(connection), false));
     }
     let tunnel = confirm(connection).await?;
     let mut inner = TlsAcceptor::from(tls).accept(tunnel).await?;
     // HTTP/2 has no timeout for the first byte.
     inner.fill_buf().await?;
-    Ok(Box::new(inner))
+    Ok((Box::new(inner), true))
 }
 
 /// Answers the request for a WebSocket.
