@@ -15,6 +15,7 @@ use tidemill_types::{
     duration::FlowDuration,
     limits::{CONNECTOR_PAGE_ITEMS_MAX, NEW_ITEMS_MAX},
 };
+use tokio::time::Instant;
 
 use crate::{
     blocking, faults,
@@ -51,6 +52,7 @@ enum Origin {
 }
 
 pub async fn list(pool: &Pool, call: &Call) -> Result<Reply, Fault> {
+    let begun = Instant::now();
     let Fields { path, new } = call.fields()?;
     let pattern = FilePath::pattern(&path)?;
     let still = new.as_ref().and_then(|new| new.still.as_deref());
@@ -74,6 +76,7 @@ pub async fn list(pool: &Pool, call: &Call) -> Result<Reply, Fault> {
     };
     let files = lease.store.list(pattern.folder(), is_wanted).await;
     let files = lease.end(files)?;
+    let took_ms = u64::try_from(begun.elapsed().as_millis() + 1).unwrap_or_default();
 
     let has_place = call
         .place
@@ -84,7 +87,7 @@ pub async fn list(pool: &Pool, call: &Call) -> Result<Reply, Fault> {
     }
     let call = call.clone();
     blocking(move || match new {
-        Some(new) => new_files(&call, &pattern, &files, new.from, still),
+        Some(new) => new_files(&call, &pattern, &files, new.from, still, took_ms),
         None => {
             let mut page = Page::new(&call, usize::MAX);
             for (name, state) in &files {
@@ -102,6 +105,7 @@ fn new_files(
     files: &BTreeMap<String, State>,
     from: Origin,
     still: FlowDuration,
+    took_ms: u64,
 ) -> Result<Reply, Fault> {
     let (before, skips_all) = match &call.place {
         None => (Place::default(), from == Origin::Now),
@@ -111,6 +115,9 @@ fn new_files(
         },
     };
     let now = u64::try_from(call.now.as_millis()).unwrap_or_default();
+    // A slow server may have read the folder at any time of the call. So stillness counts from the end of one call to the
+    // beginning of another.
+    let end = now + took_ms;
     let mut page = Page::new(call, NEW_ITEMS_MAX);
     // The new place is built from the listing, so it forgets the files that are gone.
     let mut after = Place::default();
@@ -121,8 +128,8 @@ fn new_files(
         let since = before
             .waiting
             .get(&mark)
-            .map_or(now, |since| now.min(*since));
-        let is_still = now - since >= still.ms;
+            .map_or(end, |since| end.min(*since));
+        let is_still = now.saturating_sub(since) >= still.ms;
         if skips_all || before.returned.contains(&mark) || (is_still && page.offer(&path, state)?) {
             after.returned.insert(mark);
         } else {

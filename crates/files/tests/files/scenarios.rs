@@ -101,7 +101,7 @@ async fn list_matches_the_files_of_one_folder(rig: &Rig) {
 
 async fn new_returns_each_version_once_when_it_is_still(rig: &Rig) {
     let (fields, place) = (
-        json!({"path": "n/*", "new": {"from": "start", "still": "30s"}}),
+        json!({"path": "n/*", "new": {"from": "start", "still": "1h"}}),
         &mut None,
     );
     rig.write("n/a", "whole").await;
@@ -109,15 +109,16 @@ async fn new_returns_each_version_once_when_it_is_still(rig: &Rig) {
     // The clock is a year ahead at first.
     assert_eq!(rig.poll(&fields, place, 32_000_000).await, (vec![], true));
     assert_eq!(rig.poll(&fields, place, 0).await, (vec![], true));
-    assert_eq!(rig.poll(&fields, place, 29).await, (vec![], false));
+    // The time that the first listing took does not count.
+    assert_eq!(rig.poll(&fields, place, 3_600).await, (vec![], false));
     rig.write("n/b", "half").await;
-    assert_eq!(rig.poll(&fields, place, 30).await.0, ["a"]);
-    assert_eq!(rig.poll(&fields, place, 60).await.0, ["b"]);
-    assert_eq!(rig.poll(&fields, place, 90).await, (vec![], false));
+    assert_eq!(rig.poll(&fields, place, 4_000).await.0, ["a"]);
+    assert_eq!(rig.poll(&fields, place, 8_000).await.0, ["b"]);
+    assert_eq!(rig.poll(&fields, place, 12_000).await, (vec![], false));
     for path in ["n/a", "n/b"] {
         rig.ok("delete", json!({"path": path})).await;
     }
-    rig.poll(&fields, place, 120).await;
+    rig.poll(&fields, place, 16_000).await;
     assert_eq!(*place, Some(json!({"returned": "", "waiting": ""})));
 }
 
