@@ -55,7 +55,8 @@ pub async fn run(
             "an earlier attempt may have committed. {ADVICE}"
         )));
     }
-    let mut lease = pool.begin(endpoint, Access::Change, call.timeout).await?;
+    let lease = pool.begin(endpoint, Access::Change, call.timeout).await;
+    let mut lease = lease.map_err(before_statements)?;
     let result = fault::until(lease.deadline, commit(&mut lease, table.as_ref(), change)).await;
     let is_committing = lease.is_committing;
     let is_demoted = result.as_ref().is_err_and(is_read_only);
@@ -97,7 +98,7 @@ async fn commit(
 ) -> Result<Value, Fault> {
     let session = lease.session();
     if let Some(table) = table
-        && let Some(stored) = table.claim(session).await?
+        && let Some(stored) = table.claim(session).await.map_err(before_statements)?
     {
         return Ok(stored);
     }
@@ -108,6 +109,15 @@ async fn commit(
     lease.is_committing = true;
     lease.session().command("COMMIT").await?;
     Ok(body)
+}
+
+/// Gives another code to a rejection that precedes the step's statements. `SQL_REJECTED` must prove that the table was read, and
+/// so that no earlier attempt has committed.
+fn before_statements(fault: Fault) -> Fault {
+    if fault.code != fault::REJECTED || is_read_only(&fault) {
+        return fault;
+    }
+    Fault::connection(fault.message).with_details(fault.details)
 }
 
 /// Returns whether this answer to COMMIT proves a rollback: a conflict, or an error of a deferred check.

@@ -40,6 +40,15 @@ fn packet(body: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test]
+async fn refused_session_does_not_look_like_a_rejected_statement() {
+    // MySQL has blocked the host.
+    let (endpoint, _) = server("mysql", packet(b"\xff\x69\x04blocked")).await;
+    let call = call(&endpoint, "execute", json!({"sql": "DELETE FROM t"}));
+    let fault = Sql::default().run(&call).await.unwrap_err();
+    assert_eq!(fault.code, "CONNECTION_INVALID", "{fault:?}");
+}
+
+#[tokio::test]
 async fn hostile_server_cannot_take_memory_or_files() {
     let greeting = packet(&[b"\x0a8.0.0\0".as_slice(), &[1; 44]].concat());
     let prepared = [greeting, packet(&[0; 7]), packet(&[0; 12])].concat();
