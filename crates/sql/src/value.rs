@@ -192,13 +192,18 @@ fn decimal(text: &str) -> Option<Value> {
             .collect();
         digits.trim_matches('0').to_owned()
     };
-    integer(text).or_else(|| {
-        let number = text
-            .parse::<f64>()
-            .ok()
-            .filter(|number| number.is_finite())?;
-        (digits(text) == digits(&format!("{number:e}"))).then(|| number.into())
-    })
+    // Such an integer is probably an id. A float may print with its digits by chance, and still has another value.
+    if text
+        .parse::<i128>()
+        .is_ok_and(|whole| whole.unsigned_abs() <= u64::MAX.into())
+    {
+        return integer(text);
+    }
+    let number = text
+        .parse::<f64>()
+        .ok()
+        .filter(|number| number.is_finite())?;
+    (digits(text) == digits(&format!("{number:e}"))).then(|| number.into())
 }
 
 /// Returns a parameter as text. Lists and objects become JSON.
@@ -251,6 +256,7 @@ mod tests {
             Some(json!(9_007_199_254_740_991_i64))
         );
         assert_eq!(read(Kind::Integer, "-9007199254740993"), None);
+        assert_eq!(read(Kind::Decimal, "1234567890123456800"), None);
         assert_eq!(read(Kind::Json, "[1e-999]"), None);
         let text = r#"{"a\"9007199254740993": [9007199254740993, 1.5e3, true]}"#;
         let read = column(Kind::Json, false).json(text, Decimals::Text);
