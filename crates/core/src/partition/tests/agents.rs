@@ -64,12 +64,22 @@ impl Bench {
     }
 
     fn report_as(&mut self, machine: u64, task: TaskId, outcome: Outcome) -> PartitionReply {
+        self.report_with(machine, task, outcome, None)
+    }
+
+    fn report_with(
+        &mut self,
+        machine: u64,
+        task: TaskId,
+        outcome: Outcome,
+        request: Option<crate::command::SentRequest>,
+    ) -> PartitionReply {
         let command = CompleteTask {
             tenant: TenantId::DEFAULT,
             account: format!("agent:warehouse/m{machine}").into(),
             task,
             outcome,
-            request: None,
+            request,
             session: SessionKey {
                 gateway: machine,
                 session: 1,
@@ -259,6 +269,29 @@ fn each_step_waits_for_the_time_of_its_agent_and_says_whether_it_may_have_run() 
         Some("HTTP_OUTCOME_UNKNOWN")
     );
     assert_eq!(bench.count(Table::Queue), 0);
+}
+
+#[test]
+fn step_whose_request_was_sent_does_not_fail_as_if_nothing_had_happened() {
+    let (mut bench, flow) = connected(Some(5 * MINUTE_MS));
+    let id = bench.start(flow, json!({}));
+    let task = bench.take().task;
+    let error = ErrorRow {
+        code: "HTTP_TIMEOUT".into(),
+        ..ErrorRow::default()
+    };
+    // A `PUT` needs no protection.
+    let request = crate::command::SentRequest {
+        shown: Message::default(),
+        protection: 0,
+    };
+    bench.report_with(1, task, Outcome::Failure(error), Some(request));
+    bench.cut_machine(1);
+    bench.wait_minutes(10);
+    assert_eq!(
+        bench.first_code(id).as_deref(),
+        Some("HTTP_OUTCOME_UNKNOWN")
+    );
 }
 
 #[test]

@@ -379,8 +379,8 @@ impl Partition {
         );
         let (execution, step) = self.executions.step(*id);
         // A flow may answer `AGENT_ABSENT` by doing the work in another way, so it must mean that nothing has happened.
-        // Code does not report what it has done before it failed.
-        let has_run = is_code && step.failures + step.rebounds > 0;
+        // Code does not report what it has done before it failed. A request that is harmless to repeat has effects too.
+        let has_run = step.request != 0 || (is_code && step.failures + step.rebounds > 0);
         let reason = if has_run || step.may_have_run || step.protection != 0 {
             let (code, what) = match execution.node(step.node).builtin {
                 None => ("CODE_OUTCOME_UNKNOWN", "the code"),
