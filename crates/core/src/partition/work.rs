@@ -22,7 +22,11 @@ use tidemill_types::{
     sharing::Tier,
 };
 
-pub(super) use self::{function::Function, idempotency::key_of_step, late::Claim};
+pub(super) use self::{
+    function::Function,
+    idempotency::{key_of_step, key_version},
+    late::Claim,
+};
 use self::{
     function::{Name, is_built_in},
     gate::Gate,

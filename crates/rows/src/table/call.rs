@@ -145,6 +145,8 @@ stored! {
         was_redriven: bool = 8,
         /// Whether the output goes to a trial, directly or through other callers. An older leader ignores or drops it.
         returns_to_trial: bool = 9,
+        /// Stands for the version of the flow in idempotency keys: that of the call's first execution, if this one replaces it.
+        key_version: Option<u32> = 10,
     }
 }
 

@@ -14,14 +14,15 @@ use tidemill_rows::{
     },
 };
 use tidemill_types::{
-    ExecutionId, FlowId, Scope, error::is_outcome_unknown, limits::MESSAGE_HEAD_BYTES_MAX,
+    ExecutionId, FlowId, Scope, error::is_outcome_unknown, level::Feature,
+    limits::MESSAGE_HEAD_BYTES_MAX,
 };
 
 use super::{caller::TIMED_OUT, each::of_data, fuel_of_rows, outbox::Item, route_of_result};
 use crate::{
     DecideError, Owner, Rejection,
     command::{NotifyEnd, PartitionReply, RedriveExecution, SendSignal, StartExecution},
-    partition::{Partition, SYSTEM, steps::error, telling::output_numbers},
+    partition::{Partition, SYSTEM, steps::error, telling::output_numbers, work::key_version},
     write_buffer::{Damage, Rows},
 };
 
@@ -80,7 +81,11 @@ impl Partition {
             // The person who redrove the caller did not know of this unknown outcome, so report it first.
             Some(_) if is_new_round && self.has_untold_doubt(id) => self.adopt(id, start),
             Some(ExecutionState::Cancelled | ExecutionState::TimedOut) if is_new_round => {
-                return self.start_anew(flow, start, Some((key, request)), rows);
+                let mut start = start.clone();
+                if self.level >= Feature::SameRequests.level() {
+                    start.parent.key_version = Some(key_version(&self.executions[id].row));
+                }
+                return self.start_anew(flow, &start, Some((key, request)), rows);
             }
             None if is_new_round && is_mark(&request) => {
                 return self.start_anew(flow, start, Some((key, request)), rows);
@@ -263,12 +268,10 @@ impl Partition {
         let row = &mut self.executions[id].row;
         let has_ended = row.state.is_ended();
         // The keys of an execution never change, although the level of the cluster may.
-        let key_seed = row
-            .parent
-            .as_ref()
-            .map_or(start.parent.key_seed, |parent| parent.key_seed);
+        let first = row.parent.as_deref().unwrap_or(&start.parent);
         let parent = ParentRow {
-            key_seed,
+            key_seed: first.key_seed,
+            key_version: first.key_version,
             ..start.parent.clone()
         };
         if row.parent.as_deref() != Some(&parent) {

@@ -248,12 +248,20 @@ fn redrive_continues_a_failed_execution_and_replaces_a_cancelled_one() {
     let [first] = pair.children()[..] else {
         panic!("the same execution continues")
     };
-    pair.called.cancel_by_hand(first);
-    pair.exchange();
-    pair.redrive(id);
-    pair.exchange();
-    assert_eq!(pair.children().len(), 2);
-    assert_eq!(pair.called.grants[0].idempotency_key, key);
+    // The new executions have the same keys, although their flow has changed.
+    let mut running = first;
+    for version in [2, 3] {
+        pair.called.grants.clear();
+        pair.called.cancel_by_hand(running);
+        pair.called.arm_version(pair.names["child"], version, CHILD);
+        pair.exchange();
+        pair.redrive(id);
+        pair.exchange();
+        let grant = &pair.called.grants[0];
+        assert_eq!((grant.version, &grant.idempotency_key), (version, &key));
+        running = grant.task.step.execution;
+    }
+    assert_eq!(pair.children().len(), 3);
     pair.finish(&[json!("done")]);
     assert_eq!(pair.caller.outputs(id, 0), [json!("done")]);
     pair.assert_nothing_is_open();

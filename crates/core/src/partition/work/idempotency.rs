@@ -52,7 +52,7 @@ pub(in crate::partition) fn key_of_step(
 ) -> Vec<u8> {
     let mut source = Vec::with_capacity(SOURCE_BYTES);
     source.extend(execution.flow.0);
-    source.extend(execution.version.to_be_bytes());
+    source.extend(key_version(execution).to_be_bytes());
     match path_of(step) {
         // The number depends on which branch ends first. No step has the highest one.
         Some(path) => source.extend(u32::MAX.to_be_bytes().into_iter().chain(path.to_be_bytes())),
@@ -76,6 +76,13 @@ pub(in crate::partition) fn key_of_step(
         ),
     }
     source
+}
+
+/// Returns the version of the flow that the keys of an execution contain.
+pub(in crate::partition) fn key_version(execution: &ExecutionRow) -> u32 {
+    let parent = execution.parent.as_ref();
+    let first = parent.and_then(|parent| parent.key_version);
+    first.unwrap_or(execution.version)
 }
 
 fn add_part(source: &mut Vec<u8>, part: &[u8]) {

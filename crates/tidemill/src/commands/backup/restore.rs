@@ -154,8 +154,8 @@ impl Restore {
 
 /// Returns why idempotency keys may not protect the work that is repeated after the restore of this backup.
 fn why_keys_may_fail(backup: &Backup, now: Timestamp) -> Option<String> {
-    // The release with this level has changed the keys of items from the second page on.
-    let stable = Feature::FileVersions.level();
+    // The release with this level has changed the keys of redriven sub-flows.
+    let stable = Feature::SameRequests.level();
     if backup.level < stable {
         return Some(format!(
             "the backup has level {}, and level {stable} has changed some idempotency keys. Work before the upgrade gets its keys \
@@ -196,9 +196,9 @@ mod tests {
             };
             why_keys_may_fail(&backup, backup.taken_at.plus_millis(age_ms))
         };
-        let (stable, day) = (Feature::FileVersions.level(), IDEMPOTENCY_TIME_MS_DEFAULT);
+        let (stable, day) = (Feature::SameRequests.level(), IDEMPOTENCY_TIME_MS_DEFAULT);
         assert_eq!(why(stable, day), None);
         assert!(why(stable, day + 1).is_some_and(|why| why.contains("24 hours")));
-        assert!(why(stable - 1, 0).is_some_and(|why| why.contains("level 23")));
+        assert!(why(stable - 1, 0).is_some_and(|why| why.contains("level 24")));
     }
 }
