@@ -528,7 +528,7 @@ pub struct TaskGrant {
 pub struct ServedTask {
     /// The tenant of the flow.
     pub tenant: TenantId,
-    /// When the step was created. This is the current time in its expressions, so each attempt has the same result.
+    /// When the step, or that of its first page, was created. This is the current time in its expressions, so each attempt has the same result.
     pub created_at: Timestamp,
     /// Maximum duration of the attempt in milliseconds.
     pub timeout_ms: Option<u64>,

@@ -11,6 +11,7 @@ use tidemill_rows::{
 };
 use tidemill_types::{
     ExecutionId, StepId,
+    level::Feature,
     limits::{EXECUTION_STEPS_MAX, PAGE_WAITS_AT_STEPS, STEP_PLACE_BYTES_MAX},
 };
 
@@ -172,6 +173,8 @@ impl Partition {
         }
         let (node, inputs) = (NodeIndex(step.node), self.inputs_of_next_page(id));
         let replaced_input = step.replaced_input;
+        let first_page_at =
+            (self.level >= Feature::SameRequests.level()).then(|| step.time_of_fields());
         if execution.row.steps >= EXECUTION_STEPS_MAX {
             let reason = format!("the execution would have more than {EXECUTION_STEPS_MAX} steps");
             self.fail(id, error("EXECUTION_STEPS_LIMIT", reason, true), actor);
@@ -182,7 +185,8 @@ impl Partition {
             self.unwritten.bytes += place.len();
             self.executions[id.execution].resize(0, place.len());
             self.change_step(next, |step| {
-                (step.place, step.replaced_input) = (place, replaced_input)
+                (step.place, step.replaced_input) = (place, replaced_input);
+                step.first_page_at = first_page_at;
             });
             let row = self.queue_row(next);
             self.writes.put_fresh(queue_key(next), row.to_bytes());

@@ -189,6 +189,8 @@ stored! {
         checkpoints: Option<super::CheckpointsRow> = 55,
         /// Number of messages that the step has sent along edges, with its errors. 0 below level 20.
         delivered: u32 = 56,
+        /// For a further page: when the step of the first one was created. `None` below level 25.
+        first_page_at: Option<Timestamp> = 57,
     }
 }
 
@@ -201,6 +203,13 @@ impl StepRow {
     #[must_use]
     pub fn message_of(&self, input: &InputRow) -> u32 {
         self.replaced_input.unwrap_or(input.message)
+    }
+
+    /// Returns the current time in the expressions of its fields. If it moved between pages, a query for the last day would lose
+    /// items at its front, and an offset would skip as many.
+    #[must_use]
+    pub fn time_of_fields(&self) -> Timestamp {
+        self.first_page_at.unwrap_or(self.created_at)
     }
 
     /// Returns the number of its checkpoints.

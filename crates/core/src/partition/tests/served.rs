@@ -507,6 +507,21 @@ fn detached_step_after_a_join_sends_all_messages_on() {
 }
 
 #[test]
+fn all_pages_have_the_time_of_the_first() {
+    let mut bench = Bench::new();
+    let flow = bench.arm(&flow(""));
+    bench.node_worker(1, 1, 9, &[]);
+    bench.start(flow, json!(1));
+    let begun = bench.now;
+    for place in ["2", "3", "4"] {
+        let grant = bench.take();
+        assert_eq!(grant.served.expect("a task for a node").created_at, begun);
+        bench.advance(100);
+        bench.served(grant.task, page(&[], place));
+    }
+}
+
+#[test]
 fn next_page_waits_until_the_next_nodes_have_caught_up() {
     let mut bench = Bench::new();
     let flow = bench.arm(&flow(""));

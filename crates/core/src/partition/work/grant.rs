@@ -364,7 +364,7 @@ impl Partition {
             address_since: node.wait_for.as_ref().map(|_| step.created_at),
             served: node.builtin.is_some().then(|| ServedTask {
                 tenant: execution.row.tenant,
-                created_at: step.created_at,
+                created_at: step.time_of_fields(),
                 timeout_ms: node.timeout_ms,
                 place: step.place.clone(),
                 protection: step.protection,
