@@ -35,7 +35,7 @@ impl Partition {
             return;
         }
         self.count_failure(id.execution, FlowFailure::Attempt);
-        let mut error = bounded(error);
+        let mut error = bounded(self.with_doubt_of_items(id, error));
         let now = self.writes.now();
         self.executions[id.execution].limit_details(id.step, &mut error);
         let (execution, step) = self.executions.step(id);

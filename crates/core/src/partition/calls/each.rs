@@ -29,6 +29,7 @@ use crate::{
     write_buffer::{Damage, Rows},
 };
 
+const ITEMS_OUTCOME_UNKNOWN: &str = "SUBFLOW_ITEMS_OUTCOME_UNKNOWN";
 /// Maximum size of a piece of a list, unless it has only one item. Each call reads the piece of its item.
 const PIECE_BYTES: usize = 16 * 1024;
 /// While a flow has more unanswered calls than this part of its backlog, each of its steps keeps only one call open.
@@ -252,7 +253,7 @@ impl Partition {
         let (total, succeeded) = (calls.total, calls.succeeded);
         let code = match calls.unknown {
             0 => "SUBFLOW_ITEMS_FAILED",
-            _ => "SUBFLOW_ITEMS_OUTCOME_UNKNOWN",
+            _ => ITEMS_OUTCOME_UNKNOWN,
         };
         let (failed, first) = (calls.failed + calls.to_retry, first_failure(calls));
         let failures = self.messages_between(id, first..first + total, FAILURES_LISTED, rows)?;
@@ -272,6 +273,30 @@ impl Partition {
             details: details.to_string().into(),
             ..error(code, reason, true)
         })
+    }
+
+    /// Returns the error of a step, with another code if calls of its items have just ended with an unknown outcome. A redrive
+    /// repeats them, even if `maxFailures` has allowed them and the step fails for another reason.
+    pub(in crate::partition) fn with_doubt_of_items(
+        &self,
+        id: StepId,
+        reason: ErrorRow,
+    ) -> ErrorRow {
+        let calls = self.executions.step(id).1.calls.as_deref();
+        let unknown = calls
+            .filter(|calls| calls.failed > 0)
+            .map_or(0, |calls| calls.unknown);
+        if unknown == 0 || is_outcome_unknown(&reason.code) {
+            return reason;
+        }
+        ErrorRow {
+            message: format!(
+                "{unknown} failed calls may have taken effect, and a redrive repeats them. The step has failed with {}: {}",
+                reason.code, reason.message
+            ),
+            code: ITEMS_OUTCOME_UNKNOWN.into(),
+            ..reason
+        }
     }
 
     fn results_too_large(&self) -> ErrorRow {

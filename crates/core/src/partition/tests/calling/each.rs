@@ -193,6 +193,24 @@ fn callers_report_an_unknown_outcome_until_the_step_has_run_again() {
 }
 
 #[test]
+fn allowed_unknown_outcome_is_reported_if_the_step_fails_for_another_reason() {
+    let fields = format!(r#"{EACH}, maxFailures: 1, output: "{{% $error('no') %}}""#);
+    let mut pair = Pair::new(&calling(&fields, ""), CHILD);
+    let id = pair.start(items(1));
+    let error = ErrorRow {
+        code: "HTTP_OUTCOME_UNKNOWN".into(),
+        fatal: true,
+        ..ErrorRow::default()
+    };
+    let task = pair.called.take().task;
+    pair.called.complete(task, Outcome::Failure(error));
+    pair.exchange();
+    let error = pair.error(id);
+    assert_eq!(error.code, "SUBFLOW_ITEMS_OUTCOME_UNKNOWN");
+    assert!(error.message.contains("SUBFLOW_FIELD_INVALID"), "{error:?}");
+}
+
+#[test]
 fn failed_execution_that_was_removed_begins_again_only_after_a_warning() {
     let child = format!("{CHILD}\nretention: 1ms");
     let mut pair = Pair::new(&calling("flow: child", ""), &child);
