@@ -9,7 +9,7 @@ use std::{
 
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
-use tidemill_flow::{Plan, PlanNode};
+use tidemill_flow::{Builtin, Plan, PlanNode};
 use tidemill_rows::{
     Stored,
     table::{
@@ -180,6 +180,20 @@ impl Execution {
     /// Returns whether the execution must not change the states of flow nodes. They may say which data was handled, and real
     /// executions must still handle it. A called flow that may act on its items does change them, or it would act twice.
     pub fn leaves_states(&self) -> bool {
+        self.row.is_trial() || (self.row.serves_trial() && self.acting_nodes().next().is_none())
+    }
+
+    /// Returns whether the output of the flows that it calls goes only to a trial.
+    pub fn passes_on_to_trial(&self) -> bool {
+        let only_calls = || {
+            let components = self.acting_nodes().map(|node| node.builtin);
+            components.eq([Some(Builtin::Subflow)])
+        };
+        self.row.is_trial() || (self.row.serves_trial() && only_calls())
+    }
+
+    /// Returns the flow nodes that may do more than read.
+    fn acting_nodes(&self) -> impl Iterator<Item = &PlanNode> {
         let only_reads = |node: &PlanNode| {
             let has_connection = node.credentials_id.is_some();
             node.keeps_place
@@ -187,7 +201,7 @@ impl Execution {
                     .builtin
                     .is_some_and(|own| !own.calls_others(has_connection))
         };
-        self.row.is_trial() || (self.row.serves_trial() && self.plan.nodes.iter().all(only_reads))
+        self.plan.nodes.iter().filter(move |node| !only_reads(node))
     }
 
     /// Returns a flow node that may have got items from `new`, by itself or from a called flow. No other execution gets them.

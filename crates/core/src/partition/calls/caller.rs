@@ -321,7 +321,8 @@ impl Partition {
         }
         message.parent.wants_output = subflow.wants_output();
         // A flow that returns nothing handles its items itself, so they must not come again.
-        message.parent.returns_to_trial = subflow.wants_output() && execution.serves_trial();
+        message.parent.returns_to_trial =
+            subflow.wants_output() && self.executions[id.execution].passes_on_to_trial();
         message.traceparent.clone_from(&execution.traceparent);
         message.tracestate.clone_from(&execution.tracestate);
         message.message = Some(match subflow.each {

@@ -43,6 +43,15 @@ fn items_that_a_called_flow_returns_to_a_trial_come_again() {
 }
 
 #[test]
+fn items_that_a_flow_between_the_trial_and_the_source_acts_on_do_not_come_again() {
+    let acts = "}, {id: write, componentId: c, function: f}], \
+                edges: [{source: call, target: write, config: {condition: 'false'}}]}";
+    let mut pair = Pair::new(&calling("flow: child", "").replace("}]}", acts), SOURCE);
+    pair.try_draft(&calling("flow: parent", ""));
+    assert_eq!(pair.read_pages(), 2);
+}
+
+#[test]
 fn called_flow_that_returns_nothing_to_a_trial_moves_its_place() {
     let mut pair = Pair::new(&calling("flow: child", ""), SOURCE);
     pair.try_draft(&calling("flow: child, wait: false", ""));
