@@ -88,8 +88,13 @@ def parameters_of(function):
     is_open = any(p.kind is p.VAR_POSITIONAL for p in parameters)
     is_bound = any(p.kind is p.KEYWORD_ONLY and p.default is p.empty for p in parameters)
     names = [p.name for p in required or positional]
+    # The number of parameters alone would give secrets to `workflow(request)`, or a caller's data to `workflow(ctx, _settings)`.
+    plain = [p.name[1:] if p.name in ("_request", "_settings") else p.name for p in positional]
+    for known in (["ctx", "request", "settings"], ["ctx", "settings"], ["request", "settings"], ["request"]):
+        if plain[: len(known)] == known and len(required) <= len(known) and not is_bound:
+            return known
     if names[:1] == ["ctx"] and len(names) <= 3 and not is_bound:
-        return ["ctx", "settings"] if names[1:] == ["settings"] else ["ctx", "request", "settings"][: len(names)]
+        return ["ctx", "request", "settings"][: len(names)]
     if is_bound or len(names) > 2 or not names and not is_open:
         message = "`workflow` must have the parameters `_request, settings` or only `settings`, perhaps after `ctx`"
         raise Refused(message, "PYTHON_LOAD")

@@ -309,6 +309,21 @@ async fn signature_tells_how_a_workflow_is_called() {
             json!(1),
         ),
         (
+            "def workflow(request): return request",
+            Kind::Catch,
+            json!({"a": 1}),
+        ),
+        (
+            "def workflow(_request, settings=None): return [_request, settings]",
+            Kind::Catch,
+            json!([{"a": 1}, {}]),
+        ),
+        (
+            "def workflow(ctx, _settings): return _settings",
+            Kind::Pull,
+            json!({}),
+        ),
+        (
             "def workflow(*arguments): return len(arguments)",
             Kind::Catch,
             json!(2),
