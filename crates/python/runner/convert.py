@@ -62,9 +62,10 @@ def answer_of(result, limits):
     if "body" not in result and result.keys() - {key, "headers", "isBase64Encoded"}:
         # Probably the JSON of an API, which would be lost.
         raise Refused(f"$.body: is missing: a dict with `{key}` is an answer, so put your data into its `body`")
-    if result.get("isBase64Encoded") is True and isinstance(body, str):
+    if result.get("isBase64Encoded") is True and isinstance(body, (str, bytes)):
         try:
-            body = base64.b64decode(body)
+            # Without `validate`, Python drops unknown characters, such as those of the alphabet for URLs.
+            body = base64.b64decode(body[:0].join(body.split()), altchars=b"-_", validate=True)
         except ValueError:
             raise Refused("$.body: must be Base64, because isBase64Encoded is true") from None
     return int(status), headers_of(result.get("headers"), limits), body

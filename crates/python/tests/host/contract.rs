@@ -172,10 +172,12 @@ async fn results_become_answers() {
     let report = evaluate(&workshop, json).await;
     let payload = report.result.expect("a text is allowed").payload;
     assert_eq!(payload.attachments["payload"], "[\"é\"]");
-    let encoded = "{'statusCode': 200, 'isBase64Encoded': True, 'body': '/wA='}";
-    let payload = evaluate(&workshop, encoded).await.result;
-    let payload = payload.expect("Lambda returns bytes like this").payload;
-    assert_eq!(&payload.attachments["payload"][..], b"\xff\0");
+    for body in ["'/wA='", "'_wA='", "b'/w A='"] {
+        let encoded = format!("{{'statusCode': 200, 'isBase64Encoded': True, 'body': {body}}}");
+        let payload = evaluate(&workshop, &encoded).await.result;
+        let payload = payload.expect("Lambda returns bytes like this").payload;
+        assert_eq!(&payload.attachments["payload"][..], b"\xff\0");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
