@@ -68,6 +68,11 @@ def test_json_is_converted_to_its_type_and_back(hint: Any, given: Any, expected:
     assert converter(hint)(json.loads(encode(expected))) == expected
 
 
+def test_missing_date_of_pandas_is_null() -> None:
+    missing = type("NaT", (date,), {"__eq__": lambda *_: False})(1, 1, 1)
+    assert json.loads(encode([missing])) == [None]
+
+
 @pytest.mark.parametrize(
     ("hint", "given", "message"),
     [

@@ -47,7 +47,8 @@ def _simpler(value: Any) -> object:
     if isinstance(value, enum.Enum):
         return value.value
     if isinstance(value, datetime.date | datetime.time):
-        return value.isoformat()
+        # pandas has `NaT` for a missing date. Like NaN, it differs from itself.
+        return value.isoformat() if value == value else None
     if isinstance(value, decimal.Decimal | uuid.UUID):
         return str(value)
     if hasattr(kind, "__dataclass_fields__"):
