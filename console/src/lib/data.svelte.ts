@@ -200,8 +200,9 @@ export class Action<Input extends unknown[], Output> {
           // A component that is gone still reads its properties from its parent, which may show another subject by now.
           if (!this.#gone) continue
         }
-        // These errors say nothing about earlier attempts.
-        const isUnknown = last.isPerhapsDone && (error.isPassing || error.kind === 'not_signed_in')
+        // Only a node that has looked up the request id says something about earlier attempts.
+        const settles = (error.kind === 'invalid' || error.kind === 'rejected') && error.code !== ''
+        const isUnknown = last.isPerhapsDone && !settles
         this.running = false
         this.error = isUnknown ? new ApiError('unknown', error.message, error.code) : error
         return undefined

@@ -43,7 +43,9 @@ test('change is not repeated for another subject', async () => {
   expect(await change.run()).toBe('done')
 })
 
-test.each([Code.Unavailable, Code.Unauthenticated])('outcome stays unknown after a later error %i', async (code) => {
+const NOT_LOOKED_UP = [Code.Unavailable, Code.Unauthenticated, Code.PermissionDenied, Code.NotFound]
+
+test.each(NOT_LOOKED_UP)('outcome stays unknown after a later error %i', async (code) => {
   const change = new Action(failing(code).mockRejectedValueOnce(new ConnectError('lost', Code.Unknown)))
   for (const [send, isUnknown] of [
     [change.run, true],

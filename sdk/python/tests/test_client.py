@@ -179,8 +179,9 @@ def test_silent_server_gives_an_unknown_outcome_and_a_closed_port_does_not(down:
         assert any(failure(client).kind == "unknown" for _ in range(100))
 
 
-def test_flow_that_may_have_become_private_settles_nothing() -> None:
-    with fake(b"", answer(5)) as (address, _):
+@pytest.mark.parametrize("status", [5, 12])
+def test_flow_that_may_have_become_private_or_a_proxy_without_a_route_settles_nothing(status: int) -> None:
+    with fake(b"", answer(status)) as (address, _):
         assert failure(Client(address, timeout=PATIENCE)).kind == "unknown"
 
 

@@ -122,9 +122,9 @@ export class Nodes {
       }
       if (!isPassing(error)) {
         // The server looks the request id up first, so its answer covers earlier attempts, unless it refuses the caller.
-        // A flow that has become private is not found.
-        const isRefused = ['not_signed_in', 'not_allowed', 'not_found'].includes(error.kind)
-        throw outcome(error, requestId, perhapsDone && isRefused)
+        // A flow that has become private is not found. A proxy without a route says UNIMPLEMENTED.
+        const settles = ['invalid', 'rejected'].includes(error.kind) && error.code !== 'UNIMPLEMENTED'
+        throw outcome(error, requestId, perhapsDone && !settles)
       }
       this.leave(node)
       // A failed connection costs little, so pause only after all nodes have had their turn.

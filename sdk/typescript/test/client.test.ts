@@ -54,9 +54,10 @@ test('a start is unknown if an attempt got no answer, and unreachable if none wa
   const client = new Client(node.endpoint)
   await assert.rejects(client.start('orders', {}, { requestId: 'mine' }), { kind: 'unknown', requestId: 'mine' })
   await assert.rejects(client.start('orders'), { kind: 'not_allowed' })
-  calls = 0
-  code = Code.NotFound
-  await assert.rejects(client.start('orders'), { kind: 'unknown' })
+  for (code of [Code.NotFound, Code.Unimplemented, Code.ResourceExhausted]) {
+    calls = 0
+    await assert.rejects(client.start('orders'), { kind: 'unknown' })
+  }
   await assert.rejects(new Client({ endpoints: NOWHERE, timeoutMs: 100 }).start('orders'), { kind: 'unreachable' })
 })
 

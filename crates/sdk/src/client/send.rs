@@ -128,7 +128,7 @@ impl Client {
             };
             perhaps_done |= reached == Reached::Perhaps || error.kind == ErrorKind::Unknown;
             let Some(pause) = retries.pause_after(&error) else {
-                let is_unsettled = perhaps_done && !settles(reached, &error.kind);
+                let is_unsettled = perhaps_done && !settles(reached, &error);
                 return Err(outcome(error, M::IS_WRITE, is_unsettled));
             };
             if perhaps_done && !is_repeatable {
@@ -288,12 +288,10 @@ impl<'a> Retries<'a> {
 
 /// Whether this response also tells the outcome of earlier attempts. The server looks the request id up first, but only
 /// for callers who may send the request and still see its flow.
-fn settles(reached: Reached, kind: &ErrorKind) -> bool {
-    reached == Reached::Answered
-        && !matches!(
-            kind,
-            ErrorKind::NotSignedIn | ErrorKind::NotAllowed | ErrorKind::NotFound
-        )
+fn settles(reached: Reached, error: &ClientError) -> bool {
+    let has_looked = matches!(error.kind, ErrorKind::Invalid { .. } | ErrorKind::Rejected);
+    // A proxy without a route answers so.
+    reached == Reached::Answered && has_looked && error.code != "UNIMPLEMENTED"
 }
 
 pub(super) fn timed_out(rpc: &str, endpoint: &str) -> ClientError {

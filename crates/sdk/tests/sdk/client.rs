@@ -157,6 +157,8 @@ async fn refused_caller_does_not_learn_whether_an_earlier_attempt_succeeded() {
         Status::unauthenticated("the token has expired"),
         Status::permission_denied("executions.start is missing"),
         Status::not_found("there is no such flow"),
+        Status::unimplemented("the proxy has no route"),
+        Status::resource_exhausted("the proxy has a limit"),
     ] {
         let message = refusal.message().to_owned();
         node.answer([Answer::Hang, Answer::Status(refusal)]);
