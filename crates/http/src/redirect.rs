@@ -37,7 +37,7 @@ pub(crate) fn next(
         307 | 308 => true,
         _ => false,
     };
-    if !is_followed {
+    if !is_followed || has_rule(request, status) {
         return None;
     }
     let mut next = target(from, headers)?;
@@ -72,13 +72,17 @@ pub fn check_unfollowed(
         303 => true,
         _ => false,
     };
-    let rules = &request.rules;
-    let has_rule = rules.fail_on.contains(&status) || rules.retry_on.contains(&status);
-    if !may_have_effect || has_rule || request.is_harmless() {
+    if !may_have_effect || has_rule(request, status) || request.is_harmless() {
         return Ok(());
     }
     let reason = "this redirect is not followed";
     Err(Failure::new(Stage::Body { status }, reason))
+}
+
+/// Returns true if the request's node says what this status means.
+fn has_rule(request: &Request, status: u16) -> bool {
+    let rules = &request.rules;
+    rules.fail_on.contains(&status) || rules.retry_on.contains(&status)
 }
 
 /// Returns true if the server only corrects the URL: a slash at its end, `www.` or https. It has done nothing yet.

@@ -235,6 +235,15 @@ async fn outcome_is_unknown_when_the_redirect_after_an_effect_is_not_followed() 
 }
 
 #[tokio::test]
+async fn redirect_is_not_followed_if_the_node_says_what_its_status_means() {
+    let server =
+        Server::start([answer(302, &["location: /error"], ""), answer(200, &[], "")]).await;
+    let mut request = post(&server.url("/orders"));
+    request.rules.fail_on = vec![302];
+    assert_eq!(summary(&send(&request).await), ("failed", "HTTP_STATUS"));
+}
+
+#[tokio::test]
 async fn redirects_are_followed_at_most_five_times() {
     let server = Server::start([answer(302, &["location: /again"], "")]).await;
     let outcome = send(&get(&server.url("/orders"))).await;
