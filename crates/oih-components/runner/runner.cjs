@@ -335,11 +335,8 @@ class Step {
     const hasResult = this.hasEnded || this.messages.length > 0 || this.error || this.rebound !== undefined;
     const limit = this.hasReturned && hasResult ? WAIT_AFTER_RESULT_MS : WAIT_MS;
     const quiet = performance.now() - this.activeAt;
-    // A pool of connections that was there before is no work of this step.
-    const work = pendingWork() + this.unread.size;
-    if (this.hasReturned && hasResult && this.workBefore > idleWork && work <= this.workBefore) {
-      this.finish();
-    } else if (quiet > limit) {
+    // This holds for a pool that an earlier step has opened too: nothing shows whether a query waits there.
+    if (quiet > limit) {
       note("the function has left timers or connections behind; if they emit something now, it is lost");
       this.finish();
     }

@@ -24,7 +24,7 @@ async fn step_waits_for_a_slow_request_after_its_first_message() {
 }
 
 #[tokio::test]
-async fn forgotten_timer_delays_a_step_once_and_its_messages_are_reported_as_lost() {
+async fn forgotten_timer_delays_a_step_and_its_messages_are_reported_as_lost() {
     let body = "if (global.go) go(); else setInterval(() => {}, 1e6);
         new Promise((go) => global.go = go).then(() => this.emit('data', {data: 'late'})); this.emit('data', {data: 1});";
     let site = Site::new(&[("f", body)]);
@@ -37,7 +37,19 @@ async fn forgotten_timer_delays_a_step_once_and_its_messages_are_reported_as_los
         log(&result).contains("after its end; this is lost"),
         "{result}"
     );
-    assert!(!log(&result).contains("left timers"), "{result}");
+}
+
+#[tokio::test]
+async fn step_waits_for_work_in_a_pool_that_an_earlier_step_has_opened() {
+    // Like a socket, the interval gives no sign of the work that waits for it.
+    let body = "global.queue ??= (setInterval(() => queue.shift()?.(), 60), []);
+        this.emit('data', {data: 0});
+        for (const data of [1, 2, 3]) queue.push(require('async_hooks').AsyncResource.bind(() => this.emit('data', {data})));";
+    let site = Site::new(&[("f", body)]);
+    let host = site.host().await;
+    for _ in 0..2 {
+        assert_eq!(data(&run(&host, "f", json!({})).await), json!([0, 1, 2, 3]));
+    }
 }
 
 #[tokio::test]
