@@ -48,16 +48,20 @@ fn secret(credentials: &TaskCredentials) -> Value {
     if !username.is_empty() || !password.is_empty() {
         return json!({ "username": username, "passphrase": password, "password": password });
     }
-    // A task does not tell the header with the key from the other headers of the connection.
+    // The connection's other headers may contain secrets too.
     let all = credentials.query.iter().chain(&credentials.headers);
-    let rank = |name: &str| {
+    let rank = |name: &str, value: &str| {
         (
+            !credentials
+                .secrets
+                .iter()
+                .any(|secret| value.contains(secret)),
             name != "authorization",
             !credentials.query.contains_key(name),
             !is_secret(name),
         )
     };
-    let Some((name, value)) = all.min_by_key(|(name, _)| (rank(name), *name)) else {
+    let Some((name, value)) = all.min_by_key(|(name, value)| (rank(name, value), *name)) else {
         return Value::Null;
     };
     match value.strip_prefix("Bearer ") {
