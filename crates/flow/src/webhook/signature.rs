@@ -209,7 +209,9 @@ fn verify_standard(
     now: Timestamp,
     tolerance_ms: u64,
 ) -> Result<(), SignatureError> {
-    let id = required(headers, STANDARD_ID)?;
+    required(headers, STANDARD_ID)?;
+    // It becomes the request id as it is. If spaces around it were not signed, a recorded request could be repeated with them.
+    let id = headers.get(STANDARD_ID).unwrap_or_default();
     let time = required(headers, STANDARD_TIMESTAMP)?;
     let signatures = required(headers, STANDARD_SIGNATURE)?;
     check_time(STANDARD_TIMESTAMP, time, now, tolerance_ms)?;

@@ -57,6 +57,10 @@ fn published_standard_webhooks_signature_is_accepted() {
     assert_eq!(check(scheme, SECRET, &good, AT), Ok(()));
     assert_eq!(check(scheme, &SECRET[6..], &good, AT + 300), Ok(()));
     assert_eq!(check(scheme, SECRET, &good, AT - 300), Ok(()));
+    for space in [" ", "\u{a0}"] {
+        let repeated = request(BODY, &format!("{id}{space}"), &time, SIGNATURE);
+        assert!(check(scheme, SECRET, &repeated, AT).is_err());
+    }
     let off = |seconds| {
         Err(SignatureError::TimeOff {
             seconds,
