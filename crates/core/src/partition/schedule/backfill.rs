@@ -356,17 +356,22 @@ impl Partition {
         rows: &dyn Rows,
     ) -> Result<Verdict, Damage> {
         let own = backfill_occurrence_key(flow, at, nominal);
-        if self.writes.get(rows, &own)?.is_some() {
-            return Ok(Verdict::HasRun);
+        // An earlier version may have had another time zone, and so another local time for this instant.
+        let [from, to] =
+            [at.0, at.0 + 1].map(|at| occurrence_key(flow, Timestamp(at), Timestamp(i64::MIN)));
+        for (key, value) in self.writes.scan(rows, &from, &to, usize::MAX)? {
+            let known = OccurrenceRow::from_bytes(value)?;
+            let counts = match known.kind {
+                OccurrenceKind::Backfill => true,
+                OccurrenceKind::Regular => only_missed,
+                OccurrenceKind::Manual => false,
+            };
+            if key == own || (counts && known.outcome != OccurrenceOutcome::Skipped) {
+                return Ok(Verdict::HasRun);
+            }
         }
         if !only_missed {
             return Ok(Verdict::Run);
-        }
-        let regular = self
-            .writes
-            .read::<OccurrenceRow>(rows, &occurrence_key(flow, at, nominal))?;
-        if regular.is_some_and(|row| row.outcome != OccurrenceOutcome::Skipped) {
-            return Ok(Verdict::HasRun);
         }
         let due = may_fire_until(schedule, row, at, self.writes.now());
         Ok(due.map_or(Verdict::Run, Verdict::WaitUntil))

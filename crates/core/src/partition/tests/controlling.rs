@@ -361,6 +361,22 @@ fn backfill_with_only_missed_skips_occurrences_that_have_fired() {
 }
 
 #[test]
+fn backfill_knows_what_has_fired_in_another_time_zone() {
+    let mut bench = Bench::new();
+    let flow = bench.arm(&every_second(""));
+    bench.advance(1_000);
+    bench.arm_version(flow, 2, &every_second(", timezone: Europe/Berlin"));
+    bench.advance(1_000);
+    let mut command = bench.backfill_command(flow, (0, 2), "b1");
+    command.only_missed = true;
+    bench.backfilled(command);
+    bench.advance(0);
+    let rows = bench.rows_of(flow).into_iter();
+    let backfilled = rows.filter(|(kind, ..)| *kind == OccurrenceKind::Backfill);
+    assert_eq!(backfilled.map(|row| row.1).collect::<Vec<_>>(), [0]);
+}
+
+#[test]
 fn backfill_runs_one_execution_at_a_time_when_overlap_is_not_allowed() {
     for policy in ["skip", "queueOne", "cancelPrevious"] {
         let mut bench = Bench::with_worker(10);
