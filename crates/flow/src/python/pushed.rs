@@ -96,6 +96,7 @@ impl PushedCode {
         let position = code_node(draft, node)?;
         self.set_concurrency(draft);
         let concurrency = draft.concurrency.as_ref().map(|limit| limit.max);
+        let schedule = self.schedule_in(draft);
         let old = |takes_request| Self {
             concurrency,
             takes_request,
@@ -109,7 +110,6 @@ impl PushedCode {
         let keeps_node = draft.graph.nodes[position].id == language(&self.fields).id();
         if keeps_node && (is_as_pushed(true) || is_as_pushed(false)) {
             // The new code may need another trigger.
-            let schedule = self.schedule.clone();
             let pushed = Self {
                 schedule: schedule.or_else(|| draft.trigger.schedule.clone()),
                 connection: self.connection.clone().or(old(true).connection),
@@ -131,15 +131,29 @@ impl PushedCode {
         {
             webhook.timeout = Some(reply_timeout(&self.fields));
         }
-        if let Some(schedule) = &self.schedule {
+        if schedule.is_some() {
             draft.cron = None;
             draft.trigger = Trigger {
-                schedule: Some(schedule.clone()),
+                schedule,
                 tool: draft.trigger.tool,
                 ..Trigger::default()
             };
         }
         Ok(())
+    }
+
+    /// Returns the schedule of the draft with the pushed times, if there are any. Its other options stay, such as `environments`.
+    fn schedule_in(&self, draft: &FlowDocument) -> Option<ScheduleSpec> {
+        let pushed = self.schedule.clone()?;
+        let Some(old) = draft.trigger.schedule.clone() else {
+            return Some(pushed);
+        };
+        Some(ScheduleSpec {
+            anchor: old.anchor.filter(|_| pushed.every.is_some()),
+            cron: pushed.cron,
+            every: pushed.every,
+            ..old
+        })
     }
 
     /// Changes only the maximum, so a key that people have added stays.
@@ -351,6 +365,25 @@ mod tests {
         let webhook = expected.trigger.webhook.as_mut().expect("a webhook");
         webhook.timeout = Some(FlowDuration::from_ms(125_000));
         assert_eq!(draft, expected);
+    }
+
+    #[test]
+    fn push_changes_only_the_times_of_a_schedule() {
+        for description in [None, Some("by hand".to_owned())] {
+            let mut code = pushed(false, "a", 60);
+            code.schedule = every("5m");
+            let mut draft = code.new_flow("report");
+            draft.description = description;
+            let schedule = draft.trigger.schedule.as_mut().expect("a schedule");
+            schedule.environments = vec!["default".into()];
+            let expected = ScheduleSpec {
+                every: Some("1h".into()),
+                ..schedule.clone()
+            };
+            code.schedule = every("1h");
+            code.replace_in(&mut draft, "").unwrap();
+            assert_eq!(draft.trigger.schedule, Some(expected));
+        }
     }
 
     #[test]
