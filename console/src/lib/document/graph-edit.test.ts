@@ -31,6 +31,12 @@ it('a node between two others joins them when it is removed', () => {
   expect(text).not.toContain('net')
 })
 
+it('the edge that replaces a node has the conditions of both of its edges', () => {
+  const flow = FLOW.replace('target: push}', 'target: push, config: {condition: paid or free}}')
+  const text = removeNodes(flow, graphOf(flow), new Set(['price']))
+  expect(edges(text)).toEqual(['fetch push success (total > 5) and (paid or free)'])
+})
+
 it('a node that is added to an edge takes its place', () => {
   const graph = graphOf(FLOW)
   const { text, id } = addNode(FLOW, graph, { componentId: 'transform', function: 'jsonata' }, { edge: graph.edges[0] })

@@ -103,12 +103,16 @@ function bridges(graph: FlowGraph, key: string): Record<string, unknown>[] {
             (edge) => edge.source === first.source && edge.target === second.target && edge.on === first.on,
           ),
       )
-      .map((second) => ({
-        source: first.source,
-        target: second.target,
-        ...(first.on === 'error' ? { on: 'error' } : {}),
-        ...(first.condition || second.condition ? { config: { condition: first.condition || second.condition } } : {}),
-      })),
+      .map((second) => {
+        const [a, b] = [first.condition, second.condition]
+        const condition = a && b ? `(${a}) and (${b})` : a || b
+        return {
+          source: first.source,
+          target: second.target,
+          ...(first.on === 'error' ? { on: 'error' } : {}),
+          ...(condition ? { config: { condition } } : {}),
+        }
+      }),
   )
 }
 
