@@ -131,7 +131,13 @@ pub fn read_for(
     paths: &[String],
     prunes: bool,
 ) -> Result<Vec<Document>, Failure> {
-    if let Some(file) = flow_below(paths) {
+    // For a note, it is not worth searching a large tree.
+    let entries_max = if prunes {
+        usize::MAX
+    } else {
+        ENTRIES_SEARCHED_MAX
+    };
+    if let Some(file) = flow_below(paths, entries_max) {
         let message = format!(
             "{} has a flow, but folders inside a folder are not read",
             printable(&file.display().to_string())
@@ -268,11 +274,11 @@ fn has_ending(file: &Path) -> bool {
 }
 
 /// Returns a file with a flow that is below one of these folders, and is not read. Looks at the nearest folders first.
-fn flow_below(paths: &[String]) -> Option<PathBuf> {
+fn flow_below(paths: &[String], entries_max: usize) -> Option<PathBuf> {
     let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
     let named: BTreeSet<PathBuf> = paths.iter().map(|path| real(Path::new(path))).collect();
     let mut folders: VecDeque<PathBuf> = paths.iter().map(PathBuf::from).collect();
-    let mut left = ENTRIES_SEARCHED_MAX;
+    let mut left = entries_max;
     while let Some(folder) = folders.pop_front() {
         let is_read = named.contains(&real(&folder));
         for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
