@@ -3,7 +3,7 @@
 use serde_json::Value;
 use tidemill_types::{
     credential::is_credential_header,
-    flow::{FlowDuration, FlowNode},
+    flow::{FlowDocument, FlowDuration, FlowNode, Join},
 };
 
 use super::Checker;
@@ -180,6 +180,9 @@ impl Checker {
         }
         let headers = node.fields.get("headers").and_then(Value::as_object);
         for (name, value) in headers.into_iter().flatten() {
+            if name.eq_ignore_ascii_case("content-type") {
+                self.check_text_body(pointer, node, value.as_str().unwrap_or_default());
+            }
             let is_literal = value.as_str().is_some_and(|text| !text.contains("{%"));
             if is_literal && is_credential_header(name) {
                 self.warning(
@@ -188,6 +191,44 @@ impl Checker {
                     "everybody who sees the flow can read this: put keys and tokens into a connection",
                 );
             }
+        }
+    }
+
+    /// Warns about a body with a syntax that is put together as a text. One expression for the whole body is its author's matter.
+    fn check_text_body(&mut self, pointer: &str, node: &FlowNode, content_type: &str) {
+        let body = node.fields.get("body").and_then(Value::as_str);
+        let body = body.unwrap_or_default().trim();
+        let is_whole = body.rfind("{%") == Some(0) && body.ends_with("%}");
+        let content_type = content_type.to_ascii_lowercase();
+        let advice = [
+            ("json", "an object in `body`"),
+            ("xml", "`xml`"),
+            ("urlencoded", "`form`"),
+        ];
+        let advice = advice.iter().find(|(kind, _)| content_type.contains(kind));
+        if let Some((_, advice)) = advice.filter(|_| body.contains("{%") && !is_whole) {
+            let message = format!(
+                "values in a text are not escaped, so they can add fields to this body: use {advice}"
+            );
+            self.warning(
+                &(pointer.to_owned() + "/fields/body"),
+                code::EXPRESSION,
+                message,
+            );
+        }
+    }
+
+    /// Warns about a `respond` in a flow with `new`, unless a join may collect the pages.
+    pub(super) fn check_respond_to_new(&mut self, doc: &FlowDocument) {
+        let nodes = &doc.graph.nodes;
+        let responds =
+            |node: &FlowNode| Builtin::from_component(&node.component_id) == Some(Builtin::Respond);
+        if let Some(position) = nodes.iter().position(responds)
+            && nodes.iter().any(crate::compile::keeps_place)
+            && nodes.iter().all(|node| node.join != Join::All)
+        {
+            let message = "only its first message is the answer, but `new` may read several pages, which do not come again: collect them with `join: all`";
+            self.warning(&child("/graph/nodes", position), code::CONFLICT, message);
         }
     }
 
