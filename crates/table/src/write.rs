@@ -223,11 +223,6 @@ impl<'a> Writer<'a> {
     fn csv_cell(&self, value: &Value, delimiter: Delimiter) -> String {
         let text = match value {
             Value::Null => String::new(),
-            Value::String(text)
-                if self.fields.for_excel == Some(true) && text.starts_with(FORMULA_STARTS) =>
-            {
-                format!("'{text}")
-            }
             Value::String(text) => text.clone(),
             Value::Number(exact) => {
                 let float = exact.as_f64().filter(|_| exact.is_f64());
@@ -241,7 +236,11 @@ impl<'a> Writer<'a> {
             }
             other => other.to_string(),
         };
-        // A reader may expect another delimiter than ours. It must not split a text, whose rest could be a formula.
+        let text = match self.fields.for_excel == Some(true) && !value.is_number() {
+            true => without_formulas(&text, delimiter),
+            false => text,
+        };
+        // A reader may expect another delimiter than ours.
         let is_special = |byte| {
             byte == delimiter.0
                 || b"\"\r\n".contains(&byte)
@@ -316,4 +315,22 @@ impl<'a> Writer<'a> {
             other => self.cell_fault(line, index, &other.to_string()),
         })
     }
+}
+
+/// Puts `'` wherever a cell could begin with a formula. A reader that expects another delimiter also splits a text in quotes,
+/// unless it is in the first column.
+fn without_formulas(text: &str, own: Delimiter) -> String {
+    let mut safe = String::with_capacity(text.len() + 1);
+    let mut may_begin = true;
+    for letter in text.chars() {
+        if may_begin && FORMULA_STARTS.contains(&letter) {
+            safe.push('\'');
+        }
+        safe.push(letter);
+        let is_other = |byte| byte != own.0 && USUAL_DELIMITERS.contains(&byte);
+        may_begin = matches!(letter, '\r' | '\n')
+            || u8::try_from(letter).is_ok_and(is_other)
+            || (may_begin && letter == '"');
+    }
+    safe
 }
