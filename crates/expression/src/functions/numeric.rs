@@ -104,9 +104,12 @@ pub(super) fn number<'a>(
         Value::Bool(flag) => Ok(Value::Number(f64::from(u8::from(*flag)))),
         Value::String(text) => {
             evaluator.charge_reading(text.len())?;
-            number::parse(text)
-                .map(|double| Value::long_of(text).map_or(Value::Number(double), Value::Exact))
-                .ok_or_else(|| unable("the string is not a number"))
+            let double = number::parse(text).ok_or_else(|| unable("the string is not a number"))?;
+            if number::lost_integer(text.as_bytes()).is_some() {
+                let message = "the integer in the text has more than 64 bits: keep it as a text";
+                return Err(EvaluateError::failed("TX1006", message));
+            }
+            Ok(Value::long_of(text).map_or(Value::Number(double), Value::Exact))
         }
         other => Err(unable(&format!("it is {}", other.described()))),
     }
