@@ -112,6 +112,12 @@ impl Partition {
 
     /// Runs a step again with the new state of its flow node.
     pub(super) fn run_with_new_state(&mut self, id: StepId, actor: &str) -> CompletionStatus {
+        let (execution, step) = self.executions.step(id);
+        // The worker has done its work. For built-in components, the flag would mean a lost attempt.
+        if execution.node(step.node).builtin.is_none() {
+            self.note_effect(id);
+            self.change_step(id, |step| step.may_have_run = true);
+        }
         let (_, step) = self.executions.step(id);
         let conflicts = step.rebounds + 1;
         let took_ms = step

@@ -34,6 +34,7 @@ fn both_changes_of_a_node_state_count_when_they_meet() {
     bench.advance(10);
     let again = bench.take();
     assert_eq!(again.node_state, "1");
+    assert!(again.may_have_run);
     assert_eq!(count(&mut bench, &again), CompletionStatus::Accepted);
     assert_eq!(bench.state(id), ExecutionState::Succeeded);
     bench.start(flow, json!(3));
