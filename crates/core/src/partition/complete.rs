@@ -82,7 +82,7 @@ impl Partition {
             self.note_request(id, request, rows)?;
         }
         self.keep_log(id, command.log, rows)?;
-        Ok(match command.outcome {
+        Ok(match self.with_doubt_before_wait(id, command.outcome) {
             Outcome::Success { .. } if self.is_detached(id) => {
                 self.succeed_detached(id, &actor);
                 CompletionStatus::Accepted

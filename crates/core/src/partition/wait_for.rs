@@ -32,6 +32,21 @@ impl Partition {
         execution.node(step.node).wait_for.is_some()
     }
 
+    /// Returns the outcome of an attempt. If it is the last one of a step with `waitFor`, and an earlier request may have arrived, the
+    /// outcome is unknown. So the step waits, and the answer to that request is not lost.
+    pub(super) fn with_doubt_before_wait(&self, id: StepId, outcome: Outcome) -> Outcome {
+        let Outcome::Failure(error) = outcome else {
+            return outcome;
+        };
+        let (execution, step) = self.executions.step(id);
+        let node = execution.node(step.node);
+        let is_last = step.failures + 1 >= node.retry.max_attempts;
+        Outcome::Failure(match is_last && node.wait_for.is_some() {
+            true => self.with_doubt(id, error),
+            false => error,
+        })
+    }
+
     /// Returns true if a step begins to wait after an attempt with this outcome.
     pub(super) fn waits_after(&self, id: StepId, outcome: &Outcome) -> bool {
         let (execution, step) = self.executions.step(id);

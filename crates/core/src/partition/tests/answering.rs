@@ -211,6 +211,21 @@ fn failed_request_is_retried_and_one_with_an_unknown_outcome_waits() {
 }
 
 #[test]
+fn step_waits_if_no_attempt_is_left_to_find_out_whether_its_request_has_arrived() {
+    let mut bench = Bench::new();
+    bench.node_worker(1, 1, 9, &[]);
+    let id = bench
+        .asking(&format!("{HTTP}, retry: {{maxAttempts: 2}}"), "")
+        .execution;
+    for _ in 0..2 {
+        let task = bench.take().task;
+        bench.fail_after(task, json!(1), 7, false);
+        bench.advance(2_000);
+    }
+    assert_eq!(bench.execution(id).awaiting_answer, 1);
+}
+
+#[test]
 fn question_with_other_data_is_sent_although_the_first_one_needed_a_retry() {
     let mut bench = Bench::new();
     bench.node_worker(1, 1, 9, &[]);
