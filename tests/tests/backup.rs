@@ -12,7 +12,10 @@ use rustix::{
 use serde_json::Value;
 use tidemill_sdk::{
     Client,
-    api::{ExecutionState, Message, OccurrenceOutcome, StartExecutionRequest, StopFlowRequest},
+    api::{
+        AddMemberRequest, ExecutionState, Member, Message, OccurrenceOutcome,
+        StartExecutionRequest, StopFlowRequest,
+    },
 };
 use tidemill_tests::{Cli, Cluster, Load, Tmpfs, damage, http, ledger, until, within};
 use tidemill_types::FlowId;
@@ -251,6 +254,20 @@ async fn restored_node_does_no_work_while_the_old_cluster_runs() -> Result<()> {
     .await?;
     let hook = http::send(&http, "POST /hook/every-second", &[], b"{}").await?;
     ensure!(hook.status == 503, "{hook:?}");
+    let restored = Client::builder([cluster.node(1).endpoint()]);
+    let restored = restored.discover(false).retry(false).connect().await?;
+    let member = Member {
+        id: 4,
+        peer: "127.0.0.1:1".into(),
+        grpc: "127.0.0.1:2".into(),
+        http: "127.0.0.1:3".into(),
+        ..Member::default()
+    };
+    let add = AddMemberRequest {
+        member: Some(member),
+    };
+    let added = format!("{:?}", restored.send(add).await);
+    ensure!(added.contains("end of the old cluster"), "{added}");
 
     for id in 2..=3 {
         cluster.node_mut(id).kill()?;

@@ -17,6 +17,9 @@ const NEW_FILE: &str = "FORMER_MEMBERS.new";
 /// The same, if an operator has said that the old cluster has ended.
 const ENDED_FILE: &str = "FORMER_MEMBERS.ended";
 
+/// A restore creates a file with this name in the data directory if the running executions must be cancelled. It stays until they are.
+pub const CANCEL_RUNNING_FILE: &str = "CANCEL_RUNNING";
+
 /// The former members, if the node was restored from a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Former {

@@ -12,6 +12,7 @@ use crate::{
     ChangeError, Member, Replica, adding,
     handover::ask,
     members::{Changer, check_rest},
+    restored::CANCEL_RUNNING_FILE,
     words::numbered,
 };
 
@@ -23,6 +24,21 @@ impl Replica {
     /// [`ChangeError`]. The node is then not a member, unless it is still catching up.
     pub async fn add_member(&self, member: &Member) -> Result<(), ChangeError> {
         member.check().map_err(ChangeError::Invalid)?;
+        // Only this node knows of these two duties. Another leader would begin to work.
+        let refusal = if self.is_held() {
+            Some("this node was restored from a backup, and waits for the end of the old cluster")
+        } else if self
+            .directory
+            .store()
+            .is_some_and(|store| store.dir().join(CANCEL_RUNNING_FILE).exists())
+        {
+            Some("this node still cancels the executions that ran when its backup was taken")
+        } else {
+            None
+        };
+        if let Some(reason) = refusal.filter(|_| member.id != self.node()) {
+            return Err(ChangeError::Unavailable(reason.to_owned()));
+        }
         let partitions = self.directory.partitions().ok_or_else(not_a_member)?;
         let (directory, member) = (Arc::clone(&self.directory), member.clone());
         self.detached(async move { adding::add(&directory, &member, partitions).await })

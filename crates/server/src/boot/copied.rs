@@ -16,6 +16,7 @@ use tidemill_leader::{
     actor::{AskError, DiskSpace, PartitionHandle},
     rows::{damaged, stored, visit},
 };
+use tidemill_replica::CANCEL_RUNNING_FILE;
 use tidemill_rows::{
     Stored as _,
     key::{self, Table},
@@ -24,8 +25,6 @@ use tidemill_rows::{
 use tidemill_store::sync_dir;
 use tidemill_types::{ExecutionId, FlowId, Scope, TenantId};
 
-/// The restore creates this file in the data directory. It stays until everything is cancelled.
-const FILE: &str = "CANCEL_RUNNING";
 /// The reason of the cancellations, as people see it.
 const REASON: &str = "was running when the backup was taken";
 /// Number of executions that are cancelled at the same time.
@@ -35,7 +34,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 
 /// Lets the node cancel all running executions when it starts.
 pub(crate) fn cancel_at_start(data_dir: &Path) -> io::Result<()> {
-    std::fs::File::create(data_dir.join(FILE))?.sync_all()
+    std::fs::File::create(data_dir.join(CANCEL_RUNNING_FILE))?.sync_all()
 }
 
 /// What a copied cluster does before its first step.
@@ -47,7 +46,7 @@ pub(super) struct Copied {
 impl Copied {
     /// Returns `None` if the running executions go on. Otherwise, no step begins until they are cancelled.
     pub fn read(data_dir: &Path, holds: &Arc<DiskSpace>) -> Option<Self> {
-        let (file, holds) = (data_dir.join(FILE), Arc::clone(holds));
+        let (file, holds) = (data_dir.join(CANCEL_RUNNING_FILE), Arc::clone(holds));
         let is_copy = file.exists();
         holds.is_copy.store(is_copy, Relaxed);
         is_copy.then_some(Self { file, holds })
