@@ -183,11 +183,8 @@ async fn restored_node_waits_for_the_end_of_its_former_cluster() {
     assert_eq!(restored.exclusion(), None);
     assert_eq!(old[1].replica().exclusion(), None);
     let rejected = restored.add_member(&old[2].member()).await;
-    let rejected = rejected.expect_err("it has data").to_string();
-    assert!(
-        rejected.contains("belongs to another cluster"),
-        "{rejected}"
-    );
+    let rejected = rejected.expect_err("it is held").to_string();
+    assert!(rejected.contains("end of the old cluster"), "{rejected}");
     assert!(!rejected.contains("cluster remove"), "{rejected}");
 
     let second = old[1].replica().peer_address();
