@@ -11,6 +11,15 @@ const STARTERS: usize = 4;
 /// Makes small files, so that a short load fills many.
 const FILE_RECORDS: (&str, &str) = ("TIDEMILL_TEST_JOURNAL_FILE_RECORDS", "100");
 const ARCHIVED_WITHIN: Duration = Duration::from_secs(60);
+/// Prints a file of the archive like an export of another tenant: with hashes in place of its records.
+const ERASE: &str = "
+import base64, gzip, hashlib, json, sys
+header, *lines = map(json.loads, gzip.open(sys.argv[1]))
+print(json.dumps({**header, 'exported_at': '2027-01-01T00:00:00Z'}))
+for line in lines:
+    digest = hashlib.sha256(base64.b64decode(line['record'])).hexdigest()
+    print(json.dumps({key: line[key] for key in ('partition', 'seq', 'hash')} | {'record_hash': digest}))
+";
 
 /// Returns where the journal of a partition begins on a node.
 async fn cut(cluster: &Cluster, node: u64, partition: u32) -> Option<JournalCut> {
@@ -122,7 +131,9 @@ async fn archive_and_nodes_have_all_records_although_leaders_are_killed() -> Res
     let sound = fs::read(file)?;
     let mut changed = sound.clone();
     *changed.last_mut().context("a file has bytes")? ^= 1;
+    let erased = Command::new("python3").args(["-c", ERASE, file]).output()?;
     for (content, message) in [
+        (Some(&erased.stdout[..]), "records are erased"),
         (Some(&changed[..]), "damaged or cut off"),
         (Some(&sound[..sound.len() / 2]), "damaged or cut off"),
         (None, "lacks the records"),

@@ -35,6 +35,8 @@ pub struct Joined {
     /// The first file, and the name of its cluster.
     first: Option<(String, String)>,
     pieces: BTreeMap<u32, BTreeSet<Piece>>,
+    /// Number of records of which the files have only the hash.
+    pub hidden: u64,
 }
 
 /// The files of a partition that end with a certain record.
@@ -59,6 +61,7 @@ impl Joined {
     /// The file names another cluster than the first one. It is added all the same, because a cluster that was restored
     /// from a backup may have a new name.
     pub fn add(&mut self, file: &str, verdict: &Verdict) -> Result<(), String> {
+        self.hidden += verdict.hidden;
         for (partition, chain) in &verdict.chains {
             if chain.records() > 0 {
                 let piece = Piece {

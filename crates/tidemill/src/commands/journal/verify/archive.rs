@@ -48,7 +48,7 @@ pub async fn verify(
         );
         return Ok(notes);
     }
-    let (joined, broken) = match files::verified(std::slice::from_ref(&archive), false).await {
+    let (joined, broken) = match files::verified(std::slice::from_ref(&archive), true).await {
         Ok(verified) => verified,
         Err(failure) => {
             let why = failure.message();

@@ -64,7 +64,7 @@ pub async fn files(context: &Context, places: &[String]) -> Result<(), Failure> 
     {
         return single(context, place).await;
     }
-    let (joined, mut problems) = verified(places, true).await?;
+    let (joined, mut problems) = verified(places, false).await?;
     let histories = joined.partitions().filter_map(|partition| {
         let history = joined.history(partition, None)?;
         Some((partition, history))
@@ -101,6 +101,7 @@ pub async fn files(context: &Context, places: &[String]) -> Result<(), Failure> 
             });
             json!({
                 "verified": problems.is_empty(),
+                "hidden": joined.hidden,
                 "partitions": partitions.collect::<Vec<_>>(),
             })
         },
@@ -125,14 +126,15 @@ pub async fn files(context: &Context, places: &[String]) -> Result<(), Failure> 
     let sound = "verified: the files join, and no record between them is missing or changed";
     let sound = Style::Green.paint(sound, context.output.color);
     context.output.note(sound);
+    note_hidden(context, joined.hidden);
     Ok(())
 }
 
-/// Verifies each file in these places on its own. Returns their chains, and the problems inside the files. With
-/// `same_cluster`, files of another cluster are a problem too.
+/// Verifies each file in these places on its own. Returns their chains, and the problems inside the files. In the
+/// archive of a running cluster, files of other clusters are no problem, but all hidden records are.
 pub async fn verified(
     places: &[String],
-    same_cluster: bool,
+    is_archive: bool,
 ) -> Result<(Joined, Vec<Problem>), Failure> {
     let mut sources = Vec::new();
     for place in places {
@@ -154,8 +156,16 @@ pub async fn verified(
         let name = source.name();
         match verdict {
             Ok(verdict) if verdict.problems.is_empty() => {
+                // Anybody can replace a record by its hash. Only exports do that, and the archive may have the only copy.
+                if verdict.hidden > 0 && (is_archive || verdict.exported_at.is_empty()) {
+                    let erased = format!(
+                        "{} records are erased: the file has only their hashes",
+                        verdict.hidden
+                    );
+                    problems.push(problem(name, erased));
+                }
                 let added = joined.add(name, &verdict);
-                let other = added.err().filter(|_| same_cluster);
+                let other = added.err().filter(|_| !is_archive);
                 problems.extend(other.map(|why| problem(name, why)));
             }
             Ok(verdict) => problems.extend(in_lines(name, verdict)),
@@ -225,6 +235,14 @@ fn collect(folder: &Path, names: &mut Vec<String>) -> io::Result<()> {
     Ok(())
 }
 
+fn note_hidden(context: &Context, hidden: u64) {
+    if hidden > 0 {
+        context.output.note(format!(
+            "{hidden} of them are hidden: the file has only their hashes. An export hides the records of other tenants, an archive none"
+        ));
+    }
+}
+
 /// Verifies one file, and shows more about it than about several.
 async fn single(context: &Context, name: &str) -> Result<(), Failure> {
     let verdict = Source::Path(name.to_owned()).verify().await;
@@ -276,12 +294,7 @@ async fn single(context: &Context, name: &str) -> Result<(), Failure> {
     );
     let output = &context.output;
     output.note(Style::Green.paint(&sound, output.color));
-    if verdict.hidden > 0 {
-        let hidden = verdict.hidden;
-        output.note(format!(
-            "{hidden} of them are hidden: the file has only their hashes, because they belong to other tenants"
-        ));
-    }
+    note_hidden(context, verdict.hidden);
     for (partition, chain) in &verdict.chains {
         if let (before @ 1.., _) = chain.start() {
             output.note(format!(
