@@ -138,6 +138,12 @@ impl Settings {
     fn after(&mut self, changed: BTreeMap<String, Option<Value>>) -> Result<Value, Failure> {
         let fail = |reason: String| Err(Failure::new("PYTHON_SETTINGS", reason));
         for (name, value) in &changed {
+            // The runner checks this too, but the code can answer in its place.
+            if self.secrets.contains(name) {
+                return fail(format!(
+                    "the run has changed the secret setting {name:?}: only people can"
+                ));
+            }
             // The name of an existing setting is stored already, and runs must be able to remove it.
             if !self.values.contains_key(name)
                 && let Some(secret) = self.hidden.in_json(&escaped(name))
@@ -345,6 +351,14 @@ mod tests {
             let failure = settings().after(change("new", value)).expect_err(reason);
             assert!(failure.message.contains(reason), "{}", failure.message);
             assert!(!failure.message.contains("s3cret"));
+        }
+    }
+
+    #[test]
+    fn run_can_neither_replace_nor_remove_a_secret() {
+        for value in [Some(json!("own")), None] {
+            let changed = BTreeMap::from([("token".to_owned(), value)]);
+            assert!(settings().after(changed).is_err());
         }
     }
 
