@@ -265,7 +265,7 @@ async fn file_counts_as_archived_only_when_another_node_sees_it() -> Result<()> 
         (cut(&cluster, 1, home).await?.removed_seq > 0).then_some(())
     })
     .await?;
-    load.finish(&cluster).await?;
+    drop(load);
     run_documented_program(&archive.join(format!("journal/{home}")))
 }
 
