@@ -159,8 +159,8 @@ async fn require_same_person(client: &Client, resource: &Resource) -> Result<(),
         {
             let name = &resource.name;
             let message = format!(
-                "the user {name} exists: it belongs to {:?}, who logs in by single sign-on as {:?}",
-                old.display_name, person.subject
+                "the user {name} exists: it belongs to the person with the id {:?} at the provider of single sign-on",
+                person.subject
             );
             let hint = format!(
                 "if you mean this person, copy `identity` from `tidemill describe user {name}` into the document; otherwise choose another name"
