@@ -68,7 +68,8 @@ test('log and error hide the secrets of the connection', async () => {
 test('a secret is hidden whichever of its bytes a URL encodes', async () => {
   const password = 'Xk9/q+Zr=7@Lü!2w'
   const url = Object.assign(new URL(`https://a.test/%20?k=${password}`), { username: 'a', password })
-  const { log } = await runFunction((_, task) => task.log(`ä ${url}`), null, { credentials: { secrets: [password] } })
+  const credentials = { password, secrets: [password] }
+  const { log } = await runFunction((_, task) => task.log(`ä ${url}`), null, { credentials })
   assert.equal(log, 'ä https://a:***@a.test/%20?k=***\n')
 })
 
