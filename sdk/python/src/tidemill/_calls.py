@@ -270,7 +270,8 @@ def _grpc_failure(status: int, trailers: dict[str, str]) -> _Failure:
             retry_after = delay.number(1) + delay.number(2) / 1e9
         elif name == "BadRequest":
             message += "".join(f"; {problem.text(1)}: {problem.text(2)}" for problem in content.messages(1))
-    # A flow that is not found may have become private after an earlier attempt. A proxy without a route says UNIMPLEMENTED.
+    # A flow that is not found may have become private after an earlier attempt.
+    # A proxy without a route says UNIMPLEMENTED.
     is_settled = kind in ("invalid", "rejected") and code != "UNIMPLEMENTED"
     return _Failure(kind, code, message[:TEXT_CHARS_MAX], is_settled=is_settled, retry_after=retry_after)
 

@@ -178,7 +178,7 @@ class _Link:
             traceback = None if isinstance(ending, TaskError) else ending
             reason = "" if traceback else f": {ending!s:.500}"
             if self._head["credentials"]:
-                # The text may contain a secret. Only the host knows all of its forms, and hides them in the step's error.
+                # The text may contain a secret. Only the host can hide all of its forms.
                 traceback, reason = None, f" with {type(ending).__name__}: see `tidemill execution get`"
             _logger.warning("the task %s of %s/%s has failed%s", *names, reason, exc_info=traceback)
 
