@@ -38,7 +38,7 @@ impl PeerCall<GatewayState> for FindFileRequest {
 /// Checks that another node with a replica of this partition finds a file in its archive, if there is such a node.
 ///
 /// # Errors
-/// What each of these nodes has answered.
+/// Fails if no other node finds the file. The text contains the answer of each node.
 pub async fn find_elsewhere(node: &Node, partition: PartitionId, name: &str) -> Result<(), String> {
     let own = node.replica.node();
     if node.replica.nodes_of(partition).iter().all(|id| *id == own) {
