@@ -24,7 +24,7 @@ use std::{
 use bytes::Bytes;
 use tidemill_types::PartitionId;
 
-pub(crate) use self::database::FOLDER;
+pub(crate) use self::database::{FOLDER, IN_USE};
 use self::{
     committed::WaitingPositions,
     database::LogDatabase,

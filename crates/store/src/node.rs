@@ -73,9 +73,11 @@ impl NodeStore {
         let id = found.as_ref().unwrap_or(identity).directory;
         Self::open_files(dir, id, options).map_err(|error| match error {
             // RocksDB has no error code for a locked directory.
-            StoreError::Io { error, .. } if error.contains("/LOCK:") => OpenError::Locked {
-                dir: dir.display().to_string(),
-            },
+            StoreError::Io { error, .. } if error == log::IN_USE || error.contains("/LOCK:") => {
+                OpenError::Locked {
+                    dir: dir.display().to_string(),
+                }
+            }
             error => failed(error),
         })
     }

@@ -6,6 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fs::{File, TryLockError},
     path::Path,
     sync::{Arc, Mutex},
 };
@@ -24,6 +25,8 @@ use super::{
 use crate::{LogEntry, StoreError, StoreOptions, file, memory::SharedMemory, options};
 
 pub const FOLDER: &str = "log";
+/// The error for a folder that somebody else has locked.
+pub const IN_USE: &str = "it is in use";
 const POSITIONS_FAMILY: &str = "default";
 const FAMILY_MEMORY_BYTES: usize = 16 << 20;
 /// A partition takes memory in blocks of this size. With RocksDB's 1 MiB, one entry in each of 28 partitions would use up
@@ -46,6 +49,30 @@ pub struct LogDatabase {
     new_family: Options,
     synced: WriteOptions,
     unsynced: WriteOptions,
+    /// Dropped after `db`.
+    _lock: Lock,
+}
+
+struct Lock(File);
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // Closing is not enough while a new child process still shares the file.
+        let _ = self.0.unlock();
+    }
+}
+
+/// Locks the folder. RocksDB takes its own lock only after it has renamed and deleted the info logs of whoever uses the folder.
+fn lock(path: &Path) -> Result<Lock, StoreError> {
+    let folder = File::open(path).map_err(|error| StoreError::path("open", path, &error))?;
+    match folder.try_lock() {
+        Err(TryLockError::WouldBlock) => Err(StoreError::Io {
+            what: format!("log: open {}", path.display()),
+            error: IN_USE.to_owned(),
+        }),
+        // Some file systems cannot lock folders. RocksDB's lock protects the data there too.
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(Lock(folder)),
+    }
 }
 
 fn failed(what: &str) -> impl Fn(rocksdb::Error) -> StoreError {
@@ -112,6 +139,7 @@ impl LogDatabase {
             )));
         }
         file::create_dir(&path)?;
+        let lock = lock(&path)?;
         let mut options = database_options(store, exists);
         memory.apply(&mut options);
         if !options::direct_io_works(&path) {
@@ -146,6 +174,7 @@ impl LogDatabase {
             new_family: family_options(store, memory),
             synced,
             unsynced: WriteOptions::default(),
+            _lock: lock,
         })
     }
 

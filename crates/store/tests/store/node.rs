@@ -139,6 +139,9 @@ fn directory_in_use_is_rejected() {
     let store = open(dir.path());
     let error = open_error(dir.path(), &identity());
     assert!(matches!(error, OpenError::Locked { .. }), "{error}");
+    let files = std::fs::read_dir(dir.path().join("log")).expect("listed");
+    let mut names = files.map(|file| file.expect("a file").file_name());
+    assert!(!names.any(|name| name.to_string_lossy().starts_with("LOG.old")));
     // A handle also keeps the directory locked.
     let log = store.log(GROUP);
     drop(store);
