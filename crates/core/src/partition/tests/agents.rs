@@ -448,3 +448,20 @@ fn slow_connection_leaves_places_of_its_agent_to_others() {
     }
     assert_eq!(bench.grants.len(), 83, "the slow connection goes on");
 }
+
+#[test]
+fn step_of_a_lost_machine_does_not_stop_a_connection_that_was_busy() {
+    let (mut bench, flow) = connected(None);
+    bench.start(flow, json!(1));
+    bench.take();
+    bench.cut_machine(1);
+    bench.machine(2, stream(1, 1), &[]);
+    bench.start(flow, json!(2));
+    let task = bench.take().task;
+    let busy = crate::command::ServedOutcome::NotBegun { pause_ms: 50 };
+    bench.report_as(2, task, Outcome::Served(busy));
+    bench.advance(50);
+    assert!(bench.grants.is_empty());
+    bench.advance(5_000);
+    assert_eq!(bench.take().session.gateway, 2);
+}

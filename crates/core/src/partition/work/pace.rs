@@ -23,6 +23,8 @@ use super::{Function, large::LargeTasks, shares::give_back, tenant_places::Tenan
 
 /// Number of steps that must end without a pause before one more step may run at the same time.
 const ENDED_FOR_ONE_MORE: u32 = 10;
+/// If a connection uses up its limit and none of its steps ends for this time, they may hang. Then one more may run.
+const GROWS_EVERY_MS: u64 = 5_000;
 /// How long the limit of an idle connection is remembered after its last pause: 10 minutes.
 const REMEMBERED_MS: u64 = 10 * 60 * 1_000;
 
@@ -36,6 +38,38 @@ struct Pace {
     ended: u32,
     /// End of the last pause.
     paused_until: Timestamp,
+    /// The last look for steps that hang, and whether a step has ended since then.
+    looked_at: Timestamp,
+    has_moved: bool,
+}
+
+impl Pace {
+    /// Allows one more step if the running ones may hang. Returns whether it does.
+    fn grow(&mut self, now: Timestamp) -> bool {
+        if now
+            < self
+                .paused_until
+                .max(self.looked_at)
+                .plus_millis(GROWS_EVERY_MS)
+        {
+            return false;
+        }
+        let is_full = self.limit.is_some_and(|limit| self.running >= limit);
+        let grows = is_full && !self.has_moved;
+        (self.looked_at, self.has_moved) = (now, false);
+        if grows {
+            self.limit = Some(self.running + 1);
+        }
+        grows
+    }
+
+    /// Returns when the pause ends, or else when the limit may grow.
+    fn next_change(&self, now: Timestamp) -> Option<Timestamp> {
+        if self.paused_until > now {
+            return Some(self.paused_until);
+        }
+        self.limit.map(|_| now.plus_millis(GROWS_EVERY_MS))
+    }
 }
 
 /// The connections with running steps, and those that had to pause.
@@ -47,7 +81,7 @@ pub(super) struct Paces {
     by_flow: BTreeMap<FlowId, usize>,
     bytes_by_flow: LargeTasks<FlowId>,
     bytes_by_queue: LargeTasks<Function>,
-    /// When the next pause ends.
+    /// When the next pause ends, or a limit may grow.
     resume_at: Option<Timestamp>,
 }
 
@@ -96,6 +130,7 @@ impl Paces {
             }
             return;
         };
+        pace.has_moved = true;
         pace.ended += 1;
         if pace.ended >= ENDED_FOR_ONE_MORE {
             pace.ended = 0;
@@ -124,7 +159,7 @@ impl Paces {
         // only a few steps run first after the pause.
         let limit = pace.limit.unwrap_or(u32::MAX).min(pace.running / 2);
         pace.limit = Some(limit.max(1));
-        pace.ended = 0;
+        (pace.ended, pace.has_moved) = (0, false);
         pace.paused_until = pace.paused_until.max(until);
         self.resume_at = Some(self.resume_at.map_or(until, |at| at.min(until)));
     }
@@ -133,6 +168,11 @@ impl Paces {
     pub fn end_pause(&mut self, queue: &Function, now: Timestamp) {
         if let Some(pace) = self.of.get_mut(queue) {
             pace.paused_until = now;
+            self.resume_at = self
+                .resume_at
+                .into_iter()
+                .chain(pace.next_change(now))
+                .min();
         }
     }
 
@@ -170,24 +210,27 @@ impl Paces {
             })
     }
 
-    /// Ends the pauses that are over, and returns the queues of their connections. Also forgets the limits of connections
-    /// that have been idle for a long time.
+    /// Ends the pauses that are over, lets limits grow, and returns the queues of their connections. Also forgets the limits of
+    /// connections that have been idle for a long time.
     pub fn resume(&mut self, now: Timestamp) -> Vec<Function> {
         let Some(first) = self.resume_at.filter(|at| *at <= now) else {
             return Vec::new();
         };
-        let paused = self.of.iter();
-        let over = paused.filter(|(_, pace)| (first..=now).contains(&pace.paused_until));
-        let over = over.map(|(queue, _)| queue.clone()).collect();
+        let mut resumed = Vec::new();
+        for (queue, pace) in &mut self.of {
+            if pace.grow(now) || (first..=now).contains(&pace.paused_until) {
+                resumed.push(queue.clone());
+            }
+        }
         self.of.retain(|_, pace| {
             pace.running > 0 || now.millis_since(pace.paused_until) <= REMEMBERED_MS
         });
-        let pauses = self.of.values().map(|pace| pace.paused_until);
-        self.resume_at = pauses.filter(|until| *until > now).min();
-        over
+        let changes = self.of.values().filter_map(|pace| pace.next_change(now));
+        self.resume_at = changes.min();
+        resumed
     }
 
-    /// Returns when the next pause ends.
+    /// Returns when [`resume`](Self::resume) is due next.
     pub const fn next_resume(&self) -> Option<Timestamp> {
         self.resume_at
     }
@@ -264,7 +307,7 @@ mod tests {
         assert_eq!(fill(&mut paces, "shop", ROOM, at(59_999)), 0);
         assert!(fill(&mut paces, "other", ROOM, at(59_999)) > 1);
         paces.resume(at(60_000));
-        assert_eq!(paces.next_resume(), None);
+        assert_eq!(paces.next_resume(), Some(at(65_000)));
         assert_eq!(fill(&mut paces, "shop", ROOM, at(60_000)), 1);
         for _ in 0..ENDED_FOR_ONE_MORE {
             paces.ended_for(&queue("shop"), TIER, FlowId::default(), "", 0);
@@ -273,6 +316,19 @@ mod tests {
         paces.ended_for(&queue("shop"), TIER, FlowId::default(), "", 0);
         assert_eq!(fill(&mut paces, "shop", ROOM, at(60_000)), 1);
         assert_eq!(paces.of[&queue("shop")].running, 2);
+    }
+
+    #[test]
+    fn limit_grows_with_time_only_while_no_step_ends() {
+        let mut paces = Paces::default();
+        fill(&mut paces, "shop", 20, at(0));
+        paces.pause(queue("shop"), at(0));
+        paces.resume(at(0));
+        paces.ended_for(&queue("shop"), TIER, FlowId::default(), "", 0);
+        for (ms, started) in [(5_000, 0), (10_000, 1), (14_000, 0), (15_000, 1)] {
+            paces.resume(at(ms));
+            assert_eq!(fill(&mut paces, "shop", ROOM, at(ms)), started, "{ms}");
+        }
     }
 
     #[test]
