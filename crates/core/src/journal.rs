@@ -122,10 +122,8 @@ fn remove(
     };
     let removed_at = JournalRecord::from_bytes(last.record)?.at;
     let partition = writes.partition();
-    writes.delete_range(
-        journal_key(partition, cut.removed + 1),
-        journal_key(partition, to + 1),
-    );
+    // The range covers earlier removals too. The store deletes whole files, and one of them may hold only the mark of such a removal.
+    writes.delete_range(journal_key(partition, 1), journal_key(partition, to + 1));
     let lost_from = cut.removed.max(cut.archived) + 1;
     let (lost, detail) = if to >= lost_from {
         let detail = format!("no archive has the records {lost_from} to {to}");

@@ -83,7 +83,7 @@ impl Journal {
         let removed = self.removed.entry(partition).or_default();
         let last = (*removed + 1..head).find(|last| *to == journal_key(partition, last + 1));
         match last {
-            Some(last) if *from == journal_key(partition, *removed + 1) => {
+            Some(last) if *from == journal_key(partition, 1) => {
                 *removed = last;
                 Ok(())
             }
