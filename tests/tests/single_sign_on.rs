@@ -257,7 +257,7 @@ async fn person_has_the_roles_of_the_groups_until_they_change() -> Result<()> {
     let mut command = cluster.cli().command(&["apply", "-f"]);
     let applied = command.arg(file.path()).env("TIDEMILL_TOKEN", &of_admin);
     let said = String::from_utf8(applied.output().await?.stderr)?;
-    ensure!(said.contains("OTHER_PERSON"), "{said}");
+    ensure!(said.contains("must name the person"), "{said}");
 
     // Other groups replace the roles of the former ones. The role that an administrator has given stays.
     let worker = Grant {
@@ -268,7 +268,19 @@ async fn person_has_the_roles_of_the_groups_until_they_change() -> Result<()> {
         grants: vec![worker.clone()],
         ..User::default()
     };
-    apply(&admin, "bob", changed.clone()).await?;
+    ensure!(apply(&admin, "bob", changed.clone()).await.is_err());
+    let named = User {
+        identity: user(&admin, "bob").await.and_then(|bob| bob.identity),
+        ..changed.clone()
+    };
+    apply(&admin, "bob", named.clone()).await?;
+    // A document cannot connect a person.
+    apply(&admin, "twin", named).await?;
+    ensure!(
+        user(&admin, "twin")
+            .await
+            .is_some_and(|twin| twin.identity.is_none())
+    );
     provider.set_claims(bob(json!("operators")));
     let newer = browser.log_in(&third, &first).await?;
     let known = who_am_i(&cluster, &newer).await?;

@@ -18,7 +18,7 @@ mod service_account;
 mod settings;
 pub(crate) mod tenant;
 mod token;
-mod user;
+pub mod user;
 
 use bytes::Bytes;
 use prost::Message as _;

@@ -15,7 +15,7 @@ use tidemill_api::{
 use tidemill_core::{
     Catalog, Rejection,
     command::CatalogCommand,
-    resource::{self, declared, set_server_fields},
+    resource::{self, declared, set_server_fields, user::take_identity},
 };
 use tidemill_leader::{
     actor::AskError,
@@ -77,7 +77,12 @@ impl Call for ApplyResourceRequest {
         // The core rejects a resource without a spec, and lists its other problems too.
         if let Some(spec) = &mut resource.spec {
             access::check_somewhere(&caller.scope, Self::PATH, declared(spec).write)?;
+            // The catalog compares it with the stored one, and then drops it.
+            let identity = take_identity(spec);
             set_server_fields(spec, None);
+            if let Spec::User(user) = spec {
+                user.identity = identity;
+            }
         }
         let node = &caller.gateway.node;
         if matches!(resource.spec, Some(Spec::Code(_))) {

@@ -35,7 +35,7 @@ use crate::{
     DecideError, Rejection,
     command::CatalogReply,
     owners::{Owned as _, require_in},
-    resource::{self, Change, Resource, Resources},
+    resource::{self, Change, Resource, Resources, user},
     write_buffer::{Damage, Rows},
 };
 
@@ -54,7 +54,7 @@ impl Catalog {
         } = request;
         let resource = resource.unwrap_or_default();
         // The server sets the other fields.
-        let asked = v1::Resource {
+        let mut asked = v1::Resource {
             name: resource.name,
             labels: resource.labels,
             spec: resource.spec,
@@ -68,6 +68,12 @@ impl Catalog {
         let fingerprint = fingerprint("apply resource", &parts);
         if let Some(reply) = self.repeated(scope, &request_id, fingerprint, rows)? {
             return Ok(reply);
+        }
+        let named = asked.spec.as_mut().and_then(user::take_identity);
+        // A caller who names the revision has seen whose user this is.
+        if expected_revision == 0 && !create_only {
+            let resources = Resources::new(scope.tenant, &self.writes, rows);
+            user::require_same_person(resources, &asked, named)?;
         }
         let expected = (expected_revision, create_only);
         let reply = self.apply_asked(scope, asked, expected, &request_id, rows)?;

@@ -2,14 +2,14 @@
 
 use tidemill_api::{
     Kind as _,
-    v1::{Grant, Role, User},
+    v1::{self, ExternalIdentity, Grant, Role, User, resource::Spec},
 };
 use tidemill_flow::code;
 use tidemill_rows::table::ResourceId;
 use tidemill_types::{Permissions, TenantId, account};
 
 use super::{
-    Change, Problems, Reference, Resource, account_name, grant, id, role::ADMIN,
+    Change, Problems, Reference, Resource, Resources, account_name, grant, id, role::ADMIN,
     service_account::require_all_components,
 };
 use crate::{DecideError, Rejection, write_buffer::Damage};
@@ -78,6 +78,41 @@ impl Resource for User {
         }
         Ok(())
     }
+}
+
+/// Removes the identity from the document of a user, and returns it. A client may name a person, but only a login connects one.
+pub fn take_identity(spec: &mut Spec) -> Option<ExternalIdentity> {
+    match spec {
+        Spec::User(user) => user.identity.take(),
+        _ => None,
+    }
+}
+
+/// Fails if a document would give their first roles to a person other than `named`. People may choose their name at the provider
+/// of single sign-on, so somebody may have taken that of a future administrator.
+pub(crate) fn require_same_person(
+    resources: Resources<'_>,
+    asked: &v1::Resource,
+    named: Option<ExternalIdentity>,
+) -> Result<(), DecideError> {
+    if !matches!(&asked.spec, Some(Spec::User(user)) if !user.grants.is_empty()) {
+        return Ok(());
+    }
+    let name = &asked.name;
+    let without_roles = resources
+        .get::<User>(name)?
+        .filter(|user| user.grants.is_empty());
+    let Some(person) = without_roles.and_then(|user| user.identity) else {
+        return Ok(());
+    };
+    if named.is_some_and(|named| named.subject == person.subject) {
+        return Ok(());
+    }
+    let reason = format!(
+        "must name the person who already logs in as {name} by single sign-on. If you mean this person, copy `identity` from \
+         `tidemill describe user {name}`; otherwise choose another name"
+    );
+    Err(Rejection::invalid("/user/identity", reason).into())
 }
 
 /// Returns all roles of a user: its own, and those that its groups at the provider of single sign-on give.

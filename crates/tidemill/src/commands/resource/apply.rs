@@ -4,7 +4,7 @@ use clap::Args;
 use serde_json::json;
 use tidemill_flow::canonical_json;
 use tidemill_sdk::{
-    Client, ErrorKind,
+    Client,
     api::{
         ApplyFlowRequest, ApplyResourceRequest, GetFlowRequest, GetResourceRequest, Resource,
         resource::Spec,
@@ -134,43 +134,6 @@ pub(super) async fn require_environment(
     Ok(())
 }
 
-/// Fails if a document would give their first roles to somebody whom it does not name. People may choose their name at the provider
-/// of single sign-on, so somebody may have taken that of a future administrator.
-async fn require_same_person(client: &Client, resource: &Resource) -> Result<(), Failure> {
-    let Some(Spec::User(new)) = &resource.spec else {
-        return Ok(());
-    };
-    let (kind, name) = ("user".to_owned(), resource.name.clone());
-    let stored = match client.send(GetResourceRequest { kind, name }).await {
-        Ok(answer) => answer.resource.and_then(|resource| resource.spec),
-        // An account may create users without reading them.
-        Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::NotAllowed) => None,
-        Err(error) => return Err(error.into()),
-    };
-    let Some(Spec::User(old)) = stored else {
-        return Ok(());
-    };
-    let named = new.identity.as_ref().map(|person| &person.subject);
-    match old.identity {
-        Some(person)
-            if old.grants.is_empty()
-                && !new.grants.is_empty()
-                && named != Some(&person.subject) =>
-        {
-            let name = &resource.name;
-            let message = format!(
-                "the user {name} exists: it belongs to the person with the id {:?} at the provider of single sign-on",
-                person.subject
-            );
-            let hint = format!(
-                "if you mean this person, copy `identity` from `tidemill describe user {name}` into the document; otherwise choose another name"
-            );
-            Err(Failure::failed("OTHER_PERSON", message).hint(hint))
-        }
-        _ => Ok(()),
-    }
-}
-
 /// Returns whether the document was created, and whether it was changed. Adds what else the server says to `notes`, and the
 /// revision of a flow's draft to `revisions`.
 async fn apply(
@@ -181,7 +144,6 @@ async fn apply(
 ) -> Result<(bool, bool), Failure> {
     match document {
         Document::Resource(resource) => {
-            require_same_person(client, resource).await?;
             let request = ApplyResourceRequest {
                 resource: Some(resource.clone()),
                 ..ApplyResourceRequest::default()
