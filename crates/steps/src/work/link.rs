@@ -6,6 +6,7 @@
 
 mod give_back;
 mod outage;
+mod round;
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet, VecDeque, hash_map::Entry},
@@ -22,8 +23,8 @@ use tidemill_leader::{
 };
 use tidemill_proto::{
     peer::v1::{
-        AttachRequest, AttachResponse, Session as PeerSession, SessionCompletion, SessionRenewal,
-        SessionTask, partition_work_service_client::PartitionWorkServiceClient,
+        AttachRequest, AttachResponse, Session as PeerSession, SessionCompletion, SessionTask,
+        partition_work_service_client::PartitionWorkServiceClient,
     },
     v1::{Completion, CompletionResult, CompletionStatus, Renewal, StepError, completion},
 };
@@ -42,10 +43,10 @@ use tokio::{
 use tokio_stream::{Stream, StreamExt as _, wrappers::ReceiverStream};
 use tonic::Status;
 
-use self::give_back::gone;
+use self::{give_back::gone, round::Round};
 use super::{
     attach,
-    batch::{self, Batch, Size as _},
+    batch::Batch,
     hub::Hub,
     session::{ReceivedTask, Session},
     translate,
@@ -88,6 +89,7 @@ struct State {
     sessions: HashMap<u64, Arc<Session>>,
     /// Sessions that must be sent to the leader, for the first time or again.
     unsent: BTreeSet<u64>,
+    round: Round,
     /// Sessions that the present leader knows from this stream.
     known: HashSet<u64>,
     /// Sessions that were sent on an earlier stream. They may have leases, although they are not `known`.
@@ -130,6 +132,7 @@ impl Link {
         let state = State {
             sessions: HashMap::new(),
             unsent: BTreeSet::new(),
+            round: Round::default(),
             known: HashSet::new(),
             known_before: HashSet::new(),
             gone: Vec::new(),
@@ -343,6 +346,7 @@ impl Link {
             let mut state = self.lock();
             state.window = window;
             state.unsent = state.sessions.keys().copied().collect();
+            state.round = Round::default();
         }
         requests
             .try_send(first)
@@ -395,66 +399,9 @@ impl Link {
         request.sessions.extend(ended.into_iter().map(gone));
         // The session must be gone before the leader reads its new description.
         self.send_given_back(state, &mut batch, &mut request);
-        while let Some(id) = state.unsent.first().copied() {
-            let Some(session) = state.sessions.get(&id) else {
-                state.unsent.remove(&id);
-                continue;
-            };
-            let update = session.to_peer(self.index(), !state.known.contains(&id));
-            if !batch.admits(update.encoded_len()) {
-                break;
-            }
-            state.unsent.remove(&id);
-            state.known.insert(id);
-            request.sessions.push(update);
-        }
-        // A completion must not overtake earlier messages about its session.
-        if state.unsent.is_empty() {
-            let waiting = state.completions.len();
-            request.completions.reserve(waiting.min(batch::ITEMS));
-            while let Some(next) = state.completions.front() {
-                if !batch.admits(next.completion.encoded_len()) {
-                    break;
-                }
-                let Some(next) = state.completions.pop_front() else {
-                    break;
-                };
-                if let Some(completion) = &next.completion.completion {
-                    let unanswered = Unanswered {
-                        session: next.completion.session,
-                        invalid: next.invalid,
-                        given_back: None,
-                    };
-                    state
-                        .unanswered
-                        .insert(completion.task_id.clone(), unanswered);
-                }
-                request.completions.push(next.completion);
-            }
-        }
-        while let Some(key) = state.renewals_order.front() {
-            let renewing = state.renewals.get(key);
-            if renewing.is_some_and(|next| !batch.admits(next.renewal.size())) {
-                break;
-            }
-            let (session, renewing) = (key.0, state.renewals.remove(key));
-            state.renewals_order.pop_front();
-            if let Some(Renewing {
-                tenant,
-                account,
-                token,
-                renewal,
-                ..
-            }) = renewing
-            {
-                request.renewals.push(SessionRenewal {
-                    session,
-                    renewal: Some(renewal),
-                    tenant: tenant.0,
-                    account: account.to_string(),
-                    token,
-                });
-            }
+        if state.send_round(self.index(), &mut batch, &mut request) {
+            state.begin_round();
+            state.send_round(self.index(), &mut batch, &mut request);
         }
         let is_empty = request.room == 0
             && request.sessions.is_empty()

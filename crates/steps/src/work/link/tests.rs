@@ -96,6 +96,35 @@ async fn tenant_with_large_completions_leaves_room_for_others() {
 }
 
 #[tokio::test]
+async fn sessions_that_keep_changing_hold_back_no_reports() {
+    // Many sessions fill a request. A large completion needs one for itself.
+    for (sessions, bytes) in [(crate::work::batch::ITEMS as u64 + 1, 1), (1, 2 * MIB)] {
+        let link = Link::new(PartitionId(1), 4 * MIB, MIB as u64);
+        (1..=sessions).for_each(|id| link.open(&Arc::new(session(id))));
+        let completion = Completion {
+            task_id: task(1),
+            outcome: Some(completion::Outcome::Error(StepError {
+                message: "m".repeat(bytes),
+                ..StepError::default()
+            })),
+            ..Completion::default()
+        };
+        link.complete(TENANT, sessions, completion).await;
+        link.renew(TENANT, &session(sessions), renewal(2, "")).await;
+        let (mut is_known, mut completions, mut renewals) = (false, 0, 0);
+        for _ in 0..3 {
+            (1..=sessions).for_each(|id| link.send_limits(id));
+            let request = link.next_request().expect("a request");
+            is_known |= request.sessions.iter().any(|sent| sent.id == sessions);
+            completions += request.completions.len();
+            renewals += request.renewals.len();
+            assert!(is_known || completions + renewals == 0);
+        }
+        assert_eq!((completions, renewals), (1, 1), "{sessions} sessions");
+    }
+}
+
+#[tokio::test]
 async fn renewals_wait_for_room_in_the_queue() {
     let (link, session) = (link(), session(1));
     let most = (COMPLETION_QUEUE_BYTES_MAX / ROOM_UNIT_BYTES / 16 * 9) as u64;
