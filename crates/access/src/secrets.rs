@@ -239,8 +239,9 @@ pub fn check_keys(
     let check = async move {
         let fault = &faults.secrets;
         let report = |why: &str| {
-            let has_fault = f64::from(u8::from(!why.is_empty()));
-            node.metrics.secrets_fault.set(has_fault);
+            let has_fault = !why.is_empty();
+            node.metrics.secrets_fault.set(u8::from(has_fault).into());
+            node.replica.set_lacks_key(has_fault);
             fault.send_replace(why.to_owned());
         };
         while !catch_up(&node).await {

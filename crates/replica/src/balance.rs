@@ -123,7 +123,14 @@ async fn own_transfer(
             && leaders.iter().all(|(id, _)| can_lead(status, *id))
     });
     let fit: Vec<NodeId> = fit.map(|status| NodeId(status.node)).collect();
-    let (partition, to) = choose(own, leaders, &fit, has_replica)?;
+    let lacks_key = |node: NodeId| {
+        statuses
+            .iter()
+            .any(|status| status.node == node.0 && status.lacks_key)
+    };
+    let suits =
+        |id: PartitionId, node| has_replica(id, node) && !(id.is_catalog() && lacks_key(node));
+    let (partition, to) = choose(own, leaders, &fit, suits)?;
     // A successor that lacks entries would lose its election, and the partition would have no leader meanwhile.
     let lags = directory.get(partition)?.stats().lags;
     let is_near = |(node, lag): &(NodeId, u64)| *node == to && *lag <= CAUGHT_UP_LAG_MAX;

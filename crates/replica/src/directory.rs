@@ -59,6 +59,8 @@ pub(crate) struct Directory {
     stopped: RwLock<BTreeMap<PartitionId, StoppedGroup>>,
     store: RwLock<Option<Arc<NodeStore>>>,
     clock_wrong: AtomicBool,
+    /// See [`Replica::set_lacks_key`](crate::Replica::set_lacks_key).
+    lacks_key: AtomicBool,
     /// See [`Replica::set_awaits_clocks`](crate::Replica::set_awaits_clocks).
     pub awaits_clocks: AtomicBool,
     /// See [`Replica::set_clock_may_be_behind`](crate::Replica::set_clock_may_be_behind).
@@ -115,6 +117,7 @@ impl Directory {
             stopped: RwLock::new(BTreeMap::new()),
             store: RwLock::new(Some(store)),
             clock_wrong: AtomicBool::new(false),
+            lacks_key: AtomicBool::new(false),
             awaits_clocks: AtomicBool::new(false),
             clock_may_be_behind: AtomicBool::new(false),
             disk_hangs: AtomicBool::new(false),
@@ -267,6 +270,14 @@ impl Directory {
 
     pub fn set_clock_wrong(&self, is_wrong: bool) {
         self.clock_wrong.store(is_wrong, Relaxed);
+    }
+
+    pub fn lacks_key(&self) -> bool {
+        self.lacks_key.load(Relaxed)
+    }
+
+    pub fn set_lacks_key(&self, lacks_key: bool) {
+        self.lacks_key.store(lacks_key, Relaxed);
     }
 
     pub fn far_clocks(&self) -> Vec<(NodeId, i64)> {
@@ -518,6 +529,7 @@ impl Directory {
             stopped: self.stopped_ids(),
             wall_clock_us: clock::wall().0,
             clock_wrong: self.is_clock_wrong(),
+            lacks_key: self.lacks_key(),
             level_min: self.config.levels.min,
             level_max: self.config.levels.max,
             settings: self.settings(),

@@ -82,20 +82,21 @@ async fn give_up_if_unfit(directory: &Directory, group: &Group) {
         return unreachable::give_up(directory, group).await;
     }
     let has_stopped = group.fault().is_some();
-    if !disk_low && !disk_hangs && !clock_wrong && !has_stopped {
+    let lacks_key = group.id().is_catalog() && directory.lacks_key();
+    let is_unfit = disk_low || disk_hangs || clock_wrong || has_stopped;
+    if !is_unfit && !lacks_key {
         return;
     }
     for to in successors(group) {
-        if is_fit(directory, to, group).await && transfer(directory, group, to).await {
-            tracing::warn!(partition = %group.id(), to = node_of(to).0, disk_low, disk_hangs, clock_wrong, has_stopped, "leadership transferred, because this node is unfit to lead");
+        let status = ask(directory, node_of(to)).await;
+        // A node without the key is still better than one that is unfit.
+        let is_better = status
+            .is_ok_and(|status| can_lead(&status, group.id()) && (is_unfit || !status.lacks_key));
+        if is_better && transfer(directory, group, to).await {
+            tracing::warn!(partition = %group.id(), to = node_of(to).0, disk_low, disk_hangs, clock_wrong, has_stopped, lacks_key, "leadership transferred, because this node is unfit to lead");
             return;
         }
     }
-}
-
-async fn is_fit(directory: &Directory, replica: u64, group: &Group) -> bool {
-    let status = ask(directory, node_of(replica)).await;
-    status.is_ok_and(|status| can_lead(&status, group.id()))
 }
 
 /// Returns whether the node with this status is fit to lead a partition.

@@ -490,6 +490,11 @@ impl Replica {
         self.directory.set_clock_wrong(is_wrong);
     }
 
+    /// Sets whether this node lacks the key for secrets. While it does, it transfers the leadership of the catalog.
+    pub fn set_lacks_key(&self, lacks_key: bool) {
+        self.directory.set_lacks_key(lacks_key);
+    }
+
     /// Returns the last value that was passed to [`set_clock_wrong`](Self::set_clock_wrong).
     #[must_use]
     pub fn is_clock_wrong(&self) -> bool {

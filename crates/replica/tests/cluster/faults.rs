@@ -194,6 +194,16 @@ async fn drained_node_transfers_all_leaderships() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_without_the_key_for_secrets_transfers_the_catalog() {
+    let mut nodes = cluster(3, SnapshotPolicy::default()).await;
+    let at = leader(&nodes, PartitionId::CATALOG).await;
+    nodes[at].replica().set_lacks_key(true);
+    let group = nodes[at].group(PartitionId::CATALOG);
+    leadership(&group, |l| l.leader.is_some() && !l.is_self).await;
+    stop(&mut nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_with_a_wrong_clock_transfers_its_leaderships() {
     let mut nodes = cluster(3, SnapshotPolicy::default()).await;
     let at = leader(&nodes, GROUP).await;
