@@ -373,3 +373,27 @@ async fn step_that_is_cancelled_while_it_waits_for_a_token_is_not_sent() -> Resu
     assert_eq!(orders(&api), [1]);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn machine_leaves_a_node_with_the_wrong_key() -> Result<()> {
+    let (api, _gate) = erp(true).await?;
+    let mut site = Site::start(3, &api, token()).await?;
+    let [good, bad] = [1, 3].map(|id| site.cluster.node(id).grpc.clone());
+    let mut machine = site.join("warehouse", "server-1", &good).await?;
+    machine.signal(Signal::TERM)?;
+    machine.await_end().await?;
+    let node = site.cluster.node_mut(3);
+    node.terminate().await?;
+    node.set_variable("TIDEMILL_SECRETS_KEY", Some(&"02".repeat(32)));
+    site.cluster.restart(3).await?;
+    let settings =
+        format!("endpoints = ['http://{bad}', 'http://{good}']\nallow = ['127.0.0.0/8']");
+    std::fs::write(machine.file("agent.toml"), settings)?;
+    machine.run()?;
+    let step = site.ended(&site.order(0..1).await?[0]).await?;
+    ensure!(
+        step.state() == StepState::Succeeded && step.attempt <= 3,
+        "{step:?}"
+    );
+    machine.await_log("lacks the key").await
+}

@@ -45,6 +45,7 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 use tokio_stream::Stream;
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use self::{requests::OpenRequests, task::Prepared};
@@ -91,6 +92,8 @@ struct Line {
     renewing: Arc<Mutex<HashSet<String>>>,
     /// The last error of a step.
     error: watch::Sender<String>,
+    /// Cancelled when a task has needed a key for secrets that this node lacks.
+    keyless: CancellationToken,
 }
 
 impl WorkerGateway {
@@ -167,6 +170,7 @@ impl WorkerGateway {
             asked: Mutex::default(),
             renewing: Arc::default(),
             error: watch::Sender::default(),
+            keyless: CancellationToken::new(),
         };
         tidemill_leader::processor::spawn(line.run(welcome, inbound));
         Ok(Box::pin(delivery))
@@ -279,6 +283,7 @@ impl Line {
                 Err(Status::aborted("the machine has opened a newer stream"))
             }
             () = self.lacks_session() => Err(Status::unavailable("the cluster has been upgraded")),
+            () = self.lacks_key() => Err(Status::unavailable("this node lacks the key for secrets")),
             error = self.hub.cut_off.next() => Err(status(error)),
             () = linger(&self.node) => Err(Status::unavailable("the node is shutting down")),
         };
@@ -419,8 +424,9 @@ impl Line {
                 };
                 self.hub.renew(session, session.tenant, id, renewal).await;
             }
+            let is_open = !self.node.shutdown.is_cancelled() && !self.keyless.is_cancelled();
             for (session, credits) in self.sessions().zip([credits, code_credits]) {
-                if let Some(credits) = credits.filter(|_| !self.node.shutdown.is_cancelled()) {
+                if let Some(credits) = credits.filter(|_| is_open) {
                     self.hub
                         .send_limits(session, session.set_credits(credits.min(MACHINE_STEPS_MAX)));
                 }

@@ -1,6 +1,8 @@
 //! Adds its connection to a task, just before a machine receives it. So the secrets are in no row, and each attempt gets
 //! the current ones.
 
+use std::time::Duration;
+
 use tidemill_access::secrets::{CredentialsError, UNREADABLE};
 use tidemill_core::resource::refusal_of_code;
 use tidemill_flow::{Builtin, python};
@@ -39,6 +41,23 @@ impl Line {
             .routes
             .agent_of(self.machine.scope.tenant, connection)
             == Some(&self.machine.agent)
+    }
+
+    /// Takes no further tasks on this stream, because this node lacks the key for the secrets of this one.
+    fn leave_to_others(&self, task: String) -> Prepared {
+        self.keyless.cancel();
+        for session in self.sessions() {
+            self.hub.send_limits(session, session.set_credits(0));
+        }
+        Prepared::ForOthers(task)
+    }
+
+    /// Returns when the machine should try its next endpoint, because this node lacks a key.
+    pub(super) async fn lacks_key(&self) {
+        /// Lets the tasks on their way go back. Also keeps a machine that knows no other node from filling the journal.
+        const PAUSE: Duration = Duration::from_secs(5);
+        self.keyless.cancelled().await;
+        sleep(PAUSE).await;
     }
 
     pub(super) async fn prepare(&self, received: ReceivedTask) -> Prepared {
@@ -84,7 +103,10 @@ impl Line {
         }
         let (connection, mut error) = match self.connection(&name).await {
             Ok(Some(connection)) => (connection, None),
-            Err(error) if self.is_own(&name) && !self.is_for_others(&error, task.may_have_run) => (
+            Err(error) if self.is_for_others(&error, task.may_have_run) => {
+                return self.leave_to_others(task.id);
+            }
+            Err(error) if self.is_own(&name) => (
                 AgentConnection {
                     name,
                     ..AgentConnection::default()
@@ -104,6 +126,9 @@ impl Line {
                 Ok(None) if self.is_own(&name) => {
                     sleep(MOVED_PAUSE).await;
                     return Prepared::ForOthers(task.id);
+                }
+                Err(error) if self.is_for_others(&error, task.may_have_run) => {
+                    return self.leave_to_others(task.id);
                 }
                 other => {
                     let reason = other.err().unwrap_or_else(|| apart(&name));
