@@ -16,7 +16,7 @@ use http::{
 use secrecy::{ExposeSecret as _, SecretString};
 use url::Url;
 
-pub use self::aws::AwsKeys;
+pub use self::{aws::AwsKeys, repeated::hidden};
 use crate::{location::encoded_query, request::set_header};
 
 /// Only the longest cookies of a login are searched one by one. Browsers need not keep more for a domain (RFC 6265, 6.1).

@@ -35,7 +35,7 @@ pub use url::Url;
 
 pub use address::{Forbidden, Network, NetworkError};
 pub use client::{Client, Clients, Target};
-pub use credentials::{AwsKeys, Credentials};
+pub use credentials::{AwsKeys, Credentials, hidden};
 pub use exchange::Answer;
 pub use failure::{Failure, Stage};
 pub use flow::{current as current_flow, for_flow};

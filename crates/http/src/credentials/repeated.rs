@@ -12,7 +12,8 @@ const BYTES_MIN: usize = 8;
 /// Replaces all secrets in a text, also if they are encoded for a URL, JSON or HTML. Returns `None` if it contains none.
 ///
 /// The time is linear for each secret: one user may choose both the secret and the text.
-pub(super) fn hidden(text: &[u8], secrets: &[String]) -> Option<Vec<u8>> {
+#[must_use]
+pub fn hidden(text: &[u8], secrets: &[String]) -> Option<Vec<u8>> {
     // A secret may itself look like an encoded text. The text contains it as it is, or encoded once more.
     let secrets: BTreeSet<Vec<u8>> = secrets
         .iter()

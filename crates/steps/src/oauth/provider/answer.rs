@@ -4,11 +4,11 @@
 #[cfg(test)]
 mod tests;
 
-use std::time::Duration;
+use std::{cmp::Reverse, time::Duration};
 
 use secrecy::SecretString;
 use serde_json::Value;
-use tidemill_http::{Answer, Outcome, Request, location::encoded};
+use tidemill_http::{Answer, Outcome, Request, hidden, location::encoded};
 use tidemill_types::limits::CONNECTION_PROBLEM_CHARS_MAX;
 
 use super::Asked;
@@ -30,10 +30,17 @@ pub(super) fn read(request: &Request, answer: Answer, secrets: &[&str]) -> Asked
 /// Removes the secrets from the reason for an error. Some providers repeat the request there, and everybody who may see
 /// the connection can read the reason.
 fn hide(body: &mut Value, secrets: &[&str]) {
+    let mut secrets: Vec<String> = secrets.iter().map(|secret| (*secret).to_owned()).collect();
+    // The person who authorizes chooses the `code`. A short one must not cut the other secrets into parts that nobody finds.
+    secrets.sort_by_key(|secret| Reverse(secret.len()));
     for pointer in ["/error", "/error/code", "/error_description"] {
         let Some(Value::String(reason)) = body.pointer_mut(pointer) else {
             continue;
         };
+        if let Some(hidden) = hidden(reason.as_bytes(), &secrets) {
+            *reason = String::from_utf8_lossy(&hidden).into_owned();
+        }
+        // Short secrets are left.
         for secret in secrets.iter().filter(|secret| !secret.is_empty()) {
             *reason = reason
                 .replace(secret, "***")

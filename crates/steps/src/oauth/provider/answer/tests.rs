@@ -74,6 +74,11 @@ fn reason_contains_no_secret_when_the_provider_repeats_the_request() {
     let mut nested = json!({ "error": { "code": "t0p=" } });
     hide(&mut nested, &["t0p="]);
     assert_eq!(nested["error"]["code"], "***");
+    for code in ["a", "is the secret 7fa3"] {
+        let mut body = json!({ "error": "is the secret 7fa3%2fc9a1b2" });
+        hide(&mut body, &[code, "7fa3/c9a1b2"]);
+        assert!(!body.to_string().contains("1b2"), "{body}");
+    }
     // Providers may answer anything.
     hide(&mut json!([1]), &["t0p="]);
 }
