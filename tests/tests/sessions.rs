@@ -405,6 +405,24 @@ async fn command_line_gets_no_token_when_a_person_rejects_its_login() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn own_code_does_not_lift_the_limit_on_guessing_others() -> Result<()> {
+    let cluster = start(1).await?;
+    let mut browser = Browser::of_ada(&cluster).await?;
+    let node = cluster.node(1).http.clone();
+    let home = tempfile::tempdir()?;
+    let login = Login::begin(&cluster, &home).await?;
+    let mut refused = 0;
+    for code in ["BBBB-BBBB", &login.code].repeat(10) {
+        let page = browser
+            .get(&node, &format!("/login/code?code={code}"))
+            .await?;
+        refused += u32::from(page.status == 429);
+    }
+    ensure!(refused > 0);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_password_ends_the_logins_of_browsers() -> Result<()> {
     let cluster = start(1).await?;
     let browser = Browser::of_ada(&cluster).await?;

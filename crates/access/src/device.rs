@@ -144,7 +144,10 @@ pub fn find_login(
     let (code, now) = (typed(code), clock::now());
     let mut pending = pending_logins(node)?.into_iter();
     let found = pending.find(|(_, login)| login.code == code && login.expires_at > now);
-    guesses.note(guesser, found.is_some(), Instant::now());
+    // A right code must not clear the failures, because everybody can get one.
+    if found.is_none() {
+        guesses.note(guesser, false, Instant::now());
+    }
     Ok(found)
 }
 
