@@ -16,8 +16,8 @@ use rustix::{
         SocketFlags, SocketType, recvmsg, send, socketpair, sockopt::set_socket_passcred,
     },
     process::{
-        Pid, PidfdFlags, Signal, getpgid, kill_process_group, pidfd_open, pidfd_send_signal,
-        test_kill_process_group,
+        Pid, PidfdFlags, Signal, getpgid, getsid, kill_process_group, pidfd_open,
+        pidfd_send_signal, test_kill_process_group,
     },
 };
 
@@ -105,7 +105,9 @@ fn signal_for(asker: Pid, target: i32, signal: i32) -> Result<(), Errno> {
         }
         return signal.map_or(Ok(()), |signal| pidfd_send_signal(&handle, signal));
     }
-    if getpgid(Some(asker))? != process && !has_started(asker, process) {
+    // A process in the node's session can join each group there, also that of the node.
+    let is_own = getpgid(Some(asker))? == process && getsid(Some(asker))? != getsid(None)?;
+    if !is_own && !has_started(asker, process) {
         return Err(Errno::PERM);
     }
     match signal {
@@ -182,7 +184,14 @@ mod tests {
         let (mut first, mut second) = (sleep(), sleep());
         let [one, other] = [&first, &second].map(pid);
         let raw = |process: Pid| process.as_raw_nonzero().get();
-        for (target, signal) in [(raw(other), 9), (raw(getpid()), 0), (1, 0), (-1, 0)] {
+        let shared = -raw(getpgid(None).expect("a group"));
+        for (target, signal) in [
+            (raw(other), 9),
+            (raw(getpid()), 0),
+            (1, 0),
+            (-1, 0),
+            (shared, 0),
+        ] {
             let refused = signal_for(one, target, signal);
             assert_eq!(refused, Err(Errno::PERM), "{target}");
         }
