@@ -434,6 +434,11 @@ impl Leash {
         self.watched.as_ref()?.process()
     }
 
+    /// Returns whether the kernel confirms the id that the parent has reported.
+    pub(crate) fn is_child(&self) -> bool {
+        self.watched.as_ref().is_some_and(Watched::is_child)
+    }
+
     /// Returns whether another process must replace this one.
     pub(crate) fn is_worn(&self) -> bool {
         self.watched.as_ref().is_none_or(Watched::is_worn)

@@ -181,8 +181,7 @@ impl Watched {
 
     /// Returns whether the kernel knows the same parent of the process.
     pub(crate) fn is_child(&self) -> bool {
-        let seen = self.process().and_then(Seen::read);
-        seen.is_some_and(|seen| seen.parent == self.0.parent)
+        self.0.confirmed().is_some()
     }
 
     /// Notes that the process only waits for requests from now on. The kernel adds what its children write to its own
@@ -255,8 +254,8 @@ fn watch() {
         if chased.elapsed() >= CHASE_EVERY {
             chased = begun;
             for entry in present().iter().filter(|entry| entry.is_idle()) {
-                if let Some(process) = entry.process.get() {
-                    machine::chase(*process, |id, started| {
+                if let Some(process) = entry.confirmed() {
+                    machine::chase(process, |id, started| {
                         entry.has_leftover(id, started, &entries())
                     });
                 }
@@ -322,6 +321,12 @@ impl Entry {
             peak: AtomicU64::new(0),
             excess: OnceLock::new(),
         }
+    }
+
+    /// Returns the id of the process if the kernel knows the same parent. The id may be a lie, or in use again.
+    fn confirmed(&self) -> Option<u32> {
+        let process = *self.process.get()?;
+        (Seen::read(process)?.parent == self.parent).then_some(process)
     }
 
     fn is_idle(&self) -> bool {

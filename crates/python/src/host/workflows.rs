@@ -237,6 +237,12 @@ impl Workflows {
         let loaded = self
             .ask_to_load(&mut process, code, memory_mib, give_up, log)
             .await?;
+        if !process.leash.is_child() {
+            runner.give_up();
+            return Err(lost(
+                "the process that has loaded the file is gone".to_owned(),
+            ));
+        }
         let id = process.leash.process().unwrap_or_default();
         process.leash.rest().await;
         Ok(Arc::new(Workflow {
