@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use tidemill_python::sandbox::{Launch, node_prefix};
+use tidemill_python::sandbox::{Launch, node_prefix, node_reads};
 use tokio::{process::Command, time::timeout};
 
 /// The oldest major version that the runner works with.
@@ -59,7 +59,7 @@ impl Node {
 
     /// Returns the script of npm: the one that came with this Node, or else the one on the `PATH`. Blocks.
     pub(crate) fn npm(&self) -> Option<PathBuf> {
-        let own = self.libraries().join("node_modules/npm/bin/npm-cli.js");
+        let own = node_prefix(&self.path).join("lib/node_modules/npm/bin/npm-cli.js");
         let path = env::var_os("PATH").unwrap_or_default();
         let others = env::split_paths(&path).map(|folder| folder.join("npm"));
         let mut files = [own]
@@ -67,10 +67,6 @@ impl Node {
             .chain(others)
             .filter_map(|file| file.canonicalize().ok());
         files.find(|file| file.ends_with("npm-cli.js"))
-    }
-
-    fn libraries(&self) -> PathBuf {
-        node_prefix(&self.path).join("lib")
     }
 
     /// Returns how to start Node in the folder `work`. It gets no variable that could contain a secret of the worker.
@@ -82,7 +78,7 @@ impl Node {
             ("LANG", "C.UTF-8".into()),
             ("NODE_ENV", "production".into()),
         ];
-        let mut reads = vec![self.libraries()];
+        let mut reads = node_reads(&self.path);
         if let Some(file) = env::var_os(CERTIFICATES) {
             reads.push(file.clone().into());
             variables.push((CERTIFICATES, file));

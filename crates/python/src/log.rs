@@ -62,6 +62,14 @@ impl<'a> Log<'a> {
         self.left_out += surplus;
     }
 
+    /// Returns the end of what was printed, for the message of an error.
+    pub(crate) fn last_words(&self) -> Option<String> {
+        const BYTES: usize = 1_000;
+        let all = [self.beginning.as_str(), &self.end].concat();
+        let before = truncated(&all, all.len().saturating_sub(BYTES));
+        Some(all[before.len()..].trim().to_owned()).filter(|words| !words.is_empty())
+    }
+
     /// Returns the log. If it is too long, a line says how much is left out in the middle.
     pub(crate) fn finish(mut self) -> String {
         let rest = std::mem::take(&mut self.unfinished);

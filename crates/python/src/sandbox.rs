@@ -29,7 +29,7 @@ use self::start::Start;
 pub use self::{
     files::system_folder_of,
     kept::{Kept, Launch, Stop, remove_folder},
-    node::{WITHOUT_PROGRAMS, node_prefix},
+    node::{WITHOUT_PROGRAMS, node_prefix, node_reads},
     start::{enter, enter_unconfined},
 };
 use crate::{

@@ -30,7 +30,7 @@ use crate::{
     Failure,
     sandbox::{
         CERTIFICATES_OF_NODE, Confined, Program, WITHOUT_PROGRAMS, certificates_of_node,
-        node_prefix,
+        node_prefix, node_reads,
     },
 };
 
@@ -99,10 +99,10 @@ pub(super) async fn find_node() -> Result<Interpreter, Failure> {
             "this machine has Node.js {version}. {GET_NODE}"
         )));
     }
-    // Some builds have their libraries there.
-    let libraries = node_prefix(&path).join("lib");
+    let mut reads = node_reads(&path);
+    reads.push(path.clone());
     Ok(Interpreter {
-        reads: vec![path.clone(), libraries],
+        reads,
         path,
         version,
     })

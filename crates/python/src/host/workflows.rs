@@ -298,7 +298,12 @@ impl Workflows {
             Outcome::Ended(end) => {
                 let (code, message) = ended(end, process.leash.excess());
                 let code = if code == LOST { code } else { "PYTHON_LOAD" };
-                let message = format!("{file}: the process {message}, while it loaded this file");
+                let mut message =
+                    format!("{file}: the process {message}, while it loaded this file");
+                // Nobody sees the log of a check.
+                if let Some(words) = log.last_words() {
+                    message += &format!(". It has printed: {words}");
+                }
                 return Err(Failure::new(code, message));
             }
         };

@@ -1,6 +1,6 @@
 //! Rules for Node.js and npm in the sandbox, which hold for pushed code and for components.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// A script for `node -e` that runs npm, but lets it start no program. Despite `--ignore-scripts`, npm would start git and the
 /// scripts of a repository if a package depends on one, and these could read the passwords for the registry.
@@ -16,4 +16,18 @@ pub fn node_prefix(node: &Path) -> &Path {
         .parent()
         .filter(|_| folder.ends_with("bin"))
         .unwrap_or(folder)
+}
+
+/// Returns what Node.js reads of its installation. Some builds, such as that of conda-forge, have their own OpenSSL, and do not start
+/// without its configuration. The rest of `ssl` may hold private keys.
+#[must_use]
+pub fn node_reads(node: &Path) -> Vec<PathBuf> {
+    let parts = [
+        "lib",
+        "ssl/openssl.cnf",
+        "ssl/cert.pem",
+        "ssl/cacert.pem",
+        "ssl/certs",
+    ];
+    parts.map(|part| node_prefix(node).join(part)).into()
 }
