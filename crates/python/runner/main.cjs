@@ -8,6 +8,8 @@
 const HOST = 0
 const { readSync, writeSync } = fs
 const exit = process.reallyExit.bind(process)
+/** The durable steps of the run, once it has begun. */
+let steps
 
 async function main() {
   const [modules, enforced] = process.argv.slice(2)
@@ -16,8 +18,15 @@ async function main() {
   const file = new File(name, source.toString())
   let failure = 'PYTHON_LOAD'
   const fail = (error) => finish({ error: file.failureOf(error, failure, limits, enforced.startsWith('files')) })
-  process.on('uncaughtException', fail)
-  process.on('beforeExit', () => fail(new Refused('the code waits for a promise that nothing will settle', failure)))
+  process.on('uncaughtException', (error, origin) => {
+    if (origin !== 'unhandledRejection' || !steps?.areRunning) return fail(error)
+    // A step may fail while the code still awaits another one, whose result must be saved.
+    console.error(`the run fails when its steps have ended: ${file.describe(error).message}`)
+    steps.abort(error)
+  })
+  process.on('beforeExit', () => {
+    fail(steps?.failure ?? new Refused('the code waits for a promise that nothing will settle', failure))
+  })
   process.on('exit', (status) => {
     const kind = failure === 'PYTHON_LOAD' ? failure : 'PYTHON_EXIT'
     fail(new Refused(`the code has called process.exit(${status})`, kind))
@@ -65,7 +74,7 @@ async function run(file, head, body, limits) {
   const recorded = new Map(head.checkpoints.map(([name, size]) => [name, next(size)]))
   const { settings } = head
   const before = textsOf(settings)
-  const steps = new Steps(head.idempotency_key, recorded, limits.result_bytes, head.can_store)
+  steps = new Steps(head.idempotency_key, recorded, limits.result_bytes, head.can_store)
   const request = file.takesRequest ? [requestOf(head.headers, JSON.parse(data), files, head.declared)] : []
   const { workflow } = file
   const { result, sleep } = await steps.around(() => workflow(...request, settings, steps.context()))

@@ -16,8 +16,8 @@ class Steps {
   #pauses = new Map()
   #isAsleep = false
   #fallAsleep
-  /** Why a result was not saved. Its work is done, so the run fails even if the code catches this. */
-  #unsaved
+  /** Why the run fails whatever the code catches, for example because the result of finished work was not saved. */
+  failure
   #hasReturned = false
   /** The keys that the code has read, and the number of steps that may have used that of the task. */
   #keysRead = new Set()
@@ -48,7 +48,7 @@ class Steps {
     } finally {
       this.#isAsleep = true
       await Promise.allSettled(this.#running)
-      if (this.#unsaved) throw this.#unsaved
+      if (this.failure) throw this.failure
     }
     // A step that nobody has awaited may need another try.
     const [pause] = this.#pauses
@@ -60,6 +60,16 @@ class Steps {
       this.#warn(`the step ${inspect(this.#givenUp)} has failed, and runs again after this sleep: ${advice}`)
     }
     return ending.sleep ? { sleep: this.#share(ending.sleep) } : ending
+  }
+
+  get areRunning() {
+    return this.#running.size > 0
+  }
+
+  /** Fails the run as soon as no step runs any more. */
+  abort(error) {
+    this.failure ??= error
+    this.#fallAsleep()
   }
 
   /** Lets all pauses share a sleep. One checkpoint lists the others, so that their tries count too. */
@@ -180,8 +190,7 @@ class Steps {
       const sizes = `${number(json.length)} bytes, at most ${number(this.bytesMax)} are allowed`
       throw new Refused(`the result of ${inspect(name)} has ${sizes}`, 'CHECKPOINT_REJECTED')
     } catch (error) {
-      this.#unsaved ??= error
-      this.#fallAsleep()
+      this.abort(error)
       throw error
     }
   }

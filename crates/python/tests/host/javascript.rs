@@ -225,6 +225,21 @@ async fn mistakes_of_a_file_name_their_line() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn process_that_ends_while_it_loads_gives_its_last_words() {
+    let workshop = node().await;
+    let code = file(
+        "a.js",
+        "console.error('no openssl.cnf'); process.reallyExit(13)",
+    );
+    let loaded = workshop.host.load(&workshop.environment, &code, 512).await;
+    let message = loaded.expect_err("it has ended").message;
+    assert!(
+        message.ends_with("It has printed: no openssl.cnf"),
+        "{message}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn typescript_keeps_its_lines_or_names_the_version_that_it_needs() {
     let workshop = node().await;
     let source = "interface Order {\n  total: number\n}\n\
@@ -321,6 +336,24 @@ async fn steps_have_their_own_keys_and_their_errors_are_not_lost() {
         };
         assert!(found.contains(text), "{body}: {found}");
     }
+}
+
+#[tokio::test]
+async fn running_step_is_saved_when_another_one_fails_before_it_is_awaited() {
+    let code = workflow(
+        "const charge = ctx.step('charge', () => new Promise((go) => setTimeout(go, 50)))
+         const mail = ctx.step('mail', () => Promise.reject(new Error('declined')))
+         await charge; await mail",
+    );
+    let (sender, saved) = std::sync::mpsc::channel();
+    let mut call = request(Value::Null);
+    call.durable.save = Some(std::sync::Arc::new(move |name, _| {
+        sender.send(name).expect("the test waits");
+        Box::pin(async { Ok(()) })
+    }));
+    let report = node().await.call(&code, call).await;
+    assert!(failure(&report).1.contains("declined"));
+    assert_eq!(saved.try_iter().collect::<Vec<_>>(), ["charge"]);
 }
 
 #[tokio::test]
