@@ -70,7 +70,7 @@ impl Runner {
             folder: options.folder.clone(),
             sandbox: options.sandbox.clone(),
             keep_free: options.keep_free,
-            checks_imports: false,
+            is_strict: false,
         });
         let environments = Environments::new(options);
         let about = try_languages(&host, &environments).await?;

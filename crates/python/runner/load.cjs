@@ -14,6 +14,8 @@ const ALLOWED = {
 }
 // The beginning of a function whose first parameter is `settings`, and of one without parameters.
 const TAKES_SETTINGS = /^(?:[^(=]*\(|async\b)?\s*_?settings\s*[,)=]/
+// The beginning of a function that would take the settings for the request, or the other way round.
+const IS_UNCLEAR = /^(?:[^(=]*\(|async\b)?\s*(?:\.\.\.|_?ctx\s*[,)=]|_?settings\s*,\s*_?request\b|(?!_?settings\b)\w+\s*,\s*_?ctx\b)/
 const TAKES_NOTHING = /^[^(=]*\(\s*\)/
 
 /** The file of a workflow. */
@@ -26,7 +28,7 @@ class File {
   }
 
   /** Writes the file into a folder in which imports find `modules`, and runs it. Throws whatever the file throws. */
-  async load(folder, modules) {
+  async load(folder, modules, isStrict) {
     const text = this.name.endsWith('.ts') ? this.withoutTypes() : this.source
     const isCommon = this.name.endsWith('.cjs') || (!this.name.endsWith('.mjs') && isCommonJs(text))
     this.path = path.join(folder, isCommon ? 'workflow.cjs' : 'workflow.mjs')
@@ -45,6 +47,10 @@ class File {
       throw new Refused(message, 'PYTHON_LOAD')
     }
     const head = Function.prototype.toString.call(this.workflow).replace(/\/\*[^]*?\*\/|\/\/.*/g, '')
+    if (isStrict && IS_UNCLEAR.test(head)) {
+      const message = 'the parameters must be `(request, settings, ctx)` or `(settings, ctx)`, also those of a wrapper'
+      throw new Refused(message, 'PYTHON_LOAD')
+    }
     // The text of a bound function shows no parameters.
     this.takesRequest = !TAKES_SETTINGS.test(head) && !(TAKES_NOTHING.test(head) && this.workflow.length === 0)
   }

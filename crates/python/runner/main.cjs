@@ -14,7 +14,7 @@ let steps
 async function main() {
   const [modules, enforced] = process.argv.slice(2)
   const code = enter()
-  const [{ file: name, limits }, source] = receive()
+  const [{ file: name, limits, is_strict: isStrict }, source] = receive()
   const file = new File(name, source.toString())
   let failure = 'PYTHON_LOAD'
   const fail = (error) => finish({ error: file.failureOf(error, failure, limits, enforced.startsWith('files')) })
@@ -32,7 +32,7 @@ async function main() {
     fail(new Refused(`the code has called process.exit(${status})`, kind))
   })
   try {
-    await file.load(code, modules)
+    await file.load(code, modules, isStrict)
     // Where the kernel cannot limit signals, the sandbox refuses all of them.
     const sandbox = enforced === 'files' ? 'files, signals' : enforced
     send({ error: null, takes_request: file.takesRequest, version: process.versions.node, sandbox })

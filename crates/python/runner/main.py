@@ -124,8 +124,9 @@ def serve_workflow(connection, folder, sandbox, readable):
     limit(resource.RLIMIT_DATA, memory, memory + REPORT_BYTES)
     try:
         workflow = Workflow(bytes(source), file)
-        if head["checks_imports"]:
+        if head["is_strict"]:
             check_imports(bytes(source), file)
+            workflow.check_parameters()
         loaded = {
             "error": None,
             "takes_request": workflow.takes_request,

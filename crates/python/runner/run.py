@@ -12,6 +12,8 @@ from importlib.util import find_spec
 
 # The name of the user's module. A name such as `json`, from a file `json.py`, could hide an installed package.
 MODULE = "__workflow__"
+# What a workflow can take.
+VALUES = {"ctx", "request", "settings"}
 # `except*` is a node of its own, since Python 3.11.
 TRY = (ast.Try, getattr(ast, "TryStar", ast.Try))
 # What the sandbox allows instead. Its errors do not say this.
@@ -39,11 +41,18 @@ class Workflow:
         self.function = getattr(module, "workflow", None)
         if not callable(self.function):
             raise Refused("has no function `workflow(_request, settings)` or `workflow(settings)`", "PYTHON_LOAD")
-        self.parameters = parameters_of(self.function)
+        self.names = names_of(self.function)
+        self.parameters = parameters_of(self.names)
         self.takes_request = "request" in self.parameters
         if inspect.iscoroutinefunction(self.function):
             # Otherwise each run would import it again.
             import asyncio  # noqa: F401
+
+    def check_parameters(self):
+        """Refuses a workflow that may take the settings, with their secrets, for the request."""
+        if self.parameters[0] == "settings" and self.names[0] != "settings":
+            message = f"the parameter `{self.names[0]}` of `workflow` is unclear: name it `request` or `settings`"
+            raise Refused(message, "PYTHON_LOAD")
 
     def call(self, request, settings, steps):
         """Calls the workflow. As in any Python program, its end is also that of the threads that it has started."""
@@ -77,28 +86,32 @@ class Workflow:
         return asyncio.run(finish())
 
 
-def parameters_of(function):
-    """Returns what the workflow is called with: a list of `ctx`, `request` and `settings`."""
+def names_of(function):
+    """Returns the names of the parameters that get a value. Returns none if the function cannot be called with values alone."""
     try:
         parameters = inspect.signature(function).parameters.values()
     except (TypeError, ValueError):
         return ["request", "settings"]
+    if any(p.kind is p.KEYWORD_ONLY and p.default is p.empty for p in parameters):
+        return []
     positional = [p for p in parameters if p.kind in (p.POSITIONAL_ONLY, p.POSITIONAL_OR_KEYWORD)]
-    required = [p for p in positional if p.default is p.empty]
+    names = [p.name[1:] if p.name in ("_request", "_settings") else p.name for p in positional]
+    count = sum(p.default is p.empty for p in positional)
+    while count < len(names) and names[count] in VALUES:
+        count += 1
+    names = names[: count or None]
     is_open = any(p.kind is p.VAR_POSITIONAL for p in parameters)
-    is_bound = any(p.kind is p.KEYWORD_ONLY and p.default is p.empty for p in parameters)
-    names = [p.name for p in required or positional]
-    # The number of parameters alone would give secrets to `workflow(request)`, or a caller's data to `workflow(ctx, _settings)`.
-    plain = [p.name[1:] if p.name in ("_request", "_settings") else p.name for p in positional]
-    for known in (["ctx", "request", "settings"], ["ctx", "settings"], ["request", "settings"], ["request"]):
-        if plain[: len(known)] == known and len(required) <= len(known) and not is_bound:
-            return known
-    if names[:1] == ["ctx"] and len(names) <= 3 and not is_bound:
-        return ["ctx", "request", "settings"][: len(names)]
-    if is_bound or len(names) > 2 or not names and not is_open:
+    return ["request", "settings"] if is_open and len(names) < 2 and VALUES.isdisjoint(names) else names
+
+
+def parameters_of(names):
+    """Returns what the workflow is called with: a list of `ctx`, `request` and `settings`. A known name gets its value."""
+    others = sum(name not in VALUES for name in names)
+    left = ["settings"] if len(names) == 1 else [value for value in ("request", "settings") if value not in names]
+    if not names or others > len(left):
         message = "`workflow` must have the parameters `_request, settings` or only `settings`, perhaps after `ctx`"
         raise Refused(message, "PYTHON_LOAD")
-    return ["request", "settings"] if len(names) == 2 or is_open else ["settings"]
+    return [name if name in VALUES else left.pop(0) for name in names]
 
 
 def check_imports(source, file):

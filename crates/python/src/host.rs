@@ -49,9 +49,9 @@ pub struct HostOptions {
     pub sandbox: Sandbox,
     /// Free space on the disk that others need.
     pub keep_free: u64,
-    /// Refuses files with functions that import a missing module. For authors: a node must not refuse a file that has
-    /// worked, because it may never call such a function.
-    pub checks_imports: bool,
+    /// Refuses files with functions that import a missing module, and workflows whose parameters are unclear. For authors: a
+    /// node must not refuse a file that has worked.
+    pub is_strict: bool,
 }
 
 /// A version of a file with a function `workflow`.

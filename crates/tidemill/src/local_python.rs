@@ -54,7 +54,7 @@ impl LocalPython {
                 folder,
                 sandbox,
                 keep_free: 0,
-                checks_imports: true,
+                is_strict: true,
             }),
         })
     }

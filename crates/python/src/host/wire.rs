@@ -19,7 +19,7 @@ use crate::process::Frame;
 pub(super) struct Load<'a> {
     pub(super) file: &'a str,
     pub(super) memory_mib: u64,
-    pub(super) checks_imports: bool,
+    pub(super) is_strict: bool,
     pub(super) limits: Limits,
 }
 

@@ -268,7 +268,7 @@ impl Workflows {
         let head = Load {
             file,
             memory_mib,
-            checks_imports: self.options.checks_imports,
+            is_strict: self.options.is_strict,
             limits: LIMITS,
         };
         let source = [code.source.as_bytes()];
@@ -475,7 +475,7 @@ mod tests {
                 is_optional: true,
             },
             keep_free: 0,
-            checks_imports: false,
+            is_strict: false,
         });
         let files = sandbox::system_files();
         let key = |number: usize| ("environment".to_owned(), number.to_string(), 512);

@@ -326,6 +326,21 @@ async fn signature_tells_how_a_workflow_is_called() {
             json!({}),
         ),
         (
+            "def workflow(settings, ctx): return settings",
+            Kind::Pull,
+            json!({}),
+        ),
+        (
+            "def workflow(ctx, settings, _request): return [_request, settings]",
+            Kind::Catch,
+            json!([{"a": 1}, {}]),
+        ),
+        (
+            "def workflow(order, settings=None): return order",
+            Kind::Catch,
+            json!({"a": 1}),
+        ),
+        (
             "def workflow(*arguments): return len(arguments)",
             Kind::Catch,
             json!(2),
@@ -344,6 +359,17 @@ async fn signature_tells_how_a_workflow_is_called() {
         assert_eq!(loaded.sandbox, "none: it is switched off");
         let report = workshop.run(&code, json!({"a": 1})).await;
         assert_eq!(data(&report), expected, "{function}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_authors_are_told_that_a_parameter_is_unclear() {
+    for is_strict in [true, false] {
+        let workshop = Workshop::with_checks(is_strict);
+        let code = code("def workflow(event): return event");
+        let loaded = workshop.host.load(&workshop.environment, &code, 512).await;
+        let is_told = loaded.is_err_and(|failure| failure.message.contains("`event`"));
+        assert_eq!(is_told, is_strict);
     }
 }
 

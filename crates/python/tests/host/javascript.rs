@@ -24,7 +24,7 @@ async fn node() -> Workshop {
             folder: folder.path().to_owned(),
             sandbox,
             keep_free: 0,
-            checks_imports: false,
+            is_strict: true,
         }),
         environment: environment.expect("Node.js 20 or later"),
         _folder: folder,
@@ -212,6 +212,16 @@ async fn mistakes_of_a_file_name_their_line() {
             "a.js:2: SyntaxError: The requested module",
         ),
         ("a.js", "export const a = 1", "a.js: exports no function"),
+        (
+            "a.js",
+            "export default (ctx, request) => 1",
+            "a.js: the parameters must be",
+        ),
+        (
+            "a.js",
+            "export default (...all) => 1",
+            "a.js: the parameters must be",
+        ),
     ] {
         let code = file(name, source);
         let loaded = workshop.host.load(&workshop.environment, &code, 512).await;

@@ -41,13 +41,13 @@ impl Workshop {
         Self::with(false, env!("CARGO_BIN_EXE_python-launcher"), 0)
     }
 
-    /// With `checks_imports`, the host checks files as on the machine of their author.
-    fn with_checks(checks_imports: bool) -> Self {
-        Self::with(checks_imports, env!("CARGO_BIN_EXE_python-unconfined"), 0)
+    /// With `is_strict`, the host checks files as on the machine of their author.
+    fn with_checks(is_strict: bool) -> Self {
+        Self::with(is_strict, env!("CARGO_BIN_EXE_python-unconfined"), 0)
     }
 
     /// `keep_free` is the free space on the disk that others need.
-    fn with(checks_imports: bool, launcher: &str, keep_free: u64) -> Self {
+    fn with(is_strict: bool, launcher: &str, keep_free: u64) -> Self {
         // `python3` may be a script that chooses an interpreter with variables that workflows do not get.
         static PYTHON: LazyLock<[PathBuf; 2]> = LazyLock::new(|| {
             let mut python = Command::new("python3");
@@ -73,7 +73,7 @@ impl Workshop {
                     is_optional: launcher.ends_with("unconfined"),
                 },
                 keep_free,
-                checks_imports,
+                is_strict,
             }),
             environment: Environment {
                 id: "test".into(),
