@@ -4,6 +4,7 @@
 
 mod guard;
 mod login;
+mod session;
 
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -15,7 +16,7 @@ use russh_sftp::{
 use tidemill_connector::{Endpoint, Fault, Verdict};
 use tidemill_types::{Timestamp, limits::FILE_PART_BYTES_MAX};
 
-use self::{guard::Guard, login::Ssh};
+use self::{login::Ssh, session::Session};
 use crate::{
     faults,
     path::{FilePath, join},
@@ -33,7 +34,7 @@ const TYPE: u32 = 0o170_000;
 const REGULAR: u32 = 0o100_000;
 
 pub struct Sftp {
-    session: RawSftpSession,
+    session: Session,
     ssh: Ssh,
     base: String,
     can_sync: bool,
@@ -50,10 +51,9 @@ impl Sftp {
             _ => format!("/{path}"),
         };
         let ssh = Ssh::connect(endpoint).await?;
-        let session = RawSftpSession::new(Guard::new(ssh.open_sftp().await?));
-        // The default of 10 s is too short for the last of many blocks on a slow line.
-        session.set_timeout(300);
-        let extensions = session.init().await.map_err(faults::lost)?.extensions;
+        let session = Session::new(ssh.open_sftp().await?);
+        let version = session.ask(RawSftpSession::init).await;
+        let extensions = version.map_err(faults::lost)?.extensions;
         Ok(Self {
             session,
             ssh,
@@ -68,7 +68,8 @@ impl Sftp {
     }
 
     pub async fn test(&self) -> Result<String, Fault> {
-        found("", self.session.stat(&self.base).await)?.ok_or_else(|| faults::no_folder(""))?;
+        found("", self.session.ask(|raw| raw.stat(&self.base)).await)?
+            .ok_or_else(|| faults::no_folder(""))?;
         Ok(format!(
             "logged in by SFTP, and the folder {} exists",
             self.base
@@ -76,11 +77,14 @@ impl Sftp {
     }
 
     pub async fn list(&self, folder: &str, mut listing: Listing) -> Result<Listing, Fault> {
-        let opened = found(folder, self.session.opendir(self.full(folder)).await)?;
+        let opened = found(
+            folder,
+            self.session.ask(|raw| raw.opendir(self.full(folder))).await,
+        )?;
         let handle = &opened.ok_or_else(|| faults::no_folder(folder))?.handle;
         let reading = async move {
             loop {
-                let files = match self.session.readdir(handle).await {
+                let files = match self.session.ask(|raw| raw.readdir(handle)).await {
                     Err(error) if has_status(&error, StatusCode::Eof) => return Ok(listing),
                     other => other.map_err(|error| fault(folder, &error))?.files,
                 };
@@ -100,7 +104,10 @@ impl Sftp {
     }
 
     pub async fn state(&self, path: &FilePath) -> Result<Option<State>, Fault> {
-        match found(path, self.session.lstat(self.full(path)).await)? {
+        match found(
+            path,
+            self.session.ask(|raw| raw.lstat(self.full(path))).await,
+        )? {
             Some(found) if is_regular(&found.attrs) => state(&found.attrs).map(Some),
             Some(_) => Err(faults::not_regular(path)),
             None => Ok(None),
@@ -120,7 +127,7 @@ impl Sftp {
         let length = before.available(offset, length);
         let opened = self
             .session
-            .open(self.full(path), OpenFlags::READ, FileAttributes::empty());
+            .ask(|raw| raw.open(self.full(path), OpenFlags::READ, FileAttributes::empty()));
         let handle = &opened.await.map_err(|error| fault(path, &error))?.handle;
         let reading = async {
             let mut blocks = stream::iter((0..length).step_by(BLOCK_BYTES))
@@ -139,7 +146,10 @@ impl Sftp {
             }
             // Servers that generate or decrypt their files may report too small a size.
             if offset + length as u64 >= before.size
-                && let Ok(more) = self.session.read(handle, before.size, 1).await
+                && let Ok(more) = self
+                    .session
+                    .ask(|raw| raw.read(handle, before.size, 1))
+                    .await
                 && !more.data.is_empty()
             {
                 return Err(faults::longer(path));
@@ -178,7 +188,11 @@ impl Sftp {
     }
 
     pub async fn delete(&self, path: &FilePath) -> Result<(), Fault> {
-        found(path, self.session.remove(self.full(path)).await).map(drop)
+        found(
+            path,
+            self.session.ask(|raw| raw.remove(self.full(path))).await,
+        )
+        .map(drop)
     }
 
     fn full(&self, path: &str) -> String {
@@ -192,7 +206,7 @@ impl Sftp {
         handle: &str,
         result: Result<T, Fault>,
     ) -> Result<T, Fault> {
-        let closed = self.session.close(handle).await;
+        let closed = self.session.ask(|raw| raw.close(handle)).await;
         result.and_then(|value| closed.map(|_| value).map_err(|error| fault(path, &error)))
     }
 
@@ -209,7 +223,7 @@ impl Sftp {
             let rest = length - block.len();
             match self
                 .session
-                .read(handle, offset + block.len() as u64, rest as u32)
+                .ask(|raw| raw.read(handle, offset + block.len() as u64, rest as u32))
                 .await
             {
                 Ok(read) if (1..=rest).contains(&read.data.len()) => {
@@ -226,7 +240,13 @@ impl Sftp {
 
     /// Creates a folder below the base, and those above it.
     async fn create_folder(&self, folder: &str) -> Result<(), Fault> {
-        if folder.is_empty() || self.session.stat(self.full(folder)).await.is_ok() {
+        if folder.is_empty()
+            || self
+                .session
+                .ask(|raw| raw.stat(self.full(folder)))
+                .await
+                .is_ok()
+        {
             return Ok(());
         }
         for end in folder
@@ -237,7 +257,7 @@ impl Sftp {
             // An existing folder has no status of its own. If a folder is still missing, the next request fails.
             let _ = self
                 .session
-                .mkdir(self.full(&folder[..end]), FileAttributes::empty())
+                .ask(|raw| raw.mkdir(self.full(&folder[..end]), FileAttributes::empty()))
                 .await;
         }
         Ok(())
@@ -253,7 +273,7 @@ impl Sftp {
         let flags = OpenFlags::WRITE | OpenFlags::CREATE | OpenFlags::EXCLUDE;
         let opened = self
             .session
-            .open(self.full(temporary), flags, FileAttributes::empty());
+            .ask(|raw| raw.open(self.full(temporary), flags, FileAttributes::empty()));
         let Some(opened) = found(path, opened.await)? else {
             let message = format!(
                 "the folder of {:?} does not exist, and cannot be created",
@@ -268,13 +288,17 @@ impl Sftp {
                 let mut blocks = stream::iter((0..part.len()).step_by(BLOCK_BYTES))
                     .map(|at| {
                         let block = part[at..part.len().min(at + BLOCK_BYTES)].to_vec();
-                        self.session.write(handle, offset + at as u64, block)
+                        self.session
+                            .ask(move |raw| raw.write(handle, offset + at as u64, block))
                     })
                     .buffered(BLOCKS_IN_FLIGHT);
                 while blocks.try_next().await.map_err(failed)?.is_some() {}
             }
             if self.can_sync {
-                self.session.fsync(handle).await.map_err(failed)?;
+                self.session
+                    .ask(|raw| raw.fsync(handle))
+                    .await
+                    .map_err(failed)?;
             }
             Ok(())
         };
@@ -304,7 +328,10 @@ impl Sftp {
 
     /// Replaces a file with plain renames. The old file is deleted last, because the server may refuse a rename.
     async fn replace(&self, temporary: &FilePath, target: &Target<'_>) -> Result<(), Fault> {
-        let rename = |from: &str, to: &str| self.session.rename(self.full(from), self.full(to));
+        let rename = |from: &str, to: &str| {
+            let (from, to) = (self.full(from), self.full(to));
+            self.session.ask(move |raw| raw.rename(from, to))
+        };
         // With another key, the next attempt does not delete the old file as a leftover.
         let aside = target.path.temporary(&format!("{} old", target.key));
         found(target.path, rename(target.path, &aside).await)?;
@@ -324,11 +351,19 @@ impl Sftp {
     async fn try_rename(&self, from: &FilePath, target: &Target<'_>) -> Result<(), Error> {
         let (oldpath, newpath) = (self.full(from), self.full(target.path));
         if !(target.overwrite && self.can_replace) {
-            return self.session.rename(oldpath, newpath).await.map(drop);
+            return self
+                .session
+                .ask(|raw| raw.rename(oldpath, newpath))
+                .await
+                .map(drop);
         }
         // Both extensions have the same fields.
         let paths = HardlinkExtension { oldpath, newpath }.try_into()?;
-        match self.session.extended(POSIX_RENAME, paths).await? {
+        match self
+            .session
+            .ask(|raw| raw.extended(POSIX_RENAME, paths))
+            .await?
+        {
             Packet::Status(status) if status.status_code == StatusCode::Ok => Ok(()),
             Packet::Status(status) => Err(Error::Status(status)),
             _ => Err(Error::UnexpectedPacket),

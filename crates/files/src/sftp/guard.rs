@@ -9,6 +9,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
+use futures::channel::oneshot;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 // Types of packets. The first two have a version in place of an id.
@@ -22,6 +23,7 @@ pub struct Guard<S> {
     stream: S,
     sent: Packets,
     received: Packets,
+    alive: oneshot::Sender<()>,
 }
 
 /// Follows the packets of one direction.
@@ -37,11 +39,23 @@ struct Packets {
 }
 
 impl<S> Guard<S> {
-    pub fn new(stream: S) -> Self {
-        Self {
+    /// Also returns a channel that closes when this is dropped. Writes fail once that channel is dropped.
+    pub fn new(stream: S) -> (Self, oneshot::Receiver<()>) {
+        let (alive, ended) = oneshot::channel();
+        let guard = Self {
             stream,
             sent: Packets::default(),
             received: Packets::default(),
+            alive,
+        };
+        (guard, ended)
+    }
+
+    /// The library would wait for ever for a server that accepts no more bytes, even after its socket is closed.
+    fn check_session(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        match self.alive.poll_canceled(context) {
+            Poll::Ready(()) => Err(io::ErrorKind::BrokenPipe.into()),
+            Poll::Pending => Ok(()),
         }
     }
 }
@@ -101,6 +115,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Guard<S> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.check_session(context)?;
         let written = ready!(Pin::new(&mut self.stream).poll_write(context, bytes))?;
         Poll::Ready(self.sent.pass(&bytes[..written]).map(|()| written))
     }
@@ -110,6 +125,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Guard<S> {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.check_session(context)?;
         Pin::new(&mut self.stream).poll_shutdown(context)
     }
 }
@@ -133,7 +149,7 @@ mod tests {
     async fn accepts(requests: &[u8], answers: &[u8]) -> bool {
         let mut verdicts = Vec::new();
         for chunk_bytes in [1, 7, 1_000] {
-            let mut guard = Guard::new(tokio::io::join(answers, tokio::io::sink()));
+            let (mut guard, _session) = Guard::new(tokio::io::join(answers, tokio::io::sink()));
             guard.write_all(requests).await.unwrap();
             let mut chunk = vec![0; chunk_bytes];
             verdicts.push(loop {
