@@ -21,6 +21,8 @@ use crate::faults;
 
 /// Maximum number of tags in an answer that the library parses on an async thread. A page of 1,000 files has under 100,000.
 const TAGS_MAX: usize = 200_000;
+/// The library's time grows with the square of the attributes. Honest stores send a few hundred bytes of them.
+const ATTRIBUTE_BYTES_MAX: usize = 64 * 1024;
 
 #[derive(Clone)]
 pub struct Transport {
@@ -62,8 +64,12 @@ impl Transport {
             }
             if is_listing {
                 let listing = odd_keys::encode(&String::from_utf8_lossy(answer.body()));
+                check_attributes(&listing)?;
                 check_listing(&listing)?;
                 return Ok(answer.map(|_| listing.into()));
+            }
+            if is_parsed {
+                check_attributes(&String::from_utf8_lossy(answer.body()))?;
             }
             return Ok(answer.map(Into::into));
         }
@@ -96,6 +102,27 @@ impl Transport {
         let fault = fault.with_details(json!({"status": status, "code": code}));
         Err(fault.into())
     }
+}
+
+fn check_attributes(xml: &str) -> Result<(), Fault> {
+    use quick_xml::events::Event;
+    let (mut reader, mut bytes) = (quick_xml::Reader::from_str(xml), 0);
+    let bytes = loop {
+        match reader.read_event() {
+            Ok(Event::Start(tag) | Event::Empty(tag)) => bytes += tag.attributes_raw().len(),
+            Ok(Event::Eof) => break bytes,
+            Ok(_) => {}
+            // The library's parser has another version, and might read on.
+            Err(_) => break xml.len(),
+        }
+    };
+    if bytes > ATTRIBUTE_BYTES_MAX {
+        let reason = format!(
+            "its answer is no XML, or has more than {ATTRIBUTE_BYTES_MAX} bytes of attributes"
+        );
+        return Err(faults::store(Verdict::Failed, reason));
+    }
+    Ok(())
 }
 
 impl HttpConnector for Transport {

@@ -399,3 +399,16 @@ async fn odd_keys_do_not_stop_a_listing_of_azure() {
     .await;
     assert_eq!(connect(URLS[1], port).await.names("").await, ["a\t&b"]);
 }
+
+#[tokio::test]
+async fn list_with_too_many_attributes_is_not_parsed() {
+    let element = format!("<u b='>'{}><v></v></u>", " xmlns:a=''".repeat(200));
+    let body = format!(
+        "<ListBucketResult>{}</ListBucketResult>",
+        element.repeat(40)
+    );
+    let (port, _) = serve(move |_| format!("200 OK\r\n\r\n{body}")).await;
+    let rig = connect(URLS[0], port).await;
+    let fault = rig.run("list", json!({})).await.unwrap_err();
+    assert!(fault.message.contains("bytes of attributes"), "{fault:?}");
+}
