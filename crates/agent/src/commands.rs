@@ -117,7 +117,7 @@ impl Command {
         // People start the agent in a terminal, and close that later. If this fails, that ends the agent as usual.
         #[cfg(unix)]
         let _ = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup());
-        let filter = tracing_subscriber::EnvFilter::new("warn,tidemill_agent=info");
+        let filter = tracing_subscriber::EnvFilter::new("warn,russh=off,tidemill_agent=info");
         let log = tracing_subscriber::fmt()
             .with_env_filter(filter)
             .with_writer(std::io::stderr);

@@ -34,7 +34,8 @@ const TRACE_STATE_BYTES_MAX: usize = 512;
 /// # Errors
 /// The log level or the address of the trace collector is invalid.
 pub fn init(config: &Config) -> anyhow::Result<Telemetry> {
-    let filter = EnvFilter::try_new(with_quiet_raft(&config.log_level)).context("log.level")?;
+    let filter =
+        EnvFilter::try_new(with_quiet_libraries(&config.log_level)).context("log.level")?;
     // Logs go to standard error, because callers read the results on standard output.
     let text = tracing_subscriber::fmt::layer()
         .with_writer(lines::writer())
@@ -67,15 +68,17 @@ pub fn init(config: &Config) -> anyhow::Result<Telemetry> {
     Ok(Telemetry { traces })
 }
 
-/// Limits the log lines of openraft to errors, unless `level` names openraft. While a peer is away, openraft logs
-/// hundreds of lines a second at `info` and `warn`, which are meant for its own developers.
-fn with_quiet_raft(level: &str) -> String {
-    if level.contains("openraft") {
-        level.to_owned()
-    } else {
+/// Limits the log lines of libraries, unless `level` names them.
+fn with_quiet_libraries(level: &str) -> String {
+    let quiet = [
+        // While a peer is away, it logs hundreds of lines a second at `info` and `warn`, which are meant for its own developers.
         // `openraft::raft` logs an error for each call that comes while a partition stops.
-        format!("openraft=error,openraft::raft=off,{level}")
-    }
+        ("openraft", "openraft=error,openraft::raft=off,"),
+        // It logs texts that an SSH server chooses, without a limit.
+        ("russh", "russh=off,"),
+    ];
+    let unnamed = quiet.into_iter().filter(|(name, _)| !level.contains(name));
+    unnamed.map(|(_, filter)| filter).chain([level]).collect()
 }
 
 fn provider(endpoint: &str, config: &Config) -> anyhow::Result<SdkTracerProvider> {
@@ -232,6 +235,15 @@ mod tests {
         metadata.insert("traceparent", parent.parse().expect("ASCII"));
         metadata.insert("tracestate", state.parse().expect("ASCII"));
         request
+    }
+
+    #[test]
+    fn ssh_server_cannot_write_to_the_log() {
+        let filter = EnvFilter::new(with_quiet_libraries("info"));
+        tracing::subscriber::with_default(tracing_subscriber::registry().with(filter), || {
+            assert!(!tracing::enabled!(target: "russh::client::encrypted", tracing::Level::WARN));
+            assert!(tracing::enabled!(target: "tidemill", tracing::Level::INFO));
+        });
     }
 
     #[test]
