@@ -114,10 +114,15 @@ async fn commit(
 /// Gives another code to a rejection that precedes the step's statements. `SQL_REJECTED` must prove that the table was read, and
 /// so that no earlier attempt has committed.
 fn before_statements(fault: Fault) -> Fault {
-    if fault.code != fault::REJECTED || is_read_only(&fault) {
+    if !is_lasting_rejection(&fault) {
         return fault;
     }
     Fault::connection(fault.message).with_details(fault.details)
+}
+
+/// Returns whether the server has rejected a statement for a reason that a switchover does not end.
+fn is_lasting_rejection(fault: &Fault) -> bool {
+    fault.code == fault::REJECTED && !is_read_only(fault)
 }
 
 /// Returns whether this answer to COMMIT proves a rollback: a conflict, or an error of a deferred check.
@@ -252,7 +257,7 @@ impl<'a> Table<'a> {
     }
 
     fn unusable(&self, fault: Fault) -> Fault {
-        if fault.code != fault::REJECTED || is_read_only(&fault) {
+        if !is_lasting_rejection(&fault) {
             return fault;
         }
         let message = format!(
