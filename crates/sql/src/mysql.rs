@@ -137,6 +137,8 @@ impl MySql {
                     (if is_change { returned } else { 0 }, warnings)
                 }
             };
+            // A server that answers without reading would let the requests pile up.
+            self.wire.flush().await?;
             self.wire.is_idle = true;
             if warnings > 0
                 && statement

@@ -116,6 +116,8 @@ impl Postgres {
             // A statement may need a table that an earlier one creates, so those run before it is described.
             if self.wire.output.len() > BATCH_BYTES || !self.described.contains_key(sql) {
                 count = count.saturating_add(self.finish(&std::mem::take(&mut sent), rows).await?);
+                // A server that answers without reading would let the requests pile up.
+                self.wire.flush().await?;
                 parsed = "";
             }
             let description = self.describe(sql).await?;

@@ -220,3 +220,27 @@ async fn hostile_server_cannot_cause_endless_work_in_the_login() {
         );
     }
 }
+
+#[tokio::test]
+async fn server_that_does_not_read_cannot_pile_up_requests() {
+    let greeting = packet(&[b"\x0a8.0.0\0".as_slice(), &[1; 44]].concat());
+    let mysql = [greeting, packet(&[0; 12]).repeat(100)].concat();
+    // The answers to the login, BEGIN, the description and the statements.
+    let ready = b"Z\0\0\0\x05I".as_slice();
+    let done = [b"C\0\0\0\x04", ready].concat().repeat(100);
+    let postgres = [ready, ready, b"t\0\0\0\x0a\0\x01\0\0\0\x19", ready, &done].concat();
+    for (scheme, bytes) in [("mysql", mysql), ("postgres", postgres)] {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("{scheme}://{}/shop", listener.local_addr().unwrap());
+        tokio::spawn(async move {
+            let (mut socket, _) = listener.accept().await.unwrap();
+            socket.write_all(&bytes).await.unwrap();
+            std::future::pending::<()>().await;
+        });
+        let fields = json!({"sql": "INSERT INTO t VALUES (:a)", "parameters": {"a": "a".repeat(2 << 20)}, "rows": vec![json!({}); 40]});
+        let mut call = call(&endpoint(&url, None).await, "execute", fields);
+        call.timeout = Duration::from_secs(2);
+        let fault = Sql::default().run(&call).await.unwrap_err();
+        assert_eq!(fault.code, "SQL_TIMEOUT", "{scheme}");
+    }
+}
