@@ -225,6 +225,10 @@ class Step {
     if (!value || typeof value.unref === "function" || value instanceof EventEmitter) return;
     // Unlike the prototype, this also finds the objects of JSONata, of `vm` and of classes.
     const kind = Object.prototype.toString.call(value).slice(8, -1);
+    // As from `Promise.allSettled`: a record is missing, and the error of an HTTP client contains its tokens.
+    const isFailure = (item) => item?.status === "rejected" && item.reason instanceof Error;
+    const failure = kind === "Array" && value.flat().find(isFailure);
+    if (failure) return this.fail(failure.reason);
     if (kind === "Array" && isListOfEmits(value)) return;
     // A function that emits its messages often ends with a call of a library, which returns an object of its own.
     const isInstance = kind === "Object" && Object.getPrototypeOf(Object.getPrototypeOf(value) ?? value) !== null;

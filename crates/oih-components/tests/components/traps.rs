@@ -328,8 +328,16 @@ async fn message_keeps_its_data_or_the_log_names_the_dropped_key() {
 
 #[tokio::test]
 async fn returned_error_fails_the_step() {
-    let body = "return new Error('no');";
-    assert_eq!(once(body, json!({})).await["error"]["message"], "no");
+    for body in [
+        "return new Error('no');",
+        "return Promise.allSettled([this.emit('data', {data: 1}), Promise.reject(new Error('no'))]);",
+    ] {
+        assert_eq!(
+            once(body, json!({})).await["error"]["message"],
+            "no",
+            "{body}"
+        );
+    }
 }
 
 #[tokio::test]
