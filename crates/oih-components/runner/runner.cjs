@@ -301,7 +301,7 @@ class Step {
 
   /** Sends the step's own message to the steps that a logic gateway has chosen. */
   route({ command, parameters }) {
-    const message = { data: "null", metadata: "", headers: {}, ...this.request.input[0] };
+    const message = { data: "null", metadata: "", headers: {}, ...this.request.input[0], is_own: true };
     if (command === "void") return { ...message, targets: [] };
     if (command !== "run-next-steps") return message;
     // The hub also writes `flow:step`.

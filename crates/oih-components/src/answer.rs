@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use serde::Deserialize;
-use tidemill_sdk::{Outcome, TaskError, api::Message};
+use tidemill_sdk::{Outcome, TaskContext, TaskError, api::Message};
 use tidemill_types::limits::NODE_STATE_BYTES_MAX;
 
 /// The first pause of a step that asks to run again. It doubles up to the maximum, as in the hub.
@@ -32,6 +32,9 @@ struct Emitted {
     headers: BTreeMap<String, String>,
     /// `None` means all next steps.
     targets: Option<Vec<String>>,
+    /// Whether this is the step's own message, whose attachments the runner does not get.
+    #[serde(default)]
+    is_own: bool,
 }
 
 #[derive(Deserialize)]
@@ -51,8 +54,8 @@ impl Answer {
         })
     }
 
-    /// Returns the result, and adds notes to the log. `rebounds` is how often the step has run again already.
-    pub(crate) fn result(self, rebounds: u32, log: &mut String) -> Result<Outcome, TaskError> {
+    /// Returns the result, and adds notes to the log.
+    pub(crate) fn result(self, task: &TaskContext, log: &mut String) -> Result<Outcome, TaskError> {
         if let Some(Error {
             code,
             message,
@@ -66,7 +69,7 @@ impl Answer {
         }
         if let Some(reason) = self.rebound {
             let pause = REBOUND_FIRST
-                .saturating_mul(2_u32.saturating_pow(rebounds))
+                .saturating_mul(2_u32.saturating_pow(task.rebounds()))
                 .min(REBOUND_MAX);
             log.push_str(&format!(
                 "Tidemill: the step runs again after {pause:?}: {reason}\n"
@@ -77,9 +80,11 @@ impl Answer {
             log.push_str("Tidemill: the function has printed ERROR and emitted nothing; it may have hidden a failure\n");
         }
         let mut outcome = Outcome::none();
+        // Only one message gets them, whatever the component claims.
+        let mut own = Some(task.message());
         for emitted in self.messages {
             let has_metadata = emitted.metadata != "{}";
-            let message = Message {
+            let mut message = Message {
                 data: emitted.data.into(),
                 metadata: if has_metadata {
                     emitted.metadata.into()
@@ -89,6 +94,9 @@ impl Answer {
                 headers: emitted.headers.into_iter().collect(),
                 ..Message::default()
             };
+            if let Some(own) = own.take_if(|_| emitted.is_own) {
+                message.attachments = own.attachments;
+            }
             outcome = match emitted.targets {
                 Some(targets) => outcome.and_message_to(targets, message),
                 None => outcome.and_message(message),

@@ -296,7 +296,7 @@ fn conclude(
 ) -> (Result<Outcome, TaskError>, bool) {
     let answer = answer.and_then(|bytes| Answer::parse(&bytes));
     let is_last = answer.as_ref().map_or(true, |answer| answer.is_last);
-    let result = answer.and_then(|answer| answer.result(task.rebounds(), &mut log));
+    let result = answer.and_then(|answer| answer.result(task, &mut log));
     if log.is_empty() && result.is_ok() {
         return (result, is_last);
     }

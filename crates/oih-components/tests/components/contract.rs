@@ -158,3 +158,19 @@ fn component_has_the_name_of_its_folder_or_link_unless_that_is_taken() {
             .contains("rename")
     );
 }
+
+#[tokio::test]
+async fn gateway_keeps_the_attachments_of_its_message() {
+    let site = Site::new(&[("f", "return {command: 'run-next'};")]);
+    let mut message = tidemill_sdk::api::Message::from_json(&json!(1));
+    message.attachments.insert("payload".into(), "file".into());
+    let task = Task {
+        input: vec![message.clone()],
+        ..task("a", "f", "flow")
+    };
+    let completion = complete(site.host().await, task).await;
+    let Some(Outcome::Success(success)) = &completion.outcome else {
+        panic!("{completion:?}");
+    };
+    assert_eq!(success.messages[0].message.as_ref(), Some(&message));
+}
