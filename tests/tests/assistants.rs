@@ -8,6 +8,15 @@ const OTHERS: &str = "
 ---
 {name: payroll, graph: {nodes: [{id: a, componentId: log, function: write}]}}
 ---
+name: early
+description: Replies
+trigger: {tool: true}
+graph:
+  nodes:
+    - {id: a, componentId: respond, function: reply, fields: {status: 409, body: 7}}
+    - {id: b, componentId: wait, function: delay, fields: {duration: 1h}}
+  edges: [{source: a, target: b}]
+---
 {name: slow, description: Waits, trigger: {tool: true}, graph: {nodes: [{id: a, componentId: wait, function: delay, fields: {duration: 1h}}]}}
 ";
 
@@ -68,7 +77,7 @@ async fn assistant_reaches_only_the_flows_that_are_tools() -> Result<()> {
         .filter_map(|tool| tool["name"].as_str())
         .collect();
     names.sort_unstable();
-    assert_eq!(names, ["gross-price", "slow", "tidemill_result"]);
+    assert_eq!(names, ["early", "gross-price", "slow", "tidemill_result"]);
     assert!(
         tools
             .iter()
@@ -94,6 +103,10 @@ async fn assistant_reaches_only_the_flows_that_are_tools() -> Result<()> {
         text(&answers[0]).contains("would lose digits, so nothing"),
         "{answers:?}"
     );
+
+    let early = ask(&cli, "2m", &[call("early", json!({}))]).await?;
+    assert_eq!(text(&early[0]), "7");
+    assert_eq!(early[0]["result"]["isError"], true);
 
     let running = ask(&cli, "10ms", &[call("slow", json!({}))]).await?;
     let (id, _) = text(&running[0])

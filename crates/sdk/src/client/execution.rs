@@ -147,6 +147,27 @@ impl Client {
         execution_id: &str,
         at_most: Duration,
     ) -> Result<WaitExecutionResponse, ClientError> {
+        self.wait_for(execution_id, at_most, false).await
+    }
+
+    /// Does the same as [`wait`](Self::wait), but also returns when a `respond` step has replied.
+    ///
+    /// # Errors
+    /// See [`wait`](Self::wait).
+    pub async fn wait_for_reply(
+        &self,
+        execution_id: &str,
+        at_most: Duration,
+    ) -> Result<WaitExecutionResponse, ClientError> {
+        self.wait_for(execution_id, at_most, true).await
+    }
+
+    async fn wait_for(
+        &self,
+        execution_id: &str,
+        at_most: Duration,
+        or_reply: bool,
+    ) -> Result<WaitExecutionResponse, ClientError> {
         let deadline = tokio::time::Instant::now() + at_most;
         loop {
             let left = deadline.saturating_duration_since(tokio::time::Instant::now());
@@ -156,10 +177,10 @@ impl Client {
                     execution_id: execution_id.to_owned(),
                     timeout_ms: wait_ms(poll),
                     with_output: true,
-                    or_reply: false,
+                    or_reply,
                 })
                 .await?;
-            if answer.ended || left <= poll {
+            if answer.ended || (or_reply && answer.reply.is_some()) || left <= poll {
                 return Ok(answer);
             }
         }

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
-use tidemill_flow::Form;
+use tidemill_flow::{Form, webhook::ATTACHMENT};
 use tidemill_sdk::{
     Client, ClientError, ErrorKind, MessageJson as _, Pages,
     api::{
         Execution, ExecutionState, Flow, GetExecutionRequest, GetFlowRequest,
         GetFlowVersionRequest, ListFlowsRequest, ListStepsRequest, Message, PageRequest,
-        StartExecutionRequest, StepState, WaitExecutionRequest, WaitExecutionResponse,
+        StartExecutionRequest, StepState,
     },
 };
 use tidemill_types::flow::OWN_TOOL;
@@ -154,12 +154,11 @@ impl Tools {
 
     /// Returns what a webhook with `reply: wait` would get, or why there is nothing.
     async fn result(&self, id: &str) -> Result<Value, ClientError> {
-        let execution = self
-            .client
-            .wait(id, self.wait)
-            .await?
-            .execution
-            .unwrap_or_default();
+        let answer = self.client.wait_for_reply(id, self.wait).await?;
+        if let Some(reply) = &answer.reply {
+            return Ok(of_reply(id, reply));
+        }
+        let execution = answer.execution.unwrap_or_default();
         match execution.state() {
             ExecutionState::Succeeded => {}
             ExecutionState::Running | ExecutionState::Unspecified => {
@@ -170,28 +169,12 @@ impl Tools {
             }
             _ => return Ok(text(true, self.why_not(&execution).await)),
         }
-        let request = WaitExecutionRequest {
-            execution_id: id.to_owned(),
-            timeout_ms: 1,
-            with_output: true,
-            or_reply: true,
-        };
-        let WaitExecutionResponse {
-            reply,
-            output,
-            output_truncated,
-            ..
-        } = self.client.send(request).await?;
-        if output_truncated {
+        if answer.output_truncated {
             let advice = format!("{id} has succeeded. Its result is too large to be shown.");
             return Ok(text(false, advice));
         }
-        let metadata = reply
-            .as_ref()
-            .map(|reply| serde_json::from_slice::<Value>(&reply.metadata));
-        let status = metadata.and_then(|metadata| metadata.ok()?["status"].as_u64());
-        let messages = reply.map_or(output, |reply| vec![reply]);
-        let data: Vec<_> = messages
+        let data: Vec<_> = answer
+            .output
             .iter()
             .map(|message| String::from_utf8_lossy(&message.data))
             .collect();
@@ -200,7 +183,7 @@ impl Tools {
             [only] => only.to_string(),
             several => format!("[{}]", several.join(",")),
         };
-        Ok(shown(id, status, data))
+        Ok(shown(id, None, data))
     }
 
     async fn why_not(&self, execution: &Execution) -> String {
@@ -243,6 +226,20 @@ pub fn too_many_digits(number: &str) -> Value {
     text(true, advice)
 }
 
+/// Returns the reply of a `respond` step.
+fn of_reply(id: &str, reply: &Message) -> Value {
+    let metadata: Value = serde_json::from_slice(&reply.metadata).unwrap_or_default();
+    let body = reply.attachments.get(ATTACHMENT).unwrap_or(&reply.data);
+    let data = match std::str::from_utf8(body) {
+        Ok(data) => data.to_owned(),
+        Err(_) => format!(
+            "{id} has answered with a file of {} bytes. It is no text, so it is not shown.",
+            body.len()
+        ),
+    };
+    shown(id, metadata["status"].as_u64(), data)
+}
+
 /// Returns the data of an execution, or only its size if it is too large. `status` is that of the flow's reply.
 fn shown(id: &str, status: Option<u64>, data: String) -> Value {
     let (failure, bytes) = (status.filter(|status| *status >= 400), data.len());
@@ -251,7 +248,7 @@ fn shown(id: &str, status: Option<u64>, data: String) -> Value {
     }
     let outcome = match failure {
         Some(status) => format!("has answered with the error status {status}"),
-        None => "has succeeded".to_owned(),
+        None => "has answered".to_owned(),
     };
     let advice = format!(
         "{id} {outcome}. Its result has {bytes} bytes, and at most {RESULT_BYTES_MAX} are shown."
@@ -288,6 +285,16 @@ fn schema_of(form: &Form) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn attachment_of_a_reply_is_its_body() {
+        for (body, expected) in [(&b"a,b"[..], "a,b"), (&b"\xff"[..], "no text")] {
+            let mut reply = Message::from_json(&Value::Null);
+            reply.attachments.insert(ATTACHMENT.to_owned(), body.into());
+            let result = of_reply("exe_1", &reply).to_string();
+            assert!(result.contains(expected), "{result}");
+        }
+    }
 
     #[test]
     fn reply_with_an_error_status_is_an_error_at_any_size() {
