@@ -17,6 +17,16 @@ fn error_of(args: &[&str]) -> String {
         .on(|(), _: GetStatusRequest| async { Ok(GetStatusResponse::default()) })
         .on(|(), _: AddMemberRequest| pending())
         .on(|(), _: RemoveMemberRequest| pending())
+        .on(|(), _: StopFlowRequest| async {
+            let flow = Some(Flow {
+                status: FlowStatus::Stopping.into(),
+                ..Flow::default()
+            });
+            Ok(StopFlowResponse {
+                flow,
+                changed: true,
+            })
+        })
         .on_stream(
             "/tidemill.v1.BackupService/ReadBackup",
             |(), _: Streaming<ReadBackupRequest>| async {
@@ -43,4 +53,10 @@ fn change_of_members_has_an_unknown_outcome_after_the_timeout() {
 fn backup_fails_when_no_copy_begins_within_the_timeout() {
     let error = error_of(&["backup", "create", "unused"]);
     assert!(error.contains("there is no new backup"), "{error}");
+}
+
+#[test]
+fn stop_fails_while_the_flow_is_still_stopping() {
+    let error = error_of(&["flow", "stop", "orders"]);
+    assert!(error.contains("the stop continues"), "{error}");
 }

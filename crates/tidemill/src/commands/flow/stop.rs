@@ -1,7 +1,7 @@
 //! `tidemill flow stop`
 
 use clap::Args;
-use tidemill_sdk::api::StopFlowRequest;
+use tidemill_sdk::api::{FlowStatus, StopFlowRequest};
 
 use super::{RequestId, start::show};
 use crate::{context::Context, failure::Failure};
@@ -31,11 +31,17 @@ impl Stop {
                 no_wait: self.no_wait,
             })
             .await?;
-        show(
-            context,
-            &self.flow,
-            &answer.flow.unwrap_or_default(),
-            answer.changed,
-        )
+        let flow = answer.flow.unwrap_or_default();
+        if !self.no_wait && flow.status() != FlowStatus::Inactive {
+            let name = &self.flow;
+            let reason = match flow.status() {
+                FlowStatus::Stopping => "the stop continues in the cluster",
+                _ => "somebody has started it in the meantime",
+            };
+            let message = format!("the flow {name} has not stopped: {reason}");
+            let hint = format!("`tidemill flow get {name}` shows its status");
+            return Err(Failure::failed("NOT_STOPPED", message).hint(hint));
+        }
+        show(context, &self.flow, &flow, answer.changed)
     }
 }
