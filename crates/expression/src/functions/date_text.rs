@@ -118,9 +118,12 @@ impl<'p> DateReader<'p> {
                     // If the next component is also a number, without a separator, this one has a fixed number of
                     // digits.
                     let next = self.picture.parts.get(index + 1);
-                    let is_fixed =
-                        matches!(next, Some(Part::Field(next)) if next.integer().is_some());
+                    let is_fixed = matches!(next, Some(Part::Field(next))
+                        if next.integer().is_some() || matches!(next.style, FieldStyle::Fraction(..)));
                     let (value, length) = field.find(rest, is_fixed)?;
+                    // As in JavaScript, a year of one or two digits means 1900 to 1999.
+                    let is_short = field.component == 'Y' && length <= 2 && value < 100;
+                    let value = if is_short { value + 1900 } else { value };
                     found.values.push((field.component, value));
                     rest = &rest[length..];
                 }
@@ -158,11 +161,10 @@ impl Found {
             self.get(component)
                 .filter(|value| (least..=most).contains(value))
         };
-        // As in JavaScript, the years 0 to 99 mean 1900 to 1999.
-        let year = match self.get('Y')? {
-            year @ 0..=99 => year + 1900,
-            year => year,
-        };
+        if offset.abs() >= 24 * 60 {
+            return None;
+        }
+        let year = self.get('Y')?;
         let days = match self.get('d') {
             Some(_) if self.get('D').is_none() => {
                 let length = days_from_civil(year + 1, 1, 1) - days_from_civil(year, 1, 1);
@@ -173,9 +175,10 @@ impl Found {
                 days_from_civil(year, month, within('D', 1, days_in_month(year, month))?)
             }
         };
-        let hour = match self.get('H') {
-            Some(hour) => hour,
-            None => within('h', 0, 12)? % 12 + 12 * self.get('P')?,
+        let hour = match (self.get('H'), self.get('P')) {
+            (Some(hour @ 1..=12), Some(half)) => hour % 12 + 12 * half,
+            (Some(hour), _) => hour,
+            (None, half) => within('h', 0, 12)? % 12 + 12 * half?,
         };
         let minutes = hour * 60 + within('m', 0, 59)?;
         let time = (minutes * 60 + within('s', 0, 59)?) * 1_000 + self.get('f')?;
@@ -203,7 +206,9 @@ impl Field {
             let value = picture.read(text.get(..length).filter(|text| !text.is_empty())?)?;
             // Larger values are outside the range of dates, and would overflow the sums in `millis`: there, 2^63 ms are 292
             // million years.
-            return (value < 1e8).then_some((value as i64, length));
+            return (0.0..1e8)
+                .contains(&value)
+                .then_some((value as i64, length));
         }
         match &self.style {
             FieldStyle::Fraction(..) => {
