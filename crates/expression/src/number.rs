@@ -106,26 +106,30 @@ pub(crate) fn round(number: f64, places: i32) -> f64 {
     if result == 0.0 { 0.0 } else { result }
 }
 
+/// Fails for what a division by zero gives, because no digits stand for it.
+pub(crate) fn finite(value: f64) -> Result<f64, crate::EvaluateError> {
+    let error = || crate::EvaluateError::failed("D1001", "number out of range");
+    value.is_finite().then_some(value).ok_or_else(error)
+}
+
+/// Returns the digits and the radix of a text that starts with `0x`, `0o` or `0b`.
+pub(crate) fn prefixed(text: &str) -> Option<(&str, u32)> {
+    let radix = match text.get(..2)? {
+        "0x" | "0X" => 16,
+        "0o" | "0O" => 8,
+        "0b" | "0B" => 2,
+        _ => return None,
+    };
+    Some((&text[2..], radix))
+}
+
 /// Parses what `$number` accepts: JSON's decimal format, also with leading zeros, and the prefixes 0x, 0o and 0b.
 pub(crate) fn parse(text: &str) -> Option<f64> {
     let unsigned = text.strip_prefix('-').unwrap_or(text);
-    for (prefix, radix) in [
-        ("0x", 16),
-        ("0X", 16),
-        ("0o", 8),
-        ("0O", 8),
-        ("0b", 2),
-        ("0B", 2),
-    ] {
-        if let Some(digits) = text.strip_prefix(prefix) {
-            let valid = !digits.is_empty() && digits.chars().all(|digit| digit.is_digit(radix));
-            return valid.then(|| {
-                digits.chars().fold(0.0, |sum, digit| {
-                    sum * f64::from(radix)
-                        + f64::from(digit.to_digit(radix).expect("checked above"))
-                })
-            });
-        }
+    if let Some((digits, radix)) = prefixed(text).filter(|(digits, _)| !digits.is_empty()) {
+        return digits.chars().try_fold(0.0, |sum, digit| {
+            Some(sum * f64::from(radix) + f64::from(digit.to_digit(radix)?))
+        });
     }
     let (mantissa, exponent) = match unsigned.find(['e', 'E']) {
         Some(at) => (&unsigned[..at], Some(&unsigned[at + 1..])),

@@ -88,6 +88,7 @@ pub(super) fn format_number<'a>(
     let Some(value) = arguments.get(0).as_number() else {
         return Ok(Value::Undefined);
     };
+    let value = crate::number::finite(value)?;
     let options = arguments.get(2);
     evaluator.charge(options.member_count() as u64)?;
     for (_, option) in options.members() {
@@ -402,7 +403,7 @@ fn render(value: f64, picture: &Picture, symbols: &Symbols) -> String {
         positions.sort_unstable();
         for (inserted, position) in positions
             .into_iter()
-            .filter(|position| *position <= digits)
+            .filter(|position| *position < digits)
             .enumerate()
         {
             let at = integer.len() - position - inserted;

@@ -299,9 +299,7 @@ pub(super) fn format_integer<'a>(
         return Ok(Value::Undefined);
     };
     let picture = picture(evaluator, &arguments)?;
-    if !value.is_finite() {
-        return Err(EvaluateError::failed("D1001", "number out of range"));
-    }
+    let value = crate::number::finite(value)?;
     if let Style::Roman(_) = picture.style {
         evaluator.charge_text(numerals::roman_bytes(value.abs()))?;
     }

@@ -105,9 +105,16 @@ pub(super) fn number<'a>(
         Value::String(text) => {
             evaluator.charge_reading(text.len())?;
             let double = number::parse(text).ok_or_else(|| unable("the string is not a number"))?;
-            if number::lost_integer(text.as_bytes()).is_some() {
+            let too_long = || {
                 let message = "the integer in the text has more than 64 bits: keep it as a text";
-                return Err(EvaluateError::failed("TX1006", message));
+                EvaluateError::failed("TX1006", message)
+            };
+            if let Some((digits, radix)) = number::prefixed(text) {
+                let integer = u64::from_str_radix(digits, radix).map_err(|_| too_long())?;
+                return Ok(Value::from_number(&integer.into()));
+            }
+            if number::lost_integer(text.as_bytes()).is_some() {
+                return Err(too_long());
             }
             Ok(Value::long_of(text).map_or(Value::Number(double), Value::Exact))
         }
@@ -126,7 +133,7 @@ pub(super) fn format_base<'a>(
     let Some(value) = arguments.get(0).as_number() else {
         return Ok(Value::Undefined);
     };
-    let value = number::round(value, 0);
+    let value = number::round(number::finite(value)?, 0);
     let radix = arguments
         .get(1)
         .as_number()
