@@ -79,7 +79,15 @@ fn first_login_creates_a_user_and_later_ones_find_it() {
 fn login_renews_the_roles_of_groups_and_keeps_the_others() {
     let mut bench = Bench::new();
     bench.admit(person("1", &["viewer"])).expect("admitted");
-    bench.store("ada", user(&["auditor"])).expect("changed");
+    // The document must name the person: it may be meant for a namesake.
+    let mut changed = user(&["auditor"]);
+    for named in [None, Some(person("2", &[]).identity)] {
+        changed.identity = named;
+        let refused = bench.store("ada", changed.clone());
+        assert!(matches!(refused, Err(Rejection::Invalid { .. })));
+    }
+    changed.identity = Some(person("1", &["admin"]).identity);
+    bench.store("ada", changed).expect("changed");
     assert_eq!(bench.identity("ada"), identity("1", &["viewer"]));
     for roles in [&["operator", "worker"][..], &[]] {
         let reply = bench.admit(person("1", roles)).expect("admitted");
