@@ -355,7 +355,7 @@ async fn running_step_is_saved_when_another_one_fails_before_it_is_awaited() {
          const mail = ctx.step('mail', () => Promise.reject(new Error('declined')))
          await charge; await mail",
     );
-    let (sender, saved) = std::sync::mpsc::channel();
+    let (sender, saved) = std::sync::mpsc::sync_channel(2);
     let mut call = request(Value::Null);
     call.durable.save = Some(std::sync::Arc::new(move |name, _| {
         sender.send(name).expect("the test waits");
