@@ -43,7 +43,8 @@ async fn recorded_test_passes_and_replay_shows_what_a_change_does() -> Result<()
             "orders": [{ "id": 1, "euros": 5 }, { "id": 2, "euros": 6 }], "next": "/v2/orders?page=2",
         })),
         "/v2/orders?page=2" => Reaction::ok(json!({ "orders": [{ "id": 3, "euros": 7 }] })),
-        "/v2/orders/2" => Reaction::status(422, json!({ "reason": "closed" })),
+        // Only one succeeds, because a join has its messages in the order in which their steps have ended.
+        "/v2/orders/1" | "/v2/orders/2" => Reaction::status(422, json!({ "reason": "closed" })),
         path => Reaction::status(201, json!({ "booked": path })),
     })
     .await?;
