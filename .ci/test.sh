@@ -103,7 +103,7 @@ fi
 
 if cargo nextest --version > /dev/null 2>&1; then
   # Many tests mostly wait, so more of them run than there are cores.
-  export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) + 2))}
+  export NEXTEST_TEST_THREADS=${NEXTEST_TEST_THREADS:-$(($(nproc) + 1))}
   cargo nextest run "${scope[@]}" "${nextest_filter[@]}" --no-fail-fast --no-tests=pass 2>&1 | tee "$log" || status=1
   passed=$(summary Summary passed)
   failed=$(($(summary Summary failed) + $(summary Summary 'timed out') + $(summary Summary 'exec failed')))
