@@ -12,7 +12,7 @@ from importlib.util import find_spec
 
 # The name of the user's module. A name such as `json`, from a file `json.py`, could hide an installed package.
 MODULE = "__workflow__"
-# What a workflow can take.
+# Parameters with these names get their values by name.
 VALUES = {"ctx", "request", "settings"}
 # `except*` is a node of its own, since Python 3.11.
 TRY = (ast.Try, getattr(ast, "TryStar", ast.Try))

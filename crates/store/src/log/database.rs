@@ -62,7 +62,7 @@ impl Drop for Lock {
     }
 }
 
-/// Locks the folder. RocksDB takes its own lock only after it has renamed and deleted the info logs of whoever uses the folder.
+/// Locks the folder. RocksDB's own lock comes too late: by then, it has renamed the info log of the process that uses the folder.
 fn lock(path: &Path) -> Result<Lock, StoreError> {
     let folder = File::open(path).map_err(|error| StoreError::path("open", path, &error))?;
     match folder.try_lock() {

@@ -40,7 +40,7 @@ fn hide(body: &mut Value, secrets: &[&str]) {
         if let Some(hidden) = hidden(reason.as_bytes(), &secrets) {
             *reason = String::from_utf8_lossy(&hidden).into_owned();
         }
-        // Short secrets are left.
+        // `hidden` ignores short secrets, so this replaces them.
         for secret in secrets.iter().filter(|secret| !secret.is_empty()) {
             *reason = reason
                 .replace(secret, "***")

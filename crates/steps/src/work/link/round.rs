@@ -11,7 +11,7 @@ use tidemill_proto::peer::v1::{AttachRequest, SessionRenewal};
 use super::{State, Unanswered};
 use crate::work::batch::{self, Batch, Size as _};
 
-/// What was waiting when the round began, and is not sent yet.
+/// The unsent part of a round. A round has the messages that were waiting when it began.
 #[derive(Default)]
 pub(super) struct Round {
     sessions: BTreeSet<u64>,
