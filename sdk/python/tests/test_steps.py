@@ -146,6 +146,7 @@ MISTAKES: list[tuple[Callable[[Any], Awaitable[object]], str]] = [
     (lambda ctx: ctx.step("a", set), "INVALID_STEP: .* cannot be converted"),
     (lambda ctx: ctx.step("", refuse), "CHECKPOINT_REJECTED"),
     (lambda ctx: ctx.step("a\n", refuse), "CHECKPOINT_REJECTED"),
+    (lambda ctx: ctx.step("a" * 400, refuse), "a\n… [0-9]+ bytes left out …\n"),
     (lambda ctx: ctx.step("a (retry 1)", refuse), "CHECKPOINT_REJECTED"),
     (lambda ctx: ctx.retry().step("a" * 250, refuse), "CHECKPOINT_REJECTED"),
     (lambda ctx: ctx.step("a", lambda: "x" * 2**22), "CHECKPOINT_REJECTED: .* 4194306 bytes"),
@@ -165,6 +166,13 @@ def test_mistake_fails_the_task_for_good(
 
     with pytest.raises(Fatal, match=message):
         tidemill.run(process, checkpoints={"old": {}})
+
+
+def test_long_mismatch_marks_its_cut_for_the_host(tidemill: Tidemill) -> None:
+    def process(data: dict[str, int] | list[int]) -> None: ...
+
+    with pytest.raises(Fatal, match=r"a\n… [0-9,]+ bytes left out …\n"):
+        tidemill.run(process, {"a" * 2000: None})
 
 
 def test_number_of_steps_is_limited(tidemill: Tidemill) -> None:

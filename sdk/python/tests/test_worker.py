@@ -80,6 +80,43 @@ def test_log_and_error_hide_the_secret_of_the_connection(server: Server, caplog:
     assert "has failed with Fatal" in caplog.text and "s3cret" not in caplog.text
 
 
+def test_text_that_is_cut_keeps_no_part_of_a_secret(server: Server) -> None:
+    # The host shortens each copy to `***`, so the end of a long error or progress text comes within its limit.
+    secret = "ü".join(f"s3cret{number}" for number in range(100))
+    seen = threading.Event()
+
+    def leak(shift: int, task: Task) -> None:
+        text = "." * shift + f"{secret} " * 300
+        task.log(text)
+        task.progress(text)
+        seen.wait(PATIENCE)
+        raise Fatal("REFUSED", text)
+
+    with serving(server, leak) as name:
+        auth = {"type": "basic", "username": "ada", "password": secret}
+        connection = {"name": name, "baseUrl": "https://shop.example", "auth": auth}
+        server.command("apply", "-f", "-", input=json.dumps(connection).encode())
+        add_flow(server, name, connection=name)
+        # One of these cuts falls inside a letter.
+        executions = [server.client.start(name, shift) for shift in range(10)]
+        until(lambda: all(first_step(server, execution.id)["progress"] for execution in executions))
+        texts = {"progress": [first_step(server, execution.id)["progress"] for execution in executions]}
+        seen.set()
+        for execution in executions:
+            with pytest.raises(ExecutionFailed):
+                execution.result(PATIENCE)
+            texts.setdefault("error", []).append(server.command("execution", "steps", execution.id, "--messages"))
+            texts.setdefault("log", []).append(first_log(server, execution.id))
+    assert [kind for kind, found in texts.items() if "s3cret" in str(found)] == []
+    assert all(" bytes left out …" in text for found in texts.values() for text in found)
+
+
+def first_log(server: Server, execution_id: str) -> str:
+    # The command line shows only the logs of pushed code.
+    listed = Calls(server.url, None, None, None).call("ListSteps", field(1, execution_id) + field(7, True), PATIENCE)
+    return submit(listed).result().messages(1)[0].messages(16)[0].text(6)
+
+
 def test_state_that_has_changed_runs_the_step_again(server: Server) -> None:
     both = threading.Barrier(2, timeout=PATIENCE)
 
@@ -161,10 +198,11 @@ def test_progress_and_log_reach_the_server(server: Server) -> None:
         until(lambda: first_step(server, execution.id)["progress"] == "at 9999")
         seen.set()
         assert execution.result(PATIENCE).messages == []
-    # The command line shows only the logs of pushed code.
-    listed = Calls(server.url, None, None, None).call("ListSteps", field(1, execution.id) + field(7, True), PATIENCE)
-    log = submit(listed).result().messages(1)[0].messages(16)[0].text(6)
-    assert log.startswith("line 0 x") and len(log) == 256 * 1024
+    log = first_log(server, execution.id)
+    assert log.startswith("line 0 x") and 255 * 1024 < len(log.encode()) <= 256 * 1024
+    kept, _, marker = log.rpartition("\n… ")
+    written = sum(len(f"line {number} ") + 101 for number in range(10_000))
+    assert marker == f"{written - len(kept):,} bytes left out …\n"
 
 
 def test_cancelled_execution_cancels_its_function_and_tells_its_thread(server: Server) -> None:

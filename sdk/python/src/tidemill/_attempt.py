@@ -22,7 +22,7 @@ from typing import Any, NoReturn, Protocol
 
 from . import _threads
 from ._checkpoint import Codec
-from ._ending import Done, Ending, Later, Output, cause_of, pause_ms, utf8
+from ._ending import Done, Ending, Later, Output, cause_of, cut, pause_ms, utf8
 from ._errors import Fatal, TaskError
 from ._hints import Converter, result_converter
 from ._json import decode, encode
@@ -73,6 +73,7 @@ class Attempt:
         self._key = idempotency_key
         self._loop = asyncio.get_running_loop()
         self._log = bytearray()
+        self._log_bytes_left_out = 0
         self.function: asyncio.Task[None] | None = None
         # The ending that the function has chosen, and the one that overrides it: a sleep or a failed save.
         self._returned: Ending | None = None
@@ -165,8 +166,11 @@ class Attempt:
                 self._warn(f"`idempotency_key` was read outside of steps: {risk}. Read it inside each step")
 
     def log(self, text: str) -> None:
-        if (room := LOG_BYTES_MAX - len(self._log)) > 0:
-            self._log.extend(utf8(text[:room] if text.endswith("\n") else text[:room] + "\n")[:room])
+        line = utf8(text if text.endswith("\n") else text + "\n")
+        room = max(LOG_BYTES_MAX - len(self._log), 0)
+        self._log.extend(line[:room])
+        if len(line) > room:
+            self._log_bytes_left_out += len(line) - room
 
     async def call(self, function: Callable[[], Any], is_async: bool) -> Any:
         """Calls a function of the user. One that is not `async` may block, so it runs in a thread."""
@@ -245,7 +249,8 @@ class Attempt:
             if isinstance(ending, Later) and ending.checkpoint and self._given_up:
                 advice = "catch its error inside the step"
                 self._warn(f"the step {self._given_up!r} has failed, and runs again after this sleep: {advice}")
-            self.link.end(asyncio.CancelledError() if ending is None else ending, bytes(self._log))
+            log = cut(bytes(self._log), LOG_BYTES_MAX, self._log_bytes_left_out)
+            self.link.end(asyncio.CancelledError() if ending is None else ending, utf8(log))
 
     async def _share(self, sleep: Later) -> None:
         """Lets all pauses share a sleep. One checkpoint lists the others, so that their tries count too."""
@@ -421,5 +426,5 @@ def _check_name(name: str) -> str:
     is_text = isinstance(name, str) and all(unicodedata.category(letter) not in ("Cc", "Cs") for letter in name)
     if not is_text or not 0 < len(name.encode()) <= CHECKPOINT_NAME_BYTES_MAX:
         rule = f"a text of 1 to {CHECKPOINT_NAME_BYTES_MAX} bytes without control characters"
-        raise Fatal("CHECKPOINT_REJECTED", f"the name of a step or sleep must be {rule}, but is {name!r:.300}")
+        raise Fatal("CHECKPOINT_REJECTED", f"the name of a step or sleep must be {rule}, but is {cut(repr(name), 300)}")
     return name

@@ -16,6 +16,7 @@ from collections.abc import Coroutine, Iterable
 from typing import Any, TypeVar
 from urllib.parse import unquote
 
+from ._ending import cut
 from ._errors import ClientError, ErrorKind
 from ._http import Answer, Connections, Node, NotHttp, NotSent, Trust
 from ._limits import (
@@ -23,7 +24,7 @@ from ._limits import (
     BACKOFF_SECONDS_MAX,
     BACKOFF_SECONDS_MIN,
     CALLS_MAX,
-    TEXT_CHARS_MAX,
+    TEXT_BYTES_MAX,
     TOKEN_BYTES_MAX,
 )
 from ._protobuf import Fields
@@ -273,7 +274,7 @@ def _grpc_failure(status: int, trailers: dict[str, str]) -> _Failure:
     # A flow that is not found may have become private after an earlier attempt.
     # A proxy without a route says UNIMPLEMENTED.
     is_settled = kind in ("invalid", "rejected") and code != "UNIMPLEMENTED"
-    return _Failure(kind, code, message[:TEXT_CHARS_MAX], is_settled=is_settled, retry_after=retry_after)
+    return _Failure(kind, code, cut(message, TEXT_BYTES_MAX), is_settled=is_settled, retry_after=retry_after)
 
 
 def environment_of(option: str | None) -> str:

@@ -7,7 +7,7 @@ from datetime import timedelta
 
 from ._errors import Fatal, TaskError
 from ._json import NoJson, encode
-from ._limits import PAUSE_SECONDS_MAX, TEXT_CHARS_MAX
+from ._limits import PAUSE_SECONDS_MAX, TEXT_BYTES_MAX
 
 Duration = float | timedelta
 
@@ -68,6 +68,22 @@ def utf8(text: str) -> bytes:
     return text.encode(errors="backslashreplace")
 
 
+def cut(text: str | bytes, bytes_max: int, left_out: int = 0) -> str:
+    """Shortens a text to at most `bytes_max` bytes. `left_out` counts the bytes that its end has already lost.
+
+    A shortened text ends with a marker line. The host hides the beginning of a secret only directly before this line:
+    see `is_cut_marker` in `crates/sdk/src/mask.rs`.
+    """
+    encoded = utf8(text) if isinstance(text, str) else text
+    size = len(encoded) + left_out
+    if size <= bytes_max:
+        return encoded.decode(errors="replace")
+    marker = "\n… {:,} bytes left out …\n"
+    # Half a letter would stand between the secret and the marker, so it is dropped.
+    kept = encoded[: bytes_max - len(utf8(marker.format(size)))].decode(errors="ignore")
+    return kept + marker.format(size - len(utf8(kept)))
+
+
 def cause_of(error: BaseException) -> BaseException:
     """Returns the error that decides, because `asyncio.TaskGroup` raises groups of errors."""
     inner = getattr(error, "exceptions", None)
@@ -89,4 +105,4 @@ def describe(error: BaseException) -> tuple[bytes, bytes, bytes]:
     else:
         # Unlike `str`, this survives an exception whose `__str__` fails.
         message = "".join(traceback.format_exception_only(error)).strip()
-    return utf8(code[:TEXT_CHARS_MAX]), utf8(message[:TEXT_CHARS_MAX]), details
+    return utf8(cut(code, TEXT_BYTES_MAX)), utf8(cut(message, TEXT_BYTES_MAX)), details

@@ -19,6 +19,7 @@ import uuid
 from collections.abc import Callable
 from typing import Any
 
+from ._ending import cut
 from ._json import encode, member
 
 Converter = Callable[[Any], Any]
@@ -265,7 +266,7 @@ def _union(options: list[Converter], hints: tuple[Any, ...]) -> Converter:
         if len(errors) == 1:
             raise errors[0]
         reasons = (f"{error.path}: {error.problem}" if error.path else error.problem for error in errors)
-        raise Mismatch(f"fits none of its types ({'; '.join(reasons)})"[:1000])
+        raise Mismatch(cut(f"fits none of its types ({'; '.join(reasons)})", 1000))
 
     return convert
 

@@ -5,7 +5,7 @@ RESULT_BYTES_MAX = 32 * 1024 * 1024
 LOG_BYTES_MAX = 256 * 1024
 # A progress text, or the code or the message of an error. The host hides secrets in them, and then cuts them to the
 # server's lower limits.
-TEXT_CHARS_MAX = 16 * 1024
+TEXT_BYTES_MAX = 16 * 1024
 CHECKPOINTS_MAX = 1000
 CHECKPOINT_NAME_BYTES_MAX = 256
 CHECKPOINT_BYTES_MAX = 4 * 1024 * 1024

@@ -7,11 +7,11 @@ from functools import cached_property
 from typing import Any, NoReturn, ParamSpec, TypeVar, overload
 
 from ._attempt import Attempt, Policy
-from ._ending import Done, Duration, Later, Output, pause_ms, result_json, seconds_of
+from ._ending import Done, Duration, Later, Output, cut, pause_ms, result_json, seconds_of
 from ._errors import Fatal
 from ._hints import Converter, Mismatch, converter
 from ._json import decode
-from ._limits import CHECKPOINTS_MAX, TEXT_CHARS_MAX
+from ._limits import CHECKPOINTS_MAX, TEXT_BYTES_MAX
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -159,7 +159,7 @@ class Task(Steps):
 
     def progress(self, text: str) -> None:
         """Shows a text with the step while it runs."""
-        self._attempt.link.progress(str(text)[:TEXT_CHARS_MAX])
+        self._attempt.link.progress(cut(str(text), TEXT_BYTES_MAX))
 
     def send(self, data: object, *, targets: str | Iterable[str] | None = None) -> None:
         """Adds a message to the result: data, or a `Message`. It is sent only if the task succeeds.
