@@ -3,12 +3,14 @@
 import asyncio
 import hashlib
 import sys
+import threading
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from datetime import date, timedelta
 from typing import Any
 
 import pytest
+from support import PATIENCE
 from typing_extensions import assert_type
 
 from tidemill import Fatal, Task
@@ -91,6 +93,62 @@ def test_step_is_saved_although_another_one_fails(tidemill: Tidemill) -> None:
     with pytest.raises(ValueError, match="day"):
         tidemill.run(process, checkpoints=checkpoints)
     assert checkpoints == {"slow": "saved"}
+
+
+@pytest.mark.parametrize("canceller", ["group", "wait_for"])
+def test_step_in_a_thread_is_saved_although_its_caller_is_cancelled(tidemill: Tidemill, canceller: str) -> None:
+    released = threading.Event()
+    charges: list[str] = []
+
+    async def process(ctx: Task) -> None:
+        loop, begun = asyncio.get_running_loop(), asyncio.Event()
+
+        def charge() -> None:
+            loop.call_soon_threadsafe(begun.set)
+            released.wait(PATIENCE)
+            charges.append(ctx.idempotency_key)
+            ctx.send("charged")
+
+        async def fail() -> None:
+            await begun.wait()
+            raise OSError
+
+        if ctx.attempt > 1:
+            return await ctx.step("charge", charge)
+        try:
+            if canceller == "wait_for":
+                step = asyncio.ensure_future(ctx.step("charge", charge))
+                await begun.wait()
+                await asyncio.wait_for(step, 0)
+            elif sys.version_info >= (3, 11):
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(ctx.step("charge", charge))
+                    group.create_task(ctx.step("fail", fail))
+            else:
+                pytest.skip("Python 3.10 has no task groups")
+        except Exception:
+            released.set()
+            ctx.run_later(0)
+
+    assert tidemill.run(process).data == "charged"
+    assert len(charges) == 1
+
+
+@pytest.mark.parametrize("has_lambda", [False, True])
+def test_async_step_is_cancelled_with_its_caller(tidemill: Tidemill, has_lambda: bool) -> None:
+    async def process(ctx: Task) -> None:
+        begun = asyncio.Event()
+
+        async def slow() -> None:
+            begun.set()
+            await asyncio.sleep(PATIENCE)
+
+        step = asyncio.ensure_future(ctx.step("slow", (lambda: slow()) if has_lambda else slow))
+        await begun.wait()
+        with pytest.raises(asyncio.TimeoutError):
+            await asyncio.wait_for(step, 0)
+
+    assert tidemill.run(process).checkpoints == {}
 
 
 def test_retry_sleeps_longer_each_time_and_raises_the_last_error(tidemill: Tidemill) -> None:

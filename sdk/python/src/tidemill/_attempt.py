@@ -18,7 +18,7 @@ import traceback
 import unicodedata
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
-from typing import Any, NoReturn, Protocol
+from typing import Any, NoReturn, Protocol, TypeVar
 
 from . import _threads
 from ._checkpoint import Codec
@@ -27,6 +27,8 @@ from ._errors import Fatal, TaskError
 from ._hints import Converter, result_converter
 from ._json import decode, encode
 from ._limits import CHECKPOINT_BYTES_MAX, CHECKPOINT_NAME_BYTES_MAX, LOG_BYTES_MAX
+
+T = TypeVar("T")
 
 _PAUSE = re.compile(r" \(retry [0-9]+\)$")
 _OWN_FOLDER = os.path.dirname(__file__) + os.sep
@@ -230,10 +232,7 @@ class Attempt:
         if self._steps or self._has_ended or not self.function:
             return
         if self._pauses and isinstance(self._forced, Later):
-            sharing = self._loop.create_task(self._share(self._forced))
-            self._steps.add(sharing)
-            sharing.add_done_callback(self._steps.discard)
-            sharing.add_done_callback(self._settle)
+            self._spawn(self._share(self._forced))
             return
         if self._forced is not None:
             self._cancel()
@@ -251,6 +250,14 @@ class Attempt:
                 self._warn(f"the step {self._given_up!r} has failed, and runs again after this sleep: {advice}")
             log = cut(bytes(self._log), LOG_BYTES_MAX, self._log_bytes_left_out)
             self.link.end(asyncio.CancelledError() if ending is None else ending, utf8(log))
+
+    def _spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """Starts a task that the attempt waits for. The user's code cannot cancel it, but a lost lease does."""
+        task = self._loop.create_task(work)
+        self._steps.add(task)
+        task.add_done_callback(self._steps.discard)
+        task.add_done_callback(self._settle)
+        return task
 
     async def _share(self, sleep: Later) -> None:
         """Lets all pauses share a sleep. One checkpoint lists the others, so that their tries count too."""
@@ -389,12 +396,50 @@ class Attempt:
         """Runs a step and saves its result. Returns `None` if the attempt is over because it cannot be saved."""
         runner = asyncio.current_task()
         assert runner is not None
+        self._steps.add(runner)
+        try:
+            if inspect.iscoroutinefunction(function):
+                return await self._call_and_save(name, function, convert)
+            return await self._call_in_thread_and_save(name, function, convert)
+        except BaseException:
+            self._has_failed_step = True
+            raise
+        finally:
+            self._steps.discard(runner)
+            if self._is_over():
+                self._loop.call_soon(self._settle)
+
+    async def _call_in_thread_and_save(
+        self, name: str, function: Callable[[], Any], convert: Converter
+    ) -> bytes | None:
+        """Saves the result even if the caller is cancelled, because the thread continues and has its effect."""
+        cancelled: asyncio.Future[None] = self._loop.create_future()
+
+        async def call() -> Any:
+            result = await self._in_thread(function)
+            if not inspect.isawaitable(result):
+                return result
+            # A `lambda` has returned a coroutine. It must stop with its caller, like any `async` step.
+            cancelled.add_done_callback(lambda _: work.cancel())
+            return await result
+
+        work = self._spawn(self._call_and_save(name, call, convert))
+        try:
+            # Like `shield`, `wait` leaves the task running.
+            await asyncio.wait([work])
+        except asyncio.CancelledError:
+            cancelled.set_result(None)
+            # Retrieves a late error. Otherwise asyncio would print it, perhaps with a secret.
+            work.add_done_callback(lambda _: work.cancelled() or work.exception())
+            raise
+        return work.result()
+
+    async def _call_and_save(self, name: str, function: Callable[[], Any], convert: Converter) -> bytes | None:
         key = self._key_of(name)
         token = _step.set((self, key))
         self._open[key] = []
-        self._steps.add(runner)
         try:
-            result = await self.call(function, inspect.iscoroutinefunction(function))
+            result = await self.call(function, is_async=True)
             try:
                 value = self._codec.write(name, result, convert, self._open[key])
                 if len(value) > CHECKPOINT_BYTES_MAX:
@@ -406,15 +451,9 @@ class Attempt:
                 self._forced = error
                 return None
             return value
-        except BaseException:
-            self._has_failed_step = True
-            raise
         finally:
-            self._steps.discard(runner)
             del self._open[key]
             _step.reset(token)
-            if self._is_over():
-                self._loop.call_soon(self._settle)
 
 
 def _rejected(message: str) -> Fatal:
