@@ -316,3 +316,52 @@ def test_steps_may_be_given_up_after_an_error(tidemill: Tidemill) -> None:
         int("x")
 
     tidemill.run(process)
+
+
+@pytest.mark.parametrize("forget", [id, asyncio.ensure_future])
+def test_step_without_await_fails_the_task_after_a_caught_error(
+    tidemill: Tidemill, forget: Callable[[Any], object]
+) -> None:
+    async def process(ctx: Task) -> None:
+        with pytest.raises(ValueError, match="day"):
+            await ctx.step("optional", pack, 99)
+        forget(ctx.step("ship", pack, 1))
+
+    with pytest.raises(Fatal, match=r"'ship'.*await"):
+        tidemill.run(process)
+
+
+@pytest.mark.parametrize(("attempts", "fails_first"), [(1, False), (2, False), (2, True)])
+def test_step_without_await_fails_the_task_if_it_fails_around_the_return(
+    tidemill: Tidemill, attempts: int, fails_first: bool
+) -> None:
+    async def process(ctx: Task) -> None:
+        begun = asyncio.Event()
+
+        async def ship() -> None:
+            begun.set()
+            if not fails_first:
+                await asyncio.sleep(0)
+            raise OSError
+
+        step = asyncio.ensure_future(ctx.retry(attempts).step("ship", ship))
+        step.add_done_callback(lambda _: step.cancelled() or step.exception())
+        await begun.wait()
+
+    with pytest.raises(Fatal, match=r"'ship'.*await"):
+        tidemill.run(process)
+
+
+def test_helper_that_is_given_up_after_an_error_may_reach_another_step(tidemill: Tidemill) -> None:
+    async def process(ctx: Task) -> None:
+        released = asyncio.Event()
+
+        async def both() -> None:
+            await ctx.step("slow", released.wait)
+            await ctx.step("given up", pack, 1)
+
+        with pytest.raises(ValueError, match="day"):
+            await asyncio.gather(both(), ctx.step("wrong", pack, 99))
+        released.set()
+
+    assert tidemill.run(process).checkpoints == {"slow": True}

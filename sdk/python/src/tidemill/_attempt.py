@@ -66,6 +66,15 @@ class Policy:
             return self.max_delay if self.delay else 0
 
 
+@dataclass(frozen=True)
+class _Call:
+    """A step or sleep that the code must await. `number` counts the earlier calls of the attempt."""
+
+    coroutine: Coroutine[Any, Any, Any]
+    number: int
+    caller: asyncio.Task[Any] | None
+
+
 class Attempt:
     def __init__(self, link: Link, idempotency_key: str, is_async: bool) -> None:
         self.link = link
@@ -89,7 +98,8 @@ class Attempt:
         self._names: dict[str, int] = {}
         self._recorded: asyncio.Future[dict[str, bytes]] | None = None
         self._is_async = is_async
-        self._has_failed_step = False
+        # The number of calls that existed when a step last failed or was cancelled, before the function returned.
+        self._excused_calls = 0
         # The last step whose error the function has received.
         self._given_up: str | None = None
         self._process, self._thread = os.getpid(), threading.get_ident()
@@ -100,7 +110,7 @@ class Attempt:
         # The keys that the code has read, and the number of steps that may have used the task's key.
         self._keys_read: set[str] = set()
         self._keyless_steps = 0
-        self._calls: dict[str, Coroutine[Any, Any, Any]] = {}
+        self._calls: dict[str, _Call] = {}
 
     def start(self, function: Callable[[], Coroutine[Any, Any, Done]]) -> None:
         self.function = self._loop.create_task(self._run(function))
@@ -199,13 +209,15 @@ class Attempt:
             if first != name:
                 advice = "read it inside the step, as in `lambda: pay(ctx.idempotency_key)`"
                 raise _rejected(f"{first!r} and {name!r} get the same idempotency key: {advice}")
-        self._calls[name] = self._step(name, functools.partial(function, *args, **kwargs), convert, policy)
-        return self._calls[name]
+        return self._track(name, self._step(name, functools.partial(function, *args, **kwargs), convert, policy))
 
     def sleep(self, name: str, seconds: float) -> Coroutine[Any, Any, None]:
         name = self._final_name(name)
-        self._calls[name] = self._sleep(name, seconds)
-        return self._calls[name]
+        return self._track(name, self._sleep(name, seconds))
+
+    def _track(self, name: str, coroutine: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
+        self._calls[name] = _Call(coroutine, len(self._calls), asyncio.current_task())
+        return coroutine
 
     async def _run(self, function: Callable[[], Coroutine[Any, Any, Done]]) -> None:
         try:
@@ -237,8 +249,7 @@ class Attempt:
         if self._forced is not None:
             self._cancel()
         if self.function.done():
-            # After an error or a timeout, code may give up the remaining steps on purpose.
-            if self._forced is None and isinstance(self._returned, Done) and not self._has_failed_step:
+            if self._forced is None and isinstance(self._returned, Done):
                 self._forced = self._forgotten_call()
             for parked in self._parked:
                 parked.cancel()
@@ -272,11 +283,22 @@ class Attempt:
     def _forgotten_call(self) -> Fatal | None:
         """Returns an error if the function has left a step or sleep undone."""
         for name, call in self._calls.items():
-            if (state := inspect.getcoroutinestate(call)) != inspect.CORO_CLOSED:
+            state = inspect.getcoroutinestate(call.coroutine)
+            if state != inspect.CORO_CLOSED and not self._is_excused(call):
                 if state == inspect.CORO_CREATED:
-                    call.close()
-                return _rejected(f"the function has returned before {name!r} was done: add `await`")
+                    call.coroutine.close()
+                return _not_awaited(name)
         return None
+
+    def _is_excused(self, call: _Call) -> bool:
+        """Returns whether the code may have given up a call on purpose, after an error or a timeout."""
+        # `gather` leaves its other branches running after an error, and they may reach further steps.
+        is_in_branch = call.caller is not None and not call.caller.done()
+        return call.number < self._excused_calls or (self._excused_calls > 0 and is_in_branch)
+
+    def _excuse_calls(self) -> None:
+        if self._returned is None:
+            self._excused_calls = len(self._calls)
 
     async def _in_thread(self, function: Callable[[], Any]) -> Any:
         context = contextvars.copy_context()
@@ -380,6 +402,9 @@ class Attempt:
             except Exception as error:
                 if pause is None or isinstance(cause_of(error), Fatal):
                     self._given_up = name
+                    self._excuse_calls()
+                    if isinstance(self._returned, Done) and not self._is_excused(self._calls[name]):
+                        self._forced = self._forced or _not_awaited(name)
                     raise
                 self.log(f"Try {number} of {policy.attempts} of the step {name!r} has failed:")
                 self._log_error(error)
@@ -387,6 +412,9 @@ class Attempt:
                 # Lets the other steps of a `gather` begin, even if this one has failed without waiting.
                 await asyncio.sleep(0)
                 await self._pause(pause, policy.pause_after(number))
+            except BaseException:
+                self._excuse_calls()
+                raise
         if value is None:
             await self._park()
         self._check_key(name, has_run=name not in recorded)
@@ -401,9 +429,6 @@ class Attempt:
             if inspect.iscoroutinefunction(function):
                 return await self._call_and_save(name, function, convert)
             return await self._call_in_thread_and_save(name, function, convert)
-        except BaseException:
-            self._has_failed_step = True
-            raise
         finally:
             self._steps.discard(runner)
             if self._is_over():
@@ -458,6 +483,10 @@ class Attempt:
 
 def _rejected(message: str) -> Fatal:
     return Fatal("CHECKPOINT_REJECTED", message)
+
+
+def _not_awaited(name: str) -> Fatal:
+    return _rejected(f"the function has returned before {name!r} was done: add `await`")
 
 
 def _check_name(name: str) -> str:
