@@ -55,6 +55,8 @@ export class Draft {
   #history = new History()
   /** The text that the server has. */
   #base = ''
+  /** The revision of `#base`. During a conflict, `flow` can have a newer one. */
+  #baseRevision = 0n
   #validation = 0
   #save = 0
   #isGone = false
@@ -101,17 +103,20 @@ export class Draft {
       const own = kept(sharedId(flow))
       this.#unfinished = own?.unfinished ?? []
       this.#history.clear()
-      this.#base = own?.base ?? text
+      this.#setBase(own?.base ?? text, own?.revision ?? flow.draftRevision)
       this.flow = flow
       this.text = own?.text ?? text
       this.saving = 'saved'
-      if (own && own.revision !== flow.draftRevision && own.text === own.base) this.#base = this.text = text
+      if (own && own.revision !== flow.draftRevision && own.text === own.base) {
+        this.#setBase(text, flow.draftRevision)
+        this.text = text
+      }
       if (own && own.revision !== flow.draftRevision && own.text !== own.base) this.#collide(flow)
       else if (own) this.#changed()
       else this.#validateSoon(0)
     } else if (this.text === this.#base) {
       this.#history.clear()
-      this.#base = text
+      this.#setBase(text, flow.draftRevision)
       this.flow = flow
       this.text = text
       this.#validateSoon(0)
@@ -146,7 +151,7 @@ export class Draft {
   /** Ends a conflict with a text that replaces both versions. */
   settle(text: string): void {
     if (!this.theirs) return
-    this.#base = textOf(this.theirs)
+    this.#setBase(textOf(this.theirs), this.theirs.draftRevision)
     this.flow = this.theirs
     this.theirs = undefined
     this.saving = 'waiting'
@@ -176,6 +181,11 @@ export class Draft {
     this.#changed()
   }
 
+  #setBase(text: string, revision: bigint): void {
+    this.#base = text
+    this.#baseRevision = revision
+  }
+
   #noteHistory(): void {
     ;[this.canUndo, this.canRedo] = [this.#history.canUndo, this.#history.canRedo]
   }
@@ -184,7 +194,7 @@ export class Draft {
     this.#noteHistory()
     if (!this.flow) return
     const { text, unfinished } = this
-    keep(sharedId(this.flow), { text, base: this.#base, revision: this.flow.draftRevision, unfinished })
+    keep(sharedId(this.flow), { text, base: this.#base, revision: this.#baseRevision, unfinished })
     this.#validateSoon(VALIDATE_AFTER)
     if (this.saving === 'conflict') return
     if (!this.#isSending && this.saving !== 'lost') this.saving = 'waiting'
@@ -223,7 +233,7 @@ export class Draft {
     const answer = await this.#apply.run(text, flow)
     this.#isSending = false
     if (answer?.flow) {
-      this.#base = text
+      this.#setBase(text, answer.flow.draftRevision)
       // The answer describes the flow in `default`, but the buttons of the page must act in its own environment.
       this.flow = seenIn(answer.flow, flow.environment)
       if (this.text === text && this.unfinished.length === 0) {
@@ -278,7 +288,7 @@ export class Draft {
   #collide(flow: Flow): void {
     const text = textOf(flow)
     if (writeJson(readText(text).value) === writeJson(readText(this.text).value)) {
-      this.#base = this.text
+      this.#setBase(this.text, flow.draftRevision)
       this.flow = flow
       this.saving = 'saved'
       if (this.unfinished.length === 0) forget(sharedId(flow))
