@@ -105,6 +105,58 @@ describe('removeValue', () => {
   })
 })
 
+describe('values from another place', () => {
+  const SHARED = `nodes:
+  - &d
+    id: a
+    fields: &f {method: POST, url: u, headers: {a: b, c: d}}
+    waitFor: {from: [{role: boss}], within: 1d}
+  - {<<: *d, id: b}
+  - &e
+    <<: *d
+    id: c # stays
+    waitFor: {within: 2d}
+  - {id: d, fields: *f}
+  - {<<: [*e, *d], id: e}
+`
+  const before = readText(SHARED).value
+
+  it.each<[Path, unknown]>([
+    [['nodes', 1, 'waitFor', 'within'], '3d'],
+    [['nodes', 1, 'fields', 'url'], 'v'],
+    [['nodes', 1, 'waitFor', 'from', 0, 'role'], 'clerk'],
+    [['nodes', 4, 'fields', 'headers', 'new'], 'x'],
+    [['nodes', 3, 'fields'], { method: 'PUT', url: 'longer', headers: { a: 'b' } }],
+    [['nodes', 1], { id: 'b', fields: { method: 'PUT', url: 'v' } }],
+  ])('keep their siblings when %j changes', (path, value) => {
+    const changed = readText(changeValue(SHARED, path, value))
+    expect(changed.value, changed.text).toEqual(changedCopy(before, path, value))
+    expect(changed.problems).toEqual([])
+  })
+
+  it.each<[Path]>([
+    [['nodes', 3, 'fields', 'headers', 'a']],
+    [['nodes', 1, 'fields', 'url']],
+    [['nodes', 1, 'waitFor']],
+    [['nodes', 4, 'fields']],
+  ])('lose only %j when it is removed', (path) => {
+    const changed = readText(removeValue(SHARED, path))
+    expect(changed.value, changed.text).toEqual(changedCopy(before, path, undefined))
+  })
+
+  it('do not replace a removed key, and the map keeps its anchor and comments', () => {
+    const { text, value, problems } = readText(removeValue(SHARED, ['nodes', 2, 'waitFor', 'within']))
+    expect(problems).toEqual([])
+    expect(value).toHaveProperty('nodes.2.fields.url', 'u')
+    expect(value).not.toHaveProperty('nodes.2.waitFor')
+    expect(text).toContain('id: c # stays')
+  })
+
+  it('stay shared when another key is removed', () => {
+    expect(removeValue('a: &a {x: 1}\nb: {<<: *a, y: 2}\n', ['b', 'y'])).toBe('a: &a {x: 1}\nb: {<<: *a}\n')
+  })
+})
+
 describe('lists', () => {
   it('loses items with the comments above them', () => {
     const text = removeItems(ORDERS, ['graph', 'nodes'], [1])

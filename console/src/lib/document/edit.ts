@@ -31,9 +31,8 @@ export function setValue(text: string, path: Path, value: unknown): string {
 /** Gives a place a new value and touches only the members that differ from the old one. */
 export function changeValue(text: string, path: Path, value: unknown): string {
   const source = readText(text)
-  const node = at(source, path)
   const [changed, removed] = [[] as [Path, unknown][], [] as Path[]]
-  compare(valueOf(source.yaml, node), value, path, changed, removed)
+  compare(source, value, path, changed, removed)
   text = replace(
     text,
     changed.flatMap(([place, member]) => set(source, place, member)),
@@ -42,27 +41,36 @@ export function changeValue(text: string, path: Path, value: unknown): string {
   return text
 }
 
-function compare(old: unknown, value: unknown, path: Path, changed: [Path, unknown][], removed: Path[]): void {
-  if (isObject(old) && isObject(value) && Object.keys(old).some((key) => key in value)) {
+function compare(source: FlowText, value: unknown, path: Path, changed: [Path, unknown][], removed: Path[]): void {
+  const old = valueAt(source, path)
+  // An alias or an inherited map changes as a whole: a change for each member would write several copies of it.
+  if (isMap(at(source, path)) && isObject(old) && isObject(value) && Object.keys(old).some((key) => key in value)) {
     for (const key of Object.keys(old)) if (!(key in value)) removed.push([...path, key])
-    for (const [key, member] of Object.entries(value)) compare(old[key], member, [...path, key], changed, removed)
+    for (const [key, member] of Object.entries(value)) compare(source, member, [...path, key], changed, removed)
   } else if (writeJson(old) !== writeJson(value)) changed.push([path, value])
 }
 
 /** Removes a key of a map, with the comment above it. A map that gets empty is removed too. */
 export function removeValue(text: string, path: Path): string {
   const source = readText(text)
-  let [parent, rest] = [path.slice(0, -1), path]
-  let map = at(source, parent)
-  while (parent.length > 0 && typeof parent.at(-1) === 'string' && isMap(map) && map.items.length === 1) {
-    if (indexOf(map, rest.at(-1)) < 0) return text
-    rest = parent
-    parent = parent.slice(0, -1)
-    map = at(source, parent)
+  const [parent, key] = [path.slice(0, -1), String(path.at(-1))]
+  const members = valueAt(source, parent)
+  if (!isObject(members) || !Object.hasOwn(members, key)) return text
+  if (typeof parent.at(-1) === 'string' && Object.keys(members).length === 1) return removeValue(text, parent)
+  const map = at(source, parent)
+  if (!isMap(map)) return setValues(text, [[parent, without(members, key)]])
+  const merge = map.items.findIndex((pair) => isScalar(pair.key) && pair.key.source === '<<')
+  const merged = [valueOf(source.yaml, map.items[merge]?.value as Node | undefined)].flat()
+  const removed = new Set([indexOf(map, key)])
+  if (merged.some((each) => isObject(each) && Object.hasOwn(each, key))) {
+    // YAML cannot leave a key out of a merge, so copies of the other inherited keys replace the `<<`.
+    const copies = Object.keys(members).filter((name) => name !== key && indexOf(map, name) < 0)
+    for (const name of copies) text = setValue(text, [...parent, name], members[name])
+    removed.add(merge)
+    removed.delete(-1)
   }
-  if (isAlias(map)) return setValues(text, [[parent, without(valueOf(source.yaml, map), rest.at(-1))]])
-  const index = isMap(map) ? indexOf(map, rest.at(-1)) : -1
-  return index < 0 ? text : replace(text, cut(source, parent, map as YAMLMap, new Set([index])))
+  const copied = readText(text)
+  return replace(text, cut(copied, parent, at(copied, parent) as YAMLMap, removed))
 }
 
 /** Removes items of a list, with the comments above them. */
@@ -109,6 +117,16 @@ function at(source: FlowText, path: Path): Node | null | undefined {
   return node
 }
 
+/** Returns the value at a path. Unlike `at`, it follows aliases and merges. */
+function valueAt(source: FlowText, path: Path): unknown {
+  let value = source.value
+  for (const key of path) {
+    if (typeof value !== 'object' || value === null || !Object.hasOwn(value, key)) return undefined
+    value = (value as Record<string, unknown>)[key]
+  }
+  return value
+}
+
 function indexOf(map: YAMLMap, key: string | number | undefined): number {
   return map.items.findIndex((pair) => String(isScalar(pair.key) ? pair.key.value : pair.key) === String(key))
 }
@@ -147,7 +165,8 @@ function set(source: FlowText, path: Path, value: unknown, lines = false): Chang
   }
   const pair = parent.items[indexOf(parent, key)] as Pair<Node, Node | null> | undefined
   if (pair === undefined) {
-    const whole = wrap(undefined, below, value)
+    // The new key hides a value that the map may inherit through `<<`, so it starts as a copy of that value.
+    const whole = wrap(valueAt(source, path.slice(0, depth + 1)), below, value)
     return add(source, parent, [(place) => pairOf(String(key), whole, place, isLines)])
   }
   const whole = wrap(valueOf(source.yaml, pair.value), below, value)
