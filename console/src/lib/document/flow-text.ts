@@ -2,6 +2,7 @@
 // what it says, and changes it through `edit.ts`.
 
 import { type Document, type Node, parseDocument } from 'yaml'
+import { SCHEMA } from './schema'
 
 export type Path = (string | number)[]
 
@@ -36,6 +37,7 @@ export function readText(text: string): FlowText {
 function parse(text: string): FlowText {
   // The server reads integers of 64 bits, `<<` as a merge, and rejects repeated keys itself.
   const yaml = parseDocument(text, {
+    ...SCHEMA,
     intAsBigInt: true,
     keepSourceTokens: true,
     merge: true,

@@ -15,6 +15,7 @@ import {
   visit,
 } from 'yaml'
 import { writeJson } from '../json/write'
+import { SCHEMA } from './schema'
 
 // Without `doubleQuotedAsJSON`, a long text with line breaks takes several lines, also inside of brackets.
 const WRITE = { doubleQuotedAsJSON: true, lineWidth: 0, flowCollectionPadding: false, indent: 2 } as const
@@ -62,7 +63,7 @@ const ORDER = {
 
 /** Returns a flow document as readable YAML. Numbers keep all their digits. */
 export function yamlOfJson(json: string): string {
-  const document = parseDocument(json, { intAsBigInt: true })
+  const document = parseDocument(json, { ...SCHEMA, intAsBigInt: true })
   visit(document, {
     Scalar: (_, scalar) => {
       if (typeof scalar.value === 'string') scalar.type = undefined
@@ -191,13 +192,13 @@ export function yamlOfItems(lists: Record<string, unknown[]>): string {
 }
 
 function write(node: YAMLMap | YAMLSeq): string {
-  const document = new Document()
+  const document = new Document(undefined, SCHEMA)
   document.contents = node as never
   return document.toString(WRITE).replace(/\n$/, '')
 }
 
 function nodeOf(value: unknown, { flow, column }: Place): Node {
-  const node = new Document().createNode(value) as Node
+  const node = new Document(undefined, SCHEMA).createNode(value) as Node
   if (!flow) arrange(node, column + 2, 1)
   visit(node, {
     Collection: (_, collection) => {
