@@ -24,6 +24,8 @@
   let name = $state(plainName(flow) + (what === 'duplicate' ? '-copy' : ''))
 
   const save = action(async (requestId) => {
+    // Another name in the text keeps the draft from being saved, and that problem leads people here.
+    if (what === 'rename') draft.changeExceptName(draft.text)
     if (!(await draft.flush())) throw new ApiError('invalid', `The draft is not saved: ${draft.reason}`)
     // The copy of a private flow is private too.
     const owners = flow.owners.some((owner) => owner.type === 'tenant') ? [] : flow.owners

@@ -152,7 +152,7 @@
           </button>
         {/if}
         {#if session.can('flows.write') && shown.data}
-          <button type="button" class="button" onclick={() => draft.change(shown.data?.text ?? draft.text)}>
+          <button type="button" class="button" onclick={() => draft.changeExceptName(shown.data?.text ?? draft.text)}>
             Take as draft
           </button>
         {/if}

@@ -1,15 +1,17 @@
 // The draft of a flow: its text, with undo, validation and saving. The canvas, the panels and the editor all change this
 // text, and nothing else holds a part of the draft.
 
+import { create } from '@bufbuild/protobuf'
 import { flows } from '../../api/client'
 import { apiError } from '../../api/error'
-import { type Flow, type Problem, Severity } from '../../api/generated/tidemill/v1/flow_pb'
+import { type Flow, type Problem, ProblemSchema, Severity } from '../../api/generated/tidemill/v1/flow_pb'
 import { Action } from '../../lib/data.svelte'
+import { setValue } from '../../lib/document/edit'
 import { readText } from '../../lib/document/flow-text'
 import { History } from '../../lib/document/history'
 import { yamlOfJson } from '../../lib/document/style'
-import { reference, seenIn, sharedId } from '../../lib/environment'
-import { type FlowGraph, readGraph } from '../../lib/graph/graph'
+import { plainName, reference, seenIn, sharedId } from '../../lib/environment'
+import { type FlowGraph, isObject, readGraph } from '../../lib/graph/graph'
 import { writeJson } from '../../lib/json/write'
 import { type Unfinished, forget, keep, kept } from './kept-drafts'
 
@@ -36,7 +38,15 @@ export class Draft {
     if (this.source.problems.length === 0) this.#drawn = readGraph(this.source.value)
     return this.#drawn
   })
-  problems = $state.raw<Problem[]>([])
+  #serverProblems = $state.raw<Problem[]>([])
+  /** Saving another name would rename the flow at once in all environments, without a new version. */
+  readonly #nameProblem = $derived.by(() => {
+    const name = nameOf(this.text)
+    if (!this.flow?.latestVersion || name === undefined || name === plainName(this.flow)) return undefined
+    const message = `Keep the name ${plainName(this.flow)} here. To rename a published flow, choose Rename… in its menu.`
+    return create(ProblemSchema, { pointer: '/name', message, severity: Severity.ERROR })
+  })
+  readonly problems = $derived(this.#nameProblem ? [this.#nameProblem, ...this.#serverProblems] : this.#serverProblems)
   #unfinished = $state.raw<Unfinished[]>([])
   /** Fields whose text is not JSON yet. The draft has an older value there, so it is not saved, played or published. */
   readonly unfinished = $derived(
@@ -132,6 +142,13 @@ export class Draft {
     this.#changed()
   }
 
+  /** Changes the text, but keeps the name that the flow has now. */
+  changeExceptName(text: string): void {
+    const name = this.flow && plainName(this.flow)
+    const needsName = name && nameOf(text) !== name && readText(text).problems.length === 0
+    this.change(needsName && isObject(readText(text).value) ? setValue(text, ['name'], name) : text)
+  }
+
   /** Keeps the text of a field that is not JSON yet. `undefined` drops it. */
   hold(node: string, label: string, text: string | undefined): void {
     const others = this.#unfinished.filter((each) => each.node !== node || each.label !== label)
@@ -212,7 +229,7 @@ export class Draft {
       const document = this.text
       try {
         const { problems } = await flows.validateFlow({ document })
-        if (document === this.text) this.problems = problems
+        if (document === this.text) this.#serverProblems = problems
       } catch {
         // Validation is a help. Saving says what is wrong with the connection.
       }
@@ -225,6 +242,11 @@ export class Draft {
     if (this.unfinished.length > 0) {
       this.saving = 'invalid'
       this.reason = `${unfinishedWords(this.unfinished[0])}.`
+      return
+    }
+    if (this.#nameProblem) {
+      this.saving = 'invalid'
+      this.reason = this.#nameProblem.message
       return
     }
     if (this.saving !== 'lost') this.saving = 'saving'
@@ -297,6 +319,12 @@ export class Draft {
     this.theirs = flow
     this.saving = 'conflict'
   }
+}
+
+/** Returns the name in a text. The server also accepts a list with one document. */
+function nameOf(text: string): string | undefined {
+  const [document] = [readText(text).value].flat()
+  return isObject(document) && typeof document.name === 'string' ? document.name : undefined
 }
 
 export function unfinishedWords({ node, label }: Unfinished): string {

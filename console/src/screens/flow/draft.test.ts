@@ -214,3 +214,31 @@ it('conflict survives a reload when the text changes before it is settled', asyn
   vi.clearAllTimers()
   expect((await open()).saving).toBe('waiting')
 })
+
+it.each([
+  ORDERS.replace('orders', 'sales'),
+  `${ORDERS.replace('orders', 'sales')}---\n`,
+  '[{"name": "sales", "graph": {"nodes": []}}] # name:',
+])('published flow is not renamed by its text: %j', async (text) => {
+  stored.latestVersion = 1
+  const draft = await open()
+  draft.change(text)
+  await vi.advanceTimersByTimeAsync(5000)
+  expect([await draft.flush(), stored.source, draft.hasErrors]).toEqual([false, ORDERS, true])
+  expect(draft.problems).toMatchObject([{ pointer: '/name', message: expect.stringContaining('Rename…') }])
+  draft.change(`${ORDERS}# new\n`)
+  expect([await draft.flush(), draft.problems]).toEqual([true, []])
+})
+
+it('unpublished flow is renamed by its text', async () => {
+  const draft = await open()
+  draft.change(ORDERS.replace('orders', 'sales'))
+  expect([await draft.flush(), stored.source]).toEqual([true, draft.text])
+})
+
+it('version with an older name becomes the draft under the present name', async () => {
+  stored = create(FlowSchema, { ...stored, name: 'orders@staging', environment: 'staging', latestVersion: 2 })
+  const draft = await open()
+  draft.changeExceptName(ORDERS.replace('orders', 'sales').replace('log', 'mail'))
+  expect([await draft.flush(), stored.source]).toEqual([true, ORDERS.replace('log', 'mail')])
+})
