@@ -125,6 +125,31 @@ test('a step that still runs is saved although its function has failed', async (
   assert.deepEqual([error?.message, checkpoints], ['no', { slow: 1 }])
 })
 
+test('a step may fail while the function still awaits another one', async () => {
+  const { error, checkpoints } = await runFunction(async (_, task) => {
+    const charge = task.step('charge', () => nextTurn().then(() => nextTurn(1)))
+    const mail = task.step('mail', () => raise(new Error('no')))
+    await charge
+    await mail
+  }, null)
+  assert.deepEqual([error?.message, checkpoints], ['no', { charge: 1 }])
+})
+
+test('a function that returns without taking the error of a step fails with it', async () => {
+  const handler: Handler = async (isTaken, task) => {
+    const mail = task.step('mail', () => raise(new Error('no')))
+    await task.step('charge', () => nextTurn(1))
+    try {
+      if (isTaken) await mail
+    } catch {
+      return 'caught'
+    }
+  }
+  assert.equal((await runFunction(handler, false)).error?.message, 'no')
+  assert.equal((await runFunction(handler, true)).data, 'caught')
+  assert.match((await errorOf((_, task) => void task.step('', () => 1)))?.message ?? '', /name "" is invalid/)
+})
+
 test('a retried step sleeps longer each time, keeps its key, and passes on its last error', async () => {
   const keys: string[] = []
   const { error, sleeps, log } = await runFunction((_, task) => {
@@ -174,6 +199,29 @@ test('inside a step, the task has the key of the step', async () => {
 test('a function that returns before its steps can run fails', async () => {
   const uses: Handler[] = [(_, task) => void task.step('a', () => 1), (_, task) => void task.sleep('a', { days: 1 })]
   for (const handler of uses) assert.match((await errorOf(handler))?.message ?? '', /"a".*await/, String(handler))
+})
+
+test('a step that fails after the return fails the task, unless the function gave it up after an error', async () => {
+  const late = () => nextTurn().then(() => raise(new Error('late')))
+  const early = () => raise(new Error('early'))
+  for (const attempts of [1, 2]) {
+    const forgets: Handler = async (hasCaught, task) => {
+      if (hasCaught) await task.step('optional', early).catch(() => {})
+      task
+        .retry({ attempts })
+        .step('ship', late)
+        .catch(() => {})
+      await task.step('other', () => 1)
+    }
+    for (const hasCaught of [false, true]) {
+      const { error, log } = await runFunction(forgets, hasCaught)
+      assert.match(error?.message ?? '', /"ship".*await/)
+      assert.match(log, /late/)
+    }
+    const givesUp: Handler = (_, task) =>
+      Promise.all([task.retry({ attempts }).step('ship', late), task.step('other', early)]).catch(() => 'caught')
+    assert.equal((await runFunction(givesUp, null)).data, 'caught')
+  }
 })
 
 test('parallel retries share the longest pause, and each try counts', async () => {

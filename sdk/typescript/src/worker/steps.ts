@@ -9,6 +9,7 @@ import { Codec } from './codec.js'
 import { toMs, type Duration } from './duration.js'
 import { Fatal } from './errors.js'
 import type { Task } from './task.js'
+import { WatchedPromise } from './watched.js'
 
 export interface StepContext {
   /** The same in every attempt and try of this step, and different for each step. */
@@ -49,6 +50,15 @@ interface Scope {
   sent: OutputMessage[]
 }
 
+/** A step or sleep that the code must await. */
+interface Call {
+  /** Whether the code has awaited its promise, or has added a handler. */
+  isTaken: boolean
+  /** Whether the code may have given it up on purpose, because the function has received an error since the call. */
+  isExcused: boolean
+  failure?: { thrown: unknown }
+}
+
 interface Tries {
   attempts: number
   pauseMs(failures: number): number
@@ -80,6 +90,7 @@ export class Steps {
   #keylessSteps = 0
   /** The last step whose error the function has received. */
   #givenUp?: string
+  readonly #calls: Call[] = []
 
   /** Calls `onEnd` when the attempt has an ending and no step runs any more. */
   constructor(task: Task, checkpoints: Checkpoints, onEnd: (ending: Ending) => void) {
@@ -91,11 +102,12 @@ export class Steps {
   /** Lets no further step begin. The first ending counts. */
   end(ending: Ending): void {
     const [forgotten] = this.#notBegun
-    if (forgotten && 'returned' in ending) {
-      this.#ending ??= { thrown: rejected(`the function has returned before "${forgotten}" was done: add \`await\``) }
-    }
+    if (forgotten && 'returned' in ending) this.#ending ??= { thrown: notAwaited(forgotten) }
     this.#ending ??= ending
     if (this.#running > 0) return
+    if ('returned' in this.#ending) {
+      this.#ending = this.#calls.find((call) => call.failure && !call.isTaken)?.failure ?? this.#ending
+    }
     if ('sleep' in this.#ending && this.#ending.sleep && this.#givenUp) {
       const advice = 'catch its error inside the step'
       this.#task.warn(`the step "${this.#givenUp}" has failed, and runs again after this sleep: ${advice}`)
@@ -158,7 +170,33 @@ export class Steps {
     return { attempts, pauseMs: (failures) => Math.ceil(Math.min(first * growth(failures), longest)) }
   }
 
-  async step(given: string, run: (step: StepContext) => unknown, tries = ONCE): Promise<unknown> {
+  step(name: string, run: (step: StepContext) => unknown, tries = ONCE): Promise<unknown> {
+    return this.#track((call) => this.#step(call, name, run, tries))
+  }
+
+  sleep(name: string, duration: Duration): Promise<void> {
+    return this.#track(() => this.#sleep(name, duration))
+  }
+
+  /** Keeps the error of a call until the code takes it. Otherwise `end` fails the task with that error. */
+  #track<T>(begin: (call: Call) => Promise<T>): Promise<T> {
+    const call: Call = { isTaken: false, isExcused: false }
+    this.#calls.push(call)
+    const excuse = () => {
+      if (call.isTaken && call.failure && !this.#ending) for (const other of this.#calls) other.isExcused = true
+    }
+    const promise = begin(call)
+    promise.catch((thrown) => {
+      call.failure = { thrown }
+      excuse()
+    })
+    return new WatchedPromise(promise, () => {
+      call.isTaken = true
+      excuse()
+    })
+  }
+
+  async #step(call: Call, given: string, run: (step: StepContext) => unknown, tries: Tries): Promise<unknown> {
     const name = this.#name(given, tries.attempts > 1 ? ` (retry ${tries.attempts - 1})` : '')
     this.#notBegun.add(name)
     const recorded = await this.#load()
@@ -176,7 +214,15 @@ export class Steps {
     const isRetried = 'thrown' in ran && !(ran.thrown instanceof Fatal) && ++failures < tries.attempts
     const pause = { sleep: `${name} (retry ${failures})`, ms: tries.pauseMs(failures) }
     if (isRetried) this.#pauses.set(pause.sleep, pause.ms)
-    else if ('thrown' in ran) this.#givenUp = name
+    else if ('thrown' in ran) {
+      this.#givenUp = name
+      // `end` may run before the promise rejects.
+      call.failure = { thrown: ran.thrown }
+    }
+    if ('thrown' in ran && this.#ending && 'returned' in this.#ending && !call.isExcused) {
+      this.#task.log(`the step "${name}" has failed: ${describe(ran.thrown)}`)
+      this.#ending = { thrown: notAwaited(name) }
+    }
     if (this.#ending) this.end(this.#ending)
     this.#task.signal.throwIfAborted()
     if ('returned' in ran) return ran.returned
@@ -187,7 +233,7 @@ export class Steps {
     return never()
   }
 
-  async sleep(given: string, duration: Duration): Promise<void> {
+  async #sleep(given: string, duration: Duration): Promise<void> {
     const [name, ms] = [this.#name(given, ''), toMs(duration)]
     this.#notBegun.add(name)
     const recorded = await this.#load()
@@ -308,3 +354,4 @@ function namesOf(name: string, value: Uint8Array): string[] {
 }
 
 const rejected = (message: string) => new Fatal('CHECKPOINT_REJECTED', message)
+const notAwaited = (name: string) => rejected(`the function has returned before "${name}" was done: add \`await\``)

@@ -174,16 +174,16 @@ export class Task {
   }
 
   /** Runs a function and records its result. Later attempts get the recorded result instead. */
-  readonly step = ((name, run) => this.#guard(this.#steps.step(name, run))) as Step
+  readonly step = ((name, run) => this.#steps.step(name, run)) as Step
 
   /** Ends this attempt and frees the worker. After the time, the function runs again, and this call returns at once. */
-  readonly sleep = (name: string, duration: Duration): Promise<void> => this.#guard(this.#steps.sleep(name, duration))
+  readonly sleep = (name: string, duration: Duration): Promise<void> => this.#steps.sleep(name, duration)
 
   /** Returns a `step` that is tried again after durable sleeps, unless its error is `Fatal`. */
   readonly retry = (policy: RetryPolicy = {}): { step: Step } => {
     checkOptions(policy, ['attempts', 'delay', 'factor', 'maxDelay'])
     const tries = this.#steps.retry(policy)
-    return { step: ((name, run) => this.#guard(this.#steps.step(name, run, tries))) as Step }
+    return { step: ((name, run) => this.#steps.step(name, run, tries)) as Step }
   }
 
   /** @internal */
@@ -220,14 +220,5 @@ export class Task {
   /** @internal */
   warn(text: string): void {
     if (!this.#log.includes(text)) this.log(`Warning: ${text}`)
-  }
-
-  /** A lost lease also rejects calls that nobody awaits yet. Node.js would end the process for that. */
-  #guard<T>(call: Promise<T>): Promise<T> {
-    const guarded = call.catch((thrown) => {
-      if (this.#host.lease.isDropped) guarded.catch(() => {})
-      throw thrown
-    }) as Promise<T>
-    return guarded
   }
 }
