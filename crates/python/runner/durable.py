@@ -20,9 +20,12 @@ class Steps:
         self.key, self.recorded, self.bytes_max, self.save, self.end = key, recorded, bytes_max, save, end
         self.lock, self.uses, self.running, self.sleep, self.is_over = threading.RLock(), {}, 0, None, False
         self.process, self.thread = os.getpid(), threading.get_ident()
-        # The steps whose functions run, the coroutines of all calls, and for each function the step that has passed it `key`.
+        # The steps whose functions run, all calls (see `track`), and for each function the step that has passed it `key`.
         self.open, self.calls, self.key_users = set(), {}, {}
-        self.has_failed_step = False
+        # The calls and the asyncio tasks that existed when a step last failed or was cancelled, before the workflow ended.
+        self.excused_calls, self.excused_tasks = set(), set()
+        # The asyncio task of the workflow, and the steps that have failed without an excuse after its end.
+        self.workflow_task, self.failed_late = None, set()
         # The steps whose keys the code has read (`None` is the task), and the number of steps that may have used `key`.
         self.keys_read, self.keyless_steps = set(), 0
         # The last step whose error the workflow has received.
@@ -65,18 +68,36 @@ class Steps:
             self.warnings.add(text)
             print(f"warning: {text}", file=sys.stderr)
 
+    def track(self, name, coroutine):
+        """Records a call that the code must await, with the asyncio task of its caller."""
+        try:
+            caller = sys.modules["asyncio"].current_task()
+        except RuntimeError:
+            # The caller is a thread without an event loop.
+            caller = None
+        self.calls[name] = (coroutine, caller)
+
+    def excuse_calls(self):
+        """After an error or a timeout, code may give up the remaining steps on purpose."""
+        if self.calls and not self.is_over:
+            self.excused_calls, self.excused_tasks = set(self.calls), sys.modules["asyncio"].all_tasks()
+
+    def is_excused(self, name):
+        _, caller = self.calls[name]
+        # `gather` leaves its other branches running after an error, and they may reach further steps.
+        is_in_branch = caller not in (None, self.workflow_task) and not caller.done()
+        return name in self.excused_calls or bool(self.excused_calls) and is_in_branch
+
     async def check_awaited(self):
         """Fails if the workflow has returned and left a step or sleep undone."""
         # Lets cancelled calls end.
         await sys.modules["asyncio"].sleep(0)
-        # After an error or a timeout, code may give up the remaining steps on purpose.
-        if self.has_failed_step:
-            return
-        for name, call in self.calls.items():
-            if inspect.getcoroutinestate(call) != inspect.CORO_CLOSED:
+        for name, (coroutine, _) in self.calls.items():
+            is_undone = inspect.getcoroutinestate(coroutine) != inspect.CORO_CLOSED
+            if name in self.failed_late or is_undone and not self.is_excused(name):
                 raise Refused(f"the workflow has returned before {name!r} was done: add `await`", "CHECKPOINT_REJECTED")
         # Python reports a coroutine that has never begun, but cancels a task without a word.
-        for task in sys.modules["asyncio"].all_tasks():
+        for task in sys.modules["asyncio"].all_tasks() - self.excused_tasks:
             frame = getattr(task.get_coro(), "cr_frame", None)
             if frame and any(type(value) is Context for value in frame.f_locals.values()):
                 self.warn(f"the workflow has returned before {frame.f_code.co_name!r} was done: add `await`")
@@ -113,7 +134,7 @@ class Steps:
 
     async def settle(self):
         """Waits for the steps that still run when the workflow ends. If they were cancelled, they would run again."""
-        self.is_over = True
+        self.is_over, self.workflow_task = True, sys.modules["asyncio"].current_task()
         while self.running:
             await sys.modules["asyncio"].sleep(0.005)
 
@@ -185,7 +206,7 @@ class Context:
 
     def _drive(self, name, coroutine):
         if self._is_async:
-            self._steps.calls[name] = coroutine
+            self._steps.track(name, coroutine)
             return coroutine
         try:
             coroutine.send(None)
@@ -211,6 +232,8 @@ class Context:
             except Exception as error:
                 if tries >= attempts or isinstance(error, Refused):
                     steps.given_up = name
+                    if steps.is_over and self._is_async and not steps.is_excused(name):
+                        steps.failed_late.add(name)
                     raise
                 print(f"{name}: try {tries} of {attempts} has failed: {text_of(error)}", file=sys.stderr)
                 pause = f"{name} (retry {tries})"
@@ -222,7 +245,8 @@ class Context:
             finally:
                 STEP.reset(outer)
                 steps.open.remove(name)
-                steps.has_failed_step |= name not in steps.recorded
+                if name not in steps.recorded:
+                    steps.excuse_calls()
                 steps.leave()
             if name not in steps.recorded:
                 await self._never()

@@ -226,6 +226,25 @@ async def workflow(ctx):
 }
 
 #[tokio::test]
+async fn branch_that_is_given_up_after_an_error_may_fail_or_reach_another_step() {
+    let source = "
+import asyncio
+async def workflow(ctx):
+    released = asyncio.Event()
+    async def late():
+        await released.wait()
+        raise OSError
+    async def both():
+        await ctx.step('slow', released.wait)
+        await ctx.step('given up', int, '1')
+    try: await asyncio.gather(both(), ctx.step('late', late), ctx.step('wrong', int, 'x'))
+    except ValueError: released.set()";
+    let done = until_done(source).await;
+    assert_eq!(done.2, ["slow=true"]);
+    assert_warning(done, "");
+}
+
+#[tokio::test]
 async fn steps_that_would_share_a_key_or_never_run_fail() {
     for (body, text) in [
         (
@@ -244,6 +263,15 @@ async fn steps_that_would_share_a_key_or_never_run_fail() {
         ("pay()", "before 'pay' was done"),
         ("asyncio.create_task(pay())", "before 'pay' was done"),
         ("ctx.sleep('a', 1)", "before 'a' was done"),
+        ("await catch(); pay()", "before 'pay' was done"),
+        (
+            "await catch(); asyncio.create_task(pay())",
+            "before 'pay' was done",
+        ),
+        (
+            "asyncio.create_task(ctx.step('a', late)); await asyncio.sleep(0)",
+            "before 'a' was done",
+        ),
     ] {
         let source = format!(
             "
@@ -251,6 +279,12 @@ import asyncio
 from multiprocessing import Pool
 def key(): return shared.idempotency_key
 def pay(): return shared.step('pay', key)
+async def catch():
+    try: await shared.step('optional', int, 'x')
+    except ValueError: pass
+async def late():
+    await asyncio.sleep(0)
+    raise OSError
 async def workflow(ctx):
     global shared
     shared = ctx
@@ -278,6 +312,10 @@ async fn log_warns_of_steps_that_may_be_dropped_repeated_or_forgotten() {
         ),
         ("pay(str)", "never awaited"),
         ("asyncio.create_task(pay(str, 60))", "before 'pay' was done"),
+        (
+            "try: await ctx.step('a', int, 'x')\n    except ValueError: asyncio.create_task(pay(str, 60))",
+            "before 'pay' was done",
+        ),
     ] {
         let source = format!(
             "
