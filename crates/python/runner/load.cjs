@@ -149,5 +149,10 @@ function cut(text, limit) {
   const bytes = Buffer.from(text)
   if (bytes.length <= limit) return bytes.toString()
   const half = Math.floor(limit / 2) - 40
-  return `${bytes.subarray(0, half)}\n… ${number(bytes.length - 2 * half)} bytes left out …\n${bytes.subarray(-half)}`
+  // The host hides a part of a secret only directly beside the marker, so half a letter must not stand between them.
+  const isInsideLetter = (at) => (bytes[at] & 0xc0) === 0x80
+  let [from, to] = [half, bytes.length - half]
+  while (isInsideLetter(from)) from -= 1
+  while (isInsideLetter(to)) to += 1
+  return `${bytes.subarray(0, from)}\n… ${number(to - from)} bytes left out …\n${bytes.subarray(to)}`
 }

@@ -174,6 +174,23 @@ async fn each_way_to_fail_has_its_code() {
     }
 }
 
+/// Half a letter beside the marker would keep the mask from finding a secret that was cut.
+#[tokio::test(flavor = "multi_thread")]
+async fn long_error_is_cut_between_letters() {
+    let workshop = node().await;
+    for shift in 0..3 {
+        let code = workflow(&format!(
+            "const dots = '.'.repeat({shift}); throw new Error(dots + '€'.repeat(100_000) + dots)"
+        ));
+        let report = workshop.run(&code, Value::Null).await;
+        let message = failure(&report).1;
+        assert!(
+            message.contains("€\n… ") && message.contains(" bytes left out …\n€"),
+            "{shift}: {message}"
+        );
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn stack_trace_has_only_the_lines_of_the_author() {
     let workshop = node().await;
