@@ -24,6 +24,8 @@ const WAIT_MS = 10_000;
 const WAIT_AFTER_RESULT_MS = 1_000;
 /** Pause between two looks at this work. */
 const LOOK_MS = 25;
+/** The host hides secrets in the message of an error, and then cuts it to the server's lower limit. */
+const ERROR_CHARS_MAX = 65_536;
 const LEVELS = ["trace", "debug", "info", "warn", "error", "fatal"];
 /** These need services of the hub that Tidemill does not have. */
 const IGNORED_SETTINGS = ["idLinking", "storeRawRecord", "governance", "applyPolicy", "flowPolicy", "autoSaveSnapshots"];
@@ -48,6 +50,15 @@ const isObject = (value) => typeof value === "object" && value !== null && !Arra
 const parse = (text, otherwise) => (text ? JSON.parse(keepDigits(text)) : null) ?? otherwise;
 const print = (line) => void process.stderr.write(`${line}\n`);
 const note = (text) => print(`Tidemill: ${text}`);
+
+/** Shortens the message of an error. The host hides the beginning of a secret only directly before this marker. */
+function cut(message) {
+  if (message.length <= ERROR_CHARS_MAX) return message;
+  // Half of a surrogate pair would stand between the secret and the marker.
+  const kept = message.slice(0, ERROR_CHARS_MAX).replace(/[\ud800-\udbff]$/, "");
+  const leftOut = Buffer.byteLength(message.slice(kept.length));
+  return `${kept}\n… ${leftOut.toLocaleString("en-US")} bytes left out …\n`;
+}
 
 /** Quotes the whole numbers that JavaScript would round. Most are ids, which must not become those of other records. */
 function keepDigits(json) {
@@ -317,7 +328,7 @@ class Step {
     if (!fatal) print(typeof error?.stack === "string" ? error.stack : util.inspect(error));
     const text = typeof error === "string" ? error : error?.message;
     const message = typeof text === "string" && text ? text : util.inspect(error);
-    this.error = { code: fatal ? error.code : "COMPONENT_ERROR", message: message.slice(0, 65_536), fatal };
+    this.error = { code: fatal ? error.code : "COMPONENT_ERROR", message: cut(message), fatal };
     // Nothing that follows can change the result.
     if (fatal) this.finish(true);
   }

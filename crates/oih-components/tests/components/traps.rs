@@ -175,6 +175,19 @@ async fn log_and_error_hide_the_secrets_of_connection_and_fields() {
 }
 
 #[tokio::test]
+async fn error_that_is_cut_keeps_no_part_of_a_secret() {
+    // The cut falls inside the emoji. Each copy shrinks to `***`, so the cut comes within the server's limit.
+    let body = "throw new Error('.'.repeat(248) + `${cfg.apiKey} `.repeat(256));";
+    let secret = format!("hidden-😀{}", "x".repeat(246));
+    let result = once(body, json!({ "fields": { "apiKey": secret } })).await;
+    let message = result["error"]["message"].as_str().expect("a text");
+    assert!(
+        !message.contains("hidden") && message.contains(" ***\n… 251 bytes left out …"),
+        "{message}"
+    );
+}
+
+#[tokio::test]
 async fn log_and_error_hide_nested_secrets() {
     let body = "console.log(JSON.stringify(cfg), JSON.parse(cfg.keyFile).pem, cfg.headers[0].value.slice(7)); \
                 throw new Error(cfg.secrets.shop.live);";
