@@ -9,6 +9,7 @@ use std::{
     os::fd::OwnedFd,
 };
 
+use nix::unistd::{getpgid, getsid};
 use rustix::{
     io::Errno,
     net::{
@@ -16,8 +17,8 @@ use rustix::{
         SocketFlags, SocketType, recvmsg, send, socketpair, sockopt::set_socket_passcred,
     },
     process::{
-        Pid, PidfdFlags, Signal, getpgid, getsid, kill_process_group, pidfd_open,
-        pidfd_send_signal, test_kill_process_group,
+        Pid, PidfdFlags, Signal, kill_process_group, pidfd_open, pidfd_send_signal,
+        test_kill_process_group,
     },
 };
 
@@ -105,15 +106,21 @@ fn signal_for(asker: Pid, target: i32, signal: i32) -> Result<(), Errno> {
         }
         return signal.map_or(Ok(()), |signal| pidfd_send_signal(&handle, signal));
     }
-    // A process in the node's session can join each group there, also that of the node.
-    let is_own = getpgid(Some(asker))? == process && getsid(Some(asker))? != getsid(None)?;
-    if !is_own && !has_started(asker, process) {
+    if !is_own_group(asker, process) && !has_started(asker, process) {
         return Err(Errno::PERM);
     }
     match signal {
         Some(signal) => kill_process_group(process, signal),
         None => test_kill_process_group(process),
     }
+}
+
+/// Returns whether a process is in this group, and outside the node's session. Inside, it could join the node's group.
+fn is_own_group(asker: Pid, group: Pid) -> bool {
+    // A group or session that began outside a container has the number 0 in it. `rustix` cannot return that number.
+    let [asker, group] = [asker, group].map(|id| nix::unistd::Pid::from_raw(id.as_raw_pid()));
+    getpgid(Some(asker)) == Ok(group)
+        && getsid(Some(asker)).is_ok_and(|session| getsid(None) != Ok(session))
 }
 
 /// Returns whether a process is the other one, or has started it, perhaps through others.
@@ -184,7 +191,7 @@ mod tests {
         let (mut first, mut second) = (sleep(), sleep());
         let [one, other] = [&first, &second].map(pid);
         let raw = |process: Pid| process.as_raw_nonzero().get();
-        let shared = -raw(getpgid(None).expect("a group"));
+        let shared = -getpgid(None).expect("a group").as_raw().max(1);
         for (target, signal) in [
             (raw(other), 9),
             (raw(getpid()), 0),
