@@ -37,6 +37,14 @@ use crate::{
     watch::{self, Allowance, Place, Watched},
 };
 
+/// What an interpreter with its own OpenSSL reads of its installation, such as one from conda-forge. The rest of `ssl` may hold
+/// private keys.
+pub(crate) const OPENSSL_PARTS: [&str; 4] = [
+    "ssl/openssl.cnf",
+    "ssl/cert.pem",
+    "ssl/cacert.pem",
+    "ssl/certs",
+];
 /// The first argument of a process that becomes a program in the sandbox.
 const NAME: &str = "in-sandbox";
 /// The first argument of a process that starts such a process, and ends everything that it starts.

@@ -12,7 +12,7 @@ use super::{
     program,
     specifiers::{Specifiers, Version, version},
 };
-use crate::sandbox::Confined;
+use crate::sandbox::{Confined, OPENSSL_PARTS};
 
 /// The oldest version that the runner supports.
 const OLDEST: Version = [3, 9, 0];
@@ -35,7 +35,7 @@ print(sys.base_prefix)
 print(sys.base_exec_prefix)
 ";
 /// The folders of a Python installation that programs need. Others may belong to somebody: the prefix can be a home.
-const PARTS: [&str; 7] = ["bin", "include", "lib", "lib64", "libexec", "share", "ssl"];
+const PARTS: [&str; 6] = ["bin", "include", "lib", "lib64", "libexec", "share"];
 
 /// A program that runs Python or JavaScript.
 #[derive(Clone, Debug)]
@@ -82,7 +82,8 @@ impl Interpreter {
         let path = PathBuf::from(lines.next()?);
         let mut reads = vec![path.clone()];
         for prefix in lines.map(Path::new) {
-            for part in PARTS.map(|part| prefix.join(part)) {
+            for part in PARTS.into_iter().chain(OPENSSL_PARTS) {
+                let part = prefix.join(part);
                 if !reads.contains(&part) {
                     reads.push(part);
                 }
@@ -123,6 +124,8 @@ mod tests {
         }
         let answer = "3.11.7\n/usr/bin/python3.11\n/usr\n/usr\n";
         let found = Interpreter::read(answer).expect("valid");
-        assert_eq!(found.reads.len(), 1 + PARTS.len());
+        assert_eq!(found.reads.len(), 1 + PARTS.len() + OPENSSL_PARTS.len());
+        let key = Path::new("/usr/ssl/private/server.key");
+        assert!(!found.reads.iter().any(|part| key.starts_with(part)));
     }
 }

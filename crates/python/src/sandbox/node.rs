@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use super::OPENSSL_PARTS;
+
 /// A script for `node -e` that runs npm, but lets it start no program. Despite `--ignore-scripts`, npm would start git and the
 /// scripts of a repository if a package depends on one, and these could read the passwords for the registry.
 pub const WITHOUT_PROGRAMS: &str = "require('child_process').ChildProcess.prototype.spawn = () => { \
@@ -18,16 +20,9 @@ pub fn node_prefix(node: &Path) -> &Path {
         .unwrap_or(folder)
 }
 
-/// Returns what Node.js reads of its installation. Some builds, such as that of conda-forge, have their own OpenSSL, and do not start
-/// without its configuration. The rest of `ssl` may hold private keys.
+/// Returns what Node.js reads of its installation.
 #[must_use]
 pub fn node_reads(node: &Path) -> Vec<PathBuf> {
-    let parts = [
-        "lib",
-        "ssl/openssl.cnf",
-        "ssl/cert.pem",
-        "ssl/cacert.pem",
-        "ssl/certs",
-    ];
-    parts.map(|part| node_prefix(node).join(part)).into()
+    let parts = ["lib"].into_iter().chain(OPENSSL_PARTS);
+    parts.map(|part| node_prefix(node).join(part)).collect()
 }
