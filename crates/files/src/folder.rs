@@ -227,6 +227,7 @@ impl Folder {
         let failed = |error| fault(folder, &error);
         let mut opened = self.open_base()?;
         let base = opened.real.clone();
+        tidemill_mounts::check(&self.base.join(folder)).map_err(failed)?;
         for part in folder.split_terminator('/') {
             let path = opened.entry(part)?;
             if creates

@@ -85,6 +85,10 @@ impl Folder {
         // Backups that overlap may write the same table file.
         let random = RandomState::new().hash_one(name);
         let partial = self.0.join(format!("{name}.{random:x}{PARTIAL}"));
+        let root = self.0.clone();
+        let mounted = spawn_blocking(move || tidemill_mounts::check(&root)).await;
+        let mounted = mounted.unwrap_or_else(|error| Err(error.into()));
+        mounted.map_err(failed("write to", &self.0))?;
         if let Some(folder) = path.parent() {
             let mut builder = DirBuilder::new();
             let created = builder.recursive(true).mode(0o700).create(folder).await;
