@@ -132,6 +132,11 @@ impl Schedule {
         self.end_after
     }
 
+    /// Returns `startAt`, or the beginning of the calendar.
+    pub fn start_ms(&self) -> i64 {
+        self.start_ms
+    }
+
     /// Returns which missed occurrences still fire after an outage.
     pub fn catch_up(&self) -> CatchUpPolicy {
         self.catch_up

@@ -30,7 +30,7 @@ use tidemill_rows::{
         schedule_control_key, schedule_key,
     },
 };
-use tidemill_types::{ExecutionId, FlowId, Timestamp, schedule::CatchUpPolicy};
+use tidemill_types::{FlowId, Timestamp, schedule::CatchUpPolicy};
 
 use self::missed::Missed;
 use super::Partition;
@@ -97,7 +97,8 @@ impl Partition {
         schedule: &Schedule,
         rows: &dyn Rows,
     ) -> Result<(), Damage> {
-        let control = self.swap_last_execution(flow, None, rows)?;
+        let control = self.swap_handover(flow, &ScheduleRow::default(), None, rows)?;
+        let continues = counts_since(schedule) == control.fired_since;
         let now = self.writes.now();
         let next = schedule.occurrences_after(now.as_millis()).next();
         let mut row = ScheduleRow {
@@ -105,6 +106,7 @@ impl Partition {
             // For this activation, the pause begins now.
             paused_at: control.paused_at.map(|_| now),
             last_execution: control.last_execution,
+            fired: if continues { control.fired } else { 0 },
             ..ScheduleRow::default()
         };
         self.set_next(flow, &mut row, schedule, next, now);
@@ -132,7 +134,9 @@ impl Partition {
         // If the schedule is set aside, its occurrences are not known. A flow must be able to stop all the same.
         if !is_set_aside {
             self.skip_undecided(flow, &row, reason, rows)?;
-            self.swap_last_execution(flow, row.last_execution, rows)?;
+            let plan = self.armed_plan(flow, rows)?;
+            let since = plan.and_then(|(_, plan)| counts_since(plan.schedule.as_ref()?));
+            self.swap_handover(flow, &row, since, rows)?;
         }
         if let Some(queued) = row.queued {
             let named = Named {
@@ -158,19 +162,23 @@ impl Partition {
         Ok(row.unwrap_or_default())
     }
 
-    /// Sets the execution that one schedule of a flow leaves to the next one. Returns the row as it was before.
-    fn swap_last_execution(
+    /// Sets what one schedule of a flow leaves to the next one: its last execution, and its count for `end.after`. Returns the
+    /// row as it was before.
+    fn swap_handover(
         &mut self,
         flow: FlowId,
-        last_execution: Option<ExecutionId>,
+        row: &ScheduleRow,
+        fired_since: Option<Timestamp>,
         rows: &dyn Rows,
     ) -> Result<ScheduleControlRow, Damage> {
         let before = self.schedule_control(flow, rows)?;
-        if before.last_execution != last_execution {
-            let after = ScheduleControlRow {
-                last_execution,
-                ..before.clone()
-            };
+        let after = ScheduleControlRow {
+            last_execution: row.last_execution,
+            fired: fired_since.map_or(0, |_| row.fired),
+            fired_since,
+            ..before.clone()
+        };
+        if after != before {
             self.writes
                 .put(schedule_control_key(flow), after.to_bytes());
         }
@@ -455,6 +463,12 @@ fn pending(
         pending.push(Due { occurrence, due });
     }
     pending
+}
+
+/// Returns the time since which the executions of a schedule count for its `end.after`, if it has one.
+fn counts_since(schedule: &Schedule) -> Option<Timestamp> {
+    let since = Timestamp::from_millis(schedule.start_ms());
+    schedule.end_after().map(|_| since)
 }
 
 /// Returns the time of an occurrence plus its jitter.

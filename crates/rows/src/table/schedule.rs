@@ -28,7 +28,7 @@ stored! {
         next_at: Option<Timestamp> = 2,
         /// When the timer is due: the time of the next occurrence plus jitter. During a pause, both may be in the past.
         timer_due: Option<Timestamp> = 3,
-        /// Number of executions started since the schedule was armed.
+        /// Number of executions started since the schedule was armed. With `end.after`, earlier ones count too.
         fired: u64 = 4,
         /// The last execution that the schedule started.
         last_execution: Option<ExecutionId> = 5,
@@ -88,6 +88,10 @@ stored! {
         last_execution: Option<ExecutionId> = 4,
         /// Ledger rows before this time may have been deleted. If an older leader drops it, the next deletion sets it again.
         forgotten_to: Option<Timestamp> = 5,
+        /// Number of executions that a disarmed schedule with `end.after` has started. Older releases ignore or drop it.
+        fired: u64 = 6,
+        /// The `startAt` of that schedule. With another one, the count begins again.
+        fired_since: Option<Timestamp> = 7,
     }
 }
 

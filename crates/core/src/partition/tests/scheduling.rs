@@ -163,6 +163,34 @@ fn overlap_policy_applies_while_the_previous_execution_runs() {
 }
 
 #[test]
+fn count_until_the_end_survives_stops_and_changes_except_of_start_at() {
+    let mut bench = Bench::new();
+    let flow = bench.arm(&every_second(""));
+    bench.advance(1_000);
+    let (mut version, mut total) = (1, 1);
+    for (stops, options, seconds, fired) in [
+        (false, "end: {after: 3}", 1, 1),
+        (true, "end: {after: 3}", 1, 1),
+        (false, "end: {after: 3}, catchUp: {policy: all}", 3, 1),
+        (true, "end: {after: 3}", 3, 0),
+        (false, "end: {after: 4}", 3, 1),
+        (true, "end: {after: 2}, startAt: 2020-01-01T00:00:00Z", 3, 2),
+    ] {
+        if stops {
+            bench.disarm_newest(flow);
+            bench.fail_over();
+        }
+        version += 1;
+        bench.arm_version(flow, version, &every_second(&format!(", {options}")));
+        for _ in 0..seconds {
+            bench.advance(1_000);
+        }
+        total += fired;
+        assert_eq!(bench.outcomes(flow), vec!["fired"; total], "{options}");
+    }
+}
+
+#[test]
 fn schedule_stops_at_its_end_or_with_its_flow() {
     let mut bench = Bench::new();
     let ending = bench.arm(&every_second(", end: {after: 2}"));
