@@ -217,6 +217,12 @@ impl HttpPlan {
         self.fields.is_idempotent
     }
 
+    /// Returns whether a second request has no further effect, by `idempotent: true` or by its method (RFC 9110, 9.2.2).
+    #[must_use]
+    pub fn is_harmless(&self) -> bool {
+        self.is_idempotent() || !["POST", "PATCH"].contains(&self.fields.method)
+    }
+
     /// Returns whether the status of an answer is not enough. It is with `wait: false`, unless there is a `failWhen`.
     #[must_use]
     pub fn needs_answer(&self) -> bool {

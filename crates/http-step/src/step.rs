@@ -385,9 +385,7 @@ impl<S: Site> Attempt<'_, S> {
         let Some(memory) = self.memory.reserve(tier, flow, &step.connection, bytes) else {
             return Ok(None);
         };
-        let method = Method::from_bytes(call.method.as_bytes());
-        let is_harmless =
-            compiled.plan.is_idempotent() || method.is_ok_and(|method| method.is_idempotent());
+        let is_harmless = compiled.plan.is_harmless();
         let prepared = self.connect(step, compiled, call, input).await;
         let prepared = prepared.map(|prepared| Some((prepared, memory)));
         prepared.map_err(|error| {

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use tidemill_flow::{
-    Builtin, EdgeIndex, HTTP_SUCCEEDED, Join, On, PlanNode, connector::ConnectorPlan,
+    Builtin, EdgeIndex, HTTP_SUCCEEDED, HttpPlan, Join, On, PlanNode, connector::ConnectorPlan,
 };
 use tidemill_rows::{
     Stored as _,
@@ -214,17 +214,23 @@ impl Partition {
     }
 }
 
-/// Returns true if the step of a connector may have made a change that must not be repeated, and nobody was asked about it.
+/// Returns true if a step may have made a change that must not be repeated, and nobody was asked about it.
 fn has_changed_something(node: &PlanNode, step: &StepRow) -> bool {
-    let Some(component) = node.builtin.filter(|builtin| builtin.is_connector()) else {
-        return false;
-    };
     let code = step.error.as_ref().map_or("", |error| &error.code);
-    // A person who has read that the outcome is unknown decides about it.
-    let has_changed = HTTP_SUCCEEDED.contains(&code)
-        || step.protection == REQUEST_SUCCEEDED
-        || (step.protection != 0 && step.error.as_ref().is_some_and(|error| !error.fatal));
-    has_changed
-        && ConnectorPlan::compile(component, &node.function, &node.fields_json)
-            .is_ok_and(|plan| !plan.is_harmless())
+    let has_succeeded = HTTP_SUCCEEDED.contains(&code) || step.protection == REQUEST_SUCCEEDED;
+    match node.builtin {
+        // With `waitFor`, the request is a question, and other data is a new one.
+        Some(Builtin::Http) if has_succeeded && node.wait_for.is_none() => {
+            HttpPlan::compile(&node.fields_json).is_ok_and(|plan| !plan.is_harmless())
+        }
+        Some(component) if component.is_connector() => {
+            // A person who has read that the outcome is unknown decides about it.
+            let is_in_doubt =
+                step.protection != 0 && step.error.as_ref().is_some_and(|error| !error.fatal);
+            (has_succeeded || is_in_doubt)
+                && ConnectorPlan::compile(component, &node.function, &node.fields_json)
+                    .is_ok_and(|plan| !plan.is_harmless())
+        }
+        _ => false,
+    }
 }

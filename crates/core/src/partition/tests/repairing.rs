@@ -192,3 +192,30 @@ fn page_is_skipped_only_if_the_person_gives_up_the_later_ones() {
     assert_eq!(bench.ask(repair(id, 1, confirmed)), ONE);
     assert_eq!(bench.state(id), ExecutionState::Succeeded);
 }
+
+#[test]
+fn request_that_has_changed_something_gets_no_other_data() {
+    for (fields, has_succeeded, is_allowed) in [
+        (", method: POST", true, false),
+        (", method: PATCH", true, false),
+        (", method: POST", false, true),
+        (", method: POST, idempotent: true", true, true),
+        (", method: PUT", true, true),
+    ] {
+        let mut bench = Bench::new();
+        let failing = "target: b, config: {condition: '$ > \"a\"'}";
+        let flow = bench.arm(&served::flow(fields).replace("target: b", failing));
+        bench.node_worker(1, 1, 1, &[]);
+        let id = bench.start(flow, json!(1));
+        let task = bench.take().task;
+        if has_succeeded {
+            bench.succeed(task, &[json!({"n": 3})]);
+        } else {
+            bench.fail(task, true);
+        }
+        match bench.ask(repair(id, 0, data("2"))) {
+            Ok(_) => assert!(is_allowed, "{fields}"),
+            Err(why) => assert!(!is_allowed && why.to_string().contains("a second time")),
+        }
+    }
+}
