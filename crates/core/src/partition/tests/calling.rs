@@ -3,6 +3,7 @@
 mod accounts;
 mod damaged;
 mod each;
+mod new_items;
 mod seeds;
 mod trials;
 
