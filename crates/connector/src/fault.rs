@@ -70,6 +70,20 @@ impl Fault {
         Self::new(Verdict::Busy, "CONNECTION_BUSY", message)
     }
 
+    /// Checks the version of a file, if the step has `ifUnchanged`.
+    ///
+    /// # Errors
+    /// The file has another version.
+    pub fn unless_version(wanted: Option<&str>, path: &str, version: &str) -> Result<(), Self> {
+        if wanted.is_none_or(|wanted| wanted == version) {
+            return Ok(());
+        }
+        let message = format!(
+            "the file {path:?} is left alone, because its version {version:?} is not the one in `ifUnchanged`"
+        );
+        Err(Self::new(Verdict::Failed, "FILE_REPLACED", message))
+    }
+
     #[must_use]
     pub fn with_details(self, details: Value) -> Self {
         Self { details, ..self }

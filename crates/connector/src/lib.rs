@@ -141,5 +141,7 @@ pub struct Piece {
     /// Size of the whole file.
     pub size: u64,
     /// Changes when the file changes.
+    pub fingerprint: String,
+    /// The value for `ifUnchanged`.
     pub version: String,
 }

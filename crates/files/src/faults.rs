@@ -41,13 +41,6 @@ pub fn changed(path: &str) -> Fault {
     Fault::new(Verdict::Retry, "FILE_CHANGED", message)
 }
 
-pub fn replaced(path: &str, version: &str) -> Fault {
-    let message = format!(
-        "the file {path:?} stays, because its version {version:?} is not the one in `ifUnchanged`"
-    );
-    failed("FILE_REPLACED", message)
-}
-
 pub fn contested(path: &str) -> Fault {
     let message = format!("the file {path:?} is the target of another move that has not finished");
     Fault::new(Verdict::Retry, "FILE_CHANGED", message)

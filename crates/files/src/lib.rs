@@ -114,7 +114,8 @@ impl Pieces for Files {
         Ok(Piece {
             bytes,
             size: state.size,
-            version: state.fingerprint(),
+            fingerprint: state.fingerprint(),
+            version: state.version(),
         })
     }
 }

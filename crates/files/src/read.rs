@@ -14,6 +14,8 @@ struct Fields {
     #[serde(default, rename = "as", deserialize_with = "crate::or_default")]
     form: Form,
     charset: Option<String>,
+    #[serde(default, rename = "ifUnchanged", deserialize_with = "crate::present")]
+    version: Option<String>,
 }
 
 #[derive(Clone, Copy, Default, Deserialize, PartialEq)]
@@ -30,6 +32,7 @@ pub async fn read(pool: &Pool, call: &Call) -> Result<Reply, Fault> {
         path,
         form,
         charset,
+        version,
     } = call.fields()?;
     let path = FilePath::parse("path", &path)?;
     let encoding = match charset {
@@ -50,6 +53,7 @@ pub async fn read(pool: &Pool, call: &Call) -> Result<Reply, Fault> {
     let reading = async {
         let state = lease.store.state(&path).await?;
         let state = state.ok_or_else(|| faults::not_found(&path))?;
+        Fault::unless_version(version.as_deref(), &path, &state.version())?;
         if state.size > bytes_max as u64 {
             return Err(too_large(&path, state.size, bytes_max));
         }

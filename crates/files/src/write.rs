@@ -122,18 +122,11 @@ pub async fn transfer(pool: &Pool, call: &Call) -> Result<Reply, Fault> {
         }
     };
     let store = &to.as_ref().unwrap_or(&from).store;
+    let version = fields.version.as_deref();
     let result = if call.function == "move" {
-        move_file(
-            call,
-            &from.store,
-            &path,
-            fields.version.as_deref(),
-            store,
-            &target,
-        )
-        .await
+        move_file(call, &from.store, &path, version, store, &target).await
     } else {
-        copy_file(call, &from.store, &path, store, &target).await
+        copy_file(call, &from.store, &path, version, store, &target).await
     };
     from.end(match to {
         Some(to) => to.end(result),
@@ -164,12 +157,8 @@ async fn find_source(
     version: Option<&str>,
 ) -> Result<Option<State>, Fault> {
     if let Some(state) = store.state(path).await? {
-        return match version {
-            Some(version) if version != state.version() => {
-                Err(faults::replaced(path, &state.version()))
-            }
-            _ => Ok(Some(state)),
-        };
+        Fault::unless_version(version, path, &state.version())?;
+        return Ok(Some(state));
     }
     // Otherwise, `at_most_once` has just tested the base.
     if call.is_idempotent {
@@ -191,6 +180,7 @@ async fn copy_file(
     call: &Call,
     from: &Store,
     path: &FilePath,
+    version: Option<&str>,
     to: &Store,
     target: &Target<'_>,
 ) -> Result<Reply, Fault> {
@@ -198,6 +188,7 @@ async fn copy_file(
         .state(path)
         .await?
         .ok_or_else(|| faults::not_found(path))?;
+    Fault::unless_version(version, path, &state.version())?;
     let is_written = save(call, to, target, &Content::File(from, path, &state)).await?;
     Ok(reply(target.path, state.size, "written", is_written))
 }

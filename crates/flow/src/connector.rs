@@ -245,7 +245,7 @@ impl ConnectorPlan {
             let value =
                 value.map_err(|invalid| invalid.below(spec.name).into_error(FIELD_INVALID))?;
             // The connector would take this for a node without the field, and use another file.
-            if value.is_null() && spec.name == "path" {
+            if value.is_null() && ["path", "ifUnchanged"].contains(&spec.name) {
                 return Err(Invalid::new("is null")
                     .below(spec.name)
                     .into_error(FIELD_INVALID));

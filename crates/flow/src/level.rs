@@ -15,12 +15,33 @@ pub struct NewPart {
 
 /// Returns the part of a document that needs the highest level, if any needs one.
 pub fn newest_part(doc: &FlowDocument) -> Option<NewPart> {
-    for (field, feature) in [
-        ("ifUnchanged", Feature::FileVersions),
-        ("idempotent", Feature::FilesOnce),
+    let changes = ["write", "copy", "move", "delete"];
+    for (builtin, functions, field, feature) in [
+        (
+            Builtin::Table,
+            &["read"][..],
+            "ifUnchanged",
+            Feature::ReadVersions,
+        ),
+        (
+            Builtin::File,
+            &["read", "copy"],
+            "ifUnchanged",
+            Feature::ReadVersions,
+        ),
+        (
+            Builtin::File,
+            &changes,
+            "ifUnchanged",
+            Feature::FileVersions,
+        ),
+        (Builtin::File, &changes, "idempotent", Feature::FilesOnce),
     ] {
         for (at, node) in doc.graph.nodes.iter().enumerate() {
-            if node.component_id == Builtin::File.component() && node.fields.contains_key(field) {
+            if node.component_id == builtin.component()
+                && functions.contains(&&*node.function)
+                && node.fields.contains_key(field)
+            {
                 let pointer = format!("/graph/nodes/{at}/fields/{field}");
                 return Some(NewPart { pointer, feature });
             }

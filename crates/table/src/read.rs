@@ -106,6 +106,7 @@ impl<P: Pieces> Files<P> {
             pieces: &*self.pieces,
             call,
             origin,
+            wanted: fields.if_unchanged.as_deref().filter(|_| next.is_none()),
             version: next.as_ref().and_then(|next| next.version.clone()),
         };
         let mut window = Vec::new();
@@ -264,6 +265,9 @@ fn origin<'a>(call: &'a Call, fields: &'a Fields) -> Result<(&'a str, Origin<'a>
             ));
         }
         (Some(path), None) => return Ok((path, Origin::File(call.endpoint()?, path))),
+        (None, _) if fields.if_unchanged.is_some() => {
+            return Err(Fault::field("ifUnchanged", "needs `path`"));
+        }
         (None, Some(name)) => attachments.get_key_value(name),
         (None, None) if call.endpoint.is_some() => return Err(Fault::field("path", "is missing")),
         (None, None) => attachments
@@ -292,6 +296,8 @@ struct Source<'a, P> {
     pieces: &'a P,
     call: &'a Call,
     origin: Origin<'a>,
+    /// `ifUnchanged`, for the first page. The others compare the file with that page.
+    wanted: Option<&'a str>,
     version: Option<(u64, String)>,
 }
 
@@ -334,7 +340,8 @@ impl<P: Pieces> Source<'_, P> {
                     .pieces
                     .piece(endpoint, path, offset, bytes_max, self.call.timeout)
                     .await?;
-                let version = (piece.size, piece.version);
+                Fault::unless_version(self.wanted, path, &piece.version)?;
+                let version = (piece.size, piece.fingerprint);
                 let is_cut = piece.bytes.is_empty() && offset < piece.size;
                 if is_cut || *self.version.get_or_insert_with(|| version.clone()) != version {
                     return Err(faults::changed(self.call.page.is_none()));

@@ -71,6 +71,8 @@ pub enum Feature {
     /// An execution that replaces the cancelled one of a call has its idempotency keys, also in another version of the flow. All
     /// pages of a list have the time of the first one. An older leader would repeat such steps with other keys and requests.
     SameRequests = 25,
+    /// Nodes that read or copy a file can have `ifUnchanged`. An older node would reject such a flow.
+    ReadVersions = 26,
 }
 
 impl Feature {
@@ -94,7 +96,7 @@ impl Levels {
     /// The levels that this release knows. Level 0 is a cluster without any [`Feature`].
     pub const KNOWN: Self = Self {
         min: 0,
-        max: Feature::SameRequests.level(),
+        max: Feature::ReadVersions.level(),
     };
 
     /// Returns why a node with these levels cannot work in a cluster of this level, and what to do. Returns `None` if

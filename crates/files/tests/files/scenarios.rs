@@ -16,7 +16,7 @@ pub async fn all(rig: &Rig) {
     new_returns_each_version_once_when_it_is_still(rig).await;
     copy_move_and_delete_can_be_repeated(rig).await;
     move_to_the_same_file_keeps_it(rig).await;
-    newer_upload_is_neither_deleted_nor_moved(rig).await;
+    newer_upload_is_left_alone(rig).await;
     opposite_moves_keep_a_file(rig).await;
     pieces_end_with_the_file(rig).await;
     large_file_is_moved_in_and_out(rig).await;
@@ -198,8 +198,22 @@ async fn move_to_the_same_file_keeps_it(rig: &Rig) {
     assert_eq!(rig.names("s/").await, ["b"]);
 }
 
-async fn newer_upload_is_neither_deleted_nor_moved(rig: &Rig) {
+async fn newer_upload_is_left_alone(rig: &Rig) {
     let file = || json!({"path": "u/a"});
+    for (function, mut fields) in [
+        ("read", file()),
+        ("copy", json!({"path": "u/a", "to": {"path": "u-copy/a"}})),
+    ] {
+        rig.write("u/a", "old").await;
+        let listed = rig.ok("list", file()).await[0]["version"].take();
+        let time = Duration::from_secs(60);
+        let piece = rig.files.piece(&rig.endpoint, "u/a", 0, 1, time).await;
+        assert_eq!(piece.unwrap().version, listed);
+        fields["ifUnchanged"] = listed;
+        assert_eq!(rig.ok(function, fields.clone()).await["size"], 3);
+        rig.write("u/a", "n").await;
+        assert_eq!(rig.code(function, fields).await, "FILE_REPLACED");
+    }
     for (function, verb, mut fields) in [
         ("delete", "deleted", file()),
         (

@@ -195,6 +195,7 @@ const FILE: &[Function] = &[
             PATH,
             option("as", Kind::OneOf(&["attachment", "text", "json"])),
             CHARSET,
+            IF_UNCHANGED,
         ],
     },
     Function {
@@ -211,7 +212,7 @@ const FILE: &[Function] = &[
     Function {
         name: "copy",
         effect: Effect::Sets,
-        fields: &[PATH, TO, OVERWRITE],
+        fields: &[PATH, TO, OVERWRITE, IF_UNCHANGED],
     },
     Function {
         name: "move",
@@ -237,6 +238,7 @@ const TABLE: &[Function] = &[
         effect: Effect::Lists,
         fields: &[
             option("path", Kind::Value),
+            IF_UNCHANGED,
             ATTACHMENT,
             option("format", FORMAT),
             option("header", Kind::Value),

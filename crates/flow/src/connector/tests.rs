@@ -194,6 +194,22 @@ fn file_may_be_changed_again_unless_its_node_forbids_it() {
 }
 
 #[test]
+fn version_of_a_file_that_is_read_needs_a_newer_level() {
+    for (node, more) in [
+        ("file, function: read", ""),
+        ("file, function: copy", "to: {path: b}, idempotent: false"),
+        ("table, function: read", ""),
+    ] {
+        let node = format!(
+            "componentId: {node}, connection: a, fields: {{path: a, ifUnchanged: b, {more}}}"
+        );
+        plan(&node);
+        let part = crate::newest_part(&document(&node));
+        assert_eq!(part.map(|part| part.feature), Some(Feature::ReadVersions));
+    }
+}
+
+#[test]
 fn data_inside_a_path_cannot_lead_to_other_files() {
     for (node, fields, name, is_allowed) in [
         (

@@ -16,6 +16,7 @@ use crate::{
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Fields {
     pub path: Option<String>,
+    pub if_unchanged: Option<String>,
     pub attachment: Option<String>,
     pub format: Option<Format>,
     pub delimiter: Option<Delimiter>,

@@ -91,6 +91,18 @@ async fn file_that_changes_between_pages_fails_for_good() {
 }
 
 #[tokio::test]
+async fn only_the_listed_version_is_read() {
+    let store = Store::new(numbers(2500), usize::MAX);
+    let table = Table::new(Arc::clone(&store));
+    let mut call = file_call("a", json!({"ifUnchanged": "v0"})).await;
+    let next = table.run(&call).await.unwrap().next;
+    store.file.lock().unwrap().1 += 1;
+    assert_fault(table.run(&call).await, "FILE_REPLACED", "\"v1\"");
+    call.page = next;
+    assert_fault(table.run(&call).await, "TABLE_CHANGED", "earlier pages");
+}
+
+#[tokio::test]
 async fn replaced_file_with_the_same_size_and_version_is_noticed() {
     let store = Store::new(numbers(2500), usize::MAX);
     let table = Table::new(Arc::clone(&store));

@@ -58,7 +58,8 @@ impl Pieces for Store {
         Ok(Piece {
             bytes,
             size: file.len() as u64,
-            version: version.to_string(),
+            fingerprint: version.to_string(),
+            version: format!("v{version}"),
         })
     }
 }

@@ -142,6 +142,7 @@ export const FORMS: Record<string, FormField[]> = {
   ],
   'file.read': [
     PATH,
+    UNCHANGED,
     choice('as', 'Read it as', { '': 'attachment', text: 'text', json: 'JSON' }),
     ...rare(CHARSET),
     ...ANSWER,
@@ -155,11 +156,12 @@ export const FORMS: Record<string, FormField[]> = {
     ONCE,
     ...ANSWER,
   ],
-  'file.copy': [PATH, ...TARGET],
+  'file.copy': [PATH, UNCHANGED, ...TARGET],
   'file.move': [PATH, UNCHANGED, ...TARGET],
   'file.delete': [PATH, UNCHANGED, ONCE, ...ANSWER],
   'table.read': [
     { ...PATH, hint: 'Without a connection and a path, the attachment of the message' },
+    UNCHANGED,
     choice('format', 'Format', { '': 'by the name of the file', ...FORMATS }),
     flag('items', 'Send a message for each row'),
     field('columns', 'Types of columns: text, number, boolean or date', 'pairs'),
