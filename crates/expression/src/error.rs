@@ -64,6 +64,10 @@ pub enum EvaluateError {
 }
 
 impl EvaluateError {
+    pub(crate) fn out_of_range() -> Self {
+        Self::failed("D1001", "number out of range")
+    }
+
     pub(crate) fn failed(code: &'static str, message: impl Into<String>) -> Self {
         Self::Failed {
             code,

@@ -108,8 +108,10 @@ pub(crate) fn round(number: f64, places: i32) -> f64 {
 
 /// Fails for what a division by zero gives, because no digits stand for it.
 pub(crate) fn finite(value: f64) -> Result<f64, crate::EvaluateError> {
-    let error = || crate::EvaluateError::failed("D1001", "number out of range");
-    value.is_finite().then_some(value).ok_or_else(error)
+    value
+        .is_finite()
+        .then_some(value)
+        .ok_or_else(crate::EvaluateError::out_of_range)
 }
 
 /// Returns the digits and the radix of a text that starts with `0x`, `0o` or `0b`.

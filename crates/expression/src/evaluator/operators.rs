@@ -15,9 +15,7 @@ const RANGE_MAX: f64 = 1e7;
 pub(crate) fn finite(value: &Value<'_>) -> Result<Option<f64>> {
     match value.as_number() {
         Some(number) if number.is_nan() => Ok(None),
-        Some(number) if number.is_infinite() => {
-            Err(EvaluateError::failed("D1001", "number out of range"))
-        }
+        Some(number) if number.is_infinite() => Err(EvaluateError::out_of_range()),
         number => Ok(number),
     }
 }

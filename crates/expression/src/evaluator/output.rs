@@ -152,9 +152,7 @@ impl<'a> Evaluator<'a> {
             Value::Undefined | Value::Null => text.push_str("null"),
             Value::Bool(flag) => text.push_str(if *flag { "true" } else { "false" }),
             Value::Number(number) => {
-                if !number.is_finite() {
-                    return Err(EvaluateError::failed("D1001", "number out of range"));
-                }
+                number::finite(*number)?;
                 self.charge(1)?;
                 text.push_str(&number::to_text(number::to_precision_15(*number)));
             }
@@ -265,7 +263,7 @@ fn json_number(number: f64) -> Result<Number> {
     if number.fract() == 0.0 && number.abs() <= EXACT_INTEGER_MAX {
         return Ok(Number::from(number as i64));
     }
-    Number::from_f64(number).ok_or_else(|| EvaluateError::failed("D1001", "number out of range"))
+    Number::from_f64(number).ok_or_else(EvaluateError::out_of_range)
 }
 
 fn number_bytes(number: &Number) -> usize {

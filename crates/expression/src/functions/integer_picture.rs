@@ -3,7 +3,7 @@
 use super::numerals;
 use crate::error::{EvaluateError, Result};
 use crate::evaluator::{Arguments, Evaluator};
-use crate::value::Value;
+use crate::value::{EXACT_INTEGER_MAX, Value};
 
 /// Maximum length of a picture in characters, and maximum number of digits that it can request. It limits the loops
 /// over pictures.
@@ -316,6 +316,11 @@ pub(super) fn parse_integer<'a>(
     let picture = picture(evaluator, &arguments)?;
     evaluator.charge(text.len() as u64)?;
     let value = picture.read(&text).filter(|value| value.is_finite());
+    let is_long = |value: f64| value.abs() >= EXACT_INTEGER_MAX as f64;
+    if matches!(picture.style, Style::Digits(_)) && value.is_some_and(is_long) {
+        let message = "an integer from 2^53 on would lose digits: use $number";
+        return Err(EvaluateError::failed("TX1006", message));
+    }
     value.map(Value::Number).ok_or_else(|| {
         let message = "the string is no integer as the picture has it";
         EvaluateError::failed("TX1005", message)
