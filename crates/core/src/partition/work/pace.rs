@@ -46,12 +46,8 @@ struct Pace {
 impl Pace {
     /// Allows one more step if the running ones may hang. Returns whether it does.
     fn grow(&mut self, now: Timestamp) -> bool {
-        if now
-            < self
-                .paused_until
-                .max(self.looked_at)
-                .plus_millis(GROWS_EVERY_MS)
-        {
+        let watched_since = self.paused_until.max(self.looked_at);
+        if now < watched_since.plus_millis(GROWS_EVERY_MS) {
             return false;
         }
         let is_full = self.limit.is_some_and(|limit| self.running >= limit);
