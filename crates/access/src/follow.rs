@@ -25,6 +25,8 @@ const UNCONFIRMED_MAX: Duration = Duration::from_secs(10);
 /// Pause between two such confirmations, and after one that has failed.
 const CONFIRM_EVERY: Duration = Duration::from_secs(2);
 const CONFIRM_AGAIN: Duration = Duration::from_millis(250);
+/// Open streams notice within this time that the node rejects all tokens.
+const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// Maximum duration of an attempt to catch up with the catalog.
 const CATCH_UP_MAX: Duration = Duration::from_secs(2);
 /// Delay after each attempt. Unknown tokens cause at most this many attempts, however many there are.
@@ -39,6 +41,7 @@ pub fn follow(node: &Arc<Node>, stop: CancellationToken) -> JoinHandle<()> {
                 replace_table(&node),
                 stay_current(&node),
                 confirm_regularly(&node),
+                report_regularly(&node),
                 last_use::report(&node),
                 expiry::warn(&node)
             )
@@ -135,6 +138,13 @@ async fn confirm_regularly(node: &Arc<Node>) {
             CONFIRM_AGAIN
         })
         .await;
+    }
+}
+
+async fn report_regularly(node: &Node) {
+    while node.access.needs_token() {
+        sleep(REPORT_EVERY).await;
+        node.access.report_if_behind();
     }
 }
 

@@ -170,6 +170,8 @@ pub struct Access {
     /// The last revision that the other nodes were asked to enforce.
     pub(super) announced: AtomicU64,
     pub(super) rounds: Rounds,
+    /// Notified again and again while this node may have missed changes of the catalog.
+    behind: Notify,
     pub hashing: Hashing,
     /// The proxies whose callers this node knows by a header.
     pub proxies: Proxies,
@@ -199,6 +201,7 @@ impl Access {
             has_no_data: AtomicBool::new(false),
             announced: AtomicU64::new(0),
             rounds: Rounds::default(),
+            behind: Notify::new(),
             hashing: Hashing::default(),
             proxies: Proxies::default(),
             guesses: Guesses::default(),
@@ -381,8 +384,8 @@ impl Access {
         }
     }
 
-    /// Waits until the caller of a stream, or of a call that waits, has lost a permission. Returns the error
-    /// for the caller. Meanwhile, the call counts as a use of the token.
+    /// Waits until the caller of a stream, or of a call that waits, has lost a permission, or until this node could
+    /// miss that. Returns the error for the caller. Meanwhile, the call counts as a use of the token.
     pub fn revoked(
         self: &Arc<Self>,
         credential: Option<Credential>,
@@ -407,6 +410,7 @@ impl Access {
                 }
                 tokio::select! {
                     _ = revision.changed() => {}
+                    () = access.left_behind() => return Refusal::Behind.into(),
                     () = expired(caller.expires_at) => {}
                     _ = uses.tick() => {
                         let _ = access.find(&token);
@@ -453,6 +457,18 @@ impl Access {
     pub fn is_current(&self) -> bool {
         let until = self.confirmed_until.load(Relaxed);
         self.is_current.load(Relaxed) && (until == 0 || self.millis(Instant::now()) < until)
+    }
+
+    /// Waits until this node may have missed changes of the catalog. Without access control, this never returns.
+    pub async fn left_behind(&self) {
+        self.behind.notified().await;
+    }
+
+    /// Ends the waits in [`left_behind`](Self::left_behind) if that is the case.
+    pub(super) fn report_if_behind(&self) {
+        if !self.is_current() {
+            self.behind.notify_waiters();
+        }
     }
 
     /// Records that the table can be trusted until this time, but no longer. Without access control, there is no such end.

@@ -251,7 +251,7 @@ impl Webhooks {
         let answered = tokio::select! {
             biased;
             status = revoked => {
-                let error = "the token or its permissions have changed; the execution continues, so repeat only with this request id";
+                let error = "the token or its permissions may have changed; the execution continues, so repeat only with this request id";
                 Err(ErrorAnswer::of(&tonic::Status::new(status.code(), error), &flow, ""))
             }
             answered = reply::wait(caller, &found, &flow, &execution_id, deadline) => answered,

@@ -168,6 +168,27 @@ async fn stream_ends_when_its_caller_loses_the_permission() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn stream_ends_when_the_node_could_miss_that_its_token_is_revoked() {
+    for has_lost_its_leader in [true, false] {
+        let access = access();
+        access.confirm(Instant::now() + Duration::from_secs(10));
+        let mut revoked = pin!(access.revoked(credential(1), PATH, "logs.read"));
+        for _ in 0..2 {
+            assert!(poll!(&mut revoked).is_pending());
+            access.report_if_behind();
+        }
+        if has_lost_its_leader {
+            access.set_current(false);
+        } else {
+            tokio::time::advance(Duration::from_secs(11)).await;
+        }
+        access.report_if_behind();
+        let code = poll!(&mut revoked).map(|status| status.code());
+        assert_eq!(code, Code::Unavailable.into());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn open_stream_counts_as_a_use_of_its_token() {
     let access = access();
     let mut revoked = pin!(access.revoked(credential(1), PATH, "logs.read"));

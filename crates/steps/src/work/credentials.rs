@@ -1,6 +1,8 @@
 //! Adds the credentials of a connection, and the settings of Python code, to the tasks for a user's worker, just before
 //! it receives them. So they are in no row, and each attempt gets the current ones.
 
+use std::{convert::Infallible, time::Duration};
+
 use tidemill_access::secrets::{CredentialsError, FLOW_UNKNOWN, UNREADABLE};
 use tidemill_flow::python;
 use tidemill_node::config::Config;
@@ -8,6 +10,7 @@ use tidemill_proto::v1::{
     Completion, Rebound, StepError, Task, TaskCredentials, WorkResponse, completion::Outcome,
 };
 use tidemill_types::{TenantId, limits::REBOUNDS_MAX};
+use tokio::time::sleep;
 
 use super::{
     hub::Hub,
@@ -24,6 +27,8 @@ use crate::{
 const TOKEN_PAUSE_MS: u64 = 2_000;
 /// Maximum number of such pauses. After them, the `retry` policy of the flow node decides.
 const TOKEN_PAUSES_MAX: u32 = 5;
+/// Pause between two looks at whether the node has caught up with the catalog.
+const CATCH_UP_LOOK: Duration = Duration::from_millis(200);
 /// Code of the error for a connection that does not exist.
 const NOT_FOUND: &str = "CONNECTION_NOT_FOUND";
 
@@ -70,6 +75,21 @@ pub(super) async fn next_message(
         all_on_way.push(on_way);
     }
     Some((message, all_on_way))
+}
+
+/// Leaves new tasks to other workers while this node may have missed that a secret was revoked. Runs until it is dropped.
+///
+/// Streams with a token end then. The node's own workers have no other node, and keep their stream for their running steps.
+pub(super) async fn withhold_while_behind(node: &Node, hub: &Hub, session: &Session) -> Infallible {
+    loop {
+        node.access.left_behind().await;
+        hub.send_limits(session, session.fall_behind());
+        while !node.access.is_current() {
+            hub.return_tasks(session, session.take_unsent()).await;
+            sleep(CATCH_UP_LOOK).await;
+        }
+        hub.send_limits(session, session.caught_up());
+    }
 }
 
 /// Returns what a worker needs to use a connection. Returns `None` if there is no such connection: flows from the Open

@@ -86,9 +86,19 @@ struct State {
     wanted: u32,
     /// The worker has not answered a ping in time, so it has no credits.
     is_silent: bool,
+    /// The node may have missed that a secret was revoked, so the worker has no credits.
+    is_behind: bool,
 }
 
 impl State {
+    /// Gives the worker the credits that it has asked for, unless another reason remains to give it none.
+    fn restore_credits(&mut self) -> Changes {
+        if self.is_silent || self.is_behind || self.credits.is_fixed() {
+            return Changes::new();
+        }
+        self.credits.set_total(self.wanted)
+    }
+
     /// Frees the memory that a burst has left behind. Thousands of sessions would each keep that of their largest one.
     fn shrink(&mut self) {
         macro_rules! shrink {
@@ -176,6 +186,7 @@ impl Session {
                 is_held_back: false,
                 wanted: 0,
                 is_silent: false,
+                is_behind: false,
             }),
             news: Notify::new(),
             unconfirmed: Notify::new(),
@@ -238,7 +249,7 @@ impl Session {
     pub fn set_credits(&self, total: u32) -> Changes {
         let mut state = self.lock();
         state.wanted = total;
-        if state.is_silent {
+        if state.is_silent || state.is_behind {
             return Changes::new();
         }
         let changes = state.credits.set_total(total);
@@ -256,12 +267,24 @@ impl Session {
     /// Handles the answer to a ping. The line works, so the waiting tasks may be sent.
     pub fn answered(&self) -> Changes {
         let mut state = self.lock();
-        let mut changes = Changes::new();
-        if std::mem::take(&mut state.is_silent) && !state.credits.is_fixed() {
-            let wanted = state.wanted;
-            changes = state.credits.set_total(wanted);
-        }
+        let was_silent = std::mem::take(&mut state.is_silent);
+        let changes = was_silent.then(|| state.restore_credits());
         self.deliver_now(&mut state);
+        changes.unwrap_or_default()
+    }
+
+    /// Asks for no more tasks until the node has [`caught_up`](Self::caught_up).
+    pub fn fall_behind(&self) -> Changes {
+        let mut state = self.lock();
+        state.is_behind = true;
+        state.credits.set_total(0)
+    }
+
+    pub fn caught_up(&self) -> Changes {
+        let mut state = self.lock();
+        state.is_behind = false;
+        let changes = state.restore_credits();
+        self.deliver(&mut state);
         changes
     }
 

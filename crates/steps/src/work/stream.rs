@@ -110,6 +110,7 @@ impl WorkerGateway {
             let (hub, session) = (&connected.hub, &connected.session);
             let ended = tokio::select! {
                 never = ping::keep_asking(hub, session, send_ping) => match never {},
+                never = credentials::withhold_while_behind(&node, hub, session) => match never {},
                 ended = connected.read(&node, first, inbound) => ended,
                 ended = connected.write(&node, &sender) => ended,
                 () = sender.closed() => Ok(()),

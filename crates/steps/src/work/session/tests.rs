@@ -251,6 +251,26 @@ fn silent_worker_has_no_credits_until_it_answers() {
 }
 
 #[test]
+fn worker_gets_no_tasks_while_its_node_is_behind() {
+    let session = session(1);
+    let limit = || session.to_peer(0, false).limit;
+    session.set_credits(2);
+    assert_eq!(session.fall_behind(), [0]);
+    session.set_credits(3);
+    session.task(0, task("a"));
+    session.fall_silent();
+    session.answered();
+    assert!(limit() == 0 && session.take().is_none());
+    session.fall_silent();
+    session.caught_up();
+    assert!(limit() == 0 && session.take().is_none());
+    session.answered();
+    session.fall_behind();
+    assert_eq!(session.caught_up(), [0]);
+    assert_eq!((limit(), taken(&session)), (3, vec!["a".to_owned()]));
+}
+
+#[test]
 fn idle_session_keeps_no_memory_of_a_burst() {
     let session = session(1);
     let tasks: Vec<_> = (0..5_000).map(|number| id(1, number)).collect();
