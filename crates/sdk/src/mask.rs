@@ -54,7 +54,8 @@ impl Mask {
         let mut masked = String::with_capacity(text.len());
         let (mut cuts, mut begin, mut end) = (0, 0, 0);
         for line in text.split_inclusive('\n') {
-            if cuts < CUTS_MAX && is_cut_marker(line) {
+            let is_last = end + line.len() == text.len();
+            if (cuts < CUTS_MAX || is_last) && is_cut_marker(line) {
                 masked.push_str(&self.piece(finder, &text[begin..end], (cuts > 0, true)));
                 masked.push_str(line);
                 cuts += 1;
@@ -268,6 +269,14 @@ mod tests {
             assert_eq!(mask.text(text), expected);
         }
         assert_eq!(mask.text(KEY), "***");
+    }
+
+    #[test]
+    fn cut_at_the_end_counts_after_any_number_of_others() {
+        let cut = "\n… 9 bytes left out …\n";
+        let text = format!("{}key=s3cret-to{cut}", cut.repeat(CUTS_MAX));
+        let masked = Mask::new(["s3cret-token"]).text(&text);
+        assert!(masked.ends_with(&format!("key=***{cut}")), "{masked}");
     }
 
     #[test]
