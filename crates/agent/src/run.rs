@@ -110,6 +110,7 @@ pub(crate) async fn run_once(
     if let Some(code) = settings.code {
         match crate::code::Code::start(folder, code, &machine).await {
             Ok(code) => machine.code = Some(code),
+            Err(error) if upgrades.needs_code()? => return Err(error),
             Err(error) => {
                 tracing::error!(%error, "the agent runs only `http` steps until it is started again");
                 last_error = error.to_string();
@@ -210,7 +211,7 @@ impl Agent<'_> {
                     machine.line.send_replace(None);
                     let status = match left {
                         Ok(Left::ForGood) if is_last => return Ok(Ended::Stopped),
-                        Ok(Left::ForGood) => return self.upgrades.hand_over().map(|()| Ended::ForUpgrade),
+                        Ok(Left::ForGood) => return self.upgrades.hand_over(self.tasks.machine().code.is_some()).map(|()| Ended::ForUpgrade),
                         Ok(Left::ForAnother) => continue,
                         Err(status) if status.code() == Code::Unauthenticated => return self.removed(),
                         Err(status) => status,

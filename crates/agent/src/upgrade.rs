@@ -58,6 +58,8 @@ struct Record {
     program: String,
     /// The program that must prove that it can connect.
     next: String,
+    /// Whether it must also prove that it can run code, because the former one could.
+    needs_code: bool,
     /// Id of the last upgrade, and why it has failed.
     request: String,
     failure: String,
@@ -67,6 +69,10 @@ impl Record {
     /// A damaged file counts as none, so the installed program runs.
     fn read(folder: &Folder) -> Result<Self, AgentError> {
         Ok(toml::from_str(&folder.read(RECORD)?.unwrap_or_default()).unwrap_or_default())
+    }
+
+    fn is_trying_this_program(&self) -> bool {
+        std::env::var(NAME).is_ok_and(|own| !own.is_empty() && own == self.next)
     }
 
     fn change(folder: &Folder, change: impl FnOnce(&mut Self)) -> Result<(), AgentError> {
@@ -164,15 +170,19 @@ impl Upgrades {
         }
     }
 
+    /// Returns true if this program is new, and must give way to the former one unless it can run code.
+    pub fn needs_code(&self) -> Result<bool, AgentError> {
+        let record = Record::read(&self.folder)?;
+        Ok(record.needs_code && record.is_trying_this_program())
+    }
+
     /// Notes that the agent is connected. If this program is new, it has proved to work.
     pub fn confirm(&self) -> Result<(), AgentError> {
-        let (own, record) = (
-            std::env::var(NAME).unwrap_or_default(),
-            Record::read(&self.folder)?,
-        );
-        if own.is_empty() || own != record.next {
+        let record = Record::read(&self.folder)?;
+        if !record.is_trying_this_program() {
             return Ok(());
         }
+        let own = record.next;
         Record::change(&self.folder, |record| {
             record.program = std::mem::take(&mut record.next)
         })?;
@@ -188,12 +198,13 @@ impl Upgrades {
     }
 
     /// Notes that the new program must start. Call this when the agent has no steps any more.
-    pub fn hand_over(&self) -> Result<(), AgentError> {
+    pub fn hand_over(&self, runs_code: bool) -> Result<(), AgentError> {
         let Running {
             request, program, ..
         } = self.running().take().unwrap_or_default();
         Record::change(&self.folder, |record| {
             (record.request, record.next, record.failure) = (request, program, String::new());
+            record.needs_code = runs_code;
         })
     }
 

@@ -115,6 +115,25 @@ async fn upgrade_waits_for_running_steps_and_goes_back_if_the_new_program_fails(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn upgrade_goes_back_if_only_the_former_program_could_run_code() -> Result<()> {
+    let (api, _gate) = erp(true).await?;
+    let installed = Installed::start(&api).await?;
+    let (site, flags) = (&installed.site, ["--allow-upgrades", "--allow-code"]);
+    let grpc = &site.cluster.node(1).grpc;
+    let machine = site.join_with("warehouse", "pc", grpc, &flags).await?;
+    // Without a folder for packages, no later program can run code.
+    let packages = machine.file("python");
+    std::fs::remove_dir_all(&packages)?;
+    std::fs::write(packages, "")?;
+    installed.offer("")?;
+    let failed = installed.upgrade().await?;
+    let has_returned = failed.stdout.contains("the former one runs again");
+    ensure!(has_returned, "{failed}\n{}", machine.log());
+    installed.upgrade().await?.success()?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn machine_refuses_an_upgrade_that_is_not_allowed_missing_or_too_large() -> Result<()> {
     let (api, _gate) = erp(true).await?;
     let installed = Installed::start(&api).await?;
