@@ -99,12 +99,17 @@ impl Command {
                 if let Some(joined) = join(&folder, invitation).await? {
                     println!("{joined}");
                 }
-                for (key, is_on) in [
-                    ("code", asked.allow_code),
-                    ("upgrades", asked.allow_upgrades),
+                let settings = folder.settings()?;
+                for (key, is_on, was_on) in [
+                    ("code", asked.allow_code, settings.code.is_some()),
+                    ("upgrades", asked.allow_upgrades, settings.upgrades),
                 ] {
                     if is_on {
                         folder.switch_on(key)?;
+                    } else if was_on {
+                        eprintln!(
+                            "This agent is allowed {key}, because agent.toml has `{key} = true`."
+                        );
                     }
                 }
                 if asked.no_run {

@@ -17,6 +17,7 @@ use crate::{
     folder::{CA, Settings, TOKEN},
     host,
     line::{Line, Trust, call, endpoint, signed},
+    upgrade,
 };
 
 /// The token of a machine that has not joined yet.
@@ -108,6 +109,8 @@ pub async fn join(folder: &Folder, invitation: Invitation) -> Result<Option<Stri
         if let Some(pem) = authority {
             folder.write(CA, &pem)?;
         }
+        // A program from another cluster must not get this token.
+        folder.delete(upgrade::RECORD)?;
         folder.set_endpoints(&invitation.endpoints)?;
         folder.write(TOKEN, token.expose())?;
         folder.write(INVITATION, &mark)?;

@@ -36,7 +36,7 @@ use tonic::Code;
 pub(crate) use self::launch::{is_child, launch};
 use crate::{AgentError, Folder, site::Machine};
 
-const RECORD: &str = "upgrade.toml";
+pub(crate) const RECORD: &str = "upgrade.toml";
 /// The folder with the downloaded programs.
 const PROGRAMS: &str = "programs";
 /// The variable that tells a downloaded program its own name.

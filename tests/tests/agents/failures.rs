@@ -320,7 +320,14 @@ async fn folder_belongs_to_one_process_and_one_machine_until_that_is_removed() -
     cli.run(&["agent", "remove", "warehouse", "server-1"])
         .await?
         .success()?;
-    ensure!(refusal(&machine, &join).await?.is_empty());
+    let (upgrade, settings) = (machine.file("upgrade.toml"), machine.file("agent.toml"));
+    std::fs::write(&upgrade, "")?;
+    std::fs::write(settings, "upgrades = true\n")?;
+    let said = refusal(&machine, &join).await?;
+    ensure!(
+        said.contains("`upgrades = true`") && !upgrade.exists(),
+        "{said}"
+    );
     cli.run(&["agent", "remove", "office", "pc"])
         .await?
         .success()?;

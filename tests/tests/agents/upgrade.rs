@@ -107,6 +107,18 @@ async fn upgrade_waits_for_running_steps_and_goes_back_if_the_new_program_fails(
     machine.signal(Signal::TERM)?;
     machine.await_end().await?;
 
+    // Only root can give the folder away.
+    let folder = machine.file("");
+    let give_to = |user| std::os::unix::fs::chown(&folder, Some(user), None);
+    if give_to(7469).is_ok() {
+        machine.run()?;
+        machine.await_log("belongs to another user").await?;
+        machine.signal(Signal::TERM)?;
+        machine.await_end().await?;
+        ensure!(starts(&machine, "three") == 2, "{}", machine.log());
+        give_to(0)?;
+    }
+
     for program in std::fs::read_dir(machine.file("programs"))? {
         std::fs::write(program?.path(), "damaged")?;
     }

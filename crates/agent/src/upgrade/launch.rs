@@ -28,6 +28,12 @@ pub(crate) async fn launch(folder: &Folder, stop: &CancellationToken) -> Result<
     if is_child() {
         return run_as_child(folder, stop).await;
     }
+    if belongs_to_another_user(folder) {
+        tracing::warn!(
+            "the folder belongs to another user, so the installed program runs, without upgrades"
+        );
+        return crate::run(folder, stop.cancelled()).await;
+    }
     let installed = installed();
     while !stop.is_cancelled() {
         let mut record = Record::read(folder)?;
@@ -52,6 +58,22 @@ pub(crate) async fn launch(folder: &Folder, stop: &CancellationToken) -> Result<
         }
     }
     Ok(())
+}
+
+/// Returns true if the owner of the folder could gain the rights of this process with a program there. Only Linux tells this.
+fn belongs_to_another_user(folder: &Folder) -> bool {
+    #[cfg(target_os = "linux")]
+    {
+        use std::{os::unix::fs::MetadataExt as _, path::Path};
+        let owner = |path: &Path| path.metadata().ok().map(|about| about.uid());
+        let both = owner(folder.path()).zip(owner(Path::new("/proc/self")));
+        both.is_some_and(|(owner, own)| ![0, own].contains(&owner))
+    }
+    #[cfg(not(target_os = "linux"))]
+    {
+        let _ = folder;
+        false
+    }
 }
 
 /// Returns true if a downloaded program has the content that its name promises.
