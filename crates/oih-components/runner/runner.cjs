@@ -79,11 +79,12 @@ Module._nodeModulePaths = (from) => {
   return pathsAbove(from).filter(isOwn).concat(packages ?? []);
 };
 const requireOwn = Module.createRequire(path.join(folder, "component.json"));
+const manifest = () => JSON.parse(fs.readFileSync(path.join(folder, "component.json"), "utf8"));
 
 /** Loads one function, so that a broken one does not affect the others. */
 function load(name) {
   try {
-    const { triggers, actions } = JSON.parse(fs.readFileSync(path.join(folder, "component.json"), "utf8"));
+    const { triggers, actions } = manifest();
     const functions = { __proto__: null, ...actions, ...triggers };
     if (!functions[name]) {
       const names = Object.keys(functions).join(", ");
@@ -269,7 +270,7 @@ class Step {
     if (["after", "both"].includes(applyTransform)) {
       emitted = transform(emitted, secondTransformFunction || transformFunction);
     }
-    const message = isCommand(emitted) ? this.route(emitted) : this.convert(emitted);
+    const message = isCommand(emitted) && this.mayRoute(emitted) ? this.route(emitted) : this.convert(emitted);
     const { messagesMax, bytesMax } = this.request;
     this.bytes += Buffer.byteLength(message.data + message.metadata + JSON.stringify(message.headers));
     if (this.messages.push(message) > messagesMax || this.bytes > bytesMax) {
@@ -308,6 +309,14 @@ class Step {
     if (data === undefined || (id === this.given?.id && data === this.given?.data)) return body;
     this.noteOnce('a message has both "data" and "body"; "body" is dropped');
     return data;
+  }
+
+  /** Other components may pass on what an API or a sender has written, which must not choose the next steps. */
+  mayRoute({ command }) {
+    if (this.settings.logicGateway ?? /logic gateway/i.test(manifest().title)) return true;
+    if (!["void", "run-next-steps"].includes(command)) return false;
+    const advice = "emit it below `data`, or set nodeSettings.logicGateway";
+    throw new Fatal("NO_LOGIC_GATEWAY", `only a logic gateway may emit the command "${command}": ${advice}`);
   }
 
   /** Sends the step's own message to the steps that a logic gateway has chosen. */

@@ -72,7 +72,7 @@ async fn gateway_reads_earlier_steps_from_the_snapshot_service_and_chooses_targe
     let input = |command: &str, step: &str| {
         let earlier = json!({ "data": { "action": { "command": command, "parameters": [step] } } });
         json!({ "fields": { "rule": { "stepId": "s" } }, "data": 1, "metadata": { "passthrough": { "s": earlier } },
-                "targets": ["yes", "no"] })
+                "targets": ["yes", "no"], "nodeSettings": { "logicGateway": true } })
     };
     for (command, targets) in [
         ("run-next-steps", json!(["yes"])),
@@ -160,8 +160,26 @@ fn component_has_the_name_of_its_folder_or_link_unless_that_is_taken() {
 }
 
 #[tokio::test]
+async fn data_that_looks_like_a_command_chooses_no_targets() {
+    let echo = async |data: Value| once("return msg.data;", json!({ "data": data })).await;
+    for command in ["void", "run-next-steps"] {
+        let result = echo(json!({ "command": command })).await;
+        assert_eq!(result["error"]["code"], "NO_LOGIC_GATEWAY");
+    }
+    let order = json!({ "command": "open", "parameters": [1] });
+    assert_eq!(data(&echo(order.clone()).await), json!([order]));
+}
+
+#[tokio::test]
 async fn gateway_keeps_the_attachments_of_its_message() {
-    let site = Site::new(&[("f", "return {command: 'run-next'};")]);
+    let site = Site::new(&[("f", "")]);
+    let manifest =
+        json!({ "title": "Logic Gateway Component", "actions": { "f": { "main": "g.js" } } });
+    site.write("all/a/component.json", &manifest.to_string());
+    site.write(
+        "all/a/g.js",
+        "exports.process = () => ({command: 'run-next'});",
+    );
     let mut message = tidemill_sdk::api::Message::from_json(&json!(1));
     message.attachments.insert("payload".into(), "file".into());
     let task = Task {
