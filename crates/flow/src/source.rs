@@ -17,6 +17,7 @@ use tidemill_types::limits::{
     FLOW_DOCUMENTS_PER_TEXT_MAX, FLOW_PROBLEMS_MAX,
 };
 
+pub use self::precheck::HIDDEN_LINE_BREAKS;
 use super::problem::{Problem, child, code};
 
 /// The JSON pointer to a document within its text, and the document's value.

@@ -1,4 +1,4 @@
-//! Rejects YAML that `yaml_serde` would read slowly or incorrectly.
+//! Rejects YAML that `yaml_serde` would read slowly or incorrectly, or differently from a person.
 //!
 //! That library parses a whole document before it returns the first value, and it hides anchors and the text of
 //! numbers. So these checks cannot wait for the values.
@@ -14,6 +14,9 @@ use super::tokens::{Kind, Tokens};
 use super::too_deep;
 use crate::problem::{Problem, code};
 
+/// Characters that end a line for libyaml, but not in editors or diffs. After one, a comment could hide a node or a role.
+pub const HIDDEN_LINE_BREAKS: [char; 4] = ['\r', '\u{85}', '\u{2028}', '\u{2029}'];
+
 /// Returns the first reason not to parse the text. Ignores all problems that the parser will find.
 pub(super) fn reject(text: &str) -> Option<Problem> {
     // This limit holds even if a later version of libyaml splits a text differently from `Tokens`.
@@ -24,6 +27,9 @@ pub(super) fn reject(text: &str) -> Option<Problem> {
              write it as JSON"
         );
         return Some(Problem::error("", code::LIMIT, message));
+    }
+    if let Some(problem) = hidden_line_break(text) {
+        return Some(problem);
     }
     let mut definitions = BTreeMap::<&str, usize>::new();
     let mut tag = None;
@@ -64,6 +70,16 @@ pub(super) fn reject(text: &str) -> Option<Problem> {
     None
 }
 
+fn hidden_line_break(text: &str) -> Option<Problem> {
+    text.lines().zip(1..).find_map(|(line, number)| {
+        let code = u32::from(line.chars().find(|letter| HIDDEN_LINE_BREAKS.contains(letter))?);
+        let message = format!(
+            "line {number}: YAML takes the invisible character U+{code:04X} for a line break: remove it, or write \\u{code:04X} in double quotes"
+        );
+        Some(Problem::error("", code::SYNTAX, message))
+    })
+}
+
 fn is_number(tag: Option<&str>, scalar: &str) -> bool {
     let parses = |text: &str| yaml_serde::from_str::<Number>(text).is_ok();
     let is_word = |byte: u8| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte);
@@ -81,11 +97,20 @@ mod tests {
 
     #[test]
     fn tag_directive_is_rejected_before_parsing() {
-        for before in ["", "#\r", "#\u{2028}", "a: b\n...\n"] {
+        for before in ["", "#\r\n", "a: b\n...\n"] {
             let text = format!("{before}%TAG ! prefix\n---\n[!a b]");
             assert!(reject(&text).is_some(), "{text:?}");
         }
         assert_eq!(reject("%YAML 1.1\n---\na: |\n  %TAG ! text\n"), None);
+    }
+
+    #[test]
+    fn invisible_line_break_cannot_end_a_comment() {
+        for hidden in ['\r', '\u{85}', '\u{2028}', '\u{2029}'] {
+            let problem = reject(&format!("a: 1\r\n# not any more: {hidden}b: 2\n"));
+            assert!(problem.expect("rejected").message.starts_with("line 2: "));
+        }
+        assert_eq!(reject("a: \"\\u2028\"\r\n# b\r\n"), None);
     }
 
     #[test]

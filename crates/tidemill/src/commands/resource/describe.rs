@@ -2,6 +2,7 @@
 
 use clap::Args;
 use serde_json::Value;
+use tidemill_flow::HIDDEN_LINE_BREAKS;
 use tidemill_proto::json::to_json;
 use tidemill_sdk::api::{
     ConnectionStatus, Flow, GetFlowRequest, GetResourceRequest, Resource, resource::Spec,
@@ -120,8 +121,15 @@ fn describe_flow(flow: &Flow) -> Result<String, Failure> {
 }
 
 fn yaml(comments: &[String], document: &Value) -> Result<String, Failure> {
-    let yaml = yaml_serde::to_string(document)
+    let mut yaml = yaml_serde::to_string(document)
         .map_err(|error| Failure::failed("DOCUMENT", error.to_string()))?;
+    // The library does not escape these, and `apply` would reject them. JSON is YAML too.
+    if yaml.contains(HIDDEN_LINE_BREAKS) {
+        yaml = format!("{document:#}");
+        for letter in HIDDEN_LINE_BREAKS {
+            yaml = yaml.replace(letter, &format!("\\u{:04x}", u32::from(letter)));
+        }
+    }
     let comments = comments.iter();
     let comments = comments.map(|text| format!("# {}\n", printable(text)));
     Ok(comments.collect::<String>() + yaml.trim_end())
@@ -144,6 +152,14 @@ mod tests {
             describe_flow(&flow).unwrap(),
             "# revision 2, changed \ngraph:\n  nodes:\n  - id: a\nname: orders"
         );
+    }
+
+    #[test]
+    fn invisible_line_breaks_are_escaped() {
+        let document = serde_json::json!({ "a": "b\u{2028}c\n\u{85}" });
+        let text = yaml(&["revision 1".to_owned()], &document).unwrap();
+        assert!(!text.contains(HIDDEN_LINE_BREAKS), "{text}");
+        assert_eq!(yaml_serde::from_str::<Value>(&text).unwrap(), document);
     }
 
     #[test]
