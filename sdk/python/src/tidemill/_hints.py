@@ -13,6 +13,7 @@ import functools
 import inspect
 import json
 import re
+import threading
 import types
 import typing
 import uuid
@@ -40,6 +41,22 @@ class Instance(dict[str, Any]):
     """The fields of an object whose class a checkpoint names. The data of messages never contains one."""
 
     name = ""
+    # The dataclass that was created from these fields.
+    made: object = None
+
+
+class _Memo(threading.local):
+    """Keeps the outcomes of named types while a conversion may visit a value more than once.
+
+    Each option of a union converts the same children. Without the memo, a recursive union takes exponential time.
+    A conversion never awaits, so each thread needs only one memo.
+    """
+
+    # Maps a type and the `id` of a value to the value and its outcome. Keeping the value reserves its `id`.
+    outcomes: dict[tuple[object, int], tuple[object, object]] | None = None
+
+
+_memo = _Memo()
 
 
 def class_name(kind: type) -> str:
@@ -182,9 +199,35 @@ def _build(hint: Any, known: dict[Any, Converter]) -> Converter:
         return _mapping(*(_build(part, known) for part in arguments or (Any, Any)))
     if hint not in known:
         # A type may contain itself.
-        known[hint] = lambda value: known[hint](value)
-        known[hint] = _named(hint, known)
+        known[hint] = _memoized(hint, lambda value: convert(value))
+        convert: Converter = _named(hint, known)
     return known[hint]
+
+
+def _memoized(hint: Any, own: Converter) -> Converter:
+    def convert(value: Any) -> Any:
+        outcomes, key = _memo.outcomes, (hint, id(value))
+        if outcomes is None or not isinstance(value, dict | list):
+            return own(value)
+        if key not in outcomes:
+            try:
+                outcomes[key] = value, own(value)
+            except Mismatch as error:
+                outcomes[key] = value, Mismatch(error.problem, error.path)
+        _, outcome = outcomes[key]
+        if isinstance(outcome, Mismatch):
+            raise Mismatch(outcome.problem, outcome.path)
+        return outcome
+
+    return convert
+
+
+def _with_new_memo(convert: Converter, value: object) -> Any:
+    outer, _memo.outcomes = _memo.outcomes, {}
+    try:
+        return convert(value)
+    finally:
+        _memo.outcomes = outer
 
 
 def _name(form: object) -> object:
@@ -253,6 +296,8 @@ def _union(options: list[Converter], hints: tuple[Any, ...]) -> Converter:
     def convert(value: Any) -> Any:
         if value is None and is_optional:
             return None
+        if _memo.outcomes is None and len(options) > 1 and isinstance(value, dict | list):
+            return _with_new_memo(convert, value)
         errors: list[Mismatch] = []
         ordered = options
         if has_only_classes and isinstance(value, dict):
@@ -325,17 +370,26 @@ def _dataclass(kind: Any, known: dict[Any, Converter]) -> Converter:
     members = {field.name: _build(hints[field.name], known) for field in fields}
     required = {field.name for field in fields if field.default is field.default_factory is dataclasses.MISSING}
 
+    def restore(value: Instance) -> Any:
+        """Resets the fields that `init=False` or a `__post_init__`, also that of a parent, has computed again."""
+        for name in value.keys() & hints.keys():
+            if encode(getattr(value.made, name, None)) != encode(value[name]):
+                object.__setattr__(value.made, name, _at(name, converter(hints[name]), value[name]))
+        return value.made
+
     def convert(value: Any) -> Any:
+        if isinstance(value, Instance) and type(value.made) is kind:
+            # Creating the object again would double the work at each level.
+            return restore(value)
         arguments = _members(value, members, required)
         try:
             made = kind(**arguments)
         except ValueError as error:  # from `__post_init__`
             raise Mismatch(str(error)) from None
         if isinstance(value, Instance):
-            # `init=False` and `__post_init__` have computed these fields again.
-            for name in value.keys() & hints.keys():
-                if encode(getattr(made, name, None)) != encode(value[name]):
-                    object.__setattr__(made, name, _at(name, converter(hints[name]), value[name]))
+            value.made = made
+            # `__post_init__` may have changed the results in the current memo.
+            return _with_new_memo(restore, value)
         return made
 
     return convert
