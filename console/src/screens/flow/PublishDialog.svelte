@@ -1,12 +1,11 @@
 <script lang="ts">
   import { executions, flows } from '../../api/client'
   import { environments } from '../../api/environments.svelte'
-  import { ApiError } from '../../api/error'
   import { ExecutionState } from '../../api/generated/tidemill/v1/execution_pb'
   import type { Flow } from '../../api/generated/tidemill/v1/flow_pb'
   import { announce } from '../../lib/announce.svelte'
   import { action, load } from '../../lib/data.svelte'
-  import type { Difference } from '../../lib/document/difference'
+  import { type Difference, jsonDifferences } from '../../lib/document/difference'
   import { DEFAULT, plainName, reference } from '../../lib/environment'
   import { href } from '../../lib/route.svelte'
   import { counted } from '../../lib/run/time-words'
@@ -14,6 +13,7 @@
   import ErrorNote from '../../ui/ErrorNote.svelte'
   import Differences from './Differences.svelte'
   import type { Draft } from './draft.svelte'
+  import { Review } from './review.svelte'
 
   interface Props {
     flow: Flow
@@ -26,6 +26,13 @@
     ondone: () => void
   }
   let { flow, draft, changes, canDeploy, onclose, ondone }: Props = $props()
+
+  // svelte-ignore state_referenced_locally
+  const review = new Review(draft)
+  // svelte-ignore state_referenced_locally
+  const opened = flow.document
+  /** A flow without a version has no `changes`, so the dialog compares with the draft that it began with. */
+  const firstChanges = $derived(opened === flow.document ? [] : jsonDifferences(opened, flow.document))
 
   /** Without changes, there is nothing to publish: only the last version can be deployed. */
   const publishes = $derived(changes.length > 0 || flow.latestVersion === 0)
@@ -48,11 +55,12 @@
   const TAKEN_BACK = 'TM0170'
 
   const run = action(async (requestId, deploys: boolean, withoutWorkers: boolean) => {
+    // A repeated request comes here too, and `flow` may have the version of somebody else by then.
+    review.check()
     let version = flow.latestVersion
     if (publishes) {
-      if (!(await draft.flush())) throw new ApiError('invalid', `The draft is not saved: ${draft.reason}`)
-      // Only the draft that the dialog shows: somebody else may have changed it since.
-      const expectedRevision = draft.flow?.draftRevision
+      // The server rejects this revision if it has a newer one that the page has not fetched yet.
+      const expectedRevision = await review.revision()
       const answer = await flows.publishFlow({ flow: reference(flow), expectedRevision, requestId })
       version = answer.version?.version ?? version
     }
@@ -66,6 +74,11 @@
     await run.run(deploys, withoutWorkers)
     if (!run.error) onclose()
   }
+
+  function showNew() {
+    run.clear()
+    review.renew()
+  }
 </script>
 
 <Dialog
@@ -75,13 +88,20 @@
   {onclose}
   onsubmit={() => void go(canDeploy)}
 >
-  {#if publishes && flow.latestVersion > 0}
+  {#if review.isOutdated}
+    <p role="alert">Somebody else has changed the draft since you opened this dialog.</p>
+    <p class="what"><button type="button" class="button" onclick={showNew}>Show the new changes</button></p>
+  {:else if publishes && flow.latestVersion > 0}
     <h3>{counted(changes.length, 'change')} since version {flow.latestVersion}</h3>
     <div class="changes"><Differences differences={changes} /></div>
   {:else if publishes}
     <p>This becomes the first version. Versions never change, so what runs is always what was published.</p>
+    {#if firstChanges.length > 0}
+      <h3 class="what">{counted(firstChanges.length, 'change')} since you opened this dialog</h3>
+      <div class="changes"><Differences differences={firstChanges} /></div>
+    {/if}
   {/if}
-  {#if canDeploy && isAllowed}
+  {#if canDeploy && isAllowed && !review.isOutdated}
     <p class="what">
       {#if flow.activeVersion === next}
         Version {next} is active already.
@@ -94,12 +114,14 @@
       {/if}
     </p>
   {/if}
-  <ErrorNote action={run} />
-  {#if run.error?.code === NOT_SERVED}
-    <button type="button" class="button" onclick={() => void go(true, true)}>Deploy without workers</button>
-    <span class="quiet">Its steps then wait for one.</span>
-  {:else if run.error?.code === TAKEN_BACK}
-    <a class="button" href={href('environments', { flow: plainName(flow) })}>Show it in Environments</a>
+  {#if !review.isOutdated}
+    <ErrorNote action={run} />
+    {#if run.error?.code === NOT_SERVED}
+      <button type="button" class="button" onclick={() => void go(true, true)}>Deploy without workers</button>
+      <span class="quiet">Its steps then wait for one.</span>
+    {:else if run.error?.code === TAKEN_BACK}
+      <a class="button" href={href('environments', { flow: plainName(flow) })}>Show it in Environments</a>
+    {/if}
   {/if}
   {#snippet footer()}
     <button type="button" class="button" onclick={onclose}>{isAllowed ? 'Cancel' : 'Close'}</button>
@@ -108,14 +130,16 @@
         type="button"
         class="button"
         class:first={!canDeploy}
-        disabled={run.running}
+        disabled={run.running || review.isOutdated}
         onclick={() => void go(false)}
       >
         {canDeploy ? 'Publish only' : 'Publish'}
       </button>
     {/if}
     {#if canDeploy && isAllowed}
-      <button type="submit" class="button first" disabled={run.running}>{run.running ? 'Starting …' : verb}</button>
+      <button type="submit" class="button first" disabled={run.running || review.isOutdated}>
+        {run.running ? 'Starting …' : verb}
+      </button>
     {/if}
   {/snippet}
 </Dialog>

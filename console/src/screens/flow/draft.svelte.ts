@@ -59,6 +59,8 @@ export class Draft {
   theirs = $state.raw<Flow>()
   /** The draft as the server stores it. */
   flow = $state.raw<Flow>()
+  /** The last revision of somebody else that has replaced the text without a conflict. 0 if there was none. */
+  receivedRevision = $state.raw(0n)
   canUndo = $state.raw(false)
   canRedo = $state.raw(false)
 
@@ -129,6 +131,7 @@ export class Draft {
       this.#setBase(text, flow.draftRevision)
       this.flow = flow
       this.text = text
+      this.receivedRevision = flow.draftRevision
       this.#validateSoon(0)
     } else this.#collide(flow)
     this.#noteHistory()

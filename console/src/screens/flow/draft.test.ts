@@ -242,3 +242,25 @@ it('version with an older name becomes the draft under the present name', async 
   draft.changeExceptName(ORDERS.replace('orders', 'sales').replace('log', 'mail'))
   expect([await draft.flush(), stored.source]).toEqual([true, ORDERS.replace('log', 'mail')])
 })
+
+it('review gives no revision of somebody else until the person asks to see it', async () => {
+  const { Review } = await import('./review.svelte')
+  const draft = await open()
+  const review = new Review(draft)
+  changeElsewhere((text) => text.replace('log', 'mail'))
+  draft.receive(stored)
+  await expect(review.revision()).rejects.toThrow('Somebody else has changed the draft')
+  expect(review.isOutdated).toBe(true)
+  review.renew()
+  expect([review.isOutdated, await review.revision()]).toEqual([false, 5n])
+})
+
+it('review includes the own change that is saved while it is open', async () => {
+  const { Review } = await import('./review.svelte')
+  const draft = await open()
+  draft.change(ORDERS.replace('log', 'mail'))
+  const review = new Review(draft)
+  expect(await review.revision()).toBe(5n)
+  draft.receive(stored)
+  expect(review.isOutdated).toBe(false)
+})
