@@ -76,6 +76,8 @@ class Session {
 
   async #ask(): Promise<void> {
     const me = await access.whoAmI({})
+    // Another account has logged in. It must neither see the content of this page nor save its unsaved draft.
+    if (this.principal && (me.principal !== this.principal || me.tenant !== this.tenant)) return location.reload()
     this.principal = me.principal
     this.tenant = me.tenant
     this.url = me.url

@@ -11,6 +11,7 @@
   import { line } from '../screens/cluster/cluster'
   import Icon from '../ui/Icon.svelte'
   import Menu from '../ui/Menu.svelte'
+  import { logOut } from './log-out'
 
   let { onfind }: { onfind: () => void } = $props()
 
@@ -84,7 +85,15 @@
       <a href={href('about')}><span class="tick"></span>About Tidemill</a>
       {#if session.isPerson}
         <!-- This page has the button that ends the login, and works without the console. -->
-        <a href="/login"><span class="tick"></span>Log out…</a>
+        <a
+          href="/login"
+          onclick={(event) => {
+            event.preventDefault()
+            void logOut()
+          }}
+        >
+          <span class="tick"></span>Log out…
+        </a>
       {/if}
     </Menu>
     <p class="live" class:lost role="status">

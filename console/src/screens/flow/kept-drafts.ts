@@ -45,6 +45,16 @@ export function kept(flow: string): KeptDraft | undefined {
   }
 }
 
+/** Returns the ids of the flows of which this person has a kept draft. */
+export function keptFlows(): string[] {
+  const prefix = keyOf('')
+  try {
+    return Object.keys(localStorage).flatMap((key) => (key.startsWith(prefix) ? key.slice(prefix.length) : []))
+  } catch {
+    return []
+  }
+}
+
 export function forget(flow: string): void {
   try {
     localStorage.removeItem(keyOf(flow))
