@@ -2,7 +2,7 @@
 // what it says, and changes it through `edit.ts`.
 
 import { type Document, type Node, parseDocument } from 'yaml'
-import { SCHEMA } from './schema'
+import { HIDDEN_BREAKS, SCHEMA } from './schema'
 
 export type Path = (string | number)[]
 
@@ -24,6 +24,8 @@ export interface FlowText {
 /** The last texts. A change reads the text before it and the one after it, and a large text takes a while. */
 const recent: FlowText[] = []
 const RECENT_MAX = 3
+/** A text can have thousands of hidden line breaks, and each problem gets a row on the page. */
+const BREAKS_LISTED_MAX = 20
 
 /** Parses a text. Never throws: a text with errors has the value of what could be read. Do not change the result. */
 export function readText(text: string): FlowText {
@@ -45,6 +47,7 @@ function parse(text: string): FlowText {
     uniqueKeys: false,
   })
   const problems = yaml.errors.map(({ message, pos }) => ({ from: pos[0], to: pos[1], message }))
+  problems.unshift(...hiddenBreaks(text))
   let value: unknown
   try {
     value = plain(yaml.toJS({ maxAliasCount: 1000 }))
@@ -52,6 +55,15 @@ function parse(text: string): FlowText {
     problems.push({ from: 0, to: 0, message: error instanceof Error ? error.message : String(error) })
   }
   return { text, yaml, value, problems }
+}
+
+/** Finds the places where the server reads another document, such as a node behind the `#` of a comment. */
+function hiddenBreaks(text: string): SyntaxProblem[] {
+  return [...text.matchAll(HIDDEN_BREAKS)].slice(0, BREAKS_LISTED_MAX).map(({ 0: sign, index }) => {
+    const code = sign.charCodeAt(0).toString(16).toUpperCase().padStart(4, '0')
+    const message = `U+${code} is a hidden line break. Remove it, or write \\u${code} in double quotes.`
+    return { from: index, to: index + 1, message }
+  })
 }
 
 /** Returns the value of a node of the text, with ordinary numbers where they are exact. */

@@ -14,8 +14,8 @@ import {
   parseDocument,
   visit,
 } from 'yaml'
-import { writeJson } from '../json/write'
-import { SCHEMA } from './schema'
+import { escapeBreaks, writeJson } from '../json/write'
+import { HIDDEN_BREAKS, SCHEMA } from './schema'
 
 // Without `doubleQuotedAsJSON`, a long text with line breaks takes several lines, also inside of brackets.
 const WRITE = { doubleQuotedAsJSON: true, lineWidth: 0, flowCollectionPadding: false, indent: 2 } as const
@@ -82,7 +82,7 @@ export function yamlOfJson(json: string): string {
     if (isSeq(items)) for (const item of items.items) order(item, keys)
   }
   arrange(root, 0, 0)
-  return document.toString(WRITE)
+  return textOf(document)
 }
 
 /** The server adds these values to every schedule. They say nothing that its author has not seen. */
@@ -152,7 +152,7 @@ export interface Place {
 
 /** Returns `key: value` without an indent before the first line. `anchor` keeps references to the value intact. */
 export function writePair(key: string, value: unknown, place: Place, anchor?: string): string {
-  if (place.json) return `${JSON.stringify(key)}: ${writeJson(value)}`
+  if (place.json) return `${writeJson(key)}: ${writeJson(value)}`
   const node = nodeOf(value, place)
   if (anchor !== undefined) (node as { anchor?: string }).anchor = anchor
   const map = new YAMLMap()
@@ -194,7 +194,17 @@ export function yamlOfItems(lists: Record<string, unknown[]>): string {
 function write(node: YAMLMap | YAMLSeq): string {
   const document = new Document(undefined, SCHEMA)
   document.contents = node as never
-  return document.toString(WRITE).replace(/\n$/, '')
+  return textOf(document).replace(/\n$/, '')
+}
+
+/** Returns the text of a document. The server accepts hidden line breaks only as escapes, which need double quotes. */
+function textOf(document: Document): string {
+  visit(document, {
+    Scalar: (_, scalar) => {
+      if (typeof scalar.value === 'string' && scalar.value.search(HIDDEN_BREAKS) >= 0) scalar.type = 'QUOTE_DOUBLE'
+    },
+  })
+  return escapeBreaks(document.toString(WRITE))
 }
 
 function nodeOf(value: unknown, { flow, column }: Place): Node {

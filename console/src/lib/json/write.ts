@@ -1,9 +1,9 @@
 // Writes JSON without losing digits.
 
-/** Returns JSON on one line, with all digits of large integers. */
+/** Returns JSON on one line, with all digits of large integers. It is valid in a YAML document too. */
 export function writeJson(value: unknown, space = ''): string {
   const digits: string[] = []
-  const text = JSON.stringify(
+  const json = JSON.stringify(
     value,
     (_, member: unknown) => {
       if (typeof member !== 'bigint') return member
@@ -12,5 +12,12 @@ export function writeJson(value: unknown, space = ''): string {
     },
     space,
   )
+  // `JSON.stringify` returns no text for `undefined`.
+  const text = json && escapeBreaks(json)
   return digits.length === 0 ? text : text.replace(/"\\u0000(\d+)"/g, (_, index: string) => digits[Number(index)])
+}
+
+/** Escapes the characters that are line breaks in YAML 1.1, but not in JSON. They must stand in double quotes. */
+export function escapeBreaks(text: string): string {
+  return text.replace(/[\u0085\u2028\u2029]/g, (sign) => `\\u${sign.charCodeAt(0).toString(16).padStart(4, '0')}`)
 }

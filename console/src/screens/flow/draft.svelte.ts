@@ -311,8 +311,9 @@ export class Draft {
 
   /** Somebody else has changed the draft. The same change is no conflict. */
   #collide(flow: Flow): void {
-    const text = textOf(flow)
-    if (writeJson(readText(text).value) === writeJson(readText(this.text).value)) {
+    const { value, problems } = readText(textOf(flow))
+    // The server may read more from a text with problems than `value` has.
+    if (problems.length === 0 && writeJson(value) === writeJson(readText(this.text).value)) {
       this.#setBase(this.text, flow.draftRevision)
       this.flow = flow
       this.saving = 'saved'

@@ -264,3 +264,11 @@ it('review includes the own change that is saved while it is open', async () => 
   draft.receive(stored)
   expect(review.isOutdated).toBe(false)
 })
+
+it('draft with a hidden line break is never taken for the same change', async () => {
+  const draft = await open()
+  draft.change(ORDERS.replace('log', 'mail'))
+  changeElsewhere(() => `${draft.text}# old: \u0085timeout: 1s\n`)
+  await vi.advanceTimersByTimeAsync(5000)
+  expect(draft.saving).toBe('conflict')
+})
