@@ -23,12 +23,14 @@ fn check_with(path: &Path, planned: &Path, present: &Path) -> io::Result<()> {
     if expected.is_empty() {
         return Ok(());
     }
-    // Mount points are not resolved: a look at the share of somebody else could hang.
-    let paths = [std::path::absolute(path)?, resolved(path)];
+    let Some(mounted) = mount_points(present) else {
+        return Ok(());
+    };
+    // Only the others are resolved, because a look at a mounted share can hang.
+    expected.retain(|point| !mounted.contains(point));
     for point in expected {
-        if paths.iter().any(|path| path.starts_with(&point))
-            && mount_points(present).is_some_and(|mounted| !mounted.contains(&resolved(&point)))
-        {
+        let real = resolved(&point);
+        if !mounted.contains(&real) && resolved(&std::path::absolute(path)?).starts_with(&real) {
             return Err(io::Error::other(format!(
                 "{} is not mounted, although /etc/fstab names it: mount it, or remove it there",
                 point.display()
@@ -89,5 +91,10 @@ mod tests {
         let mounted = format!("nas:/out {at}/our\\040share nfs rw 0 0\n");
         fs::write(&present, mounted).expect("written");
         assert_eq!(below.map(is_usable), [true; 3]);
+
+        fs::write(&planned, format!("nas:/out {at}/link nfs defaults\n")).expect("written");
+        assert_eq!(below.map(is_usable), [true; 3]);
+        fs::write(&present, "").expect("written");
+        assert_eq!(below.map(is_usable), [false; 3]);
     }
 }
