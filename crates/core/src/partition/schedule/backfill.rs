@@ -118,6 +118,11 @@ impl Partition {
         let Some(mut row) = self.writes.read::<ScheduleRow>(rows, &schedule_key(flow))? else {
             return Err(Damage::Missing(format!("the schedule of {flow}")).into());
         };
+        if command.only_missed && has_no_execution_left(schedule, &row) {
+            let reason =
+                "finds nothing, because the schedule has started all executions of its `end.after`";
+            return Err(Rejection::invalid("only_missed", reason).into());
+        }
         if command.dry_run {
             occurrences.truncate(PAGE_SIZE_MAX as usize);
             backfill.decided = occurrences.len() as u64;
@@ -131,6 +136,7 @@ impl Partition {
                 let named = Named::from(&occurrence);
                 if self.verdict(armed, &row, named, command.only_missed, rows)? == Verdict::Run {
                     wanted.push(occurrence);
+                    row.fired += 1;
                 }
             }
             return Ok(PartitionReply::Backfill {
@@ -256,7 +262,7 @@ impl Partition {
             version,
             schedule,
         };
-        match self.slice(armed, &row, &mut backfill, rows)? {
+        match self.slice(armed, &mut row, &mut backfill, rows)? {
             Slice::Again(due) => {
                 self.add_repeated_timer(Timer::of_flow(TimerKind::Backfill, flow, due));
             }
@@ -282,7 +288,7 @@ impl Partition {
     fn slice(
         &mut self,
         armed: Armed<'_>,
-        row: &ScheduleRow,
+        row: &mut ScheduleRow,
         backfill: &mut BackfillRow,
         rows: &dyn Rows,
     ) -> Result<Slice, Damage> {
@@ -326,6 +332,10 @@ impl Partition {
                 if let Some(execution) = self.fire_occurrence(flow, version, firing, rows)? {
                     backfill.started += 1;
                     backfill.last_execution = Some(execution);
+                    if backfill.only_missed && schedule.end_after().is_some() {
+                        row.fired += 1;
+                        self.writes.put(schedule_key(flow), row.to_bytes());
+                    }
                     // Built-in steps may end the execution immediately. Then the next occurrence need not wait.
                     self.run_builtins(rows)?;
                 }
@@ -372,6 +382,9 @@ impl Partition {
         }
         if !only_missed {
             return Ok(Verdict::Run);
+        }
+        if has_no_execution_left(schedule, row) {
+            return Ok(Verdict::AfterEnd);
         }
         let due = may_fire_until(schedule, row, at, self.writes.now());
         Ok(due.map_or(Verdict::Run, Verdict::WaitUntil))
@@ -423,6 +436,8 @@ enum Verdict {
     Run,
     /// A backfill has run it. With `only_missed`, the schedule counts too.
     HasRun,
+    /// It is not missed, because the schedule has started all executions of its `end.after`.
+    AfterEnd,
     /// The schedule may still fire it until this time.
     WaitUntil(Timestamp),
 }
@@ -435,6 +450,12 @@ enum Slice {
     Waits,
     /// All occurrences of the range are decided.
     Over,
+}
+
+/// Returns whether `end.after` allows no further execution. One that waits for its turn counts already.
+fn has_no_execution_left(schedule: &Schedule, row: &ScheduleRow) -> bool {
+    let count = row.fired + u64::from(row.queued.is_some());
+    schedule.end_after().is_some_and(|after| count >= after)
 }
 
 /// Returns the end of an occurrence's jitter, if the schedule may still fire it. Then it is not missed, although it has no

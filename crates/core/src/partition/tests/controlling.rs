@@ -361,6 +361,25 @@ fn backfill_with_only_missed_skips_occurrences_that_have_fired() {
 }
 
 #[test]
+fn missed_occurrences_count_for_the_end_of_the_schedule() {
+    let mut bench = Bench::new();
+    let flow = bench.arm(&every_second(", end: {after: 3}"));
+    bench.advance(1_000);
+    let missed = |bench: &Bench, request_id| Backfill {
+        only_missed: true,
+        ..bench.backfill_command(flow, (-5, 0), request_id)
+    };
+    bench.backfilled(missed(&bench, "b1"));
+    for ms in [0, 1_000, 1_000] {
+        bench.advance(ms);
+    }
+    let seconds = bench.rows_of(flow).into_iter().map(|row| row.1);
+    assert_eq!(seconds.collect::<Vec<_>>(), [-5, -4, 1]);
+    let again = bench.ask(PartitionCommand::Backfill(missed(&bench, "b2")));
+    assert!(again.is_err_and(|why| why.to_string().contains("`end.after`")));
+}
+
+#[test]
 fn backfill_knows_what_has_fired_in_another_time_zone() {
     let mut bench = Bench::new();
     let flow = bench.arm(&every_second(""));
