@@ -52,16 +52,6 @@ pub enum Rejection {
         /// Number of the step within the execution.
         step: u32,
     },
-    /// A step of a called execution would read items with `new` that may reach nobody.
-    #[error(
-        "step {step} reads new items for the execution {caller}, which may no longer wait for them: redrive that one instead"
-    )]
-    ReadsForCaller {
-        /// Number of the step within the called execution.
-        step: u32,
-        /// The calling execution.
-        caller: ExecutionId,
-    },
     /// The step has got another answer.
     #[error("step {step} was answered by {by} at {at}; only its first answer counts")]
     AlreadyAnswered {
@@ -355,7 +345,6 @@ impl Rejection {
             Self::ExecutionNotFound(_) => "TM0104",
             Self::NotRedrivable { .. } => "TM0105",
             Self::StepNotDead { .. } => "TM0106",
-            Self::ReadsForCaller { .. } => "TM0126",
             Self::NotServed(_) => "TM0107",
             Self::StaleActivation { .. } => "TM0109",
             Self::Quarantined(_) => "TM0110",
@@ -413,7 +402,6 @@ impl Rejection {
             | Self::RequestIdReused(_)
             | Self::NotRedrivable { .. }
             | Self::StepNotDead { .. }
-            | Self::ReadsForCaller { .. }
             | Self::AlreadyAnswered { .. }
             | Self::NotWaiting(_)
             | Self::NotServed(_)

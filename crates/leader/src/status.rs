@@ -76,7 +76,6 @@ pub fn status(error: AskError) -> Status {
                 | Rejection::ExecutionNotFound(_)
                 | Rejection::NotRedrivable { .. }
                 | Rejection::StepNotDead { .. }
-                | Rejection::ReadsForCaller { .. }
                 | Rejection::AlreadyAnswered { .. }
                 | Rejection::NotWaiting(_)
                 | Rejection::RoleMissing { .. }

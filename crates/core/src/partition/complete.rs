@@ -92,6 +92,14 @@ impl Partition {
                 CompletionStatus::Accepted
             }
             Outcome::Success { .. } | Outcome::Served(ServedOutcome::Page { .. })
+                if self.could_lose_items(id) =>
+            {
+                let reason = "the items stay new, because the caller of this redriven sub-flow may have gone on without it: \
+                              redrive the caller, or let its next execution read them";
+                self.fail(id, error("CALLER_NEEDED", reason, true), &actor);
+                CompletionStatus::Accepted
+            }
+            Outcome::Success { .. } | Outcome::Served(ServedOutcome::Page { .. })
                 if self.has_new_state(id, command.state_revision, rows)? =>
             {
                 self.run_with_new_state(id, &actor)

@@ -110,6 +110,15 @@ impl Partition {
         Ok(set.is_some_and(|set| set.version != own.version && own.started_at <= set.updated_at))
     }
 
+    /// Returns true if a step would move the place of `new` for a caller that may never get the items.
+    pub(super) fn could_lose_items(&self, id: StepId) -> bool {
+        let (execution, step) = self.executions.step(id);
+        let parent = execution.row.parent.as_ref();
+        parent.is_some_and(|parent| parent.is_output_at_risk())
+            && execution.node(step.node).keeps_place
+            && !execution.leaves_states()
+    }
+
     /// Runs a step again with the new state of its flow node.
     pub(super) fn run_with_new_state(&mut self, id: StepId, actor: &str) -> CompletionStatus {
         let (execution, step) = self.executions.step(id);

@@ -10,8 +10,8 @@ use tidemill_rows::{
 use tidemill_types::{ExecutionId, StepId, error::is_outcome_unknown, limits::REDRIVE_STEPS_MAX};
 
 use super::{
-    Partition, SYSTEM, activity::Counted, armed::ArmedFlow, budget::fuel_of_rows,
-    cancel::fingerprint, execution::Execution, repair::verb, timers::SLICE_PAUSE_MS,
+    Partition, activity::Counted, armed::ArmedFlow, budget::fuel_of_rows, cancel::fingerprint,
+    repair::verb, timers::SLICE_PAUSE_MS,
 };
 use crate::{
     Culprit, DecideError, Owner, Rejection,
@@ -88,10 +88,6 @@ impl Partition {
                 step,
             }
             .into());
-        }
-        // A caller redrives as the system.
-        if &*scope.actor != SYSTEM && !matches!(repair, Some(Repair::Skip { .. })) {
-            check_new_items_have_a_taker(execution, &steps)?;
         }
         let flow = execution.row.flow;
         let key = execution.row.turn.as_ref().map(|turn| turn.key);
@@ -231,18 +227,4 @@ impl Partition {
             self.remove_timer(Timer::of_execution(TimerKind::Redrive, id, redrive.next_at));
         }
     }
-}
-
-/// Rejects steps that would move the place of `new` for a caller. That caller may have followed an error edge meanwhile.
-fn check_new_items_have_a_taker(execution: &Execution, steps: &[u32]) -> Result<(), Rejection> {
-    let parent = execution.row.parent.as_ref();
-    let Some(parent) = parent.filter(|parent| parent.wants_output && !execution.leaves_states())
-    else {
-        return Ok(());
-    };
-    let reads = |number: &&u32| execution.node(execution.steps[*number].node).keeps_place;
-    steps.iter().find(reads).map_or(Ok(()), |&step| {
-        let caller = parent.call.execution;
-        Err(Rejection::ReadsForCaller { step, caller })
-    })
 }

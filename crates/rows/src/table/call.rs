@@ -147,6 +147,16 @@ stored! {
         returns_to_trial: bool = 9,
         /// Stands for the version of the flow in idempotency keys: that of the call's first execution, if this one replaces it.
         key_version: Option<u32> = 10,
+        /// Whether the caller passes the output on to one that may have gone on without it. An older leader ignores or drops it.
+        may_lose_output: bool = 11,
+    }
+}
+
+impl ParentRow {
+    /// Returns whether the output is needed, but may reach nobody, because a person has redriven a called execution.
+    #[must_use]
+    pub const fn is_output_at_risk(&self) -> bool {
+        self.wants_output && (self.was_redriven || self.may_lose_output)
     }
 }
 

@@ -91,9 +91,6 @@ impl Tenants {
                 false
             }
             Rejection::NotRedrivable { execution, .. }
-            | Rejection::ReadsForCaller {
-                caller: execution, ..
-            }
             | Rejection::StepNotDead { execution, .. } => self.is_of_another(tenant, execution.0),
             Rejection::NotWaiting(step) | Rejection::AlreadyAnswered { step, .. } => {
                 self.is_of_another(tenant, step.execution.0)

@@ -2,33 +2,51 @@
 
 use super::*;
 
+impl Pair {
+    /// Lets the step with `new` find one row. Returns whether it has passed the row on.
+    fn read_row(&mut self) -> bool {
+        let rows = self.called.take();
+        assert!(rows.node_state.is_empty(), "the place has not moved yet");
+        self.called.query(&rows, 1);
+        self.exchange();
+        !self.called.grants.is_empty()
+    }
+}
+
 #[test]
-fn only_the_caller_redrives_the_step_that_reads_for_it() {
-    for (fields, is_allowed) in [("flow: child", false), ("flow: child, wait: false", true)] {
-        let mut pair = Pair::new(&calling(fields, ""), places::FLOW);
+fn sub_flow_that_a_person_has_redriven_takes_no_items_from_its_caller() {
+    for is_nested in [false, true] {
+        let called = if is_nested { "middle" } else { "child" };
+        let mut pair = Pair::new(&calling(&format!("flow: {called}"), ""), places::FLOW);
+        let middle = pair.called.arm(&calling("flow: child", ""));
+        pair.names.insert("middle", middle);
         pair.called.node_worker(2, 1, 9, &[]);
         let caller = pair.start(json!(1));
         pair.fail();
-        let child = pair.children()[0];
-        let reply = pair.called.ask(PartitionCommand::Redrive(RedriveExecution {
-            scope: Scope::open(),
-            execution: child,
-            steps: Vec::new(),
-            request_id: "by hand".into(),
-        }));
-        if is_allowed {
-            assert_eq!(reply, Ok(PartitionReply::Redriven { steps: 1 }));
-        } else {
-            assert_eq!(reply, Err(Rejection::ReadsForCaller { step: 0, caller }));
-            pair.redrive(caller);
-            pair.exchange();
-        }
-        let rows = pair.called.take();
-        pair.called.query(&rows, 1);
+        let children = pair.children();
+        pair.called.redrive(children[0], "by hand");
+        pair.exchange();
+        assert!(!pair.read_row());
+        let source = children[usize::from(is_nested)];
+        assert_eq!(pair.called.execution(source).error_code, "CALLER_NEEDED");
+
+        pair.redrive(caller);
+        pair.exchange();
+        assert!(pair.read_row());
         // The item has been read, so its step must run whether the caller waits or not.
         pair.fail();
-        pair.called.redrive(child, "the item");
+        pair.called.redrive(source, "the item");
         pair.finish(&[]);
-        assert_eq!(pair.called.state(child), ExecutionState::Succeeded);
+        assert_eq!(pair.called.state(source), ExecutionState::Succeeded);
     }
+}
+
+#[test]
+fn sub_flow_that_nobody_waits_for_reads_after_a_redrive() {
+    let mut pair = Pair::new(&calling("flow: child, wait: false", ""), places::FLOW);
+    pair.called.node_worker(2, 1, 9, &[]);
+    pair.start(json!(1));
+    pair.fail();
+    pair.called.redrive(pair.children()[0], "by hand");
+    assert!(pair.read_row());
 }

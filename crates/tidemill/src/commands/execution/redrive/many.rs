@@ -22,8 +22,6 @@ use crate::{context::Context, failure::Failure, table::printable};
 const PARALLEL: usize = 16;
 /// Number of executions that are searched at once.
 const PAGE: u32 = 200;
-/// The code of the rejection if a step of a sub-flow reads with `new`.
-const READS_FOR_CALLER: &str = "TM0126";
 
 /// Chooses what is redriven. `None` means any.
 pub(super) struct Choice {
@@ -107,8 +105,6 @@ enum Redriven {
     },
     /// Somebody else has redriven or deleted it after the search.
     Changed,
-    /// It is a sub-flow that only its caller can redrive.
-    LeftToCaller,
 }
 
 async fn redrive_one(
@@ -164,7 +160,6 @@ async fn redrive_one(
             redriven: answer.redriven,
             unknown,
         }),
-        Err(error) if error.code == READS_FOR_CALLER => Ok(Redriven::LeftToCaller),
         Err(error) if has_changed(&error) => Ok(Redriven::Changed),
         Err(error) => Err(error.into()),
     }
@@ -206,8 +201,6 @@ struct Total {
     steps: u64,
     /// Number of executions that had changed after the search.
     skipped: u64,
-    /// Number of sub-flows that only their callers can redrive.
-    left_to_callers: u64,
     /// Number of steps that stay dead because their outcome is unknown, by error code.
     unknown: BTreeMap<String, u64>,
 }
@@ -224,7 +217,6 @@ impl Total {
                 }
             }
             Redriven::Changed => self.skipped += 1,
-            Redriven::LeftToCaller => self.left_to_callers += 1,
         }
         Ok(())
     }
@@ -240,13 +232,6 @@ impl Total {
             let (steps, code) = (counted(*count, "step"), printable(code));
             context.output.note(format!(
                 "Left out {steps} that may have taken effect. Ask the other system first, then add --error {code}."
-            ));
-        }
-        if self.left_to_callers > 0 {
-            value["left_to_callers"] = json!(self.left_to_callers);
-            let left = counted(self.left_to_callers, "sub-flow");
-            context.output.note(format!(
-                "Left out {left} with `new`: only a redrive of the caller continues them ({READS_FOR_CALLER})."
             ));
         }
         let (executions, steps) = (
