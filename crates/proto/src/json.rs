@@ -3,12 +3,19 @@
 use std::{fmt::Write as _, sync::LazyLock};
 
 use prost::Name;
-use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, SerializeOptions};
+use prost_reflect::{
+    DescriptorPool, DynamicMessage, FieldDescriptor, MessageDescriptor, SerializeOptions,
+};
 use serde_json::Value;
 use serde_path_to_error::{Deserializer, Path, Segment, Track};
 
 /// The beginning of the error about a field that does not exist.
 const UNKNOWN_FIELD: &str = "unrecognized field name";
+/// Lists that limit access. If one is empty, it limits nothing, which nobody means who has removed its last item.
+const LIMITS: [&str; 2] = [
+    "tidemill.v1.Grant.environments",
+    "tidemill.v1.Token.permissions",
+];
 
 static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
     DescriptorPool::decode(crate::DESCRIPTORS).expect("the build writes valid descriptors")
@@ -46,7 +53,7 @@ pub fn to_json<M: Name>(message: &M) -> Value {
 /// Converts JSON to a message. Field names may have the form `displayName` or `display_name`.
 ///
 /// # Errors
-/// If a field does not exist or has the wrong type.
+/// If a field does not exist or has the wrong type, or if a list that limits access is present but empty.
 pub fn from_json<M: Name + Default>(value: &Value) -> Result<M, JsonError> {
     let mut track = Track::new();
     let read = DynamicMessage::deserialize(descriptor::<M>(), Deserializer::new(value, &mut track));
@@ -61,8 +68,33 @@ pub fn from_json<M: Name + Default>(value: &Value) -> Result<M, JsonError> {
         let pointer = pointer(&path);
         JsonError { pointer, reason }
     })?;
+    if let Some(pointer) = empty_limit(&descriptor::<M>(), value) {
+        let reason = "is empty, which would allow all: name at least one, or leave out this key to allow all".to_owned();
+        return Err(JsonError { pointer, reason });
+    }
     let message = dynamic.transcode_to();
     Ok(message.expect("the message has the fields of its descriptor"))
+}
+
+/// Returns the pointer to the first of the [`LIMITS`] that is null or empty. The value is a valid message, or a list of them.
+fn empty_limit(message: &MessageDescriptor, value: &Value) -> Option<String> {
+    if let Some(items) = value.as_array() {
+        let mut items = items.iter().enumerate();
+        return items.find_map(|(at, item)| Some(format!("/{at}{}", empty_limit(message, item)?)));
+    }
+    value.as_object()?.iter().find_map(|(key, member)| {
+        let field = field_named(message, key)?;
+        if LIMITS.contains(&field.full_name()) && member.as_array().is_none_or(Vec::is_empty) {
+            return Some(format!("/{key}"));
+        }
+        let below = empty_limit(field.kind().as_message()?, member)?;
+        Some(format!("/{key}{below}"))
+    })
+}
+
+fn field_named(message: &MessageDescriptor, key: &str) -> Option<FieldDescriptor> {
+    let by_name = || message.get_field_by_name(key);
+    message.get_field_by_json_name(key).or_else(by_name)
 }
 
 /// Returns the names of the fields that the message at this place has.
@@ -75,8 +107,7 @@ fn fields(mut message: MessageDescriptor, path: &Path) -> Option<String> {
         let field = if message.is_map_entry() {
             message.map_entry_value_field()
         } else {
-            let by_name = || message.get_field_by_name(key);
-            message.get_field_by_json_name(key).or_else(by_name)?
+            field_named(&message, key)?
         };
         message = field.kind().as_message()?.clone();
     }
@@ -141,6 +172,27 @@ mod tests {
         });
         assert_eq!(value, expected);
         assert_eq!(from_json(&value), Ok(message));
+    }
+
+    #[test]
+    fn limit_without_items_is_a_mistake() {
+        let pointer = |value| {
+            from_json::<Resource>(&value)
+                .err()
+                .map(|error| error.pointer)
+        };
+        for empty in [json!([]), Value::Null] {
+            let grants = json!([{ "role": "a" }, { "role": "b", "environments": empty }]);
+            assert_eq!(
+                pointer(json!({ "serviceAccount": { "grants": grants } })).as_deref(),
+                Some("/serviceAccount/grants/1/environments")
+            );
+            assert_eq!(
+                pointer(json!({ "token": { "permissions": empty } })).as_deref(),
+                Some("/token/permissions")
+            );
+            assert_eq!(pointer(json!({ "role": { "permissions": empty } })), None);
+        }
     }
 
     #[test]

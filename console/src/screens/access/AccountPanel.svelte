@@ -53,7 +53,9 @@
   function limit(role: string, environment: string, isChosen: boolean) {
     const others = (limits.get(role) ?? []).filter((each) => each !== environment)
     const next = new Map(limits).set(role, isChosen ? [...others, environment] : others)
-    change({ limits: [...next].filter(([, names]) => names.length > 0) })
+    // Without its last environment, the role would count in all of them.
+    const roles = form.roles.filter((each) => next.get(each)?.length !== 0)
+    change({ roles, limits: [...next].filter(([, names]) => names.length > 0) })
   }
 
   async function submit() {
