@@ -85,8 +85,8 @@ impl Catalog {
         Ok(reply)
     }
 
-    /// Deletes the temporary tokens that a new one replaces: those of the same account that have ended, and others of the
-    /// same [origin](resource::TokenOrigin) if there would be more than [`TEMPORARY_TOKENS_MAX`].
+    /// Deletes the temporary tokens that a new one replaces: those of the same account that have ended, earlier invitations,
+    /// and others of the same [origin](resource::TokenOrigin) if there would be more than [`TEMPORARY_TOKENS_MAX`].
     pub(super) fn end_old_tokens(
         &mut self,
         scope: &Scope,
@@ -103,9 +103,10 @@ impl Catalog {
             old.extend(temporary_tokens(resources, &account.to)?);
         }
         let end = |token: &Resource| resource::token_end(token).unwrap_or(Timestamp::MAX);
-        let (mut replaced, mut valid): (Vec<_>, Vec<_>) = old
-            .into_iter()
-            .partition(|token| end(token) <= resources.now());
+        let is_over = |token: &Resource| {
+            end(token) <= resources.now() || (is_invitation(created) && is_invitation(token))
+        };
+        let (mut replaced, mut valid): (Vec<_>, Vec<_>) = old.into_iter().partition(is_over);
         valid.retain(|token| token_origin(token) == token_origin(created));
         valid.sort_by_key(end);
         valid.truncate((valid.len() + 1).saturating_sub(TEMPORARY_TOKENS_MAX));
@@ -159,4 +160,8 @@ fn temporary_tokens(
 
 fn is_temporary(resource: &Resource) -> bool {
     matches!(&resource.spec, Some(Spec::Token(token)) if token.temporary)
+}
+
+fn is_invitation(resource: &Resource) -> bool {
+    matches!(&resource.spec, Some(Spec::Token(token)) if token.invitation)
 }

@@ -280,3 +280,27 @@ fn failed_logins_have_one_record() {
         ("user.login_failed", "ada", 5, TenantId(7))
     );
 }
+
+#[test]
+fn invitation_ends_only_the_earlier_ones_of_its_user() {
+    let mut bench = Bench::new();
+    for name in ["ada", "bob"] {
+        bench.store(name, user(&[])).expect("created");
+    }
+    let tokens = [
+        ("old", "ada", true),
+        ("of-bob", "bob", true),
+        ("earlier-login", "ada", false),
+        ("new", "ada", true),
+        ("later-login", "ada", false),
+    ];
+    for (name, owner, invitation) in tokens {
+        let token = Token {
+            invitation,
+            ..login(owner, 4_000_000_000)
+        };
+        bench.store(name, token).expect("created");
+    }
+    let exists = tokens.map(|(name, ..)| bench.resource("token", name).is_some());
+    assert_eq!(exists, [false, true, true, true, true]);
+}
