@@ -108,7 +108,7 @@ impl Command {
                         folder.switch_on(key)?;
                     } else if was_on {
                         eprintln!(
-                            "This agent is allowed {key}, because agent.toml has `{key} = true`."
+                            "agent.toml has `{key} = true`, so this agent gets that permission too."
                         );
                     }
                 }
