@@ -44,9 +44,7 @@ pub use self::{
     peers::{enforce_everywhere, tenant_of_flow},
     proxies::Proxies,
     refusal::{Refusal, WITHOUT_DATA},
-    session::{
-        Cookie, Cookies, accept_cookies, invitation_url, public_url, require_own_page, webhook_url,
-    },
+    session::{Cookie, Cookies, accept_cookies, invitation_url, public_url, webhook_url},
     sign_in::{Access, Credential, SignedIn},
     stream::until_revoked,
     table::TokenHash,

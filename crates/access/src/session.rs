@@ -114,11 +114,28 @@ impl Cookies {
         Some(header)
     }
 
+    /// Rejects a request that none of our own pages has sent.
+    pub fn require_own_page(self, headers: &HeaderMap) -> Result<(), Status> {
+        let is_own = match headers.get("sec-fetch-site") {
+            Some(site) => site == "same-origin",
+            // Browsers send that header only over TLS and to their own machine. `http/hosts.rs` has compared the origin
+            // with the host. Anybody on the network can forge a page of this host without TLS.
+            None => headers.get(ORIGIN).is_some_and(|origin| {
+                !self.is_secure || origin.as_bytes().starts_with(b"https://")
+            }),
+        };
+        if is_own {
+            return Ok(());
+        }
+        let message = "only pages of this server may send this request: open the page again";
+        Err(Status::new(grpc_code(ErrorClass::NotAllowed), message))
+    }
+
     /// Adds the token in the cookie to the headers of a request, if one of our own pages has sent it.
     fn authorize(self, headers: &mut HeaderMap) {
         if !headers.contains_key(AUTHORIZATION)
             && has_type_of_api(headers)
-            && require_own_page(headers).is_ok()
+            && self.require_own_page(headers).is_ok()
             && let Some(token) = self.token(headers)
         {
             headers.insert(AUTHORIZATION, token);
@@ -144,21 +161,6 @@ fn has_type_of_api(headers: &HeaderMap) -> bool {
     let kind = kind.split(';').next().unwrap_or_default().trim();
     let kind = kind.to_ascii_lowercase();
     kind == "application/json" || kind.starts_with("application/grpc-web")
-}
-
-/// Rejects a request that none of our own pages has sent.
-pub fn require_own_page(headers: &HeaderMap) -> Result<(), Status> {
-    let is_own = match headers.get("sec-fetch-site") {
-        Some(site) => site == "same-origin",
-        // Browsers send that header only over TLS and to their own machine. `http/hosts.rs` has compared the origin
-        // with the host.
-        None => headers.contains_key(ORIGIN),
-    };
-    if is_own {
-        return Ok(());
-    }
-    let message = "only pages of this server may send this request: open the page again";
-    Err(Status::new(grpc_code(ErrorClass::NotAllowed), message))
 }
 
 /// Returns the address under which people reach this node with a browser, without a slash at the end.
@@ -281,6 +283,16 @@ mod tests {
         ] {
             assert!(!counts(forged), "{forged:?}");
         }
+    }
+
+    #[test]
+    fn page_without_tls_is_not_our_own_if_we_have_tls() {
+        let is_own = |origin| {
+            OVER_TLS
+                .require_own_page(&headers(&[("origin", origin)]))
+                .is_ok()
+        };
+        assert!(is_own("https://flows.example") && !is_own("http://flows.example"));
     }
 
     #[test]

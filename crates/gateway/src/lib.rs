@@ -44,7 +44,7 @@ use axum::{
     extract::Request,
     http::{HeaderMap, header::AUTHORIZATION},
 };
-use tidemill_access::{Access, Cookies, Refusal, SignedIn, require_own_page};
+use tidemill_access::{Access, Cookies, Refusal, SignedIn};
 use tidemill_leader::{
     peer::PeerCalls,
     processor::{self, Meter},
@@ -160,7 +160,7 @@ impl HttpCallers {
 
     /// Returns the person who has sent a form. Rejects forms that do not come from one of our own pages.
     pub async fn sender(&self, headers: &HeaderMap) -> Result<Caller, Status> {
-        require_own_page(headers)?;
+        self.cookies.require_own_page(headers)?;
         self.person(headers).await
     }
 

@@ -8,7 +8,7 @@ use axum::{
     http::{HeaderMap, StatusCode, header::SET_COOKIE},
     response::Response,
 };
-use tidemill_access::{Lifetime, Refusal, SignedIn, check_password, log_in, require_own_page};
+use tidemill_access::{Lifetime, Refusal, SignedIn, check_password, log_in};
 use tidemill_core::Rejection;
 use tidemill_leader::actor::AskError;
 use tidemill_proto::v1::{GetResourceRequest, SetPasswordRequest, resource::Spec};
@@ -66,7 +66,7 @@ pub(super) async fn accept(
     headers: HeaderMap,
     content: Body,
 ) -> Answer {
-    require_own_page(&headers)?;
+    rest.callers.cookies.require_own_page(&headers)?;
     let gateway = gateway(&rest)?;
     let form = form(content).await?;
     let field = |name| form.get(name).unwrap_or_default();

@@ -8,7 +8,7 @@ use axum::{
     http::{HeaderMap, StatusCode, header::SET_COOKIE},
     response::Response,
 };
-use tidemill_access::{self as access, Lifetime, require_own_page};
+use tidemill_access::{self as access, Lifetime};
 use tidemill_proto::v1::LogOutRequest;
 use tidemill_types::Scope;
 use tonic::Code;
@@ -114,7 +114,7 @@ pub(super) async fn log_in(
     content: Body,
 ) -> Answer {
     // Otherwise, another site could log the person in as somebody else.
-    require_own_page(&headers)?;
+    rest.callers.cookies.require_own_page(&headers)?;
     let gateway = gateway(&rest)?;
     let form = form(content).await?;
     let [user, password, next] =
@@ -141,7 +141,7 @@ pub(super) async fn log_in(
 
 /// `POST /login/end`: ends the login of this browser.
 pub(super) async fn log_out(State(rest): State<Arc<Rest>>, headers: HeaderMap) -> Answer {
-    require_own_page(&headers)?;
+    rest.callers.cookies.require_own_page(&headers)?;
     match rest.callers.person(&headers).await {
         Ok(person) => {
             answer(&person, LogOutRequest {}).await?;
