@@ -1,7 +1,7 @@
 // The text of a flow document: YAML, or JSON, which is YAML too. The text is the only model of a draft: the canvas shows
 // what it says, and changes it through `edit.ts`.
 
-import { type Document, type Node, parseDocument } from 'yaml'
+import { type Document, type Node, isScalar, parseDocument, visit } from 'yaml'
 import { HIDDEN_BREAKS, SCHEMA } from './schema'
 
 export type Path = (string | number)[]
@@ -48,6 +48,7 @@ function parse(text: string): FlowText {
   })
   const problems = yaml.errors.map(({ message, pos }) => ({ from: pos[0], to: pos[1], message }))
   problems.unshift(...hiddenBreaks(text))
+  problems.push(...quotedMerges(yaml))
   let value: unknown
   try {
     value = plain(yaml.toJS({ maxAliasCount: 1000 }))
@@ -64,6 +65,19 @@ function hiddenBreaks(text: string): SyntaxProblem[] {
     const message = `U+${code} is a hidden line break. Remove it, or write \\u${code} in double quotes.`
     return { from: index, to: index + 1, message }
   })
+}
+
+/** Finds keys that the server takes for a merge, although YAML does not. */
+function quotedMerges(yaml: Document): SyntaxProblem[] {
+  const found: SyntaxProblem[] = []
+  visit(yaml, {
+    Pair: (_, { key }) => {
+      if (!isScalar(key) || key.value !== '<<' || key.type === 'PLAIN' || !key.range) return
+      const message = 'The key << merges its value, also in quotes. Remove the quotes, or choose another key.'
+      found.push({ from: key.range[0], to: key.range[1], message })
+    },
+  })
+  return found
 }
 
 /** Returns the value of a node of the text, with ordinary numbers where they are exact. */

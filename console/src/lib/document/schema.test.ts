@@ -55,3 +55,8 @@ describe.each(SCALARS)('%s', (scalar, value) => {
     }
   })
 })
+
+it('reports a merge key in quotes, because the server merges it too', () => {
+  for (const key of ['"<<"', "'<<'", '"\\x3c<"']) expect(readText(`{${key}: {a: 1}}`).problems).toHaveLength(1)
+  expect(readText('{<<: {a: 1}, b: "<<"}').problems).toEqual([])
+})
