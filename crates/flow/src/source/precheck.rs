@@ -61,11 +61,6 @@ pub(super) fn reject(text: &str) -> Option<Problem> {
                 );
                 return problem(code::LIMIT, &reason);
             }
-            Kind::Scalar if has_false_comment(token.text) => {
-                let reason =
-                    "only a plain space before `#` begins a comment: use one, or quote the text";
-                return problem(code::SYNTAX, reason);
-            }
             Kind::DocumentMarker => (definitions, tag) = (BTreeMap::new(), None),
             Kind::Anchor => *definitions.entry(&token.text[1..]).or_default() += 1,
             Kind::Tag => tag = Some(token.text),
@@ -83,14 +78,6 @@ fn hidden_line_break(text: &str) -> Option<Problem> {
         );
         Some(Problem::error("", code::SYNTAX, message))
     })
-}
-
-/// Returns whether a `#` in a text without quotes may look like a comment, such as after a no-break space.
-fn has_false_comment(scalar: &str) -> bool {
-    let may_be_blank = |letter: char| !letter.is_ascii() && !letter.is_alphanumeric();
-    let mut marks = scalar.match_indices('#');
-    !scalar.starts_with(['"', '\'', '|', '>'])
-        && marks.any(|(at, _)| scalar[..at].ends_with(may_be_blank))
 }
 
 fn is_number(tag: Option<&str>, scalar: &str) -> bool {
@@ -124,19 +111,6 @@ mod tests {
             assert!(problem.expect("rejected").message.starts_with("line 2: "));
         }
         assert_eq!(reject("a: \"\\u2028\"\r\n# b\r\n"), None);
-    }
-
-    #[test]
-    fn text_cannot_look_like_a_comment() {
-        for blank in ["\u{a0}", " \u{200b}"] {
-            assert!(reject(&format!("{{a: b{blank}# gone, c: d\n}}")).is_some());
-            assert_eq!(
-                reject(&format!(
-                    "a: 'b{blank}#'\nc: |\n  {blank}#\nd: é#1 #{blank}#"
-                )),
-                None
-            );
-        }
     }
 
     #[test]
