@@ -393,23 +393,17 @@ async fn machine_leaves_a_node_with_the_wrong_key() -> Result<()> {
     node.terminate().await?;
     node.set_variable("TIDEMILL_SECRETS_KEY", Some(&"02".repeat(32)));
     site.cluster.restart(3).await?;
-    let file = machine.file("agent.toml");
-    let choose = |endpoints: String| {
-        std::fs::write(
-            &file,
-            format!("endpoints = [{endpoints}]\nallow = ['127.0.0.0/8']"),
-        )
-    };
-    // The machine would skip a node that cannot check its token yet.
-    choose(format!("'http://{bad}'"))?;
+    // The machine would skip a node that does not accept it at once, so the other one is out of reach until then.
+    let line = Line::to(&good, false).await?;
+    line.wire.send(Wire::Broken)?;
+    let endpoints = format!("endpoints = ['http://{bad}', 'http://{}']", line.address);
+    let settings = format!("{endpoints}\nallow = ['127.0.0.0/8']");
+    std::fs::write(machine.file("agent.toml"), settings)?;
     machine.run()?;
     machine
         .await_log(&format!("machine=\"server-1\" endpoint=http://{bad}"))
         .await?;
-    machine.signal(Signal::TERM)?;
-    machine.await_end().await?;
-    choose(format!("'http://{bad}', 'http://{good}'"))?;
-    machine.run()?;
+    line.wire.send(Wire::Whole)?;
     let step = site.ended(&site.order(0..1).await?[0]).await?;
     ensure!(
         step.state() == StepState::Succeeded && step.attempt <= 3,
