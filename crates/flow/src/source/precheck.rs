@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn tag_directive_is_rejected_before_parsing() {
-        for before in ["", "#\r\n", "a: b\n...\n"] {
+        for before in ["", "#\r", "#\r\n", "#\u{2028}", "a: b\n...\n"] {
             let text = format!("{before}%TAG ! prefix\n---\n[!a b]");
             assert!(reject(&text).is_some(), "{text:?}");
         }
