@@ -11,7 +11,7 @@ use serde_path_to_error::{Deserializer, Path, Segment, Track};
 
 /// The beginning of the error about a field that does not exist.
 const UNKNOWN_FIELD: &str = "unrecognized field name";
-/// Lists that limit access. If one is empty, it limits nothing, which nobody means who has removed its last item.
+/// Lists that limit access. An empty one allows everything, so removing the last item would widen the access.
 const LIMITS: [&str; 2] = [
     "tidemill.v1.Grant.environments",
     "tidemill.v1.Token.permissions",

@@ -37,7 +37,7 @@ use crate::{
     watch::{self, Allowance, Place, Watched},
 };
 
-/// What an interpreter with its own OpenSSL reads of its installation, such as one from conda-forge. The rest of `ssl` may hold
+/// Some interpreters, such as those from conda-forge, have their own OpenSSL and need these files. The rest of `ssl` may hold
 /// private keys.
 pub(crate) const OPENSSL_PARTS: [&str; 4] = [
     "ssl/openssl.cnf",
