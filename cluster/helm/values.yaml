@@ -18,7 +18,8 @@ nodeIds: [1, 2, 3]
 partitions: 0
 
 # The Secret with the certificates, the key of the cluster and the token of the first administrator. Default: the name
-# of the release.
+# of the release. To give the nodes another file of it, name the file in `config` or `environment` by its whole path:
+# /etc/tidemill/secret/NAME.
 secret: ""
 
 # Names under which people and programs outside of Kubernetes reach the nodes, such as that of your load balancer. The

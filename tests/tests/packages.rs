@@ -4,7 +4,7 @@
 use std::{env, fs, io::ErrorKind, path::Path, process::Command};
 
 use anyhow::{Context as _, Result, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tidemill_node::config::ClusterStart;
 use tidemill_server::{Config, Overrides};
 use tidemill_tests::{tidemill_binary, workspace::root};
@@ -174,5 +174,35 @@ fn helm_chart_uses_its_settings_and_rejects_unknown_ones() -> Result<()> {
     }
     let error = helm(&["template", "orders", "--set=nodes=5"]).expect_err("`nodes` is no setting");
     ensure!(format!("{error:#}").contains("nodes"), "{error:#}");
+    Ok(())
+}
+
+#[test]
+fn helm_chart_gives_each_pod_only_its_own_private_key() -> Result<()> {
+    let config = "--set-string=config=# /etc/tidemill/secret/crm /etc/tidemill/secret/ca.pem";
+    let objects = objects(&["--set=nodeIds={1,4,3}", config])?;
+    let pod = &find(&objects, "StatefulSet")?["spec"]["template"]["spec"];
+    let container = &pod["containers"][0];
+    let mounts = container["volumeMounts"].as_array().context("no mounts")?;
+    for mount in mounts {
+        let is_own = mount["subPathExpr"] == "$(POD_NAME).pem";
+        // Kubernetes would not update a renewed certificate in a mount with a subpath.
+        ensure!(is_own == (mount["name"] == "keys"), "{mount}");
+    }
+    let variable = json!({"name": "TIDEMILL_TLS_KEY", "value": mounts[3]["mountPath"]});
+    let variables = container["env"].as_array().context("no variables")?;
+    ensure!(variables.contains(&variable), "{container}");
+    let key = json!({"key": "node-4-key.pem", "path": "orders-2.pem"});
+    ensure!(pod["volumes"][2]["secret"]["items"][1] == key, "{pod}");
+
+    let item = |name: &str| json!({"key": name, "path": name});
+    let required = &pod["volumes"][1]["projected"]["sources"][0]["secret"];
+    let names = "ca.pem secrets.key node-1.pem node-4.pem node-3.pem";
+    let expected: Value = names.split(' ').map(item).collect();
+    ensure!(required["items"] == expected, "{required}");
+    let optional = &pod["volumes"][1]["projected"]["sources"][1]["secret"];
+    let expected = json!([item("first-admin-token"), item("crm")]);
+    ensure!(optional["items"] == expected, "{optional}");
+    ensure!(optional["optional"] == true, "{optional}");
     Ok(())
 }

@@ -20,6 +20,7 @@ data:
     [tls]
     ca = "/etc/tidemill/secret/ca.pem"
     certificate = "/etc/tidemill/secret/node-{{ int64 $id }}.pem"
+    # TIDEMILL_TLS_KEY overrides this path, except in pods of an older chart.
     key = "/etc/tidemill/secret/node-{{ int64 $id }}-key.pem"
 
     [secrets]

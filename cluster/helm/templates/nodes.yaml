@@ -1,3 +1,4 @@
+{{- $secret := .Values.secret | default .Release.Name -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -46,7 +47,9 @@ spec:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - {name: TIDEMILL_CONFIG, value: /etc/tidemill/config/$(POD_NAME).toml}
-            # For `kubectl exec`: the command line reaches the node without further settings.
+            # Not in the ConfigMap: during an upgrade, pods of an older chart read the new one, and lack this file.
+            - {name: TIDEMILL_TLS_KEY, value: /etc/tidemill/key.pem}
+            # For `kubectl exec`: the command line needs no settings while the Secret has the token.
             - {name: TIDEMILL_ENDPOINT, value: "localhost:7450"}
             - {name: TIDEMILL_CA, value: /etc/tidemill/secret/ca.pem}
             - {name: TIDEMILL_TOKEN_FILE, value: /etc/tidemill/secret/first-admin-token}
@@ -80,12 +83,51 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/tidemill}
             - {name: config, mountPath: /etc/tidemill/config, readOnly: true}
-            - {name: secret, mountPath: /etc/tidemill/secret, readOnly: true}
+            - {name: shared, mountPath: /etc/tidemill/secret, readOnly: true}
+            # Only the key of this node. Kubernetes does not update such a mount, but a renewal keeps the key.
+            - {name: keys, mountPath: /etc/tidemill/key.pem, subPathExpr: $(POD_NAME).pem, readOnly: true}
       volumes:
         - name: config
           configMap: {name: {{ .Release.Name }}}
-        - name: secret
-          secret: {secretName: {{ .Values.secret | default .Release.Name }}, defaultMode: 0440}
+        # The files that every node may read. Kubernetes updates them in running pods.
+        - name: shared
+          projected:
+            defaultMode: 0440
+            sources:
+              {{- $required := list "ca.pem" "secrets.key" }}
+              {{- range .Values.nodeIds }}
+              {{- $required = append $required (printf "node-%d.pem" (int64 .)) }}
+              {{- end }}
+              - secret:
+                  name: {{ $secret }}
+                  items:
+                    {{- range $required }}
+                    - {key: {{ . }}, path: {{ . }}}
+                    {{- end }}
+              # The token, which only the first start needs, and further files that the settings name.
+              {{- $optional := list "first-admin-token" }}
+              {{- $settings := printf "%s %s" (toString .Values.config) (toJson .Values.environment) }}
+              {{- range regexFindAll `/etc/tidemill/secret/\.?[-\w][-.\w]*` $settings -1 }}
+              {{- if not (or (has (base .) $required) (regexMatch `^node-\d+-key\.pem$` (base .))) }}
+              {{- $optional = append $optional (base .) }}
+              {{- end }}
+              {{- end }}
+              - secret:
+                  name: {{ $secret }}
+                  optional: true
+                  items:
+                    {{- range uniq $optional }}
+                    - {key: {{ quote . }}, path: {{ quote . }}}
+                    {{- end }}
+        # All pods have the same volumes, so this one has every key. Never mount the whole of it.
+        - name: keys
+          secret:
+            secretName: {{ $secret }}
+            defaultMode: 0440
+            items:
+              {{- range $index, $id := .Values.nodeIds }}
+              - {key: node-{{ int64 $id }}-key.pem, path: {{ $.Release.Name }}-{{ add1 $index }}.pem}
+              {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data
