@@ -61,6 +61,8 @@ fn debian_package_has_everything_that_a_node_needs() -> Result<()> {
     ensure!(unit.contains(start) && unit.starts_with("[Unit]"), "{unit}");
     // Node.js would not start.
     ensure!(!unit.contains("\nMemoryDenyWriteExecute=yes"), "{unit}");
+    // The node could change its own configuration.
+    ensure!(!unit.contains("\nConfigurationDirectory="), "{unit}");
     // systemd also checks that the program exists.
     let program = all.join("usr/bin/tidemill").display().to_string();
     let file = folder.path().join("tidemill.service");
