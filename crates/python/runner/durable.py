@@ -26,6 +26,8 @@ class Steps:
         self.excused_calls, self.excused_tasks = set(), set()
         # The asyncio task of the workflow, and the steps that have failed without an excuse after its end.
         self.workflow_task, self.failed_late = None, set()
+        # The asyncio tasks that have called or run a step. Its error may end one of them. The order counts.
+        self.carriers = {}
         # The steps whose keys the code has read (`None` is the task), and the number of steps that may have used `key`.
         self.keys_read, self.keyless_steps = set(), 0
         # The last step whose error the workflow has received.
@@ -76,6 +78,7 @@ class Steps:
             # The caller is a thread without an event loop.
             caller = None
         self.calls[name] = (coroutine, caller)
+        self.carriers[caller] = None
 
     def excuse_calls(self):
         """After an error or a timeout, code may give up the remaining steps on purpose."""
@@ -89,13 +92,19 @@ class Steps:
         return name in self.excused_calls or bool(self.excused_calls) and is_in_branch
 
     async def check_awaited(self):
-        """Fails if the workflow has returned and left a step or sleep undone."""
+        """Fails if the workflow has returned and left a step or sleep undone, or has not received the error of a step."""
         # Lets cancelled calls end.
         await sys.modules["asyncio"].sleep(0)
         for name, (coroutine, _) in self.calls.items():
             is_undone = inspect.getcoroutinestate(coroutine) != inspect.CORO_CLOSED
             if name in self.failed_late or is_undone and not self.is_excused(name):
                 raise Refused(f"the workflow has returned before {name!r} was done: add `await`", "CHECKPOINT_REJECTED")
+        # asyncio has no public way to ask. It keeps this flag for its "Task exception was never retrieved".
+        while task := next((task for task in self.carriers if getattr(task, "_log_traceback", False)), None):
+            # `gather` takes an error only in a callback.
+            await sys.modules["asyncio"].sleep(0)
+            if task._log_traceback:
+                raise task.exception()
         # Python reports a coroutine that has never begun, but cancels a task without a word.
         for task in sys.modules["asyncio"].all_tasks() - self.excused_tasks:
             frame = getattr(task.get_coro(), "cr_frame", None)
@@ -222,6 +231,8 @@ class Context:
             tries, delay = tries + 1, min(delay * factor, longest)
         must_run = name not in steps.recorded
         if must_run:
+            if self._is_async:
+                steps.carriers[sys.modules["asyncio"].current_task()] = None
             if not steps.begin():
                 await self._never()
             outer = STEP.set(name)

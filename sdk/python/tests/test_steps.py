@@ -365,3 +365,60 @@ def test_helper_that_is_given_up_after_an_error_may_reach_another_step(tidemill:
         released.set()
 
     assert tidemill.run(process).checkpoints == {"slow": True}
+
+
+async def fail_mail() -> None:
+    raise OSError("no mail")
+
+
+async def step_in_helper(ctx: Task) -> None:
+    await ctx.step("mail", fail_mail)
+
+
+async def gather_in_helper(ctx: Task) -> None:
+    await asyncio.gather(ctx.step("mail", fail_mail))
+
+
+FAILING: list[tuple[Callable[[Task], Awaitable[object]], type[Exception]]] = [
+    (lambda ctx: ctx.step("mail", fail_mail), OSError),
+    (lambda ctx: ctx.step("mail", refuse), Fatal),
+    (lambda ctx: ctx.sleep("mail", days=31), Fatal),
+    (step_in_helper, OSError),
+    (gather_in_helper, OSError),
+]
+
+
+@pytest.mark.parametrize(("begin", "kind"), FAILING)
+@pytest.mark.parametrize("is_taken", [False, True])
+def test_error_before_the_return_fails_the_task_unless_the_function_takes_it(
+    tidemill: Tidemill, begin: Callable[[Task], Awaitable[object]], kind: type[Exception], is_taken: bool
+) -> None:
+    async def process(ctx: Task) -> str:
+        mail = asyncio.ensure_future(begin(ctx))
+        await asyncio.wait([mail])
+        if is_taken:
+            with pytest.raises(kind):
+                await mail
+        return "done"
+
+    if is_taken:
+        assert tidemill.run(process).data == "done"
+    else:
+        with pytest.raises(kind):
+            tidemill.run(process)
+
+
+@pytest.mark.parametrize("turns", range(8))
+def test_gather_takes_the_errors_of_steps_that_fail_around_the_return(tidemill: Tidemill, turns: int) -> None:
+    async def late() -> None:
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        raise OSError
+
+    async def process(ctx: Task) -> str:
+        await asyncio.gather(ctx.step("listed", fail_mail), return_exceptions=True)
+        with pytest.raises(OSError, match="no mail"):
+            await asyncio.gather(ctx.step("mail", fail_mail), ctx.step("late", late))
+        return "done"
+
+    assert tidemill.run(process).data == "done"

@@ -111,6 +111,8 @@ class Attempt:
         self._keys_read: set[str] = set()
         self._keyless_steps = 0
         self._calls: dict[str, _Call] = {}
+        # The asyncio tasks that have called or run a step or sleep. Its error may end one of them. The order counts.
+        self._carriers: dict[asyncio.Task[Any] | None, None] = {}
 
     def start(self, function: Callable[[], Coroutine[Any, Any, Done]]) -> None:
         self.function = self._loop.create_task(self._run(function))
@@ -217,6 +219,7 @@ class Attempt:
 
     def _track(self, name: str, coroutine: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
         self._calls[name] = _Call(coroutine, len(self._calls), asyncio.current_task())
+        self._carriers[asyncio.current_task()] = None
         return coroutine
 
     async def _run(self, function: Callable[[], Coroutine[Any, Any, Done]]) -> None:
@@ -253,6 +256,9 @@ class Attempt:
                 self._forced = self._forgotten_call()
             for parked in self._parked:
                 parked.cancel()
+            if self._forced is None and isinstance(self._returned, Done) and (failed := self._untaken()):
+                self._spawn(self._fail_unless_taken(failed))
+                return
         if self.function.done() and not self._threads:
             self._has_ended = True
             ending = self._returned if self._forced is None else self._forced
@@ -289,6 +295,20 @@ class Attempt:
                     call.coroutine.close()
                 return _not_awaited(name)
         return None
+
+    def _untaken(self) -> list[asyncio.Task[Any]]:
+        """Returns the asyncio tasks of steps and sleeps that have failed, and whose errors no code has received."""
+        # asyncio has no public way to ask. It keeps this flag for its "Task exception was never retrieved".
+        return [task for task in self._carriers if task and getattr(task, "_log_traceback", False)]
+
+    async def _fail_unless_taken(self, failed: list[asyncio.Task[Any]]) -> None:
+        """Runs a turn of the loop after the failures, because `gather` takes an error only in a callback."""
+        for task in self._untaken():
+            if task in failed and (error := task.exception()) is not None:
+                self._forced = self._forced or cause_of(error)
+                if not isinstance(error, Later):
+                    self.log("The function has returned without receiving this error: add `await`")
+                    self._log_error(error)
 
     def _is_excused(self, call: _Call) -> bool:
         """Returns whether the code may have given up a call on purpose, after an error or a timeout."""
@@ -347,6 +367,7 @@ class Attempt:
         return _check_name(name)
 
     async def _checkpoints(self) -> dict[str, bytes]:
+        self._carriers[asyncio.current_task()] = None
         if self._recorded is None and not self._is_over():
             self._recorded = self._loop.create_task(self._list())
         recorded = await asyncio.shield(self._recorded) if self._recorded else {}
