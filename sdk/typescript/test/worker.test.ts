@@ -7,7 +7,7 @@ import { Code, ConnectError } from '@connectrpc/connect'
 import { Worker, type Handler, type WorkerOptions } from 'tidemill'
 import { ClusterService } from '#generated/tidemill/v1/cluster_pb.js'
 import { CompletionStatus } from '#generated/tidemill/v1/worker_pb.js'
-import { serveWorkers, until } from './node.js'
+import { serveWorkers, until, type Stream } from './node.js'
 
 /** Returns a function that stops the worker. */
 function run(t: TestContext, options: WorkerOptions, handler: Handler) {
@@ -162,6 +162,59 @@ test('a stopping worker gives up a function that outlasts the drain time', async
   stream.push('a')
   await until(() => signal)
   assert.deepEqual([(await stop()).abandoned, signal?.aborted, stream.completions], [1, true, []])
+})
+
+/** Returns a function that moves the worker's clock past its wait for the last answers. */
+function clock(t: TestContext): () => void {
+  const now = performance.now.bind(performance)
+  let skipped = 0
+  t.mock.method(performance, 'now', () => now() + skipped)
+  return () => (skipped += 11_000)
+}
+
+/** Returns when the worker has repeated its last completion, so its timer has run since the call. */
+async function repeated(stream: Stream): Promise<void> {
+  const count = stream.completions.length
+  stream.answer(stream.completions.at(-1)!.taskId, CompletionStatus.RETRY)
+  await until(() => stream.completions.length > count)
+}
+
+test('a stopping worker warns of results that the server has not confirmed', async (t) => {
+  const [node, skipWait] = [await serveWorkers(t), clock(t)]
+  const warnings: string[] = []
+  const stop = run(t, { endpoints: node.endpoint, warn: (text) => warnings.push(text) }, () => 'x')
+  const stream = await node.stream(0)
+  stream.push('a')
+  await until(() => stream.completions.length > 0)
+  const report = stop()
+  await repeated(stream)
+  skipWait()
+  assert.equal((await report).unanswered, 1)
+  assert.equal(warnings.filter((text) => /not confirmed.* may run again: a$/.test(text)).length, 1)
+})
+
+test('a stopping worker waits for the answer to a task that has arrived after the stop', async (t) => {
+  const [node, skipWait] = [await serveWorkers(t), clock(t)]
+  const [begun, released] = [gate(), gate()]
+  const stop = run(t, { endpoints: node.endpoint, drainTimeoutMs: 600_000 }, (_, task) => {
+    return task.id === 'late' ? (begun.open(), released.opened) : 'x'
+  })
+  const stream = await node.stream(0)
+  stream.push('a')
+  await until(() => stream.completions.length > 0)
+  const report = stop()
+  await repeated(stream)
+  stream.push('late')
+  await begun.opened
+  skipWait()
+  await repeated(stream)
+  stream.answer('a')
+  released.open()
+  await until(() => stream.completions.at(-1)?.taskId === 'late')
+  await Promise.race([repeated(stream), report])
+  stream.answer('late')
+  const { accepted, unanswered } = await report
+  assert.deepEqual([accepted, unanswered], [2, 0])
 })
 
 test('a checkpoint is sent until it is stored, and a rejected one fails the task past its catch', async (t) => {

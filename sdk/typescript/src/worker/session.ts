@@ -11,6 +11,9 @@ import { Lease } from './lease.js'
 import { Outbox } from './outbox.js'
 import type { Host } from './task.js'
 
+/** A warning names at most this many tasks. */
+const TASKS_LISTED_MAX = 10
+
 /** Counts from a worker's start to its end. */
 export interface WorkerReport {
   /** Tasks received. */
@@ -256,7 +259,11 @@ export class Session {
     if (!stopping) return false
     if (this.#creditsSent === 0) stopping.zeroCreditsSince ??= now
     if (this.#running.size > 0) {
-      if (now < stopping.drainUntil) return false
+      if (now < stopping.drainUntil) {
+        // A task may arrive after the stop. Its completion also needs the whole time for an answer.
+        stopping.flushUntil = undefined
+        return false
+      }
       this.#options.warn(`gave up ${this.#running.size} tasks, because the drain time is up`)
       this.report.abandoned += this.#running.size
       for (const { lease } of this.#running.values()) lease.lose()
@@ -266,6 +273,16 @@ export class Session {
     stopping.flushUntil ??= now + limits.FLUSH_TIMEOUT_MS
     this.report.unanswered = this.#outbox.size
     const hasLingered = now >= (stopping.zeroCreditsSince ?? Infinity) + limits.STOP_LINGER_MS
-    return now >= stopping.flushUntil || (this.#outbox.size === 0 && hasLingered)
+    if (now < stopping.flushUntil) return this.#outbox.size === 0 && hasLingered
+    if (this.#outbox.size > 0) this.#warnOfUnanswered()
+    return true
+  }
+
+  #warnOfUnanswered(): void {
+    const taskIds = this.#outbox.taskIds()
+    const listed = taskIds.slice(0, TASKS_LISTED_MAX).join(', ') + (taskIds.length > TASKS_LISTED_MAX ? ', …' : '')
+    this.#options.warn(
+      `the server has not confirmed ${taskIds.length} results, so their steps may run again: ${listed}`,
+    )
   }
 }
