@@ -2,7 +2,8 @@
 // what it says, and changes it through `edit.ts`.
 
 import { type Document, type Node, isScalar, parseDocument, visit } from 'yaml'
-import { HIDDEN_BREAKS, SCHEMA } from './schema'
+import { HIDDEN_BREAKS } from '../json/write'
+import { SCHEMA } from './schema'
 
 export type Path = (string | number)[]
 

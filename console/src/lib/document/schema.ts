@@ -12,9 +12,6 @@ export const SCHEMA: SchemaOptions = {
   customTags: (core) => [KEY, INTEGER, ...core.flatMap(adapt)],
 }
 
-/** The server's parser ends a line at these characters. The console's parser does not. */
-export const HIDDEN_BREAKS = /[\u0085\u2028\u2029]|\r(?!\n)/g
-
 /** Keys are text as written: `1.10` is not `1.1`. Only `<<` has another meaning. */
 const KEY: ScalarTag = { tag: 'tag:yaml.org,2002:str', default: 'key', test: /^(?!<<$)/, resolve: (text) => text }
 

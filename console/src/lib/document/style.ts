@@ -14,8 +14,8 @@ import {
   parseDocument,
   visit,
 } from 'yaml'
-import { escapeBreaks, writeJson } from '../json/write'
-import { HIDDEN_BREAKS, SCHEMA } from './schema'
+import { escapeBreaks, HIDDEN_BREAKS, writeJson } from '../json/write'
+import { SCHEMA } from './schema'
 
 // Without `doubleQuotedAsJSON`, a long text with line breaks takes several lines, also inside of brackets.
 const WRITE = { doubleQuotedAsJSON: true, lineWidth: 0, flowCollectionPadding: false, indent: 2 } as const
