@@ -79,7 +79,9 @@ Module._nodeModulePaths = (from) => {
   return pathsAbove(from).filter(isOwn).concat(packages ?? []);
 };
 const requireOwn = Module.createRequire(path.join(folder, "component.json"));
-const manifest = () => JSON.parse(fs.readFileSync(path.join(folder, "component.json"), "utf8"));
+let parsedManifest;
+/** Reads the file at the first use, so that an error in it fails a step instead of the process. */
+const manifest = () => (parsedManifest ??= JSON.parse(fs.readFileSync(path.join(folder, "component.json"), "utf8")));
 
 /** Loads one function, so that a broken one does not affect the others. */
 function load(name) {
