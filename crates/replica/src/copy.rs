@@ -78,12 +78,29 @@ fn panicked<T>(error: std::io::Error) -> Result<T, StoreError> {
     })
 }
 
-/// Makes a copied partition a part of a new cluster, whose only member is `member`: the node that `store` belongs to.
-/// The other nodes are added later, and get the data from this one. `partitions` is the number of partitions without
-/// the catalog. Waits for the disk.
+/// The cluster that begins with a backup.
+#[derive(Clone, Debug)]
+pub struct NewCluster {
+    /// Its only member. The other nodes are added later, and get the data from this one.
+    pub member: Member,
+    /// Number of partitions without the catalog.
+    pub partitions: u16,
+    /// Whether it rejects the nodes that the old cluster has removed. It must if their certificates are valid in it.
+    pub keeps_removed: bool,
+}
+
+/// The nodes of the cluster that was backed up.
+#[derive(Clone, Debug, Default)]
+pub struct FormerNodes {
+    /// The peer addresses of its members.
+    pub peers: Vec<String>,
+    /// The ids of the nodes that it had removed.
+    pub removed: Vec<u64>,
+}
+
+/// Makes a copied partition a part of a new cluster. `store` belongs to its member. Waits for the disk.
 ///
-/// Of the old cluster, nothing but the rows remains. The new cluster has an origin of its own, so its members reject the old
-/// ones, and the other way round. Returns the peer addresses of the old members.
+/// The new cluster has an origin of its own, so its members reject the old ones, and the other way round.
 ///
 /// # Errors
 /// [`StoreError::Corrupt`] if the files in `from` are damaged.
@@ -91,9 +108,8 @@ pub fn restore_partition(
     store: &NodeStore,
     partition: PartitionId,
     from: &Path,
-    member: &Member,
-    partitions: u16,
-) -> Result<Vec<String>, StoreError> {
+    new: &NewCluster,
+) -> Result<FormerNodes, StoreError> {
     let state = store.state(partition)?;
     state.install(from)?;
     let damaged = |why: &str| StoreError::Corrupt {
@@ -107,16 +123,24 @@ pub fn restore_partition(
     let applied = codec::decode_log_id(&row(ROW_APPLIED)?).map_err(malformed)?;
     let before = codec::decode_stored_membership(&row(ROW_MEMBERSHIP)?).map_err(malformed)?;
 
-    let id = member.id.0;
-    let former = before.membership().nodes();
-    let former = former.map(|(_, peer)| peer.peer.clone()).collect();
+    let id = new.member.id.0;
+    let peers = before.membership().nodes();
+    let former = FormerNodes {
+        peers: peers.map(|(_, peer)| peer.peer.clone()).collect(),
+        removed: standing::removed(before.membership()).to_vec(),
+    };
     // The rows may have formats of the old cluster's level. Only the list of the catalog is sure to have it, and only that
     // list counts.
     let level = standing::level(before.membership()).unwrap_or_default();
     let peer = Peer {
         level,
         origin: standing::origin_at(level, &Membership::default(), store.id()),
-        ..member.to_peer(store.id(), partitions)
+        removed: if new.keeps_removed {
+            former.removed.clone()
+        } else {
+            Vec::new()
+        },
+        ..new.member.to_peer(store.id(), new.partitions)
     };
     let members = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, peer)]));
     let members = members.expect("a voter with its addresses");

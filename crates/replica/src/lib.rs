@@ -75,7 +75,7 @@ mod words;
 
 pub use clock::OthersClock;
 pub use config::{ConfigError, OldCopies, ReplicaConfig, SnapshotPolicy};
-pub use copy::{StateCopy, restore_partition};
+pub use copy::{FormerNodes, NewCluster, StateCopy, restore_partition};
 pub use error::{ChangeError, ProposeError, ReadError, StartError};
 pub use group::{Committed, Group, Leadership, Proposal, StoppedGroup};
 pub use member::Member;

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use futures::FutureExt as _;
 use tidemill_replica::{
-    ChangeError, Member, Replica, ReplicaConfig, SnapshotPolicy, StartError, StateCopy,
+    ChangeError, Member, NewCluster, Replica, ReplicaConfig, SnapshotPolicy, StartError, StateCopy,
     remember_former_members, restore_partition,
 };
 use tidemill_store::{NodeStore, StoreIdentity, StoreOptions};
@@ -17,6 +17,14 @@ use crate::node::{
 };
 
 const RESTORED: &str = "restored";
+
+fn begun_by(member: &Member) -> NewCluster {
+    NewCluster {
+        member: member.clone(),
+        partitions: 1,
+        keeps_removed: true,
+    }
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copied_partitions_begin_a_new_cluster_at_another_address() {
@@ -52,7 +60,7 @@ async fn copied_partitions_begin_a_new_cluster_at_another_address() {
     let identity = StoreIdentity::new(RESTORED, first.id);
     let store = NodeStore::open(&data, &identity, StoreOptions::default()).expect("new store");
     for (id, copy) in &copies {
-        restore_partition(&store, *id, copy.path(), &first, 1).expect("restored");
+        restore_partition(&store, *id, copy.path(), &begun_by(&first)).expect("restored");
     }
     drop((store, copies));
     let left = || std::fs::read_dir(folder.path().join("snapshots")).expect("list");
@@ -124,6 +132,49 @@ async fn copied_partitions_begin_a_new_cluster_at_another_address() {
     stop(&mut old).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_that_was_removed_before_the_copy_stays_removed() {
+    let mut old = cluster(1, SnapshotPolicy::default()).await;
+    let (first, gone) = (old[0].member(), old[2].member());
+    old[0]
+        .replica()
+        .remove_member(gone.id)
+        .await
+        .expect("removed");
+    let folder = tempfile::tempdir().expect("temporary folder");
+    let data = folder.path().join("data");
+    let identity = StoreIdentity::new(RESTORED, first.id);
+    let store = NodeStore::open(&data, &identity, StoreOptions::default()).expect("new store");
+    for id in [PartitionId::CATALOG, GROUP] {
+        let group = old[leader(&old[..2], id).await].group(id);
+        group.start_epoch().await.expect("epoch");
+        let mut copy = StateCopy::of(&group, folder.path()).await.expect("a copy");
+        copy.complete().await.expect("undamaged");
+        let former = restore_partition(&store, id, copy.path(), &begun_by(&first));
+        assert_eq!(former.expect("restored").removed, [3]);
+    }
+    drop(store);
+    let address = old[0].replica().peer_address();
+    stop(&mut old).await;
+    let config = ReplicaConfig::new(first.id, RESTORED, address);
+    let restored = node::start(config, &data).await.expect("start");
+    let config = ReplicaConfig::new(gone.id, RESTORED, free_address());
+    let third = node::start(config, &folder.path().join("empty")).await;
+    let third = third.expect("start");
+    let rejected = async {
+        loop {
+            match third.await_adding(&first.peer).await {
+                Err(ChangeError::Excluded(why)) => return why,
+                _ => tokio::time::sleep(Duration::from_millis(50)).await, // between two checks
+            }
+        }
+    };
+    let why = timeout(PATIENCE, rejected).await.expect("in time");
+    assert!(why.contains("node 3 was removed"), "{why}");
+    third.stop().await;
+    restored.stop().await;
+}
+
 /// Looks for other clusters until the result meets a condition. A new cluster may not know its origin yet.
 async fn strangers(replica: &Replica, holds: impl Fn(&[String]) -> bool) -> Vec<String> {
     let search = async {
@@ -160,7 +211,9 @@ async fn restored_node_waits_for_the_end_of_its_former_cluster() {
     let store = NodeStore::open(&data, &identity, StoreOptions::default()).expect("new store");
     let mut former = Vec::new();
     for (id, copy) in &copies {
-        former = restore_partition(&store, *id, copy.path(), &first, 1).expect("restored");
+        former = restore_partition(&store, *id, copy.path(), &begun_by(&first))
+            .expect("restored")
+            .peers;
     }
     assert_eq!(former.len(), 3);
     remember_former_members(&data, &former, true).expect("written");
@@ -249,8 +302,9 @@ async fn old_members_learn_of_a_restored_node_at_another_address() {
         group.start_epoch().await.expect("epoch");
         let mut copy = StateCopy::of(&group, folder.path()).await.expect("a copy");
         copy.complete().await.expect("undamaged");
-        let former = restore_partition(&store, id, copy.path(), &first, 1).expect("restored");
-        remember_former_members(&data, &former, true).expect("written");
+        let former =
+            restore_partition(&store, id, copy.path(), &begun_by(&first)).expect("restored");
+        remember_former_members(&data, &former.peers, true).expect("written");
     }
     drop(store);
     let config = ReplicaConfig::new(first.id, node::CLUSTER, address);

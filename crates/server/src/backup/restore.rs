@@ -10,7 +10,7 @@ use tidemill_node::{
     config::{ClusterStart, Config},
 };
 use tidemill_proto::v1::resource::Spec;
-use tidemill_replica::{Member, remember_former_members, restore_partition};
+use tidemill_replica::{Member, NewCluster, remember_former_members, restore_partition};
 use tidemill_rows::{
     Stored as _,
     key::Table,
@@ -42,8 +42,7 @@ pub struct Restoration {
     directory: UnfinishedDirectory,
     identity: StoreIdentity,
     options: StoreOptions,
-    member: Member,
-    partitions: u16,
+    cluster: NewCluster,
     pauses_schedules: bool,
     cancels_running: bool,
     is_copy: bool,
@@ -96,8 +95,13 @@ impl Restoration {
                 reserve_bytes: config.reserve_bytes,
                 ..StoreOptions::default()
             },
-            member: member(config),
-            partitions: u16::try_from(partitions).context("the backup has too many partitions")?,
+            cluster: NewCluster {
+                member: member(config),
+                partitions: u16::try_from(partitions)
+                    .context("the backup has too many partitions")?,
+                // Without certificates, a node can claim any id.
+                keeps_removed: config.tls.is_some(),
+            },
             pauses_schedules: false,
             cancels_running: false,
             is_copy: false,
@@ -134,6 +138,13 @@ impl Restoration {
             old_cluster_ended: true,
             ..self
         }
+    }
+
+    /// Lets the new cluster use the ids of removed nodes again. Their certificates are worthless with a new authority.
+    #[must_use]
+    pub fn new_authority(mut self) -> Self {
+        self.cluster.keeps_removed = false;
+        self
     }
 
     /// Lets [`Self::finish`] fail if a connection has a shorter `idempotencyTime` than this age of the backup.
@@ -182,7 +193,7 @@ impl Restoration {
     /// Completes the data directory. Then the node can start.
     ///
     /// # Errors
-    /// A file is missing or damaged, or the directory cannot be written.
+    /// A file is missing or damaged, the directory cannot be written, or this node has the id of a removed one.
     pub async fn finish(self) -> anyhow::Result<()> {
         let finished = spawn_blocking(move || self.fill()).await;
         finished.context("the restoration panicked")?
@@ -192,12 +203,17 @@ impl Restoration {
         let store = self
             .directory
             .create_store(&self.identity, self.options.clone())?;
-        for partition in (0..=self.partitions).map(PartitionId) {
+        for partition in (0..=self.cluster.partitions).map(PartitionId) {
             let folder = self.folder(partition.0.into());
-            let (member, partitions) = (&self.member, self.partitions);
-            let former = restore_partition(&store, partition, &folder, member, partitions)?;
+            let former = restore_partition(&store, partition, &folder, &self.cluster)?;
+            let id = self.cluster.member.id;
+            ensure!(
+                !(self.cluster.keeps_removed && former.removed.contains(&id.0)),
+                "node_id: node {id} was removed from the old cluster, and its certificate must stay invalid. Give this node \
+                 another id; or add --new-authority if the certificates are from a new authority"
+            );
             if partition.is_catalog() && self.awaits_old_cluster {
-                remember_former_members(store.dir(), &former, self.old_cluster_ended)?;
+                remember_former_members(store.dir(), &former.peers, self.old_cluster_ended)?;
             }
             let state = store.state(partition)?;
             if let Some(age_ms) = self.keys_age_ms.filter(|_| partition.is_catalog()) {

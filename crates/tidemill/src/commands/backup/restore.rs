@@ -47,6 +47,10 @@ pub struct Restore {
     /// the old nodes.
     #[arg(long)]
     old_cluster_ended: bool,
+    /// The certificates of the new cluster are from a new authority. Then it may use the ids of nodes that the old one has
+    /// removed. Otherwise, it rejects these nodes too.
+    #[arg(long)]
+    new_authority: bool,
     #[command(flatten)]
     overrides: Overrides,
 }
@@ -85,6 +89,9 @@ impl Restore {
             }
             if self.old_cluster_ended {
                 restoration = restoration.old_cluster_ended();
+            }
+            if self.new_authority {
+                restoration = restoration.new_authority();
             }
             restoration.record(&backup.name)
         };
@@ -136,6 +143,7 @@ impl Restore {
              - Rows and files that a node with `new` has returned since the backup come again, with other idempotency keys.\n\
              \x20 To prevent that, restore with --pause-schedules, and move handled files away; for rows, use `tidemill flow place`.\n\
              - Tokens, passwords and accounts that were revoked after the backup work again: revoke them again.\n\
+             \x20 So do the certificates of nodes that were removed after it, unless you have created a new authority.\n\
              docs/operations.md, \"Restore a backup\", has the details.",
             config.node_id, backup.taken_at
         ));
