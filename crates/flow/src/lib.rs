@@ -62,7 +62,7 @@ pub use read::SERVER_KEYS;
 pub use read::fields::{Object, Reader};
 pub use respond::{Respond, RespondError};
 pub use signal::Signal;
-pub use source::HIDDEN_LINE_BREAKS;
+pub use source::to_yaml;
 pub use subflow::{Each, Subflow};
 pub use tidemill_expression::{Budget, lost_integer, with_budget};
 pub use validate::DOCUMENT_BUDGET;

@@ -17,7 +17,7 @@ use tidemill_types::limits::{
     FLOW_DOCUMENTS_PER_TEXT_MAX, FLOW_PROBLEMS_MAX,
 };
 
-pub use self::precheck::HIDDEN_LINE_BREAKS;
+use self::tokens::HIDDEN_LINE_BREAKS;
 use super::problem::{Problem, child, code};
 
 /// The JSON pointer to a document within its text, and the document's value.
@@ -66,6 +66,22 @@ pub(super) fn read(text: &str) -> Result<(Vec<Located>, Vec<Problem>), Vec<Probl
         return Err(vec![Problem::error("", code::LIMIT, message)]);
     }
     Ok((documents, problems))
+}
+
+/// Writes a document as YAML that Tidemill does not misread. If the library for YAML cannot do that, the text is JSON.
+#[must_use]
+pub fn to_yaml(document: &Value) -> String {
+    // The library neither escapes these line breaks nor quotes a key that would merge.
+    let is_safe = |yaml: &String| !yaml.contains(HIDDEN_LINE_BREAKS) && !yaml.contains("<<:");
+    let yaml = yaml_serde::to_string(document).ok().filter(is_safe);
+    yaml.unwrap_or_else(|| {
+        let escape = |json: String, letter: char| {
+            json.replace(letter, &format!("\\u{:04x}", u32::from(letter)))
+        };
+        HIDDEN_LINE_BREAKS
+            .into_iter()
+            .fold(format!("{document:#}"), escape)
+    })
 }
 
 /// Checks the depth and the number of values of a value that [`read`] has not read.
@@ -435,5 +451,24 @@ impl<'de> DeserializeSeed<'de> for KeySeed {
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<String, D::Error> {
         String::deserialize(deserializer)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn written_document_is_read_as_the_same() {
+        assert_eq!(to_yaml(&json!({ "a": [1] })), "a:\n- 1\n");
+        for document in [
+            json!({ "a": "b\u{2028}c\n\u{85}" }),
+            json!({ "<<": { "a": 1 } }),
+        ] {
+            let (documents, _) = read(&to_yaml(&document)).expect("valid");
+            assert_eq!(documents, [(String::new(), document)]);
+        }
     }
 }

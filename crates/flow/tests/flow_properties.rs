@@ -231,9 +231,7 @@ proptest! {
     fn order_and_formatting_do_not_change_the_hash(value in document()) {
         let hash = flow::content_hash(&flow::parse_value(&value).expect("a valid document"));
         let pretty = serde_json::to_string_pretty(&reordered(&value)).expect("JSON");
-        let yaml = yaml_serde::to_string(&reordered(&value)).expect("YAML");
-        // The library does not escape these.
-        prop_assume!(!yaml.contains(flow::HIDDEN_LINE_BREAKS));
+        let yaml = flow::to_yaml(&reordered(&value));
         for text in [value.to_string(), pretty, yaml] {
             let documents = flow::parse(&text).unwrap_or_else(|problems| panic!("{problems:?}: {text}"));
             prop_assert_eq!(flow::content_hash(&documents[0]), hash, "{}", text);

@@ -3,6 +3,9 @@
 //! `yaml_serde` does not show its tokens, and other parsers accept other texts. This file builds no values and finds no
 //! mistakes. After a mistake its tokens mean nothing, but libyaml stops there.
 
+/// Characters that end a line for libyaml, but not in editors or diffs. After one, a comment could hide a node or a role.
+pub(super) const HIDDEN_LINE_BREAKS: [char; 4] = ['\r', '\u{85}', '\u{2028}', '\u{2029}'];
+
 pub(super) struct Token<'t> {
     pub kind: Kind,
     /// The token as written, including signs and quotes.
@@ -213,5 +216,5 @@ fn is_space(letter: char) -> bool {
 }
 
 fn is_break(letter: char) -> bool {
-    matches!(letter, '\n' | '\r' | '\u{85}' | '\u{2028}' | '\u{2029}')
+    letter == '\n' || HIDDEN_LINE_BREAKS.contains(&letter)
 }

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use serde_json::Value;
-use tidemill_flow::HIDDEN_LINE_BREAKS;
+use tidemill_flow::to_yaml;
 use tidemill_proto::json::to_json;
 use tidemill_sdk::api::{
     ConnectionStatus, Flow, GetFlowRequest, GetResourceRequest, Resource, resource::Spec,
@@ -97,7 +97,7 @@ fn describe(mut resource: Resource) -> Result<String, Failure> {
             limit.join(", ")
         ));
     }
-    yaml(&comments, &document)
+    Ok(yaml(&comments, &document))
 }
 
 fn describe_status(status: &ConnectionStatus) -> String {
@@ -117,22 +117,13 @@ fn describe_flow(flow: &Flow) -> Result<String, Failure> {
     let history = format!("revision {}, changed {changed}", flow.draft_revision);
     let document = serde_json::from_str(&flow.document)
         .map_err(|error| Failure::failed("DOCUMENT", error.to_string()))?;
-    yaml(&[history], &document)
+    Ok(yaml(&[history], &document))
 }
 
-fn yaml(comments: &[String], document: &Value) -> Result<String, Failure> {
-    let mut yaml = yaml_serde::to_string(document)
-        .map_err(|error| Failure::failed("DOCUMENT", error.to_string()))?;
-    // The library does not escape these, and `apply` would reject them. JSON is YAML too.
-    if yaml.contains(HIDDEN_LINE_BREAKS) {
-        yaml = format!("{document:#}");
-        for letter in HIDDEN_LINE_BREAKS {
-            yaml = yaml.replace(letter, &format!("\\u{:04x}", u32::from(letter)));
-        }
-    }
+fn yaml(comments: &[String], document: &Value) -> String {
     let comments = comments.iter();
     let comments = comments.map(|text| format!("# {}\n", printable(text)));
-    Ok(comments.collect::<String>() + yaml.trim_end())
+    comments.collect::<String>() + to_yaml(document).trim_end()
 }
 
 #[cfg(test)]
@@ -152,14 +143,6 @@ mod tests {
             describe_flow(&flow).unwrap(),
             "# revision 2, changed \ngraph:\n  nodes:\n  - id: a\nname: orders"
         );
-    }
-
-    #[test]
-    fn invisible_line_breaks_are_escaped() {
-        let document = serde_json::json!({ "a": "b\u{2028}c\n\u{85}" });
-        let text = yaml(&["revision 1".to_owned()], &document).unwrap();
-        assert!(!text.contains(HIDDEN_LINE_BREAKS), "{text}");
-        assert_eq!(yaml_serde::from_str::<Value>(&text).unwrap(), document);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use tidemill_flow::to_yaml;
 use tidemill_flow_test::{FileProblem, FileReport, Recorder, Stored, read_file};
 use tidemill_proto::convert::timestamp;
 use tidemill_sdk::{
@@ -38,8 +39,7 @@ pub async fn record(context: &Context, files: &[PathBuf], id: &str) -> Result<()
     if output.is_json() {
         output.document(&recording.file)?;
     } else {
-        let text = yaml_serde::to_string(&recording.file);
-        output.line(text.map_err(|error| refused(error.to_string()))?.trim_end())?;
+        output.line(to_yaml(&recording.file).trim_end())?;
     }
     for gap in &recording.gaps {
         eprintln!("not recorded, please add it: {}", printable(gap));
