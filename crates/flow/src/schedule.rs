@@ -132,6 +132,11 @@ impl Schedule {
         self.end_after
     }
 
+    /// Returns whether `end.after` allows no further firing after this number of them.
+    pub fn ends_after(&self, fired: u64) -> bool {
+        self.end_after.is_some_and(|after| fired >= after)
+    }
+
     /// Returns `startAt`, or the beginning of the calendar.
     pub fn start_ms(&self) -> i64 {
         self.start_ms

@@ -236,7 +236,7 @@ impl Partition {
         next: Option<Occurrence>,
         not_before: Timestamp,
     ) {
-        let is_over = schedule.end_after().is_some_and(|after| row.fired >= after);
+        let is_over = schedule.ends_after(row.fired);
         let next = next.filter(|_| !is_over);
         row.next_at = next.map(|next| Timestamp::from_millis(next.at_ms));
         row.timer_due = next.map(|next| due(flow, schedule, &next).max(not_before));
@@ -387,7 +387,7 @@ impl Partition {
                 continue;
             }
             seen += 1;
-            if schedule.end_after().is_some_and(|after| row.fired >= after) {
+            if schedule.ends_after(row.fired) {
                 // The schedule has ended. The remaining times are not occurrences and get no rows.
                 return Ok(pending.len());
             }

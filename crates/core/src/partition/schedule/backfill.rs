@@ -454,8 +454,7 @@ enum Slice {
 
 /// Returns whether `end.after` allows no further execution. One that waits for its turn counts already.
 fn has_no_execution_left(schedule: &Schedule, row: &ScheduleRow) -> bool {
-    let count = row.fired + u64::from(row.queued.is_some());
-    schedule.end_after().is_some_and(|after| count >= after)
+    schedule.ends_after(row.fired + u64::from(row.queued.is_some()))
 }
 
 /// Returns the end of an occurrence's jitter, if the schedule may still fire it. Then it is not missed, although it has no
