@@ -27,8 +27,8 @@ use crate::{
 const TOKEN_PAUSE_MS: u64 = 2_000;
 /// Maximum number of such pauses. After them, the `retry` policy of the flow node decides.
 const TOKEN_PAUSES_MAX: u32 = 5;
-/// Pause between two looks at whether the node has caught up with the catalog.
-const CATCH_UP_LOOK: Duration = Duration::from_millis(200);
+/// How often a node that is behind the catalog returns the tasks that have still arrived.
+const RETURN_EVERY: Duration = Duration::from_millis(200);
 /// Code of the error for a connection that does not exist.
 const NOT_FOUND: &str = "CONNECTION_NOT_FOUND";
 
@@ -86,7 +86,7 @@ pub(super) async fn withhold_while_behind(node: &Node, hub: &Hub, session: &Sess
         hub.send_limits(session, session.fall_behind());
         while !node.access.is_current() {
             hub.return_tasks(session, session.take_unsent()).await;
-            sleep(CATCH_UP_LOOK).await;
+            sleep(RETURN_EVERY).await;
         }
         hub.send_limits(session, session.caught_up());
     }
