@@ -276,6 +276,30 @@ async fn each_method_needs_its_permission_in_the_environment() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn refused_start_publishes_nothing() -> Result<()> {
+    let guarded = with_flows().await?;
+    grant(&guarded, &[("developer", "staging"), ("viewer", "")]).await?;
+    guarded
+        .admin
+        .apply(&HOOK.replace("hook,", "draft,"))
+        .await?;
+    let get = GetFlowRequest {
+        flow: "draft".into(),
+    };
+    let before = guarded.admin.send(get.clone()).await?.flow;
+    let line = format!(
+        "POST /flows/{}/start",
+        before.clone().unwrap_or_default().id
+    );
+    let eve = format!("Bearer {}", token_of_eve(&guarded).await?.0);
+    let address = &guarded.cluster.node(1).http;
+    let refused = http::send(address, &line, &[("authorization", &eve)], b"").await?;
+    ensure!(refused.status == 403, "{}", refused.status);
+    ensure!(guarded.admin.send(get).await?.flow == before);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn viewer_of_production_sees_data_only_in_staging() -> Result<()> {
     let guarded = with_flows().await?;
     grant(&guarded, &[("developer", "staging"), ("viewer", "")]).await?;

@@ -63,9 +63,8 @@ impl Catalog {
             without_workers,
         };
         let reply = self.start_version(scope, &found, wish, request_id, rows)?;
-        if reply.changed {
-            self.remember(scope, request_id, fingerprint, &reply);
-        }
+        // Also if nothing has changed: otherwise, a late repeat would start a flow that somebody has stopped since.
+        self.remember(scope, request_id, fingerprint, &reply);
         Ok(reply)
     }
 
@@ -246,9 +245,7 @@ impl Catalog {
             created: false,
             changed,
         };
-        if changed {
-            self.remember(scope, request_id, fingerprint, &reply);
-        }
+        self.remember(scope, request_id, fingerprint, &reply);
         Ok(reply)
     }
 

@@ -7,6 +7,12 @@ use axum::{
     response::IntoResponse as _,
 };
 use serde_json::{Value, json};
+use tidemill_api::Method as _;
+use tidemill_core::owners::require_in;
+use tidemill_leader::{
+    actor::AskError,
+    status::{is_request_id_reused, status},
+};
 use tidemill_proto::v1::{
     Flow, FlowStatus, GetFlowVersionRequest, PublishFlowRequest, StartFlowRequest, StopFlowRequest,
 };
@@ -115,18 +121,32 @@ async fn switch(
 ) -> Result<Value, HttpError> {
     let flow = find_to_switch(caller, id).await?;
     let switched = match target {
-        Switch::On { .. } if matches!(flow.status(), FlowStatus::Active | FlowStatus::Starting) => {
-            Some(flow)
-        }
         Switch::On { without_workers } => {
+            // The start checks this too, but then the draft is published already.
+            require_in(
+                &caller.scope,
+                StartFlowRequest::PERMISSION,
+                &flow.environment,
+            )
+            .map_err(|rejection| status(AskError::Rejected(rejection)))?;
+            // A start of the running version changes nothing. But the catalog learns its id, so a late repeat does not either.
+            let runs = matches!(flow.status(), FlowStatus::Active | FlowStatus::Starting);
             let request = StartFlowRequest {
-                version: publish(caller, &flow).await?,
-                flow: flow.id,
+                version: if runs {
+                    flow.active_version
+                } else {
+                    publish(caller, &flow).await?
+                },
+                flow: flow.id.clone(),
                 request_id,
                 without_workers,
                 no_wait: true,
             };
-            answer(caller, request).await?.flow
+            match answer(caller, request).await {
+                // The first request has named another version.
+                Err(error) if runs && is_request_id_reused(&error) => Some(flow),
+                started => started?.flow,
+            }
         }
         Switch::Off => {
             let request = StopFlowRequest {
