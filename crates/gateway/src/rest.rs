@@ -31,13 +31,16 @@ use axum::{
     response::{IntoResponse as _, Response},
     routing::{get, patch, post},
 };
+use data_encoding::HEXLOWER;
 use serde_json::Value;
+use sha2::{Digest as _, Sha256};
 use tidemill_access as access;
 use tidemill_api::Method;
 use tidemill_leader::turns::{Party, places};
 use tidemill_shares::{Share, Shares};
 use tidemill_types::limits::{
-    LOGIN_BYTES_MAX, REST_BODY_BYTES_MAX, REST_BODY_VALUES_MAX, REST_REQUESTS_MAX,
+    LOGIN_BYTES_MAX, REQUEST_ID_CHARS_MAX, REST_BODY_BYTES_MAX, REST_BODY_VALUES_MAX,
+    REST_REQUESTS_MAX,
 };
 use tokio::time::timeout;
 
@@ -240,18 +243,22 @@ async fn json_bytes(
 
 /// Returns the request id from the headers, or an empty text. With a request id, a write is safe to repeat.
 pub(super) fn request_id(headers: &HeaderMap) -> String {
-    ["idempotency-key", "x-request-id"]
-        .into_iter()
-        .filter_map(|name| headers.get(name)?.to_str().ok())
-        .find(|id| !id.is_empty())
-        .unwrap_or_default()
-        .to_owned()
+    let names = ["idempotency-key", "x-request-id"].into_iter();
+    let mut ids = names.filter_map(|name| Some(headers.get(name)?.as_bytes()));
+    let id = ids.find(|id| !id.is_empty()).unwrap_or_default();
+    // Some clients send Latin-1.
+    str::from_utf8(id).map_or_else(|_| hashed(id), str::to_owned)
+}
+
+fn hashed(id: &[u8]) -> String {
+    format!("sha256:{}", HEXLOWER.encode(&Sha256::digest(id)))
 }
 
 /// Returns the request id for a part of a request. Without a request id, the parts have none either.
 pub(super) fn part_id(request_id: &str, part: impl Display) -> String {
-    match request_id {
-        "" => String::new(),
-        id => format!("{id}/{part}"),
+    match format!("{request_id}/{part}") {
+        _ if request_id.is_empty() => String::new(),
+        id if id.chars().count() > REQUEST_ID_CHARS_MAX => hashed(id.as_bytes()),
+        id => id,
     }
 }

@@ -18,6 +18,23 @@ use super::*;
 use crate::rest::{ids, query::Query};
 
 #[test]
+fn each_key_becomes_a_request_id() {
+    let id = |key: &[u8]| {
+        let key = key.try_into().expect("a header");
+        request_id(&HeaderMap::from_iter([(
+            header::HeaderName::from_static("idempotency-key"),
+            key,
+        )]))
+    };
+    assert_eq!(id("müller".as_bytes()), "müller");
+    assert_ne!(id(b"m\xfcller"), id(b"m\xf6ller"));
+    let longest = "k".repeat(REQUEST_ID_CHARS_MAX);
+    assert!(part_id(&longest, 1).len() <= REQUEST_ID_CHARS_MAX);
+    assert_ne!(part_id(&longest, 1), part_id(&longest, 2));
+    assert_eq!([part_id("", 1), part_id("k", 1)], ["", "k/1"]);
+}
+
+#[test]
 fn ids_in_paths_are_accepted_in_all_formats() {
     let id = FlowId::new(1_800_000_000_000, PartitionId(3), 0x1234_5678_9abc_def0);
     let short = ids::short(&id.0);
