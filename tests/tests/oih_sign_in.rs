@@ -104,6 +104,22 @@ async fn repeat_patch(oih: &mut Oih, token: &str) -> Result<()> {
     }
     let user = oih.ok("GET /api/v1/users/cy", token, json!({})).await?;
     ensure!(user["status"] == "DISABLED", "{user}");
+
+    // The password comes first, so the old one never works again. Here only the second half fails, because of its key.
+    let key = "k".repeat(129);
+    let headers = [
+        ("content-type", "application/json"),
+        ("authorization", &*authorization),
+        ("idempotency-key", &key),
+    ];
+    let (node, body) = (&oih.cluster.nodes[0].http, enable.to_string());
+    let answer = send(node, "PATCH /api/v1/users/cy", &headers, body.as_bytes()).await?;
+    ensure!(answer.status == 400, "{}", answer.status);
+    let after = oih.ok("GET /api/v1/users/cy", token, json!({})).await?;
+    ensure!(
+        after["status"] == "DISABLED" && after["updatedAt"] != user["updatedAt"],
+        "{after}"
+    );
     Ok(())
 }
 

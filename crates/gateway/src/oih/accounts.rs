@@ -205,13 +205,23 @@ pub(super) async fn change(
 ) -> Answer {
     let kind = writable(&caller, &path)?.kind().name;
     let body = body(&headers, content).await?;
-    let password = password(&path, &body)?;
-    // The permission to change a resource is enough.
-    let mut resource = parts::resource(&caller, kind, &id).await?;
-    update(&mut resource, &body, &tenant(&caller))?;
+    let mut password = password(&path, &body)?;
+    let read_and_update = async || {
+        // The permission to change a resource is enough.
+        let before = parts::resource(&caller, kind, &id).await?;
+        let mut after = before.clone();
+        update(&mut after, &body, &tenant(&caller))?;
+        Ok::<_, HttpError>((before, after))
+    };
+    let (before, mut resource) = read_and_update().await?;
     let request_id = request_id(&headers);
     let password_id = part_id(&request_id, "password");
     let revisions_max = 1 + u64::from(password.is_some());
+    // Whoever has the old password must get nothing, not even for a moment. But nothing may delay a lock-out.
+    if password.is_some() && gives_more(&before, &resource) {
+        set_password(&caller, &id, password.take(), password_id.clone()).await?;
+        (_, resource) = read_and_update().await?;
+    }
     let changed = replace(&caller, resource, request_id, revisions_max).await?;
     set_password(&caller, &id, password, password_id).await?;
     let shown = match path.as_str() {
@@ -219,6 +229,18 @@ pub(super) async fn change(
         _ => "OK".into(),
     };
     Ok(reply(&query, shown))
+}
+
+/// Returns whether a change enables a user, or gives an enabled one a further role.
+fn gives_more(before: &Resource, after: &Resource) -> bool {
+    let (Some(Spec::User(before)), Some(Spec::User(after))) = (&before.spec, &after.spec) else {
+        return false;
+    };
+    let has_new_role = after
+        .grants
+        .iter()
+        .any(|grant| !before.grants.contains(grant));
+    !after.disabled && (before.disabled || has_new_role)
 }
 
 /// `DELETE /api/v1/{kind}/{id}`: deletes a resource, an account with its tokens.
@@ -423,7 +445,8 @@ pub(super) fn update(resource: &mut Resource, body: &Value, tenant: &str) -> Res
                 };
                 // The roles in a document include those of the user's groups. They must not become permanent.
                 let is_of_group = |grant: &Grant| {
-                    !user.grants.contains(grant) && user_grants(user).any(|known| known == grant)
+                    !user.grants.contains(grant)
+                        && user_grants(user).any(|known| known.role == grant.role)
                 };
                 let mut grants: Vec<Grant> = roles.iter().map(grant).collect();
                 // Nothing may prevent a request that locks the user out.
@@ -431,6 +454,13 @@ pub(super) fn update(resource: &mut Resource, body: &Value, tenant: &str) -> Res
                     require_roles_of_groups(user, &grants)?;
                 }
                 grants.retain(|grant| !is_of_group(grant));
+                // The document does not show who has taken this name at the provider.
+                if user.identity.is_some() && user.grants.is_empty() && !grants.is_empty() {
+                    return Err(HttpError::bad(
+                        "roles: this user logs in by single sign-on; give the first role with `tidemill apply`, and name \
+                         the identity there",
+                    ));
+                }
                 user.grants = grants;
             }
             let own = body["permissions"].as_array();
@@ -498,6 +528,27 @@ mod tests {
             assert!(update(&mut changed, &shown, "default").is_ok());
             assert_eq!(changed.spec, resource.spec);
         }
+    }
+
+    #[test]
+    fn user_from_single_sign_on_gets_no_first_role() {
+        let of_group = Grant {
+            role: "developer".into(),
+            environments: vec!["staging".into()],
+        };
+        let user = User {
+            identity: Some(ExternalIdentity {
+                grants: vec![of_group],
+                ..ExternalIdentity::default()
+            }),
+            ..User::default()
+        };
+        let stored = resource("ada", user);
+        let mut changed = stored.clone();
+        assert!(update(&mut changed, &show(&stored, "default"), "default").is_ok());
+        assert_eq!(changed.spec, stored.spec);
+        let more = json!({ "roles": ["developer", "admin"] });
+        assert!(update(&mut changed, &more, "default").is_err());
     }
 
     #[test]
