@@ -1,7 +1,8 @@
 //! `PushCode`: publishes Python code as a flow and starts it.
 //!
 //! The node that the client has called first lets the catalog check the whole request. Then it lets the workers install the
-//! packages. Only after that, the catalog changes everything in one batch. So a push that fails leaves nothing behind.
+//! packages. Only after that, the catalog changes everything in one batch. So a push that fails before its start leaves
+//! nothing behind.
 
 mod install;
 mod settings;
@@ -95,7 +96,9 @@ impl Handle for PushCodeRequest {
         if let (Some(flow), false) = (&pushed.flow, self.no_start)
             && let Some(reason) = not_started(flow, pushed.version, false)
         {
-            return Err(start_rejected(reason));
+            let note = "; the settings of this push apply already, also to an earlier version";
+            let note = if self.settings.is_empty() { "" } else { note };
+            return Err(start_rejected(&format!("{reason}{note}")));
         }
         answer(caller, &self, PushCodeResponse { notes, ..pushed })
     }
