@@ -325,8 +325,13 @@ impl Keeper<'_> {
     ) -> Result<u64, String> {
         let file = block_in_place(|| self.next_file(partition, cut.before())).map_err(text)?;
         if let Some(file) = &file {
-            let stored = within_time(archive.read(&file.name, file.content.len())).await;
-            if stored.is_ok_and(|stored| stored.as_ref() == Some(&file.content)) {
+            let read = async {
+                match archive.read(&file.name, file.content.len()).await {
+                    Err(tidemill_backup::BackupError::Damaged(_)) => Ok(None),
+                    read => read,
+                }
+            };
+            if within_time(read).await?.as_ref() == Some(&file.content) {
                 return Ok(file.last.seq);
             }
         }

@@ -16,7 +16,7 @@ use tidemill_leader::{
 };
 use tidemill_rows::{
     Hash, Stored as _,
-    journal::{JournalEntry, JournalHead, JournalRecord, journal_key},
+    journal::{JournalEntry, JournalHead, JournalRecord, chain, journal_key},
 };
 use tidemill_types::{PartitionId, Timestamp, limits::JOURNAL_FILE_BYTES};
 
@@ -93,6 +93,11 @@ pub(super) fn next(
             let record = JournalRecord::from_bytes(entry.record.clone()).map_err(damaged)?;
             if record.seq != last.seq + 1 {
                 return Err(damaged(format!("record {} is missing", last.seq + 1)));
+            }
+            // This file may replace a good one, and then all replicas remove their records.
+            if entry.hash != chain(last.hash, &entry.record) {
+                let why = format!("record {} does not match its hash", record.seq);
+                return Err(damaged(why));
             }
             if day(record.at) != first_day || bytes >= JOURNAL_FILE_BYTES {
                 break 'file;
@@ -280,6 +285,20 @@ mod tests {
         }
         let file = next("c", PARTITION, JournalHead::default(), 6, 6, &rows);
         assert_eq!(file.expect("no damage").expect("complete").last.seq, 4);
+    }
+
+    #[test]
+    fn altered_record_gets_into_no_file() {
+        let (mut rows, head) = rows(&[1, 1, 2]);
+        let key = journal_key(PARTITION, 1);
+        let entry: Option<JournalEntry> = stored(&rows, &key).expect("no damage");
+        let mut entry = entry.expect("it exists");
+        let mut record = JournalRecord::from_bytes(entry.record).expect("no damage");
+        record.actor = "worker:x".into();
+        entry.record = record.to_bytes();
+        let value = entry.to_bytes();
+        rows.apply(&[Mutation::Put { key, value }]);
+        assert!(next("c", PARTITION, JournalHead::default(), head.seq, 100, &rows).is_err());
     }
 
     #[test]
