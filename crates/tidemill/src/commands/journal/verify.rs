@@ -1,6 +1,7 @@
 //! `tidemill journal verify`
 
 mod archive;
+mod compare;
 mod files;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,6 +60,16 @@ impl Verify {
             files::files(context, &self.sources).await
         }
     }
+}
+
+/// For each partition, the numbers of the last records of its replicas.
+type Ends = BTreeMap<u32, BTreeSet<u64>>;
+
+/// The verified journal of a replica.
+#[derive(Debug)]
+struct Walked {
+    chain: Chain,
+    hashes: compare::Hashes,
 }
 
 /// A cluster node and the heads of its journals.
@@ -140,13 +151,12 @@ impl Verify {
         if nodes.is_empty() {
             problems.push(problem_of_cluster("no node returns its journal".to_owned()));
         }
-        // Nodes may lag behind each other, so compare only the records that all of them have.
-        let mut common: BTreeMap<u32, u64> = BTreeMap::new();
+        // Nodes may lag behind each other. Each is read to its end, and compared with the others at theirs.
+        let mut ends = Ends::new();
         for head in nodes.iter().flat_map(|node| node.heads.values()) {
-            let seq = common.entry(head.partition).or_insert(head.seq);
-            *seq = head.seq.min(*seq);
+            ends.entry(head.partition).or_default().insert(head.seq);
         }
-        let chains = walk_all(&mut nodes, &common, &mut problems).await?;
+        let chains = walk_all(&mut nodes, &ends, &mut problems).await?;
         let absent: BTreeSet<_> = nodes.iter().flat_map(|node| &node.absent).collect();
         for partition in absent {
             if !nodes.iter().any(|node| node.heads.contains_key(partition)) {
@@ -155,32 +165,18 @@ impl Verify {
                 problems.push(problem_of_cluster(message));
             }
         }
-        for (partition, seq) in &common {
-            let mut hashes: BTreeMap<[u8; 32], Vec<u64>> = BTreeMap::new();
-            for ((node, _), chain) in chains
-                .iter()
-                .filter(|((_, p), chain)| p == partition && chain.seq() == *seq)
-            {
-                hashes.entry(*chain.hash()).or_default().push(*node);
-            }
-            if hashes.len() > 1 {
-                let groups: Vec<String> = hashes
-                    .iter()
-                    .map(|(hash, nodes)| format!("{} on {nodes:?}", &HEXLOWER.encode(hash)[..16]))
-                    .collect();
-                let message = format!(
-                    "partition {partition} differs between nodes at record {seq}: {}",
-                    groups.join(", ")
-                );
-                problems.push(problem_of_cluster(message));
-            }
+        let mut notes = Vec::new();
+        for &partition in ends.keys() {
+            let replicas = chains.iter().filter(|((_, of), _)| *of == partition);
+            let replicas = replicas.map(|((node, _), walked)| (*node, &walked.hashes));
+            let replicas = replicas.collect();
+            problems.extend(compare::difference(partition, &replicas).map(problem_of_cluster));
+            notes.extend(compare::not_compared(partition, &replicas));
         }
-        let notes = if self.without_archive {
-            Vec::new()
-        } else {
-            archive::verify(self.archive.as_deref(), &nodes, &mut problems).await?
-        };
-        show(context, &common, &nodes, &chains, problems.is_empty())?;
+        if !self.without_archive {
+            notes.extend(archive::verify(self.archive.as_deref(), &nodes, &mut problems).await?);
+        }
+        show(context, &ends, &nodes, &chains, problems.is_empty())?;
         for note in notes {
             context.output.note(note);
         }
@@ -213,24 +209,25 @@ fn problem_of_cluster(message: String) -> Problem {
 /// Verifies every chain of every node concurrently. Afterwards, the heads of `nodes` have the cuts at which the chains begin.
 async fn walk_all(
     nodes: &mut [Node],
-    common: &BTreeMap<u32, u64>,
+    ends: &Ends,
     problems: &mut Vec<Problem>,
-) -> Result<BTreeMap<(u64, u32), Chain>, Failure> {
+) -> Result<BTreeMap<(u64, u32), Walked>, Failure> {
     let mut walks = JoinSet::new();
     for (at, node) in nodes.iter().enumerate() {
-        for (&partition, &seq) in common {
+        for (&partition, ends) in ends {
             let is_own = !node.absent.contains(&partition);
-            if !node.heads.contains_key(&partition) {
+            let Some(head) = node.heads.get(&partition) else {
                 if is_own {
                     problems.push(problem(node.id, &format!("has no partition {partition}")));
                 }
                 continue;
-            }
-            let client = node.client.clone();
-            let cut = node.heads.get(&partition).and_then(|head| head.cut.clone());
+            };
+            let (client, ends) = (node.client.clone(), ends.clone());
+            let (seq, cut) = (head.seq, head.cut.clone());
             walks.spawn(async move {
-                let client = &client;
-                let walk = |cut| async move { walk(client, partition, &cut, seq, is_own).await };
+                let (client, ends) = (&client, &ends);
+                let walk =
+                    |cut| async move { walk(client, partition, &cut, seq, ends, is_own).await };
                 let cut_now = || present_cut(client, partition);
                 let walked = behind_cut(cut.unwrap_or_default(), walk, cut_now).await;
                 (at, partition, walked)
@@ -308,19 +305,21 @@ async fn present_cut(client: &Client, partition: u32) -> Option<JournalCut> {
 }
 
 /// Verifies one chain from the first record that the node has to record `seq`. If the last record of the archive is
-/// among them, it must be the same one.
+/// among them, it must be the same one. Keeps the hashes of the records in `ends`.
 async fn walk(
     client: &Client,
     partition: u32,
     cut: &JournalCut,
     seq: u64,
+    ends: &BTreeSet<u64>,
     own_replica: bool,
-) -> Result<Chain, Failure> {
+) -> Result<Walked, Failure> {
     let removed = place(cut.removed_seq, &cut.removed_hash);
     let archived = place(cut.archived_seq, &cut.archived_hash);
     let mut chain = Chain::after(partition, removed);
+    let mut hashes = compare::Hashes::from([removed]);
     if seq <= removed.0 {
-        return Ok(chain);
+        return Ok(Walked { chain, hashes });
     }
     let mut reader = client.read_journal(ReadJournalRequest {
         partition,
@@ -339,6 +338,7 @@ async fn walk(
             };
             appended.map_err(|broken| Failure::failed(BROKEN, broken.to_string()))?;
             differs |= chain.seq() == archived.0 && chain.end() != archived;
+            hashes.extend(ends.contains(&chain.seq()).then(|| chain.end()));
         }
     }
     if differs {
@@ -355,7 +355,7 @@ async fn walk(
         );
         return Err(Failure::failed(BROKEN, message));
     }
-    Ok(chain)
+    Ok(Walked { chain, hashes })
 }
 
 /// Returns a record's number and hash. Number 0 has a hash of zeros, which the API may omit.
@@ -365,23 +365,26 @@ fn place(seq: u64, hash: &[u8]) -> Place {
 
 fn show(
     context: &Context,
-    common: &BTreeMap<u32, u64>,
+    ends: &Ends,
     nodes: &[Node],
-    chains: &BTreeMap<(u64, u32), Chain>,
+    chains: &BTreeMap<(u64, u32), Walked>,
     verified: bool,
 ) -> Result<(), Failure> {
     let output = &context.output;
-    let rows: Vec<_> = common
-        .iter()
-        .flat_map(|(&partition, &seq)| {
+    let rows: Vec<_> = ends
+        .keys()
+        .flat_map(|&partition| {
             nodes.iter().filter_map(move |node| {
                 let head = node.heads.get(&partition)?;
+                let chain = chains
+                    .get(&(node.id, partition))
+                    .map(|walked| &walked.chain);
                 Some((
                     partition,
                     (!node.absent.contains(&partition)).then_some(node.id),
-                    seq,
+                    chain.map_or(head.seq, Chain::seq),
                     head.seq,
-                    chains.get(&(node.id, partition)),
+                    chain,
                 ))
             })
         })
