@@ -95,6 +95,7 @@ fn archive_lost(writes: &mut WriteBuffer, cut: JournalCutRow) -> JournalCutRow {
     });
     JournalCutRow {
         lost: cut.removed,
+        before_loss: 0,
         archived: 0,
         archived_hash: Hash::default(),
         file: String::new(),
@@ -142,6 +143,11 @@ fn remove(
         removed_hash: last.hash,
         removed_at,
         lost,
+        before_loss: if cut.lost == 0 && lost > 0 {
+            lost_from - 1
+        } else {
+            cut.before_loss
+        },
         ..cut
     }))
 }
@@ -255,6 +261,7 @@ mod tests {
         bench.archived(3);
         let cut = bench.remove(6, true);
         assert_eq!((cut.removed, cut.archived, cut.lost), (6, 3, 6));
+        assert_eq!(cut.before_loss, 3);
         let journal = bench.journal(&cut);
         let detail = &journal.last().expect("records").detail;
         assert_eq!(detail, "no archive has the records 4 to 6");

@@ -123,6 +123,7 @@ fn wire(cut: JournalCutRow) -> JournalCut {
         removed_hash: Bytes::copy_from_slice(&cut.removed_hash.0),
         removed_at: (cut.removed > 0).then(|| timestamp(cut.removed_at)),
         lost_seq: cut.lost,
+        before_loss_seq: cut.before_loss,
         archived_seq: cut.archived,
         archived_hash: Bytes::copy_from_slice(&cut.archived_hash.0),
         archive: String::new(),

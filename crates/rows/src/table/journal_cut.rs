@@ -28,6 +28,8 @@ stored! {
         file: String = 6,
         /// Time of the last record that was removed.
         removed_at: Timestamp = 7,
+        /// No record up to this one is among the lost ones. An older release sets this back to 0, which claims less.
+        before_loss: u64 = 8,
     }
 }
 

@@ -75,7 +75,7 @@ pub async fn verify(
             let lacks = format!(
                 "partition {partition}: the archive at {archive} lacks the records {from} to {to}"
             );
-            if *to > cut.lost_seq {
+            if *from <= cut.before_loss_seq || *to > cut.lost_seq {
                 problems.push(problem(lacks));
             } else {
                 notes.push(format!("{lacks}, whose loss the journal has recorded"));
