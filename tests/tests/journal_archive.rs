@@ -132,6 +132,15 @@ async fn archive_and_nodes_have_all_records_although_leaders_are_killed() -> Res
     let mut changed = sound.clone();
     *changed.last_mut().context("a file has bytes")? ^= 1;
     let erased = Command::new("python3").args(["-c", ERASE, file]).output()?;
+    fs::write(file, &erased.stdout)?;
+    for source in [&place, file] {
+        let wrong = cli.run(&["journal", "verify", source]).await?;
+        ensure!(
+            wrong.code == 1 && wrong.stderr.contains("records are erased"),
+            "{source}: {}",
+            wrong.stderr
+        );
+    }
     for (content, message) in [
         (Some(&erased.stdout[..]), "records are erased"),
         (Some(&changed[..]), "damaged or cut off"),

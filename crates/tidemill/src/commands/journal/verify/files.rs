@@ -131,7 +131,7 @@ pub async fn files(context: &Context, places: &[String]) -> Result<(), Failure> 
 }
 
 /// Verifies each file in these places on its own. Returns their chains, and the problems inside the files. In the
-/// archive of a running cluster, files of other clusters are no problem, but all hidden records are.
+/// archive of a running cluster, files of other clusters are no problem.
 pub async fn verified(
     places: &[String],
     is_archive: bool,
@@ -156,14 +156,8 @@ pub async fn verified(
         let name = source.name();
         match verdict {
             Ok(verdict) if verdict.problems.is_empty() => {
-                // Anybody can replace a record by its hash. Only exports do that, and the archive may have the only copy.
-                if verdict.hidden > 0 && (is_archive || verdict.exported_at.is_empty()) {
-                    let erased = format!(
-                        "{} records are erased: the file has only their hashes",
-                        verdict.hidden
-                    );
-                    problems.push(problem(name, erased));
-                }
+                let is_named = places.iter().any(|place| place == name);
+                problems.extend(erased(name, &verdict, is_named));
                 let added = joined.add(name, &verdict);
                 let other = added.err().filter(|_| !is_archive);
                 problems.extend(other.map(|why| problem(name, why)));
@@ -173,6 +167,23 @@ pub async fn verified(
         }
     }
     Ok((joined, problems))
+}
+
+/// Returns a problem if a file has hidden records although it may belong to an archive, which may have the only copy.
+///
+/// Anybody can replace a record by its hash, and change the header. So a file counts as an export only if the user has named
+/// it, and its name does not begin with the number of a record.
+fn erased(name: &str, verdict: &Verdict, is_named: bool) -> Option<Problem> {
+    let file = name.rsplit(['/', '\\']).next().unwrap_or_default();
+    let is_numbered = file.bytes().take_while(u8::is_ascii_digit).count() == 12;
+    let is_export = is_named && !is_numbered && !verdict.exported_at.is_empty();
+    (verdict.hidden > 0 && !is_export).then(|| {
+        let message = format!(
+            "{} records are erased: the file has only their hashes. If it is an export, name it instead of its folder",
+            verdict.hidden
+        );
+        problem(name, message)
+    })
 }
 
 /// Returns the places at which the files of a history do not join.
@@ -247,6 +258,8 @@ fn note_hidden(context: &Context, hidden: u64) {
 async fn single(context: &Context, name: &str) -> Result<(), Failure> {
     let verdict = Source::Path(name.to_owned()).verify().await;
     let verdict = verdict.map_err(|error| Failure::failed("FILE", format!("{name}: {error}")))?;
+    let erased = erased(name, &verdict, true);
+    let is_sound = verdict.problems.is_empty() && erased.is_none();
     let rows = verdict.chains.iter();
     context.output.either(
         || {
@@ -263,7 +276,7 @@ async fn single(context: &Context, name: &str) -> Result<(), Failure> {
                 .collect();
             json!({
                 "file": name,
-                "verified": verdict.problems.is_empty(),
+                "verified": is_sound,
                 "cluster": verdict.cluster,
                 "exported_at": verdict.exported_at,
                 "records": verdict.records,
@@ -283,9 +296,9 @@ async fn single(context: &Context, name: &str) -> Result<(), Failure> {
             table
         },
     )?;
-    if !verdict.problems.is_empty() {
+    if !is_sound {
         let message = format!("{name} failed verification: it was changed, damaged or truncated");
-        let problems = in_lines(name, verdict).collect();
+        let problems = in_lines(name, verdict).chain(erased).collect();
         return Err(Failure::invalid("NOT_VERIFIED", message, problems));
     }
     let sound = format!(
