@@ -514,15 +514,20 @@ fn set_aside(id: PartitionId, rows: &dyn Rows) -> Option<String> {
 
 /// Returns what is wrong with a partition on this node. The caller has already reported the partitions that have stopped.
 async fn check(group: &Group) -> Option<(Kind, String)> {
-    let stats = group.stats();
-    if let Some(problem) = check_leader(&stats) {
+    if let Some(problem) = check_leader(&group.stats()) {
         return Some(problem);
     }
+    Some((Kind::Behind, lag(group).await?))
+}
+
+/// Returns a text if this replica does not catch up within a moment with what its leader has committed by now.
+pub(crate) async fn lag(group: &Group) -> Option<String> {
+    let stats = group.stats();
     let id = stats.id;
     // The index comes from the leader. This node's own log may lack thousands of entries, or have no room for them.
     let Some(committed) = stats.committed_index.filter(|_| stats.fault.is_none()) else {
         let text = format!("partition {id} has not heard from its leader what is committed");
-        return stats.fault.is_none().then_some((Kind::Behind, text));
+        return stats.fault.is_none().then_some(text);
     };
     let mut applied = group.applied_changes();
     let caught_up = timeout(APPLIED_WAIT, applied.wait_for(|index| *index >= committed)).await;
@@ -530,10 +535,9 @@ async fn check(group: &Group) -> Option<(Kind, String)> {
         return None;
     }
     let applied = group.applied();
-    let text = format!(
+    Some(format!(
         "partition {id} is behind its leader: it has applied entry {applied} of {committed}"
-    );
-    Some((Kind::Behind, text))
+    ))
 }
 
 /// Returns whether a partition lacks a leader, or one that makes progress.

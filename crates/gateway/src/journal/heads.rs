@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::try_join_all;
+use futures::future::{join_all, try_join_all};
 use tidemill_core::Rows;
 use tidemill_leader::{
     actor::{AskError, snapshot_of},
@@ -29,7 +29,7 @@ use tidemill_types::{PartitionId, Scope, TenantId};
 use tonic::{Request, Status};
 
 use super::{replicas, rows_of_all_tenants};
-use crate::{Caller, GatewayState, Handle, SMALL_REQUEST_BYTES_MAX};
+use crate::{Caller, GatewayState, Handle, SMALL_REQUEST_BYTES_MAX, health};
 
 impl Handle for GetHeadsRequest {
     type Gateway = Arc<GatewayState>;
@@ -38,18 +38,25 @@ impl Handle for GetHeadsRequest {
     async fn handle(self, caller: &Caller) -> Result<GetHeadsResponse, Status> {
         let node = &caller.gateway.node;
         let is_wanted = |id: &u16| self.partition.is_none_or(|only| only == u32::from(*id));
-        let (mut heads, mut absent) = (Vec::new(), Vec::new());
+        let (mut heads, mut absent, mut groups) = (Vec::new(), Vec::new(), Vec::new());
         for partition in (0..=node.partition_count())
             .filter(is_wanted)
             .map(PartitionId)
         {
             match replicas::own(node, partition) {
-                Ok(Some(group)) => heads.push(head_of(&group)?),
+                Ok(Some(group)) => {
+                    heads.push(head_of(&group)?);
+                    groups.push((partition, group));
+                }
                 Ok(None) => absent.push(partition),
                 // The rows of a stopped partition may still be readable.
                 Err(_) => heads.push(head(node, partition)?),
             }
         }
+        let lags = groups
+            .into_iter()
+            .map(|(id, group)| async move { health::lag(&group).await.map(|_| u32::from(id.0)) });
+        let behind = join_all(lags).await.into_iter().flatten().collect();
         if !self.own_replicas {
             let others = try_join_all(absent.iter().map(|id| head_elsewhere(node, *id))).await?;
             heads.extend(others.into_iter().filter_map(|answer| answer.head));
@@ -62,6 +69,7 @@ impl Handle for GetHeadsRequest {
         let leaderless = wanted.filter(|id| replicas::leader(node, PartitionId(*id)).is_none());
         Ok(GetHeadsResponse {
             leaderless: leaderless.map(u32::from).collect(),
+            behind,
             node_id: node.replica.node().0,
             heads,
             cluster: node.config.cluster_name.clone(),

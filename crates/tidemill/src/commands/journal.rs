@@ -27,6 +27,16 @@ async fn heads(
             answer.node_id
         ));
     }
+    for partition in answer
+        .behind
+        .iter()
+        .filter(|id| !answer.leaderless.contains(id))
+    {
+        context.output.note(format!(
+            "Warning: node {} is still catching up in partition {partition}, so its newest records are missing.",
+            answer.node_id
+        ));
+    }
     Ok(answer)
 }
 
