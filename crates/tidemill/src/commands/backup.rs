@@ -78,9 +78,18 @@ impl Chosen {
         let backups = self.location.open()?;
         let mut backup = backups.find(self.backup.as_deref()).await?;
         if self.backup.is_none() {
-            let all = backups.list().await?.into_iter();
-            let all = all.filter_map(|found| found.backup.ok()).collect();
-            backup = newest(all, self.of_cluster.as_deref(), clock::now())?;
+            let all = backups.list().await?;
+            let readable = all.iter().filter_map(|found| found.backup.as_ref().ok());
+            let readable = readable.cloned().collect();
+            backup = newest(readable, self.of_cluster.as_deref(), clock::now())?;
+            // Nobody knows the cluster of a backup that cannot be read.
+            let mut newer = all
+                .into_iter()
+                .take_while(|found| found.name != backup.name);
+            if let Some(error) = newer.find_map(|found| found.backup.err()) {
+                let hint = "this backup is newer, and may be of the same cluster: name the one that you mean";
+                return Err(Failure::from(error).hint(hint));
+            }
         }
         Ok((backups, backup))
     }
