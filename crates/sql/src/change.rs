@@ -97,6 +97,9 @@ async fn commit(
     change: &impl Change,
 ) -> Result<Value, Fault> {
     let session = lease.session();
+    if let Session::MySql(mysql) = session {
+        mysql.require_primary().await.map_err(before_statements)?;
+    }
     if let Some(table) = table
         && let Some(stored) = table.claim(session).await.map_err(before_statements)?
     {
@@ -135,7 +138,7 @@ fn is_rolled_back(fault: &Fault) -> bool {
 /// Returns whether the server rejects all changes, as a replica does.
 fn is_read_only(fault: &Fault) -> bool {
     match fault.details["number"].as_u64() {
-        Some(1836) => true,
+        Some(crate::mysql::READ_ONLY) => true,
         // Other options have this number too. The message names the option in every language.
         Some(1290) => fault.message.contains("read-only"),
         _ => fault::state(fault) == "25006",

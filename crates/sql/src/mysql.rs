@@ -28,6 +28,9 @@ const EXECUTE: u8 = 0x17;
 const CLOSE: u8 = 0x19;
 const RESET: u8 = 0x1f;
 
+/// The number of the error with which a read-only server rejects a change.
+pub const READ_ONLY: u64 = 1836;
+
 pub struct MySql {
     pub wire: Wire,
     /// The number of the next packet within the current command.
@@ -64,8 +67,10 @@ impl MySql {
         // Only in UTC are the values of TIMESTAMP unambiguous.
         // Without strict mode, the server cuts values that do not fit.
         // The server must end each text where `statement` does, so a backslash always escapes.
+        // The three limits would cut results, or sort by the beginning of a text only.
         let settings = format!(
             "SET NAMES utf8mb4, time_zone = '+00:00', {limit}, wait_timeout = {}, \
+             sql_select_limit = 18446744073709551615, group_concat_max_len = {SQL_MESSAGE_BYTES_MAX}, max_sort_length = 8192, \
              sql_mode = TRIM(LEADING ',' FROM \
              REPLACE(CONCAT(',', @@sql_mode, ',STRICT_ALL_TABLES'), ',NO_BACKSLASH_ESCAPES', ''))",
             timeout_ms / 1_000 + 1
@@ -77,6 +82,23 @@ impl MySql {
                 .await?;
         }
         self.command("START TRANSACTION").await
+    }
+
+    /// Fails if the server is read-only. It would not tell an administrator, whose change would never reach the new primary.
+    pub async fn require_primary(&mut self) -> Result<(), Fault> {
+        let mut rows = Rows::new(Default::default(), 1_024);
+        let sql = "SELECT CONCAT(@@global.read_only) AS mode";
+        self.run(&[Bound::new(sql)], &mut rows).await?;
+        let row = rows.list.pop().unwrap_or_default();
+        if matches!(row["mode"].as_str(), Some("0" | "OFF")) {
+            return Ok(());
+        }
+        let details = json!({ "sqlState": "HY000", "number": READ_ONLY });
+        Err(fault::of_server(
+            fault::REJECTED,
+            "the server is read-only",
+            details,
+        ))
     }
 
     pub async fn command(&mut self, sql: &str) -> Result<(), Fault> {
@@ -140,35 +162,42 @@ impl MySql {
             // A server that answers without reading would let the requests pile up.
             self.wire.flush().await?;
             self.wire.is_idle = true;
-            if warnings > 0
-                && statement
-                    .values
-                    .iter()
-                    .any(|(_, kind)| *kind == Kind::Unknown)
-            {
-                self.reject_truncation(warnings).await?;
+            if warnings > 0 {
+                let mut kinds = statement.values.iter().map(|(_, kind)| kind);
+                let has_parameters = kinds.any(|kind| *kind == Kind::Unknown);
+                self.reject_truncation(warnings, has_parameters).await?;
             }
             count = count.saturating_add(changed);
         }
         Ok(count)
     }
 
-    /// Fails if the last statement has read a text as a number that it is not. For MySQL, `'secret' = 0` and
-    /// `1 = '1abc'` are true, so a parameter of the wrong type would find the rows of others. Also fails if the server
-    /// does not list all of its `warnings`.
-    async fn reject_truncation(&mut self, warnings: u64) -> Result<(), Fault> {
+    /// Fails if the server has cut the result of the last statement.
+    ///
+    /// With parameters, it also fails if the statement has read a text as a number that it is not, or if the server does not
+    /// list all of its `warnings`. For MySQL, `'secret' = 0` and `1 = '1abc'` are true, so a parameter of the wrong type would
+    /// find the rows of others.
+    async fn reject_truncation(
+        &mut self,
+        warnings: u64,
+        has_parameters: bool,
+    ) -> Result<(), Fault> {
         // MySQL cannot prepare this statement, so its rows arrive as texts.
         self.request(QUERY, b"SHOW WARNINGS")?;
         let first = self.receive().await?;
         self.receive_columns(length(&mut Reader(&first))?).await?;
-        let (mut is_truncated, mut listed) = (false, 0);
+        let (mut is_truncated, mut cut, mut listed) = (false, None, 0);
         loop {
             let packet = self.receive().await?;
             if packet[0] == 0xfe {
                 self.wire.is_idle = true;
-                return if is_truncated {
+                return if let Some(setting) = cut {
+                    Err(fault::too_large(format!(
+                        "the database has cut the result at its limit `{setting}`: select less"
+                    )))
+                } else if has_parameters && is_truncated {
                     Err(truncated())
-                } else if listed < warnings {
+                } else if has_parameters && listed < warnings {
                     let message = "it causes more warnings than the server lists, so a parameter of the wrong type would \
                                    not be noticed. Change it so that it causes fewer";
                     Err(fault::of_server(fault::REJECTED, message, json!({})))
@@ -178,7 +207,14 @@ impl MySql {
             }
             listed += 1;
             // The level and the number, each after its length.
-            is_truncated |= packet.starts_with(b"\x07Warning\x041292");
+            let number = packet.strip_prefix(b"\x07Warning\x04");
+            match number.and_then(|rest| rest.get(..4)) {
+                Some(b"1292") => is_truncated = true,
+                Some(b"1260") => cut = Some("group_concat_max_len"),
+                Some(b"1301") => cut = Some("max_allowed_packet"),
+                Some(b"1931") if self.is_mariadb => cut = Some("max_recursive_iterations"),
+                _ => {}
+            }
         }
     }
 

@@ -73,7 +73,8 @@ impl Statement {
 pub fn misplaced_list(name: &str) -> Fault {
     let reason = format!(
         "the list `:{name}` would count as one item. Write `id = ANY(:{name})` in PostgreSQL, or \
-         `JSON_CONTAINS(:{name}, JSON_ARRAY(id))` in MySQL. To use its JSON as a text, pass it through `$string()`"
+         `id IN (SELECT v FROM JSON_TABLE(:{name}, '$[*]' COLUMNS (v BIGINT PATH '$' ERROR ON ERROR)) AS list)` in MySQL. \
+         To use its JSON as a text, pass it through `$string()`"
     );
     Fault::field("sql", reason)
 }

@@ -837,7 +837,7 @@ pub const SQL_ROWS_MAX: usize = 10_000;
 pub const SQL_ELEMENTS_MAX: usize = 250_000;
 /// Maximum number of columns in `key` and in `new.by`.
 pub const SQL_KEY_COLUMNS_MAX: usize = 16;
-/// Maximum size of the values of `new.by` in a place. MySQL sorts only by this many bytes of a text.
+/// Maximum size of the values of `new.by` in a place. MySQL sorts only by the beginning of a text.
 pub const SQL_PLACE_BYTES_MAX: usize = 1024;
 /// Maximum size of one message from a database, such as a row, and of one message to MySQL.
 pub const SQL_MESSAGE_BYTES_MAX: usize = 15 * 1024 * 1024;

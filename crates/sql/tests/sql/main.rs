@@ -63,6 +63,13 @@ async fn mariadb_reads_and_writes() {
 }
 
 #[tokio::test]
+async fn mariadb_results_are_whole_and_exact() {
+    let db = Database::mariadb(false).await;
+    queries::mariadb_cuts_nothing_silently(&db).await;
+    queries::mariadb_is_exact_with_the_documented_forms(&db).await;
+}
+
+#[tokio::test]
 async fn postgres_returns_each_new_row_once() {
     returns_each_new_row_once(Database::postgres(false).await).await;
 }

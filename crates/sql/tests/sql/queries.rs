@@ -117,6 +117,34 @@ pub async fn large_results_are_rejected(db: &Database) {
     assert_failed(db.query(endless).await, "SQL_TOO_LARGE", "bytes");
 }
 
+pub async fn mariadb_cuts_nothing_silently(db: &Database) {
+    let deep = "WITH RECURSIVE t (n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM t WHERE n < 5000) SELECT COUNT(*) FROM t";
+    assert_failed(
+        db.query(deep).await,
+        "SQL_TOO_LARGE",
+        "max_recursive_iterations",
+    );
+    let long = "SELECT JSON_LENGTH(JSON_ARRAYAGG(seq + 1000000000)) AS n FROM seq_1_to_200000";
+    assert_eq!(db.query(long).await.unwrap(), json!([{"n": 200_000}]));
+
+    db.sql("CREATE TABLE paths (path varchar(300)) CHARACTER SET utf8mb4");
+    db.sql("INSERT INTO paths SELECT CONCAT(REPEAT('x', 256), seq) FROM seq_8_to_1");
+    let first = "SELECT RIGHT(path, 1) AS n FROM paths ORDER BY path LIMIT 2";
+    assert_eq!(
+        db.query(first).await.unwrap(),
+        json!([{"n": "1"}, {"n": "2"}])
+    );
+}
+
+pub async fn mariadb_is_exact_with_the_documented_forms(db: &Database) {
+    db.sql("CREATE TABLE large (id bigint); INSERT INTO large VALUES (7), (9007199254740992), (9007199254740993)");
+    let sql = "SELECT id + CAST(:more AS SIGNED) AS n FROM large WHERE \
+               id IN (SELECT v FROM JSON_TABLE(:ids, '$[*]' COLUMNS (v BIGINT PATH '$' ERROR ON ERROR)) AS list) ORDER BY id";
+    let fields = json!({"sql": sql, "parameters": {"more": "2", "ids": [7, "9007199254740993"]}});
+    let rows = db.step("query", fields).await.unwrap();
+    assert_eq!(rows, json!([{"n": 9}, {"n": "9007199254740995"}]));
+}
+
 pub async fn null_is_the_default_only_where_that_does_no_harm(db: &Database) {
     for function in ["query", "execute"] {
         let fields = json!({"sql": "SELECT 1 AS n", "parameters": null, "decimals": null});

@@ -147,6 +147,8 @@ pub async fn change_leaves_a_read_only_server(db: &Database) {
         db.sql(&format!("{read_only} = OFF"));
         assert!(![first, second].contains(&session(db, &endpoint).await));
         db.run(&insert).await.unwrap();
+        // The server itself would let this account write.
+        db.sql(db.pick("SELECT 1", "GRANT READ_ONLY ADMIN ON *.* TO tidemill"));
     }
     assert_eq!(db.sql("SELECT COUNT(*) FROM moved"), "2");
 }
