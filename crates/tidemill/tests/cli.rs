@@ -324,6 +324,8 @@ fn invalid_usage_exits_with_2_and_points_to_the_help() {
         &["nonsense"],
         &["flow", "list", "--no-such"],
         &["--timeout", "5", "flow", "list"],
+        &["deploy", "--from", "staging", "--to", ""],
+        &["execution", "delete", "exe_1", "--before", "30d"],
     ] {
         let output = tidemill(args);
         ends(&output, 2);

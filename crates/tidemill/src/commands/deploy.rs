@@ -48,7 +48,7 @@ pub struct Deploy {
     #[arg(long, group = "source", value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     flow_version: Option<u32>,
     /// The environment in which the versions start; default: that of --environment, or else default.
-    #[arg(long, value_name = "ENVIRONMENT")]
+    #[arg(long, value_name = "ENVIRONMENT", value_parser = crate::cli::environment_name)]
     to: Option<String>,
     /// With --back: why. Everybody sees it whose pipeline skips the version.
     #[arg(long, conflicts_with_all = ["from", "flow_version"], value_name = "TEXT")]

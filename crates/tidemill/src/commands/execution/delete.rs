@@ -26,7 +26,7 @@ pub struct Delete {
     #[arg(long, value_name = "FLOW")]
     flow: Option<String>,
     /// Only executions that started longer ago than this, such as 90m, or before a moment such as 2027-03-27T00:00:00Z.
-    #[arg(long, value_name = "TIME", value_parser = since, requires = "flow")]
+    #[arg(long, value_name = "TIME", value_parser = since, requires = "flow", conflicts_with = "executions")]
     before: Option<Timestamp>,
     #[command(flatten)]
     request: RequestId,
