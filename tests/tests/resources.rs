@@ -278,3 +278,22 @@ async fn by_command_line(
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn closed_output_ends_a_list_but_no_changes() -> Result<()> {
+    let cluster = Cluster::builder(1).start().await?;
+    let (cli, folder) = (cluster.cli(), tempfile::tempdir()?);
+    let file = folder.path().join("two.json").display().to_string();
+    let documents = ["first", "second"].map(|name| json!({ "name": name, "environment": {} }));
+    std::fs::write(&file, json!(documents).to_string())?;
+    let unread = async |args: &[&str]| {
+        let (_, closed) = std::io::pipe()?;
+        anyhow::Ok(cli.command(args).stdout(closed).status().await?.code())
+    };
+    ensure!(unread(&["apply", "-f", &file]).await? == Some(0));
+    cli.run(&["get", "environment", "second"])
+        .await?
+        .success()?;
+    ensure!(unread(&["get", "environment"]).await? == Some(141));
+    Ok(())
+}

@@ -23,6 +23,8 @@ pub enum Exit {
     NotAllowed = 5,
     /// The node refuses its configuration, so a restart does not help. This is `EX_CONFIG` of sysexits.h.
     Configuration = 78,
+    /// The reader of the output has closed the pipe. Shells report this code for a program that SIGPIPE has ended.
+    ReaderGone = 141,
 }
 
 impl From<Exit> for ExitCode {
@@ -124,9 +126,9 @@ impl Failure {
         Self::new(Exit::Configuration, "configuration", "OPEN_PORT", message)
     }
 
-    /// The reader of the output closed the pipe. The command then ends without an error.
+    /// The reader of the output closed the pipe. The command then ends without a message.
     pub fn reader_gone() -> Self {
-        Self::new(Exit::Done, "done", "READER_GONE", "")
+        Self::new(Exit::ReaderGone, "failed", "READER_GONE", "")
     }
 
     /// Adds a hint on what to do next.
@@ -176,7 +178,7 @@ impl Failure {
 
     /// Prints the failure on stderr and returns its exit code.
     pub fn report(&self, output: &Output) -> Exit {
-        if self.exit != Exit::Done {
+        if self.exit != Exit::ReaderGone {
             match output.format {
                 Format::Json => eprintln!("{}", self.json()),
                 Format::Table => eprint!("{}", self.text()),

@@ -62,7 +62,14 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return usage(&error),
     };
-    let output = Output::new(cli.global.output);
+    let output = Output {
+        // They print between their changes, and must not stop halfway.
+        outlives_reader: matches!(
+            cli.command,
+            cli::Command::Apply(_) | cli::Command::Deploy(_) | cli::Command::Secrets(_)
+        ),
+        ..Output::new(cli.global.output)
+    };
     let context = Context::new(&cli.global, output);
     let result = tokio::runtime::Builder::new_multi_thread()
         .event_interval(TASKS_PER_EVENTS)

@@ -1,6 +1,6 @@
 //! Output on stdout: tables for people, JSON for programs.
 
-use std::io::{IsTerminal as _, Write as _};
+use std::io::{ErrorKind, IsTerminal as _, Write as _};
 
 use clap::ValueEnum;
 use serde_json::Value;
@@ -23,6 +23,8 @@ pub struct Output {
     pub terminal: bool,
     /// Whether to use colours: on a terminal, unless NO_COLOR is set (<https://no-color.org>).
     pub color: bool,
+    /// Whether the command goes on when nobody reads its output any more.
+    pub outlives_reader: bool,
 }
 
 impl Output {
@@ -34,6 +36,7 @@ impl Output {
             format,
             terminal: terminal && !dumb,
             color: terminal && !no_color && !dumb,
+            outlives_reader: false,
         }
     }
 
@@ -44,14 +47,15 @@ impl Output {
     /// Prints one or more lines.
     pub fn line(&self, text: impl AsRef<str>) -> Result<(), Failure> {
         let mut stdout = std::io::stdout().lock();
-        if self.terminal {
-            stdout.write_all(escaped(text.as_ref()).as_bytes())?;
+        let written = if self.terminal {
+            writeln!(stdout, "{}", escaped(text.as_ref()))
         } else {
-            stdout.write_all(text.as_ref().as_bytes())?;
+            writeln!(stdout, "{}", text.as_ref())
+        };
+        match written.and_then(|()| stdout.flush()) {
+            Err(error) if self.outlives_reader && error.kind() == ErrorKind::BrokenPipe => Ok(()),
+            written => Ok(written?),
         }
-        stdout.write_all(b"\n")?;
-        stdout.flush()?;
-        Ok(())
     }
 
     /// Prints one JSON document: indented on a terminal, otherwise on one line, which suits line tools such as grep.
