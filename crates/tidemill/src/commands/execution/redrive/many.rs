@@ -16,7 +16,11 @@ use tidemill_sdk::{
 use tidemill_types::{Timestamp, error::is_outcome_unknown, limits::REDRIVE_STEPS_MAX};
 use tokio::task::{JoinError, JoinSet};
 
-use crate::{context::Context, failure::Failure, table::printable};
+use crate::{
+    context::Context,
+    failure::{Failure, Problem},
+    table::printable,
+};
 
 /// Maximum number of executions that are redriven at the same time.
 const PARALLEL: usize = 16;
@@ -105,6 +109,8 @@ enum Redriven {
     },
     /// Somebody else has redriven or deleted it after the search.
     Changed,
+    /// The server has refused it for another reason.
+    Refused(Problem),
 }
 
 async fn redrive_one(
@@ -118,8 +124,7 @@ async fn redrive_one(
     if choice.error.is_some() || choice.node.is_some() || may_be_unknown {
         let chosen = match chosen_steps(client, choice, &id).await {
             Ok(steps) => steps,
-            Err(error) if has_changed(&error) => return Ok(Redriven::Changed),
-            Err(error) => return Err(error.into()),
+            Err(error) => return refusal(id, error),
         };
         for (number, code) in chosen {
             match choice.error.is_none() && is_outcome_unknown(&code) {
@@ -150,9 +155,10 @@ async fn redrive_one(
         request_id => format!("{request_id}-{id}"),
     };
     let request = RedriveExecutionRequest {
-        execution_id: id,
+        execution_id: id.clone(),
         steps,
         request_id,
+        expected_ended_at: execution.ended_at,
         repair: None,
     };
     match client.send(request).await {
@@ -160,8 +166,7 @@ async fn redrive_one(
             redriven: answer.redriven,
             unknown,
         }),
-        Err(error) if has_changed(&error) => Ok(Redriven::Changed),
-        Err(error) => Err(error.into()),
+        Err(error) => refusal(id, error),
     }
 }
 
@@ -190,8 +195,25 @@ async fn chosen_steps(
     Ok(found.entries)
 }
 
-fn has_changed(error: &ClientError) -> bool {
-    matches!(error.kind, ErrorKind::Rejected | ErrorKind::NotFound)
+/// Returns the outcome for an execution after an error, unless that would hit the others too.
+fn refusal(id: String, error: ClientError) -> Result<Redriven, Failure> {
+    // Its flow or itself is deleted, this request id has redriven it, or it or its step is not dead any more.
+    const CHANGED: [&str; 5] = ["TM0101", "TM0103", "TM0104", "TM0105", "TM0106"];
+    match &error.kind {
+        _ if CHANGED.contains(&error.code.as_str()) => Ok(Redriven::Changed),
+        ErrorKind::Invalid { problems }
+            if problems.iter().any(|one| one.field == "expected_ended_at") =>
+        {
+            Ok(Redriven::Changed)
+        }
+        ErrorKind::Rejected | ErrorKind::NotFound => Ok(Redriven::Refused(Problem {
+            file: id,
+            pointer: String::new(),
+            code: error.code,
+            message: error.message,
+        })),
+        _ => Err(error.into()),
+    }
 }
 
 /// The progress of the command.
@@ -203,6 +225,10 @@ struct Total {
     skipped: u64,
     /// Number of steps that stay dead because their outcome is unknown, by error code.
     unknown: BTreeMap<String, u64>,
+    /// Number of executions that the server has refused.
+    refused: u64,
+    /// The first refusal with each error code.
+    refusals: BTreeMap<String, Problem>,
 }
 
 impl Total {
@@ -217,6 +243,10 @@ impl Total {
                 }
             }
             Redriven::Changed => self.skipped += 1,
+            Redriven::Refused(problem) => {
+                self.refused += 1;
+                self.refusals.entry(problem.code.clone()).or_insert(problem);
+            }
         }
         Ok(())
     }
@@ -243,7 +273,16 @@ impl Total {
             skipped => format!("; {skipped} had changed in the meantime"),
         };
         let text = format!("{executions} with {steps} redriven{skipped}");
-        context.output.answer(value, text)
+        context.output.answer(value, text)?;
+        if self.refused == 0 {
+            return Ok(());
+        }
+        let message = format!(
+            "{} cannot be redriven, such as",
+            counted(self.refused, "execution")
+        );
+        let problems = self.refusals.values().cloned().collect();
+        Err(Failure::invalid("NOT_REDRIVEN", message, problems))
     }
 }
 
@@ -258,6 +297,22 @@ mod tests {
     use tidemill_sdk::api::StepError;
 
     use super::*;
+
+    #[test]
+    fn only_a_change_by_somebody_else_is_no_failure() {
+        let outcome = |code: &str| {
+            let error = ClientError {
+                kind: ErrorKind::Rejected,
+                code: code.to_owned(),
+                message: String::new(),
+                request_id: String::new(),
+                endpoint: String::new(),
+            };
+            refusal("exe_1".to_owned(), error)
+        };
+        assert!(matches!(outcome("TM0105"), Ok(Redriven::Changed)));
+        assert!(matches!(outcome("TM0149"), Ok(Redriven::Refused(_))));
+    }
 
     #[test]
     fn steps_are_chosen_by_error_and_node() {
