@@ -82,6 +82,10 @@ impl Triggers {
             node.replica.has_plan() && node.replica.settled_group(id.partition()).is_none();
         let armed = |scope: &Scope| {
             let found = if is_absent {
+                // An old trigger would refuse a request for good, or take the wrong header for its id.
+                if !node.access.is_current() {
+                    return None;
+                }
                 self.active(&stale(&node.catalog, scope), id)
             } else {
                 self.armed(&stale(home, scope), id)
