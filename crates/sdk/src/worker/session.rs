@@ -217,6 +217,8 @@ impl Session {
             stopping.zero_credits_since.get_or_insert(now);
         }
         if !self.running.is_empty() && now < stopping.drain_until {
+            // A task that has arrived after the stop must not use up the wait for its own answer.
+            stopping.flush_until = None;
             return false;
         }
         if !self.running.is_empty() {
@@ -226,7 +228,14 @@ impl Session {
         }
         let flush_until = *stopping.flush_until.get_or_insert(now + FLUSH_TIMEOUT);
         if now >= flush_until {
-            self.report.unanswered = self.outbox.len() as u64;
+            let unanswered = self.outbox.len() as u64;
+            if unanswered > 0 {
+                tracing::warn!(
+                    unanswered,
+                    "the server has not confirmed some results, so their steps may run again"
+                );
+            }
+            self.report.unanswered = unanswered;
             return true;
         }
         let lingered = stopping
