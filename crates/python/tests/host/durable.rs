@@ -104,6 +104,18 @@ async def workflow(ctx):
 }
 
 #[tokio::test]
+async fn failure_of_a_step_that_nobody_awaits_fails_the_run() {
+    let source = "
+import asyncio
+async def workflow(ctx):
+    await asyncio.wait([asyncio.create_task(ctx.step('a', int, 'x'))])
+";
+    let (report, ..) = until_done(source).await;
+    let failure = report.result.expect_err("it fails");
+    assert!(failure.message.contains("invalid literal"), "{failure:?}");
+}
+
+#[tokio::test]
 async fn step_that_runs_is_stored_although_another_one_fails() {
     let source = "
 import asyncio
