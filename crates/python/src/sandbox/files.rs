@@ -58,7 +58,13 @@ const NEWEST: ABI = ABI::V9;
 
 /// Returns the files and folders that a program may read, besides those that it may change.
 pub(super) fn readable(program: &Program) -> Vec<PathBuf> {
-    let own = [&program.path].into_iter().chain(&program.reads).cloned();
+    // A package may have replaced the program in its environment by a link, and a rule would follow that.
+    let is_covered = program
+        .reads
+        .iter()
+        .any(|read| program.path.starts_with(read));
+    let itself = (!is_covered).then_some(&program.path);
+    let own = itself.into_iter().chain(&program.reads).cloned();
     of_system().chain(own).collect()
 }
 
@@ -110,6 +116,19 @@ pub(super) fn confine(program: &Program) -> Result<bool, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn program_in_a_readable_folder_gets_no_rule_of_its_own() {
+        let has_rule = |path: &str| {
+            let program = Program {
+                path: path.into(),
+                reads: vec!["/data/environment".into()],
+                ..Program::default()
+            };
+            readable(&program).contains(&program.path)
+        };
+        assert!(has_rule("/opt/uv") && !has_rule("/data/environment/bin/python"));
+    }
 
     #[test]
     fn only_places_of_programs_belong_to_the_system() {
