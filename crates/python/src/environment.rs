@@ -261,6 +261,12 @@ impl Built {
                 folder.display()
             ))
         };
+        // Others share the lock, and may keep it for the many minutes of an installation.
+        if let Some(_held) = folder::hold(folder)
+            && folder::is_ready(folder).unwrap_or(false)
+        {
+            return Ok(environment);
+        }
         let lock = self.folder.lock(&environment.id).await;
         let lock = lock.map_err(|error| cannot("lock", error))?;
         if !folder::is_ready(folder).map_err(|error| cannot("read", error))? {
@@ -375,7 +381,10 @@ impl Built {
         let installed = uv.install(&file, environment, interpreter, bytes_max, held()?);
         installed.await?;
         programs::make_executable(folder).await.map_err(failed)?;
-        if let Err(error) = uv.compile(environment, interpreter, held()?).await {
+        let installed = folder.clone();
+        let installed = spawn_blocking(move || room::size(&installed)).await;
+        let left = bytes_max.saturating_sub(installed.unwrap_or(u64::MAX));
+        if let Err(error) = uv.compile(environment, interpreter, left, held()?).await {
             tracing::warn!(
                 environment = environment.id,
                 reason = error.message,

@@ -109,6 +109,7 @@ pub(crate) struct Confined {
     command: Command,
     is_kept: bool,
     written_bytes_max: Option<u64>,
+    keep_free: Option<u64>,
     /// The folders in which it may write.
     writes: Vec<PathBuf>,
 }
@@ -119,9 +120,11 @@ impl Confined {
         &mut self.command
     }
 
-    /// Sets the maximum number of bytes that the program may write, if its allowance permits more.
-    pub(crate) const fn limit_written(&mut self, bytes: u64) {
+    /// Sets the maximum number of bytes that the program may write, if its allowance permits more. It ends earlier when the disk
+    /// has only `keep_free` bytes left, because others write at the same time.
+    pub(crate) const fn limit_written(&mut self, bytes: u64, keep_free: u64) {
         self.written_bytes_max = Some(bytes);
+        self.keep_free = Some(keep_free);
     }
 
     /// Keeps a file open until the program has ended, even if this process is killed.
@@ -173,7 +176,7 @@ impl Confined {
         let child = command.stderr(Stdio::piped()).spawn()?;
         let id = child.id().expect("nobody has waited for its end");
         let watched = watch::begin(id, allowance, None);
-        watched.limit_files(self.writes);
+        watched.limit_disks(self.writes, self.keep_free);
         Ok((child, watched, leash))
     }
 
@@ -183,6 +186,7 @@ impl Confined {
             command,
             is_kept: false,
             written_bytes_max: None,
+            keep_free: None,
             writes: Vec::new(),
         }
     }
@@ -219,6 +223,7 @@ impl Sandbox {
             command,
             is_kept,
             written_bytes_max: None,
+            keep_free: None,
             writes,
         }
     }

@@ -173,9 +173,11 @@ impl Watched {
         let _ = self.0.process.set(process);
     }
 
-    /// Limits the files that an installation adds to the disks with these folders.
-    pub(crate) fn limit_files(&self, folders: Vec<PathBuf>) {
-        let quotas = folders.into_iter().map(Quota::new);
+    /// Limits the files that an installation adds to the disks with these folders, and leaves `keep_free` bytes of them to others.
+    pub(crate) fn limit_disks(&self, folders: Vec<PathBuf>, keep_free: Option<u64>) {
+        let quotas = folders
+            .into_iter()
+            .map(|folder| Quota::new(folder, keep_free));
         let _ = self.0.quotas.set(quotas.collect());
     }
 
@@ -465,7 +467,14 @@ impl Entry {
                 "had more than {PYTHON_FOLDER_FILES_MAX} files and folders, or too many inside each other"
             ));
         }
-        excess(self.quotas.get()?.iter().find_map(Quota::excess)?)
+        let quotas = self.quotas.get()?;
+        if on_disk > PYTHON_WRITTEN_BYTES_MIN && quotas.iter().any(Quota::is_full) {
+            let written_mib = on_disk / MIB;
+            return excess(format!(
+                "{WROTE} {written_mib} MiB to the disk, which is nearly full"
+            ));
+        }
+        excess(quotas.iter().find_map(Quota::excess)?)
     }
 
     /// Adds what the process, and the programs that it has started itself, have done since the last look. Returns whether

@@ -68,7 +68,7 @@ impl Folder {
     }
 
     /// Returns the place for the files of uv. Servers often run as a user without a home. Where this folder is in the
-    /// user's cache, uv's own cache is beside it, and may already have the packages.
+    /// user's cache, uv may already have downloaded Python to its usual place.
     pub(super) fn uv(&self) -> Option<PathBuf> {
         let cache = base("XDG_CACHE_HOME", ".cache");
         let is_in_cache = cache.is_some_and(|cache| self.path.starts_with(cache));
@@ -134,7 +134,7 @@ pub(super) fn ready_file(environment: &Path) -> Option<PathBuf> {
     (!is_unfinished).then(|| environment.join(READY))
 }
 
-/// Returns whether an environment is complete. If so, notes that it is used now. The caller has locked it.
+/// Returns whether an environment is complete. If so, notes that it is used now. The caller has locked it, or holds it.
 #[allow(
     clippy::disallowed_methods,
     reason = "the time is that of a file, like the times that the kernel sets"
@@ -219,10 +219,23 @@ fn take(folder: &Path, environment: &Path, may_go: fn(&Path) -> bool) -> io::Res
     Ok(true)
 }
 
-/// Moves uv's cache to [`UNUSED`]. Environments keep their packages, because they have links to the files.
+/// Returns the place of uv's cache.
+pub(super) fn cache_in(folder: &Path) -> PathBuf {
+    folder.join(UV).join("cache")
+}
+
+/// Keeps uv's cache from being deleted until the file is dropped. Waits at most until a folder is renamed.
+pub(super) fn hold_cache(folder: &Path) -> io::Result<File> {
+    let lock = open_lock(folder, UV)?;
+    lock.lock_shared()?;
+    Ok(lock)
+}
+
+/// Moves uv's cache to [`UNUSED`], unless uv runs. Environments keep their packages, because they have links to the files.
 fn move_cache(folder: &Path) -> io::Result<()> {
-    let cache = folder.join(UV).join("cache");
-    if cache.exists() {
+    let cache = cache_in(folder);
+    let lock = open_lock(folder, UV)?;
+    if lock.try_lock().is_ok() && cache.exists() {
         let unused = folder.join(UNUSED);
         fs::create_dir_all(&unused)?;
         fs::rename(cache, unused.join(UV))?;
@@ -237,7 +250,7 @@ pub(super) fn delete(folder: &Path, environment: &Path) -> io::Result<bool> {
     Ok(is_taken)
 }
 
-/// Deletes uv's cache.
+/// Deletes uv's cache, unless uv runs.
 pub(super) fn delete_cache(folder: &Path) -> io::Result<()> {
     move_cache(folder)?;
     empty(folder);
@@ -273,6 +286,19 @@ mod tests {
     use super::*;
 
     const ID: &str = "0123456789abcdef0123456789abcdef";
+
+    #[test]
+    fn cache_stays_while_uv_runs() {
+        let root = tempfile::tempdir().expect("a folder");
+        let cache = cache_in(root.path());
+        fs::create_dir_all(&cache).expect("created");
+        let running = hold_cache(root.path()).expect("a lock");
+        delete_cache(root.path()).expect("no error");
+        assert!(cache.exists());
+        drop(running);
+        delete_cache(root.path()).expect("no error");
+        assert!(!cache.exists());
+    }
 
     #[tokio::test]
     async fn environment_is_locked_by_one_at_a_time() {

@@ -146,6 +146,7 @@ pub(super) async fn lock(
     prepare(folder, &declared, &old).await.map_err(at(folder))?;
     let npm = command(options, node, folder, &["install", "--package-lock-only"])?;
     run(
+        options,
         npm,
         PYTHON_BUILD_WRITTEN_BYTES_MAX,
         Stdio::null(),
@@ -176,7 +177,7 @@ pub(super) async fn install(
     let declared = npm_lock::declared(lock);
     prepare(folder, &declared, lock).await.map_err(at(folder))?;
     let npm = command(options, node, folder, &["ci"])?;
-    run(npm, bytes_max, held, "install the packages").await?;
+    run(options, npm, bytes_max, held, "install the packages").await?;
     delete(&folder.join(CACHE)).await.map_err(at(folder))?;
     programs::make_executable(folder).await.map_err(at(folder))
 }
@@ -238,8 +239,14 @@ fn command(
 }
 
 /// Runs npm to its end. `what` completes "cannot …" in errors.
-async fn run(mut npm: Confined, bytes_max: u64, input: Stdio, what: &str) -> Result<(), Failure> {
-    npm.limit_written(bytes_max);
+async fn run(
+    options: &EnvironmentOptions,
+    mut npm: Confined,
+    bytes_max: u64,
+    input: Stdio,
+    what: &str,
+) -> Result<(), Failure> {
+    npm.limit_written(bytes_max, options.keep_free);
     npm.edit().stdin(input);
     let output = program::output(npm, PYTHON_BUILD_MS_MAX).await;
     output

@@ -104,6 +104,18 @@ async fn environment_without_dependencies_needs_no_uv() {
 }
 
 #[tokio::test]
+async fn complete_environment_does_not_wait_for_the_installation_of_another() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let open = || environments(folder.path(), Path::new("/no/such/uv"));
+    let (first, second) = (open(), open());
+    let found = first.get(Language::Python, "", "", "").await;
+    let id = found.expect("an environment").id;
+    let _installs = first.0.folder.lock(&id[..2]).await.expect("a lock");
+    let again = second.get(Language::Python, "", "", "").await;
+    assert_eq!(again.expect("the same").id, id);
+}
+
+#[tokio::test]
 async fn package_cannot_mark_its_environment_as_complete() {
     let root = tempfile::tempdir().expect("a folder");
     let uv = root.path().join("uv");

@@ -16,7 +16,10 @@ use std::{
 use tidemill_types::limits::{PYTHON_BUILD_MS_MAX, PYTHON_BUILD_WRITTEN_BYTES_MAX};
 
 use super::{
-    Environment, EnvironmentOptions, failure, interpreter::Interpreter, program, programs,
+    Environment, EnvironmentOptions, failure,
+    folder::{cache_in, hold_cache},
+    interpreter::Interpreter,
+    program, programs,
 };
 use crate::{
     Failure,
@@ -71,7 +74,7 @@ struct Files<'a> {
 }
 
 impl Uv {
-    /// `own` is the place for uv's files, unless the variables of uv name another one.
+    /// `own` is the place for downloaded versions of Python, unless the variables of uv name another one.
     pub(super) fn new(options: EnvironmentOptions, own: Option<&Path>) -> Self {
         let place = |variable: &str, own_name: &str, usual: Option<PathBuf>| {
             let named = env::var_os(variable).filter(|path| !path.is_empty());
@@ -81,11 +84,8 @@ impl Uv {
             std::path::absolute(&place).unwrap_or(place)
         };
         Self {
-            cache: place(
-                "UV_CACHE_DIR",
-                "cache",
-                base("XDG_CACHE_HOME", ".cache").map(|cache| cache.join("uv")),
-            ),
+            // Nobody would clean the user's own cache.
+            cache: place("UV_CACHE_DIR", "cache", Some(cache_in(&options.folder))),
             pythons: place(
                 "UV_PYTHON_INSTALL_DIR",
                 "python",
@@ -168,18 +168,21 @@ impl Uv {
         &self,
         environment: &Environment,
         python: &Interpreter,
+        bytes_max: u64,
         lock: Stdio,
     ) -> Result<(), Failure> {
         let folder = environment.folder.join("lib");
         let words = ["-I", "-S", "-c", COMPILE].map(OsStr::new);
         let words = words.into_iter().chain([folder.as_os_str()]);
-        let compile = self.options.sandbox.command(Program {
+        let mut compile = self.options.sandbox.command(Program {
             path: python.path.clone(),
             arguments: words.map(OsString::from).collect(),
             reads: python.reads.clone(),
             writes: vec![environment.folder.clone()],
             ..Program::default()
         });
+        // Python computes constants, so a compiled module can be hundreds of times as large as its source.
+        compile.limit_written(bytes_max, self.options.keep_free);
         let compile = start(compile, lock, "compile the packages", "");
         compile.await.map(drop)
     }
@@ -237,6 +240,8 @@ impl Uv {
             ))
         };
         let path = find_program(named).ok_or_else(missing)?;
+        // If the folder cannot be written, uv says so itself.
+        let _cache = hold_cache(&self.options.folder);
         for folder in files.writes {
             // The sandbox can allow only what exists.
             let cannot = |error: io::Error| failure(format!("{}: {error}", folder.display()));
@@ -266,7 +271,7 @@ impl Uv {
         if let Some(folder) = files.writes.first() {
             uv.edit().env("TMPDIR", folder);
         }
-        uv.limit_written(files.bytes_max);
+        uv.limit_written(files.bytes_max, self.options.keep_free);
         start(uv, input, what, hint).await
     }
 }

@@ -105,7 +105,7 @@ impl Sandbox {
         let allowance = launch.memory_mib.map_or(Allowance::build(), Allowance::run);
         let watched = watch::begin(id, allowance.with_keeper(), None);
         if launch.memory_mib.is_none() {
-            watched.limit_files(vec![launch.work]);
+            watched.limit_disks(vec![launch.work], None);
         }
         Ok(Kept {
             socket,

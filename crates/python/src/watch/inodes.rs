@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 use rustix::fs::statvfs;
 use tidemill_types::limits::PYTHON_BUILD_FILES_MAX;
 
+use super::free;
+
 /// Installations leave one in this number of files to others, but at most as many as one of them may create.
 const ALL_PER_RESERVED: u64 = 10;
 
@@ -49,16 +51,25 @@ pub(super) struct Quota {
     folder: PathBuf,
     used: u64,
     room: u64,
+    /// The bytes that others need on the disk, if that is known.
+    keep_free: Option<u64>,
 }
 
 impl Quota {
-    pub(super) fn new(folder: PathBuf) -> Self {
+    pub(super) fn new(folder: PathBuf, keep_free: Option<u64>) -> Self {
         let disk = Disk::of(&folder);
         Self {
             folder,
             used: disk.used,
             room: disk.room().unwrap_or_default(),
+            keep_free,
         }
+    }
+
+    /// Returns whether others need all bytes that are left.
+    pub(super) fn is_full(&self) -> bool {
+        self.keep_free
+            .is_some_and(|keep_free| free(&self.folder, keep_free) == 0)
     }
 
     /// Returns the reason to end the installation, if there is one.
