@@ -16,7 +16,7 @@ use tidemill_sdk::{
     api::{
         Execution, ExecutionState, ExecutionTrigger, GetActivityRequest, GetActivityResponse,
         GetFlowRequest, ListComponentsRequest, ListExecutionsRequest, PageRequest,
-        PublishFlowRequest, StartFlowRequest,
+        PublishFlowRequest, RedriveExecutionRequest, StartFlowRequest,
     },
 };
 use tidemill_tests::{Cluster, until};
@@ -118,6 +118,20 @@ async fn executions_are_listed_and_counted_after_the_loss_of_a_leader() -> Resul
         "--request-id",
         "all",
     ];
+    let failed = cli.json(&["execution", "list", "--failed"]).await?;
+    let outdated = RedriveExecutionRequest {
+        execution_id: failed[0]["id"].as_str().unwrap_or_default().to_owned(),
+        expected_ended_at: Some(tidemill_proto::convert::timestamp(
+            tidemill_types::Timestamp(1),
+        )),
+        ..RedriveExecutionRequest::default()
+    };
+    let refused = client
+        .send(outdated)
+        .await
+        .err()
+        .map(|error| error.to_string());
+    ensure!(refused.is_some_and(|text| text.contains("redriven since")));
     let redriven = cli.json(&redrive).await?;
     ensure!(redriven["executions"] == 3, "{redriven}");
     until("the executions have failed again", async || {

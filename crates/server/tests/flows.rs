@@ -385,15 +385,6 @@ async fn step_fails_when_its_completion_is_invalid() {
         execution_id: started.execution_id.clone(),
         ..RedriveExecutionRequest::default()
     };
-    let outdated = RedriveExecutionRequest {
-        expected_ended_at: Some(Default::default()),
-        ..redrive.clone()
-    };
-    let refused = cluster.executions().redrive_execution(outdated).await;
-    assert_eq!(
-        refused.expect_err("it has ended later").code(),
-        Code::InvalidArgument
-    );
     let redriven = cluster.executions().redrive_execution(redrive).await;
     assert_eq!(redriven.expect("redriven").into_inner().redriven, 1);
     let task = worker.task().await;

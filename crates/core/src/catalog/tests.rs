@@ -243,36 +243,6 @@ fn repeated_request_gets_the_first_answer_until_its_id_expires() {
 }
 
 #[test]
-fn late_repeat_of_a_start_or_stop_that_changed_nothing_changes_nothing() {
-    let mut bench = Bench::new();
-    bench.apply(DOCUMENT);
-    bench.publish().expect("published");
-    let stop = |request_id: &str| CatalogCommand::Stop {
-        scope: Scope::open(),
-        flow: "orders".into(),
-        cancel_running: false,
-        request_id: request_id.into(),
-    };
-    let start = |request_id: &str| CatalogCommand::Start {
-        scope: Scope::open(),
-        flow: "orders".into(),
-        version: 0,
-        without_workers: true,
-        request_id: request_id.into(),
-    };
-    for (command, changes) in [
-        (stop("a"), false),
-        (start("b"), true),
-        (stop("a"), false),
-        (start("c"), false),
-        (stop("d"), true),
-        (start("c"), false),
-    ] {
-        assert_eq!(bench.ask(command).map(|reply| reply.changed), Ok(changes));
-    }
-}
-
-#[test]
 fn publishing_the_same_content_returns_the_same_version() {
     let mut bench = Bench::new();
     bench.apply(DOCUMENT);

@@ -56,7 +56,7 @@ impl Call for RedriveExecutionRequest {
                 .ended_at
                 .is_some_and(|at| Some(timestamp(at)) != self.expected_ended_at)
             {
-                let reason = "the execution has been redriven since: look at it again";
+                let reason = "the execution has been redriven since, perhaps by this request: look at it again";
                 return Err(invalid("expected_ended_at", reason));
             }
         }
