@@ -92,6 +92,10 @@ impl Partition {
             self.spend(fuel_of_bytes(first.len()));
             let first: Option<Value> = serde_json::from_slice(&first).ok();
             if checked.is_ok_and(|(_, value)| Some(value) == first) {
+                // Otherwise, a late repeat would answer the next question.
+                if matches!(command.step, ChosenStep::OfNode(_)) {
+                    self.remember(tenant, execution, &command.request_id, fingerprint, id.step);
+                }
                 return Ok(self.question(id, wait_for, false));
             }
             return Err(Rejection::AlreadyAnswered { step: id, by, at }.into());

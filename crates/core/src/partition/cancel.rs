@@ -45,7 +45,10 @@ impl Partition {
         self.stop_skipping(Culprit::Execution(id));
         let row = &self.executions[id].row;
         let is_ended = row.state.is_ended() || row.ending.is_some();
-        if !is_ended {
+        if row.state == ExecutionState::Failed {
+            // Otherwise, a late repeat would cancel it after a redrive.
+            self.remember(tenant, id, &request_id, fingerprint, 0);
+        } else if !is_ended {
             let state = ExecutionState::Cancelled;
             self.end_early(id, state, &reason, (&scope.actor, &request_id), rows)?;
             self.remember(tenant, id, &request_id, fingerprint, 1);

@@ -427,6 +427,27 @@ fn repeated_request_does_not_answer_the_next_question() {
 }
 
 #[test]
+fn repeated_request_that_changed_nothing_does_not_answer_the_next_question() {
+    let mut bench = Bench::with_worker(1);
+    let node = |id| format!("{{id: {id}, {ONLY_WAIT}, waitFor: {{}}}}");
+    let nodes = format!("{}, {{id: w, {WORKER}}}, {}", node("a"), node("b"));
+    let edges = "{source: a, target: w}, {source: w, target: b}";
+    let flow = bench.arm(&format!("graph: {{nodes: [{nodes}], edges: [{edges}]}}"));
+    let execution = bench.start(flow, json!({}));
+    let first = StepId { execution, step: 0 };
+    assert_eq!(bench.answer(first, json!(1)), Ok(true));
+    let late = AnswerStep {
+        step: ChosenStep::OfNode(String::new()),
+        ..AnswerStep::open(first, "1".into(), "late".into())
+    };
+    assert_eq!(bench.give(late.clone()), Ok(false));
+    let work = bench.take();
+    bench.succeed(work.task, &[json!(2)]);
+    bench.give(late).expect("a repeat");
+    assert_eq!(bench.execution(execution).awaiting_answer, 1);
+}
+
+#[test]
 fn step_whose_output_fails_takes_another_answer_after_a_redrive() {
     let mut bench = Bench::new();
     let step = bench.asking(ONLY_WAIT, "output: '{% $response.body.id %}'");

@@ -62,6 +62,31 @@ fn fatal_error_follows_the_error_edge_without_retry() {
 }
 
 #[test]
+fn repeated_cancel_of_a_failed_execution_leaves_its_redrive_alone() {
+    let mut bench = Bench::with_worker(1);
+    let flow = bench.arm(&chain(1));
+    let id = bench.start(flow, json!(1));
+    let task = bench.take().task;
+    bench.fail(task, true);
+    let cancel = PartitionCommand::Cancel(CancelExecution {
+        scope: Scope::open(),
+        execution: id,
+        reason: String::new(),
+        request_id: "c".into(),
+    });
+    let unchanged = Ok(PartitionReply::Cancelled { changed: false });
+    assert_eq!(bench.ask(cancel.clone()), unchanged);
+    bench.send(PartitionCommand::Redrive(RedriveExecution {
+        scope: Scope::open(),
+        execution: id,
+        steps: Vec::new(),
+        request_id: "r".into(),
+    }));
+    assert_eq!(bench.ask(cancel), unchanged);
+    assert_eq!(bench.state(id), ExecutionState::Running);
+}
+
+#[test]
 fn redrive_continues_from_the_dead_step() {
     let mut bench = Bench::with_worker(1);
     let flow = bench.arm(&chain(3));
