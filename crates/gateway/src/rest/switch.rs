@@ -135,7 +135,7 @@ async fn switch(
                 version: if runs {
                     flow.active_version
                 } else {
-                    publish(caller, &flow).await?
+                    publish(caller, &flow, part_id(&request_id, "publish")).await?
                 },
                 flow: flow.id.clone(),
                 request_id,
@@ -163,9 +163,10 @@ async fn switch(
 
 /// Returns the version that has the content of the draft, which may be an old one. If there is none, the caller needs the
 /// permission to publish the draft, and to use its connections.
-async fn publish(caller: &Caller, flow: &Flow) -> Result<u32, HttpError> {
+async fn publish(caller: &Caller, flow: &Flow, request_id: String) -> Result<u32, HttpError> {
     let request = PublishFlowRequest {
         flow: flow.id.clone(),
+        request_id,
         ..PublishFlowRequest::default()
     };
     match answer(caller, request).await {
