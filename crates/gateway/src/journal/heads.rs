@@ -44,24 +44,24 @@ impl Handle for GetHeadsRequest {
             .map(PartitionId)
         {
             match replicas::own(node, partition) {
-                Ok(Some(group)) => {
-                    heads.push(head_of(&group)?);
-                    groups.push((partition, group));
-                }
+                Ok(Some(group)) => groups.push((partition, group)),
                 Ok(None) => absent.push(partition),
                 // The rows of a stopped partition may still be readable.
                 Err(_) => heads.push(head(node, partition)?),
             }
         }
-        let lags = groups
-            .into_iter()
-            .map(|(id, group)| async move { health::lag(&group).await.map(|_| u32::from(id.0)) });
-        let behind = join_all(lags).await.into_iter().flatten().collect();
+        // A replica may catch up during this wait, so its head is read afterwards.
+        let lags = join_all(groups.iter().map(|(_, group)| health::lag(group))).await;
+        let mut behind = Vec::new();
+        for ((partition, group), lag) in groups.into_iter().zip(lags) {
+            heads.push(head_of(&group)?);
+            behind.extend(lag.map(|_| u32::from(partition.0)));
+        }
         if !self.own_replicas {
             let others = try_join_all(absent.iter().map(|id| head_elsewhere(node, *id))).await?;
             heads.extend(others.into_iter().filter_map(|answer| answer.head));
-            heads.sort_by_key(|head| head.partition);
         }
+        heads.sort_by_key(|head| head.partition);
         for cut in heads.iter_mut().filter_map(|head| head.cut.as_mut()) {
             cut.archive = archive_seen_by(node, caller.scope.tenant).unwrap_or_default();
         }
