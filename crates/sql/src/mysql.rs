@@ -90,7 +90,7 @@ impl MySql {
         let sql = "SELECT CONCAT(@@global.read_only) AS mode";
         self.run(&[Bound::new(sql)], &mut rows).await?;
         let row = rows.list.pop().unwrap_or_default();
-        if matches!(row["mode"].as_str(), Some("0" | "OFF")) {
+        if matches!(row["mode"].as_str(), None | Some("0" | "OFF")) {
             return Ok(());
         }
         let details = json!({ "sqlState": "HY000", "number": READ_ONLY });
@@ -209,7 +209,7 @@ impl MySql {
             // The level and the number, each after its length.
             let number = packet.strip_prefix(b"\x07Warning\x04");
             match number.and_then(|rest| rest.get(..4)) {
-                Some(b"1292") => is_truncated = true,
+                Some(b"1265" | b"1292" | b"1366") => is_truncated = true,
                 Some(b"1260") => cut = Some("group_concat_max_len"),
                 Some(b"1301") => cut = Some("max_allowed_packet"),
                 Some(b"1931") if self.is_mariadb => cut = Some("max_recursive_iterations"),

@@ -143,6 +143,11 @@ pub async fn mariadb_is_exact_with_the_documented_forms(db: &Database) {
     let fields = json!({"sql": sql, "parameters": {"more": "2", "ids": [7, "9007199254740993"]}});
     let rows = db.step("query", fields).await.unwrap();
     assert_eq!(rows, json!([{"n": 9}, {"n": "9007199254740995"}]));
+    let fields = json!({"sql": sql, "parameters": {"more": "2", "ids": ["7abc"]}});
+    assert_eq!(
+        db.step("query", fields).await.unwrap_err().code,
+        "SQL_REJECTED"
+    );
 }
 
 pub async fn null_is_the_default_only_where_that_does_no_harm(db: &Database) {
