@@ -1,8 +1,11 @@
 //! The command line's grammar and help texts.
 
-use std::{path::PathBuf, time::Duration};
+use std::{ffi::OsStr, path::PathBuf, time::Duration};
 
-use clap::{Args, Parser, Subcommand};
+use clap::{
+    ArgMatches, Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand,
+    error::ErrorKind, parser::ValueSource,
+};
 use tidemill_types::{duration::FlowDuration, environment};
 
 use crate::{commands, output::Format};
@@ -137,6 +140,41 @@ pub enum Command {
     Completions(commands::completions::Completions),
 }
 
+/// The ids of the arguments for which an empty text means something.
+const MAY_BE_EMPTY: [&str; 3] = ["connection", "description", "reason"];
+
+impl Cli {
+    /// Reads the command line, and rejects empty arguments. An empty one is usually a variable that is not set, and the API
+    /// takes it for "all" or "none".
+    pub fn read() -> Result<Self, clap::Error> {
+        let mut command = Self::command();
+        let matches = command.try_get_matches_from_mut(std::env::args_os())?;
+        if let Some(name) = empty_argument(&command, &matches) {
+            let message = format!("{name} is empty: give it a value, or leave it out");
+            return Err(command.error(ErrorKind::InvalidValue, message));
+        }
+        Self::from_arg_matches(&matches)
+    }
+}
+
+/// Returns the name of an argument that was given as an empty text, although that means nothing for it.
+fn empty_argument(command: &clap::Command, matches: &ArgMatches) -> Option<String> {
+    let own = command.get_arguments().find(|argument| {
+        let id = argument.get_id().as_str();
+        matches.value_source(id) == Some(ValueSource::CommandLine)
+            && !MAY_BE_EMPTY.contains(&id)
+            && matches
+                .get_raw(id)
+                .into_iter()
+                .flatten()
+                .any(OsStr::is_empty)
+    });
+    own.map(ToString::to_string).or_else(|| {
+        let (name, matches) = matches.subcommand()?;
+        empty_argument(command.find_subcommand(name)?, matches)
+    })
+}
+
 /// Checks the name of an environment. Workers can also have `*`, for all.
 pub fn environment_name(text: &str) -> Result<String, &'static str> {
     // An empty name is probably a variable that is not set, which must not mean production.
@@ -154,8 +192,6 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 
 #[cfg(test)]
 mod tests {
-    use clap::CommandFactory as _;
-
     use super::*;
 
     fn parse(line: &str) -> Result<Cli, clap::Error> {

@@ -75,8 +75,14 @@ impl Context {
         if let Some(text) = variable() {
             return Ok(Some(Token::new(&text.to_string_lossy())?));
         }
-        let login = self.logins().find().map(Token::from_file);
-        Ok(login.transpose()?)
+        let login = self.logins().find();
+        // The caller has probably meant a token with fewer permissions.
+        if login.is_some() && std::env::var_os(VARIABLE).is_some() {
+            let problem =
+                format!("{VARIABLE} is empty: give it a token, or unset it to use your login");
+            return Err(Failure::usage(problem));
+        }
+        Ok(login.map(Token::from_file).transpose()?)
     }
 
     /// Returns where the caller has given a token, for people. It takes precedence over `tidemill login`.

@@ -5,8 +5,6 @@
 
 use std::{process::ExitCode, sync::LazyLock};
 
-use clap::Parser as _;
-
 mod browser;
 mod cli;
 mod commands;
@@ -58,7 +56,7 @@ fn main() -> ExitCode {
         return Exit::Failed.into();
     }
     tidemill_server::set_commit(COMMIT.unwrap_or_default());
-    let cli = match Cli::try_parse() {
+    let cli = match Cli::read() {
         Ok(cli) => cli,
         Err(error) => return usage(&error),
     };

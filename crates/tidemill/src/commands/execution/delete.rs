@@ -17,7 +17,8 @@ Examples:
   tidemill execution delete --flow orders --before 1d  those of this flow that started more than a day ago
 
 Executions that still run stay. The server remembers the request ids of deleted executions for 24 hours after their start: a
-caller that repeats its start does not run it again. You can repeat an interrupted command.")]
+caller that repeats its start does not run it again. You can repeat an interrupted command. That also deletes
+what has finished since, even with the same --request-id, so give --before a fixed moment.")]
 pub struct Delete {
     /// The executions' ids (`exe_…`).
     #[arg(required_unless_present = "flow", conflicts_with = "flow")]
