@@ -326,10 +326,21 @@ fn invalid_usage_exits_with_2_and_points_to_the_help() {
         &["--timeout", "5", "flow", "list"],
         &["deploy", "--from", "staging", "--to", ""],
         &["execution", "delete", "exe_1", "--before", "30d"],
+        &["execution", "start", "f", "--request-id", ""],
+        &["execution", "list", ""],
+        &["flow", "try", "f", "--node="],
+        &["flow", "trigger", "f", "--now", "--body", "a.csv"],
+        &["schedule", "preview", "f", "--timezone", "Europe/Berlin"],
     ] {
         let output = tidemill(args);
         ends(&output, 2);
         assert!(err(&output).contains("Usage") || err(&output).contains("For more information"));
+    }
+    for line in [
+        "user invite bob --role developer --environment staging",
+        "journal verify a.jsonl --archive b",
+    ] {
+        ends(&tidemill(&line.split(' ').collect::<Vec<_>>()), 2);
     }
     let output = tidemill(&["--output", "json", "flow", "list", "--no-such"]);
     ends(&output, 2);

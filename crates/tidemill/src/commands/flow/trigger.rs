@@ -34,14 +34,14 @@ pub struct Trigger {
     #[arg(required_unless_present = "dry_run")]
     flow: Option<String>,
     /// Start the flow now. This is the default.
-    #[arg(long, conflicts_with = "dry_run")]
+    #[arg(long, conflicts_with = "DryRun")]
     now: bool,
     /// Data of the first message: JSON, @FILE, or - for stdin.
     #[arg(
         long,
         default_value = "{}",
         value_name = "JSON|@FILE|-",
-        conflicts_with = "dry_run"
+        conflicts_with = "DryRun"
     )]
     data: String,
     #[command(flatten)]

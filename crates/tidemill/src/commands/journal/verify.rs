@@ -56,6 +56,10 @@ impl Verify {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
         if self.sources == [LIVE] {
             self.live(context).await
+        } else if self.archive.is_some() || self.without_archive || self.reachable_only {
+            Err(Failure::usage(
+                "--archive, --without-archive and --reachable-only are for the cluster, not for files",
+            ))
         } else {
             files::files(context, &self.sources).await
         }

@@ -37,7 +37,7 @@ pub struct Preview {
     #[arg(long, conflicts_with = "flow", value_name = "EXPRESSION")]
     cron: Option<String>,
     /// With --cron: IANA name of the time zone.
-    #[arg(long, requires = "cron", default_value = TIMEZONE_DEFAULT, value_name = "ZONE")]
+    #[arg(long, requires = "cron", conflicts_with_all = ["flow", "schedule"], default_value = TIMEZONE_DEFAULT, value_name = "ZONE")]
     timezone: String,
     /// Show occurrences after this time, such as 2027-03-27T00:00:00Z; default: now.
     #[arg(long, value_name = "TIME", value_parser = instant)]

@@ -30,6 +30,17 @@ pub struct Invite {
 impl Invite {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
         let Self { user, roles } = self;
+        let chosen = &context.environment;
+        if let Some(role) = roles.iter().find(|role| environment::split(role).is_none())
+            && !chosen.is_empty()
+        {
+            let problem =
+                format!("--role {role} would count in all environments, not only in {chosen}");
+            let hint = format!(
+                "write --role {role}@{chosen}; for all, leave out --environment and TIDEMILL_ENVIRONMENT"
+            );
+            return Err(Failure::usage(problem).hint(hint));
+        }
         let client = context.client().await?;
         if !roles.is_empty() {
             let grants = grants(&roles);

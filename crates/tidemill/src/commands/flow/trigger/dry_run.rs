@@ -87,6 +87,9 @@ impl DryRun {
             }),
         };
         let Some(known) = known else {
+            if self.secret_env.is_some() {
+                return Err(Failure::usage("--secret-env needs a flow or --scheme"));
+            }
             return message_alone(&request, context);
         };
         if known.refusal.is_none()
