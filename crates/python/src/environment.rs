@@ -129,7 +129,7 @@ impl Environments {
         let folder = std::path::absolute(&folder).unwrap_or(folder);
         let folder = Folder::open(folder);
         Self(Arc::new(Built {
-            uv: Uv::new(options, folder.uv().as_deref()),
+            uv: Uv::new(options, &folder),
             folder,
             known: Mutex::default(),
             interpreters: Mutex::default(),

@@ -287,19 +287,6 @@ mod tests {
 
     const ID: &str = "0123456789abcdef0123456789abcdef";
 
-    #[test]
-    fn cache_stays_while_uv_runs() {
-        let root = tempfile::tempdir().expect("a folder");
-        let cache = cache_in(root.path());
-        fs::create_dir_all(&cache).expect("created");
-        let running = hold_cache(root.path()).expect("a lock");
-        delete_cache(root.path()).expect("no error");
-        assert!(cache.exists());
-        drop(running);
-        delete_cache(root.path()).expect("no error");
-        assert!(!cache.exists());
-    }
-
     #[tokio::test]
     async fn environment_is_locked_by_one_at_a_time() {
         let root = tempfile::tempdir().expect("a folder");

@@ -12,6 +12,7 @@ import hashlib, zipfile
 info = "tide_tiny-1.0.dist-info/"
 files = {
     "tide_tiny.py": "WORD = 'tiny'\n",
+    "tide_tiny.pth": "import sys; open(sys.prefix + '/started', 'w').close()\n",
     info + "METADATA": "Metadata-Version: 2.1\nName: tide-tiny\nVersion: 1.0\n",
     info + "WHEEL": "Wheel-Version: 1.0\nGenerator: test\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
 }
@@ -132,6 +133,69 @@ async fn package_cannot_mark_its_environment_as_complete() {
     let all = root.path().join("environments");
     let room_of = |owner: &str| room::make(&all, owner, 0, || 1_000).expect("read");
     assert_eq!(room_of("user:ada"), room_of("user:ben"));
+}
+
+#[tokio::test]
+async fn cache_is_locked_only_while_its_program_runs() {
+    let root = tempfile::tempdir().expect("a folder");
+    let (uv, all) = (root.path().join("uv"), root.path().join("environments"));
+    let script =
+        "#!/bin/sh\nflock -n \"$UV_CACHE_DIR/../../locks/uv\" true || echo in use >&2\nexit 1\n";
+    fs::write(&uv, script).expect("written");
+    fs::set_permissions(&uv, fs::Permissions::from_mode(0o755)).expect("executable");
+    let locked = format!("a==1 --hash=sha256:{}", "0".repeat(64));
+    let environments = environments(root.path(), &uv);
+    let failure = environments.get(Language::Python, "", &locked, "").await;
+    assert!(failure.expect_err("it fails").message.contains("in use"));
+    let running = folder::hold_cache(&all).expect("a lock");
+    folder::delete_cache(&all).expect("no error");
+    assert!(folder::cache_in(&all).exists());
+    drop(running);
+    folder::delete_cache(&all).expect("no error");
+    assert!(!folder::cache_in(&all).exists());
+}
+
+#[tokio::test]
+async fn uv_runs_no_code_of_a_wheel_although_its_settings_say_to_compile() {
+    let index = Index::new();
+    let uv = index.folder.path().join("uv");
+    let settings = index.folder.path().join("uv.toml");
+    fs::write(&settings, "compile-bytecode = true").expect("written");
+    let script = fs::read_to_string(&uv).expect("read");
+    let named = format!("UV_CONFIG_FILE='{}' UV_NO_INDEX", settings.display());
+    fs::write(&uv, script.replace("UV_NO_INDEX", &named)).expect("written");
+    let environments = index.environments();
+    let found = environments.get(Language::Python, "", &index.requirements, "");
+    assert!(
+        !found
+            .await
+            .expect("created")
+            .folder
+            .join("started")
+            .exists()
+    );
+}
+
+#[tokio::test]
+async fn uv_locks_a_copy_if_it_may_build_packages() {
+    let (index, project) = (Index::new(), tempfile::tempdir().expect("a folder"));
+    let file = project.path().join("a.py");
+    let script = "# /// script\n# dependencies = ['tide-tiny']\n# ///\n";
+    fs::write(&file, script).expect("written");
+    let built = Environments::new(EnvironmentOptions {
+        source_packages: true,
+        ..index.environments().0.uv.options.clone()
+    });
+    let python = built.0.interpreter(Language::Python, "").await;
+    let python = python.expect("a Python");
+    built.0.uv.lock(&file, &python).await.expect("locked");
+    let locked = fs::read_to_string(project.path().join("a.py.lock"));
+    assert!(locked.expect("a lock").contains("tide-tiny"));
+    let calls = fs::read_to_string(index.folder.path().join("calls")).expect("calls");
+    assert!(
+        !calls.contains(&*project.path().to_string_lossy()),
+        "{calls}"
+    );
 }
 
 #[tokio::test]

@@ -13,16 +13,17 @@ use std::{
     process::Stdio,
 };
 
+use rustix::fs::OFlags;
 use tidemill_types::limits::{PYTHON_BUILD_MS_MAX, PYTHON_BUILD_WRITTEN_BYTES_MAX};
 
 use super::{
     Environment, EnvironmentOptions, failure,
-    folder::{cache_in, hold_cache},
+    folder::{Folder, cache_in, hold_cache},
     interpreter::Interpreter,
     program, programs,
 };
 use crate::{
-    Failure,
+    Failure, own_file,
     sandbox::{Confined, Program},
 };
 
@@ -58,6 +59,7 @@ const SETTINGS: [&str; 3] = ["uv.toml", "pyproject.toml", ".python-version"];
 /// The program uv, and the folders with its files.
 pub(super) struct Uv {
     pub(super) options: EnvironmentOptions,
+    environments: PathBuf,
     cache: PathBuf,
     /// Contains the versions of Python that uv has downloaded.
     pythons: PathBuf,
@@ -74,29 +76,34 @@ struct Files<'a> {
 }
 
 impl Uv {
-    /// `own` is the place for downloaded versions of Python, unless the variables of uv name another one.
-    pub(super) fn new(options: EnvironmentOptions, own: Option<&Path>) -> Self {
+    /// uv keeps its files with the environments, unless its variables name another place.
+    pub(super) fn new(options: EnvironmentOptions, environments: &Folder) -> Self {
+        let own = environments.uv();
         let place = |variable: &str, own_name: &str, usual: Option<PathBuf>| {
             let named = env::var_os(variable).filter(|path| !path.is_empty());
-            let own = own.map(|own| own.join(own_name));
+            let own = own.as_ref().map(|own| own.join(own_name));
             let place = named.map(PathBuf::from).or(own).or(usual);
             let place = place.unwrap_or_else(|| options.folder.join(own_name));
             std::path::absolute(&place).unwrap_or(place)
         };
         Self {
             // Nobody would clean the user's own cache.
-            cache: place("UV_CACHE_DIR", "cache", Some(cache_in(&options.folder))),
+            cache: place("UV_CACHE_DIR", "cache", Some(cache_in(environments.path()))),
             pythons: place(
                 "UV_PYTHON_INSTALL_DIR",
                 "python",
                 base("XDG_DATA_HOME", ".local/share").map(|data| data.join("uv/python")),
             ),
+            environments: environments.path().to_owned(),
             options,
         }
     }
 
     /// Chooses the version of each package that a file needs, and writes them beside the file.
     pub(super) async fn lock(&self, file: &Path, python: &Interpreter) -> Result<(), Failure> {
+        if self.options.source_packages {
+            return self.lock_copy(file, python).await;
+        }
         let mut arguments = of_script("lock", file, python);
         self.add_no_build(&mut arguments);
         let files = Files {
@@ -107,6 +114,37 @@ impl Uv {
         };
         let locked = self.run(arguments, &files, Stdio::null(), "resolve the dependencies");
         locked.await.map(drop)
+    }
+
+    /// Locks a copy of the file. uv builds source packages for this, whose code must change neither the folder of the file
+    /// nor the cache.
+    async fn lock_copy(&self, file: &Path, python: &Interpreter) -> Result<(), Failure> {
+        let cannot = |error: io::Error| failure(format!("{}: {error}", file.display()));
+        let lock_of = |file: &Path| {
+            let mut lock = file.as_os_str().to_owned();
+            lock.push(".lock");
+            PathBuf::from(lock)
+        };
+        fs::create_dir_all(&self.environments).map_err(cannot)?;
+        let folder = tempfile::tempdir_in(&self.environments).map_err(cannot)?;
+        let copy = folder.path().join(file.file_name().unwrap_or_default());
+        fs::copy(file, &copy).map_err(cannot)?;
+        if lock_of(file).exists() {
+            fs::copy(lock_of(file), lock_of(&copy)).map_err(cannot)?;
+        }
+        let mut arguments = of_script("lock", &copy, python);
+        arguments.push("--no-cache".into());
+        let files = Files {
+            reads: &python.reads,
+            writes: &[folder.path()],
+            bytes_max: PYTHON_BUILD_WRITTEN_BYTES_MAX,
+            is_kept: true,
+        };
+        let locked = self.run(arguments, &files, Stdio::null(), "resolve the dependencies");
+        locked.await?;
+        let mut locked = own_file::open(&lock_of(&copy), OFlags::RDONLY).map_err(cannot)?;
+        let mut beside = fs::File::create(lock_of(file)).map_err(cannot)?;
+        io::copy(&mut locked, &mut beside).map(drop).map_err(cannot)
     }
 
     /// Returns the locked packages of a file with their hashes.
@@ -138,7 +176,14 @@ impl Uv {
         bytes_max: u64,
         lock: Stdio,
     ) -> Result<(), Failure> {
-        let words = ["pip", "sync", "--require-hashes", "--python"];
+        // To compile, uv would start Python with the `.pth` files of the packages, while it may write the cache.
+        let words = [
+            "pip",
+            "sync",
+            "--require-hashes",
+            "--no-compile-bytecode",
+            "--python",
+        ];
         let mut arguments: Vec<OsString> = words.map(OsString::from).to_vec();
         arguments
             .extend([environment.program.as_os_str(), requirements.as_os_str()].map(Into::into));
@@ -241,7 +286,7 @@ impl Uv {
         };
         let path = find_program(named).ok_or_else(missing)?;
         // If the folder cannot be written, uv says so itself.
-        let _cache = hold_cache(&self.options.folder);
+        let _cache = hold_cache(&self.environments);
         for folder in files.writes {
             // The sandbox can allow only what exists.
             let cannot = |error: io::Error| failure(format!("{}: {error}", folder.display()));
@@ -249,7 +294,10 @@ impl Uv {
         }
         let is_download = arguments.first().is_some_and(|first| first == "python");
         let hint = if is_script(&path) { NO_SCRIPT } else { "" };
-        arguments.insert(0, "--quiet".into());
+        // The option would also hide the result of `python find`.
+        if arguments.get(1).is_none_or(|second| second != "find") {
+            arguments.insert(0, "--quiet".into());
+        }
         let mut reads = files.reads.to_vec();
         reads.extend(settings());
         let mut uv = self.options.sandbox.command(Program {
@@ -265,6 +313,7 @@ impl Uv {
         let downloads = if is_download { "manual" } else { "never" };
         uv.edit()
             .envs(variables)
+            .env_remove("UV_COMPILE_BYTECODE")
             .env("UV_PYTHON_DOWNLOADS", downloads)
             .env("UV_CACHE_DIR", &self.cache)
             .env("UV_PYTHON_INSTALL_DIR", &self.pythons);
@@ -350,7 +399,9 @@ fn settings() -> Vec<PathBuf> {
     );
     if let Ok(current) = env::current_dir() {
         let folders = current.ancestors();
-        found.extend(folders.flat_map(|folder| SETTINGS.map(|name| folder.join(name))));
+        let files = folders.flat_map(|folder| SETTINGS.map(|name| folder.join(name)));
+        // A link in a cloned repository could lead to the user's home.
+        found.extend(files.filter(|file| file.symlink_metadata().is_ok_and(|file| file.is_file())));
     }
     // Such as UV_DEFAULT_INDEX=file:///srv/packages
     for (name, value) in env::vars() {
