@@ -246,9 +246,16 @@ impl Agent<'_> {
 
     /// Handles the end of the token, which the node of an open stream has reported.
     fn removed(&self) -> Result<Ended, AgentError> {
+        #[cfg(not(target_os = "linux"))]
+        use std::fs::remove_dir_all as remove_folder;
+
+        // Packages can have more levels of folders than the standard library can delete.
+        #[cfg(target_os = "linux")]
+        use tidemill_python::sandbox::remove_folder;
+
         self.folder.delete(TOKEN)?;
         // There may be no packages.
-        let _ = std::fs::remove_dir_all(self.folder.path().join(PYTHON));
+        let _ = remove_folder(&self.folder.path().join(PYTHON));
         Err(AgentError("this machine was removed from its agent, and has deleted its token. To use it again, join it with a new invitation".to_owned()))
     }
 
