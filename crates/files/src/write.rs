@@ -370,11 +370,20 @@ async fn put(
         delete_leftovers(store, target).await;
     }
     if store.put(target, content).await? {
-        Ok(true)
-    } else if is_there(store, target, content).await? {
-        Ok(false)
-    } else {
-        Err(faults::changed(target.path))
+        return Ok(true);
+    }
+    match is_there(store, target, content).await {
+        Ok(true) => Ok(false),
+        Ok(false) => Err(faults::changed(target.path)),
+        // The answer to an upload may have been lost, and then its repeat has found the file.
+        Err(fault) if fault.code == faults::DENIED => {
+            let path: &str = target.path;
+            let message = format!(
+                "the file {path:?} exists, and the account may not compare it: this step may have written it"
+            );
+            Err(faults::failed("FILE_EXISTS", message))
+        }
+        Err(fault) => Err(fault),
     }
 }
 
