@@ -295,6 +295,14 @@ async fn prune_stops_only_the_flows_of_its_group_and_environment() -> Result<()>
         &team.cluster.node(1).http,
         [("content-type", "application/json")],
     );
+    for (line, body) in [
+        ("POST /v1/deployments/other", r#"{"from": ""}"#),
+        ("POST /v1/deployments/other?checkOnly=true", "{}"),
+        ("GET /executions?filter[flowId]=", ""),
+    ] {
+        let refused = http::send(address, line, &json, body.as_bytes()).await?;
+        ensure!(refused.status == 400, "{line}: {}", refused.status);
+    }
     let started = http::send(
         address,
         "POST /v1/deployments/other",

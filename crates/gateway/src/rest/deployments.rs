@@ -33,11 +33,23 @@ pub(super) async fn list(caller: Caller, RawQuery(query): RawQuery) -> Answer {
 pub(super) async fn deploy(
     caller: Caller,
     Path(flow): Path<String>,
+    RawQuery(query): RawQuery,
     headers: HeaderMap,
     content: Body,
 ) -> Answer {
     check::<DeployFlowRequest>(&caller)?;
-    let request: Result<DeployFlowRequest, _> = from_json(&body(&headers, content).await?);
+    Query::reject(query.as_deref())?;
+    let content = body(&headers, content).await?;
+    // It would count as missing, and then the newest version would start.
+    for (key, value) in content.as_object().into_iter().flatten() {
+        if key != "reason" && (value.is_null() || value == "") {
+            return Err(wrong(
+                &format!("/{key}"),
+                "is empty: give it a value, or leave it out",
+            ));
+        }
+    }
+    let request: Result<DeployFlowRequest, _> = from_json(&content);
     let mut request = request.map_err(|error| wrong(&error.pointer, &error.reason))?;
     if !request.flow.is_empty() && request.flow != flow {
         return Err(wrong("/flow", "must be the flow in the path"));

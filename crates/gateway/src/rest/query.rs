@@ -6,6 +6,16 @@ use tidemill_types::limits::{FLOW_NAME_CHARS_MAX, PAGE_SIZE_MAX};
 use super::HttpError;
 
 const PAGE_SIZE_DEFAULT: usize = 10;
+/// These parameters select or guard, so an empty one must not mean "all". Pages for OIH send others empty, such as `search`.
+const NEVER_EMPTY: [&str; 7] = [
+    "accountId",
+    "expectedRevision",
+    "filter[flowId]",
+    "filter[fromTemplate]",
+    "filter[user]",
+    "userId",
+    "username",
+];
 
 /// The parameters of a query. If a name occurs several times, its last value counts.
 pub struct Query {
@@ -46,9 +56,25 @@ impl Query {
         let mut pairs = Vec::new();
         for pair in text.split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            pairs.push((decode(name)?, decode(value)?));
+            let name = decode(name)?;
+            if value.is_empty() && NEVER_EMPTY.contains(&name.as_str()) {
+                return Err(HttpError::bad(format!(
+                    "{name} is empty: give it a value, or leave it out"
+                )));
+            }
+            pairs.push((name, decode(value)?));
         }
         Ok(Self { pairs })
+    }
+
+    /// Rejects a query for a request whose options are in its body.
+    pub fn reject(query: Option<&str>) -> Result<(), HttpError> {
+        match query {
+            None | Some("") => Ok(()),
+            Some(_) => Err(HttpError::bad(
+                "this request takes no query: put its options into the body",
+            )),
+        }
     }
 
     /// Returns the value of a parameter. An empty value counts as missing.

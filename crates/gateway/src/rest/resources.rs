@@ -44,9 +44,11 @@ pub(super) async fn get(caller: Caller, Path((kind, name)): Path<(String, String
 pub(super) async fn apply(
     caller: Caller,
     Path((kind, name)): Path<(String, String)>,
+    RawQuery(query): RawQuery,
     headers: HeaderMap,
     content: Body,
 ) -> Answer {
+    Query::reject(query.as_deref())?;
     let content = body(&headers, content).await?;
     let request: Result<ApplyResourceRequest, _> = from_json(&content);
     let mut request = request.map_err(|error| wrong(&error.pointer, &error.reason))?;
