@@ -372,6 +372,11 @@ pub(super) fn stays_active(body: &Value) -> bool {
 
 /// Rejects keys that take access away, if they have the wrong type. They would have no effect.
 fn check_types(body: &Value) -> Result<(), HttpError> {
+    if !body.is_object() || body["data"].is_object() {
+        return Err(HttpError::bad(
+            "the body must be the document itself: an object, without `data` around it",
+        ));
+    }
     let texts = ["status", "password"].map(|key| (key, body[key].is_string(), "a text"));
     let lists = ["roles", "permissions"].map(|key| (key, body[key].is_array(), "a list"));
     for (key, fits, expected) in texts.into_iter().chain(lists) {

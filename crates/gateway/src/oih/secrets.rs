@@ -233,6 +233,7 @@ fn update(resource: &mut Resource, body: &Value, collection: Collection) -> Resu
         .get("data")
         .filter(|data| data.is_object())
         .unwrap_or(body);
+    check_secrets(body)?;
     let Some(Spec::Connection(connection)) = &mut resource.spec else {
         return Ok(());
     };
@@ -264,6 +265,26 @@ fn update(resource: &mut Resource, body: &Value, collection: Collection) -> Resu
         }
     }
     fill(auth, body);
+    Ok(())
+}
+
+/// Rejects secrets that would be ignored. The answer shows none, so the caller would take the old one for replaced.
+fn check_secrets(body: &Value) -> Result<(), HttpError> {
+    let value = &body["value"];
+    if !body.is_object() || !(value.is_object() || value.is_null()) {
+        return Err(HttpError::bad("the body and its `value` must be objects"));
+    }
+    for (name, secret) in [
+        ("value.passphrase", &value["passphrase"]),
+        ("value.key", &value["key"]),
+        ("clientSecret", &body["clientSecret"]),
+    ] {
+        if !secret.is_null() && secret.as_str().is_none_or(str::is_empty) {
+            return Err(HttpError::bad(format!(
+                "{name} must be a text that is not empty"
+            )));
+        }
+    }
     Ok(())
 }
 
@@ -309,6 +330,20 @@ fn set_secret(field: &mut Option<String>, value: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn secret_that_would_be_ignored_is_rejected() {
+        for value in [
+            json!("new"),
+            json!({ "key": "" }),
+            json!({ "passphrase": 123_456 }),
+        ] {
+            assert!(
+                check_secrets(&json!({ "value": value })).is_err(),
+                "{value}"
+            );
+        }
+    }
 
     fn updated(
         resource: &mut Resource,

@@ -45,6 +45,11 @@ pub(super) async fn create(
         value if value == -1 => None,
         value => Some(duration(value)?),
     };
+    if !body["expiresAt"].is_null() || !body["expireAt"].is_null() {
+        return Err(HttpError::bad(
+            "a token cannot end at a given time here: use expiresIn, or `tidemill token create`",
+        ));
+    }
     let more = body["customPermissions"].as_array();
     if more.is_some_and(|more| !more.is_empty()) {
         let message = "a token cannot have more permissions than its account: leave out \
@@ -81,6 +86,8 @@ pub(super) async fn create(
 /// Returns the milliseconds of a duration such as `1h`.
 fn duration(value: &Value) -> Result<u64, HttpError> {
     let duration = value.as_str().and_then(|text| text.parse().ok());
+    // For a token, 0 means no limit.
+    let duration = duration.filter(|duration: &FlowDuration| duration.ms > 0);
     let FlowDuration { ms } = duration.ok_or_else(|| {
         HttpError::bad("expiresIn must be a duration such as 1h, or -1 for a token without an end")
     })?;

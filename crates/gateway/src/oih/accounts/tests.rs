@@ -115,6 +115,8 @@ fn impossible_changes_are_rejected() {
         (user(), json!({ "tenant": "acme" }), 400),
         (user(), json!({ "roles": "viewer" }), 400),
         (user(), json!({ "status": false }), 400),
+        (user(), json!({ "data": { "status": "DISABLED" } }), 400),
+        (user(), json!(r#"{"status": "DISABLED"}"#), 400),
         (user(), json!({ "disabled": true }), 400),
         (
             resource("t", Tenant::default()),
