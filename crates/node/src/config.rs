@@ -179,10 +179,12 @@ pub struct Overrides {
     values: BTreeMap<String, (String, String)>,
     /// Names of variables that look as if they should set an option, but set none.
     unknown_variables: Vec<String>,
+    /// The keys and the names of the variables of options that are empty.
+    empty_variables: Vec<(&'static str, String)>,
 }
 
 impl Overrides {
-    /// Reads the environment variables of all options. Empty variables are ignored.
+    /// Reads the environment variables of all options. Empty variables set nothing.
     #[must_use]
     pub fn from_env() -> Self {
         let text = |text: OsString| text.into_string().ok();
@@ -195,13 +197,15 @@ impl Overrides {
     fn from_variables(variables: impl IntoIterator<Item = (String, String)>) -> Self {
         let mut overrides = Self::default();
         for (name, value) in variables {
-            if value.is_empty() {
-                continue;
-            }
-            if let Some(option) = options().find(|option| option.variable() == name) {
-                overrides.put(option.key, value, name);
-            } else if is_unknown_variable(&name) {
-                overrides.unknown_variables.push(name);
+            match options().find(|option| option.variable() == name) {
+                Some(option) if value.is_empty() => {
+                    overrides.empty_variables.push((option.key, name))
+                }
+                Some(option) => overrides.put(option.key, value, name),
+                None if !value.is_empty() && is_unknown_variable(&name) => {
+                    overrides.unknown_variables.push(name)
+                }
+                None => {}
             }
         }
         overrides

@@ -87,6 +87,27 @@ impl Reader<'_> {
         self.overrides.values.contains_key(key) || self.value(key).is_some()
     }
 
+    /// Reports empty variables of the options whose default loses data or opens the node.
+    pub(super) fn reject_empty_variables(&mut self) {
+        const GUARDS: [&str; 6] = [
+            "access.required",
+            "journal.archive",
+            "limits.ledger_retention",
+            "limits.retention",
+            "secrets.",
+            "tls.",
+        ];
+        for (key, name) in &self.overrides.empty_variables {
+            if GUARDS.iter().any(|guard| key.starts_with(guard)) && !self.is_set(key) {
+                self.problem(
+                    key,
+                    name,
+                    "is empty: give the variable a value, or remove it",
+                );
+            }
+        }
+    }
+
     pub(super) fn unknown_variables(&mut self) -> Option<Vec<String>> {
         Some(self.overrides.unknown_variables.clone())
     }

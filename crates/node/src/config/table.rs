@@ -49,6 +49,7 @@ macro_rules! options {
         impl Config {
             /// Reads all fields. Returns `None` if there is a problem.
             pub(super) fn read(r: &mut Reader<'_>) -> Option<Self> {
+                r.reject_empty_variables();
                 $(let $field = $how.read(r, &[$($key),*]);)+
                 Some(Self { $($field: $field?,)+ })
             }

@@ -375,6 +375,13 @@ fn file_that_is_not_toml_is_rejected_with_the_line() {
 }
 
 #[test]
+fn empty_variable_cannot_bring_back_a_default_that_loses_data() {
+    let overrides = variables([("TIDEMILL_LIMITS_RETENTION", "")]);
+    let error = Config::parse(MINIMAL, "", &overrides).expect_err("it is empty");
+    assert!(error.to_string().contains("is empty"), "{error}");
+}
+
+#[test]
 fn flags_override_the_environment_which_overrides_the_file() {
     let mut overrides = variables([
         ("TIDEMILL_NODE_ID", "2"),
