@@ -151,7 +151,7 @@ impl Reading {
         self.after(&mut statement, &keys, &place);
         statement.push(&format!(
             " ORDER BY {} LIMIT {}",
-            order(&keys, ""),
+            order(self.dialect, &keys, false),
             rows_max + 1
         ));
         let page = fetch(session, statement, &keys, rows_max, &mut rows).await?;
@@ -343,7 +343,10 @@ impl Reading {
         bytes_max: usize,
     ) -> Result<Vec<Value>, Fault> {
         let mut statement = self.before(all, &keys[0], until.as_ref());
-        statement.push(&format!(" ORDER BY {} LIMIT 1", order(keys, " DESC")));
+        statement.push(&format!(
+            " ORDER BY {} LIMIT 1",
+            order(self.dialect, keys, true)
+        ));
         Ok(fetch(
             session,
             statement,
@@ -421,7 +424,14 @@ async fn count(session: &mut Session, statement: Bound<'_>) -> Result<u64, Fault
         .ok_or_else(|| fault::protocol("it did not count"))
 }
 
-fn order(keys: &[Key], direction: &str) -> String {
+fn order(dialect: Dialect, keys: &[Key], is_descending: bool) -> String {
+    let direction = match (dialect, is_descending) {
+        // The order must be that of the operators in the condition. They differ for `citext` outside the search path.
+        (Dialect::Postgres, false) => " USING <",
+        (Dialect::Postgres, true) => " USING >",
+        (Dialect::MySql, false) => "",
+        (Dialect::MySql, true) => " DESC",
+    };
     keys.iter()
         .map(|key| format!("{}{direction}", key.quoted))
         .collect::<Vec<_>>()

@@ -67,16 +67,20 @@ impl Postgres {
     }
 
     pub async fn begin(&mut self, access: Access, timeout_ms: u32) -> Result<(), Fault> {
-        let mode = match access {
-            Access::Read => "ISOLATION LEVEL REPEATABLE READ, READ ONLY",
-            Access::Change => "",
+        let (mode, durability) = match access {
+            Access::Read => ("ISOLATION LEVEL REPEATABLE READ, READ ONLY", ""),
+            // Nobody repeats a step that has succeeded, so its change must be on the disk. Stricter settings stay.
+            Access::Change => (
+                "",
+                "SELECT set_config('synchronous_commit', 'local', true) WHERE current_setting('synchronous_commit') = 'off'",
+            ),
         };
         // The time zone stays, so that defaults such as `now()` give the same values as for other programs.
         let sql = format!(
             "BEGIN {mode}; SET LOCAL statement_timeout = {timeout_ms}; \
              SET LOCAL idle_in_transaction_session_timeout = {timeout_ms}; SET LOCAL DateStyle = ISO; \
              SET LOCAL IntervalStyle = iso_8601; SET LOCAL extra_float_digits = 3; SET LOCAL bytea_output = hex; \
-             SET LOCAL standard_conforming_strings = on"
+             SET LOCAL standard_conforming_strings = on; {durability}"
         );
         self.command(&sql).await
     }

@@ -231,3 +231,10 @@ pub async fn list_is_stored_as_text_but_not_compared_with_one(db: &Database) {
     }
     assert_eq!(db.sql("SELECT tags FROM kept").trim(), "[1,2]");
 }
+
+pub async fn postgres_commits_to_its_disk(db: &Database) {
+    let fields = json!({"sql": "SELECT current_setting('synchronous_commit') AS mode"});
+    db.sql("ALTER ROLE tidemill SET synchronous_commit = off");
+    let result = db.step("execute", fields).await.unwrap();
+    assert_eq!(result["rows"][0]["mode"], "local");
+}

@@ -63,6 +63,11 @@ async fn mariadb_reads_and_writes() {
 }
 
 #[tokio::test]
+async fn postgres_change_is_durable_whatever_its_role_says() {
+    changes::postgres_commits_to_its_disk(&Database::postgres(false).await).await;
+}
+
+#[tokio::test]
 async fn mariadb_results_are_whole_and_exact() {
     let db = Database::mariadb(false).await;
     queries::mariadb_cuts_nothing_silently(&db).await;
