@@ -17,7 +17,7 @@ use data_encoding::HEXLOWER;
 use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 use tidemill_python::{
-    Sandbox,
+    Sandbox, hide_addresses,
     sandbox::{Stop, WITHOUT_PROGRAMS, remove_folder},
 };
 use tidemill_sdk::TaskError;
@@ -169,7 +169,7 @@ impl Packages {
                 .lines()
                 .filter(|line| !line.starts_with("npm warn"))
                 .collect();
-            let last = lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n");
+            let last = hide_addresses(&lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n"));
             return Err(failed(format!(
                 "npm {}:\n{last}",
                 describe(&stop, INSTALL_MAX)

@@ -34,6 +34,7 @@ use tidemill_types::limits::{
 };
 use tokio::{task::spawn_blocking, time::sleep};
 
+pub use self::program::hide_addresses;
 use self::{folder::Folder, interpreter::Interpreter, uv::Uv};
 use crate::{
     Failure, Language, Sandbox, Script,

@@ -78,10 +78,34 @@ async fn read(stream: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
     }
 }
 
+/// Leaves only the scheme and the host of each address in the output of uv or npm. That of a registry can have a secret in
+/// every other part, and these programs hide only a well-formed password.
+#[must_use]
+pub fn hide_addresses(text: &str) -> String {
+    let hide = |word: &str| {
+        let Some((scheme, rest)) = word.split_once("://") else {
+            return word.to_owned();
+        };
+        let address = rest.trim_end_matches(|c: char| c.is_whitespace() || "`'\"),.:".contains(c));
+        // After a slash, an `@` begins the scope of a package.
+        let mut signs = address.rmatch_indices('@').map(|(at, _)| at);
+        let login = signs.find(|at| !address[..*at].ends_with('/'));
+        let after_login = &address[login.map_or(0, |at| at + 1)..];
+        let host = after_login
+            .split(['/', '?', '#'])
+            .next()
+            .unwrap_or_default();
+        format!("{scheme}://{host}/…{}", &rest[address.len()..])
+    };
+    text.split_inclusive(char::is_whitespace)
+        .map(hide)
+        .collect()
+}
+
 /// Joins the lines of an error of uv or npm: `Failed to download httpx: Hash mismatch …`.
 fn reason(text: &str) -> String {
     let mut reason = String::new();
-    for line in text.lines() {
+    for line in hide_addresses(text).lines() {
         // Older releases draw a tree of causes.
         let line = line.trim_matches(|c: char| c.is_whitespace() || "×╰├─▶│".contains(c));
         let of_npm = ["npm error", "npm ERR!"]
@@ -145,6 +169,19 @@ mod tests {
         assert_eq!(text.expect("success").len(), OUTPUT_BYTES_MAX);
         let endless = output(shell("exec sleep 1000"), 20).await;
         assert!(matches!(endless, Err(Stopped::Failed(_))), "{endless:?}");
+    }
+
+    #[test]
+    fn errors_show_no_secret_of_a_registry() {
+        for address in [
+            "u:SECRET/PW@host",
+            "SECRET@host/@scope/a",
+            "host/SECRET/simple/",
+            "host?key=SECRET",
+        ] {
+            let text = format!("cannot fetch `https://{address}`, sorry");
+            assert_eq!(reason(&text), "cannot fetch `https://host/…`, sorry");
+        }
     }
 
     #[test]
