@@ -50,7 +50,7 @@ const LOCK: &str = "package-lock.json";
 /// Contains the temporary files of npm.
 const CACHE: &str = "cache";
 /// These take precedence over all settings of npm on the machine.
-const OPTIONS: [&str; 15] = [
+const OPTIONS: [&str; 19] = [
     "--ignore-scripts",
     "--no-bin-links",
     "--no-global",
@@ -60,6 +60,10 @@ const OPTIONS: [&str; 15] = [
     "--omit-lockfile-registry-resolved",
     "--install-strategy=hoisted",
     "--no-legacy-peer-deps",
+    "--include=peer",
+    "--include=optional",
+    "--save",
+    "--no-dry-run",
     "--no-audit",
     "--no-fund",
     "--no-update-notifier",

@@ -53,6 +53,8 @@ const VARIABLES: [&str; 12] = [
     "XDG_CONFIG_HOME",
     "XDG_DATA_HOME",
 ];
+/// These variables of uv would run code of packages, or keep a lock although the dependencies have changed.
+const WITHHELD: [&str; 3] = ["UV_COMPILE_BYTECODE", "UV_FROZEN", "UV_NO_BINARY_PACKAGE"];
 /// The files with settings that uv looks for in the current folder and in those above it.
 const SETTINGS: [&str; 3] = ["uv.toml", "pyproject.toml", ".python-version"];
 
@@ -105,7 +107,7 @@ impl Uv {
             return self.lock_copy(file, python).await;
         }
         let mut arguments = of_script("lock", file, python);
-        self.add_no_build(&mut arguments);
+        arguments.push("--no-build".into());
         let files = Files {
             reads: &python.reads,
             writes: &[self.cache.as_path(), file.parent().unwrap_or(file)],
@@ -187,7 +189,8 @@ impl Uv {
         let mut arguments: Vec<OsString> = words.map(OsString::from).to_vec();
         arguments
             .extend([environment.program.as_os_str(), requirements.as_os_str()].map(Into::into));
-        self.add_no_build(&mut arguments);
+        // Symbolic links would lead into the cache, which code may not read.
+        arguments.push("--link-mode=hardlink".into());
         let folder = environment.folder.as_path();
         let both = [folder, self.cache.as_path()];
         let writes = if self.options.source_packages {
@@ -195,6 +198,8 @@ impl Uv {
             arguments.push("--no-cache".into());
             &both[..1]
         } else {
+            // With `--no-build`, a setting could still make an exception for a package.
+            arguments.extend(["--only-binary=:all:", "--no-binary=:none:"].map(OsString::from));
             &both
         };
         let files = Files {
@@ -263,12 +268,6 @@ impl Uv {
         found.await.ok().map(|path| path.trim().into())
     }
 
-    fn add_no_build(&self, arguments: &mut Vec<OsString>) {
-        if !self.options.source_packages {
-            arguments.push("--no-build".into());
-        }
-    }
-
     /// Runs uv in the sandbox, and returns what it prints besides errors. `what` completes "cannot …" in errors.
     async fn run(
         &self,
@@ -313,7 +312,6 @@ impl Uv {
         let downloads = if is_download { "manual" } else { "never" };
         uv.edit()
             .envs(variables)
-            .env_remove("UV_COMPILE_BYTECODE")
             .env("UV_PYTHON_DOWNLOADS", downloads)
             .env("UV_CACHE_DIR", &self.cache)
             .env("UV_PYTHON_INSTALL_DIR", &self.pythons);
@@ -382,7 +380,8 @@ fn is_script(program: &Path) -> bool {
 fn is_for_uv(name: &OsStr) -> bool {
     let name = name.to_string_lossy();
     let is_proxy = name.to_ascii_lowercase().ends_with("_proxy");
-    is_proxy || name.starts_with("UV_") || VARIABLES.contains(&&*name)
+    let is_own = name.starts_with("UV_") && !WITHHELD.contains(&&*name);
+    is_proxy || is_own || VARIABLES.contains(&&*name)
 }
 
 /// Returns the files and folders in which uv may find settings, passwords for package indexes, certificates, and
