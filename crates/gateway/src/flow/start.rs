@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use tidemill_core::{Catalog, command::CatalogCommand};
+use tidemill_api::Method as _;
+use tidemill_core::{Catalog, command::CatalogCommand, owners::require_in};
 use tidemill_leader::{
     actor::AskError,
     checks::{CheckResult, Checks, FlowRef},
@@ -19,6 +20,16 @@ use crate::{Call, Caller, Found, Leader};
 
 /// Maximum time to wait until a flow is active or inactive. The catalog ends a start earlier, after 30 s.
 pub const SWITCH_WAIT: Duration = Duration::from_secs(35);
+
+/// Checks that the caller may start a flow in its environment. For requests that change something else before the start.
+pub fn check_start(caller: &Caller, flow: &Flow) -> Result<(), Status> {
+    let checked = require_in(
+        &caller.scope,
+        StartFlowRequest::PERMISSION,
+        &flow.environment,
+    );
+    Ok(checked.map_err(AskError::Rejected)?)
+}
 
 impl Call for StartFlowRequest {
     type Decider = Catalog;

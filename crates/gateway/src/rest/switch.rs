@@ -7,12 +7,7 @@ use axum::{
     response::IntoResponse as _,
 };
 use serde_json::{Value, json};
-use tidemill_api::Method as _;
-use tidemill_core::owners::require_in;
-use tidemill_leader::{
-    actor::AskError,
-    status::{is_request_id_reused, status},
-};
+use tidemill_leader::status::is_request_id_reused;
 use tidemill_proto::v1::{
     Flow, FlowStatus, GetFlowVersionRequest, PublishFlowRequest, StartFlowRequest, StopFlowRequest,
 };
@@ -22,7 +17,7 @@ use tonic::Code;
 use super::{
     Answer, HttpError, body, check, flows::find_to_switch, part_id, query::Query, request_id, shape,
 };
-use crate::{Caller, answer, json::Json};
+use crate::{Caller, answer, flow::check_start, json::Json};
 
 /// Whether to start or to stop a flow.
 #[derive(Clone, Copy, Debug)]
@@ -123,12 +118,7 @@ async fn switch(
     let switched = match target {
         Switch::On { without_workers } => {
             // The start checks this too, but then the draft is published already.
-            require_in(
-                &caller.scope,
-                StartFlowRequest::PERMISSION,
-                &flow.environment,
-            )
-            .map_err(|rejection| status(AskError::Rejected(rejection)))?;
+            check_start(caller, &flow)?;
             // A start of the running version changes nothing. But the catalog learns its id, so a late repeat does not either.
             let runs = matches!(flow.status(), FlowStatus::Active | FlowStatus::Starting);
             let request = StartFlowRequest {
