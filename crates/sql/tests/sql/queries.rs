@@ -140,7 +140,7 @@ pub async fn mariadb_is_exact_with_the_documented_forms(db: &Database) {
     db.sql("CREATE TABLE large (id bigint); INSERT INTO large VALUES (7), (9007199254740992), (9007199254740993)");
     let sql = "SELECT id + CAST(:more AS SIGNED) AS n FROM large WHERE \
                id IN (SELECT v FROM JSON_TABLE(:ids, '$[*]' COLUMNS (v BIGINT PATH '$' ERROR ON ERROR)) AS list) ORDER BY id";
-    let fields = json!({"sql": sql, "parameters": {"more": "2", "ids": [7, "9007199254740993"]}});
+    let fields = json!({"sql": sql, "parameters": {"more": "2", "ids": [7, "9007199254740993"]}, "decimals": "text"});
     let rows = db.step("query", fields).await.unwrap();
     assert_eq!(rows, json!([{"n": 9}, {"n": "9007199254740995"}]));
     let fields = json!({"sql": sql, "parameters": {"more": "2", "ids": ["7abc"]}});
