@@ -401,6 +401,18 @@ impl Directory {
         self.with_committed_members(refusal).flatten()
     }
 
+    /// Returns the nodes that committed changes have removed.
+    pub fn removed(&self) -> Vec<NodeId> {
+        let ids = |members: &Membership| {
+            standing::removed(members)
+                .iter()
+                .copied()
+                .map(NodeId)
+                .collect()
+        };
+        self.with_committed_members(ids).unwrap_or_default()
+    }
+
     /// Returns whether a committed change has made this node a member.
     pub fn has_member(&self, node: u64) -> bool {
         self.with_committed_members(|members| members.get_node(&node).is_some()) == Some(true)

@@ -122,14 +122,21 @@ pub(crate) async fn ask_all(directory: &Directory) {
         return;
     }
     strangers.sort();
-    let known: Vec<_> = strangers.iter().filter_map(|(_, node)| *node).collect();
+    let mut known: Vec<_> = strangers.iter().filter_map(|(_, node)| *node).collect();
+    let removed = directory.removed();
+    // A removed node does no work of the old cluster, so it must not keep a restored one waiting.
+    if former.is_new {
+        strangers.retain(|(_, node)| node.is_none_or(|node| !removed.contains(&node)));
+        known.extend(&removed);
+    }
+    let waiting = waiting.into_iter().flatten();
     let cluster = &directory.config().cluster;
     directory.set_others(Others {
         strangers: strangers.into_iter().map(|(text, _)| text).collect(),
         callers: directory.callers().sentences(cluster, &known),
         clones: directory.clones.sentences(),
         differences: settings::differences(&settings),
-        waiting: waiting.into_iter().flatten().collect(),
+        waiting: waiting.filter(|node| !removed.contains(node)).collect(),
         rejections,
         older,
     });

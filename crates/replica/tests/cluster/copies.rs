@@ -143,7 +143,7 @@ async fn node_that_was_removed_before_the_copy_stays_removed() {
         .expect("removed");
     let folder = tempfile::tempdir().expect("temporary folder");
     let data = folder.path().join("data");
-    let identity = StoreIdentity::new(RESTORED, first.id);
+    let identity = StoreIdentity::new(node::CLUSTER, first.id);
     let store = NodeStore::open(&data, &identity, StoreOptions::default()).expect("new store");
     for id in [PartitionId::CATALOG, GROUP] {
         let group = old[leader(&old[..2], id).await].group(id);
@@ -154,11 +154,22 @@ async fn node_that_was_removed_before_the_copy_stays_removed() {
         assert_eq!(former.expect("restored").removed, [3]);
     }
     drop(store);
+    remember_former_members(&data, std::slice::from_ref(&first.peer), true).expect("written");
     let address = old[0].replica().peer_address();
-    stop(&mut old).await;
-    let config = ReplicaConfig::new(first.id, RESTORED, address);
+    stop(&mut old[..2]).await;
+    let mut config = ReplicaConfig::new(first.id, node::CLUSTER, address);
+    config.neighbours = vec![gone.peer];
     let restored = node::start(config, &data).await.expect("start");
-    let config = ReplicaConfig::new(gone.id, RESTORED, free_address());
+    // The removed node still runs, but the restored one does not wait for its end.
+    let begins = async {
+        while restored.is_held() {
+            tokio::time::sleep(Duration::from_millis(100)).await; // between two checks
+            restored.ask_others().await;
+        }
+    };
+    timeout(PATIENCE, begins).await.expect("it begins");
+    old[2].stop().await;
+    let config = ReplicaConfig::new(gone.id, node::CLUSTER, free_address());
     let third = node::start(config, &folder.path().join("empty")).await;
     let third = third.expect("start");
     let rejected = async {
