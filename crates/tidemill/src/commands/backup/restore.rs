@@ -151,6 +151,12 @@ impl Restore {
             let warning = format!("Warning: APIs may not recognise repeated requests: {doubt}.");
             context.output.note(warning);
         }
+        if self.new_authority {
+            context.output.note(
+                "Warning: the ids of removed nodes are free again. If the authority is still the old one, their certificates can \
+                 create administrators: then restore again without --new-authority.",
+            );
+        }
         // No error: if the key is lost, the rest of the data is still worth having.
         if let Err(error) = tidemill_server::check_secrets_key(&config).await {
             let warning = format!("Warning: the node will be unable to read secrets. {error:#}");
