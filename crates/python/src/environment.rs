@@ -158,8 +158,7 @@ impl Environments {
                 .map_err(|failure| failure.in_language(language));
         }
         let interpreter = self.0.interpreter(language, &script.python).await?;
-        self.0.uv.lock(&path, &interpreter).await?;
-        let locked = self.0.uv.export(&path, &interpreter).await?;
+        let locked = self.0.uv.lock(&path, &interpreter).await?;
         requirements::check(&locked).map_err(failure)
     }
 

@@ -177,15 +177,12 @@ async fn uv_runs_no_code_of_a_wheel_although_its_settings_say_to_compile() {
 }
 
 #[tokio::test]
-async fn uv_locks_a_copy_if_it_may_build_packages() {
+async fn uv_never_gets_the_folder_of_the_file() {
     let (index, project) = (Index::new(), tempfile::tempdir().expect("a folder"));
     let file = project.path().join("a.py");
     let script = "# /// script\n# dependencies = ['tide-tiny']\n# ///\n";
     fs::write(&file, script).expect("written");
-    let built = Environments::new(EnvironmentOptions {
-        source_packages: true,
-        ..index.environments().0.uv.options.clone()
-    });
+    let built = index.environments();
     let python = built.0.interpreter(Language::Python, "").await;
     let python = python.expect("a Python");
     built.0.uv.lock(&file, &python).await.expect("locked");

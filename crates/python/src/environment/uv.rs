@@ -101,26 +101,11 @@ impl Uv {
         }
     }
 
-    /// Chooses the version of each package that a file needs, and writes them beside the file.
-    pub(super) async fn lock(&self, file: &Path, python: &Interpreter) -> Result<(), Failure> {
-        if self.options.source_packages {
-            return self.lock_copy(file, python).await;
-        }
-        let mut arguments = of_script("lock", file, python);
-        arguments.push("--no-build".into());
-        let files = Files {
-            reads: &python.reads,
-            writes: &[self.cache.as_path(), file.parent().unwrap_or(file)],
-            bytes_max: PYTHON_BUILD_WRITTEN_BYTES_MAX,
-            is_kept: false,
-        };
-        let locked = self.run(arguments, &files, Stdio::null(), "resolve the dependencies");
-        locked.await.map(drop)
-    }
-
-    /// Locks a copy of the file. uv builds source packages for this, whose code must change neither the folder of the file
-    /// nor the cache.
-    async fn lock_copy(&self, file: &Path, python: &Interpreter) -> Result<(), Failure> {
+    /// Chooses the version of each package that a file needs, and writes them beside the file. Returns them with their hashes.
+    ///
+    /// uv works on a copy, because it may build source packages for this: its settings can make exceptions from `--no-build`.
+    /// Their code must reach neither the folder of the file nor the cache.
+    pub(super) async fn lock(&self, file: &Path, python: &Interpreter) -> Result<String, Failure> {
         let cannot = |error: io::Error| failure(format!("{}: {error}", file.display()));
         let lock_of = |file: &Path| {
             let mut lock = file.as_os_str().to_owned();
@@ -131,11 +116,15 @@ impl Uv {
         let folder = tempfile::tempdir_in(&self.environments).map_err(cannot)?;
         let copy = folder.path().join(file.file_name().unwrap_or_default());
         fs::copy(file, &copy).map_err(cannot)?;
-        if lock_of(file).exists() {
-            fs::copy(lock_of(file), lock_of(&copy)).map_err(cannot)?;
+        let old = fs::read_to_string(lock_of(file)).ok();
+        if let Some(old) = &old {
+            fs::write(lock_of(&copy), old).map_err(cannot)?;
         }
         let mut arguments = of_script("lock", &copy, python);
         arguments.push("--no-cache".into());
+        if !self.options.source_packages {
+            arguments.push("--no-build".into());
+        }
         let files = Files {
             reads: &python.reads,
             writes: &[folder.path()],
@@ -144,17 +133,16 @@ impl Uv {
         };
         let locked = self.run(arguments, &files, Stdio::null(), "resolve the dependencies");
         locked.await?;
-        let mut locked = own_file::open(&lock_of(&copy), OFlags::RDONLY).map_err(cannot)?;
-        let mut beside = fs::File::create(lock_of(file)).map_err(cannot)?;
-        io::copy(&mut locked, &mut beside).map(drop).map_err(cannot)
+        let new = own_file::open(&lock_of(&copy), OFlags::RDONLY).and_then(io::read_to_string);
+        let new = new.map_err(cannot)?;
+        if old.as_ref() != Some(&new) {
+            fs::write(lock_of(file), new).map_err(cannot)?;
+        }
+        self.export(&copy, python).await
     }
 
     /// Returns the locked packages of a file with their hashes.
-    pub(super) async fn export(
-        &self,
-        file: &Path,
-        python: &Interpreter,
-    ) -> Result<String, Failure> {
+    async fn export(&self, file: &Path, python: &Interpreter) -> Result<String, Failure> {
         let mut arguments = of_script("export", file, python);
         arguments.extend(["--frozen", "--no-header", "--no-annotate"].map(OsString::from));
         let mut reads = python.reads.clone();
