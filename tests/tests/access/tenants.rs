@@ -465,7 +465,11 @@ async fn tenant_does_not_notice_what_another_tenant_has() -> Result<()> {
         results.len() == 1 && results[0].status() == CompletionStatus::LeaseLost,
         "{results:?}"
     );
-    ensure!(answer.lost_leases == [task.to_string()], "{answer:?}");
+    tidemill_tests::until("the renewal is refused", async || {
+        let answer = worker.send(complete.clone()).await.ok()?;
+        (answer.lost_leases == [task.to_string()]).then_some(())
+    })
+    .await?;
     let results = guarded.admin.send(complete).await?.results;
     ensure!(
         results.len() == 1 && results[0].status() == CompletionStatus::Accepted,

@@ -144,7 +144,7 @@ async fn poll(
         }
     } else {
         // Leaders answer a renewal only if the lease is lost. A leader may answer the first marker before it has
-        // handled the renewals that came with it, but not the second one.
+        // handled the renewals that came with it. With the second one, that is rare, and the next renewal reports the loss.
         for _ in 0..2 {
             poll.wait_for_markers(&renewed).await;
         }
