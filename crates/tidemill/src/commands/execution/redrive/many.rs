@@ -197,7 +197,7 @@ async fn chosen_steps(
 
 /// Returns the outcome for an execution after an error, unless that would hit the others too.
 fn refusal(id: String, error: ClientError) -> Result<Redriven, Failure> {
-    // Its flow or itself is deleted, this request id has redriven it, or it or its step is not dead any more.
+    // The flow or the execution is deleted, this request id has redriven it, or somebody else has.
     const CHANGED: [&str; 5] = ["TM0101", "TM0103", "TM0104", "TM0105", "TM0106"];
     match &error.kind {
         _ if CHANGED.contains(&error.code.as_str()) => Ok(Redriven::Changed),

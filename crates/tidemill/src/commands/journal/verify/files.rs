@@ -179,7 +179,7 @@ fn erased(name: &str, verdict: &Verdict, is_named: bool) -> Option<Problem> {
     let is_export = is_named && !is_numbered && !verdict.exported_at.is_empty();
     (verdict.hidden > 0 && !is_export).then(|| {
         let message = format!(
-            "{} records are erased: the file has only their hashes. If it is an export, name it instead of its folder",
+            "{} records are erased: the file has only their hashes. An export must be named as a file, and not like one of an archive",
             verdict.hidden
         );
         problem(name, message)
