@@ -271,6 +271,15 @@ impl Node {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 
+    /// Waits until the server log has a text. The server writes its log a moment after the events.
+    ///
+    /// # Errors
+    /// If the text does not appear in time.
+    pub async fn logs(&self, text: &str) -> Result<()> {
+        let what = format!("the log of node {} has {text:?}", self.id);
+        crate::until(&what, async || self.log_text().contains(text).then_some(())).await
+    }
+
     /// Returns the last lines of the server log.
     #[must_use]
     pub fn log_tail(&self) -> String {

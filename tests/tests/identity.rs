@@ -110,7 +110,7 @@ async fn node_has_no_vote_after_it_lost_its_disk() -> Result<()> {
     let client = cluster.client().await?;
     all_exist(&client, &started).await?;
     ensure!(is_rejected, "node 2 voted");
-    ensure!(cluster.node(2).log_text().contains(command));
+    cluster.node(2).logs(command).await?;
     let status = cluster.status_of(2).await?;
     ensure!(status.excluded.contains(command), "{status:?}");
 
@@ -302,7 +302,7 @@ async fn removed_node_reports_its_removal_and_its_id_is_never_reused() -> Result
         not_ready_because(&cluster, 3, removed).await
     })
     .await?;
-    ensure!(cluster.node(3).log_text().contains(removed));
+    cluster.node(3).logs(removed).await?;
     let status = cluster.status_of(3).await?;
     ensure!(status.excluded.contains(removed), "{status:?}");
     ensure!(

@@ -147,7 +147,7 @@ async fn moves_survive_lost_nodes_and_repair_a_lost_replica() -> Result<()> {
     run(&cluster, "move 1 --from 3 --to 4").await?;
     cluster.node(3).signal(Signal::CONT)?;
     settles_on(&cluster, &[1, 2, 4]).await?;
-    ensure!(cluster.node(4).log_text().contains("receiving snapshot"));
+    cluster.node(4).logs("receiving snapshot").await?;
 
     // Without a majority, the partition and its move wait. The nodes stay ready for other partitions.
     for id in [2, 4] {
