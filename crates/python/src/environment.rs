@@ -210,6 +210,13 @@ impl Environments {
     }
 }
 
+/// Returns the path of the file with the locked packages of this one.
+fn lock_of(file: &Path) -> PathBuf {
+    let mut lock = file.as_os_str().to_owned();
+    lock.push(".lock");
+    PathBuf::from(lock)
+}
+
 impl Built {
     fn slot(&self, language: Language, python: &str, requirements: &str) -> Arc<Slot> {
         let mut hash = Sha256::new();

@@ -20,7 +20,7 @@ use tokio::fs;
 use super::{
     EnvironmentOptions, delete, failure,
     interpreter::{Interpreter, show},
-    npm_lock,
+    lock_of, npm_lock,
     program::{self, Stopped},
     programs,
     specifiers::{Version, version},
@@ -127,9 +127,7 @@ pub(super) async fn lock(
         }
     }
     let declared = Value::from(declared);
-    let mut beside = file.as_os_str().to_owned();
-    beside.push(".lock");
-    let beside = PathBuf::from(beside);
+    let beside = lock_of(file);
     let old = match fs::read_to_string(&beside).await {
         Ok(old) => npm_lock::check(&old).map_err(|reason| {
             failure(format!(

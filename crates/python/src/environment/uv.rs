@@ -20,7 +20,7 @@ use super::{
     Environment, EnvironmentOptions, failure,
     folder::{Folder, cache_in, hold_cache},
     interpreter::Interpreter,
-    program, programs,
+    lock_of, program, programs,
 };
 use crate::{
     Failure, own_file,
@@ -107,11 +107,6 @@ impl Uv {
     /// Their code must reach neither the folder of the file nor the cache.
     pub(super) async fn lock(&self, file: &Path, python: &Interpreter) -> Result<String, Failure> {
         let cannot = |error: io::Error| failure(format!("{}: {error}", file.display()));
-        let lock_of = |file: &Path| {
-            let mut lock = file.as_os_str().to_owned();
-            lock.push(".lock");
-            PathBuf::from(lock)
-        };
         fs::create_dir_all(&self.environments).map_err(cannot)?;
         let folder = tempfile::tempdir_in(&self.environments).map_err(cannot)?;
         let copy = folder.path().join(file.file_name().unwrap_or_default());
