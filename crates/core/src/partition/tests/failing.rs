@@ -68,21 +68,9 @@ fn repeated_cancel_of_a_failed_execution_leaves_its_redrive_alone() {
     let id = bench.start(flow, json!(1));
     let task = bench.take().task;
     bench.fail(task, true);
-    let cancel = PartitionCommand::Cancel(CancelExecution {
-        scope: Scope::open(),
-        execution: id,
-        reason: String::new(),
-        request_id: "c".into(),
-    });
-    let unchanged = Ok(PartitionReply::Cancelled { changed: false });
-    assert_eq!(bench.ask(cancel.clone()), unchanged);
-    bench.send(PartitionCommand::Redrive(RedriveExecution {
-        scope: Scope::open(),
-        execution: id,
-        steps: Vec::new(),
-        request_id: "r".into(),
-    }));
-    assert_eq!(bench.ask(cancel), unchanged);
+    assert!(!bench.cancel(id, "c"));
+    bench.redrive(id, "r");
+    assert!(!bench.cancel(id, "c"));
     assert_eq!(bench.state(id), ExecutionState::Running);
 }
 
