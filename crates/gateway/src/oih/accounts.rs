@@ -217,7 +217,7 @@ pub(super) async fn change(
     let request_id = request_id(&headers);
     let password_id = part_id(&request_id, "password");
     let revisions_max = 1 + u64::from(password.is_some());
-    // Whoever has the old password must get nothing, not even for a moment. But nothing may delay a lock-out.
+    // A thief with the old password must never get the new access. A lock-out does not wait for the password.
     if password.is_some() && gives_more(&before, &resource) {
         set_password(&caller, &id, password.take(), password_id.clone()).await?;
         (_, resource) = read_and_update().await?;
