@@ -17,6 +17,10 @@ const MINUTE = 60_000
 const DAY = 1440 * MINUTE
 /** `?first` after the address shows the console of a new server. */
 const isFirst = new URLSearchParams(location.search).has('first')
+/** `?lossy` loses the first answer to each request that creates a flow. */
+const isLossy = new URLSearchParams(location.search).has('lossy')
+/** The names of the flows whose answer was lost, by request id. */
+const lost = new Map<string, string>()
 
 interface Stored extends MockFlow {
   /** Somebody has paused the schedule. */
@@ -52,7 +56,9 @@ export const flowService: Partial<ServiceImpl<typeof FlowService>> = {
     return { flows: matching.slice(begin, end), nextToken: end < matching.length ? `${end}` : '' }
   },
   getFlow: ({ flow }) => ({ flow: message(find(flow), true) }),
-  applyFlow({ document, flowId, expectedRevision, createOnly }) {
+  applyFlow({ document, flowId, expectedRevision, createOnly, requestId }) {
+    const repeated = lost.get(requestId)
+    if (repeated) return { flow: message(find(repeated), true), created: true, changed: true }
     const problems = problemsOf(document)
     if (problems.length > 0) {
       const fieldViolations = problems.map(({ pointer, message }) => ({ field: pointer, description: message }))
@@ -80,6 +86,10 @@ export const flowService: Partial<ServiceImpl<typeof FlowService>> = {
     if (!known) FLOWS.push(flow)
     // Play runs the new draft.
     Object.assign(FLOWS.find(({ name }) => name === flow.name) ?? {}, { document: content })
+    if (isLossy && !known) {
+      lost.set(requestId, flow.name)
+      throw new ConnectError('The server cannot be reached.', Code.Unknown)
+    }
     return { flow: message(flow, true), created: !known, changed }
   },
   validateFlow({ document }) {

@@ -46,22 +46,35 @@
   /** The flow that an earlier try has created. The next try changes it, instead of failing at its name. */
   let created = ''
 
-  const save = action(async (requestId) => {
-    const { environment } = flow
-    const base = which === 'all' ? 'all-flows' : plainName(flow).slice(0, 40)
+  /** The name that a request has chosen. Its repetition would find that name in use, by the request itself. */
+  let chosen = { requestId: '', name: '' }
+
+  async function freeName(base: string, environment: string): Promise<string> {
+    const alerts = taken
     // The flow of an alert that somebody has removed still has its name.
     const similar = await flows.listFlows({ nameContains: `${base}-alert`, environment })
-    const used = [...taken, ...similar.flows.map(({ name }) => name)].filter(
+    const used = [...alerts, ...similar.flows.map(({ name }) => name)].filter(
       (name) => name !== qualified(created, environment),
     )
-    let name = resource ? split(resource.name, environments.names).name : `${base}-alert`
-    for (let number = 2; !resource && used.includes(qualified(name, environment)); number += 1)
-      name = `${base}-alert-${number}`
+    let name = `${base}-alert`
+    for (let number = 2; used.includes(qualified(name, environment)); number += 1) name = `${base}-alert-${number}`
+    return name
+  }
+
+  const save = action(async (requestId) => {
+    // After an `await`, the properties may be those of another flow or alert.
+    const [{ environment }, flowName, own, before] = [flow, plainName(flow), draft, resource]
+    if (chosen.requestId !== requestId) {
+      const base = which === 'all' ? 'all-flows' : flowName.slice(0, 40)
+      const name = before ? split(before.name, environments.names).name : await freeName(base, environment)
+      chosen = { requestId, name }
+    }
+    const { name } = chosen
 
     const target = how === 'flow' ? start.trim() : name
     if (how === 'flow') {
       const found = await flows.getFlow({ flow: qualified(target, environment) })
-      if (target === plainName(flow) || !found.flow?.activeVersion)
+      if (target === flowName || !found.flow?.activeVersion)
         throw new ApiError('invalid', 'Choose another flow than this one, and deploy it first.')
     } else {
       const document = yamlOfJson(JSON.stringify(notifier(name, connection, how === 'mail' ? namesOf(to) : undefined)))
@@ -80,7 +93,7 @@
     }
 
     // Alerts find their flows by labels. A second alert uses the label of the first one.
-    const { labels } = isObject(draft.source.value) ? draft.source.value : { labels: {} }
+    const { labels } = isObject(own.source.value) ? own.source.value : { labels: {} }
     const label = String((isObject(labels) && labels[ALERT_LABEL]) || name)
     const watched = stored?.flows ?? (which === 'all' ? {} : { [ALERT_LABEL]: label })
     const { description, repeat, calm } = stored ?? {}
@@ -94,12 +107,12 @@
       silent: silent.trim(),
     }
     await resources.applyResource({
-      resource: { name: qualified(name, environment), labels: resource?.labels, spec: { case: 'alert', value } },
-      createOnly: !resource,
-      expectedRevision: resource?.revision,
+      resource: { name: qualified(name, environment), labels: before?.labels, spec: { case: 'alert', value } },
+      createOnly: !before,
+      expectedRevision: before?.revision,
       requestId,
     })
-    if (!resource && which === 'this') draft.change(setValue(draft.text, ['labels', ALERT_LABEL], label))
+    if (!before && which === 'this') own.change(setValue(own.text, ['labels', ALERT_LABEL], label))
     ondone()
     onclose()
   })
