@@ -20,12 +20,20 @@ export interface Question {
 class Asked {
   question = $state.raw<Question>()
   answer: (yes: boolean) => void = () => {}
+  /** How often the person has gone to another view. */
+  left = 0
+
+  /** Answers with no, because the question was about the view that the person has left. */
+  leave(): void {
+    this.left += 1
+    this.answer(false)
+  }
 }
 
 /** The question that the shell shows. */
 export const asked = new Asked()
 
-/** Shows a question. Returns whether the person has agreed. */
+/** Shows a question. Returns whether the person has agreed. Going to another view means no. */
 export function ask(question: Question): Promise<boolean> {
   asked.answer(false)
   return new Promise((resolve) => {
@@ -36,4 +44,13 @@ export function ask(question: Question): Promise<boolean> {
     }
     asked.question = question
   })
+}
+
+/**
+ * Returns an `ask` for code that awaits something first. It refuses if the person has left this view meanwhile: they
+ * would take the question to be about the next one.
+ */
+export function askHere(): typeof ask {
+  const { left } = asked
+  return async (question) => left === asked.left && ask(question)
 }

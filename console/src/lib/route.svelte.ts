@@ -12,6 +12,15 @@ class Route {
   /** The address below `/console/`, without slashes at its ends, such as `flows/orders-to-crm`. */
   readonly path = $derived(pathOf(this.#url))
 
+  /** Grows with each step in the browser's history, forwards or back. An address that replaces another one is no step. */
+  visit = $state.raw(0)
+
+  /** Returns a function that tells whether the person is still here. Ask it before you lead them on after an `await`. */
+  stay(): () => boolean {
+    const { visit } = this
+    return () => this.visit === visit
+  }
+
   /** Returns a value after the `?`, or an empty text. */
   get(name: string): string {
     return this.#url.searchParams.get(name) ?? ''
@@ -40,6 +49,7 @@ class Route {
   /** Reads the address again after somebody has pressed *Back*. */
   read(): void {
     this.#url = new URL(location.href)
+    this.visit += 1
   }
 
   #show(url: URL, replace: boolean): void {
@@ -47,6 +57,7 @@ class Route {
     if (replace) history.replaceState(null, '', url)
     else history.pushState(null, '', url)
     this.#url = url
+    if (!replace) this.visit += 1
   }
 }
 

@@ -1,5 +1,6 @@
 <script lang="ts">
   import { asked } from '../lib/ask.svelte'
+  import { route } from '../lib/route.svelte'
   import Dialog from './Dialog.svelte'
   import Field from './Field.svelte'
 
@@ -7,10 +8,16 @@
   const question = $derived(asked.question)
   const isReady = $derived(!question?.typed || typed === question.typed)
 
-  function answer(yes: boolean) {
+  const answer = (yes: boolean) => asked.answer(yes)
+
+  $effect(() => {
+    void route.visit
+    return () => asked.leave()
+  })
+  $effect(() => {
+    void question
     typed = ''
-    asked.answer(yes)
-  }
+  })
 </script>
 
 <!-- @component Shows the question of `ask`. The shell has it once. -->

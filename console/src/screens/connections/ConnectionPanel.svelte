@@ -94,7 +94,7 @@
     return true
   }
 
-  const revoke = action(async (requestId) => {
+  const revoke = action(async (requestId, resource: Resource | undefined) => {
     const connection = connectionOf(resource)
     if (!resource || !connection) return undefined
     const without = (part: string) => {
@@ -114,9 +114,10 @@
     })
   })
   async function askRevoke() {
+    const own = resource
     const text = 'Its secrets are deleted, and steps that use it fail until somebody gives it new ones.'
     if (!(await ask({ title: `Revoke ${name}?`, text, verb: 'Revoke' }))) return
-    if (!(await revoke.run())) return
+    if (!(await revoke.run(own))) return
     editing.undo()
     onchange()
   }

@@ -54,10 +54,13 @@
   }
 
   let isInviting = $state(false)
-  const remove = action((requestId, machine: string) => agents.removeMachine({ agent: agent.name, machine, requestId }))
+  const remove = action((requestId, agent: string, machine: string) =>
+    agents.removeMachine({ agent, machine, requestId }),
+  )
   async function askRemove(machine: string) {
+    const { name } = agent
     const text = 'Its token ends at once, and the results of its running steps are rejected.'
-    if (await ask({ title: `Remove the machine ${machine}?`, text, verb: 'Remove' })) await remove.run(machine)
+    if (await ask({ title: `Remove the machine ${machine}?`, text, verb: 'Remove' })) await remove.run(name, machine)
   }
 </script>
 

@@ -27,14 +27,16 @@
 
   let dialog = $state.raw<{ environment: string; verb: 'Deploy' | 'Start' | 'Take back' }>()
 
-  const stop = action(async (requestId, environment: string) => {
-    await flows.stopFlow({ flow: qualified(flow.id, environment), requestId })
-    announce(`${flow.name} stops in ${environment}`, { always: true })
+  const stop = action(async (requestId, { id, name }: Flow, environment: string) => {
+    await flows.stopFlow({ flow: qualified(id, environment), requestId })
+    announce(`${name} stops in ${environment}`, { always: true })
     onchange()
   })
   async function askStop(environment: string) {
+    const own = flow
     const text = 'Its trigger there ends at once. Running executions finish.'
-    if (await ask({ title: `Stop ${flow.name} in ${environment}?`, text, verb: 'Stop' })) await stop.run(environment)
+    if (await ask({ title: `Stop ${own.name} in ${environment}?`, text, verb: 'Stop' }))
+      await stop.run(own, environment)
   }
 </script>
 

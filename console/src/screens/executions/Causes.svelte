@@ -52,7 +52,7 @@
 
   /** With a version, the executions start anew. Otherwise they continue. */
   async function run(cause: FailureCause, version = 0) {
-    const found = query()
+    const [found, wanted] = [query(), chosen]
     if (!found) return
     const count = counted(Number(cause.executions), 'execution')
     const verb = version ? `Start ${count} anew` : `Run ${count} again`
@@ -63,7 +63,7 @@
         'count. Those that were already started anew are left out.'
     const warning = isUnknown(cause.errorCode) ? twiceWarning(cause.failedNode) : undefined
     if (!(await ask({ title: `${verb}?`, text, warning, verb }))) return
-    await runAgain.start(chosen, found, version)
+    await runAgain.start(wanted, found, version)
     onchange()
   }
 </script>

@@ -119,9 +119,10 @@
     { of: () => failed },
   )
   const anew = action(async (requestId) => {
+    const isHere = route.stay()
     const started = execution && (await control.startAnew(requestId, execution, version))
     if (!started) return
-    route.go(`executions/${started}`, { query: filters })
+    if (isHere()) route.go(`executions/${started}`, { query: filters })
     onchange()
   }, subject)
 

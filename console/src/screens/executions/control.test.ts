@@ -6,7 +6,7 @@ import { startAnew, twiceWarning } from './control'
 const { ask, listSteps } = vi.hoisted(() => ({ ask: vi.fn(), listSteps: vi.fn() }))
 vi.mock('../../api/client', () => ({ executions: { listSteps } }))
 vi.mock('../../api/session.svelte', () => ({}))
-vi.mock('../../lib/ask.svelte', () => ({ ask }))
+vi.mock('../../lib/ask.svelte', () => ({ ask, askHere: () => ask }))
 vi.mock('../flow/play', () => ({ firstMessage: () => ({}), shownData: () => '' }))
 
 test('starting anew warns of a cancelled step that a worker has had', async () => {

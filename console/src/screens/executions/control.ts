@@ -6,7 +6,7 @@ import { ApiError, apiError } from '../../api/error'
 import { type Execution, ExecutionState, type Step, StepState } from '../../api/generated/tidemill/v1/execution_pb'
 import type { Flow } from '../../api/generated/tidemill/v1/flow_pb'
 import { session } from '../../api/session.svelte'
-import { ask } from '../../lib/ask.svelte'
+import { ask, askHere } from '../../lib/ask.svelte'
 import { clock, moment, ms } from '../../lib/time'
 import { firstMessage, shownData } from '../flow/play'
 
@@ -80,6 +80,7 @@ function oldVersionWarning(version: number, active: number): string {
 
 /** Runs one dead step again, or all of them. */
 export async function redrive(requestId: string, execution: Execution, only?: number) {
+  const ask = askHere()
   const executionId = execution.id
   const [unknown, flow] = await Promise.all([unknownStep(executionId, only), flowOf(execution)])
   const copy = await laterCopy(execution, flow)
@@ -106,6 +107,7 @@ export async function redrive(requestId: string, execution: Execution, only?: nu
 
 /** Starts the active version with the first message of an execution, and returns the id of the new one. */
 export async function startAnew(requestId: string, execution: Execution, version: number): Promise<string | undefined> {
+  const ask = askHere()
   const states = [StepState.DEAD, StepState.FAILED, StepState.SKIPPED, StepState.CANCELLED]
   const [message, unknown] = await Promise.all([firstMessage(execution.id), uncertainStep(execution.id, states)])
   if (!message) throw new ApiError('rejected', 'The first message of this execution is gone.')

@@ -69,19 +69,21 @@
 
   // Archiving concerns all environments, and the flow must not run in any other.
   const isArchivable = $derived(flow.environment === '' && runsElsewhere(flow).length === 0)
-  const archive = action(async (requestId) => {
-    if (flow.status !== FlowStatus.INACTIVE) await flows.stopFlow({ flow: id, requestId: `${requestId}-stop` })
+  const archive = action(async (requestId, own: Flow) => {
     const labels = settings.data?.labels
-    const resource = { name, labels, spec: { case: 'code' as const, value: { archived: true } } }
+    const resource = { name: own.name, labels, spec: { case: 'code' as const, value: { archived: true } } }
+    if (own.status !== FlowStatus.INACTIVE)
+      await flows.stopFlow({ flow: reference(own), requestId: `${requestId}-stop` })
     await resources.applyResource({ resource, requestId })
     return true
   })
   async function askArchive() {
+    const own = flow
     const text =
       'It stops, never runs again, and nobody can change it. Its settings are deleted. Its versions with their code ' +
       'stay readable, and so do its executions until their retention ends.'
     if (!(await ask({ title: `Archive ${name}?`, text, verb: 'Archive', typed: name }))) return
-    if (!(await archive.run())) return
+    if (!(await archive.run(own))) return
     settings.refresh()
     onchanged()
   }

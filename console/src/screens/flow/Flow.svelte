@@ -52,6 +52,11 @@
   let dialog = $state<
     'play' | 'play version' | 'play next' | 'publish' | 'schedule' | 'conflict' | 'rename' | 'duplicate'
   >()
+  // A dialog that stayed open would turn to the next flow.
+  $effect(() => {
+    void route.visit
+    dialog = undefined
+  })
 
   // Loads the editing code when somebody begins to edit, or has left something unsaved.
   let tools = $state.raw<typeof import('./editing')>()
@@ -170,18 +175,34 @@
   )
   const subject = { of: () => name }
   const start = action(async (requestId, flow: Flow, wish: Play) => {
+    const [own, before, isHere] = [draft, like, route.stay()]
     const { play } = await import('./play')
-    const id = await play(flow, draft, requestId, { like, ...wish })
-    if (!id) return
+    const id = isHere() && (await play(flow, own, requestId, { like: before, ...wish }))
+    if (!id || !isSame(flow, loaded.data?.flow)) return
     played = id
-    if (wish.node) partial = { id, before: like }
+    if (wish.node) partial = { id, before }
     // The first run in an environment gives the flow its id there.
     if (flow.id === '') loaded.refresh()
+    if (!isHere()) return id
     // The panel of a single node shows its result.
     if (wish.node) route.set({ view: 'edit' }, { replace: true })
     else route.go(path(''), { query: { execution: id } })
     return id
   }, subject)
+
+  // An execution is shown under its own flow and environment. Otherwise *Play* would give its message to this one.
+  $effect(() => {
+    const [stored, execution] = [loaded.data?.flow, watched.execution]
+    if (!stored || !execution || watched.id !== route.get('execution') || execution.flowId === stored.id) return
+    // The flow gets its id with its first run in an environment, and the page has not fetched it yet.
+    if (stored.id === '' && execution.id === played && execution.environment === stored.environment) return
+    // This page stays until the next screen is loaded.
+    if (!route.path.startsWith('flows/')) return
+    const query = Object.fromEntries(new URLSearchParams(location.search))
+    dialog = undefined
+    untrack(() => route.go(path('', execution.flowId), { query, replace: true }))
+  })
+
   const input = $derived(isObject(typed) ? typed.input : undefined)
   /** Plays the draft. The active version, and a draft with an `input`, first show the data. */
   function playOrAsk(own: Flow, isDraft = playsDraft) {
@@ -229,7 +250,8 @@
         return route.go(path(to), { query: { ...repaired, view: node && 'edit', node } })
       // The person is there already. The field may be gone, because the node has another function now.
       const question = { title: `Discard the text of ${label}?`, text: 'It is not JSON.', data: text, verb: 'Discard' }
-      if (await ask(question)) draft.hold(node, label, undefined)
+      const own = draft
+      if (await ask(question)) own.hold(node, label, undefined)
       return
     }
     const target = targetOf(draft.graph, draft.problems[0]?.pointer ?? '')

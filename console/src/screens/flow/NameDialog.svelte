@@ -24,17 +24,20 @@
   let name = $state(plainName(flow) + (what === 'duplicate' ? '-copy' : ''))
 
   const save = action(async (requestId) => {
+    // After an `await`, the properties may be those of another flow.
+    const [own, opened, renames, wanted] = [draft, flow, what === 'rename', name.trim()]
     // Another name in the text keeps the draft from being saved, and that problem leads people here.
-    if (what === 'rename') draft.changeExceptName(draft.text)
-    if (!(await draft.flush())) throw new ApiError('invalid', `The draft is not saved: ${draft.reason}`)
+    if (renames) own.changeExceptName(own.text)
+    if (!(await own.flush())) throw new ApiError('invalid', `The draft is not saved: ${own.reason}`)
+    const saved = own.flow ?? opened
     // The copy of a private flow is private too.
-    const owners = flow.owners.some((owner) => owner.type === 'tenant') ? [] : flow.owners
-    if (what === 'duplicate') await create(requestId, draft.text, name.trim(), flow.environment, owners)
+    const owners = saved.owners.some((owner) => owner.type === 'tenant') ? [] : saved.owners
+    if (!renames) await create(requestId, own.text, wanted, saved.environment, owners)
     else {
-      const document = setValue(draft.text, ['name'], name.trim())
-      const expectedRevision = flow.draftRevision
-      const answer = await flows.applyFlow({ document, flowId: sharedId(flow), expectedRevision, requestId })
-      if (answer.flow) draft.receive(seenIn(answer.flow, flow.environment))
+      const document = setValue(own.text, ['name'], wanted)
+      const expectedRevision = saved.draftRevision
+      const answer = await flows.applyFlow({ document, flowId: sharedId(saved), expectedRevision, requestId })
+      if (answer.flow) own.receive(seenIn(answer.flow, saved.environment))
     }
     onclose()
   })

@@ -57,15 +57,15 @@
   const run = action(async (requestId, deploys: boolean, withoutWorkers: boolean) => {
     // A repeated request comes here too, and `flow` may have the version of somebody else by then.
     review.check()
+    const id = reference(flow)
     let version = flow.latestVersion
     if (publishes) {
       // The server rejects this revision if it has a newer one that the page has not fetched yet.
       const expectedRevision = await review.revision()
-      const answer = await flows.publishFlow({ flow: reference(flow), expectedRevision, requestId })
+      const answer = await flows.publishFlow({ flow: id, expectedRevision, requestId })
       version = answer.version?.version ?? version
     }
-    if (deploys)
-      await flows.startFlow({ flow: reference(flow), version, withoutWorkers, requestId: `${requestId}-start` })
+    if (deploys) await flows.startFlow({ flow: id, version, withoutWorkers, requestId: `${requestId}-start` })
     announce(deploys ? `Version ${version} is active` : `Version ${version} is published`, { always: true })
     ondone()
   })

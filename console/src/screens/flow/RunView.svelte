@@ -114,15 +114,22 @@
   const control = () => import('../executions/control')
   const subject = { of: () => execution?.id }
   const redrive = action(async (requestId, only?: number) => {
-    if (!execution || !(await (await control()).redrive(requestId, execution, only))) return
+    const [own, isHere] = [execution, route.stay()]
+    const { redrive } = await control()
+    if (!own || !isHere() || !(await redrive(requestId, own, only))) return
     watched.moment = NOW
     onredriven()
   }, subject)
-  const cancel = action(async (requestId) => execution && (await control()).cancel(requestId, execution.id), subject)
+  const cancel = action(async (requestId) => {
+    const [own, isHere] = [execution, route.stay()]
+    const { cancel } = await control()
+    if (own && isHere()) await cancel(requestId, own.id)
+  }, subject)
   const anew = action(async (requestId) => {
-    const started =
-      execution && (await (await control()).startAnew(requestId, { ...execution, flowId: flow.id }, flow.activeVersion))
-    if (started) route.go(`flows/${encodeURIComponent(flow.name)}`, { query: { execution: started } })
+    const [own, { name, activeVersion }, isHere] = [execution, flow, route.stay()]
+    const { startAnew } = await control()
+    const started = own && isHere() && (await startAnew(requestId, own, activeVersion))
+    if (started && isHere()) route.go(`flows/${encodeURIComponent(name)}`, { query: { execution: started } })
   }, subject)
   const canStart = $derived(['executions.start', 'executions.data'].every((one) => session.can(one, environment)))
   const isOld = $derived(canStart && flow.activeVersion > 0 && flow.activeVersion !== execution?.flowVersion)

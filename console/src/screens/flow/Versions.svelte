@@ -67,6 +67,7 @@
   let view = $state<'changes' | 'text'>('changes')
 
   const deploy = action(async (requestId, version: number) => {
+    const id = reference(flow)
     const question = {
       title: `Deploy version ${version}${environments.areSeveral ? ` to ${flow.environment || DEFAULT}` : ''}?`,
       text:
@@ -74,7 +75,7 @@
       verb: 'Deploy',
     }
     if (!(await ask(question))) return
-    await flows.startFlow({ flow: reference(flow), version, requestId })
+    await flows.startFlow({ flow: id, version, requestId })
     announce(`Version ${version} is active`, { always: true })
     onchanged()
   })

@@ -5,7 +5,7 @@ import { executions } from '../../api/client'
 import { ApiError, apiError } from '../../api/error'
 import { type Message, MessageSchema } from '../../api/generated/tidemill/v1/common_pb'
 import type { Flow } from '../../api/generated/tidemill/v1/flow_pb'
-import { ask } from '../../lib/ask.svelte'
+import { askHere } from '../../lib/ask.svelte'
 import { reference } from '../../lib/environment'
 import { readGraph } from '../../lib/graph/graph'
 import { readJson, writeTree } from '../../lib/json/tree'
@@ -39,6 +39,7 @@ export async function play(
   requestId: string,
   wish: Play,
 ): Promise<string | undefined> {
+  const ask = askHere()
   const message = wish.message ?? (await usualMessage(reference(flow), wish.like))
   if (!wish.draft) {
     const answer = await executions.startExecution({ flow: reference(flow), message, requestId, byHand: true })

@@ -66,6 +66,11 @@ export class WatchedRun {
   /** The execution as it was last received. The page shows it with the next round. */
   #newest: Execution | undefined
 
+  /** The id by which the execution was asked for. It may be a short one. */
+  get id(): string {
+    return this.#id
+  }
+
   /** Forgets everything if the execution is another one than before. */
   reset(id: string): void {
     if (id === this.#id) return

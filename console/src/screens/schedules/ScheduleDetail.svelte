@@ -55,7 +55,7 @@
   const pause = action((requestId) => schedules.pauseSchedule({ flow, requestId }))
   const resume = action((requestId) => schedules.resumeSchedule({ flow, requestId }))
   // The time is an input, because a repetition must send the same request.
-  const backfill = action((requestId, missed: number, now: number) => {
+  const backfill = action((requestId, flow: string, missed: number, now: number) => {
     const [from, to] = [timestampFromMs(now - DAY), timestampFromMs(now)]
     return schedules.backfillSchedule({ flow, from, to, onlyMissed: missed > 0, requestId })
   })
@@ -75,10 +75,12 @@
   }
 
   async function runMissed() {
-    const title = `Run ${counted(missed, 'skipped occurrence')}?`
+    // A count that fell to 0 during the question would also run the occurrences that were not missed.
+    const [id, count] = [flow, missed]
+    const title = `Run ${counted(count, 'skipped occurrence')}?`
     const text = 'One execution starts for each occurrence of the last 24 hours that started none.'
     if (!(await ask({ title, text, verb: 'Run them' }))) return
-    if (await backfill.run(missed, Date.now())) state.refresh()
+    if (await backfill.run(id, count, Date.now())) state.refresh()
   }
 
   function progress({ decided, total, state }: Backfill): string {
