@@ -32,7 +32,9 @@
   const zones = [...new Set([ownZone, 'UTC', ...Intl.supportedValuesOf('timeZone')])]
 
   const spec = $derived(writeForm($state.snapshot(form), original, ownZone))
-  const wrong = $derived(formProblem(form))
+  /** A text with a syntax error has no sure place for the schedule. */
+  const isBroken = $derived(draft.source.problems.length > 0)
+  const wrong = $derived(isBroken ? 'The document has a syntax error. Correct it first.' : formProblem(form))
 
   // All environments share the schedule, because it is a part of the draft.
   const subtitle = $derived.by(() => {
@@ -355,7 +357,7 @@
   </div>
   {#snippet footer()}
     {#if draft.canWrite}
-      <span class="quiet when">Takes effect when you publish and deploy.</span>
+      <span class="quiet when">{isBroken ? wrong : 'Takes effect when you publish and deploy.'}</span>
       <button type="button" class="button" onclick={onclose}>Cancel</button>
       <button type="submit" class="button first" disabled={wrong !== ''}>Save schedule</button>
     {:else}

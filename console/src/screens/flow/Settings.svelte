@@ -6,7 +6,7 @@
   import { ask } from '../../lib/ask.svelte'
   import { action } from '../../lib/data.svelte'
   import { changeValue, removeValue, setValue } from '../../lib/document/edit'
-  import type { Path } from '../../lib/document/flow-text'
+  import { type Path, readText } from '../../lib/document/flow-text'
   import { plainName, reference, runsElsewhere } from '../../lib/environment'
   import { isObject } from '../../lib/graph/graph'
   import { route } from '../../lib/route.svelte'
@@ -41,18 +41,29 @@
 
   function change(path: Path, value: unknown) {
     const text = value === undefined || value === '' ? removeValue(draft.text, path) : setValue(draft.text, path, value)
-    draft.change(text, path.join(' '))
+    draft.change(path[0] === 'trigger' ? withWebhook(text) : text, path.join(' '))
+  }
+  /** The last setting of a webhook takes `webhook` with it, and a tool without that key has no webhook. */
+  function withWebhook(text: string): string {
+    return webhookOf(readText(text).value) === false ? setValue(text, ['trigger', 'webhook'], {}) : text
+  }
+  /** An empty name keeps its key, because the key says where the server looks for the secret. */
+  function changeSecret(name: string) {
+    const path = ['trigger', 'webhook', 'signature', secretKey]
+    draft.change(setValue(draft.text, path, name), path.join(' '))
   }
   function problem(pointer: string): string | undefined {
     return draft.problems.find((each) => each.pointer === pointer)?.message
   }
   const text = (value: unknown) => (value === undefined || value === null ? '' : String(value))
 
-  /** The settings of the webhook before it was closed here. Without them, it would open again for everybody. */
+  /** The settings of the webhook before it was closed here. They are forgotten when the person leaves the tab. */
   let beforeClosing: unknown
   function openWebhook(isOpen: boolean) {
     if (!isOpen) beforeClosing = written
-    draft.change(setValue(draft.text, ['trigger', 'webhook'], isOpen ? beforeClosing : false))
+    // It may have needed a signature, so only a choice in *Who may send* opens it for everybody.
+    const opened = beforeClosing || { authentication: 'token' }
+    draft.change(setValue(draft.text, ['trigger', 'webhook'], isOpen ? opened : false))
   }
 
   function changeInput(form: Record<string, unknown>, isRenamed: boolean) {
@@ -63,13 +74,14 @@
 
   const isActive = $derived(flow.status !== FlowStatus.INACTIVE)
   const stop = action(async (requestId) => {
+    const id = reference(flow)
     const question = {
       title: `Stop ${flow.name}?`,
       text: 'Its trigger ends at once. Running executions finish.',
       verb: 'Stop',
     }
     if (!(await ask(question))) return
-    await flows.stopFlow({ flow: reference(flow), requestId })
+    await flows.stopFlow({ flow: id, requestId })
     onchanged()
   })
   /** In `default`, the whole flow is deleted. Elsewhere, it is only removed from that environment. */
@@ -81,6 +93,7 @@
     return session.can('flows.control', flow.environment) || (isWhole && !isActive)
   })
   const remove = action(async (requestId) => {
+    const [id, stops, isHere] = [reference(flow), isActive, route.stay()]
     const lost = isWhole
       ? `Its draft, its versions, its schedule's ledger and its node states are deleted for good${flow.deployments.length > 1 ? ', in all environments' : ''}. `
       : `Its schedule's ledger and its node states there are deleted for good. Its draft and its versions stay. `
@@ -93,9 +106,9 @@
       typed: flow.name,
     }
     if (!(await ask(question))) return
-    if (isActive) await flows.stopFlow({ flow: reference(flow), requestId: `${requestId}-stop` })
-    await flows.deleteFlow({ flow: reference(flow), requestId })
-    route.go('flows')
+    if (stops) await flows.stopFlow({ flow: id, requestId: `${requestId}-stop` })
+    await flows.deleteFlow({ flow: id, requestId })
+    if (isHere()) route.go('flows')
   })
 
   const SCHEMES = [
@@ -236,7 +249,7 @@
                       secretEnv: 'WEBHOOK_SECRET',
                     })
                   }
-                  draft.change(next)
+                  draft.change(withWebhook(next))
                 }}
               >
                 <option value="open">Anybody who knows the address</option>
@@ -269,7 +282,7 @@
                   {...field}
                   class="mono"
                   value={text(signature[secretKey])}
-                  oninput={(event) => change(['trigger', 'webhook', 'signature', secretKey], event.currentTarget.value)}
+                  oninput={(event) => changeSecret(event.currentTarget.value)}
                 />
               {/snippet}
             </Field>
