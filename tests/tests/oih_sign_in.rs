@@ -275,6 +275,12 @@ async fn oih_client_logs_in_manages_accounts_and_logs_out() -> Result<()> {
     report_event(&mut oih, &ada).await?;
     change_owners(&mut oih, &ada).await?;
     repeat_patch(&mut oih, &ada).await?;
+    let brief = json!({ "accountId": "ada", "expiresIn": "1m" });
+    let (status, answer) = oih.call("POST /api/v1/tokens", &ada, brief).await?;
+    ensure!(
+        status == 400 && answer.to_string().contains("10m"),
+        "{answer}"
+    );
 
     // A new password ends the user's logins. A logout ends only its own login.
     let password = json!({ "password": "another horse battery" });
@@ -287,10 +293,16 @@ async fn oih_client_logs_in_manages_accounts_and_logs_out() -> Result<()> {
     oih.ok("GET /flows", &text(&other["token"]), json!({}))
         .await?;
 
-    // Guessing gets slower.
+    // Guessing gets slower, also between the logins of a user whose name differs only in case.
+    let admin = text(&other["token"]);
+    let twin = json!({ "resource": { "user": {} } });
+    oih.ok("PUT /v1/user/Eve", &admin, twin).await?;
+    let password = json!({ "password": PASSWORD });
+    oih.ok("PATCH /api/v1/users/Eve", &admin, password).await?;
     let mut statuses = Vec::new();
     while !statuses.contains(&429) {
         ensure!(statuses.len() < 12, "{statuses:?}");
+        ensure!(oih.log_in("Eve", PASSWORD).await?.0 == 200);
         statuses.push(oih.log_in("eve", PASSWORD).await?.0);
     }
     ensure!(statuses.len() > 5, "{statuses:?}");

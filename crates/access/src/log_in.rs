@@ -155,13 +155,17 @@ impl PeerCall<Node> for LogInRequest {
             token_name,
             token,
         } = self;
-        let (tenant, user) = {
+        let (tenant, user, account) = {
             let table = node.access.table();
             let (tenant, user) = table.tenant_and_user(&user);
-            (tenant, user.to_owned())
+            // All spellings of a name share their limits, unless they are the names of different users.
+            let account = match table.has_account(tenant, &format!("user:{user}")) {
+                true => format!("{tenant} {user}"),
+                false => format!("{tenant} {}", user.to_lowercase()),
+            };
+            (tenant, user.to_owned(), account)
         };
         let guesses = &node.access.guesses;
-        let account = format!("{tenant} {}", user.to_lowercase());
         let guesser = guesses.guesser(&account, &address);
         let too_early = || {
             let wait = guesses.wait(guesser, Instant::now())?;
@@ -201,7 +205,13 @@ impl PeerCall<Node> for LogInRequest {
         let (user, account) = found.unwrap_or_default();
         let hash = account.password_hash.clone();
         let is_right = turn.matches(password, hash.clone()).await? && !account.disabled;
-        guesses.note(guesser, is_right, Instant::now());
+        // The table may not know a new user yet, whose success must not clear the failures of another.
+        let own = || guesses.guesser(&format!("{tenant} {user}"), &address);
+        guesses.note(
+            if is_right { own() } else { guesser },
+            is_right,
+            Instant::now(),
+        );
         if !is_right {
             if is_known {
                 record(node, (tenant, user));

@@ -86,10 +86,10 @@ pub(super) async fn create(
 /// Returns the milliseconds of a duration such as `1h`.
 fn duration(value: &Value) -> Result<u64, HttpError> {
     let duration = value.as_str().and_then(|text| text.parse().ok());
-    // For a token, 0 means no limit.
-    let duration = duration.filter(|duration: &FlowDuration| duration.ms > 0);
+    // The nodes tell each other only every few minutes that a token is in use, so a shorter one would end nevertheless.
+    let duration = duration.filter(|duration: &FlowDuration| duration.ms >= 10 * 60_000);
     let FlowDuration { ms } = duration.ok_or_else(|| {
-        HttpError::bad("expiresIn must be a duration such as 1h, or -1 for a token without an end")
+        HttpError::bad("expiresIn must be a duration of at least 10m, such as 1h, or -1 for a token without an end")
     })?;
     Ok(ms)
 }
