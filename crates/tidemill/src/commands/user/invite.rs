@@ -59,7 +59,10 @@ impl Invite {
             };
             let created = client.send(request).await;
             created.map_err(|error| {
-                let hint = format!("for a new link, run `tidemill user invite {user}`");
+                let hint = format!(
+                    "for another person, choose another name; if `tidemill describe user {user}` shows the same person, \
+                     `tidemill user invite {user}` prints a new link"
+                );
                 Failure::hinted(error, "TM0143", hint)
             })?;
         }
