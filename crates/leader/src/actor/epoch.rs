@@ -88,11 +88,10 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
         }
     }
 
-    pub(super) async fn run(mut self, restarted: Option<D::Command>) -> EpochEnd {
+    pub(super) async fn run(mut self, first: Vec<Envelope<D>>) -> EpochEnd {
         let is_limited = self.one_item_until.is_some();
         self.proposer.decider.limit_to_one_item(is_limited);
-        if let Some(command) = restarted {
-            let envelope = Envelope::without_reply(command);
+        for envelope in first {
             self.io.queue.push_front(envelope);
         }
         let end = loop {

@@ -15,7 +15,7 @@ use tidemill_rows::{
     key::{self, Table, after_prefix},
     table::QuarantineRow,
 };
-use tidemill_types::PartitionId;
+use tidemill_types::{PartitionId, limits::SET_ASIDE_MAX};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::Instant,
@@ -49,6 +49,19 @@ pub(super) struct Actor<D: Supervised> {
     pub(super) ticks_after: Option<Instant>,
     /// Until then, each batch has a single item, because the log has rejected a batch for its size.
     pub(super) one_item_until: Option<Instant>,
+}
+
+/// The note that sets a culprit aside, until its batch is committed. That batch is lost if another culprit ends the epoch.
+struct Unrecorded<D: Supervised> {
+    note: Restarted,
+    reply: Option<oneshot::Receiver<Result<D::Reply, AskError>>>,
+}
+
+impl<D: Supervised> Unrecorded<D> {
+    fn is_recorded(&mut self) -> bool {
+        let reply = self.reply.take();
+        reply.is_some_and(|mut reply| matches!(reply.try_recv(), Ok(Ok(_))))
+    }
 }
 
 /// Delay before the next attempt to begin an epoch, if this node still leads.
@@ -126,7 +139,7 @@ impl<D: Supervised> Actor<D> {
 
     /// Leads until the leadership is lost. Returns false if the actor must stop.
     async fn lead(&mut self) -> bool {
-        let mut panic = None;
+        let (mut panic, mut unrecorded) = (None, Vec::new());
         loop {
             if self.options.stop.is_cancelled() {
                 return false;
@@ -135,7 +148,8 @@ impl<D: Supervised> Actor<D> {
                 self.lost_between_epochs();
                 return true;
             }
-            let end = self.one_epoch(panic.take()).await;
+            let end = self.one_epoch(panic.take(), &mut unrecorded).await;
+            unrecorded.retain_mut(|culprit| !culprit.is_recorded());
             match end {
                 EpochEnd::LostLeadership => return true,
                 EpochEnd::Stopping => return false,
@@ -199,7 +213,22 @@ impl<D: Supervised> Actor<D> {
                     } else {
                         self.pause(pause).await;
                     }
-                    panic = Some((caught, is_quarantined));
+                    let note = Restarted {
+                        digest: caught.digest.unwrap_or_else(|| digest_of(caught.command)),
+                        command: caught.command.into(),
+                        reason: caught.reason,
+                        quarantine: is_quarantined,
+                        build: build_id().into(),
+                        culprit: caught.culprit,
+                    };
+                    if !is_quarantined || note.culprit.is_none() {
+                        panic = Some(note);
+                    } else if unrecorded.len() < SET_ASIDE_MAX {
+                        unrecorded.push(Unrecorded { note, reply: None });
+                    } else {
+                        // So many failures have a common cause.
+                        return self.stop_partition(note.reason).await;
+                    }
                 }
             }
         }
@@ -224,7 +253,11 @@ impl<D: Supervised> Actor<D> {
     }
 
     /// Begins an epoch and runs it to its end.
-    async fn one_epoch(&mut self, panic: Option<(Panic, bool)>) -> EpochEnd {
+    async fn one_epoch(
+        &mut self,
+        panic: Option<Restarted>,
+        unrecorded: &mut [Unrecorded<D>],
+    ) -> EpochEnd {
         let epoch = tokio::select! {
             biased;
             () = leadership_lost(&mut self.leadership) => {
@@ -258,11 +291,18 @@ impl<D: Supervised> Actor<D> {
             Err(_) if is_superseded() => return EpochEnd::Superseded,
             Err(failure) => return failure.into(),
         };
-        if let Some((panic, true)) = &panic
-            && let Some(culprit) = panic.culprit
-        {
-            // The command below stores this, but the first turn may work on the culprit before that.
-            decider.leave_alone(culprit);
+        let mut first = Vec::from_iter(panic.and_then(D::restarted).map(Envelope::without_reply));
+        for Unrecorded { note, reply } in unrecorded {
+            // The command stores this, but the first turn may work on the culprit before that.
+            if let Some(culprit) = note.culprit {
+                decider.leave_alone(culprit);
+            }
+            let (sender, receiver) = oneshot::channel();
+            *reply = Some(receiver);
+            first.extend(D::restarted(note.clone()).map(|command| Envelope {
+                reply: Some(sender),
+                ..Envelope::without_reply(command)
+            }));
         }
         for (digest, row) in quarantined_commands {
             if row.is_set_aside() {
@@ -277,19 +317,9 @@ impl<D: Supervised> Actor<D> {
         }
         self.counts.epochs.add(1);
         tracing::info!(partition = %self.partition, term = epoch.term, log_index = epoch.index, "this node serves the partition now");
-        let restarted = panic.and_then(|(panic, quarantine)| {
-            D::restarted(Restarted {
-                digest: panic.digest.unwrap_or_else(|| digest_of(panic.command)),
-                command: panic.command.into(),
-                reason: panic.reason,
-                quarantine,
-                build: build_id().into(),
-                culprit: panic.culprit,
-            })
-        });
         let sink = Arc::clone(&self.options.sink);
         sink.epoch_began();
-        let run = EpochRun::new(self, epoch, decider, rows).run(restarted);
+        let run = EpochRun::new(self, epoch, decider, rows).run(first);
         // If the actor's own code panics, the pending replies are dropped and callers get an unknown outcome.
         let end = AssertUnwindSafe(run)
             .catch_unwind()

@@ -324,20 +324,27 @@ async fn commands_still_work_when_ticks_panic() {
 
 #[tokio::test]
 async fn due_work_that_fails_is_left_alone_and_all_other_work_continues() {
-    for is_damage in [false, true] {
+    for (is_damage, count) in [(false, 1), (true, 1), (false, 3)] {
         let fixture = Fixture::leader();
         fixture.state.culprit_is_damaged.store(is_damage, SeqCst);
-        *fixture.state.culprit.lock().expect("not poisoned") =
-            Some(Culprit::Execution(ExecutionId([7; 16])));
+        let culprits = (0..count).map(|n| Culprit::Execution(ExecutionId([n; 16])));
+        *fixture.state.culprits.lock().expect("not poisoned") = culprits.collect();
         assert_eq!(fixture.handle.ask(Add::one("due")).await, Ok(1));
         settled(|| fixture.state.ticks.load(SeqCst) > 0).await;
-        assert_eq!(fixture.metrics.panics.with(&["1"]).get(), 2);
-        assert_eq!(fixture.metrics.quarantined.with(&["1"]).get(), 1);
+        assert_eq!(
+            fixture.metrics.panics.with(&["1"]).get(),
+            2 * u64::from(count)
+        );
+        assert_eq!(
+            fixture.metrics.quarantined.with(&["1"]).get(),
+            u64::from(count)
+        );
         assert_eq!(fixture.handle.fault(), None);
-        let restarts = fixture.effects();
-        let mut restarts = restarts.iter().filter(|e| e.starts_with("restarted"));
-        let last = restarts.next_back().map(String::as_str);
-        assert_eq!(last, Some("restarted tick true"));
+        let effects = fixture.effects();
+        let recorded = effects
+            .iter()
+            .filter(|effect| *effect == "restarted tick true");
+        assert_eq!(recorded.count(), usize::from(count));
     }
 }
 

@@ -56,8 +56,8 @@ pub(super) struct State {
     pub(super) order: Mutex<Vec<String>>,
     pub(super) ticks: AtomicUsize,
     pub(super) tick_panics: AtomicBool,
-    /// Every tick fails on this execution or flow, until the decider leaves it alone.
-    pub(super) culprit: Mutex<Option<Culprit>>,
+    /// Every tick fails on the first of these executions or flows that the decider does not leave alone.
+    pub(super) culprits: Mutex<Vec<Culprit>>,
     /// The failure is damaged rows and not a panic.
     pub(super) culprit_is_damaged: AtomicBool,
     /// The size in bytes that the decider reports for each row.
@@ -76,6 +76,7 @@ pub(super) struct Counters {
     in_flight: BTreeMap<Key, (u64, u64)>,
     pending: BTreeMap<Key, u64>,
     effects: Vec<String>,
+    left_alone: Vec<Culprit>,
 }
 
 fn counter_key(name: &str) -> Key {
@@ -86,7 +87,10 @@ fn counter_key(name: &str) -> Key {
 
 impl Counters {
     fn culprit(&self) -> Option<Culprit> {
-        *self.state.culprit.lock().expect("not poisoned")
+        let all = self.state.culprits.lock().expect("not poisoned");
+        all.iter()
+            .copied()
+            .find(|one| !self.left_alone.contains(one))
     }
 }
 
@@ -113,6 +117,7 @@ impl Decider for Counters {
             in_flight: BTreeMap::new(),
             pending: BTreeMap::new(),
             effects: Vec::new(),
+            left_alone: Vec::new(),
         })
     }
 
@@ -185,8 +190,8 @@ impl Decider for Counters {
         Counters::culprit(self)
     }
 
-    fn leave_alone(&mut self, _: Culprit) {
-        *self.state.culprit.lock().expect("not poisoned") = None;
+    fn leave_alone(&mut self, culprit: Culprit) {
+        self.left_alone.push(culprit);
         self.due = Some(self.time);
     }
 
