@@ -40,7 +40,7 @@ use tonic::{Code, Status};
 
 use crate::{
     Caller, GatewayState, Handle, Leader, SMALL_REQUEST_BYTES_MAX,
-    flow::{SWITCH_WAIT, api_flow, not_started, settled},
+    flow::{SWITCH_WAIT, api_flow, not_started, settled, until_settled},
     parts,
     resource::require_settings,
 };
@@ -139,7 +139,7 @@ async fn push(
             Err(AskError::Rejected(Rejection::WrongStatus { flow, .. }))
                 if Instant::now() < deadline =>
             {
-                settled(&leader, flow, false).await?;
+                until_settled(&leader, flow).await?;
             }
             reply => break reply?,
         }
@@ -150,7 +150,10 @@ async fn push(
         enforce_everywhere(&leader.gateway.node).await;
         settled(&leader, reply.flow, request.no_start).await?;
     }
-    let rows = leader.read().await?;
+    let rows = match leader.read().await {
+        Err(error) if !request.check_only => return Err(error.after_commit()),
+        rows => rows?,
+    };
     let flow = match api_flow(&rows, &id, true) {
         Ok(flow) => flow,
         Err(AskError::Rejected(Rejection::FlowNotFound(_))) if request.check_only => {

@@ -22,5 +22,5 @@ pub(super) use self::{
     find::{HomeFlow, api_flow, check_filter, find_home, resolve},
     names::FlowNames,
     owners::settled as home_knows_owners,
-    start::{SWITCH_WAIT, check_start, not_started, settled},
+    start::{SWITCH_WAIT, check_start, not_started, settled, until_settled},
 };

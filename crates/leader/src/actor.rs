@@ -92,6 +92,16 @@ impl From<RowsError> for AskError {
 }
 
 impl AskError {
+    /// Returns the error for a request whose command is committed already. It must not say that nothing has happened.
+    /// `NotLeader` stays, because the request is then repeated at the next leader.
+    #[must_use]
+    pub fn after_commit(self) -> Self {
+        match self {
+            Self::Unavailable(_) | Self::Overloaded { .. } => Self::Unknown,
+            other => other,
+        }
+    }
+
     /// Returns the class of the error, which tells a caller what to do next.
     #[must_use]
     pub fn class(&self) -> ErrorClass {

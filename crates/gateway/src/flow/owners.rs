@@ -12,7 +12,6 @@ use tidemill_proto::{
     convert,
     v1::{ChangeFlowOwnersRequest, ChangeFlowOwnersResponse, FlowOwner},
 };
-use tidemill_steps::work::too_many_watchers;
 use tidemill_types::FlowId;
 use tokio::time::{Instant, timeout_at};
 
@@ -53,10 +52,10 @@ pub async fn settled(leader: &Leader<'_, Catalog>, flow: FlowId) -> CheckResult<
     let deadline = Instant::now() + SWITCH_WAIT;
     let node = &leader.gateway.node;
     let changes = node.effects.catalog.watch(flow);
-    let mut changes = changes.ok_or_else(too_many_watchers)?;
+    let mut changes = changes.ok_or(AskError::Unknown)?;
     loop {
         changes.seen();
-        if let Some(owners) = known(&leader.read().await?, flow)? {
+        if let Some(owners) = known(&leader.read().await.map_err(AskError::after_commit)?, flow)? {
             return Ok(owners);
         }
         let changed = tokio::select! {

@@ -94,17 +94,23 @@ pub fn not_started(flow: &Flow, version: u32, changed: bool) -> Option<&str> {
     })
 }
 
-/// Waits until the flow is active or inactive, at most [`SWITCH_WAIT`]. Returns its current state.
-/// With `no_wait`, returns the state after the command.
+/// Returns the state of a flow after a command that is committed. Without `no_wait`, first waits until it has settled.
 pub async fn settled(
     leader: &Leader<'_, Catalog>,
     flow: FlowId,
     no_wait: bool,
 ) -> CheckResult<Flow> {
-    let reference = &FlowRef::Id(flow);
     if no_wait {
-        return api_flow(&leader.applied(), reference, false);
+        return api_flow(&leader.applied(), &FlowRef::Id(flow), false);
     }
+    until_settled(leader, flow)
+        .await
+        .map_err(AskError::after_commit)
+}
+
+/// Waits until the flow is active or inactive, at most [`SWITCH_WAIT`]. Returns its current state.
+pub async fn until_settled(leader: &Leader<'_, Catalog>, flow: FlowId) -> CheckResult<Flow> {
+    let reference = &FlowRef::Id(flow);
     let deadline = Instant::now() + SWITCH_WAIT;
     let node = &leader.gateway.node;
     let mut changes = node
