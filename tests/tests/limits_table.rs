@@ -70,7 +70,7 @@ const SHARED: &[(&str, &str)] = &[
     ("gateway/src/lib.rs", "expressions, documents and schedules"),
     ("gateway/src/lib.rs", "calls that wait for executions"),
     ("gateway/src/lib.rs", "waiting calls that read"),
-    ("gateway/src/lib.rs", "answers of other nodes"),
+    ("gateway/src/lib.rs", "messages over 4 KiB that wait"),
     ("gateway/src/lib.rs", "tests of connections"),
     ("gateway/src/lib.rs", "pushes of code"),
     (

@@ -39,10 +39,6 @@ use super::GatewayState;
 pub const SMALL_REQUEST_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Maximum size of a request to the catalog. Its leader handles the requests of all tenants one after the other.
 const CATALOG_REQUEST_BYTES_MAX: usize = 2 * FLOW_DOCUMENT_BYTES_MAX;
-/// Maximum total size of the answers of other nodes that wait for paused calls.
-pub(crate) const PAUSED_ANSWERS_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// A smaller answer needs less memory than its call, so it does not count.
-const HELD_ANSWER_BYTES_FREE: usize = 4 * 1024;
 
 /// The caller of a request, and the part of this node that answers it.
 #[derive(Clone)]
@@ -149,14 +145,9 @@ pub(crate) fn hold<M: Method>(
     scope: &Scope,
     answer: &M::Answer,
 ) -> Result<Option<Share<Party>>, Status> {
-    let bytes = answer.encoded_len();
-    if bytes <= HELD_ANSWER_BYTES_FREE {
-        return Ok(None);
-    }
-    match memory.try_take_many(party(scope), bytes) {
-        Some(share) => Ok(Some(share)),
-        None if M::IS_WRITE => Err(AskError::Unknown.into()),
-        None => Err(overloaded()),
+    match crate::unread::hold(memory, scope, answer.encoded_len()) {
+        Err(error) if M::IS_WRITE => Err(error.after_commit().into()),
+        held => Ok(held?),
     }
 }
 

@@ -34,6 +34,7 @@ pub mod rest;
 mod schedule;
 pub mod serve;
 pub mod strangers;
+mod unread;
 pub mod webhook;
 mod work;
 
@@ -90,7 +91,7 @@ pub struct GatewayState {
     pub waiting: Shares<Party>,
     /// Turns for waiting calls to read a large result.
     large_results: Shares<Party>,
-    /// Memory for answers of other nodes that wait for the client of a stream.
+    /// Memory for messages that wait for the client of a stream, and for the starts of streams.
     paused_answers: Shares<Party>,
     /// Places for tests of connections, which hold a socket each.
     testing: Shares<Party>,
@@ -120,7 +121,7 @@ impl GatewayState {
             lists: Turns::new(LISTS_READ_AT_ONCE_MAX),
             computing: Turns::new(COMPUTED_AT_ONCE_MAX),
             waiting: places(WAITING_CALLS_MAX),
-            paused_answers: places(call::PAUSED_ANSWERS_BYTES_MAX),
+            paused_answers: places(unread::BYTES_MAX),
             large_results: places(execution::LARGE_RESULTS_MAX),
             testing: places(connection::TESTS_MAX),
             pushing: places(code::PUSHES_MAX),

@@ -28,7 +28,7 @@ use tonic::{Code, Status, metadata::MetadataMap};
 use tracing::Instrument as _;
 
 use super::rejections::{CachedRejection, concerns_whole_flow};
-use crate::{Caller, Handle as _, answer};
+use crate::{Caller, Handle as _, answer, unread};
 
 /// The name for metrics and traces. Each start of a stream counts like a separate call.
 const RPC: &str = "ExecutionService/StartExecution";
@@ -219,8 +219,10 @@ async fn run_start(
     let serve = pin!(async {
         // The headers belong to the whole stream. The trace context of a start is in its request.
         let received = request.receive(&MetadataMap::new(), caller.origin);
-        let result = match received {
-            Ok(()) => answer(&caller, request).await,
+        // The stream reads on while this start waits, so the limit for large requests no longer counts it.
+        let memory = &caller.gateway.paused_answers;
+        let result = match received.and_then(|()| unread::hold(memory, &caller.scope, bytes)) {
+            Ok(_held) => answer(&caller, request).await,
             Err(error) => Err(error.into()),
         };
         let node = &caller.gateway.node;

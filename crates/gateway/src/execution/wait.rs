@@ -17,9 +17,10 @@ use tidemill_types::{
     limits::{EXECUTION_WAIT_MS_DEFAULT, EXECUTION_WAIT_MS_MAX},
 };
 use tokio::{
-    task::yield_now,
-    time::{Instant, timeout_at},
+    sync::oneshot,
+    time::{Instant, sleep, timeout_at},
 };
+use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
 
 use super::read;
@@ -160,8 +161,7 @@ pub(super) async fn until_ended(
         if has_result && row.bytes > LARGE_BYTES && turn.is_none() {
             // Thousands of calls may wake at once. Only those with a turn stand in the runtime's queue before other tenants.
             drop(rows);
-            turn = Some(leader.gateway.large_results.take(party(leader.scope)).await);
-            yield_now().await;
+            turn = Some(turn_for_large_result(leader).await);
             continue;
         }
         let reply = reply.map(|number| read::message(&own, id, number));
@@ -188,6 +188,20 @@ pub(super) async fn until_ended(
             }
         }
     }
+}
+
+/// Waits for a turn to read a large result. A task of its own holds it, for a second at most: nobody polls the starts of a stream
+/// whose client reads nothing.
+async fn turn_for_large_result(leader: &Leader<'_, Partition>) -> AbortOnDropHandle<()> {
+    let (turns, party) = (leader.gateway.large_results.clone(), party(leader.scope));
+    let (grant, granted) = oneshot::channel();
+    let holder = AbortOnDropHandle::new(tokio::spawn(async move {
+        let _turn = turns.take(party).await;
+        let _ = grant.send(());
+        sleep(Duration::from_secs(1)).await;
+    }));
+    let _ = granted.await;
+    holder
 }
 
 #[cfg(test)]

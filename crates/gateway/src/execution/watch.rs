@@ -24,12 +24,11 @@ use tidemill_proto::{
 use tidemill_rows::table::step_key;
 use tidemill_steps::work::{Changes, too_many_watchers};
 use tidemill_types::{ExecutionId, StepId, limits::ANSWER_BYTES_MAX};
-use tokio::sync::mpsc;
-use tokio_stream::{Stream, wrappers::ReceiverStream};
+use tokio_stream::Stream;
 use tonic::Status;
 
 use super::read;
-use crate::{Caller, Leader, data_permission::hide_data};
+use crate::{Caller, Leader, data_permission::hide_data, unread};
 
 pub const WATCH_PATH: &str = "/tidemill.v1.ExecutionService/WatchExecution";
 /// Maximum number of messages that wait for a slow client. With more, the client would only receive older states.
@@ -71,32 +70,29 @@ async fn local(
     // Read the execution before the stream begins, so that an unknown one is a normal error and not a broken stream.
     let rows = Leader::new(&caller, home.clone()).read().await?;
     rows.execution(id)?;
-    let (sender, receiver) = mpsc::channel(QUEUE);
+    let (sender, receiver) = unread::channel(&caller.gateway.paused_answers, &caller.scope, QUEUE);
     tidemill_leader::processor::spawn(async move {
         let leader = Leader::new(&caller, home);
-        let gone = sender.clone();
         let ended = tokio::select! {
             ended = send_changes(&leader, id, known, &sender) => ended,
-            () = gone.closed() => return,
+            () = sender.closed() => return,
             () = caller.gateway.node.shutdown.cancelled() => {
                 Err(AskError::Unavailable("the node is shutting down".into()))
             }
         };
         if let Err(error) = ended {
-            let _ = sender.send(Err(status(error))).await;
+            sender.fail(status(error)).await;
         }
     });
-    Ok(Box::pin(ReceiverStream::new(receiver)))
+    Ok(Box::pin(receiver))
 }
-
-type Sender = mpsc::Sender<Result<WatchExecutionResponse, Status>>;
 
 /// Sends everything that has changed since the revision `known`.
 async fn send_changes(
     leader: &Leader<'_, Partition>,
     id: ExecutionId,
     mut known: u64,
-    sender: &Sender,
+    sender: &unread::Sender<WatchExecutionResponse>,
 ) -> CheckResult<()> {
     let gateway = leader.gateway;
     let _place = leader.place_to_wait()?;
@@ -148,7 +144,7 @@ async fn send_changes(
                     steps: shown,
                     known_revision: if is_last { execution.revision } else { known },
                 };
-                if sender.send(Ok(message)).await.is_err() {
+                if !sender.send(message).await? {
                     return Ok(());
                 }
                 if is_last {

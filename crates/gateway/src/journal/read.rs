@@ -28,8 +28,7 @@ use tidemill_types::{
     ExecutionId, FlowId, PartitionId, Scope, TenantId,
     limits::{JOURNAL_BYTES_PER_MESSAGE, JOURNAL_ENTRIES_PER_MESSAGE_MAX},
 };
-use tokio::{sync::mpsc, time::timeout};
-use tokio_stream::wrappers::ReceiverStream;
+use tokio::time::timeout;
 use tonic::Status;
 
 use super::{
@@ -37,7 +36,7 @@ use super::{
     heads::{archive_seen_by, cut},
     replicas,
 };
-use crate::{Caller, GatewayState};
+use crate::{Caller, GatewayState, unread};
 
 /// Maximum number of messages that wait for the client. More would only use memory.
 const QUEUE: usize = 4;
@@ -74,20 +73,19 @@ struct Part {
 pub fn read(caller: Caller, request: ReadJournalRequest) -> Result<Reading, Status> {
     let Caller { gateway, scope, .. } = caller;
     let reader = check(&request, &gateway.node, scope.tenant)?;
-    let (sender, receiver) = mpsc::channel(QUEUE);
+    let (sender, receiver) = unread::channel(&gateway.paused_answers, &scope, QUEUE);
     tidemill_leader::processor::spawn(async move {
         let node = &gateway.node;
-        let gone = sender.clone();
         let ended = tokio::select! {
             ended = reader.run(&gateway, &scope, &request, &sender) => ended,
-            () = gone.closed() => return,
+            () = sender.closed() => return,
             () = node.shutdown.cancelled() => Err(AskError::Unavailable("the node is shutting down".into()).into()),
         };
         if let Err(error) = ended {
-            let _ = sender.send(Err(error)).await;
+            sender.fail(error).await;
         }
     });
-    Ok(Box::pin(ReceiverStream::new(receiver)))
+    Ok(Box::pin(receiver))
 }
 
 impl PeerCall<GatewayState> for ReadRecordsRequest {
@@ -147,7 +145,7 @@ impl Reader {
         gateway: &GatewayState,
         scope: &Scope,
         request: &ReadJournalRequest,
-        sender: &mpsc::Sender<Result<ReadJournalResponse, Status>>,
+        sender: &unread::Sender<ReadJournalResponse>,
     ) -> Result<(), Status> {
         let node = &gateway.node;
         let mut is_closed = false;
@@ -176,7 +174,7 @@ impl Reader {
                 }
             };
             let answer = ReadJournalResponse { entries };
-            if !answer.entries.is_empty() && sender.send(Ok(answer)).await.is_err() {
+            if !answer.entries.is_empty() && !sender.send(answer).await? {
                 return Ok(());
             }
             if self.remaining == 0 || (is_end && !self.follow) {
