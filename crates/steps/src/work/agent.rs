@@ -51,7 +51,7 @@ use tonic::Status;
 use self::{requests::OpenRequests, task::Prepared};
 use super::{
     credentials::require_protection,
-    delivery::{Delivery, Message, UNREAD_WAIT, first_message, reserve},
+    delivery::{Delivery, Message, Unread, first_message, reserve},
     hub::Hub,
     linger,
     session::{News, Session},
@@ -87,6 +87,7 @@ struct Line {
     /// The session for `http` steps, and then that for code if all leaders know such sessions.
     connected: Vec<Connected>,
     sender: mpsc::Sender<Message<RunAgentResponse>>,
+    unread: Unread<RunAgentResponse>,
     asked: Mutex<OpenRequests>,
     /// The connections whose tokens are being renewed, because the machine has reported a refusal.
     renewing: Arc<Mutex<HashSet<String>>>,
@@ -167,6 +168,7 @@ impl WorkerGateway {
             runs_connectors,
             connected,
             sender,
+            unread: delivery.unread(),
             asked: Mutex::default(),
             renewing: Arc::default(),
             error: watch::Sender::default(),
@@ -297,15 +299,12 @@ impl Line {
             machine,
             connected,
             sender,
+            unread,
             asked,
             ..
         } = self;
         drop((connected, asked));
-        let tell = async move {
-            if let Err(status) = ended {
-                let _ = timeout(UNREAD_WAIT, sender.send(Err(status))).await;
-            }
-        };
+        let tell = unread.end(sender, ended);
         let note = node
             .shutdown
             .run_until_cancelled(note_seen(&node, &machine, String::new()));

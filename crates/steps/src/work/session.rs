@@ -63,6 +63,8 @@ struct Held {
     /// The task has left the session, so the worker may have begun it.
     is_sent: bool,
     is_orphan: bool,
+    /// How often [`Session::take_overdue`] has seen the task wait.
+    waits: u8,
     /// Lasts from the delivery of the task to the answer to its completion.
     span: Span,
 }
@@ -297,6 +299,24 @@ impl Session {
         unsent.map(|received| received.task.id).collect()
     }
 
+    /// Removes the tasks that have waited for a credit during this number of calls, and returns their ids. They use credits until they
+    /// are freed.
+    pub fn take_overdue(&self, calls: u8) -> Vec<String> {
+        let mut state = self.lock();
+        let State { held, waiting, .. } = &mut *state;
+        let mut overdue = Vec::new();
+        waiting.retain(|received| {
+            let held = held.get_mut(&received.task.id);
+            let is_overdue = held.is_some_and(|held| {
+                held.waits += 1;
+                held.waits >= calls
+            });
+            overdue.extend(is_overdue.then(|| received.task.id.clone()));
+            !is_overdue
+        });
+        overdue
+    }
+
     /// See [`Credits::fix`].
     pub fn fix_credits(&self, partitions: &[usize], credits: u32) -> Changes {
         let mut state = self.lock();
@@ -321,6 +341,7 @@ impl Session {
             is_delivered: false,
             is_sent: false,
             is_orphan: false,
+            waits: 0,
             span,
         };
         if state.held.insert(task, held).is_some() {

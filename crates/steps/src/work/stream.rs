@@ -2,11 +2,14 @@
 
 use std::{
     collections::HashSet,
+    convert::Infallible,
     pin::{Pin, pin},
     sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
 
+use bytes::Bytes;
+use prost::Message as _;
 use tidemill_flow::Builtin;
 use tidemill_leader::{
     actor::AskError,
@@ -21,9 +24,9 @@ use tidemill_types::{
     Scope, TaskId,
     id::TaskIdError,
     limits::{
-        FLOW_REFERENCE_CHARS_MAX, LEASE_MS_MAX, LEASE_MS_MIN, WORK_ITEMS_PER_MESSAGE_MAX,
-        WORKER_CREDITS_MAX, WORKER_FUNCTIONS_MAX, WORKER_HOLDS_MAX, WORKER_INSTANCE_CHARS_MAX,
-        WORKER_NAME_CHARS_MAX, WORKER_TASKS_BYTES_MAX,
+        FLOW_REFERENCE_CHARS_MAX, LEASE_MS_DEFAULT, LEASE_MS_MAX, LEASE_MS_MIN,
+        WORK_ITEMS_PER_MESSAGE_MAX, WORKER_CREDITS_MAX, WORKER_FUNCTIONS_MAX, WORKER_HOLDS_MAX,
+        WORKER_INSTANCE_CHARS_MAX, WORKER_NAME_CHARS_MAX, WORKER_TASKS_BYTES_MAX,
     },
 };
 use tokio::sync::mpsc;
@@ -42,6 +45,9 @@ use crate::Node;
 
 /// How long the node waits for the leaders' answers to the markers when it stops.
 const LEAVE_WAIT: Duration = Duration::from_secs(1);
+
+/// The completions of a request up to this size share its memory.
+const SHARED_BYTES_MAX: usize = 64 * 1024;
 
 /// What the calls of `WorkerService` need, on the public gRPC port.
 pub struct WorkerGateway {
@@ -96,7 +102,7 @@ impl WorkerGateway {
         let connected = Connected::open(hub, (scope, token), hello, WORKER_TASKS_BYTES_MAX);
         let connected = connected.map_err(status)?;
         let (sender, delivery) = Delivery::new();
-        let (node, scope) = (Arc::clone(node), scope.clone());
+        let (node, scope, unread) = (Arc::clone(node), scope.clone(), delivery.unread());
         tidemill_leader::processor::spawn(async move {
             let serves = &connected.session.hello.serves;
             let send_ping = || async {
@@ -111,6 +117,7 @@ impl WorkerGateway {
             let ended = tokio::select! {
                 never = ping::keep_asking(hub, session, send_ping) => match never {},
                 never = credentials::withhold_while_behind(&node, hub, session) => match never {},
+                never = connected.return_overdue() => match never {},
                 ended = connected.read(&node, first, inbound) => ended,
                 ended = connected.write(&node, &sender) => ended,
                 () = sender.closed() => Ok(()),
@@ -123,9 +130,7 @@ impl WorkerGateway {
             };
             hub.give_back_unsent(session);
             drop(connected);
-            if let Err(status) = ended {
-                let _ = sender.send(Err(status)).await;
-            }
+            unread.end(sender, ended).await;
         });
         Ok(Box::pin(delivery))
     }
@@ -161,6 +166,21 @@ impl Connected {
             hub: Arc::clone(hub),
             has_delivered: AtomicBool::new(true),
         })
+    }
+
+    /// Returns the tasks that have waited long for a credit. Nobody renews their leases, so they would count as lost.
+    /// They go to the end of their queue, so they stay for most of their lease.
+    async fn return_overdue(&self) -> Infallible {
+        let lease_ms = match self.session.hello.lease_ms {
+            0 => LEASE_MS_DEFAULT,
+            ms => ms,
+        };
+        loop {
+            tokio::time::sleep(Duration::from_millis(lease_ms.into()) / 10).await;
+            self.hub
+                .return_tasks(&self.session, self.session.take_overdue(8))
+                .await;
+        }
     }
 
     async fn read(
@@ -349,7 +369,23 @@ pub(super) struct Reports {
 }
 
 impl Reports {
-    pub fn check(completions: Vec<Completion>, renewals: Vec<Renewal>) -> CheckResult<Self> {
+    pub fn check(mut completions: Vec<Completion>, renewals: Vec<Renewal>) -> CheckResult<Self> {
+        // The data of a completion is a slice of its request, and keeps all of it in memory. But queues count only the completion.
+        let sizes = completions.iter().map(Completion::encoded_len);
+        if sizes
+            .chain(renewals.iter().map(Renewal::encoded_len))
+            .sum::<usize>()
+            > SHARED_BYTES_MAX
+        {
+            for completion in &mut completions {
+                let log = std::mem::take(&mut completion.log);
+                let copy = Completion::decode(Bytes::from(completion.encode_to_vec()));
+                *completion = Completion {
+                    log,
+                    ..copy.expect("it was just encoded")
+                };
+            }
+        }
         Ok(Self {
             completions: with_ids("completions", completions, |it| &it.task_id)?,
             renewals: with_ids("renewals", renewals, |it| &it.task_id)?,
@@ -413,6 +449,27 @@ mod tests {
             }],
             ..Hello::default()
         }
+    }
+
+    #[test]
+    fn small_completion_does_not_keep_a_large_request_in_memory() {
+        use tidemill_proto::v1::{StepError, completion::Outcome};
+        let request = Bytes::from(vec![b'1'; 2 * SHARED_BYTES_MAX]);
+        let step = tidemill_types::StepId {
+            execution: tidemill_types::ExecutionId::new(0, tidemill_types::PartitionId(1), 1),
+            step: 0,
+        };
+        let error = StepError {
+            details: request.slice(..1),
+            ..StepError::default()
+        };
+        let completion = Completion {
+            task_id: TaskId { step, attempt: 1 }.to_string(),
+            outcome: Some(Outcome::Error(error)),
+            log: "x".repeat(request.len()),
+        };
+        let reports = Reports::check(vec![completion], Vec::new());
+        assert!(reports.is_ok() && request.is_unique());
     }
 
     #[test]
