@@ -317,3 +317,120 @@ async fn run_starter(
     }
     Ok(executions)
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn task_that_waits_for_a_credit_is_returned_before_its_lease_expires() -> Result<()> {
+    let cluster = Cluster::builder(1).partitions(2).start().await?;
+    let client = cluster.client().await?;
+    let (begun, mut tasks) = tokio::sync::mpsc::channel(16);
+    let (finish, finished) = tokio::sync::watch::channel(false);
+    let worker = Worker::builder(cluster.endpoints())
+        .function("test", "echo", move |task: TaskContext| {
+            let _ = begun.try_send(task.may_have_run());
+            let mut finished = finished.clone();
+            async move {
+                let _ = finished.wait_for(|is_finished| *is_finished).await;
+                Ok(Outcome::message(task.message()))
+            }
+        })
+        .concurrency(1)
+        .lease(Duration::from_secs(6));
+    let worker = tokio::spawn(worker.run_until(std::future::pending()));
+    // Each partition may lease one task, although the worker takes only one.
+    let (mut partitions, mut executions) = (std::collections::BTreeSet::new(), Vec::new());
+    for flow in (0..100).map(|number| format!("chain{number}")) {
+        let started = client
+            .apply_and_start(&FLOW.replace("chain", &flow))
+            .await?;
+        if partitions.insert(started.partition) {
+            let start = StartExecutionRequest {
+                flow,
+                ..StartExecutionRequest::default()
+            };
+            executions.push(client.send(start).await?.execution_id);
+        }
+        if executions.len() == 2 {
+            break;
+        }
+    }
+    ensure!(tasks.recv().await == Some(false));
+    until("the second task is leased again", async || {
+        let execution_id = executions[1].clone();
+        let request = tidemill_sdk::api::ListStepsRequest {
+            execution_id,
+            ..Default::default()
+        };
+        (client.send(request).await.ok()?.steps.first()?.attempt > 1).then_some(())
+    })
+    .await?;
+    finish.send_replace(true);
+    for _ in 1..6 {
+        ensure!(
+            tasks.recv().await == Some(false),
+            "no worker has seen it before"
+        );
+    }
+    worker.abort();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn poll_counts_the_credentials_of_its_tasks_and_gives_back_the_rest() -> Result<()> {
+    const TASKS: usize = 400;
+    let cluster = Cluster::start(1).await?;
+    let headers = (0..25).map(|n| format!("h{n}: {}", "x".repeat(4_000)));
+    let headers = headers.collect::<Vec<_>>().join(", ");
+    let connection =
+        format!("{{name: fat, baseUrl: 'https://api.example', headers: {{{headers}}}}}");
+    cluster
+        .cli()
+        .run_with_input(&["apply", "-f", "-"], &connection)
+        .await?
+        .success()?;
+    let items = format!(
+        "componentId: transform, function: jsonata, fields: {{items: true, expression: '[1..{TASKS}]'}}"
+    );
+    let nodes =
+        format!("{{id: a, {items}}}, {{id: b, componentId: test, function: f, connection: fat}}");
+    let client = cluster.client().await?;
+    client
+        .apply_and_start(&format!(
+            "{{name: held, graph: {{nodes: [{nodes}], edges: [{{source: a, target: b}}]}}}}"
+        ))
+        .await?;
+    let flow = "held".into();
+    client
+        .send(StartExecutionRequest {
+            flow,
+            ..StartExecutionRequest::default()
+        })
+        .await?;
+    let workers = WorkerServiceClient::connect(cluster.node(1).endpoint()).await?;
+    let mut workers = workers.max_decoding_message_size(usize::MAX);
+    let poll = PollTasksRequest {
+        hello: Some(Hello {
+            worker: "polls".into(),
+            serves: vec![ComponentFunction {
+                component: "test".into(),
+                function: "f".into(),
+            }],
+            lease_ms: u32::try_from(LEASE.as_millis())?,
+            ..Hello::default()
+        }),
+        max_tasks: 1_000,
+        wait_ms: 60_000,
+        ..PollTasksRequest::default()
+    };
+    let mut received = 0;
+    while received < TASKS {
+        let count = workers
+            .poll_tasks(poll.clone())
+            .await?
+            .into_inner()
+            .tasks
+            .len();
+        ensure!((1..TASKS / 2).contains(&count), "{count} after {received}");
+        received += count;
+    }
+    Ok(())
+}

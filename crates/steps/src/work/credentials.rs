@@ -3,6 +3,7 @@
 
 use std::{convert::Infallible, time::Duration};
 
+use prost::Message;
 use tidemill_access::secrets::{CredentialsError, FLOW_UNKNOWN, UNREADABLE};
 use tidemill_flow::python;
 use tidemill_node::config::Config;
@@ -13,6 +14,7 @@ use tidemill_types::{TenantId, limits::REBOUNDS_MAX};
 use tokio::time::sleep;
 
 use super::{
+    batch::Batch,
     hub::Hub,
     session::{News, ReceivedTask, Session},
     window::OnWay,
@@ -51,7 +53,8 @@ pub(super) async fn next_message(
         ..WorkResponse::default()
     };
     let mut all_on_way = Vec::with_capacity(tasks.len());
-    for received in tasks {
+    let (mut tasks, mut added) = (tasks.into_iter(), Batch::default());
+    for received in tasks.by_ref() {
         let ReceivedTask {
             mut task,
             connection,
@@ -71,10 +74,21 @@ pub(super) async fn next_message(
             Box::pin(fail(node, hub, session, *task, error)).await;
             continue;
         }
+        let is_full = added.is_full_with(added_bytes(&task));
         message.tasks.push(*task);
         all_on_way.push(on_way);
+        if is_full {
+            break;
+        }
     }
+    session.put_back(tasks);
     Some((message, all_on_way))
+}
+
+/// Returns the size of what this node has added to a task. Leaders cannot count it, and it may be far larger than the task.
+pub(super) fn added_bytes(task: &Task) -> usize {
+    let credentials = task.credentials.as_ref().map_or(0, Message::encoded_len);
+    credentials + task.settings.as_ref().map_or(0, Message::encoded_len)
 }
 
 /// Leaves new tasks to other workers while this node may have missed that a secret was revoked. Runs until it is dropped.

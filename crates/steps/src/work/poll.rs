@@ -10,7 +10,9 @@
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use tidemill_leader::checks::{CheckResult, invalid};
-use tidemill_proto::v1::{CompletionResult, CompletionStatus, PollTasksRequest, PollTasksResponse};
+use tidemill_proto::v1::{
+    CompletionResult, CompletionStatus, PollTasksRequest, PollTasksResponse, WorkResponse,
+};
 use tidemill_types::{
     Scope,
     limits::{POLL_TASKS_BYTES_MAX, POLL_TASKS_MAX, POLL_WAIT_MS_MAX},
@@ -44,6 +46,8 @@ struct Poll<'a> {
     open_turns: usize,
     /// A stream to a leader has broken before it answered one of the latest markers.
     has_lost_marker: bool,
+    /// Size of the credentials and settings in `answer`.
+    added_bytes: u64,
 }
 
 impl WorkerGateway {
@@ -100,6 +104,7 @@ async fn poll(
         on_way: Vec::new(),
         open_turns: 0,
         has_lost_marker: false,
+        added_bytes: 0,
     };
     *poll.connected.has_delivered.get_mut() = false;
     // Tasks of other partitions do not wait for an answer that cannot come.
@@ -139,7 +144,7 @@ async fn poll(
             // The answers to completions must not get lost.
             () = node.shutdown.cancelled() => {}
         }
-        if poll.open_turns > 0 {
+        if poll.open_turns > 0 || poll.is_full() {
             hub.give_back_unsent(&poll.connected.session);
         }
     } else {
@@ -156,14 +161,33 @@ async fn poll(
 }
 
 impl Poll<'_> {
+    /// Returns true if the answer takes no further task. Leaders limit the rest of its size.
+    fn is_full(&self) -> bool {
+        self.added_bytes >= POLL_TASKS_BYTES_MAX
+    }
+
+    async fn next_message(&mut self) -> Option<(WorkResponse, Vec<OnWay>)> {
+        let session = &self.connected.session;
+        if self.is_full() {
+            // They are given back when the call ends.
+            session.take_unsent();
+        }
+        let next = credentials::next_message(self.node, &self.hub, session).await?;
+        self.added_bytes += next
+            .0
+            .tasks
+            .iter()
+            .map(credentials::added_bytes)
+            .sum::<usize>() as u64;
+        Some(next)
+    }
+
     /// Collects everything that has arrived, and waits for the given results. Returns the tasks whose results did not
     /// come in time.
     async fn results(&mut self, mut missing: HashSet<String>, wait: Duration) -> HashSet<String> {
         let deadline = Instant::now() + wait;
         loop {
-            while let Some((news, on_way)) =
-                credentials::next_message(self.node, &self.hub, &self.connected.session).await
-            {
+            while let Some((news, on_way)) = self.next_message().await {
                 self.on_way.extend(on_way);
                 for result in news.results {
                     if !missing.remove(&result.task_id) {

@@ -522,6 +522,17 @@ impl Session {
             news.results.is_empty() && news.lost_leases.is_empty() && news.tasks.is_empty();
         (!is_empty).then_some(news)
     }
+
+    /// Takes back tasks that have not fitted into a message. They are the next ones.
+    pub fn put_back(&self, tasks: std::vec::IntoIter<ReceivedTask>) {
+        for received in tasks.rev() {
+            let mut state = self.lock();
+            if let Some(held) = state.held.get_mut(&received.task.id) {
+                held.is_sent = false;
+                state.tasks.push_front(received);
+            }
+        }
+    }
 }
 
 impl Drop for Session {
