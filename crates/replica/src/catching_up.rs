@@ -87,6 +87,13 @@ impl CatchingUp {
     }
 }
 
+impl Installing<'_> {
+    /// Forgets the member. It needs another snapshot, and none of the entries before that.
+    pub fn fail(self) {
+        self.of.members().remove(&self.member);
+    }
+}
+
 impl Drop for Installing<'_> {
     fn drop(&mut self) {
         if let Some(member) = self.of.members().get_mut(&self.member) {

@@ -18,19 +18,28 @@ use openraft::{
         TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
+use tidemill_proto::peer::v1::StatusRequest;
 use tidemill_types::PartitionId;
 use tokio::sync::oneshot;
 use tonic::{Code, Request, Status};
 
-use super::{append, heartbeat::Due, link::Link, snapshot, wire};
+use super::{
+    append,
+    heartbeat::Due,
+    link::{Link, within},
+    snapshot, wire,
+};
 use crate::{
     codec::CodecError,
-    limits::{SNAPSHOT_PART_TIMEOUT, SNAPSHOT_TIMEOUT, patience},
+    limits::{APPEND_TIMEOUT, SNAPSHOT_PART_TIMEOUT, SNAPSHOT_TIMEOUT, patience},
     raft::Types,
     replica_id::generation_of,
     shared::Shared,
     snapshot::SnapshotSource,
 };
+
+/// Pause after the receiver had no room, or a snapshot has failed again. Each attempt flushes the state and reads all its files.
+const SNAPSHOT_PAUSE: Duration = Duration::from_secs(5);
 
 /// The purpose for which openraft created a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -244,12 +253,23 @@ impl RaftNetworkV2<Types> for Client {
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         self.follow_move();
         let failure = self.failure(RPCTypes::InstallSnapshot);
-        // The guard lasts until the transfer has ended or was cancelled.
-        let _installing = self.shared.catching_up.install(self.target);
         let failed = self.snapshots_failed(|failed| *failed);
         let factor = patience(failed);
         let (all, part) = (SNAPSHOT_TIMEOUT * factor, SNAPSHOT_PART_TIMEOUT * factor);
-        let send = snapshot::send(&self.link, self.receiver(), vote, snapshot, &self.dir, part);
+        let send = async {
+            // openraft repeats its attempt for as long as a member is down. Each one would read all files, and keep the log.
+            within(APPEND_TIMEOUT, self.link.client().status(StatusRequest {})).await?;
+            let installing = self.shared.catching_up.install(self.target);
+            let sent =
+                snapshot::send(&self.link, self.receiver(), vote, snapshot, &self.dir, part).await;
+            if let Err(status) = &sent {
+                installing.fail();
+                if failed > 0 || status.code() == Code::ResourceExhausted {
+                    tokio::time::sleep(SNAPSHOT_PAUSE).await;
+                }
+            }
+            sent
+        };
         let sent = tokio::select! {
             closed = cancel => {
                 self.report_snapshot(failed, "this node does not lead the partition any more, or the members have changed");

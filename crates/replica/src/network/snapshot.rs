@@ -15,10 +15,10 @@ use tokio::{
     fs::File,
     io::{AsyncReadExt, AsyncWriteExt},
     sync::mpsc,
-    time::{sleep, timeout},
+    time::timeout,
 };
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{Request, Status, Streaming};
 
 use super::link::Link;
 use crate::{
@@ -39,8 +39,6 @@ use crate::{
 
 /// Number of parts that are read from disk before the connection needs them.
 const PARTS_AHEAD: usize = 2;
-/// Pause after the receiver had no room. Each attempt flushes the state and reads all its files.
-const NO_ROOM_PAUSE: Duration = Duration::from_secs(5);
 
 fn io_status(error: &io::Error) -> Status {
     Status::unavailable(format!("snapshot files: {error}"))
@@ -92,10 +90,6 @@ pub(super) async fn send(
         feed(parts, header, made.path(), &files.files, part_timeout),
         call
     );
-    if matches!(&answer, Err(status) if status.code() == Code::ResourceExhausted) {
-        drop(made);
-        sleep(NO_ROOM_PAUSE).await;
-    }
     // If the other node rejects the snapshot, sending fails too. Check the answer first, because it gives the reason.
     let answer = answer?.into_inner();
     fed.map_err(|error| io_status(&error))?;

@@ -363,3 +363,24 @@ async fn oversized_batch_is_not_proposed() {
     drop(group);
     node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn log_is_purged_again_and_again_while_a_member_is_down() {
+    let mut nodes = cluster(1, SOON).await;
+    let down = (leader(&nodes, GROUP).await + 1) % 3;
+    nodes[down].stop().await;
+    let purged = async {
+        loop {
+            write(&nodes, 20).await;
+            let stats = nodes[leader(&nodes, GROUP).await].group(GROUP).stats();
+            // The member needs a snapshot after the first purge.
+            if stats.purged > 25 * SOON.entries {
+                break;
+            }
+        }
+    };
+    timeout(PATIENCE, purged).await.expect("purged in time");
+    nodes[down].start().await;
+    replicas_are_equal(&nodes, GROUP).await;
+    node::stop(&mut nodes).await;
+}
