@@ -6,11 +6,14 @@ mod open;
 mod proposal;
 mod stopped;
 
-use std::sync::{Arc, atomic::Ordering::Relaxed};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use openraft::{
-    ReadPolicy, async_runtime::WatchReceiver, errors::LinearizableReadError, errors::RaftError,
-    impls::ProgressResponder,
+    LinearizerOption, ReadPolicy, async_runtime::WatchReceiver, errors::LinearizableReadError,
+    errors::RaftError, impls::ProgressResponder,
 };
 use tidemill_rows::{EncodedBatch, Epoch};
 use tidemill_store::StateStore;
@@ -29,6 +32,7 @@ pub use self::{
 use crate::{
     GroupStats, ProposeError, ReadError,
     limits::ENTRY_BYTES_MAX,
+    limits::READ_LEASE_MAX,
     log::Log,
     raft::{Command, Peer, Raft, WriteReceiver},
     replica_id::node_of,
@@ -313,7 +317,9 @@ fn reason(shared: &Shared) -> String {
 }
 
 async fn own_barrier(raft: &Raft, shared: &Shared) -> Result<(), ReadError> {
-    let error = match raft.ensure_linearizable(ReadPolicy::LeaseRead).await {
+    let lease =
+        LinearizerOption::new(Some(READ_LEASE_MAX), false).with_wait_timeout(Duration::ZERO);
+    let error = match raft.ensure_linearizable(lease).await {
         Ok(_) => return Ok(()),
         Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
             match raft.ensure_linearizable(ReadPolicy::ReadIndex).await {

@@ -59,6 +59,9 @@ pub(crate) const STATE_MACHINE_COMMANDS_MAX: u64 = 1_024;
 /// some, then reports the commit alone. A client that starts one execution after another has then usually sent its next
 /// request.
 pub(crate) const COMMIT_WAIT: Duration = Duration::from_millis(2);
+/// How long after the last answer of a majority a leader reads without asking again. The others refuse to vote only for their own
+/// `election_max`, which may still be this default while the leader has a longer one.
+pub(crate) const READ_LEASE_MAX: Duration = Duration::from_millis(800);
 /// Maximum time to send and install a snapshot, in the first attempt. See [`patience`].
 pub(crate) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(900);
 /// Maximum time for a follower's answer to an append message, including the follower's fsync.

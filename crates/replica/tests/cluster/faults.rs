@@ -248,3 +248,27 @@ async fn leader_without_a_quorum_does_not_report_itself_as_leader() {
     assert!(epoch.term > before.term);
     stop(&mut nodes).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_with_long_elections_stops_reading_when_the_others_could_elect_another() {
+    let mut nodes = cluster(1, SnapshotPolicy::default()).await;
+    let usual = nodes[0].election_max;
+    nodes[0].stop().await;
+    nodes[0].election_max = usual * 10;
+    nodes[0].start().await;
+    let group = nodes[0].group(GROUP);
+    while leader(&nodes, GROUP).await != 0 {
+        // This fails until the node has caught up.
+        let _ = nodes[1]
+            .replica()
+            .transfer_leadership(GROUP, nodes[0].id)
+            .await;
+    }
+    group.read_barrier().await.expect("it leads");
+    stop(&mut nodes[1..]).await;
+    // The promise of the others not to vote ends with time alone.
+    tokio::time::sleep(usual).await;
+    assert!(group.read_barrier().await.is_err());
+    drop(group);
+    stop(&mut nodes).await;
+}

@@ -34,6 +34,7 @@ pub struct Node {
     address: SocketAddr,
     pub snapshot: SnapshotPolicy,
     pub accept_old_copies: Option<OldCopies>,
+    pub election_max: Duration,
     running: Option<Arc<Replica>>,
 }
 
@@ -63,6 +64,7 @@ impl Node {
             address: tidemill_test_servers::free_address(),
             snapshot,
             accept_old_copies: None,
+            election_max: Duration::from_millis(800),
             running: None,
         };
         node.start().await;
@@ -74,6 +76,7 @@ impl Node {
         ReplicaConfig {
             process: PROCESS.fetch_add(1, Relaxed),
             snapshot: self.snapshot,
+            election_max: self.election_max,
             accept_old_copies: self.accept_old_copies.clone(),
             ..ReplicaConfig::new(self.id, CLUSTER, self.address)
         }
