@@ -1,5 +1,5 @@
-//! Keeps the snapshot of a moving replica out of the disk's reserve. Other snapshots may use the reserve, because their
-//! partition lacks a replica until they arrive.
+//! Keeps the snapshot of a moving replica out of the disk's reserve. Other snapshots may use most of the reserve, because
+//! their partition lacks a replica until they arrive.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use tidemill_store::CRITICAL_DIVISOR;
 use tidemill_types::{NodeId, PartitionId};
 use tokio::time::Instant;
 use tonic::Status;
@@ -35,14 +36,18 @@ impl Shortages {
     }
 }
 
-/// Rejects the snapshot of a moving replica if its remaining `bytes` do not fit beside the reserve.
+/// Rejects a snapshot if its remaining `bytes` do not fit. A full disk would stop all partitions of the node.
 pub(crate) fn check(directory: &Directory, group: &Group, bytes: u64) -> Result<(), Status> {
     let (id, shortages) = (group.id(), &directory.shortages);
     let placement = directory.placement(id);
-    if placement.is_some_and(|placed| placed.is_joining(group.replica()))
-        && let Some(space) = directory.store().and_then(|store| store.space().ok())
+    let is_moving = placement.is_some_and(|placed| placed.is_joining(group.replica()));
+    if let Some(space) = directory.store().and_then(|store| store.space().ok())
         && let missing @ 1.. = bytes
-            .saturating_add(space.reserve)
+            .saturating_add(if is_moving {
+                space.reserve
+            } else {
+                space.reserve / CRITICAL_DIVISOR
+            })
             .saturating_sub(space.free)
     {
         shortages.all().insert(id, (missing, Instant::now()));
@@ -70,6 +75,6 @@ impl Directory {
 fn sentence(node: NodeId, missing_bytes: u64) -> String {
     let mib = missing_bytes.div_ceil(1 << 20);
     format!(
-        "node {node} needs {mib} MiB more disk space to store the replica and keep `storage.reserve` free: make space, or cancel the move"
+        "node {node} needs {mib} MiB more disk space to store the replica beside `storage.reserve`: make space, or cancel its move if it has one"
     )
 }

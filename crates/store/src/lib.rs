@@ -28,7 +28,7 @@ pub use local_replica::LocalReplica;
 pub use log::{Done, LogEntry, LogStore};
 pub use node::NodeStore;
 pub use options::{OnFailStop, StoreOptions};
-pub use space::Space;
+pub use space::{CRITICAL_DIVISOR, Space};
 pub use state::{
     CHECKPOINT_LIST, CheckpointFile, CheckpointFiles, LinkedCheckpoint, StateStore, StateView,
     Verified, first_in_checkpoint, verify_checkpoint,

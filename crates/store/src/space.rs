@@ -21,7 +21,8 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use crate::StoreError;
 
 const BALLAST_FILE: &str = "BALLAST";
-const CRITICAL_DIVISOR: u64 = 4;
+/// Below this part of the reserve, the space is [critical](Space::critical).
+pub const CRITICAL_DIVISOR: u64 = 4;
 
 /// Free space on the file system of the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
