@@ -66,6 +66,12 @@ impl Message {
                 .map(|(k, v)| k.len() + v.len())
                 .sum::<usize>()
     }
+
+    /// Size of the message in a row, at most. Each header and attachment needs some bytes besides its name and value.
+    #[must_use]
+    pub fn stored_len(&self) -> usize {
+        self.payload_len() + 12 * (self.headers.len() + self.attachments.len())
+    }
 }
 
 #[cfg(test)]

@@ -252,6 +252,10 @@ pub const COMPLETION_BYTES_MAX: usize = MESSAGE_BYTES_MAX + MESSAGE_HEAD_BYTES_M
 /// Maximum total size of the messages that a `join: all` flow node of a worker component receives. Built-in
 /// components combine the messages into one, so the limit of a message applies there.
 pub const JOIN_BYTES_MAX: usize = MESSAGE_BYTES_MAX;
+/// Maximum number of messages that wait at all `join: all` flow nodes of an execution.
+pub const JOIN_MESSAGES_MAX: usize = 100_000;
+/// Maximum number of messages that all steps of an execution receive. Each page of a step counts them again.
+pub const EXECUTION_INPUTS_MAX: usize = 1_000_000;
 /// Maximum number of steps in an execution.
 pub const EXECUTION_STEPS_MAX: u32 = 100_000;
 /// Maximum number of messages that one step may return, and of new steps that these messages may create.

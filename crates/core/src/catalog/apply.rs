@@ -206,6 +206,7 @@ impl Catalog {
         if row.name != name {
             self.require_plain_name(scope.tenant, &name, rows)?;
             affected = row.deployment_ids(id).collect();
+            self.require_few_uses(&affected, rows)?;
             for id in &affected {
                 // Webhooks find the flow by its new name at once.
                 let deployment = self.deployment(*id, rows)?;

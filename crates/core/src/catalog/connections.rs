@@ -17,6 +17,7 @@ use tidemill_types::{
     FlowId, Scope, TenantId,
     environment::qualified,
     flow::{FlowDocument, FlowNode},
+    limits::BATCH_ROWS_MAX,
 };
 
 use super::Catalog;
@@ -165,7 +166,26 @@ impl Catalog {
         self.update_all_uses(&[deployment], rows, change)
     }
 
-    /// Does the same for several deployments.
+    /// Checks that one batch can replace the references of these deployments. Each has the name of the flow in its key.
+    pub(super) fn require_few_uses(
+        &self,
+        deployments: &[FlowId],
+        rows: &dyn Rows,
+    ) -> Result<(), DecideError> {
+        let mut count = 0;
+        for id in deployments {
+            count += self.uses_of(*id, rows)?.len();
+            if count > BATCH_ROWS_MAX {
+                let reason = format!(
+                    "cannot change while the flow uses more than {BATCH_ROWS_MAX} connections in all environments: stop it in some first"
+                );
+                return Err(Rejection::invalid("/name", reason).into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes a change to several deployments, and then updates their references.
     pub(super) fn update_all_uses<T>(
         &mut self,
         deployments: &[FlowId],

@@ -7,7 +7,10 @@
 //! Requests of people still work. To cancel or redrive the execution, or to start or stop the flow, ends the exception.
 
 use tidemill_rows::table::{ArmedFlowRow, ExecutionRow, armed_flow_key, execution_key};
-use tidemill_types::{ExecutionId, StepId, TenantId, limits::SET_ASIDE_MAX};
+use tidemill_types::{
+    ExecutionId, StepId, TenantId,
+    limits::{ENTRY_BYTES_MAX, SET_ASIDE_MAX},
+};
 
 use super::{Partition, timers::Timers};
 use crate::{
@@ -38,6 +41,12 @@ impl Partition {
     ) -> Result<(), Damage> {
         let outer = self.aside.works_on.replace(culprit);
         work(self)?;
+        // The log would reject this batch in every epoch, and nobody would know its culprit.
+        let bytes = self.batch_used().bytes;
+        assert!(
+            bytes <= ENTRY_BYTES_MAX,
+            "its changes have {bytes} bytes, too many for the log"
+        );
         self.aside.works_on = outer;
         Ok(())
     }

@@ -81,6 +81,12 @@ impl Partition {
         used.rows < limits.rows && used.bytes < limits.bytes && used.fuel < limits.fuel
     }
 
+    /// Returns true if even a command that cannot continue in the next batch must stop.
+    pub(super) fn is_overfull(&self) -> bool {
+        let (limits, used) = (self.config.batch, self.batch_used());
+        used.bytes / 8 >= limits.bytes || used.fuel / 8 >= limits.fuel
+    }
+
     fn batch_limits(&self) -> BatchLimits {
         BatchLimits {
             rows: self.config.batch.rows.min(self.rows_max),

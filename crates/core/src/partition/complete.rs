@@ -176,7 +176,7 @@ impl Partition {
             if let Some(excess) = output.message.excess(limit) {
                 return Err(format!("messages[{at}]: has {excess}"));
             }
-            bytes += output.message.payload_len();
+            bytes += output.message.stored_len();
             let Targets::Named(names) = &output.targets else {
                 continue;
             };

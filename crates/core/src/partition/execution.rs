@@ -62,6 +62,8 @@ pub(super) struct Execution {
     pub waiting: u32,
     /// Total size of the details of all errors in `steps`.
     pub details_bytes: usize,
+    /// Number of inputs of all steps.
+    pub inputs: usize,
     /// The part of `row.bytes` that the size of the flow already contains.
     pub counted_bytes: u64,
     /// What to send to a caller that waits for the end.
@@ -76,7 +78,7 @@ const ROW_BYTES: usize = 160;
 const STEPS_READ_CHEAPLY: usize = 32;
 
 /// Approximate size of one input in the row of a step.
-const INPUT_BYTES: usize = 10;
+const INPUT_BYTES: usize = 20;
 
 /// Approximate size of one earlier attempt in the row of a step, without its message.
 const ATTEMPT_BYTES: usize = 50;
@@ -447,6 +449,7 @@ impl Partition {
         }
         let details_bytes = steps.values().map(|step| details_bytes(step)).sum();
         let execution = Execution {
+            inputs: steps.values().map(|step| step.inputs.len()).sum(),
             is_unsuccessful: row.state.is_unsuccessful(),
             counted_bytes: row.bytes,
             row,

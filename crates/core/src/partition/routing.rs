@@ -10,11 +10,28 @@ use tidemill_rows::{
 use tidemill_types::{
     ExecutionId, StepId, Timestamp,
     level::Feature,
-    limits::{EXECUTION_STEPS_MAX, ROUTING_FUEL_MAX, STEP_FAN_OUT_MAX},
+    limits::{
+        EXECUTION_INPUTS_MAX, EXECUTION_STEPS_MAX, JOIN_MESSAGES_MAX, ROUTING_FUEL_MAX,
+        STEP_FAN_OUT_MAX,
+    },
 };
 
 use super::{Partition, budget::fuel_of_bytes, execution::Execution, steps::error};
 use crate::command::Targets;
+
+/// Number of flow nodes that can be compared in the time of one unit of fuel.
+const COMPARISONS_PER_FUEL: u64 = 32;
+
+/// Checks that the steps of an execution may get `more` inputs. A new leader reads all of them at once.
+pub(super) fn check_inputs(execution: &Execution, more: usize) -> Result<(), ErrorRow> {
+    if execution.inputs + more <= EXECUTION_INPUTS_MAX {
+        return Ok(());
+    }
+    let reason = format!(
+        "the steps of the execution would receive more than {EXECUTION_INPUTS_MAX} messages: put several items into each message"
+    );
+    Err(error("JOIN_TOO_LARGE", reason, true))
+}
 
 impl Partition {
     /// Returns the edges that each message follows. If that fails, the step fails with the returned error.
@@ -107,6 +124,18 @@ impl Partition {
                 format!("the execution would have more than {EXECUTION_STEPS_MAX} steps"),
                 true,
             ));
+        }
+        if joined > 0 {
+            *fuel += execution.joins.len() as u64 / COMPARISONS_PER_FUEL;
+            let waiting = joined + execution.joins.values().map(Vec::len).sum::<usize>();
+            // One batch creates the steps of joins and deletes all their arrivals, and it must fit into the log.
+            if waiting > JOIN_MESSAGES_MAX {
+                let reason = format!(
+                    "more than {JOIN_MESSAGES_MAX} messages would wait at `join: all`: put several items into each message"
+                );
+                return Err(error("JOIN_TOO_LARGE", reason, true));
+            }
+            check_inputs(execution, waiting)?;
         }
         Ok(routes)
     }
@@ -201,17 +230,17 @@ impl Partition {
 
     /// Runs every `join: all` flow node that has received messages and can receive no more.
     pub(super) fn fire_joins(&mut self, id: ExecutionId) {
-        loop {
-            let execution = &mut self.executions[id];
-            if execution.joins.is_empty() || execution.row.state.is_ended() {
-                return;
-            }
-            let quiet = execution.joins.keys().copied().find(|node| {
-                let upstream = &execution.plan.nodes[*node as usize].upstream;
-                !execution.is_busy_at(upstream)
-            });
-            let Some(node) = quiet else { return };
-            let mut arrivals = execution.joins.remove(&node).unwrap_or_default();
+        let execution = &self.executions[id];
+        if execution.joins.is_empty() || execution.row.state.is_ended() {
+            return;
+        }
+        // A join that runs is as busy as before, so it makes no other one quiet.
+        let is_quiet = |node: &u32| !execution.is_busy_at(&execution.node(*node).upstream);
+        let quiet: Vec<u32> = execution.joins.keys().copied().filter(is_quiet).collect();
+        let compared = execution.joins.len() * (execution.joins.len() + execution.live_at.len());
+        self.spend(compared as u64 / COMPARISONS_PER_FUEL);
+        for node in quiet {
+            let mut arrivals = self.executions[id].joins.remove(&node).unwrap_or_default();
             self.forget_arrivals(id, node, 0..arrivals.len());
             // Group the messages by edge. The stable sort keeps the order of arrival within each edge.
             arrivals.sort_by_key(|input| input.edge);

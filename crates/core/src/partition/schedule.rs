@@ -375,7 +375,12 @@ impl Partition {
             // The schedule's row stores only a time.
             // So occurrences with the same time must be decided in the same batch.
             let is_new = at > 0 && pending[at - 1].occurrence.at_ms != occurrence.at_ms;
-            if in_parts && is_new && !self.has_room() {
+            let is_full = if in_parts {
+                !self.has_room()
+            } else {
+                self.is_overfull()
+            };
+            if is_new && is_full {
                 return Ok(at);
             }
             let named = Named::from(occurrence);

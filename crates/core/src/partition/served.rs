@@ -180,6 +180,10 @@ impl Partition {
             self.fail(id, error("EXECUTION_STEPS_LIMIT", reason, true), actor);
             return CompletionStatus::Accepted;
         }
+        if let Err(error) = super::routing::check_inputs(execution, inputs.len()) {
+            self.fail(id, error, actor);
+            return CompletionStatus::Accepted;
+        }
         if self.return_messages(id, with_targets(messages), node_state, actor) {
             let next = self.create_step(id.execution, node, inputs);
             self.unwritten.bytes += place.len();

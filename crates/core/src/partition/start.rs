@@ -333,6 +333,7 @@ impl Partition {
                 live_at: BTreeMap::new(),
                 waiting: 0,
                 details_bytes: 0,
+                inputs: 0,
                 counted_bytes: 0,
                 notify_end: begin.notify_end,
             }),

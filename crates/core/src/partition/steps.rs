@@ -41,6 +41,7 @@ impl Partition {
         };
         execution.row.steps += 1;
         execution.row.live += 1;
+        execution.inputs += inputs.len();
         execution.row.bytes += STEP_BYTES;
         *execution.live_at.entry(node.0).or_insert(0) += 1;
         let from = inputs.first().map_or(0, |input| input.from_step);

@@ -104,7 +104,7 @@ pub(super) fn items(
             metadata: input.metadata.clone(),
             ..Message::default()
         };
-        let size = message.payload_len();
+        let size = message.stored_len();
         *fuel += fuel_of_bytes(size);
         bytes += size;
         if bytes > COMPLETION_BYTES_MAX {

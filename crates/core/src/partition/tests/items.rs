@@ -15,7 +15,7 @@ graph:
   edges: [{source: split, target: push}]
 ";
 
-fn start_with(bench: &mut Bench, flow: FlowId, message: Message) -> ExecutionId {
+pub(super) fn start_with(bench: &mut Bench, flow: FlowId, message: Message) -> ExecutionId {
     let PartitionCommand::Start(start) = bench.start_command(flow, json!(1), "own") else {
         unreachable!()
     };

@@ -1,13 +1,14 @@
 //! Tests with large messages, and with many events at the same time.
 //! The work must be split into batches that fit into the log.
 
+use tidemill_rows::table::ScheduleChange;
 use tidemill_types::limits::{
-    BATCH_BYTES_MAX, BATCH_FUEL_MAX, COMPLETION_BYTES_MAX, ENTRY_BYTES_MAX, JOIN_BYTES_MAX,
-    MESSAGE_BYTES_DEFAULT, REDRIVE_STEPS_MAX, ROUTING_FUEL_MAX, STEP_FAN_OUT_MAX,
+    BATCH_BYTES_MAX, BATCH_FUEL_MAX, COMPLETION_BYTES_MAX, ENTRY_BYTES_MAX, EXECUTION_INPUTS_MAX,
+    JOIN_BYTES_MAX, MESSAGE_BYTES_DEFAULT, REDRIVE_STEPS_MAX, ROUTING_FUEL_MAX, STEP_FAN_OUT_MAX,
     TRANSFORM_FUEL_MAX,
 };
 
-use super::*;
+use super::{scheduling::every_second, *};
 
 const LOGS: &str = "name: logs\ngraph:\n  nodes: [{id: rest, componentId: wait, function: delay, fields: {duration: 10s}}, {id: a, componentId: log, function: write}, {id: b, componentId: log, function: write}, {id: c, componentId: log, function: write}, {id: d, componentId: log, function: write}]\n  edges: [{source: rest, target: a}, {source: a, target: b}, {source: b, target: c}, {source: c, target: d}]\n";
 
@@ -176,6 +177,89 @@ fn join_fails_when_its_messages_are_too_large_together() {
         joined("w, function: f", JOIN_BYTES_MAX / each + 1, each),
         too_large
     );
+}
+
+/// Returns a flow node that sends `count` messages.
+fn items(id: &str, count: usize) -> String {
+    format!(
+        "{{id: {id}, componentId: transform, function: jsonata, fields: {{items: true, expression: '[1..{count}]'}}}}"
+    )
+}
+
+#[test]
+fn many_small_headers_count_for_the_size_of_items() {
+    let mut bench = Bench::new();
+    let flow = bench.arm(&format!(
+        "graph: {{nodes: [{}]}}",
+        items("a", STEP_FAN_OUT_MAX)
+    ));
+    let names = (0..500).map(|n| (n.to_string(), String::new()));
+    let first = Message {
+        headers: names.collect(),
+        ..message(json!({}))
+    };
+    let id = super::items::start_with(&mut bench, flow, first);
+    assert_eq!(bench.execution(id).error_code, "MESSAGE_TOO_LARGE");
+}
+
+#[test]
+fn joins_one_after_the_other_have_a_limit_together() {
+    let mut bench = Bench::with_worker(1);
+    let (a, c) = (items("a", 10), items("c", 10));
+    let nodes = format!(
+        "{a}, {{id: b, componentId: w, function: f, join: all}}, {c}, {{id: d, componentId: log, function: write, join: all}}"
+    );
+    let edges = "{source: a, target: b}, {source: b, target: c}, {source: c, target: d}";
+    let flow = bench.arm(&format!("graph: {{nodes: [{nodes}], edges: [{edges}]}}"));
+    let id = bench.start(flow, json!({}));
+    let task = bench.take().task;
+    let inputs = &mut bench.partition.executions[id].inputs;
+    assert_eq!(*inputs, 11);
+    *inputs = EXECUTION_INPUTS_MAX - 10;
+    bench.succeed(task, &[json!(1)]);
+    assert_eq!(bench.execution(id).error_code, "JOIN_TOO_LARGE");
+}
+
+#[test]
+#[should_panic(expected = "too many for the log")]
+fn item_that_the_log_would_reject_fails_while_its_culprit_is_known() {
+    let mut bench = Bench::new();
+    let flow = bench.arm(LOGS);
+    let _ = bench
+        .partition
+        .work_on(crate::Culprit::Flow(flow), |partition| {
+            partition.unwritten.add(ENTRY_BYTES_MAX + 1);
+            Ok(())
+        });
+}
+
+#[test]
+fn pause_of_a_schedule_that_is_behind_fits_into_the_log() {
+    let mut bench = Bench::new();
+    let input = format!(
+        "input: {{a: {{type: string, default: {}}}}}",
+        "x".repeat(900_000)
+    );
+    let schedule = every_second(", overlap: allow, catchUp: all");
+    let flow = bench.arm(&format!("{input}\n{schedule}"));
+    bench.now = bench.now.plus_millis(50_000);
+    bench
+        .change(flow, ScheduleChange::Pause, "p1")
+        .expect("it pauses");
+    assert!(bench.batch_bytes_max < ENTRY_BYTES_MAX);
+}
+
+#[test]
+fn million_messages_for_a_join_do_not_make_a_batch_that_is_too_large() {
+    let (a, b) = (items("a", 100), items("b", STEP_FAN_OUT_MAX));
+    let nodes = format!("{a}, {b}, {{id: c, componentId: log, function: write, join: all}}");
+    let edges = "{source: a, target: b}, {source: b, target: c}";
+    let mut bench = Bench::new();
+    let flow = bench.arm(&format!("graph: {{nodes: [{nodes}], edges: [{edges}]}}"));
+    let id = bench.start(flow, json!({}));
+    bench.run();
+    assert_eq!(bench.execution(id).error_code, "JOIN_TOO_LARGE");
+    assert!(bench.batch_bytes_max < ENTRY_BYTES_MAX);
 }
 
 #[test]

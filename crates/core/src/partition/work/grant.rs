@@ -11,7 +11,7 @@ use tidemill_rows::{
 };
 use tidemill_types::{
     StepId, TaskId, Timestamp,
-    limits::{JOIN_BYTES_MAX, LEASE_MS_MIN, MACHINE_STEPS_MAX},
+    limits::{FLOW_NODES_MAX, JOIN_BYTES_MAX, LEASE_MS_MIN, MACHINE_STEPS_MAX},
     sharing::Tier,
 };
 
@@ -308,11 +308,12 @@ impl Partition {
         };
         let deadline = lease_deadline(&row, now);
         let mut targets: Vec<Arc<str>> = Vec::new();
+        let mut is_listed = [false; FLOW_NODES_MAX];
         for edge in &node.outgoing {
             let edge = &execution.plan.edges[edge.index()];
-            let target = &execution.plan.nodes[edge.target.index()].id;
-            if edge.on == On::Success && !targets.contains(target) {
-                targets.push(target.clone());
+            let at = edge.target.index();
+            if edge.on == On::Success && !std::mem::replace(&mut is_listed[at], true) {
+                targets.push(execution.plan.nodes[at].id.clone());
             }
         }
         let flow = execution.row.flow;

@@ -384,3 +384,30 @@ fn developer_of_staging_leaves_room_for_the_flows_of_production() {
     );
     publish(Scope::open(), 1_000).expect("room");
 }
+
+#[test]
+fn rename_that_would_rewrite_too_many_references_is_rejected() {
+    let mut bench = Bench::new();
+    let node = |n| format!("{{id: n{n}, componentId: c, function: f, credentials_id: '{n:024x}'}}");
+    let nodes = (0..1_000).map(node).collect::<Vec<_>>().join(", ");
+    let document = |name| format!("{{name: {name}, multiRoot: true, graph: {{nodes: [{nodes}]}}}}");
+    let flow = bench.apply(&document("orders")).flow;
+    bench.publish().expect("published");
+    for environment in ["a", "b", "c", "d"] {
+        bench
+            .store(environment, Environment::default())
+            .expect("created");
+        bench
+            .deploy(version(&format!("orders@{environment}"), 1))
+            .expect("deployed");
+    }
+    let row = bench.row();
+    let all: Vec<_> = row.deployment_ids(flow).collect();
+    assert!(
+        bench
+            .catalog
+            .require_few_uses(&all[..4], &bench.rows)
+            .is_ok()
+    );
+    assert!(bench.catalog.require_few_uses(&all, &bench.rows).is_err());
+}
