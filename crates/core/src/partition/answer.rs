@@ -12,7 +12,7 @@ use tidemill_expression::lost_integer;
 use tidemill_flow::{OtherMembers, Response, WaitFor};
 use tidemill_rows::{
     journal::{NewRecord, kind},
-    table::{AnswerRow, ErrorRow, Message, SignalRow, StepState},
+    table::{AnswerRow, ErrorRow, Message, SignalRow, StepRow, StepState},
 };
 use tidemill_types::{Scope, StepId, environment, limits::STEP_ANSWER_BYTES_MAX, scope::account};
 
@@ -69,10 +69,16 @@ impl Partition {
             Ok(Some(step)) => self.find_question(&command, &ChosenStep::Number(step)),
             _ => self.find_question(&command, &command.step),
         };
-        let roles = found.as_ref().map(|(_, wait_for)| &wait_for.roles[..]);
+        let roles = found.as_ref().map(|(_, wait_for, _)| &wait_for.roles[..]);
         self.check_answerer(&command, roles.unwrap_or_default(), rows)?;
         let is_repeated = earlier?.is_some();
-        let (id, wait_for) = found?;
+        let (id, wait_for, doubt) = found?;
+        if let Some(doubt) = doubt {
+            let reason = format!(
+                "is needed, because {doubt}: `tidemill execution get {execution}` shows what waits"
+            );
+            return Err(Rejection::invalid("step", reason).into());
+        }
         let (own, step) = self.executions.step(id);
         let is_open = step.state.is_live() && own.row.ending.is_none();
         let given = step.answer.clone().filter(|_| !step.state.is_live());
@@ -171,16 +177,18 @@ impl Partition {
     }
 
     /// Finds the step that a request means. If no step of its choice takes an answer, that is the last one that did.
+    /// Also returns why the caller may mean another step.
     fn find_question(
         &mut self,
         command: &AnswerStep,
         chosen: &ChosenStep,
-    ) -> Result<(StepId, Arc<WaitFor>), Rejection> {
+    ) -> Result<(StepId, Arc<WaitFor>, Option<&'static str>), Rejection> {
         let id = command.execution;
         if matches!(chosen, ChosenStep::OfNode(_)) {
             self.spend(fuel_of_rows(self.executions[id].steps.len()) / 10);
         }
         let execution = &self.executions[id];
+        let mut doubt = None;
         let number = match chosen {
             ChosenStep::Number(number) | ChosenStep::Address { number, .. } => Some(*number),
             ChosenStep::OfNode(name) => {
@@ -190,11 +198,12 @@ impl Partition {
                 });
                 let mut live = asking.clone().filter(|(_, step)| step.state.is_live());
                 let first = live.next();
+                let is_answered = |step: &StepRow| !step.state.is_live() && step.answer.is_some();
                 if live.next().is_some() {
-                    let reason = format!(
-                        "is needed, because several steps wait: `tidemill execution get {id}` shows them"
-                    );
-                    return Err(Rejection::invalid("step", reason));
+                    doubt = Some("several steps wait");
+                } else if first.is_some() && asking.clone().any(|(_, step)| is_answered(step)) {
+                    // The caller may have read the earlier question, which somebody else has answered since.
+                    doubt = Some("an earlier step has its answer, and another one waits now");
                 }
                 let found = first.or_else(|| asking.clone().next_back());
                 found.map(|(number, _)| *number)
@@ -206,7 +215,7 @@ impl Partition {
                 execution: id,
                 step,
             };
-            Some((id, node.wait_for.clone()?))
+            Some((id, node.wait_for.clone()?, doubt))
         });
         found.ok_or_else(|| {
             let reason = format!(

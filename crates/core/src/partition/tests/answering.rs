@@ -443,7 +443,11 @@ fn repeated_request_that_changed_nothing_does_not_answer_the_next_question() {
     assert_eq!(bench.give(late.clone()), Ok(false));
     let work = bench.take();
     bench.succeed(work.task, &[json!(2)]);
-    bench.give(late).expect("a repeat");
+    bench.give(late.clone()).expect("a repeat");
+    // Somebody else has read the first question too.
+    let request_id = "other".to_owned();
+    let unclear = bench.give(AnswerStep { request_id, ..late });
+    assert!(matches!(unclear, Err(Rejection::Invalid { field, .. }) if field == "step"));
     assert_eq!(bench.execution(execution).awaiting_answer, 1);
 }
 
