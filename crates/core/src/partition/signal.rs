@@ -60,7 +60,11 @@ impl Partition {
             );
             return Err(Rejection::invalid("data", reason).into());
         }
-        self.spend(fuel_of_bytes(2 * data.len()));
+        self.spend(fuel_of_bytes(3 * data.len()));
+        // The check of the gateway accepts what no value can hold, such as 1e999 or half of an emoji.
+        if let Err(reason) = serde_json::from_slice::<serde_json::Value>(&data) {
+            return Err(Rejection::invalid("data", format!("is not JSON: {reason}")).into());
+        }
         let place = SignalPlace {
             topic: topic(&name, &key),
             number: self.writes.head().seq + 1,

@@ -259,3 +259,20 @@ fn flow_sends_its_signal_once_although_its_messages_come_twice() {
         (vec![json!(99)], ExecutionState::Running)
     );
 }
+
+#[test]
+fn signal_that_no_expression_can_read_is_rejected() {
+    let (mut bench, flow) = bench();
+    for data in [r#"{"text": "\ud83d"}"#, "1e999"] {
+        let reply = bench.ask(PartitionCommand::Signal(SendSignal {
+            scope: bench.scope.clone(),
+            flow,
+            name: "paid".to_owned(),
+            key: "7".to_owned(),
+            data: data.into(),
+            keep_ms: HOUR_MS,
+            request_id: "a".to_owned(),
+        }));
+        assert!(matches!(reply, Err(Rejection::Invalid { field, .. }) if field == "data"));
+    }
+}
