@@ -260,6 +260,13 @@ impl Partition {
 
     /// Handles the timer of a schedule: decides the due occurrences in order, up to [`DECIDED_PER_TURN_MAX`].
     pub(super) fn fire_schedule(&mut self, flow: FlowId, rows: &dyn Rows) -> Result<(), Damage> {
+        // The previous execution may have ended in this same batch. A newer occurrence must not overtake the one that waits for it.
+        if let Some(row) = self.writes.read::<ScheduleRow>(rows, &schedule_key(flow))?
+            && let (Some(_), Some(last)) = (row.queued, row.last_execution)
+            && !self.execution_runs(last, rows)?
+        {
+            self.after_scheduled(last, flow, rows)?;
+        }
         self.decide_due(flow, DECIDED_PER_TURN_MAX, true, rows)
     }
 
@@ -406,12 +413,13 @@ impl Partition {
                 .push(PartitionEffect::OccurrenceDecided { late_ms });
             let is_latest = is_all && seen == firing;
             let is_late = late_ms >= LATE_MS;
+            let is_after_takeover = is_latest && self.was_due_at_takeover(*due);
             let is_wanted = match schedule.catch_up() {
-                _ if !is_late => true,
+                _ if !is_late || (is_after_takeover && late_ms <= TAKEOVER_MS_MAX) => true,
                 _ if late_ms > schedule.catch_up_window_ms() => false,
                 CatchUpPolicy::All => true,
                 CatchUpPolicy::One => is_latest,
-                CatchUpPolicy::None => is_latest && self.was_due_at_takeover(*due),
+                CatchUpPolicy::None => is_after_takeover,
             };
             if is_wanted {
                 let (outcome, reason) = if is_late {

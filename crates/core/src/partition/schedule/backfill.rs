@@ -85,6 +85,7 @@ impl Partition {
             )
             .into());
         }
+        self.require_not_forgotten(&command, rows)?;
         let plan = self.plan(flow, version, rows)?;
         let Some(schedule) = &plan.schedule else {
             return Err(no_schedule().into());
@@ -285,6 +286,33 @@ impl Partition {
         Ok(())
     }
 
+    /// Rejects a range that an earlier backfill has run, if the ledger no longer has the rows that would prevent a second run.
+    fn require_not_forgotten(
+        &mut self,
+        command: &Backfill,
+        rows: &dyn Rows,
+    ) -> Result<(), DecideError> {
+        let Some(forgotten_to) = self.schedule_control(command.flow, rows)?.forgotten_to else {
+            return Ok(());
+        };
+        for (_, earlier) in self.backfills(command.scope.tenant, command.flow, rows)? {
+            let Some(last) = earlier
+                .last_at
+                .filter(|_| earlier.started > 0 && !earlier.only_missed)
+            else {
+                continue;
+            };
+            let (from, to) = (earlier.from, last.plus_millis(1).min(forgotten_to));
+            if from.max(command.from) < to.min(command.to) {
+                let reason = format!(
+                    "a backfill has run from {from} to {to}, which is older than the ledger; leave this range out"
+                );
+                return Err(Rejection::invalid("from", reason).into());
+            }
+        }
+        Ok(())
+    }
+
     fn slice(
         &mut self,
         armed: Armed<'_>,
@@ -303,10 +331,7 @@ impl Partition {
             if index >= DECIDED_PER_SLICE_MAX || (index > 0 && !self.has_room()) {
                 return Ok(Slice::Again(now.plus_millis(SLICE_PAUSE_MS)));
             }
-            if schedule.overlap() != OverlapPolicy::Allow
-                && let Some(before) = backfill.last_execution
-                && self.execution_runs(before, rows)?
-            {
+            if self.must_wait(schedule, backfill, rows)? {
                 return Ok(Slice::Waits);
             }
             let named = Named {
@@ -344,7 +369,26 @@ impl Partition {
             backfill.last_at = Some(named.at);
             backfill.last_nominal = named.nominal;
         }
+        // Otherwise, the next backfill would begin beside the last execution of this one.
+        if self.must_wait(schedule, backfill, rows)? {
+            return Ok(Slice::Waits);
+        }
         Ok(Slice::Over)
+    }
+
+    /// Returns whether the last execution of a backfill still runs, and allows no other beside it.
+    fn must_wait(
+        &mut self,
+        schedule: &Schedule,
+        backfill: &BackfillRow,
+        rows: &dyn Rows,
+    ) -> Result<bool, Damage> {
+        match backfill.last_execution {
+            Some(last) if schedule.overlap() != OverlapPolicy::Allow => {
+                self.execution_runs(last, rows)
+            }
+            _ => Ok(false),
+        }
     }
 
     pub(super) fn execution_runs(

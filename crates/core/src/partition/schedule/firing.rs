@@ -253,7 +253,7 @@ impl Partition {
     }
 
     /// Handles the end of a scheduled execution: starts the occurrence that waits for it, or continues the backfill.
-    fn after_scheduled(
+    pub(super) fn after_scheduled(
         &mut self,
         ended: ExecutionId,
         flow: FlowId,

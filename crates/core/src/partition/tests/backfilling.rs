@@ -173,3 +173,37 @@ fn dry_run_shows_only_what_would_run() {
         assert_eq!((backfill.total, backfill.decided), (5, 5));
     }
 }
+
+#[test]
+fn range_that_is_older_than_the_ledger_does_not_run_twice() {
+    let mut bench = Bench::with_config(PartitionConfig {
+        ledger_kept_ms: 5_000,
+        ..PartitionConfig::default()
+    });
+    let flow = bench.arm(&every_second(""));
+    bench.backfilled(bench.backfill_command(flow, (-100, -98), "b1"));
+    bench.advance(0);
+    bench.advance_seconds(2);
+    let again = bench.backfill_command(flow, (-100, -90), "b2");
+    match bench.ask(PartitionCommand::Backfill(again)) {
+        Err(Rejection::Invalid { reason, .. }) => assert!(reason.contains("has run"), "{reason}"),
+        other => panic!("{other:?}"),
+    }
+    bench.backfilled(bench.backfill_command(flow, (-98, -90), "b3"));
+}
+
+#[test]
+fn backfills_do_not_overlap_each_other() {
+    let mut bench = Bench::with_worker(10);
+    let flow = bench.arm(&every_second(", overlap: skip"));
+    for (range, request_id) in [((-9, -8), "b1"), ((-8, -7), "b2")] {
+        bench.backfilled(bench.backfill_command(flow, range, request_id));
+        bench.advance(0);
+    }
+    for _ in 0..2 {
+        assert_eq!(bench.grants.len(), 1);
+        bench.echo_all();
+        bench.advance(0);
+        bench.advance(0);
+    }
+}

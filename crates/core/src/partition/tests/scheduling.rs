@@ -420,7 +420,7 @@ fn every_occurrence_of_a_long_outage_is_in_one_row() {
 fn occurrence_due_during_a_change_of_leader_always_fires() {
     for (away_ms, expected) in [(2_500, "late"), (20_000, "late"), (90_000, "skipped")] {
         let mut bench = Bench::new();
-        let schedule = "trigger:\n  schedule: {every: 1h, catchUp: none}\n";
+        let schedule = "trigger:\n  schedule: {every: 1h, catchUp: {policy: none, window: 10s}}\n";
         let flow = bench.arm(&format!("{}{schedule}", chain(1)));
         let hour_ms = 3_600_000;
         let until_due = hour_ms - bench.now.as_millis().unsigned_abs() % hour_ms;
@@ -491,4 +491,15 @@ fn expired_ledger_rows_are_deleted_in_slices() {
         .map(|record| record.number)
         .sum();
     assert_eq!(trimmed as usize + ledger.len(), 8 * 60 * 6);
+}
+
+#[test]
+fn newer_occurrence_does_not_overtake_the_queued_one() {
+    let mut bench = Bench::new();
+    let schedule = every_second(", overlap: queueOne");
+    let flow = bench.arm(&format!("timeout: 1500ms\n{schedule}"));
+    for _ in 0..3 {
+        bench.advance(1_000);
+    }
+    assert_eq!(bench.outcomes(flow), ["fired", "late", "queued"]);
 }
