@@ -272,6 +272,8 @@ impl Partition {
         let parent = ParentRow {
             key_seed: first.key_seed,
             key_version: first.key_version,
+            // A `Start` may arrive twice.
+            was_redriven: first.was_redriven && first.round == start.parent.round,
             ..start.parent.clone()
         };
         if row.parent.as_deref() != Some(&parent) {

@@ -422,6 +422,9 @@ fn code_that_has_failed_once_has_an_unknown_outcome_when_its_agent_stays_away() 
     bench.wait_minutes(7);
     let code = bench.first_code(id);
     assert_eq!(code.as_deref(), Some("CODE_OUTCOME_UNKNOWN"));
+    bench.redrive(id, "again");
+    bench.wait_minutes(7);
+    assert_eq!(bench.first_code(id), code);
 }
 
 #[test]

@@ -28,6 +28,9 @@ use crate::{
     write_buffer::{Damage, Rows},
 };
 
+/// The error of a step that has done nothing, because its agent stayed away.
+const ABSENT: &str = "AGENT_ABSENT";
+
 /// Time between two searches for steps that have waited too long.
 const LOOK_EVERY_MS: u64 = 1_000;
 /// After a machine has connected, the leases of its agent stay for this time. The machine needs it to send its results,
@@ -380,7 +383,12 @@ impl Partition {
         let (execution, step) = self.executions.step(*id);
         // A flow may answer `AGENT_ABSENT` by doing the work in another way, so it must mean that nothing has happened.
         // Code does not report what it has done before it failed. A request that is harmless to repeat has effects too.
-        let has_run = step.request != 0 || (is_code && step.failures + step.rebounds > 0);
+        // A redrive resets the counters, but keeps the error.
+        let has_failed = step
+            .error
+            .as_ref()
+            .is_some_and(|error| error.code != ABSENT);
+        let has_run = step.request != 0 || (is_code && (has_failed || step.rebounds > 0));
         let reason = if has_run || step.may_have_run || step.protection != 0 {
             let (code, what) = match execution.node(step.node).builtin {
                 None => ("CODE_OUTCOME_UNKNOWN", "the code"),
@@ -392,11 +400,7 @@ impl Partition {
             );
             error(code, message, true)
         } else {
-            error(
-                "AGENT_ABSENT",
-                format!("{absent}: see `tidemill agent list`"),
-                true,
-            )
+            error(ABSENT, format!("{absent}: see `tidemill agent list`"), true)
         };
         let details = json!({ "agent": agent }).to_string().into();
         self.fail(*id, ErrorRow { details, ..reason }, SYSTEM);

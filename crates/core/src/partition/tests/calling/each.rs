@@ -484,3 +484,18 @@ fn first_redrive_only_reports_that_a_failed_call_was_cancelled_later() {
     pair.exchange();
     assert_eq!(pair.children().len(), 2);
 }
+
+#[test]
+fn repeated_start_does_not_forget_a_redrive_by_hand() {
+    let mut pair = Pair::new(&calling("flow: child", ""), CHILD);
+    pair.caller.start(pair.parent, json!(1));
+    let start = pair.exchange_except(Some(CallKind::Start)).remove(0);
+    pair.deliver(start.clone());
+    pair.exchange();
+    pair.fail();
+    let child = pair.children()[0];
+    pair.called.redrive(child, "by hand");
+    pair.deliver(start);
+    let parent = pair.called.execution(child).parent;
+    assert!(parent.expect("a caller").was_redriven);
+}
