@@ -12,7 +12,7 @@ use tidemill_types::{ExecutionId, TenantId};
 
 use super::{Partition, budget::fuel_of_rows};
 use crate::{
-    DecideError, Rejection,
+    Culprit, DecideError, Rejection,
     command::{ChosenExecutions, DeleteExecutions, Deleted, PartitionReply},
     owners::may_take_over,
     write_buffer::{Damage, Rows},
@@ -121,6 +121,7 @@ impl Partition {
             request_id: &command.request_id,
             ..NewRecord::of(kind::EXECUTION_DELETED, &command.scope.actor)
         });
+        self.stop_skipping(Culprit::Execution(id));
         self.remove_execution(id, &row, rows)
     }
 }

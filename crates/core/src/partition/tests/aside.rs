@@ -311,3 +311,20 @@ fn executions_of_a_flow_that_no_longer_compiles_are_removed_after_a_clock_jump()
     bench.advance(by_ms);
     assert_eq!(bench.rows.get(&execution_key(ended)), Ok(None));
 }
+
+#[test]
+fn deleted_execution_is_no_longer_set_aside() {
+    let mut bench = Bench::new();
+    let flow = bench.arm(WAITS);
+    let id = bench.start(flow, json!(1));
+    bench.advance(2_000);
+    let culprit = Culprit::Execution(id);
+    assert!(matches!(
+        bench.partition.set_aside(culprit, "damaged", &bench.rows),
+        Ok(true)
+    ));
+    bench.advance(0);
+    assert_eq!(bench.set_aside(), [culprit]);
+    assert_eq!(bench.delete_one(id), (1, 0));
+    assert_eq!(bench.set_aside(), []);
+}

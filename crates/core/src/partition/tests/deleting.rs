@@ -21,7 +21,7 @@ impl Bench {
         }
     }
 
-    fn delete_one(&mut self, id: ExecutionId) -> (u32, u32) {
+    pub(super) fn delete_one(&mut self, id: ExecutionId) -> (u32, u32) {
         let Deleted { count, running, .. } = self.delete(ChosenExecutions::One(id));
         (count, running)
     }
