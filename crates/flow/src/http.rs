@@ -150,6 +150,15 @@ pub struct HttpBody {
     pub bytes: Bytes,
 }
 
+/// What an answer had, but its message lacks. An expression would conclude that the API has not sent it.
+#[derive(Debug, Default)]
+pub struct HttpOmitted {
+    /// The names of the headers that flows must not see.
+    pub headers: Vec<String>,
+    /// Whether the body is only an attachment because of its size.
+    pub data: bool,
+}
+
 /// The result of a step for an answer.
 #[derive(Clone, Debug, PartialEq)]
 pub struct HttpResult {
@@ -250,8 +259,7 @@ impl HttpPlan {
     }
 
     /// Turns the answer to a request into messages. `response` contains the answer: its body as data or as the
-    /// attachment `payload`, its headers, and its status as `metadata.status`. `removed_headers` names the headers that the
-    /// answer had, but that flows must not see.
+    /// attachment `payload`, its headers, and its status as `metadata.status`.
     ///
     /// # Errors
     /// An expression for the answer fails, or returns something unusable. The error is fatal, names the field, and says
@@ -260,8 +268,8 @@ impl HttpPlan {
         &self,
         input: &HttpInput<'_>,
         response: &Message,
-        removed_headers: &[String],
+        omitted: &HttpOmitted,
     ) -> Result<HttpResult, ErrorRow> {
-        answer::answer(&self.fields, input, response, removed_headers)
+        answer::answer(&self.fields, input, response, omitted)
     }
 }

@@ -38,8 +38,8 @@ use tidemill_types::limits::FLOW_PROBLEMS_MAX;
 
 pub use self::http::SUCCEEDED as HTTP_SUCCEEDED;
 pub use self::http::{
-    ANSWER_INVALID as HTTP_ANSWER_INVALID, HttpAddress, HttpBody, HttpCall, HttpInput, HttpPlan,
-    HttpResult, Mapping, Response,
+    ANSWER_INVALID as HTTP_ANSWER_INVALID, HttpAddress, HttpBody, HttpCall, HttpInput, HttpOmitted,
+    HttpPlan, HttpResult, Mapping, Response,
 };
 pub use builtin::Builtin;
 pub use canonical::{canonical_json, content_hash};

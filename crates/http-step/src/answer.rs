@@ -4,14 +4,17 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde_json::{Value, json};
-use tidemill_flow::webhook::{self, Headers};
+use tidemill_flow::{
+    HttpOmitted,
+    webhook::{self, Headers},
+};
 use tidemill_http::Answer;
 use tidemill_rows::table::Message;
 use tidemill_types::{credential::is_credential_header, limits::ERROR_DETAILS_BYTES_MAX};
 
 /// Turns an answer into a message, like the request of a webhook. The message also contains the status. If the content
 /// exceeds the limit in any other form, it becomes only an attachment.
-pub(super) fn response(answer: &Answer, bytes_max: usize) -> Message {
+pub(super) fn response(answer: &Answer, bytes_max: usize) -> (Message, HttpOmitted) {
     let headers: Headers = answer.shown_headers().collect();
     let content = webhook::read_answer(&headers, &answer.body);
     let attachment = || BTreeMap::from([(webhook::ATTACHMENT.to_owned(), answer.body.clone())]);
@@ -24,18 +27,17 @@ pub(super) fn response(answer: &Answer, bytes_max: usize) -> Message {
     if content.is_attached {
         message.attachments = attachment();
     }
-    if !message.is_within(bytes_max) {
+    let names = answer.headers.keys();
+    let removed = names.filter(|name| is_credential_header(name.as_str()));
+    let omitted = HttpOmitted {
+        headers: removed.map(ToString::to_string).collect(),
+        data: !message.is_within(bytes_max),
+    };
+    if omitted.data {
         message.data = Bytes::from_static(b"{}");
         message.attachments = attachment();
     }
-    message
-}
-
-/// Returns the names of the headers that [`response`] leaves out.
-pub(super) fn removed_headers(answer: &Answer) -> Vec<String> {
-    let names = answer.headers.keys();
-    let removed = names.filter(|name| is_credential_header(name.as_str()));
-    removed.map(ToString::to_string).collect()
+    (message, omitted)
 }
 
 /// Returns the details of an error, with the body of the answer if it fits.

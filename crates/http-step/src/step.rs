@@ -39,7 +39,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::{
     ServedStep, Site, Transport as _,
-    answer::{details, removed_headers, response},
+    answer::{details, response},
     connectors::Connectors,
     errors::{OUTCOME_UNKNOWN, error_row, fatal, unknown_because},
     memory::{self, Memory, Reserved},
@@ -290,9 +290,11 @@ impl<S: Site> Attempt<'_, S> {
                 self.rates.accepted(step.tenant(), &step.connection);
                 self.answered(step.tier(), prepared, answer, sent).await
             }
-            Some(Outcome::Retry { problem, after, .. }) => {
-                self.retry(step, &prepared.request, problem, after)
-            }
+            Some(Outcome::Retry {
+                problem,
+                after,
+                needs_key,
+            }) => self.retry(step, &prepared.request, problem, after, needs_key),
             // The token was issued a moment ago, so there is no newer one. Perhaps some servers of the API do not know
             // it yet.
             Some(Outcome::Expired(problem))
@@ -527,6 +529,7 @@ impl<S: Site> Attempt<'_, S> {
         request: &Request,
         problem: Problem,
         asked: Option<Duration>,
+        may_have_acted: bool,
     ) -> Result<Ended, ErrorRow> {
         if asked.is_none() && problem.details["status"] != 429 {
             return Err(error_row(problem, false));
@@ -543,7 +546,20 @@ impl<S: Site> Attempt<'_, S> {
                 format!("It has asked for a pause {REBOUNDS_MAX} times in a row")
             };
             let message = format!("{}. {reason}", problem.message);
-            return Err(failed(step, request, Problem { message, ..problem }));
+            let code = if may_have_acted {
+                OUTCOME_UNKNOWN
+            } else {
+                problem.code
+            };
+            return Err(failed(
+                step,
+                request,
+                Problem {
+                    code,
+                    message,
+                    ..problem
+                },
+            ));
         }
         let jitter = self.site.jitter(after);
         let most = Duration::from_millis(REBOUND_DELAY_MS_MAX);
@@ -581,13 +597,12 @@ impl<S: Site> Attempt<'_, S> {
             sent.add_answer(&answer.body, &authentication);
         }
         let status = answer.status;
-        let response = response(&answer, self.site.settings().message_bytes_max);
+        let (response, omitted) = response(&answer, self.site.settings().message_bytes_max);
         let from = answer.url.clone();
         let bytes = input.message.payload_len() + response.payload_len();
         let response = Arc::new(response);
         let of_answer = Arc::clone(&response);
-        let removed = removed_headers(&answer);
-        let result = move |plan: &HttpPlan| plan.answer(&input.http(), &of_answer, &removed);
+        let result = move |plan: &HttpPlan| plan.answer(&input.http(), &of_answer, &omitted);
         let turn = (tier, Purpose::Answer);
         let evaluated = self.plans.evaluate(turn, &compiled, bytes, result);
         let mut result = evaluated.await?;
@@ -610,7 +625,12 @@ impl<S: Site> Attempt<'_, S> {
             let reason = format!("the message for the next step has {excess}");
             return Err(error_row(request.unreadable(&answer, &reason), true));
         }
-        let place = result.next.map(|next| {
+        // Only here is the whole URL known, so the plan cannot see that a link leads to this page again.
+        let is_this_page = |place: &Value| {
+            let url = place["next"].as_str().and_then(|url| from.join(url).ok());
+            url.is_some_and(|url| url == request.url || url == from)
+        };
+        let place = result.next.filter(|next| !is_this_page(next)).map(|next| {
             let place = json!({ "next": next, "from": from.as_str() });
             Bytes::from(place.to_string())
         });

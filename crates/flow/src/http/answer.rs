@@ -9,13 +9,13 @@ use tidemill_types::limits::{COMPLETION_BYTES_MAX, STEP_FAN_OUT_MAX};
 use super::field::Field;
 use super::request::{Place, request};
 use super::scope::{Invalid, Scope, parse};
-use super::{ANSWER_INVALID, Fields, HttpInput, HttpResult, Pages};
+use super::{ANSWER_INVALID, Fields, HttpInput, HttpOmitted, HttpResult, Pages};
 
 pub(super) fn answer(
     fields: &Fields,
     input: &HttpInput<'_>,
     response: &Message,
-    removed_headers: &[String],
+    omitted: &HttpOmitted,
 ) -> Result<HttpResult, ErrorRow> {
     if fields.fail_when.is_none() && fields.output.is_none() && fields.pages.is_none() {
         return Ok(HttpResult {
@@ -26,7 +26,7 @@ pub(super) fn answer(
     }
     let metadata: Value = serde_json::from_slice(&response.metadata).unwrap_or_default();
     let status = &metadata["status"];
-    read(fields, input, response, removed_headers, status).map_err(|error| {
+    read(fields, input, response, omitted, status).map_err(|error| {
         // The request may have changed something, so nobody should take this for a request that was not sent.
         let error = error.into_error(ANSWER_INVALID);
         ErrorRow {
@@ -44,13 +44,13 @@ fn read(
     fields: &Fields,
     input: &HttpInput<'_>,
     response: &Message,
-    removed_headers: &[String],
+    omitted: &HttpOmitted,
     status: &Value,
 ) -> Result<HttpResult, Invalid> {
     let mut scope = Scope::new(input);
     let body = parse(&response.data, "answer")?;
-    scope.is_body_unread = is_unread(fields, response, &body);
-    scope.removed_headers = removed_headers;
+    scope.is_body_unread = omitted.data || is_unread(fields, response, &body);
+    scope.removed_headers = &omitted.headers;
     let is_rounded = lost_integer(&response.data).is_some();
     // `json!` would copy the body.
     let mut answer = json!({ "status": status, "headers": response.headers });
@@ -142,8 +142,15 @@ fn is_unread(fields: &Fields, response: &Message, body: &Value) -> bool {
         let begins_well = |text: &str| text.trim_start().starts_with(['{', '[', '<']);
         return has_members && body.as_str().is_none_or(begins_well);
     };
+    let reads_member = |source: &str| {
+        let mut uses = source.split("$response.body").skip(1);
+        uses.any(|rest| rest.trim_start().starts_with(['.', '[']))
+    };
     let mut expressions = pages.items.iter().chain([&pages.next]);
-    has_members || expressions.any(|one| one.source().contains("$response.body."))
+    let items = pages.items.as_ref().map(|items| items.source().trim());
+    has_members
+        || items == Some("$response.body")
+        || expressions.any(|one| reads_member(one.source()))
 }
 
 /// Returns the value of `output` as JSON.
@@ -189,11 +196,11 @@ fn next_page(
         }
     };
     let place = Place::of(input);
-    // Some servers refer to the last page again and again. The same request would get the same answer.
-    let requests = (
-        request(fields, input, place.next),
-        request(fields, input, &next),
-    );
-    let is_repeated = matches!(requests, (Ok(this), Ok(next)) if this == next);
+    // Some servers refer to the last page again and again, and a missing cursor leads back to the first one. The same request
+    // would get the same answer.
+    let is_repeated = request(fields, input, &next).is_ok_and(|next| {
+        let mut earlier = [place.next, &Value::Null].into_iter();
+        earlier.any(|one| request(fields, input, one).is_ok_and(|one| one == next))
+    });
     Ok((!is_repeated).then(|| place.after(next)))
 }

@@ -14,7 +14,11 @@ fn response(status: u16, body: &Value) -> Message {
 
 fn answer(fields: &Value, data: &Value, body: &Value) -> Result<HttpResult, String> {
     let message = message(data);
-    let result = plan(fields).answer(&input(&message), &response(201, body), &[]);
+    let result = plan(fields).answer(
+        &input(&message),
+        &response(201, body),
+        &HttpOmitted::default(),
+    );
     result.map_err(|error| error.message)
 }
 
@@ -107,11 +111,18 @@ fn unreadable_body_is_neither_a_last_page_nor_a_success() {
         json!({"pages": {"next": "{% null %}", "items": "{% $split($response.body, ',') %}"}});
     let fail_when = json!({"failWhen": "{% $response.body.ok = false %}"});
     let unrelated = json!({"output": "{% $response.status %}"});
+    let items = |items: &str| json!({"pages": {"next": "{% null %}", "items": items}});
+    let (all, some) = (
+        items("{% $response.body %}"),
+        items("{% $response.body[open].id %}"),
+    );
     let (cut, file) = (json!("{\"ok\": fal"), json!({}));
     for (fields, kind, body, is_read) in [
         (&pages, JSON, &cut, false),
         (&pages, JSON, &file, false),
         (&pages, "text/html", &json!("<h1>Maintenance"), false),
+        (&all, "text/html", &json!("<h1>Maintenance"), false),
+        (&some, "text/html", &json!("<h1>Maintenance"), false),
         (&lines, "text/csv", &json!("a,b"), true),
         (&fail_when, JSON, &cut, false),
         (&fail_when, JSON, &file, false),
@@ -127,7 +138,11 @@ fn unreadable_body_is_neither_a_last_page_nor_a_success() {
                 .attachments
                 .insert("payload".to_owned(), "?".into());
         }
-        let result = plan(fields).answer(&input(&message(&json!({}))), &response, &[]);
+        let result = plan(fields).answer(
+            &input(&message(&json!({}))),
+            &response,
+            &HttpOmitted::default(),
+        );
         assert_eq!(result.is_ok(), is_read, "{fields} with {body} as {kind}");
     }
 }
@@ -149,7 +164,7 @@ fn next_page_is_a_url_or_has_changed_fields() {
         let answered = plan.answer(
             &input(&message),
             &response(200, &json!({"next": next})),
-            &[],
+            &HttpOmitted::default(),
         );
         let place = answered.expect("a result").next?;
         let input = HttpInput {
@@ -180,6 +195,39 @@ fn next_page_is_a_url_or_has_changed_fields() {
 }
 
 #[test]
+fn missing_cursor_does_not_lead_back_to_the_first_page() {
+    let (message, omitted) = (message(&json!({})), HttpOmitted::default());
+    let plan = plan(&json!({"pages": {"next": "{% {'query': {'at': $response.body.at}} %}"}}));
+    let first = plan.answer(
+        &input(&message),
+        &response(200, &json!({"at": 2})),
+        &omitted,
+    );
+    let place = first.expect("a result").next.expect("a next page");
+    let input = HttpInput {
+        place: Some(&place),
+        ..input(&message)
+    };
+    let last = plan.answer(&input, &response(200, &json!({})), &omitted);
+    assert_eq!(last.expect("a result").next, None);
+}
+
+#[test]
+fn body_that_was_too_large_is_not_an_empty_object() {
+    let omitted = HttpOmitted {
+        data: true,
+        ..HttpOmitted::default()
+    };
+    let plan = plan(&json!({"output": "{% {'order': $response.body} %}"}));
+    let result = plan.answer(
+        &input(&message(&json!({}))),
+        &response(200, &json!({})),
+        &omitted,
+    );
+    assert_eq!(result.expect_err("no body").code, ANSWER_INVALID);
+}
+
+#[test]
 fn missing_page_is_an_error_when_the_limit_is_reached() {
     let message = message(&json!({}));
     let plan = plan(&json!({"pages": {"next": "{% {'query': {'page': $response.body.next}} %}"}}));
@@ -191,7 +239,9 @@ fn missing_page_is_an_error_when_the_limit_is_reached() {
         };
         assert!(plan.call(&input).is_ok(), "page {page}");
         let answer = response(200, &json!({"next": page + 1}));
-        let result = plan.answer(&input, &answer, &[]).expect("a result");
+        let result = plan
+            .answer(&input, &answer, &HttpOmitted::default())
+            .expect("a result");
         assert_eq!(result.messages.len(), 1);
         place = Some(result.next.expect("a next page"));
     }
@@ -249,7 +299,10 @@ fn body_of_the_next_page_has_the_format_of_the_first() {
 #[test]
 fn expression_fails_when_it_reads_a_removed_header() {
     let (message, response) = (message(&json!({})), response(200, &json!({})));
-    let removed = ["token", "x-scroll-token"].map(str::to_owned);
+    let removed = HttpOmitted {
+        headers: ["token", "x-scroll-token"].map(str::to_owned).into(),
+        data: false,
+    };
     for (next, fails) in [
         ("$response.headers.token", true),
         ("$response.headers.`X-Scroll-Token`", true),

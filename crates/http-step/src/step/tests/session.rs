@@ -1,4 +1,4 @@
-//! Tests when an attempt asks for a new session. A real node would first let the old one reach the age of a minute.
+//! Tests whole attempts, such as when one asks for a new session. A real node would first let the old one reach the age of a minute.
 
 use std::sync::Mutex;
 
@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 use super::*;
 use crate::{Reach, Settings, Token, Transport};
 
-/// Leaves the outcome of each request unknown unless the status is 401, and fails each login.
+/// Leaves the outcome of each request unknown unless the status is 200, 401 or 504, and fails each login.
 #[derive(Default)]
 struct Api {
     status: u16,
@@ -27,7 +27,20 @@ impl Transport for Api {
             ..request.abandoned()
         };
         match self.status {
+            200 => {
+                let url = request.url.clone();
+                let body = json!({ "next": url.as_str() }).to_string().into();
+                Outcome::Answered(Answer::relayed(200, Default::default(), body, url, false))
+            }
             401 => Outcome::Expired(problem),
+            504 => Outcome::Retry {
+                problem: Problem {
+                    code: "HTTP_STATUS",
+                    ..problem
+                },
+                after: Some(2 * PAUSE_MAX),
+                needs_key: true,
+            },
             _ => Outcome::Unknown(problem),
         }
     }
@@ -132,4 +145,30 @@ async fn failed_login_does_not_hide_that_an_earlier_attempt_may_have_taken_effec
             step.task.may_have_run = false;
         }
     }
+}
+
+#[tokio::test]
+async fn pause_that_is_too_long_does_not_hide_that_the_request_may_have_taken_effect() {
+    let api = Arc::new(Api {
+        status: 504,
+        idempotency_header: "Idempotency-Key",
+        ..Api::default()
+    });
+    let mut step = step_of(ServedTask::default());
+    step.task.fields = r#"{"method": "POST"}"#.into();
+    let (ended, _) = Attempts::default().run(&api, &mut step).await;
+    assert!(matches!(ended, Ended::Failed(error) if error.code == OUTCOME_UNKNOWN));
+}
+
+#[tokio::test]
+async fn first_page_that_links_to_itself_is_the_last_one() {
+    let api = Arc::new(Api {
+        status: 200,
+        ..Api::default()
+    });
+    let mut step = step_of(ServedTask::default());
+    step.task.fields =
+        r#"{"path": "/orders", "pages": {"next": "{% $response.body.next %}"}}"#.into();
+    let (ended, _) = Attempts::default().run(&api, &mut step).await;
+    assert!(matches!(ended, Ended::Succeeded { place: None, .. }));
 }

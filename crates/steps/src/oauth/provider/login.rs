@@ -6,7 +6,7 @@ use bytes::Bytes;
 use secrecy::{ExposeSecret as _, SecretString, zeroize::Zeroizing};
 use serde_json::{Map, Value, json};
 use tidemill_flow::{
-    HttpInput, HttpPlan,
+    HttpInput, HttpOmitted, HttpPlan,
     webhook::{self, Headers},
 };
 use tidemill_http::{Answer, Body, Credentials as Authentication};
@@ -141,7 +141,7 @@ fn token(expression: &str, answer: &Answer) -> Result<SecretString, String> {
         place: None,
         callback_url: "",
     };
-    let found = plan.answer(&input, &response(answer), &[]);
+    let found = plan.answer(&input, &response(answer), &HttpOmitted::default());
     // The error could contain a part of the answer.
     let found = found.map_err(|_| "`login.token` has found nothing in the answer".to_owned())?;
     let data = found.messages.first().map(|message| &message.data);
