@@ -171,7 +171,11 @@ impl Request {
     /// Returns true if only the idempotency key makes it harmless to send the request again after this event.
     #[must_use]
     pub fn needs_key(&self, event: Event) -> bool {
+        let without_key = |rules: &Rules| judge(event, self.is_harmless(), false, rules);
+        // With a key, `retryOn: [504]` does not say that the request had no effect.
+        let is_in_doubt =
+            || self.idempotency.is_some() && without_key(&Rules::default()) == Verdict::Unknown;
         self.judge(event) == Verdict::Retry
-            && judge(event, self.is_harmless(), false, &self.rules) != Verdict::Retry
+            && (without_key(&self.rules) != Verdict::Retry || is_in_doubt())
     }
 }

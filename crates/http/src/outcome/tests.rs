@@ -95,6 +95,9 @@ fn key_is_needed_only_after_a_request_that_may_have_taken_effect() {
         let needs_key = with_key(Method::POST).needs_key(event);
         assert_eq!(needs_key, expected, "{event:?}");
     }
+    let mut with_rule = with_key(Method::POST);
+    with_rule.rules.retry_on = vec![404, 504];
+    assert!(with_rule.needs_key(answered(504)) && !with_rule.needs_key(answered(404)));
     assert!(!with_key(Method::PUT).needs_key(Event::Abandoned));
     assert!(!request(Method::POST).needs_key(Event::Abandoned));
 }
