@@ -102,7 +102,7 @@ fn table() -> Vec<(&'static str, &'static str, usize, Call)> {
         ("append", "<xx:a>", 2, array::append),
         ("assert", "<bs?:x>", 2, object::assert),
         ("average", "<a<n>:n>", 1, aggregate::average),
-        ("base64decode", "<s-:s>", 1, encoding::base64_decode),
+        ("base64decode", "<s-s?:s>", 1, encoding::base64_decode),
         ("base64encode", "<s-:s>", 1, encoding::base64_encode),
         ("boolean", "<x-:b>", 1, object::boolean),
         ("ceil", "<n-:n>", 1, numeric::ceil),

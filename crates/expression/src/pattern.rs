@@ -87,6 +87,8 @@ impl Pattern {
         let syntax = syntax::Config::new()
             .case_insensitive(ignores_case)
             .multi_line(flags.contains('m'))
+            // As in JavaScript, `\r` ends a line too.
+            .crlf(true)
             .nest_limit(64);
         let tree =
             syntax::parse_with(&translated, &syntax).map_err(|error| reject(error.to_string()))?;
@@ -298,10 +300,14 @@ fn translate(source: &str, ignores_case: bool) -> (String, usize) {
     let mut characters = source.chars().peekable();
     let mut in_class = false;
     let mut slow = 0;
+    let is_set = |escaped: Option<char>| escaped.is_some_and(|one| "dDsSwW".contains(one));
+    let mut was_set = false;
     while let Some(character) = characters.next() {
+        let follows_set = std::mem::take(&mut was_set);
         match character {
             '\\' => {
                 let escaped = characters.next();
+                was_set = is_set(escaped);
                 slow += match escaped {
                     Some('p' | 'P') => 1,
                     Some('D' | 'W' | 'S' | 'u' | 'x' | 'U') => {
@@ -343,7 +349,19 @@ fn translate(source: &str, ignores_case: bool) -> (String, usize) {
                 result.push('\\');
                 result.push(character);
             }
-            '-' if in_class && characters.peek() == Some(&'-') => result.push_str("\\-"),
+            '-' if in_class => {
+                let mut ahead = characters.clone();
+                // A set such as `\d` is never an end of a range.
+                let is_literal = match ahead.next() {
+                    Some('\\') => is_set(ahead.next()),
+                    next => next == Some('-'),
+                };
+                result.push_str(if is_literal || follows_set {
+                    "\\-"
+                } else {
+                    "-"
+                });
+            }
             other => {
                 slow += usize::from(in_class && ignores_case && !other.is_ascii());
                 result.push(other);

@@ -51,7 +51,7 @@ pub(super) fn base64_decode<'a>(
         return Ok(Value::Undefined);
     };
     evaluator.charge_text(text.len() * 2)?;
-    let mut result = String::new();
+    let mut bytes = Vec::new();
     let (mut word, mut bits) = (0_u32, 0);
     for byte in text.bytes() {
         let digit = match byte {
@@ -68,10 +68,23 @@ pub(super) fn base64_decode<'a>(
         bits += 6;
         if bits >= 8 {
             bits -= 8;
-            result.push(char::from(((word >> bits) & 0xFF) as u8));
+            bytes.push(((word >> bits) & 0xFF) as u8);
         }
     }
-    Ok(Value::text(result))
+    let decoded = match arguments.get(1) {
+        Value::Undefined => Some(bytes.into_iter().map(char::from).collect()),
+        Value::String(charset) => {
+            evaluator.charge_text(charset.len())?;
+            let text = String::from_utf8(bytes).ok();
+            text.filter(|_| charset.eq_ignore_ascii_case("utf-8"))
+        }
+        _ => None,
+    };
+    let reason =
+        "the second argument of $base64decode must be 'utf-8', and the bytes must be UTF-8";
+    decoded
+        .map(Value::text)
+        .ok_or_else(|| EvaluateError::failed("TX1009", reason))
 }
 
 fn encode<'a>(
