@@ -139,7 +139,7 @@ impl<'a> Evaluator<'a> {
             }
             return Ok(sorted);
         }
-        let mut results = Vec::new();
+        let (mut results, selected_none) = (Vec::new(), self.selected_none);
         for index in 0..input.len() {
             self.charge(1)?;
             let mut value = self.evaluate(step, &input.item(index), frame)?;
@@ -176,6 +176,9 @@ impl<'a> Evaluator<'a> {
         }
         if has_empty_list && flat.is_empty() {
             self.note_selected_none();
+        } else if !flat.is_empty() && matches!(step.kind, Kind::Name(_) | Kind::Variable { .. }) {
+            // There are items, so an empty filter on the way does not explain why a later step finds nothing.
+            self.selected_none = selected_none;
         }
         self.sequence(flat)
     }

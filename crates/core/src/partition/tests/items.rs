@@ -98,3 +98,26 @@ fn items_need_the_level_of_calls() {
     assert_eq!(level(FLOW), Some(Feature::Calls));
     assert_eq!(level(&FLOW.replace("items: true", "items: false")), None);
 }
+
+#[test]
+fn empty_filter_of_one_item_does_not_hide_a_misspelt_name() {
+    let orders = json!({"orders": [{"lines": [{"q": 9, "sku": 1}]}, {"lines": [{"q": 1}]}]});
+    for (path, code) in [
+        ("orders.lines[q > 5].skuu", "EXPRESSION_GAVE_NOTHING"),
+        (
+            "orders[$exists(lines[q > 5])].idd",
+            "EXPRESSION_GAVE_NOTHING",
+        ),
+        ("orders.lines[q > 50].sku", ""),
+        ("orders.{'l': lines[q > 50]}.l", ""),
+    ] {
+        let mut bench = Bench::new();
+        let fields = json!({ "expression": path });
+        let node =
+            json!({"id": "a", "componentId": "transform", "function": "jsonata", "fields": fields});
+        let flow = bench.arm(&json!({"graph": {"nodes": [node]}}).to_string());
+        let id = bench.start(flow, orders.clone());
+        assert!(bench.state(id).is_ended());
+        assert_eq!(bench.execution(id).error_code, code, "{path}");
+    }
+}
