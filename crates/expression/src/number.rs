@@ -213,9 +213,11 @@ fn is_lost(text: &str) -> bool {
         && text.parse::<i64>().is_err()
         && text.parse::<u64>().is_err()
         // Some programs write a double with all of its digits. Such a number does not change when it is read.
-        && text
-            .parse::<f64>()
-            .is_ok_and(|double| format!("{double:.0}") != text && to_text(double) != text)
+        // Longer ones count as lost, because printing all digits of a huge double takes 50 µs.
+        && !digits.parse::<u128>().is_ok_and(|exact| {
+            let double = exact as f64;
+            exact < u128::MAX && (double as u128 == exact || to_text(double) == digits)
+        })
 }
 
 #[cfg(test)]

@@ -300,6 +300,8 @@ pub(super) fn format_integer<'a>(
     };
     let picture = picture(evaluator, &arguments)?;
     let value = crate::number::finite(value)?;
+    // The digits of a huge double are slow to compute.
+    evaluator.charge(2 * value.abs().max(1.0).log10() as u64)?;
     if let Style::Roman(_) = picture.style {
         evaluator.charge_text(numerals::roman_bytes(value.abs()))?;
     }
