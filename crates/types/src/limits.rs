@@ -569,6 +569,8 @@ pub const WEBHOOK_PART_HEAD_BYTES_MAX: usize = 8 * 1024;
 pub const WEBHOOK_GZIP_PARTS_MAX: usize = 100;
 /// Maximum number of attributes of one XML element.
 pub const WEBHOOK_XML_ATTRIBUTES_MAX: usize = 1_000;
+/// Maximum number of objects in the JSON of an XML document. Each needs far more memory than its text.
+pub const WEBHOOK_XML_OBJECTS_MAX: usize = 250_000;
 /// Default for the maximum difference between a signature's timestamp and the current time.
 pub const WEBHOOK_TOLERANCE_MS_DEFAULT: u64 = 5 * 60 * 1_000;
 /// Maximum `tolerance` of a signature: 1 day.

@@ -212,6 +212,18 @@ fn verify_standard(
     required(headers, STANDARD_ID)?;
     // It becomes the request id as it is. If spaces around it were not signed, a recorded request could be repeated with them.
     let id = headers.get(STANDARD_ID).unwrap_or_default();
+    // Dots separate the signed parts. With a time in the id, the same bytes could be divided into another id, time and body.
+    let is_time = |part: &str| {
+        let past = 1_000_000_000..=now.plus_millis(tolerance_ms).as_millis() / 1_000;
+        part.parse()
+            .is_ok_and(|seconds: i64| past.contains(&seconds))
+    };
+    if id.split('.').skip(1).any(is_time) {
+        return Err(malformed(
+            STANDARD_ID,
+            "ID, without a past time in seconds after a dot",
+        ));
+    }
     let time = required(headers, STANDARD_TIMESTAMP)?;
     let signatures = required(headers, STANDARD_SIGNATURE)?;
     check_time(STANDARD_TIMESTAMP, time, now, tolerance_ms)?;

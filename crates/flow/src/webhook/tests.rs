@@ -13,7 +13,7 @@ use tidemill_types::{
     flow::{FlowDuration, SignatureScheme, WebhookSignature, WebhookTrigger},
     limits::{
         WEBHOOK_DEPTH_MAX, WEBHOOK_FORM_BRACKETS_MAX, WEBHOOK_FORM_FIELDS_MAX,
-        WEBHOOK_XML_ATTRIBUTES_MAX,
+        WEBHOOK_XML_ATTRIBUTES_MAX, WEBHOOK_XML_OBJECTS_MAX,
     },
 };
 
@@ -259,6 +259,7 @@ fn invalid_xml_is_rejected() {
         "<a/><!DOCTYPE a>",
         &attributes(WEBHOOK_XML_ATTRIBUTES_MAX + 1),
         &nested(WEBHOOK_DEPTH_MAX + 1),
+        &format!("<r>{}</r>", "<a b=''/>".repeat(WEBHOOK_XML_OBJECTS_MAX / 2)),
     ] {
         assert_eq!(status(&post("text/xml", xml.to_owned())), 400, "{xml:.60}");
     }

@@ -9,7 +9,9 @@ use quick_xml::{
     events::{BytesStart, Event},
 };
 use serde_json::{Map, Value};
-use tidemill_types::limits::{WEBHOOK_DEPTH_MAX, WEBHOOK_XML_ATTRIBUTES_MAX};
+use tidemill_types::limits::{
+    WEBHOOK_DEPTH_MAX, WEBHOOK_XML_ATTRIBUTES_MAX, WEBHOOK_XML_OBJECTS_MAX,
+};
 
 use super::WebhookError;
 
@@ -35,7 +37,13 @@ fn read(text: &str) -> Result<Value, String> {
     let mut reader = Reader::from_str(text);
     // The first item represents the document. Each element that ends is added to the item before it.
     let mut open = vec![Element::default()];
+    let mut objects = 0;
     loop {
+        if objects > WEBHOOK_XML_OBJECTS_MAX {
+            return Err(format!(
+                "its JSON would have more than {WEBHOOK_XML_OBJECTS_MAX} objects"
+            ));
+        }
         let event = reader.read_event().map_err(|error| error.to_string())?;
         match event {
             Event::Start(start) => {
@@ -46,10 +54,12 @@ fn read(text: &str) -> Result<Value, String> {
             }
             Event::Empty(start) => {
                 let element = Element::new(&start)?;
+                objects += element.objects();
                 innermost(&mut open).add(element);
             }
             Event::End(_) => {
                 let element = open.pop().expect("the document is there");
+                objects += element.objects();
                 // quick-xml has checked that the end tag matches the start tag.
                 innermost(&mut open).add(element);
             }
@@ -139,6 +149,11 @@ impl Element {
             text: String::new(),
             has_text: false,
         })
+    }
+
+    /// Returns how many objects the element itself becomes: one for its members, and one for its attributes.
+    fn objects(&self) -> usize {
+        usize::from(!self.members.is_empty()) + usize::from(self.members.contains_key(ATTRIBUTES))
     }
 
     fn add_text(&mut self, text: &str, is_meant: bool) {

@@ -221,6 +221,23 @@ fn signature_of_a_body_is_worth_nothing_without_the_body() {
     }
 }
 
+#[test]
+fn signed_bytes_cannot_be_divided_into_another_request() {
+    use base64::{Engine, engine::general_purpose::STANDARD};
+    const AT: i64 = 1_830_000_000;
+    let id = "msg_1.1614265330.name=x";
+    let signature = hmac(b"secret", format!("{id}.{AT}.rest").as_bytes());
+    let (time, signature) = (AT.to_string(), format!("v1,{}", STANDARD.encode(signature)));
+    let headers = [
+        ("webhook-id", id),
+        ("webhook-timestamp", &time),
+        ("webhook-signature", &signature),
+    ];
+    let request = with(post("text/plain", "rest"), &headers);
+    let checked = check(SignatureScheme::StandardWebhooks, "c2VjcmV0", &request, AT);
+    assert!(matches!(checked, Err(SignatureError::Malformed { .. })));
+}
+
 pub(super) fn hmac(secret: &[u8], text: &[u8]) -> Vec<u8> {
     use hmac::{Hmac, Mac};
     let mut mac = Hmac::<sha2::Sha256>::new_from_slice(secret).expect("any length");
