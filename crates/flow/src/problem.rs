@@ -83,6 +83,8 @@ pub mod code {
     pub const SCHEDULE: &str = "schedule";
     /// There are more problems than the report contains.
     pub const MORE: &str = "more";
+    /// A date without a time, which JSONata would read as a subtraction.
+    pub const BARE_DATE: &str = "bare_date";
 }
 
 impl Problem {
@@ -122,11 +124,13 @@ impl Problem {
     /// Returns whether a published document with this problem cannot run. Earlier releases have published documents
     /// with unknown variables and with headers that are no longer allowed. Their flows still run: such a variable has no
     /// value, and the server drops such a header. The names of connectors were free for workers: such a step fails.
+    /// So does a wait until a date without a time.
     pub fn prevents_compiling(&self) -> bool {
         let is_harmless = [
             code::UNKNOWN_VARIABLE,
             code::HEADER_NOT_ALLOWED,
             code::CONNECTOR,
+            code::BARE_DATE,
         ]
         .contains(&self.code);
         self.is_error() && !is_harmless

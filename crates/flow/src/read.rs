@@ -113,6 +113,8 @@ pub(super) fn read(value: &Value, pointer: &str) -> Reading {
 fn read_document(reader: &mut Reader, object: &Object<'_>, is_whole: &mut bool) -> FlowDocument {
     reader.reject_unknown_keys(object, DOCUMENT_KEYS, SERVER_KEYS);
     check_status(reader, object);
+    reader.is_export = SERVER_KEYS.iter().any(|key| object.map.contains_key(*key));
+    reader.reject_null(object, &["input"]);
     FlowDocument {
         name: reader.string(object, "name"),
         description: reader.string(object, "description"),
@@ -174,6 +176,7 @@ fn read_trigger(reader: &mut Reader, object: &Object<'_>) -> Trigger {
         return Trigger::default();
     };
     reader.reject_unknown_keys(&trigger, TRIGGER_KEYS, &[]);
+    reader.reject_null(&trigger, &["schedule", "webhook"]);
     let flag = trigger.get("webhook").and_then(Value::as_bool);
     Trigger {
         tool: reader.boolean(&trigger, "tool").unwrap_or_default(),
@@ -242,6 +245,7 @@ fn read_list<T: Default>(
 
 fn read_node(reader: &mut Reader, object: &Object<'_>) -> FlowNode {
     reader.reject_unknown_keys(object, NODE_KEYS, NESTED_SERVER_KEYS);
+    reader.reject_null(object, &["waitFor"]);
     FlowNode {
         id: reader.required_string(object, "id"),
         component_id: reader.required_string(object, "componentId"),
@@ -285,6 +289,9 @@ fn read_edge(reader: &mut Reader, object: &Object<'_>) -> Edge {
     reader.reject_unknown_keys(object, EDGE_KEYS, NESTED_SERVER_KEYS);
     let config = reader.child_object(object, "config").map(|config| {
         reader.reject_unknown_keys(&config, CONFIG_KEYS, NESTED_SERVER_KEYS);
+        if !reader.is_export {
+            reader.reject_null(&config, &["condition"]);
+        }
         EdgeConfig {
             condition: reader.string(&config, "condition"),
             mapper: config.get("mapper").cloned(),

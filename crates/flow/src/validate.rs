@@ -13,7 +13,7 @@ use std::fmt::Display;
 use std::ops::RangeInclusive;
 
 use tidemill_expression::{Budget, Expression, with_budget};
-use tidemill_types::flow::{Edge, FlowDocument, FlowDuration, FlowNode, Retry};
+use tidemill_types::flow::{Edge, FlowDocument, FlowDuration, FlowNode, On, Retry};
 use tidemill_types::limits::{
     DOCUMENT_REGEX_BYTES_MAX, DOCUMENT_TOKENS_MAX, FLOW_DESCRIPTION_CHARS_MAX,
     FLOW_DOCUMENT_BYTES_MAX, FLOW_DURATION_MS_MAX, FLOW_EDGES_MAX, FLOW_EXPRESSION_BYTES_MAX,
@@ -25,7 +25,7 @@ use tidemill_types::{FlowId, short_id};
 
 use super::canonical::canonical_json;
 use super::compile::{schedule_of, schedule_warnings};
-use super::message::unknown_variable;
+use super::message::{MESSAGE_VARIABLES, unknown_variable};
 use super::plan::RetryPolicy;
 use super::problem::{Problem, at_most, child, code};
 use super::python;
@@ -193,13 +193,19 @@ impl Checker {
             self.check_retry(&child(pointer, "retry"), retry);
         }
         self.check_duration(&child(pointer, "timeout"), node.timeout);
+        let is_wait = node.component_id == crate::Builtin::Wait.component();
+        if is_wait && node.timeout.is_some() {
+            let message =
+                "has no effect on a wait: use `waitFor.within`, or the `timeout` of the flow";
+            self.warning(&child(pointer, "timeout"), code::CONFLICT, message);
+        }
         if let Some(concurrency) = node.concurrency {
             self.check_range(
                 &child(pointer, "concurrency"),
                 concurrency,
                 1..=FLOW_NODE_CONCURRENCY_MAX,
             );
-            if node.component_id == crate::Builtin::Wait.component() {
+            if is_wait {
                 let message = "has no effect, because all waits run at once: limit the next node, or give its connection a `rateLimit`";
                 self.warning(&child(pointer, "concurrency"), code::CONFLICT, message);
             }
@@ -234,6 +240,13 @@ impl Checker {
         if let Some(condition) = edge.config.condition.as_deref() {
             let pointer = child(&child(pointer, "config"), "condition");
             self.check_expression(&pointer, condition, &[]);
+            let is_used = |name: &&str| condition.contains(&format!("${name}"));
+            if edge.on == On::Error
+                && let Some(name) = MESSAGE_VARIABLES.into_iter().find(is_used)
+            {
+                let message = format!("`${name}` is always empty on an error edge");
+                self.warning(&pointer, code::CONFLICT, message);
+            }
         }
     }
 

@@ -422,6 +422,10 @@ fn instant(value: Option<&Value>) -> Result<Timestamp, String> {
                     "fields.until is {number}, which looks like seconds since 1970: multiply it by 1000"
                 ));
             }
+            // Probably a duration, or a date such as 20271224.
+            if (1..SECONDS.start).contains(&ms) {
+                return Err(format!("{}, but {number} is in January 1970", invalid()));
+            }
             Ok(Timestamp::from_millis(ms))
         }
         Some(Value::String(text)) => chrono::DateTime::parse_from_rfc3339(text)

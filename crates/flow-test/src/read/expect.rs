@@ -40,6 +40,7 @@ pub(super) fn read(
 }
 
 fn of_execution(reader: &mut Reader, expect: &Object<'_>) -> Pattern {
+    reader.reject_null(expect, &["state", "error", "took"]);
     let error = reader.string(expect, "error");
     // A test that says nothing about the state must not pass if the execution fails.
     let usual = error.as_ref().map_or("succeeded", |_| "failed");
@@ -79,6 +80,7 @@ fn of_node(reader: &mut Reader, object: &Object<'_>, node: &PlanNode) -> Pattern
         let message = "only `http`, `subflow` and `signal` nodes have it: `received` has the message of this node";
         reader.error(object.at("sent"), code::INVALID_VALUE, message);
     }
+    reader.reject_null(object, &["runs", "attempts", "atOnce", "error"]);
     members([
         ("runs", reader.integer(object, "runs").map(is)),
         ("attempts", reader.integer(object, "attempts").map(is)),

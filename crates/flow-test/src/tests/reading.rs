@@ -11,6 +11,7 @@ fn mistakes_name_their_place_and_what_is_allowed() {
     let flow = chain(&[WORKER, HTTP, LOG]);
     for (test, place, text) in [
         ("exepct: {}", "exepct", "did you mean `expect`?"),
+        ("expect: {error: null}", "expect/error", "has no value"),
         ("at: today", "at", "RFC 3339"),
         ("at: '2999-01-01T00:00:00Z'", "at", "1970 to 2199"),
         ("flow: g", "flow", "is none of `f`"),

@@ -31,6 +31,8 @@ pub struct Reader {
     pub problems: Vec<Problem>,
     /// Whether expressions can read `$callbackUrl`.
     pub has_callback: bool,
+    /// Whether the document comes from a server of OIH, which writes null for what is missing.
+    pub is_export: bool,
 }
 
 impl Reader {
@@ -50,6 +52,19 @@ impl Reader {
             }
             if !known.contains(&key.as_str()) && !ignored.contains(&key.as_str()) {
                 self.error(object.at(key), code::UNKNOWN_KEY, unknown_key(key, known));
+            }
+        }
+    }
+
+    /// Reports each of these keys that has no value, such as after its lines have become comments. It would silently stop guarding.
+    pub fn reject_null(&mut self, object: &Object<'_>, keys: &[&str]) {
+        for key in keys {
+            if object.map.get(*key).is_some_and(Value::is_null) {
+                self.error(
+                    object.at(key),
+                    code::EMPTY,
+                    "has no value: give it one, or remove the key",
+                );
             }
         }
     }

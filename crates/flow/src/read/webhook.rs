@@ -26,6 +26,7 @@ const AUTHENTICATIONS: &[(&str, Authentication)] = &[
 
 pub(super) fn read_webhook(reader: &mut Reader, object: &Object<'_>) -> WebhookTrigger {
     reader.reject_unknown_keys(object, &[WEBHOOK_KEYS, SENDER_KEYS].concat(), &[]);
+    reader.reject_null(object, &["authentication", "signature"]);
     WebhookTrigger {
         reply: reader.choice(object, "reply", REPLIES).unwrap_or_default(),
         timeout: reader.duration(object, "timeout"),

@@ -95,7 +95,14 @@ impl Checker {
         match wait_of(node) {
             Ok((wait, expression)) => {
                 if let Some(text) = expression {
-                    self.check_expression(&child(fields, "until"), text, &[]);
+                    let pointer = child(fields, "until");
+                    if text.trim().parse::<chrono::NaiveDate>().is_ok() {
+                        let message =
+                            "a date needs a time and an offset, such as 2027-12-24T00:00:00Z";
+                        self.error(&pointer, code::BARE_DATE, message);
+                    } else {
+                        self.check_expression(&pointer, text, &[]);
+                    }
                 }
                 if let crate::plan::Wait::DurationMs(ms) = wait {
                     let duration = Some(FlowDuration::from_ms(ms));

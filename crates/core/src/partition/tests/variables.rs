@@ -32,7 +32,7 @@ fn condition_can_read_a_header() {
 #[test]
 fn built_in_steps_can_read_the_whole_message() {
     let mut bench = Bench::new();
-    let document = "name: b\ngraph:\n  nodes:\n    - {id: w, componentId: wait, function: delay, fields: {until: \"$number($query.page)\"}}\n    - {id: t, componentId: transform, function: jsonata, fields: {expression: \"$fields.prefix & $headers.`x-topic` & $query.page & $attachments.`a.txt`.size\", prefix: '>'}}\n    - {id: r, componentId: respond, function: reply, fields: {expression: \"{'body': $metadata}\"}}\n  edges: [{source: w, target: t}, {source: t, target: r}]\n";
+    let document = "name: b\ngraph:\n  nodes:\n    - {id: w, componentId: wait, function: delay, fields: {until: \"$number($query.page) - 2\"}}\n    - {id: t, componentId: transform, function: jsonata, fields: {expression: \"$fields.prefix & $headers.`x-topic` & $query.page & $attachments.`a.txt`.size\", prefix: '>'}}\n    - {id: r, componentId: respond, function: reply, fields: {expression: \"{'body': $metadata}\"}}\n  edges: [{source: w, target: t}, {source: t, target: r}]\n";
     let id = start(&mut bench, document, "paid");
     assert_eq!(bench.state(id), ExecutionState::Succeeded);
     assert_eq!(bench.outputs(id, 1), [json!(">paid23")]);
@@ -67,6 +67,7 @@ fn wait_until_a_time_in_seconds_or_too_far_away_fails_with_the_reason() {
     for (until, part) in [
         (json!(1_766_600_000), "multiply it by 1000"),
         (json!("9999-12-31T23:59:59Z"), "3,660 days at most"),
+        (json!(20_271_224), "January 1970"),
         (json!("tomorrow"), "RFC 3339"),
     ] {
         let mut bench = Bench::new();
