@@ -1,7 +1,7 @@
 //! The fields that `read` and `write` have in common.
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Number, Value};
 
 /// The delimiters that `read` finds by itself.
 pub const USUAL_DELIMITERS: [u8; 4] = *b",;\t|";
@@ -68,5 +68,16 @@ pub fn number(value: f64) -> Value {
         Value::from(value as i64)
     } else {
         Value::from(value)
+    }
+}
+
+/// Returns a number as a text. As in JavaScript, a whole number with up to 21 digits has neither a fraction nor an exponent.
+pub fn text_of(number: &Number) -> String {
+    match number.as_f64() {
+        Some(0.0) => "0".to_owned(),
+        Some(float) if number.is_f64() && float.fract() == 0.0 && float.abs() < 1e21 => {
+            float.to_string()
+        }
+        _ => number.to_string(),
     }
 }

@@ -10,7 +10,7 @@ use tidemill_connector::{Call, Fault, Reply};
 use crate::{
     charset::Charset,
     faults::{self, shown},
-    format::{Decimal, Delimiter, Format, USUAL_DELIMITERS, number},
+    format::{Decimal, Delimiter, Format, USUAL_DELIMITERS, text_of},
     threads::{Stop, Threads},
 };
 
@@ -225,9 +225,7 @@ impl<'a> Writer<'a> {
             Value::Null => String::new(),
             Value::String(text) => text.clone(),
             Value::Number(exact) => {
-                let float = exact.as_f64().filter(|_| exact.is_f64());
-                let text =
-                    float.map_or_else(|| exact.to_string(), |float| number(float).to_string());
+                let text = text_of(exact);
                 if self.fields.decimal == Some(Decimal::Comma) {
                     text.replace('.', ",")
                 } else {
@@ -298,15 +296,8 @@ impl<'a> Writer<'a> {
             (_, Some(float)) if float.abs() < EXCEL_WHOLE_END => {
                 sheet.write_number(row, column, float)
             }
-            (_, Some(float)) => {
-                let exact = if value.is_f64() {
-                    number(float)
-                } else {
-                    value.clone()
-                };
-                sheet.write_string(row, column, exact.to_string())
-            }
-            (other, None) => sheet.write_string(row, column, other.to_string()),
+            (Value::Number(exact), _) => sheet.write_string(row, column, text_of(exact)),
+            (other, _) => sheet.write_string(row, column, other.to_string()),
         };
         written.map(|_| ()).map_err(|error| match error {
             XlsxError::RowColumnLimitError => {

@@ -1,10 +1,14 @@
 //! Converts cells to the types that `columns` names.
 
+use chrono::NaiveDate;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{dates::DateFormat, numbers};
-use crate::{faults::shown, format::Decimal};
+use crate::{
+    faults::shown,
+    format::{Decimal, text_of},
+};
 
 const TRUE: [&str; 7] = ["true", "yes", "1", "wahr", "ja", "vrai", "oui"];
 const FALSE: [&str; 7] = ["false", "no", "0", "falsch", "nein", "faux", "non"];
@@ -30,6 +34,7 @@ impl Cell {
     pub fn into_text(self) -> String {
         match self {
             Self::Value(Value::String(text)) | Self::Date(text) | Self::Error(text) => text,
+            Self::Value(Value::Number(number)) => text_of(&number),
             Self::Value(other) => other.to_string(),
         }
     }
@@ -43,7 +48,13 @@ impl Cell {
                 "has the error {}: correct the cell and save the file in Excel, or give the column the type `text`",
                 shown(&error)
             )),
-            (Self::Date(text), None | Some(Type::Date(_))) => Ok(text.into()),
+            (Self::Date(text), None) => Ok(text.into()),
+            // A time is no date. A formula that reads an empty cell returns the time 00:00.
+            (Self::Date(text), Some(Type::Date(_)))
+                if NaiveDate::parse_and_remainder(&text, "%F").is_ok() =>
+            {
+                Ok(text.into())
+            }
             (Self::Value(value), None)
             | (Self::Value(value @ Value::Number(_)), Some(Type::Number)) => Ok(value),
             (cell, Some(to)) => {

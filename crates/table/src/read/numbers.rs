@@ -24,7 +24,9 @@ pub fn parse(text: &str, decimal: Option<Decimal>) -> Result<Value, &'static str
     let separator = whole.chars().find(|one| THOUSANDS.contains(one));
     let is_whole_valid =
         separator.map_or(are_digits(whole), |separator| is_grouped(whole, separator));
-    if !is_whole_valid || !are_digits(fraction) {
+    // Nobody groups the digits before an exponent, so the separator is the decimal mark of another language.
+    let is_misread = separator.is_some() && !exponent.is_empty();
+    if !is_whole_valid || !are_digits(fraction) || is_misread {
         return Err(INVALID);
     }
     let is_ambiguous = |mark| mantissa.matches(mark).count() == 1 && is_grouped(mantissa, mark);
@@ -123,6 +125,8 @@ mod tests {
             ("1.234", Some(Comma), Ok(json!(1234))),
             ("1'234.50", Some(Point), Ok(json!(1234.5))),
             ("1,5E+03", Some(Comma), Ok(json!(1500))),
+            ("1,234E+03", None, Err(INVALID)),
+            ("1.234E+03", Some(Comma), Err(INVALID)),
             ("1.5", Some(Comma), Err(INVALID)),
             ("0.125", Some(Comma), Err(INVALID)),
             ("1,234.5", Some(Comma), Err(INVALID)),

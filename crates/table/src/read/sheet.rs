@@ -120,14 +120,22 @@ fn inspect(zip: &mut Zip, stop: &Stop) -> Result<BTreeMap<u64, Option<Misread>>,
         let mut xml = quick_xml::Reader::from_reader(BufReader::new(&mut part));
         xml.config_mut().check_end_names = false;
         xml.config_mut().allow_unmatched_ends = true;
-        let (mut is_root, mut tag_bytes_max) = (true, 0);
+        let (mut is_root, mut tag_bytes_max, mut depth) = (true, 0, 0_u64);
         let mut search = Search::default();
         loop {
             stop.check()?;
             buffer.clear();
             let event = xml.read_event_into(&mut buffer);
             let tag = match event.inspect(|event| search.read(event)) {
-                Ok(Event::Start(tag) | Event::Empty(tag)) => tag,
+                Ok(Event::Empty(tag)) => tag,
+                Ok(Event::Start(tag)) => {
+                    depth += 1;
+                    tag
+                }
+                Ok(Event::End(_)) => {
+                    depth = depth.saturating_sub(1);
+                    continue;
+                }
                 Err(quick_xml::Error::Io(error)) => return Err(damaged(error)),
                 // Pictures are no XML. In any other part, calamine stops at the same error.
                 Ok(Event::Eof) | Err(_) => break,
@@ -153,7 +161,10 @@ fn inspect(zip: &mut Zip, stop: &Stop) -> Result<BTreeMap<u64, Option<Misread>>,
                 "sheet" => sheets += 1,
                 _ => {}
             }
-            if memory + sheets * (128 + path_bytes_max) > TABLE_UNPACKED_BYTES_MAX as u64 {
+            // The reader of XML keeps each open tag.
+            if memory + sheets * (128 + path_bytes_max) + depth * 32
+                > TABLE_UNPACKED_BYTES_MAX as u64
+            {
                 return Err(too_large(
                     "the texts, styles and sheets of the workbook need",
                 ));

@@ -96,6 +96,7 @@ async fn everything_that_the_library_copies_is_counted_before() {
             ("xl/_rels/workbook.xml.rels", &links),
         ],
         &[("xl/sharedStrings.xml", &texts)],
+        &[("xl/unused.xml", &"<a>".repeat(3_300_000))],
     ] {
         assert_too_large(workbook("", parts), "texts, styles and sheets").await;
     }

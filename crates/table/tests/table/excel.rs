@@ -94,6 +94,18 @@ async fn date_that_does_not_exist_is_an_error() {
             "#NO_DATE",
         );
     }
+    for time in ["0", "0.5"] {
+        let file = workbook(
+            &format!(r#"<row><c s="0"><v>{time}</v></c></row>"#),
+            &styles,
+        );
+        let fields = json!({"header": ["due"], "columns": {"due": "date"}});
+        assert_fault(
+            read("a.xlsx", file, fields).await,
+            "TABLE_CELL_INVALID",
+            "no date",
+        );
+    }
 }
 
 #[tokio::test]
@@ -123,6 +135,11 @@ async fn long_integer_fails_instead_of_losing_digits() {
         Ok(json!([{"id": 9_007_199_254_740_991_i64}]))
     );
     assert_eq!(of("6.02E+23").await, Ok(json!([{"id": 6.02e23}])));
+    for id in ["9200000000000010", "123456789012345000"] {
+        let file = workbook(&format!("<row><c><v>{id}</v></c></row>"), &[]);
+        let fields = json!({"header": ["id"], "columns": {"id": "text"}});
+        assert_eq!(read("a.xlsx", file, fields).await, Ok(json!([{"id": id}])));
+    }
 }
 
 #[tokio::test]
