@@ -28,6 +28,8 @@ class Steps:
         self.workflow_task, self.failed_late = None, set()
         # The asyncio tasks that have called or run a step. Its error may end one of them. The order counts.
         self.carriers = {}
+        # The number of each asyncio task's first call, and for each name its last caller with the number of that call.
+        self.first_calls, self.last_uses = {}, {}
         # The steps whose keys the code has read (`None` is the task), and the number of steps that may have used `key`.
         self.keys_read, self.keyless_steps = set(), 0
         # The last step whose error the workflow has received.
@@ -77,6 +79,13 @@ class Steps:
         except RuntimeError:
             # The caller is a thread without an event loop.
             caller = None
+        # If both branches had begun, a replay may number their steps the other way round.
+        plain = re.sub(r"#[0-9]+$", "", name)
+        begun = self.first_calls.setdefault(caller, len(self.calls))
+        other, at = self.last_uses.get(plain, (caller, 0))
+        if other is not caller and begun < at:
+            self.warn(f"parallel branches use the name {plain!r}, so they may get each other's results: add an id")
+        self.last_uses[plain] = (caller, len(self.calls))
         self.calls[name] = (coroutine, caller)
         self.carriers[caller] = None
 
@@ -204,6 +213,10 @@ class Context:
     def step(self, name, function, /, *args, **kwargs):
         """Calls the function unless an earlier run has, and returns its result as JSON would."""
         name = self._steps.unique(name)
+        if not callable(function):
+            # The work may be done, so the code must neither try again nor go on as if it had failed.
+            message = f"the step {name!r} needs a function: write step(name, f, x), not step(name, f(x))"
+            self._steps.end({"error": {"code": "CHECKPOINT_REJECTED", "message": message, "traceback": ""}})
         self._steps.check_arguments(name, function, [*args, *kwargs.values()])
         return self._drive(name, self._step(name, lambda: function(*args, **kwargs)))
 

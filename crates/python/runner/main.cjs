@@ -5,7 +5,9 @@
 // the host sends the frames of main.py: first the file, then perhaps the run. This process runs users' code, which can change
 // everything here. So it enforces nothing: the host and the keeper do (watch.rs, sandbox/keeper.rs).
 
-const HOST = 0
+// The sandbox moves the socket, see sandbox/start.rs.
+const HOST = Number(process.env.TIDEMILL_HOST_SOCKET ?? 0)
+delete process.env.TIDEMILL_HOST_SOCKET
 const { readSync, writeSync } = fs
 const exit = process.reallyExit.bind(process)
 /** The durable steps of the run, once it has begun. */

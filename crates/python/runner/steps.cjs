@@ -149,6 +149,12 @@ class Steps {
   }
 
   async #step(name, work, onError = () => (this.#givenUp = name)) {
+    if (typeof work !== 'function') {
+      // The work may be done, so the code must neither try again nor go on as if it had failed.
+      const message = `the step ${inspect(name)} needs a function: write step(name, () => f(x)), not step(name, f(x))`
+      this.abort(new Refused(message, 'CHECKPOINT_REJECTED'))
+      return never()
+    }
     if (this.recorded.has(name)) {
       this.#checkKey()
       return JSON.parse(this.recorded.get(name))
@@ -177,18 +183,15 @@ class Steps {
   }
 
   #save(name, result) {
-    const json = this.#jsonOf(name, result)
-    send({ checkpoint: name }, [json])
-    receive()
-    return json
-  }
-
-  #jsonOf(name, result) {
     try {
       const json = Buffer.from(encode(result, `the result of ${inspect(name)}`))
-      if (json.length <= this.bytesMax) return json
-      const sizes = `${number(json.length)} bytes, at most ${number(this.bytesMax)} are allowed`
-      throw new Refused(`the result of ${inspect(name)} has ${sizes}`, 'CHECKPOINT_REJECTED')
+      if (json.length > this.bytesMax) {
+        const sizes = `${number(json.length)} bytes, at most ${number(this.bytesMax)} are allowed`
+        throw new Refused(`the result of ${inspect(name)} has ${sizes}`, 'CHECKPOINT_REJECTED')
+      }
+      send({ checkpoint: name }, [json])
+      receive()
+      return json
     } catch (error) {
       this.abort(error)
       throw error
@@ -202,7 +205,12 @@ class Steps {
     return never()
   }
 
-  async #retry(name, work, { attempts = 8, delay = { seconds: 1 }, factor = 2, maxDelay = { hours: 1 } } = {}) {
+  async #retry(name, work, policy = {}) {
+    if (typeof policy === 'number') policy = { attempts: policy }
+    const { attempts = 8, delay = { seconds: 1 }, factor = 2, maxDelay = { hours: 1 }, ...others } = policy
+    for (const other of Object.keys(others)) {
+      this.#warn(`\`retry\` has no option \`${other}\`, only attempts, delay, factor and maxDelay`)
+    }
     const [first, most] = [delay, maxDelay].map(msOf)
     if (!(attempts >= 1 && factor >= 1)) throw new RangeError('retry: `attempts` and `factor` must be at least 1')
     let attempt = 1

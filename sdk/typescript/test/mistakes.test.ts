@@ -27,6 +27,14 @@ test('messages that are too large to save fail only a replay', async () => {
   assert.match((await runFunction(handler, null, { checkpoints })).error?.message ?? '', /send#2.*too large/)
 })
 
+test('a step without a function is not tried again, and a number counts the tries', async () => {
+  let calls = 0
+  const { error } = await runFunction((_, task) => task.retry().step('a', ++calls as never), null)
+  assert.deepEqual([error?.code, calls], ['INVALID_STEP', 1])
+  await runFunction((_, task) => task.retry(2).step('a', () => Promise.reject(++calls)), null)
+  assert.equal(calls, 3)
+})
+
 test('a message after the return is reported', async (t) => {
   const warn = t.mock.method(console, 'warn', () => {})
   let ended: Task | undefined

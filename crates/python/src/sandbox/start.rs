@@ -5,13 +5,14 @@ use std::{
     env,
     ffi::OsString,
     fs, io,
-    os::unix::process::CommandExt as _,
+    os::{fd::AsRawFd as _, unix::process::CommandExt as _},
     path::{Path, PathBuf},
-    process::Command,
+    process::{Command, Stdio},
 };
 
 use nix::sys::signal::SigSet;
 use rustix::{
+    io::dup,
     process::{
         Resource, Rlimit, Signal, getppid, getrlimit, nice, set_parent_process_death_signal,
         setrlimit,
@@ -181,6 +182,14 @@ impl Start {
         command.args(&program.arguments);
         if program.gets_report {
             command.arg(enforced).args(files::readable(&program));
+        }
+        // Children of the code inherit standard input, so the socket of the host must be another descriptor. Node.js closes it
+        // for them.
+        let host = program.is_run.then(|| dup(io::stdin())).transpose()?;
+        if let Some(host) = &host {
+            command
+                .env("TIDEMILL_HOST_SOCKET", host.as_raw_fd().to_string())
+                .stdin(Stdio::null());
         }
         Err(command.exec())
     }

@@ -191,6 +191,11 @@ async fn wrong_steps_fail_for_good_and_store_nothing() {
             "CHECKPOINT_REJECTED",
             "at most",
         ),
+        (
+            "retry().step('a', 5)",
+            "CHECKPOINT_REJECTED",
+            "needs a function",
+        ),
         ("step(print, 1)", "CHECKPOINT_REJECTED", "its name"),
         ("step('a' * 201, exit)", "CHECKPOINT_REJECTED", "its name"),
         ("step('a (retry 1)', exit)", "CHECKPOINT_REJECTED", "pauses"),
@@ -352,4 +357,23 @@ pub fn assert_warning((report, printed, _): (Report, String, Vec<String>), text:
         printed.contains(text) && printed.is_empty() == text.is_empty(),
         "{text}: {printed}"
     );
+}
+
+#[tokio::test]
+async fn log_warns_of_parallel_branches_that_share_a_name() {
+    for (name, text) in [
+        ("'b'", "parallel branches use the name 'b'"),
+        ("f'b{n}'", ""),
+    ] {
+        let source = format!(
+            "
+import asyncio
+async def workflow(ctx):
+    async def one(n):
+        await ctx.step(f'a{{n}}', asyncio.sleep, 0)
+        await ctx.step({name}, int, n)
+    await asyncio.gather(one(1), one(2))"
+        );
+        assert_warning(until_done(&source).await, text);
+    }
 }

@@ -441,6 +441,28 @@ async fn log_warns_of_steps_that_may_be_dropped_repeated_or_forgotten() {
 }
 
 #[tokio::test]
+async fn step_without_a_function_ends_the_run_and_a_number_counts_the_tries() {
+    let run = async |step: &str| {
+        let code = workflow(&format!("return ctx.{step}.catch(String)"));
+        let mut call = request(Value::Null);
+        call.durable.save = Some(std::sync::Arc::new(|_, _| Box::pin(async { Ok(()) })));
+        node().await.call(&code, call).await
+    };
+    let report = run("retry().step('a', 5)").await;
+    assert!(failure(&report).1.contains("needs a function"));
+    let report = run("retry(1).step('a', () => { throw 'busy' })").await;
+    assert_eq!(data(&report), json!("busy"));
+}
+
+#[tokio::test]
+async fn child_process_does_not_get_the_socket_of_the_host() {
+    let code =
+        workflow("return execSync('cat; echo end', { stdio: ['inherit', 'pipe'] }).toString()");
+    let report = node().await.call(&code, request(Value::Null)).await;
+    assert_eq!(data(&report), json!("end\n"));
+}
+
+#[tokio::test]
 async fn step_cannot_have_the_name_of_a_pause() {
     let code = workflow("return ctx.step('a (retry 1)', () => 1).catch((error) => error.code)");
     let report = node().await.call(&code, request(Value::Null)).await;

@@ -198,6 +198,9 @@ export class Steps {
 
   async #step(call: Call, given: string, run: (step: StepContext) => unknown, tries: Tries): Promise<unknown> {
     const name = this.#name(given, tries.attempts > 1 ? ` (retry ${tries.attempts - 1})` : '')
+    if (typeof run !== 'function') {
+      throw new Fatal('INVALID_STEP', `the step "${name}" needs a function: write () => f(x), not f(x)`)
+    }
     this.#notBegun.add(name)
     const recorded = await this.#load()
     this.#notBegun.delete(name)

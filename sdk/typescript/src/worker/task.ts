@@ -180,7 +180,8 @@ export class Task {
   readonly sleep = (name: string, duration: Duration): Promise<void> => this.#steps.sleep(name, duration)
 
   /** Returns a `step` that is tried again after durable sleeps, unless its error is `Fatal`. */
-  readonly retry = (policy: RetryPolicy = {}): { step: Step } => {
+  readonly retry = (policy: RetryPolicy | number = {}): { step: Step } => {
+    if (typeof policy === 'number') policy = { attempts: policy }
     checkOptions(policy, ['attempts', 'delay', 'factor', 'maxDelay'])
     const tries = this.#steps.retry(policy)
     return { step: ((name, run) => this.#steps.step(name, run, tries)) as Step }
