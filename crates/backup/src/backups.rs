@@ -271,7 +271,11 @@ impl Backups {
         for name in &deleted {
             self.storage.delete(&manifest(name)).await?;
         }
-        let needed: HashSet<_> = kept.iter().flat_map(Backup::paths).collect();
+        // Another backup may have ended while the newest one was verified, which can take hours.
+        let mut needed = HashSet::new();
+        for found in self.list().await? {
+            needed.extend(found.backup?.paths());
+        }
         let unused_before = now.0.div_euclid(1_000_000) - UNUSED_KEPT_SECONDS;
         for file in stored.0.values().filter(|file| is_place(&file.name)) {
             let is_old = file.modified < unused_before;

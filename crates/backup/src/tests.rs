@@ -221,6 +221,21 @@ async fn old_backups_are_deleted_with_the_files_that_only_they_need() {
 }
 
 #[tokio::test]
+async fn backup_that_ends_while_old_ones_are_deleted_keeps_its_files() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let [backups, _] = storages(folder.path());
+    store(&backups, SECOND, &[("000001.sst", "first")]).await;
+    let (late, _) = store(&backups, 2 * SECOND, &[("000002.sst", "late")]).await;
+    let manifest = folder.path().join(format!("backups/{}.json", late.name));
+    let content = std::fs::read(&manifest).expect("a manifest");
+    std::fs::remove_file(&manifest).expect("removed");
+    // This runs after the backups were listed.
+    let finish = |_: &Backup| std::fs::write(&manifest, &content).is_ok();
+    backups.keep(finish, 1, LATER).await.expect("pruned");
+    assert_eq!(backups.verify(&late).await, Ok(()));
+}
+
+#[tokio::test]
 async fn backups_of_an_empty_namesake_replace_only_each_other() {
     let backups = Backups::of(Storage::in_memory());
     for (at, seq) in (1..).zip([800, 900, 900, 3, 4, 5]) {
