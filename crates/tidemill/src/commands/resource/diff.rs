@@ -113,28 +113,17 @@ impl Diff {
             return Ok("would be created and started".to_owned());
         };
         let flow = found.flow.unwrap_or_default();
-        let new = json_of(&canonical_json(document))?;
+        let new = canonical_json(document);
         let published = async |version| {
             let request = GetFlowVersionRequest {
                 flow: name.to_owned(),
                 version,
             };
-            json_of(
-                &client
-                    .send(request)
-                    .await?
-                    .version
-                    .unwrap_or_default()
-                    .document,
-            )
+            let version = client.send(request).await?.version;
+            Ok::<_, Failure>(version.unwrap_or_default().document)
         };
         if flow.active_version != 0 {
-            compare(
-                "",
-                &published(flow.active_version).await?,
-                &new,
-                differences,
-            );
+            compare_flows(&published(flow.active_version).await?, &new, differences)?;
             if differences.is_empty() {
                 return Ok(UNCHANGED.to_owned());
             }
@@ -164,8 +153,16 @@ async fn compare_stored(
     let Some(stored) = stored(client, &document).await? else {
         return Ok("would be created");
     };
-    let (old, new) = comparable(stored, document)?;
-    compare("", &old, &new, differences);
+    match (stored, document) {
+        (Stored::Flow(old), Document::Flow(new)) => {
+            compare_flows(&old, &canonical_json(&new), differences)?
+        }
+        (Stored::Resource(old), Document::Resource(new)) => {
+            let (old, new) = comparable(old, new);
+            compare("", &old, &new, differences);
+        }
+        _ => unreachable!("both have the same kind"),
+    }
     Ok(if differences.is_empty() {
         UNCHANGED
     } else {
@@ -240,8 +237,8 @@ fn json_of(text: &str) -> Result<Value, Failure> {
         .map_err(|error| Failure::failed("DOCUMENT", format!("not JSON: {error}")))
 }
 
-/// Returns both documents as JSON, without what only the server sets.
-fn comparable(stored: Stored, document: Document) -> Result<(Value, Value), Failure> {
+/// Returns both resources as JSON, without what only the server sets.
+fn comparable(mut old: Resource, mut new: Resource) -> (Value, Value) {
     let own = |resource: Resource| {
         to_json(&Resource {
             name: resource.name,
@@ -250,22 +247,27 @@ fn comparable(stored: Stored, document: Document) -> Result<(Value, Value), Fail
             ..Resource::default()
         })
     };
-    Ok(match (stored, document) {
-        (Stored::Resource(mut old), Document::Resource(mut new)) => {
-            if let Some(spec) = &mut new.spec {
-                set_server_fields(spec, old.spec.as_ref());
-            }
-            hide_secrets(&mut old, &mut new);
-            for spec in [&mut old.spec, &mut new.spec].into_iter().flatten() {
-                hide_server_fields(spec);
-            }
-            (own(old), own(new))
-        }
-        (Stored::Flow(old), Document::Flow(new)) => {
-            (json_of(&old)?, json_of(&canonical_json(&new))?)
-        }
-        _ => unreachable!("both have the same kind"),
-    })
+    if let Some(spec) = &mut new.spec {
+        set_server_fields(spec, old.spec.as_ref());
+    }
+    hide_secrets(&mut old, &mut new);
+    for spec in [&mut old.spec, &mut new.spec].into_iter().flatten() {
+        hide_server_fields(spec);
+    }
+    (own(old), own(new))
+}
+
+/// Compares two flows in canonical JSON. A null and the order of keys count, because a request may depend on them.
+fn compare_flows(old: &str, new: &str, differences: &mut Vec<Difference>) -> Result<(), Failure> {
+    compare("", &json_of(old)?, &json_of(new)?, differences);
+    if differences.is_empty() && old != new {
+        differences.push(Difference {
+            pointer: "/".to_owned(),
+            old: Value::Null,
+            new: "only a null or the order of keys differs".into(),
+        });
+    }
+    Ok(())
 }
 
 /// Replaces all secrets with [`SEALED`], because nobody can read the stored ones. So the difference shows only which
@@ -332,6 +334,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn flows_differ_in_a_null_or_in_the_order_of_keys() {
+        let old = r#"{"a":1,"b":2}"#;
+        for (new, count) in [
+            (old, 0),
+            (r#"{"b":2,"a":1}"#, 1),
+            (r#"{"a":1,"b":2,"c":null}"#, 1),
+        ] {
+            let mut differences = Vec::new();
+            assert!(compare_flows(old, new, &mut differences).is_ok());
+            assert_eq!(differences.len(), count, "{new}");
+        }
+    }
+
+    #[test]
     fn secrets_are_not_shown() {
         let resource = |token: Option<&str>, key: Option<&str>| Resource {
             spec: Some(Spec::Connection(Connection {
@@ -379,8 +395,7 @@ mod tests {
             ..settings("1", 7, None)
         };
         let asked = settings("2", 0, Some("s3cret"));
-        let (stored, asked) = (Stored::Resource(stored), Document::Resource(asked));
-        let (old, new) = comparable(stored, asked).unwrap();
+        let (old, new) = comparable(stored, asked);
         let mut found = Vec::new();
         compare("", &old, &new, &mut found);
         let expected = Difference {
