@@ -126,6 +126,11 @@ async fn notes(
                 .await?,
         );
     }
+    // The name of an environment may be misspelt.
+    if let (None, Some(elsewhere)) = (&schedule, &new.trigger.schedule) {
+        let names = elsewhere.environments.join(", ");
+        notes.push(format!("the schedule does not run here, only in: {names}"));
+    }
     if !request.from.is_empty() {
         let names: BTreeSet<&str> = new
             .graph
