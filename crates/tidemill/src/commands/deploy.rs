@@ -64,8 +64,7 @@ pub struct Deploy {
         long,
         requires = "from",
         conflicts_with = "flows",
-        value_name = "GROUP",
-        value_parser = clap::builder::NonEmptyStringValueParser::new()
+        value_name = "GROUP"
     )]
     prune: Option<String>,
     /// Only check, and show what would change.

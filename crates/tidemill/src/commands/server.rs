@@ -50,6 +50,31 @@ pub struct Overrides {
     pub peer: Option<SocketAddr>,
 }
 
+/// Finds the data folder of a node on this machine.
+#[derive(Args, Debug)]
+pub struct LocalNode {
+    /// Configuration file of the node.
+    #[arg(long, env = "TIDEMILL_CONFIG", value_name = "FILE")]
+    pub config: Option<PathBuf>,
+    /// Data folder of the node. By default, that of the configuration file, or ./tidemill-data.
+    #[arg(long, env = "TIDEMILL_DATA_DIR", value_name = "FOLDER")]
+    data_dir: Option<PathBuf>,
+}
+
+impl LocalNode {
+    /// Returns the folder. As for `tidemill server`, the flag wins over the file.
+    pub fn data_dir(&self) -> Result<PathBuf, Failure> {
+        match (&self.data_dir, &self.config) {
+            (Some(folder), _) => Ok(folder.clone()),
+            (None, Some(file)) => {
+                Config::data_dir_of(file, &tidemill_server::Overrides::from_env())
+                    .map_err(|error| Failure::failed("CONFIG", error.to_string()))
+            }
+            (None, None) => Ok("./tidemill-data".into()),
+        }
+    }
+}
+
 impl Overrides {
     /// Merges the environment variables and the flags; flags win.
     pub fn resolve(&self) -> tidemill_server::Overrides {

@@ -1,13 +1,10 @@
 //! `tidemill admin create`
 
-use std::path::PathBuf;
-
 use clap::Args;
 use serde_json::json;
 use tidemill_access::admin;
-use tidemill_server::Config;
 
-use crate::{context::Context, failure::Failure};
+use crate::{commands::server::LocalNode, context::Context, failure::Failure};
 
 /// Create an administrator, or reset one who has lost access. Run it on a node, as root or as the node's system user.
 #[derive(Args, Debug)]
@@ -21,17 +18,8 @@ The command prints a new token and ends all other tokens of this user. It change
 pub struct Create {
     /// Name of the user.
     name: String,
-    /// Configuration file of the node.
-    #[arg(long, env = "TIDEMILL_CONFIG", value_name = "FILE")]
-    config: Option<PathBuf>,
-    /// Data folder of the node, if you have no configuration file.
-    #[arg(
-        long,
-        env = "TIDEMILL_DATA_DIR",
-        value_name = "FOLDER",
-        default_value = "./tidemill-data"
-    )]
-    data_dir: PathBuf,
+    #[command(flatten)]
+    node: LocalNode,
     /// Instead of a token, print a link with which the administrator chooses a password. It works once, within an hour.
     #[arg(long)]
     link: bool,
@@ -39,14 +27,7 @@ pub struct Create {
 
 impl Create {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
-        let data_dir = match &self.config {
-            None => self.data_dir,
-            Some(file) => {
-                let overrides = tidemill_server::Overrides::from_env();
-                Config::data_dir_of(file, &overrides)
-                    .map_err(|error| Failure::failed("CONFIG", error.to_string()))?
-            }
-        };
+        let data_dir = self.node.data_dir()?;
         let created = admin::create(&data_dir, &self.name, self.link).await;
         let token = created.map_err(|error| Failure::failed("ADMIN", format!("{error:#}")))?;
         if self.link {

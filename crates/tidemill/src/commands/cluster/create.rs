@@ -1,6 +1,6 @@
 //! `tidemill cluster create`
 
-use std::{path::PathBuf, time::Duration};
+use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
@@ -8,7 +8,7 @@ use tidemill_access::creation;
 use tidemill_node::config::ClusterStart;
 use tidemill_server::Config;
 
-use crate::{context::Context, failure::Failure};
+use crate::{commands::server::LocalNode, context::Context, failure::Failure};
 
 /// Time until the cluster usually exists, if all nodes run.
 const CREATED_MAX: Duration = Duration::from_secs(10);
@@ -22,33 +22,19 @@ Example:
 Run it on the node with the lowest id, as root or as the node's system user, while the node runs. Never
 run it for a cluster that exists already: if its nodes wait, their disks are not mounted.")]
 pub struct Create {
-    /// Configuration file of the node.
-    #[arg(long, env = "TIDEMILL_CONFIG", value_name = "FILE")]
-    config: Option<PathBuf>,
-    /// Data folder of the node, if you have no configuration file.
-    #[arg(
-        long,
-        env = "TIDEMILL_DATA_DIR",
-        value_name = "FOLDER",
-        default_value = "./tidemill-data"
-    )]
-    data_dir: PathBuf,
+    #[command(flatten)]
+    node: LocalNode,
 }
 
 impl Create {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
-        let overrides = tidemill_server::Overrides::from_env();
-        let data_dir = match &self.config {
-            None => self.data_dir,
-            Some(file) => {
-                // The service of the node may set values that are missing here. Then nobody checks the id.
-                if let Ok(config) = Config::load(Some(file), &overrides) {
-                    check_first(&config)?;
-                }
-                Config::data_dir_of(file, &overrides)
-                    .map_err(|error| Failure::failed("CONFIG", error.to_string()))?
-            }
-        };
+        // The service of the node may set values that are missing here. Then nobody checks the id.
+        if let Some(file) = &self.node.config
+            && let Ok(config) = Config::load(Some(file), &tidemill_server::Overrides::from_env())
+        {
+            check_first(&config)?;
+        }
+        let data_dir = self.node.data_dir()?;
         if creation::exists(&data_dir) {
             let text = "this node already belongs to a cluster, so nothing has changed";
             return context

@@ -49,7 +49,7 @@ pub struct Settings {
     /// Remove a setting.
     #[arg(long, value_name = "NAME")]
     remove: Vec<String>,
-    /// Id of the flow node with the code, if several run code.
+    /// Show the settings of this flow node, if several run code. Changes always apply to all of them.
     #[arg(long, value_name = "ID")]
     node: Option<String>,
 }

@@ -66,13 +66,13 @@ pub struct Redrive {
     #[arg(long, requires = "limits")]
     failed: bool,
     /// Only steps that died of this error, such as HTTP_STATUS. Does not need --failed.
-    #[arg(long, value_name = "CODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "CODE")]
     error: Option<String>,
     /// Only steps of this node of their flow.
-    #[arg(long, value_name = "NODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "NODE")]
     node: Option<String>,
     /// Only executions of this flow, by id or name.
-    #[arg(long, value_name = "FLOW", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(long, value_name = "FLOW")]
     flow: Option<String>,
     /// Only executions that started at most this long ago, such as 90m, or since a moment such as 2027-03-27T00:00:00Z.
     #[arg(long, value_name = "TIME", value_parser = since)]

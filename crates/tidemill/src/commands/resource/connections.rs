@@ -13,8 +13,8 @@ const KIND: &str = "connection";
 const SHORT_KEYS: [&str; 2] = ["baseUrl", "auth"];
 /// The keys that belong to the resource in the short form. All others belong to the connection.
 const OF_RESOURCE: [&str; 2] = ["name", "labels"];
-/// The part of a connection whose keys people choose. So `env` and `file` are names there.
-const HEADERS: &str = "headers";
+/// The parts of a connection whose keys people choose. So `env` and `file` are names there.
+const MAPS: [&str; 2] = ["headers", "parameters"];
 
 /// A problem: JSON pointer, code and message.
 pub type Found = (String, &'static str, String);
@@ -63,7 +63,7 @@ fn replace_below(value: &mut Value, pointer: &str, folder: &Path, problems: &mut
     };
     for (key, part) in parts {
         let pointer = child(pointer, &key);
-        let source = source(part).filter(|_| key != HEADERS);
+        let source = source(part).filter(|_| !MAPS.contains(&key.as_str()));
         match source.map(|(kind, name)| text(kind, name, folder)) {
             None => replace_below(part, &pointer, folder, problems),
             Some(Ok(text)) => *part = Value::String(text),
@@ -133,12 +133,12 @@ mod tests {
         std::fs::write(folder.path().join("a.secret"), "s3cret\r\n").unwrap();
         std::fs::write(folder.path().join("empty"), "\n").unwrap();
         let mut document = json!({ "connection": {
-            "auth": { "token": { "file": "a.secret" }, "login": { "path": "/" } },
+            "auth": { "token": { "file": "a.secret" }, "parameters": { "env": "stays" } },
             "headers": { "file": "stays" },
         }});
         read_sources(&mut document, folder.path()).unwrap();
         let expected = json!({ "connection": {
-            "auth": { "token": "s3cret", "login": { "path": "/" } },
+            "auth": { "token": "s3cret", "parameters": { "env": "stays" } },
             "headers": { "file": "stays" },
         }});
         assert_eq!(document, expected);

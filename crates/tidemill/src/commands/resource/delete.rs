@@ -6,6 +6,7 @@ use tidemill_sdk::{
     ErrorKind,
     api::{DeleteFlowRequest, DeleteResourceRequest},
 };
+use tidemill_types::environment;
 
 use super::{FLOW, kind};
 use crate::{commands::flow::RequestId, context::Context, failure::Failure, table::printable};
@@ -37,7 +38,8 @@ impl Delete {
         let request_id = request.request_id;
         let client = context.client().await?;
         let deleted = if kind == FLOW {
-            let flow = name.clone();
+            // Also for an id, which alone may mean the flow in all environments.
+            let flow = environment::by_default(&name, &context.environment);
             match client.send(DeleteFlowRequest { flow, request_id }).await {
                 Ok(_) => true,
                 Err(error) if matches!(error.kind, ErrorKind::NotFound) => false,

@@ -10,11 +10,10 @@ use crate::{context::Context, failure::Failure, table::printable};
 #[derive(Args, Debug)]
 #[command(after_help = "\
 Example:
-  (tidemill secrets key; cat secrets.key) > new     the new key comes first, the old one stays
-  mv new secrets.key                                copy this file to all nodes, and restart them
-  tidemill secrets rotate
+  (umask 077; (tidemill secrets key && cat secrets.key) > new && mv new secrets.key)
+  tidemill secrets rotate          after you have copied the file to all nodes, and restarted them
 
-Then remove the old key from the file. You can repeat the command: it changes only what is left.")]
+Repeat the command until it succeeds: it changes only what is left. Then remove the old key from the file.")]
 pub struct Rotate {}
 
 impl Rotate {
