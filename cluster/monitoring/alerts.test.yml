@@ -55,6 +55,19 @@ tests:
           - {labels: '{alertname="TidemillNodeDown"}', value: 1}
           - {labels: '{alertname="TidemillNodeUnreachable"}', value: 1}
 
+  - name: a leader without a majority still has a follower
+    interval: 1m
+    input_series:
+      - {series: 'tidemill_raft_leader_known_state{instance="a", partition="1"}', values: 0+0x20}
+      - {series: 'tidemill_raft_leader_known_state{instance="b", partition="1"}', values: 1+0x20}
+      - {series: 'tidemill_raft_leader_state{instance="a", partition="1"}', values: 0+0x20}
+      - {series: 'tidemill_raft_leader_state{instance="b", partition="1"}', values: 0+0x20}
+    promql_expr_test:
+      - eval_time: 5m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="TidemillNoLeader"}', value: 1}
+
   - name: no majority
     interval: 1m
     input_series:

@@ -15,7 +15,10 @@ groups:
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillnodedown
 
       - alert: TidemillNoLeader
-        expr: max by (partition) (tidemill_raft_leader_known_state) == 0
+        # Of five nodes, one may still follow a leader that has lost its majority.
+        expr: >-
+          max by (partition) (tidemill_raft_leader_known_state) == 0
+          or (max by (partition) (tidemill_raft_leader_state) == 0 and min by (partition) (tidemill_raft_leader_known_state) == 0)
         for: 30s
         labels: {severity: critical}
         annotations:
