@@ -107,7 +107,7 @@ export class Nodes {
         const transport = await node.connect()
         const ms = Math.ceil(Math.max(1, Math.min(limits.ATTEMPT_TIMEOUT_MS + waitMs, deadline - performance.now())))
         const { message } = await transport.unary(method, signal, ms, this.settings.headers(), request)
-        if (attempt > 1 || this.#refreshedAt < 0) void this.refresh(transport)
+        if (attempt > 1 || this.#refreshedAt < 0) void this.refresh(node, transport)
         return message
       } catch (thrown) {
         signal?.throwIfAborted()
@@ -136,7 +136,7 @@ export class Nodes {
   }
 
   /** Asks a node for the members. Never fails: the known nodes then stay. */
-  async refresh(transport: Transport): Promise<void> {
+  async refresh(node: Node, transport: Transport): Promise<void> {
     const { settings } = this
     if (!settings.discover || performance.now() < this.#refreshedAt + limits.MEMBERS_REFRESH_INTERVAL_MS) return
     this.#refreshedAt = performance.now()
@@ -144,17 +144,30 @@ export class Nodes {
     const asked = transport.unary(getStatus, undefined, limits.ATTEMPT_TIMEOUT_MS, settings.headers(), {})
     const status = await asked.catch(() => undefined)
     if (!status) return
-    const addresses = new Set([...settings.seeds, this.#current.address])
+    const members: string[] = []
     for (const member of status.message.members.slice(0, limits.NODES_MAX)) {
       try {
-        addresses.add(settings.address(member.grpc))
+        members.push(settings.address(member.grpc))
       } catch {
         // The other members suffice to reach the cluster.
       }
     }
+    // Through a tunnel, the members' loopback addresses are those of another machine. Here, anybody may listen on them.
+    const isDirect = members.some((member) => place(member) === place(node.address))
+    const usable = members.filter((member) => isDirect || !isLoopback(member))
+    const addresses = new Set([...settings.seeds, this.#current.address, ...usable])
     const known = new Map(this.#all.map((node) => [node.address, node]))
     this.#all = [...addresses].map((address) => known.get(address) ?? new Node(address, settings))
   }
+}
+
+/** Returns the host and the port of an address, in one spelling. */
+function place(address: string): string {
+  return new URL(address.replace(/^https:/, 'http:')).host.replace(/^localhost(?=:|$)/, '127.0.0.1')
+}
+
+function isLoopback(address: string): boolean {
+  return /^(127(\.\d+){3}|\[::1\])(:|$)/.test(place(address))
 }
 
 /** Returns the caller's error: the last attempt's, unless an earlier attempt may have succeeded. */

@@ -8,8 +8,9 @@ import { rootCertificates } from 'node:tls'
 import { Code, ConnectError } from '@connectrpc/connect'
 import { Client, ClientError } from 'tidemill'
 import { ErrorInfoSchema, RetryInfoSchema } from '#generated/google/rpc/error_details_pb.js'
+import { ClusterService } from '#generated/tidemill/v1/cluster_pb.js'
 import { ExecutionService, ExecutionState } from '#generated/tidemill/v1/execution_pb.js'
-import { serve } from './node.js'
+import { serve, until } from './node.js'
 
 const { startExecution, waitExecution } = ExecutionService.method
 /** Nothing listens there. */
@@ -34,6 +35,40 @@ test('a start keeps its request id over a dead node, a broken connection and an 
   assert.equal((await new Client(`${NOWHERE},${node.endpoint}`).start('orders')).id, 'exe_1')
   assert.match(ids[0]!, /^req_[0-9a-f]{32}$/)
   assert.deepEqual(ids, [ids[0], ids[0], ids[0]])
+})
+
+test('a member on a loopback address is used only if the cluster was reached at its own address', async (t) => {
+  const local = await serve(t, (router) => router.rpc(startExecution, () => ({ executionId: 'exe_local' })))
+  let [reported, isAsked, isBusy] = ['', false, false]
+  const seed = await serve(t, (router) => {
+    router.rpc(ClusterService.method.getStatus, () => {
+      isAsked = true
+      return { members: [{ grpc: local.endpoint }, { grpc: reported }] }
+    })
+    router.rpc(startExecution, () => {
+      if (!isBusy) return { executionId: 'exe_seed' }
+      isBusy = false
+      throw new ConnectError('busy', Code.Unavailable)
+    })
+  })
+  const byName = (endpoint: string) => endpoint.replace('127.0.0.1', 'localhost')
+  for (const [dialled, member, expected] of [
+    // As through a tunnel: no member has the address that the client has dialled.
+    [seed.endpoint, byName(local.endpoint), 'exe_seed'],
+    [seed.endpoint, seed.endpoint, 'exe_local'],
+    [seed.endpoint, byName(seed.endpoint), 'exe_local'],
+    [byName(seed.endpoint), seed.endpoint, 'exe_local'],
+  ] as const) {
+    reported = member
+    isAsked = false
+    const client = new Client(dialled)
+    await client.start('orders')
+    await until(() => isAsked)
+    // The answer with the members was sent before the answer to this call.
+    await client.start('orders')
+    isBusy = true
+    assert.equal((await client.start('orders')).id, expected, `${dialled} reports ${member}`)
+  }
 })
 
 test('a part of a result is no result', async (t) => {

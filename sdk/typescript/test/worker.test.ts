@@ -60,8 +60,10 @@ test('a worker answers pings, and renews leases with their progress', async (t) 
 test('a worker leaves a draining node for a member that it has discovered, and keeps its task', async (t) => {
   const other = await serveWorkers(t)
   let isAsked = false
-  const getStatus = () => ((isAsked = true), { members: [{ grpc: 'no address' }, { grpc: other.endpoint }] })
+  const members = [{ grpc: 'no address' }, { grpc: other.endpoint }]
+  const getStatus = () => ((isAsked = true), { members })
   const seed = await serveWorkers(t, {}, (router) => void router.service(ClusterService, { getStatus }))
+  members.push({ grpc: seed.endpoint })
   const { open, opened } = gate()
   const stop = run(t, { endpoints: seed.endpoint, concurrency: 4 }, () => opened)
   const first = await seed.stream(0)

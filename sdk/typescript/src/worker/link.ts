@@ -52,7 +52,7 @@ async function stream(session: Session, nodes: Nodes, node: Node, ended: AbortSi
     const responses = await transport.stream(WorkerService.method.work, closer.signal, undefined, headers, input)
     clearTimeout(opening)
     session.connected()
-    void nodes.refresh(transport)
+    void nodes.refresh(node, transport)
     for await (const response of responses.message) {
       session.receive(response)
       if (response.draining) return
