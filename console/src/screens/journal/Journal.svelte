@@ -7,6 +7,7 @@
   import { counted } from '../../lib/run/time-words'
   import { clock } from '../../lib/time'
   import Empty from '../../ui/Empty.svelte'
+  import ErrorNote from '../../ui/ErrorNote.svelte'
   import PageHead from '../../ui/PageHead.svelte'
   import Panel from '../../ui/Panel.svelte'
   import Table, { type Column } from '../../ui/Table.svelte'
@@ -100,6 +101,7 @@
 
   <div class="page">
     <div class="list">
+      <ErrorNote error={tail.error} />
       {#if checked}<p class="checked" role="status">{checked}</p>{/if}
       {#if cut?.removedSeq && (execution || flow)}
         <p class="checked">
@@ -111,7 +113,7 @@
       {/if}
       {#if tail.lines.length === 0}
         <Empty
-          text={execution || flow
+          text={(execution || flow) && !tail.error
             ? 'No record yet. The whole journal is being searched.'
             : 'No record has arrived yet.'}
         />
