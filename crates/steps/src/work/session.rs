@@ -299,8 +299,8 @@ impl Session {
         unsent.map(|received| received.task.id).collect()
     }
 
-    /// Removes the tasks that have waited for a credit during this number of calls, and returns their ids. They use credits until they
-    /// are freed.
+    /// Removes the tasks that `calls` calls in a row have seen waiting for a credit, and returns their ids. They use credits
+    /// until they are freed.
     pub fn take_overdue(&self, calls: u8) -> Vec<String> {
         let mut state = self.lock();
         let State { held, waiting, .. } = &mut *state;

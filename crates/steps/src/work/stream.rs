@@ -169,7 +169,7 @@ impl Connected {
     }
 
     /// Returns the tasks that have waited long for a credit. Nobody renews their leases, so they would count as lost.
-    /// They go to the end of their queue, so they stay for most of their lease.
+    /// The limit is half of the lease, because a worker first renews a task a third of the lease after it has got it.
     async fn return_overdue(&self) -> Infallible {
         let lease_ms = match self.session.hello.lease_ms {
             0 => LEASE_MS_DEFAULT,
@@ -178,7 +178,7 @@ impl Connected {
         loop {
             tokio::time::sleep(Duration::from_millis(lease_ms.into()) / 10).await;
             self.hub
-                .return_tasks(&self.session, self.session.take_overdue(8))
+                .return_tasks(&self.session, self.session.take_overdue(5))
                 .await;
         }
     }
