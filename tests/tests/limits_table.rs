@@ -71,6 +71,7 @@ const SHARED: &[(&str, &str)] = &[
     ("gateway/src/lib.rs", "calls that wait for executions"),
     ("gateway/src/lib.rs", "waiting calls that read"),
     ("gateway/src/lib.rs", "messages over 4 KiB that wait"),
+    ("gateway/src/lib.rs", "starts over 4 KiB"),
     ("gateway/src/lib.rs", "tests of connections"),
     ("gateway/src/lib.rs", "pushes of code"),
     (

@@ -91,8 +91,10 @@ pub struct GatewayState {
     pub waiting: Shares<Party>,
     /// Turns for waiting calls to read a large result.
     large_results: Shares<Party>,
-    /// Memory for messages that wait for the client of a stream, and for the starts of streams.
+    /// Memory for messages that wait for the client of a stream.
     paused_answers: Shares<Party>,
+    /// Memory for the starts of streams, until they are answered.
+    starts_of_streams: Shares<Party>,
     /// Places for tests of connections, which hold a socket each.
     testing: Shares<Party>,
     /// Places for pushes of code, which keep their file while workers install its packages.
@@ -122,6 +124,7 @@ impl GatewayState {
             computing: Turns::new(COMPUTED_AT_ONCE_MAX),
             waiting: places(WAITING_CALLS_MAX),
             paused_answers: places(unread::BYTES_MAX),
+            starts_of_streams: places(unread::BYTES_MAX),
             large_results: places(execution::LARGE_RESULTS_MAX),
             testing: places(connection::TESTS_MAX),
             pushing: places(code::PUSHES_MAX),

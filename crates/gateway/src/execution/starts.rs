@@ -219,8 +219,8 @@ async fn run_start(
     let serve = pin!(async {
         // The headers belong to the whole stream. The trace context of a start is in its request.
         let received = request.receive(&MetadataMap::new(), caller.origin);
-        // The stream reads on while this start waits, so the limit for large requests no longer counts it.
-        let memory = &caller.gateway.paused_answers;
+        // The limit for large requests counts only the latest message of a stream.
+        let memory = &caller.gateway.starts_of_streams;
         let result = match received.and_then(|()| unread::hold(memory, &caller.scope, bytes)) {
             Ok(_held) => answer(&caller, request).await,
             Err(error) => Err(error.into()),
