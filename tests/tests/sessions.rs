@@ -527,10 +527,32 @@ async fn authorize(meanwhile: &[&str]) -> Result<()> {
     });
     std::fs::write(file.path(), connection.to_string())?;
     run(&["apply", "-f", &file.path().display().to_string()]).await?;
-    let begun = run(&["connection", "authorize", "ledger", "--output", "json"]).await?;
-    let begun: Value = serde_json::from_str(&begun)?;
-    let link = begun["url"].as_str().context("an address")?;
-    let path = &link[link.find("/oauth/start").context("a page of the server")?..];
+    let account = json!({ "name": "ci", "serviceAccount": { "grants": [{ "role": "admin" }] } });
+    std::fs::write(file.path(), account.to_string())?;
+    run(&["apply", "-f", &file.path().display().to_string()]).await?;
+    let of_program = run(&["token", "create", "ci", "--service-account", "ci"]).await?;
+    let link_of = async |token: &str| {
+        let mut command =
+            cluster
+                .cli()
+                .command(&["connection", "authorize", "ledger", "--output", "json"]);
+        let begun: Value =
+            serde_json::from_slice(&command.env("TIDEMILL_TOKEN", token).output().await?.stdout)?;
+        let link = begun["url"].as_str().context("an address")?;
+        anyhow::Ok(link[link.find("/oauth/start").context("a page of the server")?..].to_owned())
+    };
+    // The link of a program leads on only after a question.
+    let path = link_of(of_program.trim()).await?;
+    let page = ada.get(&node, &path).await?;
+    ensure!(
+        page.cookie.is_empty() && page.text.contains("service:ci asks"),
+        "{page:?}"
+    );
+    let login = ada.cookie.clone();
+    let page = ada.submit(&node, &path, &[]).await?;
+    ensure!(page.text.contains(url), "{page:?}");
+    ada.cookie = login;
+    let path = &link_of(ada.token()?).await?;
 
     let mut stranger = Browser::open()?;
     let page = stranger.get(&node, path).await?;

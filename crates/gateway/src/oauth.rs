@@ -53,20 +53,21 @@ pub fn router(callers: HttpCallers) -> Router {
     });
     Router::new()
         .route(CALLBACK_PATH, get(handle))
-        .route(START_PATH, get(start))
+        .route(START_PATH, get(start).post(start))
         .with_state(callback)
 }
 
 async fn start(
     State(callback): State<Arc<Callback>>,
     ConnectInfo(address): ConnectInfo<SocketAddr>,
+    method: Method,
     Query(Returned { state, .. }): Query<Returned>,
     headers: HeaderMap,
 ) -> Response {
     let Some(_permit) = callback.permits.try_take(network(address.ip())) else {
         return busy();
     };
-    match browser::begin(&callback.callers, &headers, &state).await {
+    match browser::begin(&callback.callers, method == Method::POST, &headers, &state).await {
         Ok(response) => response,
         Err(Refused::NoLogin) => browser::log_in_first(&state),
         Err(Refused::Unknown) => page(

@@ -16,7 +16,11 @@ use tidemill_steps::oauth::{START_PATH, begun, provider_url, read_state};
 use tidemill_types::{Scope, environment, limits::CONNECTION_AUTHORIZATION_MS_MAX};
 use tonic::{Code, Status};
 
-use crate::{HttpCallers, late::starting, pages::see_other};
+use crate::{
+    HttpCallers,
+    late::starting,
+    pages::{Html, go_on, page, see_other},
+};
 
 /// The cookie of a browser that has begun an authorization. Its value is the hash of the parameter `state`.
 const BEGUN: Cookie = Cookie {
@@ -45,18 +49,24 @@ impl From<AskError> for Refused {
     }
 }
 
-/// Sends the browser to the provider, with a cookie for the way back.
+/// Sends the browser to the provider, with a cookie for the way back. If a program has asked, first asks the person, who
+/// confirms with a `POST`: a provider that remembers the consent would return at once.
 pub(super) async fn begin(
     callers: &HttpCallers,
+    is_confirmed: bool,
     headers: &HeaderMap,
     state: &str,
 ) -> Result<Response, Refused> {
     let gateway = callers.gateway.get().ok_or_else(starting);
     let node = &gateway.map_err(Refused::Cluster)?.node;
     let (id, hash) = read_state(state).ok_or(Refused::Unknown)?;
-    let person = callers.person(headers).await;
+    let person = match is_confirmed {
+        true => callers.sender(headers).await,
+        false => callers.person(headers).await,
+    };
     let person = person.map_err(|status| match status.code() {
         Code::Unauthenticated => Refused::NoLogin,
+        Code::PermissionDenied => Refused::OtherPerson,
         _ => Refused::Cluster(status),
     })?;
     if person.scope.tenant != id.tenant {
@@ -67,10 +77,23 @@ pub(super) async fn begin(
     if !may_continue(&begun.by, &id.name, &person.scope) {
         return Err(Refused::OtherPerson);
     }
+    if !is_confirmed && begun.by != *person.scope.actor {
+        let content = Html::default()
+            .raw("<p>")
+            .text(&begun.by)
+            .raw(" asks you to put your account into the connection ")
+            .text(&id.name)
+            .raw(". Flows can then act in your name.</p><form method=\"post\"><button>Continue</button></form>");
+        return Ok(page(StatusCode::OK, "Authorize a connection", content));
+    }
     let url = provider_url(node, &id, &begun, state)?;
-    let location = HeaderValue::try_from(url).expect("a URL is ASCII");
     let seconds = CONNECTION_AUTHORIZATION_MS_MAX / 1_000;
     let cookie = callers.cookies.header(BEGUN, &hash.to_string(), seconds);
+    if is_confirmed {
+        // A page, because browsers do not let the answer to a form redirect to another site.
+        return Ok(go_on(cookie, &url));
+    }
+    let location = HeaderValue::try_from(url).expect("a URL is ASCII");
     let headers = [
         (header::LOCATION, location),
         (header::SET_COOKIE, cookie),
