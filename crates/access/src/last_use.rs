@@ -16,26 +16,28 @@ use crate::Node;
 
 /// Time between two reports.
 const REPORTED_EVERY: Duration = Duration::from_secs(5 * 60);
+/// The catalog writes the whole row of each token in one batch, and a row can have over 40 KB.
+const TOKENS_PER_REQUEST: usize = 100;
 
 /// Reports the last use of tokens on this node, again and again.
 pub(super) async fn report(node: &Arc<Node>) {
     loop {
         sleep(REPORTED_EVERY).await;
         let tokens = node.access.table().unreported();
-        if tokens.is_empty() {
-            continue;
-        }
         let used = |TokenUse { tenant, name, at }| UsedToken {
             tenant: tenant.0,
             name,
             at: Some(convert::timestamp(at)),
         };
-        let request = ReportTokensRequest {
-            tokens: tokens.into_iter().map(used).collect(),
-        };
-        if let Err(error) = request.ask_catalog(node).await {
-            // The next report contains these tokens too.
-            tracing::debug!(%error, "the last use of tokens is not stored yet");
+        let tokens: Vec<_> = tokens.into_iter().map(used).collect();
+        for part in tokens.chunks(TOKENS_PER_REQUEST) {
+            let request = ReportTokensRequest {
+                tokens: part.to_vec(),
+            };
+            if let Err(error) = request.ask_catalog(node).await {
+                // The next report contains these tokens too.
+                tracing::debug!(%error, "the last use of tokens is not stored yet");
+            }
         }
     }
 }

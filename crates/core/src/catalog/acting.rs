@@ -92,7 +92,7 @@ impl Catalog {
         })
     }
 
-    fn private_flows(
+    pub(super) fn private_flows(
         &self,
         tenant: TenantId,
         account: &str,

@@ -9,14 +9,11 @@ use tidemill_api::v1::{ChangeFlowOwnersRequest, FlowOwner, Resource};
 use tidemill_rows::{
     journal::{NewRecord, kind},
     key::after_prefix,
-    table::{
-        FlowOwners, FlowRow, owners_change_key, private_flow_key, private_flow_of_key,
-        private_flows_prefix,
-    },
+    table::{FlowOwners, FlowRow, owners_change_key, private_flow_key, private_flows_prefix},
 };
 use tidemill_types::{
     FlowId, Scope, TenantId, Timestamp, account, account_name,
-    limits::{FLOW_OWNERS_MAX, PRIVATE_FLOWS_MAX},
+    limits::{ENTRY_BYTES_MAX, FLOW_OWNERS_MAX, PRIVATE_FLOWS_MAX},
 };
 
 use super::{Catalog, FlowIn, fingerprint};
@@ -30,6 +27,11 @@ use crate::{
 
 /// The type and the text of the owner that stands for the whole tenant.
 const TENANT: &str = "tenant";
+
+/// Returns the name in the journal of a resource that is an account.
+fn account_in_journal(resource: &Resource) -> Option<String> {
+    account_name(resource.spec.as_ref()?.kind().name, &resource.name)
+}
 
 impl Catalog {
     pub(super) fn change_owners(
@@ -365,6 +367,39 @@ impl Catalog {
         })
     }
 
+    fn owned_flows(
+        &self,
+        tenant: TenantId,
+        account: &str,
+        rows: &dyn Rows,
+    ) -> Result<Vec<(FlowId, FlowRow)>, Damage> {
+        let missing = || Damage::Missing(format!("a private flow of {account}"));
+        let read = |id| Ok((id, self.flow(id, rows)?.ok_or_else(missing)?));
+        self.private_flows(tenant, account, rows)?
+            .into_iter()
+            .map(read)
+            .collect()
+    }
+
+    /// Checks that [`leave_flows`](Self::leave_flows) fits into the log. It writes the owners of each flow twice.
+    pub(super) fn check_leaving(
+        &self,
+        scope: &Scope,
+        deleted: &Resource,
+        rows: &dyn Rows,
+    ) -> Result<(), DecideError> {
+        let Some(account) = account_in_journal(deleted) else {
+            return Ok(());
+        };
+        let flows = self.owned_flows(scope.tenant, &account, rows)?;
+        let owners = flows.iter().flat_map(|(_, row)| &row.owners.accounts);
+        if owners.map(String::len).sum::<usize>() > ENTRY_BYTES_MAX / 8 {
+            let reason = "shares too many private flows to leave them at once: disable it, and remove it from the owners of some first";
+            return Err(Rejection::invalid("name", reason).into());
+        }
+        Ok(())
+    }
+
     /// Removes a deleted account from the owners of its private flows. The tenant takes over those that have no other
     /// owner.
     pub(super) fn leave_flows(
@@ -374,15 +409,10 @@ impl Catalog {
         request_id: &str,
         rows: &dyn Rows,
     ) -> Result<(), Damage> {
-        let kind = deleted.spec.as_ref().map_or("", |spec| spec.kind().name);
-        let Some(account) = account_name(kind, &deleted.name) else {
+        let Some(account) = account_in_journal(deleted) else {
             return Ok(());
         };
-        let prefix = private_flows_prefix(scope.tenant, &account);
-        for (key, _) in self.writes.scan_prefix(rows, &prefix)? {
-            let missing = || Damage::Missing(format!("a private flow of {account}"));
-            let (_, _, id) = private_flow_of_key(&key).ok_or_else(missing)?;
-            let row = self.flow(id, rows)?.ok_or_else(missing)?;
+        for (id, row) in self.owned_flows(scope.tenant, &account, rows)? {
             let mut owners = row.owners.clone();
             owners.accounts.retain(|owner| *owner != account);
             owners.is_private = !owners.accounts.is_empty();

@@ -138,6 +138,9 @@ impl Catalog {
         let resources = Resources::new(scope.tenant, &self.writes, rows);
         let deleted = check_delete(scope, resources, request)?;
         for resource in &deleted {
+            self.check_leaving(scope, resource, rows)?;
+        }
+        for resource in &deleted {
             self.delete_accounts(resource, request_id, rows)?;
             self.leave_flows(scope, resource, request_id, rows)?;
             self.follow_connection(scope.tenant, Some(resource), None, rows)?;

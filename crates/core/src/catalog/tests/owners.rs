@@ -504,3 +504,33 @@ fn patch_with_forbidden_owners_changes_nothing() {
     let same = bench.ask(patch(&ada, &["user:bob", "user:ada"], "c"));
     assert!(!same.expect("accepted").changed);
 }
+
+#[test]
+fn account_whose_deletion_would_not_fit_into_the_log_is_not_deleted() {
+    let mut bench = Bench::with_users();
+    let mut given = vec!["user:ada".to_owned()];
+    for number in 1..FLOW_OWNERS_MAX {
+        let name = format!("{}{number}", "𝔞".repeat(98));
+        bench.add_user(&name);
+        given.push(format!("user:{name}"));
+    }
+    let given: Vec<_> = given.iter().map(String::as_str).collect();
+    for number in 0..400 {
+        let document = DOCUMENT.replace("orders", &format!("f{number}"));
+        bench
+            .apply_for(&developer("ada"), &document, None, &given)
+            .expect("created");
+    }
+    let request = DeleteResourceRequest {
+        kind: "user".into(),
+        name: "ada".into(),
+        request_id: bench.request(),
+        expected_revision: 0,
+    };
+    let scope = Scope::open();
+    let refused = bench.ask(CatalogCommand::DeleteResource { scope, request });
+    assert!(
+        matches!(refused, Err(Rejection::Invalid { .. })),
+        "{refused:?}"
+    );
+}
