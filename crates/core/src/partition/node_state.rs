@@ -12,7 +12,7 @@ use tidemill_flow::RetryPolicy;
 use tidemill_rows::{
     Hash, Stored,
     journal::{NewRecord, kind, payload_hash},
-    table::{NodeStateRow, node_state_key, node_state_request_key},
+    table::{ArmedFlowRow, NodeStateRow, armed_flow_key, node_state_key, node_state_request_key},
 };
 use tidemill_types::{
     ExecutionId, FlowId, StepId,
@@ -107,7 +107,14 @@ impl Partition {
         let set = self
             .writes
             .read::<NodeStateRow>(rows, &node_state_request_key(own.flow, &node.id))?;
-        Ok(set.is_some_and(|set| set.version != own.version && own.started_at <= set.updated_at))
+        let Some(set) = set.filter(|set| own.started_at <= set.updated_at) else {
+            return Ok(false);
+        };
+        // The place may have been set just before the version for which it is meant was started.
+        let present = self
+            .writes
+            .read::<ArmedFlowRow>(rows, &armed_flow_key(own.flow))?;
+        Ok(set.version != own.version || present.is_some_and(|flow| flow.version != own.version))
     }
 
     /// Returns true if a step would move the place of `new` for a caller that may never get the items.

@@ -183,6 +183,17 @@ fn execution_of_another_version_does_not_use_a_place_that_is_set_later() {
 }
 
 #[test]
+fn execution_of_an_old_version_does_not_move_a_place_that_was_reset_before_the_new_one() {
+    let (mut bench, flow) = bench();
+    let old = bench.start(flow, json!(1));
+    let grant = bench.take();
+    assert_eq!(bench.set_place(flow, "rows", "", "a").map(drop), Ok(()));
+    bench.arm_version(flow, 2, &FLOW.replace("sql: s", "sql: other"));
+    bench.query(&grant, 9);
+    assert_eq!(bench.passed_on(&[old]), [0; 0]);
+}
+
+#[test]
 fn called_flows_that_wait_do_not_hold_the_next_page_back() {
     let mut bench = Bench::new();
     let call = "componentId: subflow, function: run, fields: {flow: ask}";
