@@ -191,19 +191,21 @@ impl Partition {
                 step.lost = 0;
                 step.expired_lease = None;
                 let error = step.error.as_ref().filter(|error| error.fatal);
+                let is_told = error.is_some_and(|error| is_outcome_unknown(&error.code));
                 let has_succeeded = step.protection == REQUEST_SUCCEEDED
                     || error.is_some_and(|error| SUCCEEDED.contains(&error.code.as_str()));
                 if has_succeeded {
                     step.protection = REQUEST_SUCCEEDED;
                     step.note_unsettled();
-                } else if error.is_some_and(|error| is_outcome_unknown(&error.code)) {
+                } else if is_told {
                     // The person has read that a request may have taken effect. Other errors, such as a 401 to a retry, say
                     // nothing about earlier attempts.
                     step.protection = 0;
                     step.unsettled_since = None;
                 }
                 // The worker inside a node knows more from the protection.
-                step.may_have_run = has_succeeded && !is_served(step.node);
+                let is_in_doubt = has_succeeded || (step.may_have_run && !is_told);
+                step.may_have_run = is_in_doubt && !is_served(step.node);
                 step.rebounds = 0;
                 step.ended_at = None;
             });

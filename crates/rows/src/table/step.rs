@@ -150,8 +150,7 @@ stored! {
         outputs: u32 = 15,
         /// The last attempt whose completion was accepted; 0 if there is none.
         completed_attempt: u32 = 16,
-        /// Whether an attempt has ended without a result since the step was created or redriven. Its worker may have run
-        /// the step.
+        /// Whether an attempt has ended without a result, so that its worker may have run the step. Some redrives reset it.
         may_have_run: bool = 17,
         /// Where the step continues, if an earlier step of the same flow node has returned a part of the result. Its
         /// format belongs to the component. Empty for most steps.

@@ -208,6 +208,19 @@ fn condition_without_boolean_result_fails_the_step() {
 }
 
 #[test]
+fn redrive_does_not_hide_from_a_worker_that_an_attempt_was_lost() {
+    let mut bench = Bench::with_worker(1);
+    let flow = bench.arm(&chain(1));
+    let id = bench.start(flow, json!(1));
+    bench.take();
+    bench.advance(30_000);
+    let second = bench.take();
+    bench.fail(second.task, true);
+    bench.redrive(id, "again");
+    assert!(bench.take().may_have_run);
+}
+
+#[test]
 fn last_attempt_that_is_lost_until_its_timeout_has_an_unknown_outcome() {
     let mut bench = Bench::new();
     let text = super::served::flow(", method: POST")
