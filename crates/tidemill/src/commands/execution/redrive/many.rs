@@ -144,10 +144,16 @@ async fn redrive_one(
         }
         if steps.len() > REDRIVE_STEPS_MAX {
             let message = format!(
-                "more than {REDRIVE_STEPS_MAX} dead steps of {id} match, and others do not: redrive all of them with \
-                 `tidemill execution redrive {id}`"
+                "more than {REDRIVE_STEPS_MAX} dead steps match, and others do not, such as {} with an unknown outcome: \
+                 name them in groups with `tidemill execution redrive {id} --step N`",
+                unknown.len()
             );
-            return Err(Failure::failed("REDRIVE_STEPS", message));
+            return Ok(Redriven::Refused(Problem {
+                file: id,
+                pointer: String::new(),
+                code: "REDRIVE_STEPS".to_owned(),
+                message,
+            }));
         }
     }
     let request_id = match choice.request_id.as_str() {
