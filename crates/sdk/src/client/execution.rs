@@ -231,8 +231,10 @@ impl ExecutionWatch {
         };
         self.request.from_revision = change.known_revision;
         if let Some(execution) = &change.execution {
+            // The steps of the last state may need several messages.
             self.ended = execution.state != ExecutionState::Running as i32
-                && execution.state != ExecutionState::Unspecified as i32;
+                && execution.state != ExecutionState::Unspecified as i32
+                && change.known_revision >= execution.revision;
         }
         Ok(Some(change))
     }

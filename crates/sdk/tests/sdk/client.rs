@@ -335,6 +335,10 @@ async fn watch_continues_after_a_lost_connection_until_the_execution_ends() {
         ],
         vec![
             Ok(at(2, ExecutionState::Running)),
+            Ok(WatchExecutionResponse {
+                known_revision: 2,
+                ..at(3, ExecutionState::Succeeded)
+            }),
             Ok(at(3, ExecutionState::Succeeded)),
         ],
     ]);
@@ -343,7 +347,7 @@ async fn watch_continues_after_a_lost_connection_until_the_execution_ends() {
     while let Some(change) = watch.next().await.expect("the watch continues") {
         revisions.push(change.execution.expect("an execution").revision);
     }
-    assert_eq!(revisions, [1, 2, 3]);
+    assert_eq!(revisions, [1, 2, 3, 3]);
 
     let mut unknown = client.watch_execution(WatchExecutionRequest::default());
     let error = unknown
