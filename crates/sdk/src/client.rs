@@ -271,6 +271,7 @@ impl Client {
         };
         if options.discover {
             let members: Vec<String> = status.members.into_iter().map(|m| m.grpc).collect();
+            let members = self.shared.nodes.reachable(members, &node.address);
             self.shared.nodes.set_members(&members);
         }
         if let Ok(mut at) = self.shared.refreshed_at.lock() {

@@ -166,6 +166,22 @@ impl Nodes {
         state.nodes = nodes;
     }
 
+    /// Returns the members without those on loopback addresses, unless `asked` is one of them. Through a tunnel, such an
+    /// address means the caller's own machine, where another cluster may listen.
+    pub(crate) fn reachable(&self, mut members: Vec<String>, asked: &str) -> Vec<String> {
+        let place = |text: &str| {
+            let uri: tonic::transport::Uri = self.normalise(text).ok()?.parse().ok()?;
+            Some((
+                uri.host()?.replace("localhost", "127.0.0.1"),
+                uri.port_u16(),
+            ))
+        };
+        if members.iter().all(|member| place(member) != place(asked)) {
+            members.retain(|member| place(member).is_some_and(|(host, _)| !is_loopback(&host)));
+        }
+        members
+    }
+
     /// Returns the address of a node in the form that this list uses.
     pub(crate) fn normalise(&self, text: &str) -> Result<String, InvalidEndpoint> {
         normalise(text, self.connector.is_secure)

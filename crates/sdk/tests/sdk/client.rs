@@ -210,6 +210,17 @@ async fn overloaded_call_is_retried_after_the_servers_delay() {
 }
 
 #[tokio::test]
+async fn client_behind_a_tunnel_does_not_use_the_loopback_addresses_of_members() {
+    let (tunnel, other) = (Node::start(), Node::start());
+    tunnel.state().members = vec![other.endpoint()];
+    let client = Client::builder([tunnel.endpoint()]).timeout(Duration::from_secs(2));
+    let client = client.connect().await.expect("connected");
+    drop(tunnel);
+    assert!(client.start("flow", &json!({})).await.is_err());
+    assert!(other.calls().is_empty());
+}
+
+#[tokio::test]
 async fn client_fails_over_to_a_node_that_it_discovered() {
     let (first, second) = (Node::start(), Node::start());
     let members = vec![first.endpoint(), second.server.address.to_string()];
