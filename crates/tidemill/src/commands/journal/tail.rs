@@ -126,13 +126,12 @@ impl Tail {
     /// Reads the existing records of one partition, up to its head.
     async fn existing(&self, client: &Client, head: &Head) -> Result<Vec<JournalRecord>, Failure> {
         let last = self.last.unwrap_or_else(|| self.last_default());
+        let removed = head.cut.as_ref().map_or(0, |cut| cut.removed_seq);
         let from = match (self.from, last) {
+            // The reader needs the real number to continue after the records of other tenants.
+            (Some(0 | 1), _) | (None, 0) => removed + 1,
             (Some(from), _) => from,
-            (None, 0) => 1,
-            (None, last) => {
-                let removed = head.cut.as_ref().map_or(0, |cut| cut.removed_seq);
-                head.seq.saturating_sub(last).max(removed) + 1
-            }
+            (None, last) => head.seq.saturating_sub(last).max(removed) + 1,
         };
         let mut records = Vec::new();
         if from > head.seq {
