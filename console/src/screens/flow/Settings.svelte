@@ -60,7 +60,7 @@
   /** The settings of the webhook before it was closed here. They are forgotten when the person leaves the tab. */
   let beforeClosing: unknown
   function openWebhook(isOpen: boolean) {
-    if (!isOpen) beforeClosing = written
+    if (!isOpen) beforeClosing = written ?? {}
     // It may have needed a signature, so only a choice in *Who may send* opens it for everybody.
     const opened = beforeClosing || { authentication: 'token' }
     draft.change(setValue(draft.text, ['trigger', 'webhook'], isOpen ? opened : false))
