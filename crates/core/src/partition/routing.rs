@@ -234,7 +234,7 @@ impl Partition {
         if execution.joins.is_empty() || execution.row.state.is_ended() {
             return;
         }
-        // A join that runs is as busy as before, so it makes no other one quiet.
+        // One pass is enough: the joins after one that fires now wait for its step.
         let is_quiet = |node: &u32| !execution.is_busy_at(&execution.node(*node).upstream);
         let quiet: Vec<u32> = execution.joins.keys().copied().filter(is_quiet).collect();
         let compared = execution.joins.len() * (execution.joins.len() + execution.live_at.len());

@@ -271,7 +271,7 @@ impl Partition {
     }
 
     /// Decides all due occurrences in one batch, before a pause or another schedule begins. If they do not fit into one
-    /// batch, changes nothing: the caller must not wait for them.
+    /// batch, decides some or none: the caller must not wait for the others.
     pub(super) fn settle_schedule(&mut self, flow: FlowId, rows: &dyn Rows) -> Result<(), Damage> {
         if self.is_set_aside(Culprit::Flow(flow)) {
             return Ok(());
@@ -302,7 +302,7 @@ impl Partition {
     }
 
     /// Decides up to `most` due occurrences, or a few more if they have the same time.
-    /// With `in_parts`, it stops earlier if the batch is full. The caller has removed the timer of the schedule.
+    /// It stops earlier if the batch is full; without `in_parts`, only if it is far over its limits. The caller has removed the timer of the schedule.
     fn decide_due(
         &mut self,
         flow: FlowId,
@@ -360,7 +360,7 @@ impl Partition {
     }
 
     /// Decides the `pending` occurrences, and returns how many it has decided.
-    /// `is_all` means that no later occurrence is due yet. With `in_parts`, it stops when the batch is full.
+    /// `is_all` means that no later occurrence is due yet. For `in_parts`, see [`decide_due`](Self::decide_due).
     fn decide(
         &mut self,
         armed: Armed<'_>,

@@ -226,7 +226,7 @@ impl<D: Supervised> Actor<D> {
                     } else if unrecorded.len() < SET_ASIDE_MAX {
                         unrecorded.push(Unrecorded { note, reply: None });
                     } else {
-                        // So many failures have a common cause.
+                        // This many failures point to a common cause.
                         return self.stop_partition(note.reason).await;
                     }
                 }
