@@ -98,6 +98,16 @@ tests:
           - {labels: '{alertname="TidemillDiskFilling"}', value: 1}
           - {labels: '{alertname="TidemillDiskLow"}', value: 1}
 
+  - name: flows wait for disk space
+    interval: 1m
+    input_series:
+      - {series: 'tidemill_actor_commands_shed_total{instance="a", reason="disk"}', values: 1+1x10}
+    promql_expr_test:
+      - eval_time: 5m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="TidemillDiskScarce"}', value: 1}
+
   - name: hanging disk
     interval: 1m
     input_series:

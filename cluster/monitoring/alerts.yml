@@ -93,6 +93,17 @@ groups:
           summary: "The disk of {{ $labels.instance }} is nearly full, so the node rejects new work."
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemilldisklow
 
+      - alert: TidemillDiskScarce
+        expr: |
+          sum by (instance) (
+            rate(tidemill_actor_commands_shed_total{reason="disk"}[5m])
+            or rate(tidemill_actor_commands_rejected_total{code="TM0201"}[5m])
+          ) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is filling up, so the flows that store the most get no new work."
+          runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemilldiskscarce
+
       - alert: TidemillDiskHangs
         expr: tidemill_problem_count{problem="disk_hangs"} > 0
         labels: {severity: critical}
