@@ -150,7 +150,7 @@ pub struct HttpBody {
     pub bytes: Bytes,
 }
 
-/// What an answer had, but its message lacks. An expression would conclude that the API has not sent it.
+/// The parts of an answer that are not in its message. Expressions must not conclude that the API has left them out.
 #[derive(Debug, Default)]
 pub struct HttpOmitted {
     /// The names of the headers that flows must not see.
