@@ -414,19 +414,36 @@ async fn passwords_work_while_the_provider_is_down() -> Result<()> {
         "{}",
         page.text
     );
-    log_in_with_password(&cluster, &admin).await?;
+    log_in_with_password(&cluster, &admin, "ada").await?;
     Ok(())
 }
 
-/// Gives `ada` a password, and returns the token of a login with it.
-async fn log_in_with_password(cluster: &Cluster, admin: &str) -> Result<String> {
-    let mut command = cluster.cli().command(&["user", "password", "ada"]);
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn login_with_a_password_ends_the_roles_of_groups() -> Result<()> {
+    let provider = Provider::start().await?;
+    let (cluster, admin) = start(1, provider.issuer()).await?;
+    let node = cluster.node(1).http.clone();
+    let bob = json!({ "sub": "b-1", "preferred_username": "bob", "groups": ["developers"] });
+    provider.set_claims(bob);
+    Browser::open()?.log_in(&node, &node).await?;
+    let token = log_in_with_password(&cluster, &admin, "bob").await?;
+    let known = who_am_i(&cluster, &token).await?;
+    ensure!(known.permissions.is_empty(), "{known:?}");
+    // The provider confirms the groups again.
+    Browser::open()?.log_in(&node, &node).await?;
+    ensure!(!who_am_i(&cluster, &token).await?.permissions.is_empty());
+    Ok(())
+}
+
+/// Gives a user a password, and returns the token of a login with it.
+async fn log_in_with_password(cluster: &Cluster, admin: &str, name: &str) -> Result<String> {
+    let mut command = cluster.cli().command(&["user", "password", name]);
     let file = tempfile::NamedTempFile::new()?;
     std::fs::write(file.path(), PASSWORD)?;
     command.env("TIDEMILL_TOKEN", admin);
     command.stdin(std::fs::File::open(file.path())?);
     ensure!(command.output().await?.status.success());
-    let body = json!({ "username": "ada", "password": PASSWORD }).to_string();
+    let body = json!({ "username": name, "password": PASSWORD }).to_string();
     let headers = [("content-type", "application/json")];
     let node = &cluster.node(1).http;
     let answer = send(node, "POST /login", &headers, body.as_bytes()).await?;
@@ -449,7 +466,7 @@ async fn user_connects_the_own_account_with_the_provider() -> Result<()> {
     let mut browser = Browser::open()?;
     let path = "/login/oidc/connect";
     ensure!(browser.get(&node, path).await?.status == 401);
-    let token = log_in_with_password(&cluster, &admin).await?;
+    let token = log_in_with_password(&cluster, &admin, "ada").await?;
     browser.cookies.insert("tidemill".to_owned(), token);
     let page = browser.get(&node, path).await?;
     ensure!(
@@ -491,10 +508,10 @@ async fn login_that_has_ended_or_is_limited_connects_nobody() -> Result<()> {
 
     // Mallory has stolen a login of Ada. Before he is back from the provider, Ada gets a new password.
     let mut browser = Browser::open()?;
-    let stolen = log_in_with_password(&cluster, &admin).await?;
+    let stolen = log_in_with_password(&cluster, &admin, "ada").await?;
     browser.cookies.insert("tidemill".to_owned(), stolen);
     let back = browser.begin_to_connect(&node).await?;
-    log_in_with_password(&cluster, &admin).await?;
+    log_in_with_password(&cluster, &admin, "ada").await?;
     let page = browser.get(&node, &back).await?;
     ensure!(page.status == 400, "{}: {}", page.status, page.text);
 
@@ -553,7 +570,7 @@ async fn new_password_ends_logins_that_are_on_their_way() -> Result<()> {
     let node = cluster.node(1).http.clone();
     provider.set_claims(json!({ "sub": "m-1", "preferred_username": "mallory" }));
     let mut browser = Browser::open()?;
-    let stolen = log_in_with_password(&cluster, &admin).await?;
+    let stolen = log_in_with_password(&cluster, &admin, "ada").await?;
     browser.cookies.insert("tidemill".to_owned(), stolen);
     let back = browser.begin_to_connect(&node).await?;
     browser.get(&node, &back).await?;
@@ -567,7 +584,7 @@ async fn new_password_ends_logins_that_are_on_their_way() -> Result<()> {
         .iter_mut()
         .map(async |browser| while browser.log_in(&node, &node).await.is_ok() {});
     let repeating = join_all(repeating).map(Ok);
-    tokio::try_join!(log_in_with_password(&cluster, &admin), repeating)?;
+    tokio::try_join!(log_in_with_password(&cluster, &admin, "ada"), repeating)?;
     for browser in browsers {
         let known = who_am_i(&cluster, browser.token()?).await;
         ensure!(known.is_err(), "Mallory is still {known:?}");

@@ -10,7 +10,10 @@ use std::{
     time::Duration,
 };
 
-use tidemill_core::{command::CatalogCommand, resource::password_limit};
+use tidemill_core::{
+    command::{AdmitPerson, CatalogCommand},
+    resource::password_limit,
+};
 use tidemill_leader::{
     actor::AskError,
     checks::CheckResult,
@@ -21,7 +24,7 @@ use tidemill_node::clock;
 use tidemill_proto::{
     convert,
     peer::v1::{LogInRequest, LogInResponse},
-    v1::{ApplyResourceRequest, Resource, Token, token::Owner},
+    v1::{ApplyResourceRequest, ExternalIdentity, Resource, Token, User, token::Owner},
 };
 use tidemill_types::{
     ErrorClass, Scope, TenantId,
@@ -218,6 +221,8 @@ impl PeerCall<Node> for LogInRequest {
             }
             return Ok(LogInResponse::default());
         }
+        // Before the token exists, so that no node knows the token together with these roles.
+        end_roles_of_groups(node, tenant, &account, &token_name).await?;
         let scope = Scope {
             tenant,
             actor: format!("user:{user}").into(),
@@ -247,6 +252,37 @@ impl PeerCall<Node> for LogInRequest {
             ..LogInResponse::default()
         })
     }
+}
+
+/// Removes the roles that a user has from groups at the provider of single sign-on, until the next login there.
+///
+/// Only the provider knows whether the person is still in these groups. A limit on the new token would not do: it lists
+/// permissions and no environments, and the user's next password would inherit it.
+async fn end_roles_of_groups(
+    node: &Arc<Node>,
+    tenant: TenantId,
+    user: &User,
+    request_id: &str,
+) -> Result<(), AskError> {
+    let Some(identity) = user.identity.as_ref().filter(|it| !it.grants.is_empty()) else {
+        return Ok(());
+    };
+    let tenant = node.access.table().tenant_name(tenant);
+    // Without roles, this command creates no user. The last administrator stays one.
+    let command = CatalogCommand::AdmitPerson(AdmitPerson {
+        tenant,
+        identity: ExternalIdentity {
+            grants: Vec::new(),
+            ..identity.clone()
+        },
+        connect: None,
+        login: None,
+        name: String::new(),
+        display_name: String::new(),
+        request_id: request_id.to_owned(),
+    });
+    node.catalog.ask(command).await?;
+    Ok(())
 }
 
 /// Counts a failed login for the journal.
