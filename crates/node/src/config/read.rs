@@ -125,6 +125,10 @@ impl Reader<'_> {
         let mut found: Vec<String> = Vec::new();
         for (name, value) in self.table {
             match value {
+                // In quotes, it is one name and not a key of a section. So nothing would read its value.
+                _ if name.contains('.') => self.problems.push(format!(
+                    "{name:?}: unknown key; write it without quotes, or in its section"
+                )),
                 Value::Table(section) if find(name).is_none() => {
                     found.extend(section.keys().map(|key| format!("{name}.{key}")));
                     if section.is_empty() && !keys().any(|key| key.starts_with(&format!("{name}.")))

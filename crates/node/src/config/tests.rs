@@ -192,6 +192,8 @@ fn each_invalid_value_is_reported_with_its_key() {
         ),
         ("[strange]\nthing = 1", "strange.thing: unknown key"),
         ("[strange]", "strange: unknown key"),
+        ("\"access.required\" = true", "write it without quotes"),
+        ("[\"access.single_sign_on\"]", "write it without quotes"),
         ("node_id = 0", "node_id: \"0\" is not allowed: 1 or more"),
         (
             "node_id = -1",
