@@ -258,13 +258,25 @@ impl Config {
             Some(KeySource::File(path)) => Some(&**path),
             _ => None,
         };
-        let key = self.tls.as_ref().map(|tls| &*tls.key);
+        let tls = self.tls.as_ref();
+        let archive = match &self.journal.archive {
+            // The other places are buckets.
+            JournalArchive::At(place) => Some(Path::new(place)).filter(|path| path.is_absolute()),
+            JournalArchive::NotChosen | JournalArchive::None => None,
+        };
+        let provider = self.single_sign_on.as_ref();
         let own = [
             Some(&*self.data_dir),
             file,
             secrets,
-            key,
+            tls.map(|tls| &*tls.key),
+            tls.map(|tls| &*tls.certificate),
+            // A flow that adds an authority to this file lets its author act as a node.
+            tls.map(|tls| &*tls.ca),
+            provider.and_then(|provider| provider.ca_file.as_deref()),
             self.first_admin_token_file.as_deref(),
+            archive,
+            self.components.as_ref().map(|options| &*options.folder),
         ];
         for folder in self.folders.iter().filter_map(|folder| real(folder)) {
             let mut own = own.into_iter().flatten().filter_map(real);

@@ -557,3 +557,20 @@ fn allowed_folders_contain_nothing_of_the_node() {
         );
     }
 }
+
+#[test]
+fn allowed_folders_contain_no_archive_authority_or_components() {
+    for (section, is_valid) in [
+        ("[journal]\narchive = \"/share/journal\"", false),
+        ("[journal]\narchive = \"s3://share/journal\"", true),
+        ("[components]\nfolder = \"/share/components\"", false),
+        (
+            "[tls]\nca = '/share/a'\ncertificate = 'b'\nkey = 'c'",
+            false,
+        ),
+    ] {
+        let text = format!("{MINIMAL}[files]\nfolders = \"/share\"\n{section}");
+        let checked = parse(&text).expect("allowed").check_folders(None);
+        assert_eq!(checked.is_ok(), is_valid, "{section}");
+    }
+}
