@@ -81,7 +81,8 @@ impl KeySource {
             Some(Self::File(file)) => {
                 writeln!(f, "secrets.key_file = {:?}", file.display().to_string())
             }
-            Some(Self::Command(command)) => writeln!(f, "secrets.key_command = {command:?}"),
+            // The command may contain the key, or a token for the service that has it.
+            Some(Self::Command(_)) => writeln!(f, "secrets.key_command = \"***\""),
             Some(Self::Own) => writeln!(f, "# the node has its own key for secrets"),
         }
     }

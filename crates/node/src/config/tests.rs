@@ -455,10 +455,18 @@ fn requests_need_tokens_with_certificates_or_when_required() {
 
 #[test]
 fn password_in_an_address_is_masked() {
-    let text = format!("{MINIMAL}[telemetry]\notlp_endpoint = \"https://me:pa55word@host:4317\"");
+    let text =
+        format!("{MINIMAL}[telemetry]\notlp_endpoint = \"https://me@corp:pa55word@host:4317\"");
     let shown = parse(&text).expect("allowed").to_string();
     assert!(shown.contains("https://***@host:4317"), "{shown}");
     assert!(!shown.contains("pa55word"));
+}
+
+#[test]
+fn command_for_the_key_is_masked() {
+    let text = format!("{MINIMAL}[secrets]\nkey_command = \"TOKEN=pa55word vault read\"");
+    let shown = parse(&text).expect("allowed").to_string();
+    assert!(shown.contains("secrets.key_command = \"***\""), "{shown}");
 }
 
 #[test]

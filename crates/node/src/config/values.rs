@@ -313,7 +313,7 @@ pub(super) fn collector() -> Single<String> {
     };
     let show = |endpoint: &String| match endpoint.split_once("://") {
         Some((scheme, rest)) if rest.contains('@') => {
-            let host = rest.split_once('@').map_or(rest, |(_, host)| host);
+            let host = rest.rsplit_once('@').map_or(rest, |(_, host)| host);
             quoted(&format!("{scheme}://***@{host}"))
         }
         _ => quoted(endpoint),
