@@ -37,14 +37,10 @@ impl Partition {
             let Some(request) = request.filter(|request| request.execution == id) else {
                 continue;
             };
-            let due = match row.trigger {
-                // Its caller repeats the start until it has the result, however long the execution has taken.
-                ExecutionTrigger::Subflow => self
-                    .writes
-                    .now()
-                    .plus_millis(self.config.start_request_kept_ms),
-                _ => self.remembered_until(id),
-            };
+            // Its caller repeats the start until it has the result, however long the execution has taken.
+            let is_call = row.trigger == ExecutionTrigger::Subflow;
+            let removed_at = is_call.then_some(self.writes.now());
+            let due = self.remembered_until(remembered_since(id, removed_at));
             if due <= self.writes.now() || !self.must_remember(row, rows)? {
                 self.writes.delete(key);
                 return Ok(());
@@ -54,6 +50,7 @@ impl Partition {
             let request = RequestRow {
                 flow: Some(flow),
                 has_succeeded: row.parent.is_some() && row.state == ExecutionState::Succeeded,
+                removed_at,
                 ..request
             };
             self.writes.put(key, request.to_bytes());
@@ -63,18 +60,12 @@ impl Partition {
         Ok(())
     }
 
-    /// Returns until when the request of an execution is remembered. Clock jumps extend this time.
-    fn remembered_until(&self, id: ExecutionId) -> Timestamp {
+    /// Returns until when a request is remembered whose time began at `since`. Clock jumps extend this time.
+    fn remembered_until(&self, since: Timestamp) -> Timestamp {
         let kept_ms = self.config.start_request_kept_ms;
-        let due = Timestamp::from_millis(id.created_ms())
-            .plus_millis(kept_ms.saturating_add(self.skipped_since(id)));
-        // The partition's time may have been set back since the start.
+        let due = since.plus_millis(kept_ms.saturating_add(self.jumps.skipped_ms(since)));
+        // The partition's time may have been set back since then.
         due.min(self.writes.now().plus_millis(kept_ms))
-    }
-
-    fn skipped_since(&self, id: ExecutionId) -> u64 {
-        self.jumps
-            .skipped_ms(Timestamp::from_millis(id.created_ms()))
     }
 
     /// Returns false if nobody can repeat the request that has started this execution.
@@ -113,8 +104,12 @@ impl Partition {
         rows: &dyn Rows,
     ) -> Result<(), Damage> {
         let id = timer.step.execution;
-        let due = self.remembered_until(id);
-        if self.skipped_since(id) > 0 && due > self.writes.now() {
+        // A call that was redriven has a new execution with the same request id.
+        let row: Option<RequestRow> = self.writes.read(rows, &request)?;
+        let row = row.filter(|row| row.execution == id);
+        let since = remembered_since(id, row.as_ref().and_then(|row| row.removed_at));
+        let due = self.remembered_until(since);
+        if self.jumps.skipped_ms(since) > 0 && due > self.writes.now() {
             self.add_request_timer(Timer { due, ..timer }, owner, &request);
             return Ok(());
         }
@@ -126,12 +121,15 @@ impl Partition {
             self.add_request_timer(Timer { due, ..timer }, owner, &request);
             return Ok(());
         }
-        // A call that was redriven has a new execution with the same request id.
-        let row: Option<RequestRow> = self.writes.read(rows, &request)?;
-        if row.is_some_and(|row| row.execution == id) {
+        if row.is_some() {
             self.writes.delete(request);
         }
         self.flow_sizes.change(owner, KEPT_REQUEST_BYTES, 0);
         Ok(())
     }
+}
+
+/// Returns when the time of a remembered request begins.
+fn remembered_since(id: ExecutionId, removed_at: Option<Timestamp>) -> Timestamp {
+    removed_at.unwrap_or_else(|| Timestamp::from_millis(id.created_ms()))
 }

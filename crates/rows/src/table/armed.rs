@@ -94,6 +94,8 @@ stored! {
         flow: Option<FlowId> = 6,
         /// Whether the removed execution was called by another flow and had succeeded.
         has_succeeded: bool = 7,
+        /// When the execution of a call was removed. The request is remembered from then on, and not from its start.
+        removed_at: Option<Timestamp> = 8,
     }
 }
 

@@ -422,6 +422,32 @@ fn item_that_has_succeeded_does_not_run_again_after_its_retention() {
 }
 
 #[test]
+fn item_that_has_succeeded_does_not_run_again_after_a_clock_jump() {
+    let mut pair = Pair::new(&calling(EACH, ""), &format!("{CHILD}\nretention: 48h"));
+    let kept_ms = pair.called.config.start_request_kept_ms;
+    let id = pair.start(items(1));
+    pair.fail();
+    let child = pair.children()[0];
+    pair.called.redrive(child, "by hand");
+    pair.finish(&[json!(0)]);
+    pair.called.advance(2 * kept_ms);
+    pair.wait();
+    assert_eq!(pair.called.count(Table::Execution), 0);
+    let by_ms = 100 * kept_ms;
+    pair.called.now = pair.called.now.plus_millis(by_ms);
+    pair.called.send(PartitionCommand::ClockJumped { by_ms });
+    pair.wait();
+    pair.redrive(id);
+    pair.wait();
+    assert_eq!(
+        (pair.caller.state(id), pair.children().len()),
+        (ExecutionState::Succeeded, 1)
+    );
+    pair.called.advance(kept_ms);
+    assert_eq!(pair.called.count(Table::Request), 0);
+}
+
+#[test]
 fn items_have_the_same_idempotency_keys_when_they_run_again_after_a_restore() {
     let keys = |later_ms: u64| {
         let mut pair = Pair::new(&calling("flow: child, each: '{% $ %}'", ""), CHILD);
