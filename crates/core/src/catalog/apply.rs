@@ -202,7 +202,7 @@ impl Catalog {
             return Err(self.name_taken(scope, name, other, rows)?.into());
         }
         // The draft belongs to the deployment in `default`, but the name to all.
-        let mut affected = vec![id];
+        let (mut affected, mut known_at_home) = (vec![id], Vec::new());
         if row.name != name {
             self.require_plain_name(scope.tenant, &name, rows)?;
             affected = row.deployment_ids(id).collect();
@@ -213,6 +213,7 @@ impl Catalog {
                 if deployment.activation > 0 {
                     let state = (&*deployment.environment, deployment.status);
                     check_running(scope, state, "rename an active flow")?;
+                    known_at_home.push(*id);
                 }
             }
         }
@@ -254,6 +255,11 @@ impl Catalog {
                     flow_by_name_key(scope.tenant, &name),
                     Bytes::copy_from_slice(&id.0),
                 );
+            }
+            // Home partitions get the name together with the owners, whose revision orders these messages.
+            row.owners.revision += u64::from(!known_at_home.is_empty());
+            for id in known_at_home {
+                self.notify_home(id);
             }
             row.name = name;
             row.revision += 1;
@@ -348,7 +354,7 @@ impl Catalog {
         )?;
         // The executions remain. Their partition must know who sees them.
         if self.writes.get(rows, &owners_change_key(id))?.is_some() {
-            let with = "changing its owners";
+            let with = "changing its owners or its name";
             return Err(Rejection::FlowBusy { flow: id, with }.into());
         }
         Ok(deployment)

@@ -332,8 +332,7 @@ impl Catalog {
         }
         for id in row.deployment_ids(id) {
             if self.deployment(id, rows)?.activation > 0 {
-                self.writes.put(owners_change_key(id), Bytes::new());
-                self.effects.push(CatalogEffect::HandOver(id));
+                self.notify_home(id);
             }
         }
         self.index_owners(row.tenant, id, &row.creator, &row.owners, &owners);
@@ -343,6 +342,12 @@ impl Catalog {
         (row.owners_at, row.updated_at) = (now, now);
         self.put_flow(id, &row);
         Ok(())
+    }
+
+    /// Sends the owners and the name of a flow to the home partition of a deployment, until it has answered.
+    pub(super) fn notify_home(&mut self, deployment: FlowId) {
+        self.writes.put(owners_change_key(deployment), Bytes::new());
+        self.effects.push(CatalogEffect::HandOver(deployment));
     }
 
     /// Completes a change of owners, because the home partition knows them.

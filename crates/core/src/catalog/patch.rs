@@ -48,10 +48,10 @@ impl Catalog {
             [] => None,
             given => Some(self.replaced_owners(&scope, (id, &row), given, rows)?),
         };
+        // Compared first, because a new name changes the revision of the owners.
+        let owners = owners.filter(|owners| *owners != row.owners);
         let mut reply = self.replace_draft(&scope, id, row, draft, &request_id, rows)?;
-        if let (Some(owners), Some(row)) = (owners, self.flow(id, rows)?)
-            && owners != row.owners
-        {
+        if let (Some(owners), Some(row)) = (owners, self.flow(id, rows)?) {
             self.set_owners(&scope, id, row, owners, &request_id, rows)?;
             reply.changed = true;
         }

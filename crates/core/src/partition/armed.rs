@@ -162,7 +162,7 @@ impl Partition {
         rows: &dyn Rows,
     ) -> Result<PartitionReply, DecideError> {
         let id = command.flow;
-        let mut owners = needed(command.owners);
+        let (mut owners, mut name) = (needed(command.owners), command.name);
         let mut trials = 0;
         if let Some(ArmedFlow { row }) = self.armed_flow(id, rows)? {
             trials = row.trials;
@@ -187,7 +187,7 @@ impl Partition {
                 .into());
             }
             if row.owners.revision > owners.revision {
-                owners = row.owners;
+                (owners, name) = (row.owners, row.name);
             }
         }
         let plan = compile(&command.document, &command.environment)
@@ -219,7 +219,7 @@ impl Partition {
             activation: command.activation,
             armed_at: self.writes.now(),
             armed: true,
-            name: command.name,
+            name,
             tenant: command.tenant,
             owners,
             trials,
@@ -303,7 +303,7 @@ impl Partition {
         }
     }
 
-    /// Replaces the owners of a flow, unless this partition knows newer ones. Adds the flow if it was never armed here.
+    /// Replaces the owners and the name of a flow, unless this partition knows newer ones. Adds the flow if it was never armed here.
     pub(super) fn change_owners(
         &mut self,
         id: FlowId,
@@ -315,6 +315,7 @@ impl Partition {
             Some(flow) if flow.is_planned() => ArmedFlowRow {
                 deleted_at: None,
                 owners: told.owners,
+                name: told.name,
                 ..flow.row
             },
             Some(ArmedFlow { row }) if row.owners.revision >= told.owners.revision => {
@@ -322,6 +323,7 @@ impl Partition {
             }
             Some(ArmedFlow { row }) => ArmedFlowRow {
                 owners: told.owners,
+                name: told.name,
                 ..row
             },
             None => told,

@@ -89,7 +89,7 @@ stored! {
         accounts: Vec<String> = 1,
         /// Whether only these accounts see the flow.
         is_private: bool = 2,
-        /// Number of changes so far.
+        /// Number of changes so far. A new name of the flow counts too, because partitions get it with the owners.
         revision: u64 = 3,
     }
 }

@@ -240,6 +240,23 @@ fn home_partition_learns_of_a_flow_before_its_first_trial() {
 }
 
 #[test]
+fn home_partition_learns_the_new_name_of_a_flow() {
+    let mut bench = Bench::new();
+    let flow = bench.apply(DOCUMENT).flow;
+    bench.ask(trial(1)).expect("prepared");
+    let revision = bench.row().owners.revision;
+    bench.effects.clear();
+    let rename = patch("orders", r#"{"name": "invoices"}"#, "rename");
+    bench.ask(rename).expect("renamed");
+    assert!(bench.effects.contains(&CatalogEffect::HandOver(flow)));
+    // An answer about the old name does not complete the change.
+    for (revision, changed) in [(revision, false), (revision + 1, true)] {
+        let known = bench.ask(CatalogCommand::OwnersKnown { flow, revision });
+        assert_eq!(known.expect("accepted").changed, changed, "{revision}");
+    }
+}
+
+#[test]
 fn trial_of_one_node_needs_the_permission_to_change_the_flow() {
     let mut bench = Bench::new();
     bench.apply(DOCUMENT);

@@ -381,3 +381,23 @@ fn notice_tells_the_catalog_when_its_alert_was_applied() {
     watched.bench.advance(0);
     assert_eq!(watched.bench.mail[0].started_at, Some(applied_at));
 }
+
+#[test]
+fn notice_has_the_newest_name_of_its_flow() {
+    let mut watched = Watched::new(Alert::default());
+    // The message about the first change arrives late.
+    for (name, revision) in [("invoices", 2), ("bills", 1)] {
+        watched.bench.send(PartitionCommand::ChangeOwners {
+            flow: watched.orders,
+            tenant: TenantId::DEFAULT,
+            name: name.into(),
+            owners: tidemill_rows::table::FlowOwners {
+                revision,
+                ..Default::default()
+            },
+            environment: Default::default(),
+        });
+    }
+    watched.run(watched.orders, "DOWN");
+    assert_eq!(watched.notices(0)[0]["flow"], "invoices");
+}
