@@ -99,6 +99,8 @@ stored! {
         unknown: u32 = 16,
         /// The flow that earlier rounds have called, while `flow` is `None`.
         earlier_flow: Option<FlowId> = 17,
+        /// Number of items that have failed in this round because the called flow was not active.
+        not_active: u32 = 18,
     }
 }
 

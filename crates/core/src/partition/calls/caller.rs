@@ -29,6 +29,7 @@ use crate::{
 
 /// Code of the error if a field has no usable value for a message.
 pub(super) const FIELD_INVALID: &str = "SUBFLOW_FIELD_INVALID";
+pub(super) const NOT_ACTIVE: &str = "SUBFLOW_NOT_ACTIVE";
 pub(super) const TIMED_OUT: &str = "SUBFLOW_TIMED_OUT";
 
 /// The end of a call: the output, if the step needs it, or the error.
@@ -66,6 +67,7 @@ impl Partition {
                 round,
                 input: first_input,
                 failed: 0,
+                not_active: 0,
                 to_retry: if is_each {
                     calls.to_retry + calls.failed
                 } else {
@@ -480,7 +482,7 @@ impl Partition {
         let reason = format!(
             "there is no active flow {name:?}, or it is private to others: start it, then redrive this execution"
         );
-        error("SUBFLOW_NOT_ACTIVE", reason, true)
+        error(NOT_ACTIVE, reason, true)
     }
 
     fn end_call(

@@ -21,7 +21,7 @@ use tidemill_types::{
 
 use super::{
     called::OUTPUT_TOO_LARGE,
-    caller::{CallEnd, FIELD_INVALID},
+    caller::{CallEnd, FIELD_INVALID, NOT_ACTIVE},
     fuel_of_bytes, fuel_of_rows,
 };
 use crate::{
@@ -107,6 +107,7 @@ impl Partition {
         let is_unknown = end
             .as_ref()
             .is_err_and(|reason| is_outcome_unknown(&reason.code));
+        let is_not_active = end.as_ref().is_err_and(|reason| reason.code == NOT_ACTIVE);
         let calls = self.calls(id);
         if calls.open == 0 {
             // A former leader reads the calls that its successor has opened.
@@ -132,6 +133,7 @@ impl Partition {
             } else {
                 calls.failed += 1;
                 calls.unknown += u32::from(is_unknown);
+                calls.not_active += u32::from(is_not_active);
             }
         });
         Ok(())
@@ -161,7 +163,8 @@ impl Partition {
         };
         let allowed = each.failures_allowed(calls.total);
         let is_too_large = calls.result_bytes > self.config.message_bytes_max as u64;
-        let has_failed = calls.failed > allowed;
+        // An item that was not started has no execution that somebody could redrive, so only this step can run it later.
+        let has_failed = calls.failed > allowed || calls.not_active > 0;
         if !has_failed && !is_too_large {
             // Thousands of steps with a thousand calls each would fill the memory.
             let waiting = self.outbox.len_of(self.executions[id.execution].row.flow);
@@ -255,14 +258,18 @@ impl Partition {
             0 => "SUBFLOW_ITEMS_FAILED",
             _ => ITEMS_OUTCOME_UNKNOWN,
         };
+        let exception = match calls.not_active {
+            0 => "",
+            _ => ", but none while the called flow is not active: start it first",
+        };
         let (failed, first) = (calls.failed + calls.to_retry, first_failure(calls));
         let failures = self.messages_between(id, first..first + total, FAILURES_LISTED, rows)?;
         let parse = |(_, failure): (u32, Message)| serde_json::from_slice(&failure.data).ok();
         let failures: Vec<Value> = failures.into_iter().filter_map(parse).collect();
         let first = failures.first().unwrap_or(&Value::Null);
         let reason = format!(
-            "{failed} of {total} calls have failed, and `maxFailures` allows {allowed}; {succeeded} have succeeded, and a \
-             redrive does not repeat them. Item {}: {}",
+            "{failed} of {total} calls have failed, and `maxFailures` allows {allowed}{exception}; {succeeded} have \
+             succeeded, and a redrive does not repeat them. Item {}: {}",
             first["item"],
             first["message"].as_str().unwrap_or_default()
         );

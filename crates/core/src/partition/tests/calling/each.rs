@@ -290,6 +290,26 @@ fn allowed_failures_are_in_the_results() {
 }
 
 #[test]
+fn item_that_finds_its_flow_stopped_is_no_allowed_failure() {
+    let fields = format!("{EACH}, maxFailures: 100%");
+    let options = "concurrency: 1, retry: {maxAttempts: 1}";
+    let mut pair = Pair::new(&calling(&fields, options), CHILD);
+    let id = pair.start(items(3));
+    let child = pair.names["child"];
+    pair.called.disarm_newest(child);
+    pair.finish(&[json!(0)]);
+    let error = pair.error(id);
+    assert_eq!(error.code, "SUBFLOW_ITEMS_FAILED");
+    assert!(error.message.contains("not active"), "{error:?}");
+    pair.called.arm_version(child, 2, CHILD);
+    pair.redrive(id);
+    pair.exchange();
+    assert_eq!(pair.double_all(|n| n == 2), [1, 2]);
+    assert_eq!(pair.caller.state(id), ExecutionState::Succeeded);
+    pair.assert_nothing_is_open();
+}
+
+#[test]
 fn items_that_a_timeout_has_cancelled_run_after_a_redrive() {
     let mut pair = Pair::new(
         &calling(&format!("{EACH}, {OUTPUT}"), "concurrency: 2, timeout: 3s"),
