@@ -308,6 +308,8 @@ pub struct RedriveExecution {
     pub steps: Vec<u32>,
     /// Makes the request safe to repeat.
     pub request_id: String,
+    /// The end of the execution as the caller has seen it. If it has failed again since, the command is rejected.
+    pub expected_ended_at: Option<Timestamp>,
 }
 
 /// Deletes finished executions before their retention ends.

@@ -39,6 +39,7 @@ impl Partition {
             execution: id,
             mut steps,
             request_id,
+            expected_ended_at,
         } = command;
         steps.sort_unstable();
         steps.dedup();
@@ -66,6 +67,11 @@ impl Partition {
                 state,
             }
             .into());
+        }
+        if expected_ended_at.is_some() && expected_ended_at != self.executions[id].row.ended_at {
+            let reason =
+                "the execution has been redriven since, and has failed again: look at it again";
+            return Err(Rejection::invalid("expected_ended_at", reason).into());
         }
         self.hydrate(id, rows)?;
         let execution = &self.executions[id];

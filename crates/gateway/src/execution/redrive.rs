@@ -5,7 +5,7 @@ use tidemill_core::{
     command::{PartitionCommand, PartitionReply, RedriveExecution, Repair},
 };
 use tidemill_leader::checks::{CheckResult, Checks, invalid};
-use tidemill_proto::convert::timestamp;
+use tidemill_proto::convert::timestamp_from;
 use tidemill_proto::v1::{RedriveExecutionRequest, RedriveExecutionResponse};
 use tidemill_types::{ExecutionId, limits::EXECUTION_STEPS_MAX};
 
@@ -49,22 +49,12 @@ impl Call for RedriveExecutionRequest {
         id: &ExecutionId,
         leader: Leader<'_, Partition>,
     ) -> CheckResult<RedriveExecutionResponse> {
-        if self.expected_ended_at.is_some() {
-            let (row, _) = leader.applied().execution(*id)?;
-            // One that runs may be the result of this same request.
-            if row
-                .ended_at
-                .is_some_and(|at| Some(timestamp(at)) != self.expected_ended_at)
-            {
-                let reason = "the execution has been redriven since, perhaps by this request: look at it again";
-                return Err(invalid("expected_ended_at", reason));
-            }
-        }
         let mut redrive = RedriveExecution {
             scope: leader.scope.clone(),
             execution: *id,
             steps: self.steps.clone(),
             request_id: self.request_id.clone(),
+            expected_ended_at: self.expected_ended_at.as_ref().map(timestamp_from),
         };
         let command = match &self.repair {
             None => PartitionCommand::Redrive(redrive),

@@ -88,6 +88,7 @@ mod tests {
                 execution: ExecutionId([1; 16]),
                 steps: Vec::new(),
                 request_id: String::new(),
+                expected_ended_at: None,
             };
             is_test(&Command::Redrive(redrive), || true)
         };

@@ -267,6 +267,7 @@ fn of_partition(request: &Request) -> PartitionCommand {
             execution: *execution,
             steps: Vec::new(),
             request_id,
+            expected_ended_at: None,
         }),
     }
 }

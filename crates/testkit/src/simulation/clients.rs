@@ -317,6 +317,7 @@ impl Clients {
                     execution,
                     steps: Vec::new(),
                     request_id,
+                    expected_ended_at: None,
                 })),
             ),
             Op::Repair(StepId { execution, step }, repair) => {
@@ -325,6 +326,7 @@ impl Clients {
                     execution,
                     steps: vec![step],
                     request_id,
+                    expected_ended_at: None,
                 };
                 let command = Command::Partition(PartitionCommand::Repair(redrive, repair));
                 (usize::from(execution.partition().0), command)

@@ -102,6 +102,7 @@ impl Partition {
                     execution: id,
                     steps: Vec::new(),
                     request_id: format!("call/{round}"),
+                    expected_ended_at: None,
                 };
                 let redriven = self.begin_if_allowed(flow, start, rows, |partition| {
                     partition.redrive(redrive, rows)

@@ -35,6 +35,7 @@ impl Bench {
             execution: id,
             steps: Vec::new(),
             request_id: request_id.into(),
+            expected_ended_at: None,
         }));
     }
 

@@ -79,6 +79,7 @@ fn redrive(execution: ExecutionId, request_id: String) -> PartitionCommand {
         execution,
         steps: Vec::new(),
         request_id,
+        expected_ended_at: None,
     })
 }
 
@@ -478,6 +479,7 @@ fn repair_neither_forges_an_approval_nor_keeps_the_old_address() {
             execution: step.execution,
             steps: vec![0],
             request_id: "repair".into(),
+            expected_ended_at: None,
         };
         PartitionCommand::Repair(redrive, repair)
     };

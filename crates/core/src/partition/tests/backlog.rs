@@ -256,6 +256,7 @@ fn redrive_is_rejected_when_the_backlog_is_full() {
         execution: failed,
         steps: vec![],
         request_id: "again".into(),
+        expected_ended_at: None,
     };
     let refused = bench.ask(PartitionCommand::Redrive(redrive.clone()));
     assert_eq!(refused, Err(full("the flow", 2, "limits.flow_backlog", 2)));

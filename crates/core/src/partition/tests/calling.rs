@@ -136,13 +136,8 @@ impl Pair {
 
     fn redrive(&mut self, execution: ExecutionId) {
         self.caller.entropy += 1;
-        self.caller
-            .send(PartitionCommand::Redrive(RedriveExecution {
-                scope: Scope::open(),
-                execution,
-                steps: Vec::new(),
-                request_id: format!("redrive {}", self.caller.entropy),
-            }));
+        let request_id = format!("redrive {}", self.caller.entropy);
+        self.caller.redrive(execution, &request_id);
     }
 
     /// Returns all executions that the called partition has ever started, oldest first.

@@ -21,6 +21,7 @@ fn redrive(execution: ExecutionId, request_id: &str) -> PartitionCommand {
         execution,
         steps: Vec::new(),
         request_id: request_id.into(),
+        expected_ended_at: None,
     })
 }
 

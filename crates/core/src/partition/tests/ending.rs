@@ -358,6 +358,7 @@ fn deleted_flow_has_no_running_executions() {
         execution: failed,
         steps: Vec::new(),
         request_id: "again".into(),
+        expected_ended_at: None,
     }));
     assert!(
         matches!(redriven, Err(Rejection::FlowNotFound(_))),

@@ -75,6 +75,37 @@ fn repeated_cancel_of_a_failed_execution_leaves_its_redrive_alone() {
 }
 
 #[test]
+fn redrive_is_rejected_if_the_execution_has_failed_again() {
+    let mut bench = Bench::with_worker(1);
+    let flow = bench.arm(&chain(1));
+    let id = bench.start(flow, json!(1));
+    let task = bench.take().task;
+    bench.fail(task, true);
+    let expected_ended_at = bench.execution(id).ended_at;
+    let redrive = |request_id: &str| {
+        PartitionCommand::Redrive(RedriveExecution {
+            scope: Scope::open(),
+            execution: id,
+            steps: Vec::new(),
+            request_id: request_id.into(),
+            expected_ended_at,
+        })
+    };
+    let redriven = Ok(PartitionReply::Redriven { steps: 1 });
+    assert_eq!(bench.ask(redrive("first")), redriven);
+    bench.advance(1);
+    let task = bench.take().task;
+    bench.fail(task, true);
+    let late = bench.ask(redrive("late"));
+    assert!(
+        matches!(&late, Err(Rejection::Invalid { field, .. }) if field == "expected_ended_at"),
+        "{late:?}"
+    );
+    assert_eq!(bench.ask(redrive("first")), redriven, "a repeated request");
+    assert_eq!(bench.state(id), ExecutionState::Failed);
+}
+
+#[test]
 fn redrive_continues_from_the_dead_step() {
     let mut bench = Bench::with_worker(1);
     let flow = bench.arm(&chain(3));
@@ -90,6 +121,7 @@ fn redrive_continues_from_the_dead_step() {
             execution: id,
             steps,
             request_id: request_id.into(),
+            expected_ended_at: None,
         })
     };
     assert_eq!(

@@ -63,6 +63,7 @@ fn execution_with_extended_retention_can_be_redriven() {
         execution: id,
         steps: Vec::new(),
         request_id: "r".into(),
+        expected_ended_at: None,
     }));
     assert_eq!(
         bench.count(Table::Timer),

@@ -369,6 +369,7 @@ fn join_waits_until_all_dead_steps_are_redriven() {
             execution: id,
             steps,
             request_id: "again".into(),
+            expected_ended_at: None,
         })
     };
     let too_many = (0..=REDRIVE_STEPS_MAX as u32).collect();

@@ -16,6 +16,7 @@ pub(super) fn repair(execution: ExecutionId, step: u32, repair: Repair) -> Parti
         execution,
         steps: vec![step],
         request_id: "repair".into(),
+        expected_ended_at: None,
     };
     PartitionCommand::Repair(redrive, repair)
 }

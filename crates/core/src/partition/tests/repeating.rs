@@ -159,6 +159,7 @@ fn all_attempts_of_a_step_have_the_same_idempotency_key() {
         execution: first.task.step.execution,
         steps: Vec::new(),
         request_id: "again".into(),
+        expected_ended_at: None,
     };
     bench.send(PartitionCommand::Redrive(redrive));
     assert_eq!(bench.take().idempotency_key, first.idempotency_key);

@@ -86,6 +86,7 @@ fn assert_unknown(bench: &mut Bench, flow: FlowId, id: ExecutionId) {
             execution,
             steps: Vec::new(),
             request_id: "same".into(),
+            expected_ended_at: None,
         };
         assert_eq!(bench.ask(PartitionCommand::Redrive(redrive)), not_found);
     }
@@ -304,6 +305,7 @@ impl Busy {
                 execution,
                 steps: Vec::new(),
                 request_id,
+                expected_ended_at: None,
             }),
             (at @ 2..=4, _, Some(task)) => PartitionCommand::Complete(CompleteTask {
                 tenant: scope.tenant,

@@ -428,6 +428,7 @@ fn item_that_has_succeeded_does_not_run_again_after_its_retention() {
                 execution: pair.children()[0],
                 steps: Vec::new(),
                 request_id: "by hand".into(),
+                expected_ended_at: None,
             }));
         pair.finish(&[json!(0)]);
         pair.wait();
