@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use tidemill_types::{Scope, TaskId, TenantId};
+use tidemill_types::{
+    Scope, TaskId, TenantId,
+    limits::{LEASE_MS_DEFAULT, LEASE_MS_MAX, LEASE_MS_MIN},
+};
 
 /// Identifies a session of a worker at the leader of a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -53,6 +56,17 @@ pub struct SessionUpdate {
     pub holds: Vec<TaskId>,
     /// The worker's token: the first 8 bytes of its hash. 0 if it has none, or if its gateway has an older release.
     pub token: u64,
+}
+
+impl SessionUpdate {
+    /// Returns the duration of leases for a worker that has asked for `requested_ms`. 0 asks for the default.
+    #[must_use]
+    pub fn granted_lease_ms(requested_ms: u32) -> u32 {
+        match requested_ms {
+            0 => LEASE_MS_DEFAULT,
+            ms => ms.clamp(LEASE_MS_MIN, LEASE_MS_MAX),
+        }
+    }
 }
 
 /// Renews the lease of a task whose worker is still running it.

@@ -260,14 +260,19 @@ impl Partition {
 
     /// Handles the timer of a schedule: decides the due occurrences in order, up to [`DECIDED_PER_TURN_MAX`].
     pub(super) fn fire_schedule(&mut self, flow: FlowId, rows: &dyn Rows) -> Result<(), Damage> {
+        let key = schedule_key(flow);
+        let Some(mut row) = self.writes.read::<ScheduleRow>(rows, &key)? else {
+            return Ok(());
+        };
         // The previous execution may have ended in this same batch. A newer occurrence must not overtake the one that waits for it.
-        if let Some(row) = self.writes.read::<ScheduleRow>(rows, &schedule_key(flow))?
-            && let (Some(_), Some(last)) = (row.queued, row.last_execution)
+        if row.queued.is_some()
+            && let Some(last) = row.last_execution
             && !self.execution_runs(last, rows)?
         {
             self.after_scheduled(last, flow, rows)?;
+            row = self.writes.read::<ScheduleRow>(rows, &key)?.unwrap_or(row);
         }
-        self.decide_due(flow, DECIDED_PER_TURN_MAX, true, rows)
+        self.decide_due(flow, row, DECIDED_PER_TURN_MAX, true, rows)
     }
 
     /// Decides all due occurrences in one batch, before a pause or another schedule begins. If they do not fit into one
@@ -286,7 +291,7 @@ impl Partition {
         if let Some((_, plan)) = self.armed_plan(flow, rows)?
             && let Some(schedule) = &plan.schedule
         {
-            let mut row = row;
+            let mut row = row.clone();
             if let Some(missed) = Missed::find(flow, schedule, &row, now) {
                 row.next_at = missed.next.map(|next| Timestamp::from_millis(next.at_ms));
             }
@@ -298,7 +303,7 @@ impl Partition {
             }
         }
         self.remove_timer(Timer::of_flow(TimerKind::Occurrence, flow, timer_due));
-        self.decide_due(flow, usize::MAX, false, rows)
+        self.decide_due(flow, row, usize::MAX, false, rows)
     }
 
     /// Decides up to `most` due occurrences, or a few more if they have the same time.
@@ -306,13 +311,11 @@ impl Partition {
     fn decide_due(
         &mut self,
         flow: FlowId,
+        mut row: ScheduleRow,
         most: usize,
         in_parts: bool,
         rows: &dyn Rows,
     ) -> Result<(), Damage> {
-        let Some(mut row) = self.writes.read::<ScheduleRow>(rows, &schedule_key(flow))? else {
-            return Ok(());
-        };
         let Some(mut next_at) = row.next_at else {
             return Ok(());
         };

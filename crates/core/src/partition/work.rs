@@ -16,11 +16,7 @@ use std::{
 
 use rustc_hash::FxHashMap;
 use tidemill_rows::table::{LeaseRow, QueueRow, lease_key};
-use tidemill_types::{
-    ExecutionId, FlowId, StepId, TenantId, Timestamp,
-    limits::{LEASE_MS_DEFAULT, LEASE_MS_MAX, LEASE_MS_MIN},
-    sharing::Tier,
-};
+use tidemill_types::{ExecutionId, FlowId, StepId, TenantId, Timestamp, sharing::Tier};
 
 pub(super) use self::{
     function::Function,
@@ -469,10 +465,7 @@ impl Work {
             self.forget_session(update.key);
             return;
         }
-        let lease_ms = match update.lease_ms {
-            0 => LEASE_MS_DEFAULT,
-            ms => ms.clamp(LEASE_MS_MIN, LEASE_MS_MAX),
-        };
+        let lease_ms = SessionUpdate::granted_lease_ms(update.lease_ms);
         if let Some(session) = self.sessions.get_mut(&update.key) {
             session.limit = update.limit;
             session.bytes_max = update.bytes_max;

@@ -10,6 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use prost::Message as _;
+use tidemill_core::command::SessionUpdate;
 use tidemill_flow::Builtin;
 use tidemill_leader::{
     actor::AskError,
@@ -24,9 +25,9 @@ use tidemill_types::{
     Scope, TaskId,
     id::TaskIdError,
     limits::{
-        FLOW_REFERENCE_CHARS_MAX, LEASE_MS_DEFAULT, LEASE_MS_MAX, LEASE_MS_MIN,
-        WORK_ITEMS_PER_MESSAGE_MAX, WORKER_CREDITS_MAX, WORKER_FUNCTIONS_MAX, WORKER_HOLDS_MAX,
-        WORKER_INSTANCE_CHARS_MAX, WORKER_NAME_CHARS_MAX, WORKER_TASKS_BYTES_MAX,
+        FLOW_REFERENCE_CHARS_MAX, LEASE_MS_MAX, LEASE_MS_MIN, WORK_ITEMS_PER_MESSAGE_MAX,
+        WORKER_CREDITS_MAX, WORKER_FUNCTIONS_MAX, WORKER_HOLDS_MAX, WORKER_INSTANCE_CHARS_MAX,
+        WORKER_NAME_CHARS_MAX, WORKER_TASKS_BYTES_MAX,
     },
 };
 use tokio::sync::mpsc;
@@ -171,10 +172,7 @@ impl Connected {
     /// Returns the tasks that have waited long for a credit. Nobody renews their leases, so they would count as lost.
     /// The limit is half of the lease, because a worker first renews a task a third of the lease after it has got it.
     async fn return_overdue(&self) -> Infallible {
-        let lease_ms = match self.session.hello.lease_ms {
-            0 => LEASE_MS_DEFAULT,
-            ms => ms,
-        };
+        let lease_ms = SessionUpdate::granted_lease_ms(self.session.hello.lease_ms);
         loop {
             tokio::time::sleep(Duration::from_millis(lease_ms.into()) / 10).await;
             self.hub
