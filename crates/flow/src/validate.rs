@@ -239,10 +239,12 @@ impl Checker {
         }
         if let Some(condition) = edge.config.condition.as_deref() {
             let pointer = child(&child(pointer, "config"), "condition");
-            self.check_expression(&pointer, condition, &[]);
-            let is_used = |name: &&str| condition.contains(&format!("${name}"));
+            let expression = self.check_expression(&pointer, condition, &[]);
             if edge.on == On::Error
-                && let Some(name) = MESSAGE_VARIABLES.into_iter().find(is_used)
+                && let Some(expression) = expression
+                && let Some(name) = MESSAGE_VARIABLES
+                    .into_iter()
+                    .find(|name| expression.mentions(name))
             {
                 let message = format!("`${name}` is always empty on an error edge");
                 self.warning(&pointer, code::CONFLICT, message);
@@ -290,8 +292,14 @@ impl Checker {
         }
     }
 
-    /// Checks an expression. It can read the variables of the message, and those in `variables`.
-    fn check_expression(&mut self, pointer: &str, text: &str, variables: &[&str]) {
+    /// Checks an expression. It can read the variables of the message, and those in `variables`. Returns it if it can be
+    /// parsed.
+    fn check_expression(
+        &mut self,
+        pointer: &str,
+        text: &str,
+        variables: &[&str],
+    ) -> Option<Expression> {
         if text.trim().is_empty() {
             self.error(pointer, code::EMPTY, "an expression may not be empty");
         } else if text.len() > FLOW_EXPRESSION_BYTES_MAX {
@@ -307,9 +315,11 @@ impl Checker {
                     if let Some(message) = unknown_variable(&expression, variables) {
                         self.error(pointer, code::UNKNOWN_VARIABLE, message);
                     }
+                    return Some(expression);
                 }
             }
         }
+        None
     }
 
     /// Checks that a text is not empty, has no control characters and is not too long.

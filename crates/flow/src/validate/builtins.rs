@@ -70,7 +70,9 @@ impl Checker {
                 code::MISSING,
                 "`transform` needs `fields.expression`",
             ),
-            Some(Value::String(text)) => self.check_expression(pointer, text, FIELDS),
+            Some(Value::String(text)) => {
+                self.check_expression(pointer, text, FIELDS);
+            }
             Some(_) => self.error(
                 pointer,
                 code::WRONG_TYPE,
