@@ -262,6 +262,12 @@ mod tests {
     }
 
     #[test]
+    fn huge_integer_counts_as_lost_without_a_comparison_of_its_digits() {
+        let exact = format!("{:.0}", 1e300_f64);
+        assert_eq!(lost_integer(exact.as_bytes()), Some(exact.as_str()));
+    }
+
+    #[test]
     fn numbers_are_written_like_in_javascript() {
         for (number, text) in [
             (0.0, "0"),

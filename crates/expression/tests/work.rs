@@ -22,3 +22,16 @@ fn every_function_pays_fuel_for_its_work() {
         println!("{fuel:>9} fuel  {call}");
     }
 }
+
+#[test]
+fn digits_of_a_huge_double_cost_fuel() {
+    let (input, limits) = (calls::input(), Limits::transform().at(0));
+    let [small, huge] = ["$formatInteger(1, '0')", "$formatInteger(1e300, '0')"].map(|call| {
+        let expression = Expression::parse(call).expect("an expression");
+        let mut fuel = 0;
+        let result = expression.evaluate_counted(&input, &[], &limits, &mut fuel);
+        assert!(result.is_ok(), "{call}");
+        fuel
+    });
+    assert!(huge > small + 590, "{small} and {huge}");
+}

@@ -504,3 +504,14 @@ fn panic_in_a_forecast_does_not_end_the_epoch() {
     let forecast = epoch_io::forecast_of(&decider.expect("no damage"), subject, &rows);
     assert_eq!(forecast, Forecast::default());
 }
+
+#[test]
+fn error_after_a_commit_does_not_say_that_nothing_has_happened() {
+    let overloaded = AskError::Overloaded { retry_after_ms: 1 };
+    for error in [AskError::Unavailable("it stops".into()), overloaded] {
+        assert_eq!(error.after_commit(), AskError::Unknown);
+    }
+    // The gateway repeats this request at the next leader.
+    let moved = || AskError::NotLeader { leader: None };
+    assert_eq!(moved().after_commit(), moved());
+}

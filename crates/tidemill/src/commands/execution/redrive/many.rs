@@ -142,18 +142,8 @@ async fn redrive_one(
             // This means all dead steps. A request can name a limited number of them.
             steps.clear();
         }
-        if steps.len() > REDRIVE_STEPS_MAX {
-            let message = format!(
-                "more than {REDRIVE_STEPS_MAX} dead steps match, and others do not, such as {} with an unknown outcome: \
-                 name them in groups with `tidemill execution redrive {id} --step N`",
-                unknown.len()
-            );
-            return Ok(Redriven::Refused(Problem {
-                file: id,
-                pointer: String::new(),
-                code: "REDRIVE_STEPS".to_owned(),
-                message,
-            }));
+        if let Some(refused) = too_many_steps(&id, &steps, &unknown) {
+            return Ok(refused);
         }
     }
     let request_id = match choice.request_id.as_str() {
@@ -174,6 +164,23 @@ async fn redrive_one(
         }),
         Err(error) => refusal(id, error),
     }
+}
+
+/// Refuses an execution if one request cannot name all of its chosen steps. The search continues with the others.
+fn too_many_steps(id: &str, steps: &[u32], unknown: &[String]) -> Option<Redriven> {
+    (steps.len() > REDRIVE_STEPS_MAX).then(|| {
+        let message = format!(
+            "more than {REDRIVE_STEPS_MAX} dead steps match, and others do not, such as {} with an unknown outcome: \
+             name them in groups with `tidemill execution redrive {id} --step N`",
+            unknown.len()
+        );
+        Redriven::Refused(Problem {
+            file: id.to_owned(),
+            pointer: String::new(),
+            code: "REDRIVE_STEPS".to_owned(),
+            message,
+        })
+    })
 }
 
 /// Returns the numbers and the error codes of the dead steps that are chosen.
@@ -318,6 +325,18 @@ mod tests {
         };
         assert!(matches!(outcome("TM0105"), Ok(Redriven::Changed)));
         assert!(matches!(outcome("TM0149"), Ok(Redriven::Refused(_))));
+    }
+
+    #[test]
+    fn execution_with_too_many_chosen_steps_does_not_end_the_search() {
+        let steps = vec![0; REDRIVE_STEPS_MAX + 1];
+        assert!(too_many_steps("exe_1", &steps[1..], &[]).is_none());
+        let refused = too_many_steps("exe_1", &steps, &[]).expect("too many");
+        let mut total = Total::default();
+        assert!(total.add(Ok(Ok(refused))).is_ok());
+        // Without `--step`, the advised command would repeat unknown outcomes.
+        let advice = &total.refusals["REDRIVE_STEPS"].message;
+        assert!(advice.contains("redrive exe_1 --step"), "{advice}");
     }
 
     #[test]
