@@ -3,6 +3,7 @@
 //! `tidemill cluster status`, the console, `/ready` and the alerts all show this list. Nobody else may decide what counts as a
 //! problem, how it is called, or what to do about it. The command only merges the lists of the nodes, and knows who has answered it.
 
+mod disk;
 mod membership;
 mod paused;
 
@@ -97,6 +98,7 @@ kinds! {
     ClockJumped "clock_jumped" false false "the node will follow it soon, so correct the clock if its new time is wrong";
     TimeAhead "time_ahead" false false "its schedules run early by that (docs/operations.md, \"Clocks\")";
     DiskLow "disk_low" true false "make space (docs/operations.md, \"If a disk is full\")";
+    DiskScarce "disk_scarce" true false "make space (docs/operations.md, \"If a disk is full\")";
     DiskHangs "disk_hangs" true true "repair the disk, or replace the node (docs/operations.md, \"TidemillDiskHangs\")";
     NodeUnreachable "node_unreachable" false false
         "start it, or repair the network; if its data is lost, replace it (docs/operations.md, \"Replace a node\")";
@@ -105,6 +107,8 @@ kinds! {
     NodeRejects "node_rejects" false false "";
     CloneRejected "clone_rejected" false false "stop the clone, and do not remove the node";
     ChangeUnfinished "change_unfinished" false false "";
+    TwoVoters "two_voters" false false "add a third node (`tidemill cluster add`), and keep at least 3 replicas";
+    AcceptsOldCopies "accepts_old_copies" false false "when all nodes are ready, set it to `false`, and restart one node at a time";
     NoVote "no_vote" true true "if `tidemill cluster remove` or `add` has ended, run it again at another node";
     AddressesSwapped "addresses_swapped" false false "run `tidemill cluster add` again with the right ones";
     OlderRelease "older_release" false false "upgrade it when you no longer want to go back";
@@ -391,15 +395,9 @@ impl Health {
             let text = "the disk hangs, so the node does not count for a majority";
             found.here(Kind::DiskHangs, text);
         }
-        if let Some(space) = self.replica.space().filter(|space| space.low) {
-            let [free, size, reserve] = [space.free, space.size, space.reserve].map(size);
-            let mut text = format!(
-                "the disk is nearly full ({free} of {size} are free, and `storage.reserve` is {reserve}), so the node rejects new work; once the disk is full, the node no longer counts for a majority"
-            );
-            if let Some(node) = self.silent().first() {
-                text += &format!("; the Raft logs grow until node {node} returns or is removed");
-            }
-            found.here(Kind::DiskLow, text);
+        let (space, silent) = (self.replica.space(), self.silent());
+        if let Some((kind, text)) = space.and_then(|space| disk::check(space, &silent)) {
+            found.here(kind, text);
         }
         let (jumped, differs) = (&self.metrics.clock_ahead, &self.metrics.clock_difference);
         let is_wrong = self.replica.is_clock_wrong();
@@ -581,14 +579,6 @@ fn check_clock(is_wrong: bool, jumped: f64, differs: f64) -> Option<(Kind, Strin
     }
     let is_large = differs.abs() > CLOCK_DIFFERENCE_MAX.as_secs_f64();
     is_large.then_some((Kind::ClockDiffers, difference))
-}
-
-/// Returns a size of a disk as text.
-fn size(bytes: u64) -> String {
-    match bytes >> 20 {
-        mib @ ..1024 => format!("{mib} MiB"),
-        _ => format!("{:.1} GiB", bytes as f64 / f64::from(1 << 30)),
-    }
 }
 
 #[cfg(test)]

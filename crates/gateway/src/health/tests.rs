@@ -1,6 +1,7 @@
 use tidemill_core::memory::MemoryRows;
 use tidemill_replica::Stall;
 use tidemill_rows::{Hash, Mutation, table::quarantine_key};
+use tidemill_store::Space;
 use tidemill_types::ExecutionId;
 
 use super::*;
@@ -90,4 +91,37 @@ fn problem_says_what_to_do_next() {
     let sentence = sentence(&problem);
     let expected = "its certificate has ended: run `tidemill cert renew`";
     assert!(sentence.starts_with(expected), "{sentence}");
+}
+
+#[test]
+fn scarce_disk_is_reported_before_it_is_nearly_full() {
+    let kind = |scarce, low| {
+        let space = Space {
+            free: 1 << 29,
+            size: 1 << 34,
+            reserve: 1 << 28,
+            scarce,
+            low,
+            tight: false,
+            critical: false,
+        };
+        disk::check(space, &[]).map(|(kind, _)| kind)
+    };
+    assert_eq!(kind(false, false), None);
+    assert_eq!(kind(true, false), Some(Kind::DiskScarce));
+    assert_eq!(kind(true, true), Some(Kind::DiskLow));
+}
+
+#[test]
+fn two_voters_are_reported_for_the_cluster_or_its_partitions() {
+    assert_eq!(membership::two_voters(&[1, 1]), None);
+    assert_eq!(membership::two_voters(&[5, 3]), None);
+    for (voters, what) in [
+        ([2, 2, 2], "the cluster has"),
+        ([3, 3, 2], "partition 2 has"),
+        ([3, 2, 2], "the partitions 1, 2 have"),
+    ] {
+        let text = membership::two_voters(&voters).expect("a problem");
+        assert!(text.starts_with(what), "{text}");
+    }
 }
