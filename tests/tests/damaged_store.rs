@@ -229,6 +229,7 @@ async fn cluster_keeps_working_when_a_damaged_node_is_replaced() -> Result<()> {
     ];
     let run = cli.run(&transfer).await?;
     ensure!(run.code == 1, "a damaged node must not lead: {run}");
+    ensure!(run.stderr.contains("its replica has stopped"), "{run}");
     load.goes_on().await?;
 
     // Without a healthy node, the partition would need the damaged one for every commit.

@@ -99,6 +99,37 @@ async fn give_up_if_unfit(directory: &Directory, group: &Group) {
     }
 }
 
+/// Returns why the node with this status cannot work as the leader of a partition, or would give it away at once.
+pub(crate) async fn why_unfit(
+    directory: &Directory,
+    status: &StatusResponse,
+    partition: PartitionId,
+) -> Option<&'static str> {
+    if status.disk_hangs {
+        return Some("its disk hangs");
+    }
+    if !can_store(status, partition) {
+        return Some("its replica has stopped");
+    }
+    let why = if status.disk_low {
+        "its disk is nearly full"
+    } else if status.clock_wrong {
+        "its clock is wrong"
+    } else if status.lacks_key && partition.is_catalog() {
+        "it lacks a key for secrets"
+    } else {
+        return None;
+    };
+    // Such a node remains the leader unless another one is better, as in `give_up_if_unfit`.
+    let is_unfit = !can_lead(status, partition);
+    let nodes = directory.nodes_of(partition).into_iter();
+    let answers = join_all(nodes.map(|node| status_of(directory, node))).await;
+    let mut answers = answers.iter().flatten();
+    let has_better =
+        answers.any(|other| can_lead(other, partition) && (is_unfit || !other.lacks_key));
+    has_better.then_some(why)
+}
+
 /// Returns whether the node with this status is fit to lead a partition.
 pub(crate) fn can_lead(status: &StatusResponse, partition: PartitionId) -> bool {
     !status.disk_low && !status.clock_wrong && can_store(status, partition)

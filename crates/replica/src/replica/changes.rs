@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 use super::not_a_member;
 use crate::{
     ChangeError, Member, Replica, adding,
-    handover::ask,
+    handover::{status_of, why_unfit},
     members::{Changer, check_rest},
     restored::CANCEL_RUNNING_FILE,
     words::numbered,
@@ -124,7 +124,7 @@ impl Replica {
     /// the new node leads.
     ///
     /// # Errors
-    /// [`ChangeError`] if `to` does not become the leader.
+    /// [`ChangeError`] if `to` does not become the leader, or would give the leadership away again.
     pub async fn transfer_leadership(
         &self,
         group: PartitionId,
@@ -145,13 +145,22 @@ impl Replica {
                 "node {to} has no replica of partition {group}: choose one of the {nodes}"
             )));
         }
+        let status = status_of(&self.directory, to).await;
+        if let Ok(status) = &status
+            && let Some(why) = why_unfit(&self.directory, status, group).await
+        {
+            return Err(ChangeError::Conflict(format!(
+                "node {to} cannot lead partition {group}, because {why}: choose another node; \
+                 `tidemill cluster status` says how to repair this one"
+            )));
+        }
         let mut leadership = self.leadership(group);
         if leadership.borrow().leader == Some(to) {
             return Ok(());
         }
         // A busy node may answer too late, and can lead all the same.
         let is_silent = |status: Status| status.code() == Code::Unavailable;
-        if to != self.node() && ask(&self.directory, to).await.is_err_and(is_silent) {
+        if to != self.node() && status.is_err_and(is_silent) {
             return Err(ChangeError::Conflict(format!(
                 "node {to} does not answer, so it cannot lead: start it, or choose another node"
             )));

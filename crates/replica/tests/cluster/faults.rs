@@ -5,7 +5,7 @@ use std::{
     time::Instant,
 };
 
-use tidemill_replica::{Group, ProposeError, SnapshotPolicy};
+use tidemill_replica::{ChangeError, Group, ProposeError, SnapshotPolicy};
 use tidemill_rows::Epoch;
 use tidemill_types::PartitionId;
 use tokio::time::timeout;
@@ -212,6 +212,20 @@ async fn node_with_a_wrong_clock_transfers_its_leaderships() {
     nodes[at].replica().set_clock_wrong(true);
     let group = nodes[at].group(GROUP);
     leadership(&group, |l| l.leader.is_some() && !l.is_self).await;
+    stop(&mut nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn transfer_is_rejected_if_the_node_would_not_stay_the_leader() {
+    let mut nodes = cluster(1, SnapshotPolicy::default()).await;
+    let at = leader(&nodes, GROUP).await;
+    let unfit = &nodes[(at + 1) % 3];
+    unfit.replica().set_clock_wrong(true);
+    let transferred = unfit.replica().transfer_leadership(GROUP, unfit.id).await;
+    assert!(
+        matches!(&transferred, Err(ChangeError::Conflict(why)) if why.contains("clock is wrong")),
+        "{transferred:?}"
+    );
     stop(&mut nodes).await;
 }
 
