@@ -85,7 +85,7 @@ kinds! {
     MajorityLost "majority_lost" true true
         "start them with their data; if it is gone, no node can be removed or added: restore a backup (docs/operations.md, \"If a majority of the nodes is lost\")";
     PartitionDown "partition_down" true false
-        "start the nodes with its replicas, or repair the network; other partitions continue (docs/scaling.md)";
+        "start the nodes with its replicas, or repair the network; only partitions with a leader continue (docs/scaling.md)";
     Electing "electing" false true "an election takes a few seconds, so look again";
     OldCopy "old_copy" true true
         "start all nodes; if the problem stays, replace that node (docs/operations.md, \"Replace a node\")";

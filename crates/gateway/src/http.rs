@@ -178,7 +178,7 @@ impl Monitor {
             Ok(()) => (texts(against), texts(others)),
             // This node has no data, and so no accounts. Nobody could sign in to read what is wrong.
             Err(_) if self.replica.members().is_empty() => (vec![self.why_empty()], Vec::new()),
-            Err(_) => (Vec::new(), Vec::new()),
+            Err(refusal) => (withheld(ready, &refusal), Vec::new()),
         };
         Ready {
             ready,
@@ -198,6 +198,17 @@ impl Monitor {
         let problems = self.health.problems().await;
         !problems.iter().any(|problem| problem.not_ready)
     }
+}
+
+/// Returns the `reasons` for a caller that may not see the problems: how to get them.
+fn withheld(ready: bool, refusal: &Status) -> Vec<String> {
+    if ready {
+        return Vec::new();
+    }
+    vec![format!(
+        "run `tidemill cluster status`, or send a token with the permission `cluster.read` to get the reasons here ({})",
+        refusal.message()
+    )]
 }
 
 /// Returns what everybody may read about a node that waits for its cluster: no addresses and no paths.
@@ -268,6 +279,14 @@ async fn metrics(State(monitor): State<Arc<Monitor>>, mut headers: HeaderMap) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn caller_without_permission_learns_how_to_get_the_reasons() {
+        let refusal = Status::unauthenticated("the token has expired");
+        assert!(withheld(true, &refusal).is_empty());
+        let reasons = withheld(false, &refusal).concat();
+        assert!(reasons.contains("cluster.read") && reasons.contains("has expired"));
+    }
 
     #[test]
     fn everybody_may_read_that_no_node_has_data_but_no_path() {

@@ -21,7 +21,9 @@ use tonic::{Status, codegen::Service as _, service::Routes};
 
 /// Returns the error for clients that call before the routes are set. Its code tells it from the error of a proxy.
 pub fn starting() -> Status {
-    AskError::Unavailable("the node is starting".to_owned()).into()
+    // A node can stay in this state for any time, for example without its data or the other nodes.
+    let why = "the node is starting, or waits for its cluster: `/ready` and its log say what it waits for";
+    AskError::Unavailable(why.to_owned()).into()
 }
 
 /// Routes that are set once. All clones share them.

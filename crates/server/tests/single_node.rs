@@ -328,6 +328,7 @@ async fn node_is_not_ready_while_it_waits_for_its_peers() {
         .await
         .expect_err("not yet");
     assert_eq!(error.code(), Code::Unavailable);
+    assert!(error.message().contains("waits for its cluster"), "{error}");
     give_up.cancel();
     let started = timeout(WAIT, starting).await.expect("it gives up");
     let started = started.expect("no panic").expect("no error");

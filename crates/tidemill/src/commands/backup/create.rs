@@ -235,10 +235,20 @@ impl NodeCopy {
             match timeout(share, Self::begin_at(context, endpoint)).await {
                 Ok(Err(failure)) if failure.is_temporary() => failures.push(failure),
                 Ok(outcome) => return outcome,
-                Err(_) => context.output.note(format!(
-                    "{endpoint} has made no copy after {}; trying the next endpoint",
-                    seconds(share)
-                )),
+                Err(_) => {
+                    let message = format!("{endpoint} has made no copy after {}", seconds(share));
+                    context
+                        .output
+                        .note(format!("{message}; trying the next endpoint"));
+                    // It may wait for a leader, so the failure of the next endpoint does not prove that no node runs.
+                    failures.push(Failure::from(ClientError {
+                        kind: ErrorKind::Unavailable,
+                        code: "DEADLINE_EXCEEDED".to_owned(),
+                        message,
+                        request_id: String::new(),
+                        endpoint: endpoint.clone(),
+                    }));
+                }
             }
         }
         // The answer of a node helps more than the address of one that is down.
@@ -252,7 +262,7 @@ impl NodeCopy {
         let asked_at = clock::now();
         let client = context.client_of(endpoint).await?;
         let mut copy = Self {
-            reader: client.read_backup().await?,
+            reader: client.read_backup().await.map_err(without_outcome)?,
             client,
             partitions: 0,
             rest: Bytes::new(),
@@ -270,14 +280,7 @@ impl NodeCopy {
     }
 
     async fn next(&mut self) -> Result<Part, Failure> {
-        let part = self.reader.next().await.map_err(|error| match error.kind {
-            // Reading a copy changes nothing, so there is no unknown outcome.
-            ErrorKind::Unknown => ClientError {
-                kind: ErrorKind::Unreachable,
-                ..error
-            },
-            _ => error,
-        })?;
+        let part = self.reader.next().await.map_err(without_outcome)?;
         part.ok_or_else(|| unexpected("ends too early"))
     }
 
@@ -350,6 +353,17 @@ fn copied_partition(partition: BackupPartition) -> PartitionCopy {
     }
 }
 
+/// Reading a copy changes nothing, so there is no unknown outcome. The node was reached, so it is not unreachable either.
+fn without_outcome(error: ClientError) -> ClientError {
+    match error.kind {
+        ErrorKind::Unknown => ClientError {
+            kind: ErrorKind::Unavailable,
+            ..error
+        },
+        _ => error,
+    }
+}
+
 /// Says what to do after a backup has been interrupted.
 fn incomplete(failure: Failure) -> Failure {
     if failure.is_temporary() {
@@ -363,4 +377,22 @@ fn incomplete(failure: Failure) -> Failure {
 
 fn unexpected(what: &str) -> Failure {
     Failure::failed("INCOMPLETE", format!("the copy from the node {what}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_that_cannot_commit_is_not_called_unreachable() {
+        let failure = Failure::from(without_outcome(ClientError {
+            kind: ErrorKind::Unknown,
+            code: "UNKNOWN".to_owned(),
+            message: "the leader has changed".to_owned(),
+            request_id: String::new(),
+            endpoint: "http://a:1".to_owned(),
+        }));
+        assert_eq!(failure.exit(), Exit::Failed);
+        assert!(failure.is_temporary());
+    }
 }
