@@ -7,6 +7,7 @@
 mod address;
 mod cipher;
 mod credentials;
+mod needed;
 mod peers;
 mod root;
 mod rotate;
@@ -40,6 +41,7 @@ pub use self::root::new_key;
 use self::{cipher::Cipher, credentials::Kept, settings::Settings};
 pub use self::{
     credentials::{Credentials, CredentialsError, UNREADABLE},
+    needed::NeededKeys,
     root::{RootKeys, exposed, lonely_peer_key},
     rotate::rotate,
     settings::FLOW_UNKNOWN,
@@ -222,8 +224,8 @@ fn no_key() -> AskError {
     AskError::Rejected(Rejection::NoSecretsKey(reason.to_owned()))
 }
 
-/// Returns the id of the root key that [`check_keys`] requires, according to the rows that this node has applied.
-pub fn needed_key(node: &Node) -> Option<String> {
+/// Returns the id of the newest root key of the cluster, according to the rows that this node has applied.
+fn needed_key(node: &Node) -> Option<String> {
     let seals = rows::seals(&rows::applied(&node.catalog), TenantId::DEFAULT);
     seals.ok()?.seals.pop().map(|seal| seal.root)
 }
@@ -268,6 +270,25 @@ pub fn check_keys(
                 tracing::error!(error, "this node has the wrong key for secrets");
             }
             // `tidemill secrets rotate` can help without a restart.
+            sleep(KEYS_COMPARED_EVERY).await;
+        }
+        let (own, mut needed) = (node.secrets.roots.ids(), NeededKeys::default());
+        loop {
+            let Some(ids) = needed.read(&node).await else {
+                sleep(KEYS_COMPARED_EVERY).await;
+                continue;
+            };
+            let Some(id) = ids.iter().find(|id| !own.contains(*id)) else {
+                break;
+            };
+            let why = format!(
+                "some still need the key with the id {id}: add it to [secrets] again, restart the node, and repeat \
+                 `tidemill secrets rotate`, which also names the secrets to set again if the key is lost"
+            );
+            if *fault.borrow() != why {
+                report(&why);
+                tracing::error!(%why, "this node cannot read all secrets");
+            }
             sleep(KEYS_COMPARED_EVERY).await;
         }
         report("");

@@ -40,7 +40,7 @@ pub async fn check_secrets_key(config: &Config) -> anyhow::Result<Option<String>
     check_keys(&keys.ids(), &config.data_dir)
 }
 
-/// Checks that one of the keys with these ids opens the secrets of the cluster. Returns a sentence if that is unknown.
+/// Checks that the keys with these ids open all secrets of the cluster. Returns a sentence if that is unknown.
 fn check_keys(ids: &[String], dir: &Path) -> anyhow::Result<Option<String>> {
     let Some(needed) = StoreIdentity::key(dir)? else {
         let dir = dir.display();
@@ -54,11 +54,13 @@ fn check_keys(ids: &[String], dir: &Path) -> anyhow::Result<Option<String>> {
         [] => "no key".to_owned(),
         ids => format!("only {}", ids.join(", ")),
     };
-    ensure!(
-        ids.contains(&needed),
-        "[secrets]: the secrets of this cluster need the key with the id {needed}, but the configuration has {found}; \
-         copy the key from another node, or keep the old key until `tidemill secrets rotate` has ended"
-    );
+    for needed in needed.split_whitespace() {
+        ensure!(
+            ids.iter().any(|id| id == needed),
+            "[secrets]: the secrets of this cluster need the key with the id {needed}, but the configuration has {found}; \
+             copy the key from another node, or keep the old key until `tidemill secrets rotate` has ended"
+        );
+    }
     Ok(None)
 }
 
@@ -140,6 +142,11 @@ mod tests {
             let error = check(ids).expect_err(found);
             assert!(error.contains("id a1") && error.contains(found), "{error}");
         }
+        // A rotation has not ended.
+        StoreIdentity::note_key(dir.path(), "a1 b2").expect("a file");
+        assert_eq!(check(&["b2", "a1"]), Ok(None));
+        let error = check(&["b2"]).expect_err("the old key is missing");
+        assert!(error.contains("id a1,"), "{error}");
     }
 
     #[test]

@@ -146,8 +146,8 @@ impl StoreIdentity {
         file::replace(&dir.join(PARTITIONS), format!("{partitions}\n").as_bytes())
     }
 
-    /// Returns the id of the key that the secrets of the cluster need, if the node has recorded it. Works while a node uses
-    /// the directory.
+    /// Returns the ids of the keys that the secrets of the cluster need, separated by spaces, if the node has recorded them.
+    /// Works while a node uses the directory.
     ///
     /// # Errors
     /// [`StoreError`] if the file cannot be read.
@@ -156,7 +156,7 @@ impl StoreIdentity {
         Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).trim().to_owned()))
     }
 
-    /// Records the id of the key that the secrets of the cluster need.
+    /// Records the ids of the keys that the secrets of the cluster need, separated by spaces.
     ///
     /// # Errors
     /// [`StoreError`] if the file cannot be written.

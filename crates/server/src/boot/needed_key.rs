@@ -1,9 +1,9 @@
-//! Records in the data directory which key the secrets of the cluster need. `--check-config` cannot read that from the
+//! Records in the data directory which keys the secrets of the cluster need. `--check-config` cannot read that from the
 //! rows, because the running node has locked them.
 
 use std::{sync::Arc, time::Duration};
 
-use tidemill_access::secrets::needed_key;
+use tidemill_access::secrets::NeededKeys;
 use tidemill_node::engine::spawn_until;
 use tidemill_steps::Node;
 use tidemill_store::StoreIdentity;
@@ -26,8 +26,10 @@ pub(super) fn record_needed_key(node: &Arc<Node>, stop: CancellationToken) -> Jo
             return;
         };
         let (mut recorded, mut has_failed) = (None, false);
+        let mut keys = NeededKeys::default();
         loop {
-            let needed = needed_key(&node);
+            let ids = keys.read(&node).await.filter(|ids| !ids.is_empty());
+            let needed = ids.map(|ids| ids.join(" "));
             if let Some(id) = needed.clone().filter(|_| needed != recorded) {
                 let dir = node.config.data_dir.clone();
                 match spawn_blocking(move || StoreIdentity::note_key(&dir, &id)).await {
