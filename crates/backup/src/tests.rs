@@ -301,6 +301,25 @@ async fn discarded_backup_leaves_only_the_files_of_complete_ones() {
 }
 
 #[tokio::test]
+async fn failed_backup_leaves_no_empty_folders() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let [backups, _] = storages(folder.path());
+    let left = || std::fs::read_dir(folder.path()).expect("the root").count();
+    let mut new = backups.begin(start(SECOND)).await.expect("begun");
+    let files = vec![file("CURRENT", "")];
+    drop(new.upload(0, &files[0]).await.expect("accepted"));
+    assert_eq!(left(), 0);
+    let upload = new.upload(0, &files[0]).await.expect("accepted");
+    upload.finish().await.expect("as announced");
+    let copy = PartitionCopy {
+        files,
+        ..PartitionCopy::default()
+    };
+    assert_eq!(backups.discard(new, vec![copy]).await, Ok(()));
+    assert_eq!(left(), 0);
+}
+
+#[tokio::test]
 async fn new_files_without_a_backup_are_kept_for_a_day() {
     let folder = tempfile::tempdir().expect("a folder");
     let [backups, _] = storages(folder.path());

@@ -23,6 +23,8 @@ use crate::BackupError;
 const PART_BYTES: usize = 256 * 1024;
 /// The ending of files that are not complete yet. Their names are those of no complete file.
 const PARTIAL: &str = ".partial";
+/// Number of attempts to create a file. Another command may remove its folder while that is still empty.
+const CREATE_ATTEMPTS: u32 = 5;
 
 pub struct Folder(PathBuf);
 
@@ -34,12 +36,36 @@ pub struct NewFile {
 
 /// The path of a file that is not complete yet. Dropping it deletes the file: on a full disk, it would be in the way of
 /// the next backup.
-struct Partial(PathBuf);
+struct Partial {
+    path: PathBuf,
+    /// Number of folders between the root and the file.
+    depth: usize,
+}
 
 impl Drop for Partial {
     fn drop(&mut self) {
-        let _ = fs::remove_file(&self.0);
+        let _ = fs::remove_file(&self.path);
+        remove_empty_folders(&self.path, self.depth);
     }
+}
+
+/// Removes those of the `depth` folders above a file that are empty.
+fn remove_empty_folders(file: &Path, depth: usize) {
+    for folder in file.ancestors().skip(1).take(depth) {
+        // This fails unless the folder is empty.
+        let _ = fs::remove_dir(folder);
+    }
+}
+
+/// Creates a file with its folders.
+async fn create_file(path: &Path) -> io::Result<File> {
+    if let Some(folder) = path.parent() {
+        let mut builder = DirBuilder::new();
+        builder.recursive(true).mode(0o700).create(folder).await?;
+    }
+    let mut options = OpenOptions::new();
+    options.write(true).create(true).truncate(true).mode(0o600);
+    options.open(path).await
 }
 
 fn failed(doing: &str, path: &Path) -> impl Fn(io::Error) -> BackupError + use<> {
@@ -89,18 +115,24 @@ impl Folder {
         let mounted = spawn_blocking(move || tidemill_mounts::check(&root)).await;
         let mounted = mounted.unwrap_or_else(|error| Err(error.into()));
         mounted.map_err(failed("write to", &self.0))?;
-        if let Some(folder) = path.parent() {
-            let mut builder = DirBuilder::new();
-            let created = builder.recursive(true).mode(0o700).create(folder).await;
-            created.map_err(failed("create", folder))?;
-        }
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true).mode(0o600);
-        let file = options.open(&partial).await;
-        let file = file.map_err(failed("create", &partial))?;
+        let partial = Partial {
+            path: partial,
+            depth: name.matches('/').count(),
+        };
+        let mut attempts = 1;
+        let file = loop {
+            match create_file(&partial.path).await {
+                Err(error)
+                    if error.kind() == io::ErrorKind::NotFound && attempts < CREATE_ATTEMPTS =>
+                {
+                    attempts += 1
+                }
+                created => break created.map_err(failed("create", &partial.path))?,
+            }
+        };
         Ok(NewFile {
             file,
-            partial: Partial(partial),
+            partial,
             path,
         })
     }
@@ -111,7 +143,12 @@ impl Folder {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 Err(failed("delete", &path)(error))
             }
-            _ => Ok(()),
+            _ => {
+                let depth = name.matches('/').count();
+                // An empty folder does no harm, so it is no reason to fail.
+                let _ = spawn_blocking(move || remove_empty_folders(&path, depth)).await;
+                Ok(())
+            }
         }
     }
 }
@@ -156,7 +193,7 @@ fn modified(metadata: &Metadata) -> i64 {
 impl NewFile {
     pub async fn write(&mut self, part: &[u8]) -> Result<(), BackupError> {
         let written = self.file.write_all(part).await;
-        written.map_err(failed("write", &self.partial.0))
+        written.map_err(failed("write", &self.partial.path))
     }
 
     pub async fn finish(self) -> Result<(), BackupError> {
@@ -166,13 +203,13 @@ impl NewFile {
             path,
         } = self;
         let written = file.flush().await;
-        written.map_err(failed("write", &partial.0))?;
+        written.map_err(failed("write", &partial.path))?;
         let synced = file.sync_all().await;
-        synced.map_err(failed("sync", &partial.0))?;
-        let renamed = tokio::fs::rename(&partial.0, &path).await;
+        synced.map_err(failed("sync", &partial.path))?;
+        let renamed = tokio::fs::rename(&partial.path, &path).await;
         renamed.map_err(failed("rename to", &path))?;
         // Nothing is left to delete.
-        partial.0 = PathBuf::new();
+        partial.path = PathBuf::new();
         // Otherwise, a power cut could remove the name of the synced file.
         let folder = path
             .parent()
