@@ -173,7 +173,10 @@ impl Reader {
                     self.elsewhere(node, scope, request).await?
                 }
             };
-            let answer = ReadJournalResponse { entries };
+            let answer = ReadJournalResponse {
+                entries,
+                next_seq: self.next_seq(),
+            };
             if !answer.entries.is_empty() && !sender.send(answer).await? {
                 return Ok(());
             }

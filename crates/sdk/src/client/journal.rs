@@ -75,17 +75,43 @@ impl JournalReader {
                     endpoint: self.client.endpoint(),
                 })?;
             let count = answer.entries.len() as u64;
-            self.request.from_seq = match record.seq {
-                // The record of another tenant is empty. Only a reader without a filter gets such entries, and it gets
-                // all of them.
-                0 => self.request.from_seq.max(1).saturating_add(count),
-                seq => seq.saturating_add(1),
-            };
+            self.request.from_seq = next_seq(self.request.from_seq, &answer, record.seq);
             if let Some(left) = &mut self.left {
                 *left = left.saturating_sub(count);
                 self.request.limit = *left;
             }
             return Ok(Some(answer.entries));
         }
+    }
+}
+
+/// Returns the sequence number at which a reader continues. `last_seq` is that of the last entry, or 0 if its record belongs
+/// to another tenant and is empty.
+fn next_seq(from_seq: u64, answer: &ReadJournalResponse, last_seq: u64) -> u64 {
+    match (answer.next_seq, last_seq) {
+        // An older node does not say it. Only a reader without a filter gets empty records, and it gets all of them. The
+        // result is too low if the reader began at 0 or 1 and the node has removed records.
+        (0, 0) => from_seq.max(1).saturating_add(answer.entries.len() as u64),
+        (0, last_seq) => last_seq.saturating_add(1),
+        (next_seq, _) => next_seq,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reader_continues_after_hidden_records_of_a_journal_without_its_beginning() {
+        let mut answer = ReadJournalResponse {
+            entries: vec![JournalEntry::default(); 3],
+            next_seq: 104,
+        };
+        assert_eq!(next_seq(0, &answer, 0), 104);
+        assert_eq!(next_seq(1, &answer, 0), 104);
+        // The answer of an older node.
+        answer.next_seq = 0;
+        assert_eq!(next_seq(101, &answer, 0), 104);
+        assert_eq!(next_seq(1, &answer, 103), 104);
     }
 }

@@ -250,7 +250,10 @@ async fn read(
     // Send two entries per message, so that there are several messages.
     let answers = entries.chunks(2).map(|entries| {
         let entries = entries.to_vec();
-        Ok(ReadJournalResponse { entries })
+        Ok(ReadJournalResponse {
+            entries,
+            next_seq: 0,
+        })
     });
     Ok(tokio_stream::iter(answers.collect::<Vec<_>>()))
 }
