@@ -19,7 +19,7 @@ use tidemill_leader::{
     processor,
     route::{CallKind, Origin},
     scoped::Scoped,
-    turns::{Party, party},
+    turns::{Party, no_place, party},
 };
 use tidemill_proto::unary;
 use tidemill_replica::PeerChannel;
@@ -151,10 +151,9 @@ pub(crate) fn hold<M: Method>(
     }
 }
 
-/// Returns the error for a call that finds no place or memory.
+/// Returns [`no_place`] as a status.
 pub(crate) fn overloaded() -> Status {
-    let retry_after_ms = 1_000;
-    AskError::Overloaded { retry_after_ms }.into()
+    no_place().into()
 }
 
 /// The part of a node that answers a request.

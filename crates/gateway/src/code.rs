@@ -28,7 +28,7 @@ use tidemill_leader::{
     route::{CallKind, Origin},
     rows::damaged,
     status::start_rejected,
-    turns::party,
+    turns::{no_place, party},
 };
 use tidemill_node::clock;
 use tidemill_types::{
@@ -61,9 +61,7 @@ impl Handle for PushCodeRequest {
             return ask_catalog(caller, &self).await;
         }
         let place = caller.gateway.pushing.try_take(party(&caller.scope));
-        let _place = place.ok_or(AskError::Overloaded {
-            retry_after_ms: 1_000,
-        })?;
+        let _place = place.ok_or_else(no_place)?;
         require_settings(&caller.gateway.node)?;
         if self.connection.is_some() {
             crate::agent::require(&caller.gateway.node, Feature::CodeAtAgents)?;

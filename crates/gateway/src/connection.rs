@@ -9,7 +9,7 @@ use tidemill_leader::{
     actor::AskError,
     checks::{CheckResult, invalid},
     scoped::Scoped,
-    turns::party,
+    turns::{no_place, party},
 };
 use tidemill_proto::v1::{
     AuthorizeConnectionRequest, AuthorizeConnectionResponse, Connection, RotateSecretsRequest,
@@ -43,9 +43,7 @@ impl Handle for TestConnectionRequest {
         let rows = stale(&caller.gateway.node.catalog, &caller.scope);
         check_environment(&rows, Self::PERMISSION, &self.name)?;
         let place = caller.gateway.testing.try_take(party(&caller.scope));
-        let _place = place.ok_or(AskError::Overloaded {
-            retry_after_ms: 1_000,
-        })?;
+        let _place = place.ok_or_else(no_place)?;
         let tested = test_connection(&caller.gateway.node, caller.scope.tenant, &self.name).await;
         Ok(tested.map_err(|error| invalid("name", error.message))?)
     }

@@ -31,12 +31,11 @@ use axum::{
     response::{IntoResponse as _, Response},
     routing::{get, patch, post},
 };
-use data_encoding::HEXLOWER;
 use serde_json::Value;
-use sha2::{Digest as _, Sha256};
 use tidemill_access as access;
 use tidemill_api::Method;
 use tidemill_leader::turns::{Party, places};
+use tidemill_rows::journal::hashed_request_id;
 use tidemill_shares::{Share, Shares};
 use tidemill_types::limits::{
     LOGIN_BYTES_MAX, REQUEST_ID_CHARS_MAX, REST_BODY_BYTES_MAX, REST_BODY_VALUES_MAX,
@@ -247,18 +246,14 @@ pub(super) fn request_id(headers: &HeaderMap) -> String {
     let mut ids = names.filter_map(|name| Some(headers.get(name)?.as_bytes()));
     let id = ids.find(|id| !id.is_empty()).unwrap_or_default();
     // Some clients send Latin-1.
-    str::from_utf8(id).map_or_else(|_| hashed(id), str::to_owned)
-}
-
-fn hashed(id: &[u8]) -> String {
-    format!("sha256:{}", HEXLOWER.encode(&Sha256::digest(id)))
+    str::from_utf8(id).map_or_else(|_| hashed_request_id(id), str::to_owned)
 }
 
 /// Returns the request id for a part of a request. Without a request id, the parts have none either.
 pub(super) fn part_id(request_id: &str, part: impl Display) -> String {
     match format!("{request_id}/{part}") {
         _ if request_id.is_empty() => String::new(),
-        id if id.chars().count() > REQUEST_ID_CHARS_MAX => hashed(id.as_bytes()),
+        id if id.chars().count() > REQUEST_ID_CHARS_MAX => hashed_request_id(&id),
         id => id,
     }
 }

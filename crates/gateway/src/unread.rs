@@ -4,9 +4,8 @@
 use futures::{Stream, StreamExt as _};
 use prost::Message;
 use tidemill_leader::{
-    actor::AskError,
     checks::CheckResult,
-    turns::{Party, party},
+    turns::{Party, no_place, party},
 };
 use tidemill_shares::{Share, Shares};
 use tidemill_types::Scope;
@@ -28,9 +27,7 @@ pub fn hold(memory: &Shares<Party>, scope: &Scope, bytes: usize) -> CheckResult<
         return Ok(None);
     }
     let share = memory.try_take_many(party(scope), bytes);
-    share.map(Some).ok_or(AskError::Overloaded {
-        retry_after_ms: 1_000,
-    })
+    share.map(Some).ok_or_else(no_place)
 }
 
 /// Sends the messages of one stream.

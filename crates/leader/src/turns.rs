@@ -35,6 +35,14 @@ pub fn places(count: usize) -> Shares<Party> {
     Shares::grouped(count, |(tenant, _)| (*tenant, Arc::default()))
 }
 
+/// Returns the error for a call that finds no place, turn or memory.
+#[must_use]
+pub const fn no_place() -> AskError {
+    AskError::Overloaded {
+        retry_after_ms: RETRY_AFTER_MS,
+    }
+}
+
 /// The accounts of one tenant, by their names in the journal.
 type Accounts = Shares<Arc<str>>;
 
@@ -70,9 +78,7 @@ impl Turns {
             (of_account, self.tenants.take(scope.tenant).await)
         };
         let turn = timeout(Duration::from_millis(TURN_WAIT_MS_MAX), turn).await;
-        let _turn = turn.map_err(|_| AskError::Overloaded {
-            retry_after_ms: RETRY_AFTER_MS,
-        })?;
+        let _turn = turn.map_err(|_| no_place())?;
         block_in_place(|| processor::exempt(work))
     }
 

@@ -264,13 +264,14 @@ pub fn payload_hash(payload: &[u8]) -> Hash {
 /// A caller who knows the id of a request can repeat the request and get its answer. So lists and records show only the
 /// hash.
 #[must_use]
-pub fn hashed_request_id(request_id: &str) -> String {
+pub fn hashed_request_id(request_id: &(impl AsRef<[u8]> + ?Sized)) -> String {
+    let request_id: &[u8] = request_id.as_ref();
     if request_id.is_empty() {
         return String::new();
     }
     let mut text = String::with_capacity(REQUEST_HASH.len() + 64);
     text.push_str(REQUEST_HASH);
-    HEXLOWER.encode_append(&Hash::of(request_id.as_bytes()).0, &mut text);
+    HEXLOWER.encode_append(&Hash::of(request_id).0, &mut text);
     text
 }
 

@@ -11,7 +11,7 @@ use tidemill_leader::{
     checks::{CheckResult, Checks, invalid},
     peer::{PeerCall, required, send, with_scope},
     rows::{damaged, prefix_range, scan},
-    turns::party,
+    turns::{no_place, party},
 };
 use tidemill_proto::{
     peer::v1::{ReadRecordsRequest, ReadRecordsResponse},
@@ -167,9 +167,7 @@ impl Reader {
                 }
                 None => {
                     let place = gateway.journal_reads.try_take(party(scope));
-                    let _place = place.ok_or(AskError::Overloaded {
-                        retry_after_ms: 1_000,
-                    })?;
+                    let _place = place.ok_or_else(no_place)?;
                     self.elsewhere(node, scope, request).await?
                 }
             };
