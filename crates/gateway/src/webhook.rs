@@ -57,7 +57,7 @@ use self::{
     pages::Page,
     permits::{Party, Permits, Sender},
     rates::{RateLimits, Rates, rate_of},
-    triggers::{Trigger, Triggers},
+    triggers::{Trigger, Triggers, require_seen},
 };
 use super::{Caller, HttpCallers, answer, call::stale, strangers::caller_of};
 
@@ -212,9 +212,7 @@ impl Webhooks {
         if trigger.authentication == Authentication::Token {
             // Other headers do not count. Pages of other websites may call webhooks, and browsers would add cookies.
             let token = request.headers().get(AUTHORIZATION).cloned();
-            let signed_in = self
-                .sign_in(&mut caller, (&flow, &found.environment), token)
-                .await;
+            let signed_in = self.sign_in(&mut caller, (&flow, &found), token).await;
             credential = signed_in.map_err(|error| self.hidden(&caller, &flow, error))?;
         }
         caller.has_party = credential.is_none();
@@ -287,7 +285,7 @@ impl Webhooks {
     async fn sign_in(
         &self,
         caller: &mut Caller,
-        (flow, environment): (&str, &str),
+        (flow, found): (&str, &Trigger),
         token: Option<HeaderValue>,
     ) -> Result<Option<Credential>, ErrorAnswer> {
         let callers = &self.callers;
@@ -304,12 +302,16 @@ impl Webhooks {
             return Err(ErrorAnswer::not_found(flow));
         }
         let there = Scope {
-            permissions: scope.permissions_in(environment),
+            permissions: scope.permissions_in(&found.environment),
             ..scope.clone()
         };
         access::check(&there, CALL, PERMISSION)
             .map_err(|status| ErrorAnswer::of(&status, flow, ""))?;
         caller.scope.actor = scope.actor;
+        // The leader checks the owners too, but by then the request has used up a part of the rate limit.
+        require_seen(caller, found.flow)
+            .await
+            .map_err(|status| ErrorAnswer::of(&status, flow, ""))?;
         Ok(signed_in.credential)
     }
 

@@ -391,3 +391,33 @@ async fn apply_warns_when_an_alert_cannot_watch_private_flows() -> Result<()> {
     assert_eq!(apply(ada, "b").await?, (false, true));
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn others_cannot_use_up_the_rate_limit_of_a_private_webhook() -> Result<()> {
+    let guarded = Guarded::start().await?;
+    let document = "{name: limited, graph: {nodes: [{id: a, componentId: log, function: write}]}, \
+                    trigger: {webhook: {authentication: token, rateLimit: {requests: 1, per: 1h}}}}";
+    let apply = ApplyFlowRequest {
+        document: document.to_owned(),
+        owners: vec![owner("user", "ada")],
+        ..ApplyFlowRequest::default()
+    };
+    guarded.admin.send(apply).await?;
+    let flow = guarded.admin.apply_and_start(document).await?.id;
+    let bob = format!("Bearer {}", guarded.user("bob", "starter").await?);
+    let ada = format!("Bearer {}", guarded.limited("hook", Vec::new()).await?);
+    let address = &guarded.cluster.node(1).http;
+    for (token, method, status) in [
+        (&bob, "POST", 404),
+        (&bob, "HEAD", 404),
+        (&ada, "POST", 200),
+        (&ada, "POST", 429),
+        (&bob, "POST", 404),
+    ] {
+        let line = format!("{method} /hook/{flow}");
+        let headers = [("authorization", token.as_str())];
+        let answer = http::send(address, &line, &headers, b"").await?;
+        ensure!(answer.status == status, "{line}: {}", answer.status);
+    }
+    Ok(())
+}

@@ -202,6 +202,18 @@ impl Triggers {
     }
 }
 
+/// Fails if the flow is private, and the caller is not one of its owners.
+pub(super) async fn require_seen(caller: &Caller, flow: FlowId) -> Result<(), Status> {
+    let flow = FlowRef::Id(flow);
+    let catalog = &caller.gateway.node.catalog;
+    let is_seen = stale(catalog, &caller.scope).flow_in(&flow).is_ok();
+    if !is_seen {
+        // This node may not know a new flow or a new owner yet.
+        resolve(caller, &flow, true).await?;
+    }
+    Ok(())
+}
+
 /// Returns the version of a flow that accepts requests, if there is one.
 fn accepting_version(flow: &Flow) -> Option<u32> {
     match flow.status() {
