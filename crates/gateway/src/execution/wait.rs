@@ -8,9 +8,10 @@ use tidemill_leader::{
     actor::AskError,
     checks::{CheckResult, Checks, invalid},
     route::CallKind,
-    turns::party,
+    turns::{Party, no_place, party},
 };
 use tidemill_proto::v1::{WaitExecutionRequest, WaitExecutionResponse};
+use tidemill_shares::Shares;
 use tidemill_steps::work::{ExpectedEnd, too_many_watchers};
 use tidemill_types::{
     ExecutionId, Scope,
@@ -33,6 +34,8 @@ use crate::{
 pub const LARGE_RESULTS_MAX: usize = 8;
 /// An execution with more bytes may have a large result.
 const LARGE_BYTES: u64 = 256 * 1024;
+/// Maximum time for which a call holds its turn to read a large result.
+const TURN_MAX: Duration = Duration::from_secs(1);
 
 impl Handle for WaitExecutionRequest {
     type Gateway = Arc<GatewayState>;
@@ -161,7 +164,8 @@ pub(super) async fn until_ended(
         if has_result && row.bytes > LARGE_BYTES && turn.is_none() {
             // Thousands of calls may wake at once. Only those with a turn stand in the runtime's queue before other tenants.
             drop(rows);
-            turn = Some(turn_for_large_result(leader).await);
+            let turns = &leader.gateway.large_results;
+            turn = Some(turn_for_large_result(turns, party(leader.scope), deadline).await?);
             continue;
         }
         let reply = reply.map(|number| read::message(&own, id, number));
@@ -192,21 +196,30 @@ pub(super) async fn until_ended(
 
 /// Waits for a turn to read a large result. A task of its own holds it, for a second at most: nobody polls the starts of a stream
 /// whose client reads nothing.
-async fn turn_for_large_result(leader: &Leader<'_, Partition>) -> AbortOnDropHandle<()> {
-    let (turns, party) = (leader.gateway.large_results.clone(), party(leader.scope));
+///
+/// Fails if the call has no turn a second after its deadline. With this second, a call that only reads the state gets a turn too.
+async fn turn_for_large_result(
+    turns: &Shares<Party>,
+    party: Party,
+    deadline: Instant,
+) -> CheckResult<AbortOnDropHandle<()>> {
+    let turns = turns.clone();
     let (grant, granted) = oneshot::channel();
     let holder = AbortOnDropHandle::new(tokio::spawn(async move {
         let _turn = turns.take(party).await;
         let _ = grant.send(());
-        sleep(Duration::from_secs(1)).await;
+        sleep(TURN_MAX).await;
     }));
-    let _ = granted.await;
-    holder
+    match timeout_at(deadline.max(Instant::now()) + TURN_MAX, granted).await {
+        Ok(_) => Ok(holder),
+        // An answer without the result would look like an empty result.
+        Err(_) => Err(no_place()),
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use tidemill_leader::turns::{Party, places};
+    use tidemill_leader::turns::places;
     use tidemill_types::{TenantId, limits::WAITING_CALLS_MAX};
 
     use super::*;
@@ -222,6 +235,18 @@ mod tests {
             .map_while(|number| waiting.try_take(party(&number.to_string())))
             .collect();
         assert_eq!(others.len(), 1_000);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn wait_for_a_large_result_ends_when_no_turn_is_free_in_time() {
+        let (turns, eve) = (places(LARGE_RESULTS_MAX), party(&Scope::open()));
+        let held: Vec<_> = std::iter::from_fn(|| turns.try_take(eve.clone())).collect();
+        let deadline = Instant::now();
+        let turn = turn_for_large_result(&turns, eve.clone(), deadline).await;
+        assert!(matches!(turn, Err(AskError::Overloaded { .. })));
+        drop(held);
+        let turn = turn_for_large_result(&turns, eve, deadline).await;
+        assert!(turn.is_ok(), "a free turn is taken after the deadline too");
     }
 
     #[test]
