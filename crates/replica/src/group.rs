@@ -176,13 +176,17 @@ impl Group {
     /// sees it. Works only on the leader. Sends no message while the leader's lease is valid. Callers that arrive at
     /// about the same time share a barrier.
     ///
+    /// The future does not keep the replica open. Nobody may poll it for a long time, if the client of a stream reads nothing.
+    ///
     /// # Errors
     /// [`ReadError`] if this node cannot confirm that it is the leader.
-    pub async fn read_barrier(&self) -> Result<(), ReadError> {
-        // Do not capture the `Group` itself: a barrier that nobody waits for any more would keep it open.
+    pub fn read_barrier(
+        &self,
+    ) -> impl Future<Output = Result<(), ReadError>> + Send + 'static + use<> {
         let (raft, shared) = (self.inner.raft.clone(), Arc::clone(&self.inner.shared));
         let begin = move || async move { own_barrier(&raft, &shared).await };
-        self.inner.barriers.pass(begin).await
+        let barriers = self.inner.barriers.clone();
+        async move { barriers.pass(begin).await }
     }
 
     /// Returns the partition's rows. Only read them: all writes must come from this crate.

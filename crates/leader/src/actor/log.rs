@@ -89,8 +89,10 @@ impl PartitionLog for Slot {
     }
 
     fn read_barrier(&self) -> BoxFuture<'static, Result<(), ReadError>> {
-        let group = self.group().ok_or(ReadError::NotLeader { leader: None });
-        Box::pin(async move { group?.read_barrier().await })
+        match self.group() {
+            Some(group) => Box::pin(group.read_barrier()),
+            None => Box::pin(ready(Err(ReadError::NotLeader { leader: None }))),
+        }
     }
 
     fn applied(&self) -> u64 {

@@ -286,3 +286,16 @@ async fn leader_with_long_elections_stops_reading_when_the_others_could_elect_an
     drop(group);
     stop(&mut nodes).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn reader_that_nobody_polls_does_not_keep_the_replica_open() {
+    let mut nodes = cluster(1, SnapshotPolicy::default()).await;
+    let at = leader(&nodes, GROUP).await;
+    let mut frozen = Box::pin(nodes[at].group(GROUP).read_barrier());
+    let _ = futures::poll!(&mut frozen);
+    nodes[at].stop().await;
+    // This fails while a handle of the replica locks the data directory.
+    nodes[at].start().await;
+    drop(frozen);
+    stop(&mut nodes).await;
+}
