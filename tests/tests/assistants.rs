@@ -122,5 +122,10 @@ async fn assistant_reaches_only_the_flows_that_are_tools() -> Result<()> {
     assert!(text(&ended[0]).contains("cancelled"), "{ended:?}");
     let (status, _) = http::get(&cluster.node(1).http, "/hook/slow").await?;
     assert_eq!(status, 404);
+
+    cli.run(&["flow", "stop", "slow"]).await?.success()?;
+    let result = call("tidemill_result", json!({"execution": id}));
+    let stopped = ask(&cli, "2m", &[result]).await?;
+    assert_eq!(text(&stopped[0]), text(&ended[0]));
     Ok(())
 }

@@ -7,9 +7,8 @@ use tidemill_flow::{Form, webhook::ATTACHMENT};
 use tidemill_sdk::{
     Client, ClientError, ErrorKind, MessageJson as _, Pages,
     api::{
-        Execution, ExecutionState, Flow, GetExecutionRequest, GetFlowRequest,
-        GetFlowVersionRequest, ListFlowsRequest, ListStepsRequest, Message, PageRequest,
-        StartExecutionRequest, StepState,
+        Execution, ExecutionState, GetExecutionRequest, GetFlowRequest, GetFlowVersionRequest,
+        ListFlowsRequest, ListStepsRequest, Message, PageRequest, StartExecutionRequest, StepState,
     },
 };
 use tidemill_types::flow::OWN_TOOL;
@@ -42,7 +41,7 @@ impl Tools {
         }
         let mut tools = Vec::new();
         for flow in &flows.entries {
-            tools.extend(self.tool_of(flow).await?);
+            tools.extend(self.tool_of(&flow.id, flow.active_version).await?);
         }
         tools.push(json!({
             "name": OWN_TOOL,
@@ -57,16 +56,19 @@ impl Tools {
         Ok(tools)
     }
 
-    /// Describes a flow if its active version is a tool.
-    async fn tool_of(&self, flow: &Flow) -> Result<Option<Value>, ClientError> {
-        if flow.active_version == 0 {
+    /// Describes a version of a flow if it is a tool. An inactive flow and a trial have the version 0, which is no tool.
+    async fn tool_of(&self, flow: &str, version: u32) -> Result<Option<Value>, ClientError> {
+        if version == 0 {
             return Ok(None);
         }
         let request = GetFlowVersionRequest {
-            flow: flow.id.clone(),
-            version: flow.active_version,
+            flow: flow.to_owned(),
+            version,
         };
-        let version = self.client.send(request).await?.version.unwrap_or_default();
+        let version = match self.client.send(request).await {
+            Err(error) if error.kind == ErrorKind::NotFound => return Ok(None),
+            found => found?.version.unwrap_or_default(),
+        };
         let documents = tidemill_flow::parse(&version.document).unwrap_or_default();
         let document = documents.first().filter(|document| document.trigger.tool);
         Ok(document.and_then(|document| {
@@ -91,7 +93,8 @@ impl Tools {
         if flow.environment != self.environment {
             return Ok(None);
         }
-        Ok(self.tool_of(&flow).await?.map(|_| flow.id))
+        let tool = self.tool_of(&flow.id, flow.active_version).await?;
+        Ok(tool.map(|_| flow.id))
     }
 
     /// Calls a tool. Returns `None` if there is no such tool. Other errors are results, so that the assistant reads them.
@@ -137,7 +140,7 @@ impl Tools {
         ))
     }
 
-    /// Returns the id of an execution if its flow is a tool.
+    /// Returns the id of an execution if the version that it runs is a tool. The flow may have been stopped since.
     async fn earlier(&self, id: &str) -> Result<Option<String>, ClientError> {
         let request = GetExecutionRequest {
             execution_id: id.to_owned(),
@@ -149,7 +152,13 @@ impl Tools {
             .await?
             .execution
             .unwrap_or_default();
-        Ok(self.find(&execution.flow_id).await?.map(|_| execution.id))
+        if execution.environment != self.environment {
+            return Ok(None);
+        }
+        let tool = self
+            .tool_of(&execution.flow_id, execution.flow_version)
+            .await?;
+        Ok(tool.map(|_| execution.id))
     }
 
     /// Returns what a webhook with `reply: wait` would get, or why there is nothing.
