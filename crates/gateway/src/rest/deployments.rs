@@ -15,7 +15,7 @@ use super::{
     Answer, body, check,
     query::Query,
     request_id,
-    resources::{page, wrong},
+    resources::{page, reject_empty, wrong},
 };
 use crate::{Caller, answer, json::Json};
 
@@ -40,15 +40,8 @@ pub(super) async fn deploy(
     check::<DeployFlowRequest>(&caller)?;
     Query::reject(query.as_deref())?;
     let content = body(&headers, content).await?;
-    // It would count as missing, and then the newest version would start.
-    for (key, value) in content.as_object().into_iter().flatten() {
-        if key != "reason" && (value.is_null() || value == "") {
-            return Err(wrong(
-                &format!("/{key}"),
-                "is empty: give it a value, or leave it out",
-            ));
-        }
-    }
+    // Otherwise, the newest version would start.
+    reject_empty(&content, |key| key != "reason")?;
     let request: Result<DeployFlowRequest, _> = from_json(&content);
     let mut request = request.map_err(|error| wrong(&error.pointer, &error.reason))?;
     if !request.flow.is_empty() && request.flow != flow {

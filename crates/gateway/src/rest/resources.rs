@@ -9,6 +9,7 @@ use axum::{
     http::HeaderMap,
     response::IntoResponse as _,
 };
+use serde_json::Value;
 use tidemill_leader::checks::invalid;
 use tidemill_proto::{
     json::{from_json, to_json},
@@ -50,6 +51,7 @@ pub(super) async fn apply(
 ) -> Answer {
     Query::reject(query.as_deref())?;
     let content = body(&headers, content).await?;
+    reject_empty(&content, is_guard)?;
     let request: Result<ApplyResourceRequest, _> = from_json(&content);
     let mut request = request.map_err(|error| wrong(&error.pointer, &error.reason))?;
     let resource = request.resource.get_or_insert_default();
@@ -99,6 +101,28 @@ pub(super) fn page(query: &Query) -> Result<PageRequest, HttpError> {
     })
 }
 
+/// Returns whether a key of a `PUT` protects the stored resource from being replaced.
+fn is_guard(key: &str) -> bool {
+    matches!(
+        key,
+        "expectedRevision" | "expected_revision" | "createOnly" | "create_only"
+    )
+}
+
+/// Rejects a body in which a key that needs a value is `null` or an empty text. The key would count as missing.
+pub(super) fn reject_empty(
+    content: &Value,
+    needs_value: fn(&str) -> bool,
+) -> Result<(), HttpError> {
+    for (key, value) in content.as_object().into_iter().flatten() {
+        if needs_value(key) && (value.is_null() || value == "") {
+            let reason = "is empty: give it a value, or leave it out";
+            return Err(wrong(&format!("/{key}"), reason));
+        }
+    }
+    Ok(())
+}
+
 /// Returns the error for a mistake in the body.
 pub(super) fn wrong(pointer: &str, reason: &str) -> HttpError {
     let place = if pointer.is_empty() { "body" } else { pointer };
@@ -112,5 +136,22 @@ fn number<N: FromStr + Default>(query: &Query, name: &str) -> Result<N, HttpErro
         Some(text) => text
             .parse()
             .map_err(|_| HttpError::bad(format!("{name} must be a whole number"))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn guard_of_a_put_needs_a_value() {
+        for key in ["expectedRevision", "expected_revision", "createOnly"] {
+            let error = reject_empty(&json!({ key: null }), is_guard).expect_err(key);
+            assert_eq!(error.status(), 400, "{key}");
+        }
+        let valid = json!({ "expectedRevision": 1, "requestId": null });
+        assert!(reject_empty(&valid, is_guard).is_ok());
     }
 }
