@@ -1,7 +1,7 @@
 //! `/api/v1/users`, `tenants`, `roles` and `tokens`: resources in the form of OIH's documents. The id of a document
 //! is the name of the resource.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use axum::{
     body::Body,
@@ -27,6 +27,15 @@ use crate::{
 
 /// What OIH knows about a person. Tidemill keeps it as labels of the user.
 const PROFILE: [&str; 4] = ["firstname", "lastname", "phone", "avatar"];
+/// Further keys that the document of a user may have, here or in OIH. Most of them have no effect.
+const OTHER_USER_KEYS: [&str; 6] = [
+    "password",
+    "disabled",
+    "canLogin",
+    "isAdmin",
+    "accountType",
+    "safeguard",
+];
 /// The parameters that filter a list, each with the key of the documents that it selects.
 const FILTERS: [(&str, &str); 3] = [
     ("username", "username"),
@@ -211,6 +220,7 @@ pub(super) async fn change(
         let before = parts::resource(&caller, kind, &id).await?;
         let mut after = before.clone();
         update(&mut after, &body, &tenant(&caller))?;
+        check_keys(&before, &body)?;
         Ok::<_, HttpError>((before, after))
     };
     let (before, mut resource) = read_and_update().await?;
@@ -382,6 +392,32 @@ fn check_types(body: &Value) -> Result<(), HttpError> {
     for (key, fits, expected) in texts.into_iter().chain(lists) {
         if !fits && !body[key].is_null() {
             return Err(HttpError::bad(format!("{key} must be {expected}")));
+        }
+    }
+    Ok(())
+}
+
+/// Rejects a change with a key that documents of this kind do not have. A misspelt key would leave access in place.
+fn check_keys(resource: &Resource, body: &Value) -> Result<(), HttpError> {
+    // Nothing may prevent a request that locks the user out.
+    if body["status"] == "DISABLED" {
+        return Ok(());
+    }
+    let shown = show(resource, "");
+    let shown = shown.as_object().into_iter().flatten();
+    let mut known: BTreeSet<&str> = shown.map(|(key, _)| key.as_str()).collect();
+    // OIH's database adds this key to each document.
+    known.insert("__v");
+    if matches!(resource.spec, Some(Spec::User(_))) {
+        known.extend(PROFILE);
+        known.extend(OTHER_USER_KEYS);
+    }
+    for (key, _) in body.as_object().into_iter().flatten() {
+        if !known.contains(key.as_str()) {
+            let known = Vec::from_iter(known).join(", ");
+            return Err(HttpError::bad(format!(
+                "the key {key:?} is unknown: correct it or leave it out; known here: {known}"
+            )));
         }
     }
     Ok(())

@@ -32,6 +32,7 @@ fn client_can_send_back_what_it_has_received() {
         let shown = show(&resource, "default");
         let mut changed = resource.clone();
         assert!(update(&mut changed, &shown, "default").is_ok());
+        assert!(check_keys(&resource, &shown).is_ok());
         assert_eq!(changed.spec, resource.spec);
     }
 }
@@ -129,5 +130,20 @@ fn impossible_changes_are_rejected() {
     ] {
         let error = update(&mut resource, &body, "default").expect_err("rejected");
         assert_eq!(error.status(), status, "{body}");
+    }
+}
+
+#[test]
+fn change_with_a_misspelt_key_is_rejected_unless_it_locks_out() {
+    let ada = resource("ada", User::default());
+    let role = resource("writer", Role::default());
+    for (resource, body, is_accepted) in [
+        (&ada, json!({ "staus": "DISABLED" }), false),
+        (&ada, json!({ "role": [] }), false),
+        (&role, json!({ "permisions": [] }), false),
+        (&ada, json!({ "phone": "1", "password": "x" }), true),
+        (&ada, json!({ "status": "DISABLED", "why": "left" }), true),
+    ] {
+        assert_eq!(check_keys(resource, &body).is_ok(), is_accepted, "{body}");
     }
 }
