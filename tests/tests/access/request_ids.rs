@@ -240,3 +240,27 @@ async fn request_id_is_rejected_for_another_request_of_every_method() -> Result<
     ensure!(called == expected, "{called:?}\ninstead of: {expected:?}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn repeated_start_by_rest_publishes_nothing_when_the_first_found_the_flow_running()
+-> Result<()> {
+    let guarded = Guarded::start().await?;
+    let flow = guarded.admin.apply_and_start(FLOW).await?.id;
+    let token = format!("Bearer {}", guarded.limited("rest", Vec::new()).await?);
+    let headers = [("authorization", token.as_str()), ("idempotency-key", "k")];
+    let line = format!("POST /flows/{flow}/start?requireWorkers=false");
+    let address = &guarded.cluster.node(1).http;
+    let first = http::send(address, &line, &headers, b"").await?;
+    ensure!(first.status == 200, "{}", first.json());
+
+    let stop = StopFlowRequest {
+        flow,
+        ..StopFlowRequest::default()
+    };
+    guarded.admin.send(stop).await?;
+    guarded.admin.apply(&FLOW.replace("id: a", "id: b")).await?;
+    let repeated = http::send(address, &line, &headers, b"").await?.json();
+    ensure!(repeated["data"]["status"] == "inactive", "{repeated}");
+    ensure!(repeated["meta"]["latestVersion"] == 1, "{repeated}");
+    Ok(())
+}

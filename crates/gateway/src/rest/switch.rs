@@ -12,7 +12,7 @@ use tidemill_proto::v1::{
     Flow, FlowStatus, GetFlowVersionRequest, PublishFlowRequest, StartFlowRequest, StopFlowRequest,
 };
 use tidemill_types::limits::REST_FLOWS_SWITCHED_MAX;
-use tonic::Code;
+use tonic::{Code, Status};
 
 use super::{
     Answer, HttpError, body, check, flows::find_to_switch, part_id, query::Query, request_id, shape,
@@ -117,26 +117,7 @@ async fn switch(
     let flow = find_to_switch(caller, id).await?;
     let switched = match target {
         Switch::On { without_workers } => {
-            // The start checks this too, but then the draft is published already.
-            check_start(caller, &flow)?;
-            // A start of the running version changes nothing. But the catalog learns its id, so a late repeat does not either.
-            let runs = matches!(flow.status(), FlowStatus::Active | FlowStatus::Starting);
-            let request = StartFlowRequest {
-                version: if runs {
-                    flow.active_version
-                } else {
-                    publish(caller, &flow, part_id(&request_id, "publish")).await?
-                },
-                flow: flow.id.clone(),
-                request_id,
-                without_workers,
-                no_wait: true,
-            };
-            match answer(caller, request).await {
-                // The first request has named another version.
-                Err(error) if runs && is_request_id_reused(&error) => Some(flow),
-                started => started?.flow,
-            }
+            switch_on(caller, &flow, without_workers, request_id).await?
         }
         Switch::Off => {
             let request = StopFlowRequest {
@@ -151,9 +132,49 @@ async fn switch(
     Ok(shown(&switched.unwrap_or_default()))
 }
 
+/// Publishes the draft and starts it, unless the flow runs or the request is a repeat.
+async fn switch_on(
+    caller: &Caller,
+    flow: &Flow,
+    without_workers: bool,
+    request_id: String,
+) -> Result<Option<Flow>, Status> {
+    // The start checks this too, but then the draft is published already.
+    check_start(caller, flow)?;
+    let publish_id = part_id(&request_id, "publish");
+    let start = |version: u32, request_id: String| StartFlowRequest {
+        flow: flow.id.clone(),
+        version,
+        request_id,
+        without_workers,
+        no_wait: true,
+    };
+    if !matches!(flow.status(), FlowStatus::Active | FlowStatus::Starting) {
+        let request = match publish(caller, flow, publish_id.clone()).await {
+            Ok(version) => start(version, request_id),
+            // The first request may have found the flow running. The id is used up, so the catalog only answers or rejects this.
+            Err(error) if is_request_id_reused(&error) => start(flow.latest_version, publish_id),
+            Err(error) => return Err(error),
+        };
+        return Ok(answer(caller, request).await?.flow);
+    }
+    // A start of the running version changes nothing. But the catalog learns both ids, so a late repeat neither publishes nor starts.
+    if !publish_id.is_empty()
+        && let Err(error) = answer(caller, start(flow.active_version, publish_id)).await
+        && !is_request_id_reused(&error)
+    {
+        return Err(error);
+    }
+    match answer(caller, start(flow.active_version, request_id)).await {
+        // The first request has named another version.
+        Err(error) if is_request_id_reused(&error) => Ok(Some(flow.clone())),
+        started => Ok(started?.flow),
+    }
+}
+
 /// Returns the version that has the content of the draft, which may be an old one. If there is none, the caller needs the
 /// permission to publish the draft, and to use its connections.
-async fn publish(caller: &Caller, flow: &Flow, request_id: String) -> Result<u32, HttpError> {
+async fn publish(caller: &Caller, flow: &Flow, request_id: String) -> Result<u32, Status> {
     let request = PublishFlowRequest {
         flow: flow.id.clone(),
         request_id,
@@ -169,10 +190,9 @@ async fn publish(caller: &Caller, flow: &Flow, request_id: String) -> Result<u32
             // If the caller may not read versions either, the first error says more.
             let newest = answer(caller, request).await.unwrap_or_default().version;
             let same = newest.filter(|newest| newest.document == flow.document);
-            same.map(|newest| newest.version)
-                .ok_or_else(|| error.into())
+            same.map(|newest| newest.version).ok_or(error)
         }
-        Err(error) => Err(error.into()),
+        Err(error) => Err(error),
     }
 }
 
