@@ -113,6 +113,7 @@ const SHARED: &[(&str, &str)] = &[
         "steps/src/work/agent/requests.rs",
         "tests, logins and requests for tokens",
     ),
+    ("steps/src/work/added.rs", "the credentials and settings"),
     ("steps/src/work/hub.rs", "sessions of workers"),
     ("steps/src/work/link.rs", "completions and renewals"),
     ("table/src/read.rs", "packed tables"),

@@ -9,6 +9,7 @@
 //!
 //! An actor must never wait for a slow worker. This code must not invent the outcome of a completion.
 
+mod added;
 mod agent;
 mod attach;
 mod batch;

@@ -3,7 +3,6 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use prost::Message;
 use tidemill_access::secrets::{CredentialsError, FLOW_UNKNOWN, UNREADABLE};
 use tidemill_flow::python;
 use tidemill_node::config::Config;
@@ -14,6 +13,7 @@ use tidemill_types::{TenantId, limits::REBOUNDS_MAX};
 use tokio::time::sleep;
 
 use super::{
+    added::added_bytes,
     batch::Batch,
     hub::Hub,
     session::{News, ReceivedTask, Session},
@@ -34,13 +34,19 @@ const RETURN_EVERY: Duration = Duration::from_millis(200);
 /// Code of the error for a connection that does not exist.
 const NOT_FOUND: &str = "CONNECTION_NOT_FOUND";
 
-/// Returns the next message for a user's worker. Its tasks count as on their way until the caller drops the returned
-/// [`OnWay`] values.
-pub(super) async fn next_message(
-    node: &Node,
-    hub: &Hub,
-    session: &Session,
-) -> Option<(WorkResponse, Vec<OnWay>)> {
+/// The next message for a user's worker.
+pub(super) struct Next {
+    pub message: WorkResponse,
+    /// The tasks count as on their way until these values are dropped.
+    pub on_way: Vec<OnWay>,
+    /// Size of the credentials and settings in the message.
+    pub added_bytes: usize,
+    /// Further tasks wait in the session, because the account has no memory for their credentials or settings.
+    pub lacks_memory: bool,
+}
+
+/// Returns the next message for a user's worker.
+pub(super) async fn next_message(node: &Node, hub: &Hub, session: &Session) -> Option<Next> {
     let News {
         tasks,
         results,
@@ -53,42 +59,54 @@ pub(super) async fn next_message(
         ..WorkResponse::default()
     };
     let mut all_on_way = Vec::with_capacity(tasks.len());
-    let (mut tasks, mut added) = (tasks.into_iter(), Batch::default());
-    for received in tasks.by_ref() {
+    let (mut tasks, mut batch) = (tasks.into_iter(), Batch::default());
+    let (mut all_added, mut refused) = (0, None);
+    for mut received in tasks.by_ref() {
         let ReceivedTask {
-            mut task,
-            connection,
-            on_way,
-            ..
-        } = received;
-        if !connection.is_empty() {
-            match credentials(node, session.tenant, &connection, &task) {
-                Ok(credentials) => task.credentials = credentials,
-                Err(error) => {
-                    Box::pin(fail(node, hub, session, *task, error)).await;
-                    continue;
-                }
-            }
-        }
-        if let Err(error) = add_settings(node, session.tenant, &mut task) {
-            Box::pin(fail(node, hub, session, *task, error)).await;
+            task, connection, ..
+        } = &mut received;
+        if let Err(error) = add_secrets(node, session.tenant, connection, task) {
+            Box::pin(fail(node, hub, session, *received.task, error)).await;
             continue;
         }
-        let is_full = added.is_full_with(added_bytes(&task));
-        message.tasks.push(*task);
-        all_on_way.push(on_way);
-        if is_full {
+        let added = added_bytes(&received.task);
+        if !hub.added.hold(session, added, &mut received.on_way) {
+            received.task.credentials = None;
+            received.task.settings = None;
+            refused = Some(received);
+            break;
+        }
+        all_added += added;
+        message.tasks.push(*received.task);
+        all_on_way.push(received.on_way);
+        if batch.is_full_with(added) {
             break;
         }
     }
     session.put_back(tasks);
-    Some((message, all_on_way))
+    let lacks_memory = refused.is_some();
+    if let Some(refused) = refused {
+        session.postpone(refused);
+    }
+    Some(Next {
+        message,
+        on_way: all_on_way,
+        added_bytes: all_added,
+        lacks_memory,
+    })
 }
 
-/// Returns the size of what this node has added to a task. Leaders cannot count it, and it may be far larger than the task.
-pub(super) fn added_bytes(task: &Task) -> usize {
-    let credentials = task.credentials.as_ref().map_or(0, Message::encoded_len);
-    credentials + task.settings.as_ref().map_or(0, Message::encoded_len)
+/// Adds its credentials and its settings to a task. `connection` is empty if it has none.
+fn add_secrets(
+    node: &Node,
+    tenant: TenantId,
+    connection: &str,
+    task: &mut Task,
+) -> Result<(), CredentialsError> {
+    if !connection.is_empty() {
+        task.credentials = credentials(node, tenant, connection, task)?;
+    }
+    add_settings(node, tenant, task)
 }
 
 /// Leaves new tasks to other workers while this node may have missed that a secret was revoked. Runs until it is dropped.

@@ -27,7 +27,9 @@ use tidemill_types::{
 };
 use tokio::sync::watch;
 
-use super::{credits::Changes, cut_off::CutOff, linger, link::Link, session::Session};
+use super::{
+    added::AddedMemory, credits::Changes, cut_off::CutOff, linger, link::Link, session::Session,
+};
 use crate::Node;
 
 /// A session with more functions counts as several, because this node and each leader keep their names in memory.
@@ -45,6 +47,7 @@ pub struct Hub {
     taken: Mutex<BTreeMap<u64, Share<Party>>>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) cut_off: CutOff,
+    pub(super) added: AddedMemory,
 }
 
 impl Hub {
@@ -63,6 +66,7 @@ impl Hub {
             taken: Mutex::default(),
             metrics: Arc::clone(&node.metrics),
             cut_off: CutOff::default(),
+            added: AddedMemory::default(),
         })
     }
 
@@ -107,7 +111,7 @@ impl Hub {
 
     /// Returns true if workers that do not read their tasks take room from other workers.
     pub fn is_pressed(&self) -> bool {
-        self.links.iter().any(|link| link.is_pressed())
+        self.added.is_pressed() || self.links.iter().any(|link| link.is_pressed())
     }
 
     /// Registers a worker that has connected, with its scope and the mark of its token, or 0. Its credits follow later.
@@ -287,6 +291,7 @@ mod tests {
             taken: Mutex::default(),
             metrics: Arc::new(Metrics::new()),
             cut_off: CutOff::default(),
+            added: AddedMemory::default(),
         };
         let open = || hub.open((&Scope::open(), 0), Hello::default(), 0);
         let sessions: Vec<_> = std::iter::from_fn(|| open().ok()).collect();

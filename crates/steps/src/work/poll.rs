@@ -9,7 +9,10 @@
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
-use tidemill_leader::checks::{CheckResult, invalid};
+use tidemill_leader::{
+    actor::AskError,
+    checks::{CheckResult, invalid},
+};
 use tidemill_proto::v1::{
     CompletionResult, CompletionStatus, PollTasksRequest, PollTasksResponse, WorkResponse,
 };
@@ -34,6 +37,8 @@ use crate::Node;
 const RESULTS_WAIT: Duration = Duration::from_secs(8);
 /// Maximum time to wait for the answer to a marker. If it takes longer, the partition has no leader, or a slow one.
 const MARKER_WAIT: Duration = Duration::from_secs(2);
+/// When a client should poll again if there was no memory for its tasks.
+const RETRY_AFTER_MS: u64 = 1_000;
 
 struct Poll<'a> {
     node: &'a Node,
@@ -48,6 +53,8 @@ struct Poll<'a> {
     has_lost_marker: bool,
     /// Size of the credentials and settings in `answer`.
     added_bytes: u64,
+    /// The account has had no memory for the credentials or settings of a task.
+    lacks_memory: bool,
 }
 
 impl WorkerGateway {
@@ -105,6 +112,7 @@ async fn poll(
         open_turns: 0,
         has_lost_marker: false,
         added_bytes: 0,
+        lacks_memory: false,
     };
     *poll.connected.has_delivered.get_mut() = false;
     // Tasks of other partitions do not wait for an answer that cannot come.
@@ -144,6 +152,12 @@ async fn poll(
             // The answers to completions must not get lost.
             () = node.shutdown.cancelled() => {}
         }
+        if poll.lacks_memory && poll.answer == PollTasksResponse::default() {
+            // After an empty answer, the client would ask again at once.
+            return Err(AskError::Overloaded {
+                retry_after_ms: RETRY_AFTER_MS,
+            });
+        }
         if poll.open_turns > 0 || poll.is_full() {
             hub.give_back_unsent(&poll.connected.session);
         }
@@ -163,7 +177,7 @@ async fn poll(
 impl Poll<'_> {
     /// Returns true if the answer takes no further task. Leaders limit the rest of its size.
     fn is_full(&self) -> bool {
-        self.added_bytes >= POLL_TASKS_BYTES_MAX
+        self.lacks_memory || self.added_bytes >= POLL_TASKS_BYTES_MAX
     }
 
     async fn next_message(&mut self) -> Option<(WorkResponse, Vec<OnWay>)> {
@@ -173,13 +187,9 @@ impl Poll<'_> {
             session.take_unsent();
         }
         let next = credentials::next_message(self.node, &self.hub, session).await?;
-        self.added_bytes += next
-            .0
-            .tasks
-            .iter()
-            .map(credentials::added_bytes)
-            .sum::<usize>() as u64;
-        Some(next)
+        self.added_bytes += next.added_bytes as u64;
+        self.lacks_memory |= next.lacks_memory;
+        Some((next.message, next.on_way))
     }
 
     /// Collects everything that has arrived, and waits for the given results. Returns the tasks whose results did not
@@ -236,7 +246,7 @@ impl Poll<'_> {
             // A leader sends its waiting tasks before it answers the marker. So they arrive even if the client wants to
             // wait only for a short time.
             self.wait_for_markers(partitions).await;
-            while self.answer.tasks.is_empty() {
+            while self.answer.tasks.is_empty() && !self.is_full() {
                 let news = self.connected.session.news.notified();
                 if timeout_at(deadline, news).await.is_err() {
                     break;
@@ -248,7 +258,7 @@ impl Poll<'_> {
             if self.wait_for_markers(partitions).await {
                 self.open_turns -= 1;
             }
-            if !self.answer.tasks.is_empty() {
+            if !self.answer.tasks.is_empty() || self.is_full() {
                 return;
             }
         }

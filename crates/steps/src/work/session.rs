@@ -3,6 +3,8 @@
 //! This is a state behind a lock, without I/O. Links add tasks and results, and the worker's stream removes them.
 //! Neither waits for the other.
 
+mod unread;
+
 use std::{
     collections::{HashMap, VecDeque},
     sync::{Arc, Mutex, MutexGuard, PoisonError},

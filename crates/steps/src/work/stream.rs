@@ -47,6 +47,9 @@ use crate::Node;
 /// How long the node waits for the leaders' answers to the markers when it stops.
 const LEAVE_WAIT: Duration = Duration::from_secs(1);
 
+/// Time after which tasks try again to get memory for their credentials and settings.
+const MEMORY_PAUSE: Duration = Duration::from_millis(250);
+
 /// The completions of a request up to this size share its memory.
 const SHARED_BYTES_MAX: usize = 64 * 1024;
 
@@ -229,11 +232,17 @@ impl Connected {
         // Markers without an answer. They are sent when the node begins to stop.
         let mut markers: Option<HashSet<String>> = None;
         let (mut is_leaving, mut is_notified) = (false, false);
+        let mut lacks_memory = false;
         loop {
             // Wait for room first, so that everything that arrives in the meantime shares one message.
             let permit = reserve(&self.hub, sender).await?;
             let next = credentials::next_message(node, &self.hub, &self.session).await;
-            if let Some((mut answer, on_way)) = next {
+            if let Some(next) = next {
+                let (mut answer, on_way) = (next.message, next.on_way);
+                lacks_memory |= next.lacks_memory;
+                if next.lacks_memory && answer == WorkResponse::default() {
+                    continue;
+                }
                 if let Some(markers) = &mut markers {
                     answer
                         .results
@@ -257,6 +266,11 @@ impl Connected {
             drop(permit);
             tokio::select! {
                 () = self.session.news.notified() => {}
+                // The block is lazy, so other streams create no timer.
+                () = async { tokio::time::sleep(MEMORY_PAUSE).await }, if lacks_memory => {
+                    lacks_memory = false;
+                    self.session.resume();
+                }
                 sent = &mut leaving, if markers.is_none() => markers = Some(sent),
                 () = &mut leave_timeout, if !is_leaving => is_leaving = true,
             }

@@ -9,7 +9,9 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use tidemill_leader::turns::Party;
 use tidemill_proto::peer::v1::{AttachRequest, ReadTasks};
+use tidemill_shares::Share;
 use tidemill_types::TenantId;
 use tokio::sync::Notify;
 
@@ -36,6 +38,8 @@ pub(super) struct OnWay {
     window: Arc<Window>,
     tenant: TenantId,
     bytes: u64,
+    /// The memory of its credentials and settings. Boxed, because most tasks have none.
+    pub added: Option<Box<Share<Party>>>,
 }
 
 impl Window {
@@ -86,6 +90,7 @@ impl Window {
             window: Arc::clone(self),
             tenant,
             bytes,
+            added: None,
         }
     }
 

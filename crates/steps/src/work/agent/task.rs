@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use prost::Message as _;
 use tidemill_access::secrets::{CredentialsError, UNREADABLE};
 use tidemill_core::resource::refusal_of_code;
 use tidemill_flow::{Builtin, python};
@@ -18,6 +19,7 @@ use crate::{
     agents::{AT_AGENT, MOVED_PAUSE, apart, for_machine},
     authentication::{authentication, unusable},
     work::{
+        added::added_bytes,
         credentials::{add_settings, fail},
         session::ReceivedTask,
         window::OnWay,
@@ -60,7 +62,32 @@ impl Line {
         sleep(PAUSE).await;
     }
 
+    /// Adds its secrets to a task. Returns it to its leader if the machine has no memory left for them.
     pub(super) async fn prepare(&self, received: ReceivedTask) -> Prepared {
+        /// The leader may send the task again at once, so it stays here for this time.
+        const MEMORY_PAUSE: Duration = Duration::from_secs(1);
+        let id = match self.add_secrets(received).await {
+            Prepared::Task(task, mut on_way) => {
+                let connections = task.connection.iter().chain(&task.second);
+                let bytes = connections.map(AgentConnection::encoded_len).sum::<usize>()
+                    + task.task.as_ref().map_or(0, added_bytes);
+                // Both sessions have the same account.
+                if self
+                    .hub
+                    .added
+                    .hold(&self.connected[0].session, bytes, &mut on_way)
+                {
+                    return Prepared::Task(task, on_way);
+                }
+                task.task.map(|task| task.id).unwrap_or_default()
+            }
+            other => return other,
+        };
+        sleep(MEMORY_PAUSE).await;
+        Prepared::ForOthers(id)
+    }
+
+    async fn add_secrets(&self, received: ReceivedTask) -> Prepared {
         let ReceivedTask {
             task,
             connection: name,

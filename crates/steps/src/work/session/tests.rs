@@ -290,3 +290,23 @@ fn idle_session_keeps_no_memory_of_a_burst() {
     ];
     assert!(room.iter().all(|room| *room < 200), "{room:?}");
 }
+
+#[test]
+fn postponed_tasks_keep_their_order_and_are_returned_when_overdue() {
+    let session = session(1);
+    let (first, second) = (id(1, 1), id(1, 2));
+    let postpone = || {
+        let mut tasks = session.take().expect("tasks").tasks.into_iter();
+        let refused = tasks.next().expect("a task");
+        session.put_back(tasks);
+        session.postpone(refused);
+    };
+    session.set_credits(2);
+    session.task(0, task(&first));
+    session.task(0, task(&second));
+    postpone();
+    assert!(session.take().is_none() && session.sent_tasks(0).is_empty());
+    session.resume();
+    postpone();
+    assert_eq!(session.take_overdue(1), [first, second]);
+}
