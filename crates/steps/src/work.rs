@@ -29,6 +29,7 @@ mod link;
 mod ping;
 mod poll;
 mod progress;
+mod reported;
 mod revoked;
 mod session;
 mod sink;

@@ -389,6 +389,7 @@ impl Line {
             let Some(request) = inbound.message().await? else {
                 return Ok(());
             };
+            let request_bytes = request.encoded_len();
             let RunAgentRequest {
                 hello,
                 credits,
@@ -412,7 +413,9 @@ impl Line {
             }
             // Completions go before credits. Otherwise the credits of completed tasks would count twice.
             for completion in completions {
-                self.complete(completion).await.map_err(status)?;
+                self.complete(completion, request_bytes)
+                    .await
+                    .map_err(status)?;
             }
             for task in renewals {
                 let id = task_id("renewals", &task).map_err(status)?;

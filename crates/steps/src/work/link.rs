@@ -48,6 +48,7 @@ use super::{
     attach,
     batch::Batch,
     hub::Hub,
+    reported,
     session::{ReceivedTask, Session},
     translate,
     window::Window,
@@ -227,6 +228,8 @@ impl Link {
                 ..StepError::default()
             }));
             invalid = Some(reason);
+            // The other fields would keep the dropped outcome in memory.
+            sent = reported::copy(&sent);
         }
         let bytes = completion.encoded_len() + sent.encoded_len();
         let party = (TenantId(sent.tenant), sent.account.as_str().into());

@@ -9,6 +9,7 @@
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
+use prost::Message as _;
 use tidemill_leader::{
     actor::AskError,
     checks::{CheckResult, invalid},
@@ -27,6 +28,7 @@ use super::{
     credentials,
     environment::check_environment,
     hub::Hub,
+    reported,
     session::partition_index,
     stream::{Connected, Reports, WorkerGateway, check_hello},
     window::OnWay,
@@ -82,9 +84,11 @@ async fn poll(
     hub: &Arc<Hub>,
     node: &Node,
     worker: (&Scope, u64),
-    request: PollTasksRequest,
+    mut request: PollTasksRequest,
     forwarded: impl FnOnce(),
 ) -> CheckResult<PollTasksResponse> {
+    let bytes = request.encoded_len();
+    reported::unshare_completions(&mut request.completions, bytes);
     let mut hello = request
         .hello
         .ok_or_else(|| invalid("hello", "must contain the functions that the worker serves"))?;

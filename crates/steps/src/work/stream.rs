@@ -8,7 +8,6 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use prost::Message as _;
 use tidemill_core::command::SessionUpdate;
 use tidemill_flow::Builtin;
@@ -39,7 +38,7 @@ use super::{
     delivery::{Delivery, Message, first_message, reserve},
     environment::check_environment,
     hub::Hub,
-    linger, ping, revoked,
+    linger, ping, reported, revoked,
     session::Session,
 };
 use crate::Node;
@@ -49,9 +48,6 @@ const LEAVE_WAIT: Duration = Duration::from_secs(1);
 
 /// Time after which tasks try again to get memory for their credentials and settings.
 const MEMORY_PAUSE: Duration = Duration::from_millis(250);
-
-/// The completions of a request up to this size share its memory.
-const SHARED_BYTES_MAX: usize = 64 * 1024;
 
 /// What the calls of `WorkerService` need, on the public gRPC port.
 pub struct WorkerGateway {
@@ -94,10 +90,11 @@ impl WorkerGateway {
         mut inbound: Inbound<WorkRequest>,
     ) -> Result<Working, Status> {
         let Self { node, hub } = self;
-        let mut first = first_message(node, &mut inbound).await?;
+        let first = first_message(node, &mut inbound).await?;
+        // It stays in the message, because it counts for its size.
         let hello = first
             .hello
-            .take()
+            .clone()
             .ok_or_else(|| status(invalid("hello", "must be in the first message")))?;
         check_hello(&hello).map_err(status)?;
         node.access.check_components(scope, &hello.serves)?;
@@ -359,12 +356,14 @@ pub(super) struct Checked {
 }
 
 impl Checked {
-    pub fn check(request: WorkRequest) -> CheckResult<Self> {
+    pub fn check(mut request: WorkRequest) -> CheckResult<Self> {
         let credits = request.credits;
         if credits.is_some_and(|credits| credits > WORKER_CREDITS_MAX) {
             let reason = format!("must be at most {WORKER_CREDITS_MAX}");
             return Err(invalid("credits", reason));
         }
+        let bytes = request.encoded_len();
+        reported::unshare_completions(&mut request.completions, bytes);
         let reports = Reports::check(request.completions, request.renewals)?;
         Ok(Self {
             credits,
@@ -381,23 +380,7 @@ pub(super) struct Reports {
 }
 
 impl Reports {
-    pub fn check(mut completions: Vec<Completion>, renewals: Vec<Renewal>) -> CheckResult<Self> {
-        // The data of a completion is a slice of its request, and keeps all of it in memory. But queues count only the completion.
-        let sizes = completions.iter().map(Completion::encoded_len);
-        if sizes
-            .chain(renewals.iter().map(Renewal::encoded_len))
-            .sum::<usize>()
-            > SHARED_BYTES_MAX
-        {
-            for completion in &mut completions {
-                let log = std::mem::take(&mut completion.log);
-                let copy = Completion::decode(Bytes::from(completion.encode_to_vec()));
-                *completion = Completion {
-                    log,
-                    ..copy.expect("it was just encoded")
-                };
-            }
-        }
+    pub fn check(completions: Vec<Completion>, renewals: Vec<Renewal>) -> CheckResult<Self> {
         Ok(Self {
             completions: with_ids("completions", completions, |it| &it.task_id)?,
             renewals: with_ids("renewals", renewals, |it| &it.task_id)?,
@@ -461,27 +444,6 @@ mod tests {
             }],
             ..Hello::default()
         }
-    }
-
-    #[test]
-    fn small_completion_does_not_keep_a_large_request_in_memory() {
-        use tidemill_proto::v1::{StepError, completion::Outcome};
-        let request = Bytes::from(vec![b'1'; 2 * SHARED_BYTES_MAX]);
-        let step = tidemill_types::StepId {
-            execution: tidemill_types::ExecutionId::new(0, tidemill_types::PartitionId(1), 1),
-            step: 0,
-        };
-        let error = StepError {
-            details: request.slice(..1),
-            ..StepError::default()
-        };
-        let completion = Completion {
-            task_id: TaskId { step, attempt: 1 }.to_string(),
-            outcome: Some(Outcome::Error(error)),
-            log: "x".repeat(request.len()),
-        };
-        let reports = Reports::check(vec![completion], Vec::new());
-        assert!(reports.is_ok() && request.is_unique());
     }
 
     #[test]

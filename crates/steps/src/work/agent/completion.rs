@@ -10,19 +10,24 @@ use tidemill_proto::{
 use tidemill_types::{
     limits::{
         ERROR_CODE_BYTES_MAX, ERROR_MESSAGE_BYTES_MAX, HTTP_ERROR_BODY_BYTES_MAX,
-        STEP_PLACE_BYTES_MAX,
+        STEP_LOG_BYTES_MAX, STEP_PLACE_BYTES_MAX,
     },
     text::truncate,
 };
 
 use super::{Line, task_id};
-use crate::authentication::authentication;
+use crate::{authentication::authentication, work::reported};
 
 /// Maximum size of the request that an execution shows. Its parts are much smaller, even if JSON escapes all characters.
 const SHOWN_BYTES_MAX: usize = 2 * HTTP_ERROR_BODY_BYTES_MAX;
 
 impl Line {
-    pub(super) async fn complete(&self, sent: AgentCompletion) -> CheckResult<()> {
+    /// `request_bytes` is the size of the message that contains the completion.
+    pub(super) async fn complete(
+        &self,
+        sent: AgentCompletion,
+        request_bytes: usize,
+    ) -> CheckResult<()> {
         let completion = sent.completion.as_ref();
         let task = completion.map_or("", |completion| &completion.task_id);
         let (id, session) = (task_id("completions", task)?, self.session_of(task));
@@ -37,10 +42,11 @@ impl Line {
             }
             self.renew_token(&sent.connection, sent.refused_token);
         }
-        let completion = SessionCompletion {
+        let mut completion = SessionCompletion {
             tenant: self.machine.scope.tenant.0,
             ..bounded(sent, self.pause_ms_max())
         };
+        reported::unshare(&mut completion, request_bytes);
         self.hub.complete_served(session, id, completion).await;
         Ok(())
     }
@@ -86,8 +92,9 @@ fn bounded(sent: AgentCompletion, pause_ms_max: u64) -> SessionCompletion {
     let Completion {
         task_id,
         mut outcome,
-        log,
+        mut log,
     } = completion.unwrap_or_default();
+    truncate(&mut log, STEP_LOG_BYTES_MAX);
     if let Some(Outcome::Rebound(rebound)) = &mut outcome {
         // Machines have no checkpoints, so each of their pauses counts as a rebound.
         rebound.checkpoint.clear();
