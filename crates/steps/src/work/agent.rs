@@ -53,7 +53,7 @@ use super::{
     credentials::require_protection,
     delivery::{Delivery, Message, Unread, first_message, reserve},
     hub::Hub,
-    linger,
+    linger, reported,
     session::{News, Session},
     stream::{Connected, WorkerGateway, check_holds},
     window::OnWay,
@@ -284,6 +284,9 @@ impl Line {
             _ = select_all(self.sessions().map(|session| Box::pin(session.superseded.cancelled()))) => {
                 Err(Status::aborted("the machine has opened a newer stream"))
             }
+            (error, ..) = select_all(self.sessions().map(|session| Box::pin(self.hub.hold_answers(session)))) => {
+                Err(status(error))
+            }
             () = self.lacks_session() => Err(Status::unavailable("the cluster has been upgraded")),
             () = self.lacks_key() => Err(Status::unavailable("this node lacks the key for secrets")),
             error = self.hub.cut_off.next() => Err(status(error)),
@@ -405,6 +408,13 @@ impl Line {
                 );
                 return Err(status(invalid("request", reason)));
             }
+            let parts = completions
+                .iter()
+                .filter_map(|sent| sent.completion.as_ref());
+            let items =
+                parts.map(reported::items).sum::<usize>() + completions.len() + renewals.len();
+            let places = self.hub.hold_items(&self.connected[0].session, items);
+            let _places = places.map_err(status)?;
             for answer in answers
                 .into_iter()
                 .filter(|answer| answer.encoded_len() <= ANSWER_BYTES_MAX)

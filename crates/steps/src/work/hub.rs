@@ -34,8 +34,10 @@ use crate::Node;
 
 /// A session with more functions counts as several, because this node and each leader keep their names in memory.
 const FUNCTIONS_OF_SESSION: usize = 16;
-/// The same for the tasks that a worker brings from an earlier session.
-const HOLDS_OF_SESSION: usize = 256;
+/// The same for the tasks that a worker brings from an earlier session, for its waiting reports and for its unread answers.
+pub(super) const ITEMS_OF_SESSION: usize = 256;
+/// When a worker should try again if there is no place for it.
+const RETRY_AFTER_MS: u64 = 1_000;
 
 /// The part of this node that serves workers.
 pub struct Hub {
@@ -123,9 +125,8 @@ impl Hub {
         hello: Hello,
         bytes_max: u64,
     ) -> Result<Arc<Session>, AskError> {
-        const RETRY_AFTER_MS: u64 = 1_000;
         let functions = hello.serves.len().div_ceil(FUNCTIONS_OF_SESSION);
-        let places = functions.max(1) + hello.holds.len() / HOLDS_OF_SESSION;
+        let places = functions.max(1) + hello.holds.len() / ITEMS_OF_SESSION;
         let place = self.places.try_take_many(party(scope), places);
         let place = place.ok_or(AskError::Overloaded {
             retry_after_ms: RETRY_AFTER_MS,
@@ -151,6 +152,35 @@ impl Hub {
             link.open(&session);
         }
         Ok(session)
+    }
+
+    /// Takes further places for a session that keeps this number of small items in memory.
+    pub fn hold_items(
+        &self,
+        session: &Session,
+        items: usize,
+    ) -> Result<Option<Share<Party>>, AskError> {
+        if items < ITEMS_OF_SESSION {
+            return Ok(None);
+        }
+        let party = (session.tenant, Arc::clone(&session.account));
+        let share = self.places.try_take_many(party, items / ITEMS_OF_SESSION);
+        share.map(Some).ok_or(AskError::Overloaded {
+            retry_after_ms: RETRY_AFTER_MS,
+        })
+    }
+
+    /// Holds places for the answers that a worker has not read. Returns when there are none left, and its stream must end.
+    pub async fn hold_answers(&self, session: &Session) -> AskError {
+        let mut held = None;
+        loop {
+            session.crowded.notified().await;
+            drop(held.take());
+            match self.hold_items(session, session.answers()) {
+                Ok(share) => held = share,
+                Err(error) => return error,
+            }
+        }
     }
 
     /// Returns all tasks of a worker that has received none of them. Call this before [`close`](Self::close).
@@ -281,18 +311,39 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn connected_workers_are_limited() {
-        let hub = Hub {
+    fn hub(sessions_max: usize) -> Hub {
+        Hub {
             links: Vec::new(),
             last_session: AtomicU64::new(0),
             sessions: watch::Sender::new(0),
-            places: places(WORKER_SESSIONS_MAX),
+            places: places(sessions_max),
             taken: Mutex::default(),
             metrics: Arc::new(Metrics::new()),
             cut_off: CutOff::default(),
             added: AddedMemory::default(),
+        }
+    }
+
+    #[tokio::test]
+    async fn unread_answers_count_as_sessions() {
+        let hub = hub(16);
+        let session = hub.open((&Scope::open(), 0), Hello::default(), 0);
+        let session = session.expect("a place");
+        let answer = |places: usize| {
+            for _ in 0..places * ITEMS_OF_SESSION {
+                session.result(CompletionResult::default());
+            }
         };
+        let mut holding = std::pin::pin!(hub.hold_answers(&session));
+        answer(4);
+        assert!(futures::poll!(&mut holding).is_pending());
+        answer(12);
+        assert!(futures::poll!(&mut holding).is_ready());
+    }
+
+    #[test]
+    fn connected_workers_are_limited() {
+        let hub = hub(WORKER_SESSIONS_MAX);
         let open = || hub.open((&Scope::open(), 0), Hello::default(), 0);
         let sessions: Vec<_> = std::iter::from_fn(|| open().ok()).collect();
         assert_eq!(sessions.len(), WORKER_SESSIONS_MAX / 16 * 9);

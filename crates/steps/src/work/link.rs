@@ -231,7 +231,8 @@ impl Link {
             // The other fields would keep the dropped outcome in memory.
             sent = reported::copy(&sent);
         }
-        let bytes = completion.encoded_len() + sent.encoded_len();
+        let of_items = reported::items(&completion) * reported::ITEM_BYTES;
+        let bytes = completion.encoded_len() + sent.encoded_len() + of_items;
         let party = (TenantId(sent.tenant), sent.account.as_str().into());
         let Some(room) = self.room_for(party, bytes).await else {
             return self.drop_completion(sent.session, completion.task_id);

@@ -119,6 +119,8 @@ async fn poll(
         lacks_memory: false,
     };
     *poll.connected.has_delivered.get_mut() = false;
+    // The answers to the reports stay in memory while the call waits for tasks.
+    let _places = hub.hold_items(&poll.connected.session, reports.items())?;
     // Tasks of other partitions do not wait for an answer that cannot come.
     let (hopeless, unanswered): (HashSet<_>, _) = reports
         .completions

@@ -2,11 +2,31 @@
 
 use bytes::Bytes;
 use prost::Message;
-use tidemill_proto::v1::Completion;
+use tidemill_proto::v1::{Completion, OutputMessage, completion::Outcome};
 use tidemill_types::{limits::STEP_LOG_BYTES_MAX, text::truncate};
 
 /// The parts of a request up to this size share its memory.
 const SHARED_BYTES_MAX: usize = 64 * 1024;
+/// The approximate memory of one of the [`items`] of a completion. On the wire, an item may have 2 bytes.
+pub(super) const ITEM_BYTES: usize = 128;
+/// The first entry of a map allocates the memory of this number of further items.
+const ITEMS_OF_MAP: usize = 4;
+
+/// Returns the number of messages, targets, headers and attachments in a completion.
+pub(super) fn items(completion: &Completion) -> usize {
+    let Some(Outcome::Success(success)) = &completion.outcome else {
+        return 0;
+    };
+    let of_map = |entries: usize| entries + ITEMS_OF_MAP * entries.min(1);
+    let of_output = |output: &OutputMessage| {
+        let message = output.message.as_ref();
+        let maps = message.map_or(0, |it| {
+            of_map(it.headers.len()) + of_map(it.attachments.len())
+        });
+        1 + output.targets.len() + maps
+    };
+    success.messages.iter().map(of_output).sum()
+}
 
 /// Copies the completions that would keep a much larger request in memory. `request_bytes` is its encoded size.
 pub(super) fn unshare_completions(completions: &mut [Completion], request_bytes: usize) {
@@ -33,7 +53,7 @@ pub(super) fn copy<M: Message + Default>(original: &M) -> M {
 
 #[cfg(test)]
 mod tests {
-    use tidemill_proto::v1::{StepError, completion::Outcome};
+    use tidemill_proto::v1::StepError;
 
     use super::*;
 

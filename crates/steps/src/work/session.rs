@@ -139,6 +139,8 @@ pub(super) struct Session {
     pub unconfirmed: Notify,
     /// Notified when the worker answers a ping.
     pub pong: Notify,
+    /// Notified when the unread answers may need another place.
+    pub crowded: Notify,
     /// Notified when there is room for results again.
     room: Notify,
     /// Number of tasks that all workers of this node hold.
@@ -195,6 +197,7 @@ impl Session {
             news: Notify::new(),
             unconfirmed: Notify::new(),
             pong: Notify::new(),
+            crowded: Notify::new(),
             room: Notify::new(),
             in_hand,
         }
@@ -455,6 +458,7 @@ impl Session {
         let mut state = self.lock();
         state.kept.remove(&task);
         state.lost.push_back(task);
+        self.note_answer(&state);
         drop(state);
         self.news.notify_one();
         changes
@@ -469,6 +473,7 @@ impl Session {
             span.record("status", result.status().as_str_name());
         }
         state.results.push_back(result);
+        self.note_answer(&state);
         drop(state);
         self.news.notify_one();
     }
@@ -486,11 +491,7 @@ impl Session {
 
     /// Waits while too many results are waiting for the worker. Until the worker reads them, its messages are not read.
     pub async fn has_room(&self) {
-        let answers = || {
-            let state = self.lock();
-            state.results.len() + state.lost.len()
-        };
-        while answers() >= WORKER_RESULTS_MAX {
+        while self.answers() >= WORKER_RESULTS_MAX {
             self.room.notified().await;
         }
     }

@@ -126,6 +126,7 @@ impl WorkerGateway {
                     Err(Status::aborted("hello.session: a newer session of this instance is open"))
                 }
                 revoked = node.access.components_revoked(&scope, serves) => Err(revoked),
+                error = hub.hold_answers(session) => Err(status(error)),
                 error = hub.cut_off.next() => Err(status(error)),
                 () = linger(&node) => Err(Status::unavailable("the node is shutting down")),
             };
@@ -187,7 +188,7 @@ impl Connected {
         first: Checked,
         mut inbound: Inbound<WorkRequest>,
     ) -> Result<(), Status> {
-        self.take(node, first).await;
+        self.take(node, first).await.map_err(status)?;
         loop {
             self.session.has_room().await;
             let Some(request) = inbound.message().await? else {
@@ -201,11 +202,14 @@ impl Connected {
                 )));
             }
             let request = Checked::check(request).map_err(status)?;
-            self.take(node, request).await;
+            self.take(node, request).await.map_err(status)?;
         }
     }
 
-    async fn take(&self, node: &Node, request: Checked) {
+    async fn take(&self, node: &Node, request: Checked) -> CheckResult<()> {
+        let _places = self
+            .hub
+            .hold_items(&self.session, request.reports.items())?;
         if request.pong {
             self.session.pong.notify_one();
         }
@@ -217,6 +221,7 @@ impl Connected {
             let changes = self.session.set_credits(credits);
             self.hub.send_limits(&self.session, changes);
         }
+        Ok(())
     }
 
     async fn write(
@@ -385,6 +390,13 @@ impl Reports {
             completions: with_ids("completions", completions, |it| &it.task_id)?,
             renewals: with_ids("renewals", renewals, |it| &it.task_id)?,
         })
+    }
+
+    /// Returns the number of reports and of their parts. Each needs far more memory than on the wire.
+    pub fn items(&self) -> usize {
+        let completions = self.completions.iter();
+        let items = completions.map(|(_, completion)| 1 + reported::items(completion));
+        items.sum::<usize>() + self.renewals.len()
     }
 
     /// Returns the partitions whose leases are renewed, as indexes of the hub's links. `links` is the number of links.

@@ -283,3 +283,23 @@ fn tasks_are_given_back_on_each_stream_until_the_leader_answers() {
         assert!(link.lock().known_before.is_empty());
     }
 }
+
+#[tokio::test]
+async fn empty_messages_count_for_the_size_of_waiting_completions() {
+    use tidemill_proto::v1::{OutputMessage, Success};
+    let link = link();
+    let success = Success {
+        messages: vec![OutputMessage::default(); 4 * MIB / reported::ITEM_BYTES],
+        ..Success::default()
+    };
+    let completion = Completion {
+        task_id: task(1),
+        outcome: Some(completion::Outcome::Success(success)),
+        ..Completion::default()
+    };
+    let mut queued = 0;
+    while poll!(pin!(link.complete(TENANT, 1, completion.clone()))).is_ready() {
+        queued += 1;
+        assert!(queued < COMPLETION_QUEUE_BYTES_MAX / (4 * MIB));
+    }
+}

@@ -1,6 +1,7 @@
 //! Handles tasks and answers that cannot leave a session yet.
 
-use super::{ReceivedTask, Session};
+use super::{ReceivedTask, Session, State};
+use crate::work::hub::ITEMS_OF_SESSION;
 
 impl Session {
     /// Lets a task that has no memory wait again, and all tasks behind it. They count as waiting for a credit, so
@@ -21,5 +22,17 @@ impl Session {
     /// Offers the [postponed](Self::postpone) tasks to the worker again.
     pub fn resume(&self) {
         self.deliver(&mut self.lock());
+    }
+
+    /// Returns the number of results and lost leases that wait for the worker.
+    pub fn answers(&self) -> usize {
+        let state = self.lock();
+        state.results.len() + state.lost.len()
+    }
+
+    pub(super) fn note_answer(&self, state: &State) {
+        if (state.results.len() + state.lost.len()).is_multiple_of(ITEMS_OF_SESSION) {
+            self.crowded.notify_one();
+        }
     }
 }
