@@ -24,22 +24,27 @@ pub(super) async fn report(node: &Arc<Node>) {
     loop {
         sleep(REPORTED_EVERY).await;
         let tokens = node.access.table().unreported();
-        let used = |TokenUse { tenant, name, at }| UsedToken {
-            tenant: tenant.0,
-            name,
-            at: Some(convert::timestamp(at)),
-        };
-        let tokens: Vec<_> = tokens.into_iter().map(used).collect();
-        for part in tokens.chunks(TOKENS_PER_REQUEST) {
-            let request = ReportTokensRequest {
-                tokens: part.to_vec(),
-            };
+        for request in requests(tokens) {
             if let Err(error) = request.ask_catalog(node).await {
                 // The next report contains these tokens too.
                 tracing::debug!(%error, "the last use of tokens is not stored yet");
             }
         }
     }
+}
+
+/// Divides a report into requests that each fit into an entry of the log.
+fn requests(tokens: impl IntoIterator<Item = TokenUse>) -> Vec<ReportTokensRequest> {
+    let used = |TokenUse { tenant, name, at }| UsedToken {
+        tenant: tenant.0,
+        name,
+        at: Some(convert::timestamp(at)),
+    };
+    let tokens: Vec<_> = tokens.into_iter().map(used).collect();
+    let request = |part: &[UsedToken]| ReportTokensRequest {
+        tokens: part.to_vec(),
+    };
+    tokens.chunks(TOKENS_PER_REQUEST).map(request).collect()
 }
 
 impl PeerCall<Node> for ReportTokensRequest {
@@ -57,5 +62,27 @@ impl PeerCall<Node> for ReportTokensRequest {
         let uses = self.tokens.into_iter().map(used).collect();
         node.catalog.ask(CatalogCommand::TokensUsed(uses)).await?;
         Ok(ReportTokensResponse {})
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidemill_types::Timestamp;
+
+    use super::*;
+
+    #[test]
+    fn report_of_many_tokens_is_sent_in_parts() {
+        let sizes = |count: usize| -> Vec<usize> {
+            let token = TokenUse {
+                tenant: TenantId::DEFAULT,
+                name: "token".into(),
+                at: Timestamp::default(),
+            };
+            let parts = requests(vec![token; count]);
+            parts.iter().map(|part| part.tokens.len()).collect()
+        };
+        assert!(sizes(0).is_empty());
+        assert_eq!(sizes(TOKENS_PER_REQUEST + 1), [TOKENS_PER_REQUEST, 1]);
     }
 }

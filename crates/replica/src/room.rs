@@ -42,13 +42,7 @@ pub(crate) fn check(directory: &Directory, group: &Group, bytes: u64) -> Result<
     let placement = directory.placement(id);
     let is_moving = placement.is_some_and(|placed| placed.is_joining(group.replica()));
     if let Some(space) = directory.store().and_then(|store| store.space().ok())
-        && let missing @ 1.. = bytes
-            .saturating_add(if is_moving {
-                space.reserve
-            } else {
-                space.reserve / CRITICAL_DIVISOR
-            })
-            .saturating_sub(space.free)
+        && let missing @ 1.. = missing_bytes(bytes, space.free, space.reserve, is_moving)
     {
         shortages.all().insert(id, (missing, Instant::now()));
         return Err(Status::resource_exhausted(sentence(
@@ -58,6 +52,16 @@ pub(crate) fn check(directory: &Directory, group: &Group, bytes: u64) -> Result<
     }
     shortages.all().remove(&id);
     Ok(())
+}
+
+/// Returns how many bytes the disk lacks for a snapshot.
+fn missing_bytes(bytes: u64, free: u64, reserve: u64, is_moving: bool) -> u64 {
+    let kept = if is_moving {
+        reserve
+    } else {
+        reserve / CRITICAL_DIVISOR
+    };
+    bytes.saturating_add(kept).saturating_sub(free)
 }
 
 impl Directory {
@@ -77,4 +81,17 @@ fn sentence(node: NodeId, missing_bytes: u64) -> String {
     format!(
         "node {node} needs {mib} MiB more disk space to store the replica beside `storage.reserve`: make space, or cancel its move if it has one"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn snapshot_leaves_a_quarter_of_the_reserve_and_that_of_a_move_leaves_all() {
+        let missing = |bytes, is_moving| missing_bytes(bytes, 1_000, 400, is_moving);
+        assert_eq!([missing(900, false), missing(901, false)], [0, 1]);
+        assert_eq!([missing(600, true), missing(601, true)], [0, 1]);
+        assert!(missing(u64::MAX, false) > 0);
+    }
 }

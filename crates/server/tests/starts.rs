@@ -356,3 +356,35 @@ async fn stopping_node_answers_pending_starts_and_ends_the_stream() {
     assert_eq!(seen, HashSet::from([1]));
     stop.await.expect("no panic");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_starts_of_all_streams_share_their_memory() {
+    // One account gets 144 MiB. Two of these starts fit into a stream.
+    const STREAMS: usize = 20;
+    let node = Node::start().await;
+    // They all wait for the same execution, so only one message is stored.
+    let waiting = StartExecutionRequest {
+        wait_ms: 300_000,
+        message: Some(Message {
+            data: format!("\"{}\"", "x".repeat(4 * 1024 * 1024 - 1024)).into(),
+            ..Message::default()
+        }),
+        ..request("the same")
+    };
+    let mut streams = Vec::new();
+    for _ in 0..STREAMS {
+        let starts = node.starts().await;
+        for number in 0..2 {
+            starts.send(vec![numbered(number, waiting.clone())]).await;
+        }
+        streams.push(starts);
+    }
+    let next = streams.iter_mut().map(|starts| Box::pin(starts.next()));
+    let answers = futures::future::select_all(next).await.0.expect("answers");
+    let Some(Outcome::Error(error)) = &answers[0].outcome else {
+        panic!("expected an error, got {answers:?}");
+    };
+    assert_eq!(Code::from_i32(error.code), Code::ResourceExhausted);
+    drop(streams);
+    node.running.drain().await;
+}
