@@ -7,7 +7,7 @@ use tidemill_core::{
     Catalog, Decider, Partition, Rows,
     command::{
         CatalogCommand, CatalogEffect, CompletionStatus, Outcome, OutputMessage, PartitionCommand,
-        PartitionEffect, PartitionReply, Restarted, ServedOutcome, SessionKey, StartTrial,
+        PartitionEffect, PartitionReply, Restarted, ServedOutcome, SessionKey, StartTrial, Targets,
     },
     partition::{Backlog, Forecast, Subject},
 };
@@ -20,10 +20,39 @@ use super::{
     tiers,
 };
 
-/// Returns the total size of the messages that a step returns.
+/// Returns the memory of the messages that a step returns. Thousands of empty ones need much of it too.
 fn payload_len(messages: &[OutputMessage]) -> usize {
-    let messages = messages.iter();
-    messages.map(|output| output.message.payload_len()).sum()
+    /// The approximate memory of a message, a header, an attachment or a target without its content.
+    const ITEM_BYTES: usize = 128;
+    let of_output = |OutputMessage { message, targets }: &OutputMessage| {
+        let named = match targets {
+            Targets::Named(names) => names.len(),
+            Targets::All | Targets::None => 0,
+        };
+        let items = 1 + named + message.headers.len() + message.attachments.len();
+        message.payload_len() + items * ITEM_BYTES
+    };
+    messages.iter().map(of_output).sum()
+}
+
+/// Returns the memory of an outcome as a worker has sent it. Only the decider cuts or rejects parts that are too large.
+fn outcome_len(outcome: &Outcome) -> usize {
+    let state_len = |state: &Option<bytes::Bytes>| state.as_ref().map_or(0, bytes::Bytes::len);
+    match outcome {
+        Outcome::Success {
+            messages,
+            node_state,
+        } => payload_len(messages) + state_len(node_state),
+        Outcome::Served(ServedOutcome::Page {
+            messages,
+            place,
+            node_state,
+        }) => payload_len(messages) + place.len() + state_len(node_state),
+        Outcome::Failure(error) => error.code.len() + error.message.len() + error.details.len(),
+        Outcome::Served(ServedOutcome::Throttled { reason, .. }) => reason.len(),
+        Outcome::Sleep { name, .. } => name.len(),
+        Outcome::Rebound { .. } | Outcome::Served(ServedOutcome::NotBegun { .. }) => 0,
+    }
 }
 
 /// A decider that an actor can run.
@@ -224,16 +253,9 @@ impl Supervised for Partition {
                 trial.start.message.payload_len() + trial.document.len()
             }
             PartitionCommand::Complete(complete) => {
-                let outcome = match &complete.outcome {
-                    Outcome::Success {
-                        messages,
-                        node_state,
-                    } => node_state.as_ref().map_or(0, bytes::Bytes::len) + payload_len(messages),
-                    Outcome::Served(ServedOutcome::Page { messages, .. }) => payload_len(messages),
-                    Outcome::Failure(_) | Outcome::Rebound { .. } | Outcome::Served(_) => 0,
-                    Outcome::Sleep { name, .. } => name.len(),
-                };
-                outcome + complete.log.len()
+                let request = complete.request.as_ref();
+                let shown = request.map_or(0, |request| request.shown.payload_len());
+                outcome_len(&complete.outcome) + complete.log.len() + shown
             }
             PartitionCommand::Call(message) => message.bytes(),
             PartitionCommand::Answer(answer) => answer.data.as_ref().map_or(0, bytes::Bytes::len),
@@ -447,5 +469,33 @@ mod tests {
         );
         assert_eq!(sequences.changed(execution(3_000), true), Some(1));
         assert!(sequences.commits.is_empty());
+    }
+
+    #[test]
+    fn errors_states_and_empty_messages_count_for_the_size_of_the_queue() {
+        const BYTES: usize = 1024 * 1024;
+        let large = bytes::Bytes::from(vec![b'1'; BYTES]);
+        let error = tidemill_rows::table::ErrorRow {
+            details: large.clone(),
+            ..Default::default()
+        };
+        let empty = OutputMessage {
+            message: Default::default(),
+            targets: Targets::All,
+        };
+        for outcome in [
+            Outcome::Failure(error),
+            Outcome::Served(ServedOutcome::Page {
+                messages: Vec::new(),
+                place: bytes::Bytes::new(),
+                node_state: Some(large),
+            }),
+            Outcome::Success {
+                messages: vec![empty; 10_000],
+                node_state: None,
+            },
+        ] {
+            assert!(outcome_len(&outcome) >= BYTES);
+        }
     }
 }
