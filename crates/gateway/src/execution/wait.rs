@@ -263,4 +263,13 @@ mod tests {
         assert_eq!(of(most).expect("allowed"), most);
         assert!(of(most + 1).is_err());
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn call_that_nobody_polls_loses_its_turn_for_large_results() {
+        let (turns, eve) = (places(1), party(&Scope::open()));
+        let _frozen = turn_for_large_result(&turns, eve.clone(), Instant::now()).await;
+        assert!(turns.try_take(eve.clone()).is_none());
+        let next = tokio::time::timeout(Duration::from_secs(60), turns.take(eve));
+        assert!(next.await.is_ok());
+    }
 }
