@@ -73,6 +73,8 @@ pub struct Catalog {
     next_sweep: Timestamp,
     /// Requests that expire before this key are forgotten. The next search begins here, not at their deleted rows.
     swept_to: Option<Vec<u8>>,
+    /// What the tokens of each tenant's connections count for their limit.
+    token_bytes: BTreeMap<TenantId, u64>,
     jumps: Jumps,
     aside: Aside,
     effects: Vec<CatalogEffect>,
@@ -98,6 +100,7 @@ impl Decider for Catalog {
             deadlines: BTreeSet::new(),
             next_sweep: time,
             swept_to: None,
+            token_bytes: BTreeMap::new(),
             jumps: Jumps::default(),
             aside: Aside::default(),
             effects: Vec::new(),
@@ -118,8 +121,7 @@ impl Decider for Catalog {
             catalog.effects.push(CatalogEffect::HandOver(id));
         }
         catalog.jumps = Jumps::recover(&catalog.writes, rows)?;
-        let renewals = tokens::unfinished(rows)?;
-        catalog.effects.extend(renewals);
+        catalog.recover_tokens(rows)?;
         for table in [Table::FlowDeletion, Table::OwnersChange] {
             let prefix = key::prefix(partition, table);
             for (key, _) in catalog.writes.scan_prefix(rows, &prefix)? {

@@ -175,6 +175,10 @@ pub const CONNECTION_RATE_PERIOD_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
 pub const CONNECTIONS_KEPT_MAX: usize = 1_000;
 /// Maximum life of a connection's tokens: 1 year. A longer one counts as 1 year.
 pub const CONNECTION_TOKEN_LIFE_MS_MAX: u64 = 365 * 24 * 60 * 60 * 1_000;
+/// Maximum size of the tokens or cookies of one connection. Larger ones count as a refusal by the provider.
+pub const CONNECTION_TOKEN_BYTES_MAX: usize = 32 * 1024;
+/// Maximum size of the stored tokens of a tenant's connections: about 10,000 usual ones. Renewals may use as much again.
+pub const TENANT_TOKEN_BYTES_MAX: u64 = 32 * 1024 * 1024;
 /// Maximum length of a provider's explanation why it issues no tokens.
 pub const CONNECTION_PROBLEM_CHARS_MAX: usize = 500;
 /// Maximum time for a provider's answer to a request for tokens.

@@ -14,9 +14,10 @@ use tidemill_rows::{
     },
 };
 use tidemill_types::{
-    PartitionId, TenantId, Timestamp,
+    PartitionId, TenantId, Timestamp, environment,
     limits::{
-        CONNECTION_AUTHORIZATION_MS_MAX, CONNECTION_PROBLEM_CHARS_MAX, CONNECTION_TOKEN_LIFE_MS_MAX,
+        CONNECTION_AUTHORIZATION_MS_MAX, CONNECTION_PROBLEM_CHARS_MAX, CONNECTION_TOKEN_BYTES_MAX,
+        CONNECTION_TOKEN_LIFE_MS_MAX, TENANT_TOKEN_BYTES_MAX,
     },
 };
 
@@ -34,6 +35,10 @@ const PAUSE_MS_MIN: u64 = 30_000;
 const PAUSE_MS_MAX: u64 = 10 * 60_000;
 /// Longest pause that a provider can ask for.
 const ASKED_PAUSE_MS_MAX: u64 = 60 * 60_000;
+/// What a row counts besides its tokens and its problem.
+const BYTES_OF_ROW: usize = 512;
+/// Size of the largest tokens after their encryption, which adds a prefix and a tag and uses Base64.
+const SEALED_BYTES_MAX: usize = CONNECTION_TOKEN_BYTES_MAX / 3 * 4 + 64;
 
 impl Catalog {
     pub(super) fn change_tokens(
@@ -63,10 +68,16 @@ impl Catalog {
                 return Err(Rejection::SealReplaced.into());
             }
         }
+        let counted = before.as_ref().map_or(0, size);
         let before = before.unwrap_or_default();
         let after = apply(before.clone(), &change, self.writes.node_time());
         let changed = after.is_some();
         if let Some(after) = after {
+            if precedes_request(&change) {
+                let growth = size(&after).saturating_sub(counted);
+                self.check_token_room(tenant, &connection, &before, growth)?;
+            }
+            self.count_tokens(tenant, counted, size(&after));
             if let Some(record) = record(&before, &change) {
                 self.writes.record(&NewRecord {
                     tenant,
@@ -101,26 +112,93 @@ impl Catalog {
                     self.writes.put(key, another_chance(row).to_bytes());
                 }
             }
-            _ => self.writes.delete(key),
+            _ => {
+                self.count_tokens(tenant, size(&row), 0);
+                self.writes.delete(key);
+            }
         }
         Ok(())
     }
+
+    /// Adds up the tokens of each tenant, and resumes the renewals that a former leader has begun and not finished.
+    pub(super) fn recover_tokens(&mut self, rows: &dyn Rows) -> Result<(), Damage> {
+        let prefix = key::prefix(PartitionId::CATALOG, Table::ConnectionToken);
+        visit(rows, &prefix, |key, value| {
+            // A damaged row must not stop the whole catalog. Who uses the connection learns of it.
+            if let Ok(row) = ConnectionTokenRow::from_bytes(value) {
+                let (tenant, connection) = connection_of_token_key(key)
+                    .ok_or_else(|| Damage::Missing("the connection of some tokens".into()))?;
+                self.count_tokens(tenant, 0, size(&row));
+                if row.renewal.is_some() {
+                    self.effects
+                        .push(CatalogEffect::RenewTokens { tenant, connection });
+                }
+            }
+            Ok::<_, Damage>(true)
+        })
+    }
+
+    /// Rejects a request for tokens if the tenant has no room for `growth` more bytes. Connections that have tokens get
+    /// more room, so that they keep working in a full tenant. Test environments must leave room for production.
+    fn check_token_room(
+        &self,
+        tenant: TenantId,
+        connection: &str,
+        before: &ConnectionTokenRow,
+        growth: u64,
+    ) -> Result<(), Rejection> {
+        let is_test = !environment::of_connection(connection).is_empty();
+        let limit = match (is_test, before.tokens.is_empty()) {
+            (true, true) => TENANT_TOKEN_BYTES_MAX / 2,
+            (true, false) => TENANT_TOKEN_BYTES_MAX / 4 * 3,
+            (false, true) => TENANT_TOKEN_BYTES_MAX,
+            (false, false) => 2 * TENANT_TOKEN_BYTES_MAX,
+        };
+        let stored = self.token_bytes.get(&tenant).copied().unwrap_or_default();
+        if growth > 0 && stored + growth > limit {
+            let what = "the size in bytes of the tokens of the tenant's connections";
+            return Err(Rejection::LimitReached { what, limit });
+        }
+        Ok(())
+    }
+
+    /// Notes that the tokens of a connection counted `before` bytes and now count `after`.
+    fn count_tokens(&mut self, tenant: TenantId, before: u64, after: u64) {
+        let stored = self.token_bytes.remove(&tenant).unwrap_or_default();
+        let stored = (stored + after).saturating_sub(before);
+        if stored > 0 {
+            self.token_bytes.insert(tenant, stored);
+        }
+    }
 }
 
-/// Returns an effect for each renewal that a former leader has begun and not finished.
-pub(super) fn unfinished(rows: &dyn Rows) -> Result<Vec<CatalogEffect>, Damage> {
-    let prefix = key::prefix(PartitionId::CATALOG, Table::ConnectionToken);
-    let mut found = Vec::new();
-    visit(rows, &prefix, |key, value| {
-        // A damaged row must not stop the whole catalog. Who uses the connection learns of it.
-        if ConnectionTokenRow::from_bytes(value).is_ok_and(|row| row.renewal.is_some()) {
-            let (tenant, connection) = connection_of_token_key(key)
-                .ok_or_else(|| Damage::Missing("the connection of some tokens".into()))?;
-            found.push(CatalogEffect::RenewTokens { tenant, connection });
-        }
-        Ok::<_, Damage>(true)
-    })?;
-    Ok(found)
+/// Returns what a row counts for the limit of its tenant. While a provider is being asked, the row counts as if it had the
+/// largest tokens. So the answer always has room: it may contain a refresh token that nobody can get a second time.
+fn size(row: &ConnectionTokenRow) -> u64 {
+    let uses_code = row
+        .authorization
+        .as_ref()
+        .is_some_and(|own| own.attempt != 0);
+    let reserved = if row.renewal.is_some() || uses_code {
+        SEALED_BYTES_MAX
+    } else {
+        0
+    };
+    (BYTES_OF_ROW + row.problem.len() + row.tokens.len().max(reserved)) as u64
+}
+
+/// Returns true if a change prepares a request to the provider. To reject such a change loses nothing.
+const fn precedes_request(change: &TokenChange) -> bool {
+    match change {
+        TokenChange::Begin { .. }
+        | TokenChange::Authorize { .. }
+        | TokenChange::UseCode { .. }
+        | TokenChange::TryAgain { .. } => true,
+        TokenChange::Renewed { .. }
+        | TokenChange::Failed { .. }
+        | TokenChange::Authorized { .. }
+        | TokenChange::Reseal { .. } => false,
+    }
 }
 
 fn connection(resource: &Resource) -> Option<(&str, &Connection)> {

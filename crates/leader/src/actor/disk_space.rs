@@ -25,6 +25,11 @@ const OF_ACCOUNT: Rate = Rate {
     burst: 250,
     every: Duration::from_secs(20),
 };
+/// The rate of [`Group::Connections`]. It suffices for about 3,000 connections whose tokens last an hour.
+const OF_CONNECTIONS: Rate = Rate {
+    burst: 500,
+    every: Duration::from_secs(1),
+};
 /// Maximum number of rations that are remembered. The least used one is forgotten first.
 const RATIONS_MAX: usize = 10_000;
 
@@ -128,9 +133,13 @@ impl DiskSpace {
             return None;
         }
         let account = (Payer::Account(ration.account), OF_ACCOUNT, "account");
-        let group = ration
-            .group
-            .map(|group| (Payer::Group(group), OF_GROUP, "tenant"));
+        let group = ration.group.map(|group| {
+            let rate = match group {
+                Group::Administrators | Group::Others => OF_GROUP,
+                Group::Connections => OF_CONNECTIONS,
+            };
+            (Payer::Group(group), rate, "tenant")
+        });
         let payers = [account].into_iter().chain(group);
         let payers =
             payers.map(|(payer, rate, name)| ((ration.tenant, ration.kind, payer), rate, name));
@@ -205,5 +214,39 @@ mod tests {
         assert_eq!(logins, [250; 3]);
         tokio::time::advance(OF_ACCOUNT.every * 3).await;
         assert_eq!(accepted(1, "eve", others, "event"), 3);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn renewals_are_rationed_before_the_provider_is_asked() {
+        use tidemill_core::command::{CatalogCommand, ChangeTokens, TokenChange};
+
+        let disk = DiskSpace::default();
+        disk.is_rationed.store(true, Relaxed);
+        let accepted = |connection: &str, instead_of| {
+            let command = CatalogCommand::ChangeTokens(ChangeTokens {
+                tenant: TenantId::DEFAULT,
+                connection: connection.into(),
+                change: TokenChange::Begin {
+                    refused: 0,
+                    attempt: 2,
+                    instead_of,
+                    timeout_ms: 1,
+                },
+            });
+            let ration = crate::actor::need::of_catalog(&command, "change_tokens").ration;
+            (0..1_000)
+                .filter(|_| ration.clone().and_then(|own| disk.ration(own)).is_none())
+                .count()
+        };
+        let in_staging = ["a@staging", "b@staging", "c@staging"].map(|name| accepted(name, 0));
+        assert_eq!(in_staging, [250, 250, 0]);
+        assert_eq!(accepted("a", 0), 250);
+        assert_eq!(
+            accepted("a", 1),
+            1_000,
+            "an attempt that has begun is finished"
+        );
+        tokio::time::advance(Duration::from_secs(10)).await;
+        assert_eq!(accepted("c@staging", 0), 10);
     }
 }

@@ -8,7 +8,7 @@ use tidemill_core::{
     command::{AgentChange, ApplyFlow, CatalogCommand, PartitionCommand, PatchFlow, TokenChange},
     owners::may_take_over,
 };
-use tidemill_types::{Scope, TenantId};
+use tidemill_types::{Scope, TenantId, environment};
 
 /// The service of the events that a node itself records, such as the start of a backup.
 pub const OWN_SERVICE: &str = "tidemill";
@@ -40,6 +40,8 @@ pub(super) struct Ration {
 pub(super) enum Group {
     Administrators,
     Others,
+    /// The connections that renew their tokens.
+    Connections,
 }
 
 impl Need {
@@ -160,6 +162,12 @@ pub(super) fn of_catalog(command: &CatalogCommand, name: &'static str) -> Need {
         Command::ChangeTokens(tokens) => match &tokens.change {
             TokenChange::Authorize { by, .. } | TokenChange::TryAgain { by, .. } => {
                 ration(tokens.tenant, by, name, Some(Group::Others))
+            }
+            // The provider has not been asked yet, so nothing is lost. Tests must not use up the ration of production.
+            TokenChange::Begin { instead_of: 0, .. } => {
+                let is_test = !environment::of_connection(&tokens.connection).is_empty();
+                let kind = if is_test { "renew_in_test" } else { "renew" };
+                ration(tokens.tenant, &tokens.connection, kind, Some(Group::Connections))
             }
             // A provider may have issued tokens that nobody can get a second time.
             TokenChange::Begin { .. }

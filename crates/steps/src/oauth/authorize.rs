@@ -150,7 +150,7 @@ async fn exchange(
     }
     let sent = Instant::now();
     let asked = provider.exchange(code, verifier, &own.redirect_url).await;
-    let (tokens, life_ms) = match asked {
+    let (tokens, life_ms) = match asked.limited() {
         Asked::Issued { tokens, life_ms } => (tokens, life_ms),
         Asked::Nothing(problem) | Asked::Later(problem, _) | Asked::Refused(problem) => {
             return Ok(problem);

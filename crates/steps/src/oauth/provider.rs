@@ -17,7 +17,9 @@ use tidemill_leader::{actor::AskError, checks::CheckResult};
 use tidemill_proto::v1::ConnectionAuth;
 use tidemill_types::{
     Timestamp,
-    limits::{CONNECTION_TOKEN_REQUEST_MS_MAX, HTTP_ERROR_BODY_BYTES_MAX},
+    limits::{
+        CONNECTION_TOKEN_BYTES_MAX, CONNECTION_TOKEN_REQUEST_MS_MAX, HTTP_ERROR_BODY_BYTES_MAX,
+    },
 };
 
 use super::{ConnectionId, held::Held};
@@ -50,6 +52,20 @@ pub(super) enum Asked {
     Later(String, Option<Duration>),
     /// The provider does not accept the credentials.
     Refused(String),
+}
+
+impl Asked {
+    /// Turns tokens that are too large to store into a refusal. Hardly any API accepts a header of that size.
+    pub fn limited(self) -> Self {
+        match self {
+            Self::Issued { tokens, .. } if tokens.to_text().len() > CONNECTION_TOKEN_BYTES_MAX => {
+                Self::Refused(format!(
+                    "the provider has issued tokens of more than {CONNECTION_TOKEN_BYTES_MAX} bytes: ask for fewer scopes or claims"
+                ))
+            }
+            other => other,
+        }
+    }
 }
 
 /// The provider of a connection's tokens.

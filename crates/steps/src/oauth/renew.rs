@@ -15,7 +15,7 @@ use tidemill_core::{
     command::{
         CatalogCommand, CatalogReply, ChangeTokens, IssuedTokens, TokenChange, TokenFailure,
     },
-    renewal::{ProviderAnswer, Renewal, RenewalStep, Usable, usable},
+    renewal::{ProviderAnswer, Renewal, RenewalStep, Usable, must_renew, usable},
 };
 use tidemill_leader::{actor::AskError, checks::CheckResult};
 use tidemill_proto::{peer::v1::StoreTokensResponse, v1::Connection};
@@ -246,6 +246,13 @@ async fn renew(node: &Arc<Node>, id: &ConnectionId, refused: u64) -> CheckResult
     let mut renewal = Renewal::new(refused, provider.is_repeatable());
     while provider.is_current(node, id) {
         let row = rows::on_leader(node, id)?;
+        // The catalog would ignore the attempt, but it would use up a ration while the disk is nearly full.
+        let is_needless = |row: &ConnectionTokenRow| {
+            row.renewal.is_none() && !must_renew(row, refused, (node.clock)())
+        };
+        if row.as_ref().is_some_and(is_needless) {
+            return Ok(());
+        }
         let attempt = rand::random::<u64>().max(1);
         let change = match renewal.next(row.as_ref(), attempt, begun.elapsed()) {
             RenewalStep::Begin(change) => change,
@@ -278,7 +285,8 @@ async fn renew(node: &Arc<Node>, id: &ConnectionId, refused: u64) -> CheckResult
         let held = held(node, id, &row)?;
         let sent = Instant::now();
         let mut unclear = node.tokens.renewals.unclear(id, &row);
-        let (answer, tokens) = outcome(node, id, provider.renew(held, &mut unclear).await);
+        let said = provider.renew(held, &mut unclear).await;
+        let (answer, tokens) = outcome(node, id, said.limited());
         let Some(change) = renewal.answered(row.generation, answer) else {
             continue;
         };

@@ -5,7 +5,9 @@ use tidemill_rows::{
     Hash,
     table::{ConnectionTokenRow, connection_token_key},
 };
-use tidemill_types::limits::{CONNECTION_AUTHORIZATION_MS_MAX, CONNECTION_PROBLEM_CHARS_MAX};
+use tidemill_types::limits::{
+    CONNECTION_AUTHORIZATION_MS_MAX, CONNECTION_PROBLEM_CHARS_MAX, TENANT_TOKEN_BYTES_MAX,
+};
 
 use super::*;
 use crate::command::{ChangeTokens, IssuedTokens, TokenChange, TokenFailure};
@@ -298,4 +300,62 @@ fn new_tokens_need_the_newest_seal() {
     );
     assert!(bench.change(reseal(first + 1, "sealed:2:bbbb")));
     assert_eq!(bench.token_row().expect("tokens").tokens, "sealed:2:bbbb");
+}
+
+#[test]
+fn full_tenant_gets_no_further_tokens_but_renews_its_own() {
+    /// Gets tokens of this size. Returns false if the tenant has no room to ask for them.
+    fn get(bench: &mut Bench, name: &str, bytes: u64) -> bool {
+        let ask = |bench: &mut Bench, change| {
+            bench.ask(CatalogCommand::ChangeTokens(ChangeTokens {
+                tenant: TenantId::DEFAULT,
+                connection: name.into(),
+                change,
+            }))
+        };
+        bench.store(name, ledger()).expect("stored");
+        let begin = TokenChange::Begin {
+            refused: 0,
+            attempt: 1,
+            instead_of: 0,
+            timeout_ms: 20_000,
+        };
+        if matches!(ask(bench, begin), Err(Rejection::LimitReached { .. })) {
+            return false;
+        }
+        let key = connection_token_key(TenantId::DEFAULT, name);
+        let row = bench
+            .catalog
+            .writes
+            .read::<ConnectionTokenRow>(&bench.rows, &key);
+        let renewed = TokenChange::Renewed {
+            generation: row.expect("no damage").expect("a row").generation,
+            attempt: 1,
+            tokens: issued(&"a".repeat(usize::try_from(bytes).expect("small"))),
+        };
+        assert!(ask(bench, renewed).expect("never rejected").changed);
+        true
+    }
+
+    let mut bench = Bench::new();
+    bench
+        .store("staging", Environment::default())
+        .expect("created");
+    let half = TENANT_TOKEN_BYTES_MAX / 2;
+    assert!(get(&mut bench, "ledger", 100));
+    // Few rows stand in for many: only the nodes limit the size of each.
+    for name in ["a", "b", "c", "d"] {
+        assert!(get(&mut bench, name, half / 4));
+    }
+    assert!(!get(&mut bench, "shop@staging", 100));
+    for name in ["e", "f", "g", "h"] {
+        assert!(get(&mut bench, name, half / 4));
+    }
+    assert!(!get(&mut bench, "shop", 100));
+    bench.fail_over();
+    assert!(!get(&mut bench, "shop", 100));
+    bench.now = bench.now.plus_millis(HOUR_MS);
+    assert!(get(&mut bench, "ledger", 10_000));
+    bench.remove("connection", "a").expect("deleted");
+    assert!(get(&mut bench, "shop", 100));
 }

@@ -82,3 +82,15 @@ fn reason_contains_no_secret_when_the_provider_repeats_the_request() {
     // Providers may answer anything.
     hide(&mut json!([1]), &["t0p="]);
 }
+
+#[test]
+fn huge_tokens_count_as_a_refusal() {
+    let asked = |bytes: usize| {
+        let token = "a".repeat(bytes);
+        let body = json!({ "access_token": token, "refresh_token": token });
+        meaning(200, &body).limited()
+    };
+    let half = tidemill_types::limits::CONNECTION_TOKEN_BYTES_MAX / 2;
+    assert!(matches!(asked(half - 100), Asked::Issued { .. }));
+    assert!(matches!(asked(half), Asked::Refused(_)));
+}
