@@ -43,7 +43,7 @@ pub use self::{
     credentials::{Credentials, CredentialsError, UNREADABLE},
     needed::NeededKeys,
     root::{RootKeys, exposed, lonely_peer_key},
-    rotate::rotate,
+    rotate::{reseal_early, rotate},
     settings::FLOW_UNKNOWN,
 };
 use crate::{Node, catch_up};

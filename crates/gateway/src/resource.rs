@@ -3,7 +3,7 @@
 //! The permission depends on the kind, so these methods check it themselves. The catalog and `Scoped` check
 //! the environment.
 
-use tidemill_access::{self as access, enforce_everywhere};
+use tidemill_access::{self as access, enforce_everywhere, secrets::reseal_early};
 use tidemill_api::{
     Method as _,
     v1::{
@@ -130,6 +130,12 @@ impl Call for ApplyResourceRequest {
             }
             _ => None,
         };
+        if let Some((spec @ Spec::Connection(_), name)) = spec {
+            let stored = leader.read().await?.stored_resource(spec, name)?;
+            if let Some(stored) = stored {
+                reseal_early(&leader.gateway.node, leader.scope.tenant, stored).await?;
+            }
+        }
         let reply = leader.ask(command).await?;
         enforce_everywhere(&leader.gateway.node).await;
         let resource = match spec {

@@ -17,7 +17,7 @@ use tidemill_proto::v1::RotateSecretsResponse;
 use tidemill_rows::table::{Seal, SealsRow};
 use tidemill_types::{Scope, TenantId};
 
-use super::{Place, no_key, peers::root_keys, rows};
+use super::{Place, Secrets, no_key, peers::root_keys, rows};
 use crate::Node;
 use crate::rows::committed;
 
@@ -65,6 +65,28 @@ pub async fn rotate(
     })
 }
 
+/// Encrypts the secrets of a stored resource with the newest seal, if a rotation has not reached it yet. Works only on the
+/// leader of the catalog.
+///
+/// Call it before a connection is applied. The catalog compares secrets in encrypted form, so it would take unchanged ones
+/// for those of another account, and delete the connection's tokens.
+pub async fn reseal_early(
+    node: &Arc<Node>,
+    tenant: TenantId,
+    mut resource: Resource,
+) -> CheckResult<()> {
+    let seals = rows::seals(&rows::applied(&node.catalog), tenant)?;
+    // Secrets that nobody can read any more must still be replaceable.
+    if matches!(
+        reseal(&node.secrets, tenant, &seals, &mut resource),
+        Ok(true)
+    ) {
+        let command = CatalogCommand::Reseal { tenant, resource };
+        node.catalog.ask(command).await?;
+    }
+    Ok(())
+}
+
 /// Rejects the request unless this root key is the first one on all nodes. A node without it could not read any secrets
 /// afterwards. If another node has another first key, this one may be the node that lacks the new key: the operator would
 /// then remove the only key that works.
@@ -97,7 +119,7 @@ fn find(node: &Node, rows: &PartitionReader) -> CheckResult<Found> {
     for (tenant, seals) in rows::all_seals(rows)? {
         let mut failed = None;
         rows::with_secrets(rows, tenant, |mut resource| {
-            match reseal(node, tenant, &seals, &mut resource) {
+            match reseal(&node.secrets, tenant, &seals, &mut resource) {
                 Ok(true) => old.push((tenant, resource)),
                 Ok(false) => {}
                 Err(AskError::Rejected(_)) if unreadable.len() < UNREADABLE_MAX => {
@@ -120,8 +142,8 @@ fn find(node: &Node, rows: &PartitionReader) -> CheckResult<Found> {
 }
 
 /// Encrypts the secrets of a resource with the newest seal. Returns false if they are already.
-fn reseal(
-    node: &Node,
+pub(super) fn reseal(
+    keys: &Secrets,
     tenant: TenantId,
     seals: &SealsRow,
     resource: &mut Resource,
@@ -146,8 +168,8 @@ fn reseal(
             name,
             field: &field,
         };
-        let clear = node.secrets.open(seals, place, sealed)?;
-        let seal = node.secrets.roots.open(tenant, newest)?;
+        let clear = keys.open(seals, place, sealed)?;
+        let seal = keys.roots.open(tenant, newest)?;
         *sealed = seal.encrypt(place, clear.expose_secret());
         changed = true;
     }

@@ -137,3 +137,32 @@ async fn invalid_keys_are_rejected_without_being_shown() {
         );
     }
 }
+
+#[tokio::test]
+async fn resealed_secret_has_the_same_text_as_one_that_is_applied_again() {
+    use tidemill_api::v1::{Connection, ConnectionAuth};
+
+    let with_token = |token: String| Resource {
+        name: "shop".into(),
+        spec: Some(Spec::from(Connection {
+            auth: Some(ConnectionAuth {
+                r#type: "token".into(),
+                token: Some(token),
+                ..ConnectionAuth::default()
+            }),
+            ..Connection::default()
+        })),
+        ..Resource::default()
+    };
+    let roots = roots(OLD).await;
+    let mut seals = seals(&roots);
+    let mut stored = with_token(encrypt(&roots, &seals, "s3cret"));
+    let newest = roots.first().expect("a key").new_seal(TenantId(7), 2);
+    let opened = roots.open(TenantId(7), &newest).expect("readable");
+    let applied = with_token(opened.encrypt(place("auth.token"), "s3cret"));
+    seals.seals.push(newest);
+    assert_ne!(stored, applied);
+    let changed = rotate::reseal(&Secrets::new(roots), TenantId(7), &seals, &mut stored);
+    assert!(matches!(changed, Ok(true)));
+    assert_eq!(stored, applied);
+}

@@ -53,8 +53,8 @@ impl Catalog {
         } = command;
         let key = connection_token_key(tenant, &connection);
         let before: Option<ConnectionTokenRow> = self.writes.read(rows, &key)?;
-        // A connection loses its row when it is deleted or disabled.
-        if before.is_none() {
+        // A deleted connection has no row. A disabled one keeps its row, and stores an answer that was on its way.
+        if before.is_none() || precedes_request(&change) {
             let resources = Resources::new(tenant, &self.writes, rows);
             let found: Option<Connection> = resources.get(&connection)?;
             if !found.is_some_and(|found| uses_tokens(&found)) {

@@ -1,6 +1,9 @@
 //! Which connections get tokens from a provider, and which changes end these tokens.
 
-use tidemill_api::v1::{Connection, ConnectionAuth};
+use tidemill_api::{
+    Kind as _,
+    v1::{Connection, ConnectionAuth},
+};
 
 use super::sending;
 
@@ -15,9 +18,19 @@ pub fn uses_tokens(connection: &Connection) -> bool {
 /// Returns true if the tokens of a connection stay valid after a change: they belong to the same account, and are sent in
 /// the same way. Otherwise, everybody who may change a connection could send its tokens to a server of their own.
 pub(crate) fn keeps_tokens(before: &Connection, after: &Connection) -> bool {
-    uses_tokens(after)
+    !is_revoked(after)
         && sending_tokens(before) == sending_tokens(after)
         && account(before.auth.as_ref()) == account(after.auth.as_ref())
+}
+
+/// Returns true if a connection is disabled and has no secrets, as after `tidemill connection revoke`.
+fn is_revoked(connection: &Connection) -> bool {
+    let mut connection = connection.clone();
+    let has_secrets = connection
+        .secrets()
+        .iter()
+        .any(|(_, secret)| secret.is_some());
+    connection.disabled && !has_secrets
 }
 
 /// Returns everything that decides how and where the tokens are sent.
@@ -36,8 +49,8 @@ fn sending_tokens(connection: &Connection) -> Connection {
 
 /// Returns `auth` without what can change although the account stays the same.
 ///
-/// The other secrets are compared in encrypted form. While `RotateSecrets` replaces the seal, a secret that is applied
-/// again therefore counts as a new one.
+/// The other secrets are compared in encrypted form. So while `RotateSecrets` replaces the seal, the leader encrypts the
+/// stored ones again before it applies a connection.
 fn account(auth: Option<&ConnectionAuth>) -> Option<ConnectionAuth> {
     let mut auth = auth.cloned()?;
     // Here the secret alone gives new tokens. So a new one also helps if nobody can decrypt the old tokens any more.
@@ -102,7 +115,11 @@ mod tests {
         assert!(change(|_, _| {}));
         assert!(change(|one, _| one.description = "ERP".into()));
         assert!(change(|_, auth| auth.client_secret = None));
-        assert!(!change(|one, _| one.disabled = true));
+        assert!(change(|one, _| one.disabled = true));
+        assert!(!change(|one, auth| {
+            one.disabled = true;
+            auth.client_secret = None;
+        }));
         assert!(!change(
             |one, _| one.base_url = "https://evil.example".into()
         ));

@@ -359,3 +359,32 @@ fn full_tenant_gets_no_further_tokens_but_renews_its_own() {
     bench.remove("connection", "a").expect("deleted");
     assert!(get(&mut bench, "shop", 100));
 }
+
+#[test]
+fn disabled_connection_keeps_its_tokens_until_it_is_revoked() {
+    let mut bench = Bench::new();
+    let first = bench.first_tokens();
+    assert!(connections::add_seal(&mut bench, 1));
+    let store = |bench: &mut Bench, disabled, secret: &str| {
+        let mut connection = Connection {
+            disabled,
+            ..ledger()
+        };
+        connection.auth.as_mut().expect("it has some").client_secret = Some(secret.into());
+        bench.store("ledger", connection).expect("changed");
+    };
+    bench.now = bench.now.plus_millis(HOUR_MS);
+    assert!(bench.begin(0, 2, 0));
+    store(&mut bench, true, "sealed:1:aaaa");
+    assert!(bench.change(TokenChange::Renewed {
+        generation: first,
+        attempt: 2,
+        tokens: issued("sealed:1:bbbb"),
+    }));
+    bench.now = bench.now.plus_millis(HOUR_MS);
+    assert!(!bench.begin(0, 3, 0), "it is disabled");
+    store(&mut bench, false, "sealed:1:aaaa");
+    assert_eq!(bench.token_row().expect("tokens").tokens, "sealed:1:bbbb");
+    store(&mut bench, true, "");
+    assert_eq!(bench.token_row(), None);
+}
