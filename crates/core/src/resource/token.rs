@@ -222,6 +222,10 @@ pub(crate) enum Origin {
     Other,
 }
 
+impl Origin {
+    pub(crate) const ALL: [Self; 3] = [Self::Login, Self::LimitedLogin, Self::Other];
+}
+
 pub(crate) fn origin(resource: &v1::Resource) -> Origin {
     match &resource.spec {
         Some(v1::resource::Spec::Token(token)) if belongs_to(token, &resource.updated_by) => {

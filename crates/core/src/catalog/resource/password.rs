@@ -18,7 +18,7 @@ use crate::{
     DecideError, Rejection,
     catalog::{Catalog, SYSTEM, fingerprint},
     command::CatalogReply,
-    resource::{self, Resources, id, token_origin},
+    resource::{self, Resources, TokenOrigin, id, token_origin},
     write_buffer::{Damage, Rows},
 };
 
@@ -86,7 +86,7 @@ impl Catalog {
     }
 
     /// Deletes the temporary tokens that a new one replaces: those of the same account that have ended, earlier invitations,
-    /// and others of the same [origin](resource::TokenOrigin) if there would be more than [`TEMPORARY_TOKENS_MAX`].
+    /// and those of an [origin](TokenOrigin) that would have more than [`TEMPORARY_TOKENS_MAX`].
     pub(super) fn end_old_tokens(
         &mut self,
         scope: &Scope,
@@ -107,10 +107,17 @@ impl Catalog {
             end(token) <= resources.now() || (is_invitation(created) && is_invitation(token))
         };
         let (mut replaced, mut valid): (Vec<_>, Vec<_>) = old.into_iter().partition(is_over);
-        valid.retain(|token| token_origin(token) == token_origin(created));
         valid.sort_by_key(end);
-        valid.truncate((valid.len() + 1).saturating_sub(TEMPORARY_TOKENS_MAX));
-        replaced.extend(valid);
+        // A change can give a token another origin, so each origin may have too many.
+        for origin in TokenOrigin::ALL {
+            let of_origin = valid.iter().filter(|token| token_origin(token) == origin);
+            let count = of_origin.clone().count() + usize::from(token_origin(created) == origin);
+            replaced.extend(
+                of_origin
+                    .take(count.saturating_sub(TEMPORARY_TOKENS_MAX))
+                    .cloned(),
+            );
+        }
         for token in &replaced {
             self.write_resource(scope, request_id, Some(token), None, rows)?;
         }

@@ -304,3 +304,25 @@ fn invitation_ends_only_the_earlier_ones_of_its_user() {
     let exists = tokens.map(|(name, ..)| bench.resource("token", name).is_some());
     assert_eq!(exists, [false, true, true, true, true]);
 }
+
+#[test]
+fn temporary_tokens_that_change_their_origin_do_not_pile_up() {
+    let mut bench = Bench::new();
+    bench.store("ada", user(&[])).expect("created");
+    let ada = Scope {
+        actor: "user:ada".into(),
+        ..Scope::open()
+    };
+    let end = bench.seconds() + 60;
+    for n in 0..TEMPORARY_TOKENS_MAX + 5 {
+        let name = format!("t{n}");
+        bench.store(&name, login("ada", end)).expect("issued");
+        let described = Token {
+            description: "mine".into(),
+            ..login("ada", end)
+        };
+        let changed = bench.send(ada.clone(), request(&name, described));
+        assert!(changed.expect("accepted").changed);
+    }
+    assert_eq!(bench.tokens().len(), TEMPORARY_TOKENS_MAX + 1);
+}
