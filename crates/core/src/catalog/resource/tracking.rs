@@ -26,6 +26,8 @@ use crate::{
 const BYTES_OF_RESOURCE: usize = 512;
 /// What an item of a list counts besides its text. In memory, a name of one letter needs this much too.
 const BYTES_OF_ITEM: usize = 64;
+/// A larger temporary token does not come from a login, so it cannot use the room for logins.
+const BYTES_OF_LOGIN_MAX: u64 = 4 * 1024;
 
 impl Catalog {
     /// Rejects a change that makes the resources of a tenant too large. People must be able to log in and to disable an
@@ -38,14 +40,14 @@ impl Catalog {
         rows: &dyn Rows,
     ) -> Result<(), DecideError> {
         let growth = size(after).saturating_sub(before.map_or(0, size));
-        let is_login = matches!(&after.spec, Some(Spec::Token(token)) if token.temporary);
-        // Developers and test environments must leave room for the accounts and tokens of production.
+        let is_temporary = matches!(&after.spec, Some(Spec::Token(token)) if token.temporary);
+        let is_login = is_temporary && before.is_none() && growth <= BYTES_OF_LOGIN_MAX;
         let is_small_change = before.is_some() && growth <= BYTES_OF_ITEM as u64;
-        if is_small_change && is_disabled(after) && !before.is_some_and(is_disabled) {
-            return Ok(());
-        }
         let limit = match &after.spec {
-            _ if is_login || is_small_change => 2 * TENANT_RESOURCE_BYTES_MAX,
+            _ if is_login => 2 * TENANT_RESOURCE_BYTES_MAX,
+            // Many small changes add up, so they must leave room for logins.
+            _ if is_small_change => TENANT_RESOURCE_BYTES_MAX / 4 * 7,
+            // Developers and test environments must leave room for the accounts and tokens of production.
             _ if environment::split(&after.name).is_some() => TENANT_RESOURCE_BYTES_MAX / 2,
             Some(Spec::Code(_)) => TENANT_RESOURCE_BYTES_MAX / 4 * 3,
             _ if before.is_some() => TENANT_RESOURCE_BYTES_MAX / 2 * 3,
@@ -112,7 +114,7 @@ impl Catalog {
 }
 
 /// Returns what a resource counts for the limit. Leaves out the fields that the server sets, because it changes some of them
-/// without a check.
+/// without a check. Also leaves out `disabled`, so that disabling needs no room.
 fn size(resource: &Resource) -> u64 {
     let mut own = Resource {
         name: resource.name.clone(),
@@ -123,18 +125,16 @@ fn size(resource: &Resource) -> u64 {
     if let Some(spec) = &mut own.spec {
         resource::set_server_fields(spec, None);
     }
+    match &mut own.spec {
+        Some(Spec::User(user)) => user.disabled = false,
+        Some(Spec::ServiceAccount(account)) => account.disabled = false,
+        Some(Spec::Connection(connection)) => connection.disabled = false,
+        _ => {}
+    }
     let components = match &own.spec {
         Some(Spec::ServiceAccount(account)) => account.components.len(),
         _ => 0,
     };
     let items = components + resource::references(&own).len();
     (BYTES_OF_RESOURCE + own.encoded_len() + items * BYTES_OF_ITEM) as u64
-}
-
-fn is_disabled(resource: &Resource) -> bool {
-    match &resource.spec {
-        Some(Spec::User(user)) => user.disabled,
-        Some(Spec::ServiceAccount(service)) => service.disabled,
-        _ => false,
-    }
 }

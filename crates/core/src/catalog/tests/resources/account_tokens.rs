@@ -343,3 +343,35 @@ fn invitation_is_not_prolonged() {
         ["/token/expiresAt"]
     );
 }
+
+#[test]
+fn small_changes_leave_the_reserve_for_logins() {
+    use tidemill_rows::table::{TenantResourcesRow, tenant_resources_key};
+
+    let mut bench = Bench::new();
+    bench.store("eve", user(&[])).expect("created");
+    let full = TenantResourcesRow {
+        bytes: TENANT_RESOURCE_BYTES_MAX / 4 * 7,
+        revision: 1,
+    };
+    let key = tenant_resources_key(TenantId::DEFAULT);
+    bench.catalog.writes.put(key, full.to_bytes());
+    let is_full = |answer| matches!(answer, Err(Rejection::LimitReached { .. }));
+    for disabled in [false, true] {
+        let named = User {
+            display_name: "E".into(),
+            disabled,
+            ..user(&[])
+        };
+        assert!(is_full(bench.store("eve", named)));
+    }
+    let login = |description: &str| Token {
+        temporary: true,
+        description: description.into(),
+        ..token("eve")
+    };
+    bench.store("login", login("")).expect("created");
+    assert!(is_full(bench.store("login", login("longer"))));
+    let large = login(&"\u{1f30a}".repeat(RESOURCE_TEXT_CHARS_MAX));
+    assert!(is_full(bench.store("large", large)));
+}
