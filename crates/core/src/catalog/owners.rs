@@ -386,15 +386,16 @@ impl Catalog {
             .collect()
     }
 
-    /// Checks that [`leave_flows`](Self::leave_flows) fits into the log. It writes the owners of each flow twice.
+    /// Returns the private flows of an account that is being deleted. Checks that [`leave_flows`](Self::leave_flows) fits
+    /// into the log: it writes the owners of each flow twice.
     pub(super) fn check_leaving(
         &self,
         scope: &Scope,
         deleted: &Resource,
         rows: &dyn Rows,
-    ) -> Result<(), DecideError> {
+    ) -> Result<Vec<(FlowId, FlowRow)>, DecideError> {
         let Some(account) = account_in_journal(deleted) else {
-            return Ok(());
+            return Ok(Vec::new());
         };
         let flows = self.owned_flows(scope.tenant, &account, rows)?;
         let owners = flows.iter().flat_map(|(_, row)| &row.owners.accounts);
@@ -402,7 +403,7 @@ impl Catalog {
             let reason = "shares too many private flows to leave them at once: disable it, and remove it from the owners of some first";
             return Err(Rejection::invalid("name", reason).into());
         }
-        Ok(())
+        Ok(flows)
     }
 
     /// Removes a deleted account from the owners of its private flows. The tenant takes over those that have no other
@@ -411,13 +412,14 @@ impl Catalog {
         &mut self,
         scope: &Scope,
         deleted: &Resource,
+        flows: Vec<(FlowId, FlowRow)>,
         request_id: &str,
         rows: &dyn Rows,
     ) -> Result<(), Damage> {
         let Some(account) = account_in_journal(deleted) else {
             return Ok(());
         };
-        for (id, row) in self.owned_flows(scope.tenant, &account, rows)? {
+        for (id, row) in flows {
             let mut owners = row.owners.clone();
             owners.accounts.retain(|owner| *owner != account);
             owners.is_private = !owners.accounts.is_empty();

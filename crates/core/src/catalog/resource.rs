@@ -137,12 +137,14 @@ impl Catalog {
         }
         let resources = Resources::new(scope.tenant, &self.writes, rows);
         let deleted = check_delete(scope, resources, request)?;
+        // At most one of them is an account, so its flows do not change before it leaves them.
+        let mut owned = Vec::new();
         for resource in &deleted {
-            self.check_leaving(scope, resource, rows)?;
+            owned.push(self.check_leaving(scope, resource, rows)?);
         }
-        for resource in &deleted {
+        for (resource, flows) in deleted.iter().zip(owned) {
             self.delete_accounts(resource, request_id, rows)?;
-            self.leave_flows(scope, resource, request_id, rows)?;
+            self.leave_flows(scope, resource, flows, request_id, rows)?;
             self.follow_connection(scope.tenant, Some(resource), None, rows)?;
             self.write_resource(scope, request_id, Some(resource), None, rows)?;
         }
