@@ -162,7 +162,9 @@
       <span>
         <Menu label="Revoke or remove" look="button plain small square">
           {#snippet button()}<Icon name="more" />{/snippet}
-          <button type="button" onclick={askRevoke} disabled={stored.disabled}>Revoke: delete its secrets…</button>
+          <button type="button" onclick={askRevoke} disabled={stored.disabled && resource?.sealed.length === 0}>
+            Revoke: delete its secrets…
+          </button>
           <button
             type="button"
             onclick={askRemove}
