@@ -249,4 +249,22 @@ mod tests {
         tokio::time::advance(Duration::from_secs(10)).await;
         assert_eq!(accepted("c@staging", 0), 10);
     }
+
+    #[test]
+    fn new_tokens_of_machines_are_rationed() {
+        use tidemill_core::command::{AgentChange, CatalogCommand, ChangeAgent};
+
+        let command = CatalogCommand::ChangeAgent(ChangeAgent {
+            scope: tidemill_types::Scope::open(),
+            agent: "warehouse".into(),
+            request_id: String::new(),
+            change: AgentChange::Renew {
+                token: vec![1].into(),
+                number: 1,
+                next: vec![2].into(),
+            },
+        });
+        let need = crate::actor::need::of_catalog(&command, "change_agent");
+        assert!(need.ration.is_some());
+    }
 }

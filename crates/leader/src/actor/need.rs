@@ -156,8 +156,9 @@ pub(super) fn of_catalog(command: &CatalogCommand, name: &'static str) -> Need {
             AgentChange::Join { .. }
             | AgentChange::Remove(_)
             | AgentChange::Connect { .. }
-            | AgentChange::Seen { .. }
-            | AgentChange::Renew { .. } => None,
+            | AgentChange::Seen { .. } => None,
+            // The present token stays valid, and the machine tries again.
+            AgentChange::Renew { .. } => shared(&agent.scope, "renew_machine"),
         },
         Command::ChangeTokens(tokens) => match &tokens.change {
             TokenChange::Authorize { by, .. } | TokenChange::TryAgain { by, .. } => {
