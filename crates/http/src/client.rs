@@ -22,7 +22,7 @@ use crate::{
     resolver::{Lookups, Resolver},
     room::Room,
     tls::{Tls, Trust},
-    transport::Transport,
+    transport::{Keep, Transport},
 };
 
 /// How requests of a connection reach their servers.
@@ -156,6 +156,8 @@ pub struct Client {
     /// The name of the connection among those of all tenants.
     pub(crate) id: String,
     pub(crate) transport: Transport,
+    /// Sends requests without the client certificate, after a redirect to another origin. `None` if there is no certificate.
+    pub(crate) anonymous: Option<Transport>,
     pub(crate) guard: Guard,
     pub(crate) lookups: Lookups,
     pub(crate) tls: Tls,
@@ -187,17 +189,33 @@ impl Client {
             lookups: lookups.clone(),
         };
         let (room, party) = (Arc::clone(&shared.room), id.clone());
-        let keep = Arc::new(move || room.keep(&party));
-        let transport = Transport::new(
-            resolver,
-            &tls_config,
-            proxy.as_ref(),
-            &shared.user_agent,
-            keep,
-        )?;
+        let keep: Keep = Arc::new(move || room.keep(&party));
+        let transport_with = |config: &ClientConfig| {
+            // The connection has chosen its proxy, so the proxy always gets the certificate.
+            let proxy = proxy.as_ref().map(|url| (url, &tls_config));
+            Transport::new(
+                resolver.clone(),
+                config,
+                proxy,
+                &shared.user_agent,
+                Arc::clone(&keep),
+            )
+        };
+        let transport = transport_with(&tls_config)?;
+        let anonymous = if tls.certificate.is_empty() {
+            None
+        } else {
+            // A copy of `tls_config` would share its TLS sessions, which identify the client too.
+            let trusted = Tls {
+                ca: tls.ca.clone(),
+                ..Tls::default()
+            };
+            Some(transport_with(&shared.trust.config(&trusted)?)?)
+        };
         Ok(Self {
             id,
             transport,
+            anonymous,
             guard,
             lookups,
             tls,

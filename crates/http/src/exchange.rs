@@ -215,7 +215,8 @@ impl Client {
         }
     }
 
-    /// Sends the request to one URL, and returns when the headers of the answer have arrived.
+    /// Sends the request to one URL, and returns when the headers of the answer have arrived. Without `credentials`, the
+    /// server does not get the client certificate either.
     async fn send_once(
         &self,
         request: &Request,
@@ -254,7 +255,11 @@ impl Client {
 
         let is_repeatable = request.is_repeatable();
         let progress = Progress::new(peer.port_or_known_default().unwrap_or_default());
-        let sending = progress.watch(self.transport.send(message, is_repeatable));
+        let transport = match (credentials, &self.anonymous) {
+            (None, Some(anonymous)) => anonymous,
+            _ => &self.transport,
+        };
+        let sending = progress.watch(transport.send(message, is_repeatable));
         let done = timeout_at(deadline, sending).await;
         // An idle connection takes a request without telling the progress.
         let may_be_sent = is_repeatable || progress.is_connected();

@@ -71,17 +71,19 @@ pub(crate) struct Transport {
 }
 
 impl Transport {
+    /// Creates a transport. `tls` is for servers; the proxy comes with TLS settings of its own.
+    ///
     /// # Errors
     /// The reason why the proxy or the user agent cannot be used.
     pub fn new(
         resolver: Resolver,
         tls: &ClientConfig,
-        proxy: Option<&Url>,
+        proxy: Option<(&Url, &ClientConfig)>,
         user_agent: &str,
         keep: Keep,
     ) -> Result<Self, String> {
         let user_agent = HeaderValue::from_str(user_agent).map_err(|error| error.to_string())?;
-        let proxy = proxy.map(|url| Proxy::new(url, tls, &user_agent));
+        let proxy = proxy.map(|(url, tls)| Proxy::new(url, tls, &user_agent));
         let proxy = proxy.map(|proxy| proxy.ok_or("`proxy` is not a valid address"));
         let proxy = proxy.transpose()?;
         let proxy_login = proxy.as_ref();

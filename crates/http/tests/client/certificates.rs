@@ -139,6 +139,39 @@ async fn request_fails_when_the_server_refuses_the_client_certificate() {
 }
 
 #[tokio::test]
+async fn client_certificate_follows_redirects_only_within_its_origin() {
+    let own = Authority::new();
+    let home = own.server("127.0.0.1", true).await;
+    let demanding = own.server("127.0.0.1", true).await;
+    let open = own.server("127.0.0.1", false).await;
+    let (certificate, key) = own.issue("client");
+    let tls = Tls {
+        certificate,
+        key: Some(SecretString::from(key)),
+        ..own.trusted()
+    };
+    let client = client_with(tls).await;
+    let redirect = |to: &Server| {
+        let location = format!("location: {}", to.https_url("/next"));
+        answer(302, &[location.as_str()], "")
+    };
+    let request = get(&home.https_url("/orders"));
+    for target in [&home, &open] {
+        home.then([redirect(target), answer(200, &[], "")]);
+        let outcome = client.send(&request, &Credentials::None).await;
+        assert_eq!(summary(&outcome).0, "answered");
+    }
+    // The other server must not lead back to the open socket of the first request either.
+    open.then([redirect(&home)]);
+    for target in [&demanding, &open] {
+        home.then([redirect(target), answer(200, &[], "")]);
+        let outcome = client.send(&request, &Credentials::None).await;
+        assert_eq!(summary(&outcome), REFUSED);
+    }
+    assert!(demanding.requests().is_empty());
+}
+
+#[tokio::test]
 async fn unusable_certificates_are_reported_without_the_key() {
     let authority = Authority::new();
     let (certificate, key) = authority.issue("client");
