@@ -454,3 +454,34 @@ async fn node_without_a_key_accepts_only_connections_without_secrets() -> Result
     ensure!(client.send(request(None)).await?.created);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn test_accepts_a_large_answer_but_no_redirect_to_a_web_page() -> Result<()> {
+    let api = Api::start(|_, request| {
+        let token = request.headers.get("authorization");
+        let is_valid = token.is_some_and(|token| token == "Bearer valid");
+        let (status, name, value) = match request.path.as_str() {
+            "/v2/me" if is_valid => return Reaction::ok(json!("x".repeat(100_000))),
+            "/v2/me" => (302, "location", "/sso"),
+            _ => (200, "content-type", "text/html"),
+        };
+        Reaction::Answer {
+            status,
+            headers: vec![(name, value.to_owned())],
+            body: json!("Sign in"),
+        }
+    })
+    .await?;
+    let cluster = Cluster::builder(1).variable("TIDEMILL_SECRETS_KEY", KEYS[0]);
+    let cluster = cluster.start().await?;
+    let cli = cluster.cli();
+    apply(&cli, &document(&api, "shop", "valid")).await?;
+    tested(&api, &cli, "shop").await?;
+    apply(&cli, &document(&api, "store", "wrong")).await?;
+    let output = cli.run(&["connection", "test", "store"]).await?;
+    ensure!(
+        output.code == 1 && output.stderr.contains("redirects to a web page"),
+        "{output}"
+    );
+    Ok(())
+}

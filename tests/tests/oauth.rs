@@ -419,6 +419,38 @@ async fn login_page_is_no_answer_to_a_post() -> Result<()> {
 
 /// Takes a minute, because younger sessions are not replaced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn test_logs_in_again_when_it_is_sent_to_the_login_page() -> Result<()> {
+    let api = Api::start(|number, request| {
+        let is_first = request
+            .headers
+            .get("cookie")
+            .is_some_and(|own| own == "sid=0");
+        let (status, header) = match request.path.as_str() {
+            "/" if is_first => (302, ("location", "/login".to_owned())),
+            _ => (200, ("set-cookie", format!("sid={number}"))),
+        };
+        Reaction::Answer {
+            status,
+            headers: vec![header],
+            body: json!({}),
+        }
+    })
+    .await?;
+    let login = json!({ "path": "/login" });
+    let auth =
+        json!({ "type": "session", "username": "ada", "password": "s3cret", "login": login });
+    let cluster = start(1, &api, auth).await?;
+    let (cli, test) = (cluster.cli(), ["connection", "test", "ledger"]);
+    let refused = cli.run(&test).await?;
+    ensure!(refused.stderr.contains("answered 401"), "{refused}");
+    within(PATIENCE, "the test logs in again", async || {
+        (cli.run(&test).await.ok()?.code == 0).then_some(())
+    })
+    .await
+}
+
+/// Takes a minute, because younger sessions are not replaced.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn dead_session_of_a_worker_is_replaced_despite_a_maintenance_page() -> Result<()> {
     let api = Api::start(|number, _| match number {
         1 => Reaction::ok(json!("down for maintenance")),

@@ -15,7 +15,7 @@ use tidemill_api::Method;
 use tidemill_http::{Client, Clients, Failure, Network, Stage, Target};
 use tidemill_http_step::{
     Attempts, ConnectorSite, Ended, Reach, ServedStep, Settings, Site, Token, completion,
-    error_row, fatal, target, test_connector, wire,
+    error_row, fatal, send_test, target, test_connector, wire,
 };
 use tidemill_proto::{
     convert,
@@ -176,16 +176,19 @@ impl Machine {
             return AgentAnswer { id, ..answer };
         }
         let exchange = async {
+            let settings = connection.settings.clone().unwrap_or_default();
             let reach = self
                 .reach(connection)
                 .await
                 .map_err(|error| unsent(error.message))?;
             let request = wire::request(sent)
                 .ok_or_else(|| unsent("the method or the URL is invalid".to_owned()))?;
-            reach
-                .client
-                .exchange(&request, &reach.token.authentication)
-                .await
+            let authentication = &reach.token.authentication;
+            // Logins and requests for tokens always have a body, and a test never has one.
+            if request.body.is_none() {
+                return send_test(&reach.client, &settings, &request, authentication).await;
+            }
+            reach.client.exchange(&request, authentication).await
         };
         AgentAnswer {
             id,

@@ -10,6 +10,7 @@ mod connectors;
 mod errors;
 mod memory;
 mod plans;
+mod probe;
 mod rates;
 mod sent;
 mod site;
@@ -20,6 +21,7 @@ pub use self::{
     completion::completion,
     connectors::{HAS_CONNECTORS, test_connector},
     errors::{error_row, fatal},
+    probe::send_test,
     sent::Sent,
     site::{ConnectorSite, Reach, ServedStep, Settings, Site, Token, Transport, target},
     step::{Attempts, Ended, NodeState, expired_on, login_url},

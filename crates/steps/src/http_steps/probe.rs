@@ -5,8 +5,10 @@ use std::{sync::Arc, time::Duration};
 use futures::future::join_all;
 use tidemill_access::secrets::{Credentials, CredentialsError};
 use tidemill_core::resource::is_for_connector;
-use tidemill_http::{Credentials as Authentication, Failure, Request, Rules, Stage, Url, location};
-use tidemill_http_step::{expired_on, test_connector};
+use tidemill_http::{
+    Answer, Credentials as Authentication, Failure, Request, Rules, Stage, Url, location,
+};
+use tidemill_http_step::{Token, expired_on, send_test, test_connector};
 use tidemill_proto::v1::{ConnectionCheck, TestConnectionResponse};
 use tidemill_types::{TenantId, limits::HTTP_ERROR_BODY_BYTES_MAX};
 use tokio::time::Instant;
@@ -16,12 +18,22 @@ use crate::{
     agents::{Relay, relays},
     authentication::authentication,
     http_client::Sender,
+    oauth::MISSING,
 };
 
 /// Maximum duration of the test request.
 const TIMEOUT: Duration = Duration::from_secs(15);
 /// The checks, in their order.
 const CHECKS: [&str; 5] = ["name", "address", "tls", "authentication", "status"];
+
+/// The connection that is tested.
+struct Tested<'a> {
+    node: &'a Arc<Node>,
+    tenant: TenantId,
+    name: &'a str,
+    found: &'a Credentials,
+    token: Token,
+}
 
 /// Sends the test request of a connection. The answer ends with the first check that has failed.
 ///
@@ -46,20 +58,33 @@ pub async fn test_connection(
         Ok(token) => token,
         Err(error) => return Ok(without_token(error)),
     };
+    let tested = Tested {
+        node,
+        tenant,
+        name,
+        found: &found,
+        token,
+    };
     if agent.is_empty() {
         let sender = Sender::new(node, tenant, name, &found).await;
         let sender = sender.map_err(|error| invalid(error.message))?;
         if let (Sender::Node(client), true) = (&sender, is_for_connector(&found.connection)) {
             let (client, folders) = (Arc::clone(client), node.config.folders.as_slice().into());
             return Ok(of_connector(
-                test_connector(&found.connection, client, &token.authentication, folders).await,
+                test_connector(
+                    &found.connection,
+                    client,
+                    &tested.token.authentication,
+                    folders,
+                )
+                .await,
             ));
         }
-        return test_from(&sender, &found, &token.authentication).await;
+        return test_from(&sender, &tested).await;
     }
     let tests = machines
         .into_iter()
-        .map(|machine| test_machine(machine, &found, &token.authentication));
+        .map(|machine| test_machine(machine, &tested));
     let mut checks = Vec::new();
     for of_machine in join_all(tests).await {
         checks.extend(of_machine?);
@@ -87,8 +112,7 @@ fn agent_check(ok: bool, detail: String) -> ConnectionCheck {
 /// Returns the checks of one machine of the connection's agent.
 async fn test_machine(
     relay: Relay,
-    found: &Credentials,
-    authentication: &Authentication,
+    tested: &Tested<'_>,
 ) -> Result<Vec<ConnectionCheck>, CredentialsError> {
     let machine = relay.machine.clone();
     let mut checks = vec![agent_check(
@@ -96,7 +120,7 @@ async fn test_machine(
         "the machine is not connected".to_owned(),
     )];
     if relay.is_connected() {
-        checks = test_from(&Sender::Agent(Box::new(relay)), found, authentication)
+        checks = test_from(&Sender::Agent(Box::new(relay)), tested)
             .await?
             .checks;
         checks.insert(0, agent_check(true, String::new()));
@@ -109,9 +133,9 @@ async fn test_machine(
 
 async fn test_from(
     sender: &Sender,
-    found: &Credentials,
-    authentication: &Authentication,
+    tested: &Tested<'_>,
 ) -> Result<TestConnectionResponse, CredentialsError> {
+    let (found, token) = (tested.found, &tested.token);
     let test = found.connection.test.clone().unwrap_or_default();
     let base = Url::parse(&found.connection.base_url);
     let base = base.map_err(|error| invalid(format!("`baseUrl` is not a URL: {error}")))?;
@@ -140,14 +164,33 @@ async fn test_from(
         timeout: TIMEOUT,
         answer_bytes_max: HTTP_ERROR_BODY_BYTES_MAX,
     };
-    let begun = Instant::now();
-    let result = sender.exchange(&request, authentication).await;
+    let mut begun = Instant::now();
+    let mut result = send(sender, found, &request, &token.authentication).await;
     if is_for_connector(&found.connection) {
         // The machine has sent no request, but run the test of the connector.
         let sentence = result.map(|answer| String::from_utf8_lossy(&answer.body).into_owned());
         return Ok(of_connector(sentence.map_err(|failure| failure.reason)));
     }
     let expired_on = expired_on(&found.connection);
+    let is_expired = |status: u16| {
+        matches!(status, 401 | 407) || (status >= 400 && expired_on.contains(&status))
+    };
+    // A step would renew the token once, and send its request again.
+    if token.number > 0
+        && result
+            .as_ref()
+            .is_ok_and(|answer| is_expired(answer.status))
+    {
+        match authentication(tested.node, tested.tenant, tested.name, found, token.number).await {
+            Ok(renewed) => {
+                begun = Instant::now();
+                result = send(sender, found, &request, &renewed.authentication).await;
+            }
+            // There is no other token, and the answer of the API says more than this error.
+            Err(error) if error.code == MISSING && !error.is_retryable => {}
+            Err(error) => return Ok(without_token(error)),
+        }
+    }
     let is_encrypted = request.url.scheme() == "https";
     let sent = format!("{} {}", request.method, request.url);
     let (failed, mut detail) = judged(result.map(|answer| answer.status), &sent, &expired_on);
@@ -156,6 +199,19 @@ async fn test_from(
         detail.push_str(". Set `test.path` to a path that the API answers");
     }
     Ok(report(failed, &detail, begun.elapsed(), is_encrypted))
+}
+
+async fn send(
+    sender: &Sender,
+    found: &Credentials,
+    request: &Request,
+    authentication: &Authentication,
+) -> Result<Answer, Failure> {
+    match sender {
+        Sender::Node(client) => send_test(client, &found.connection, request, authentication).await,
+        // The machine calls `send_test` itself.
+        Sender::Agent(relay) => relay.exchange(request, authentication).await,
+    }
 }
 
 /// Returns the report for the sentence or the error of a connector.
@@ -171,7 +227,7 @@ fn of_connector(tested: Result<String, String>) -> TestConnectionResponse {
     }
 }
 
-/// Returns the report if there are no credentials to send. No request was sent, so it has no other check.
+/// Returns the report if there are no valid credentials to send. It has no other check.
 fn without_token(error: CredentialsError) -> TestConnectionResponse {
     let check = ConnectionCheck {
         name: "authentication".to_owned(),
@@ -191,7 +247,7 @@ fn judged(result: Result<u16, Failure>, sent: &str, expired_on: &[u16]) -> (Opti
             let failed = match status {
                 401 | 403 | 407 => Some(3),
                 status if expired_on.contains(&status) => Some(3),
-                200..=399 => None,
+                200..=299 => None,
                 _ => Some(4),
             };
             (failed, format!("{sent}: the server answered {status}"))
@@ -257,6 +313,7 @@ mod tests {
         };
         for (result, last, is_ok) in [
             (Ok(204), "status", true),
+            (Ok(302), "status", false),
             (Ok(500), "status", false),
             (Ok(403), "authentication", false),
             (Ok(418), "authentication", false),
