@@ -240,6 +240,7 @@ async fn person_authorizes_a_connection_in_a_browser() -> Result<()> {
     provider.expect(&query["code_challenge"]);
     let redirect = &query["redirect_uri"];
     ensure!(redirect.ends_with("/oauth/callback"), "{redirect}");
+    ensure!(status(&cli).await?["authorizationExpiresAt"].is_string());
     // Any node accepts the browser, and the code counts once.
     let path = format!("/oauth/callback?code=c&state={}", query["state"]);
     for (node, expected) in [(1, 200), (2, 400)] {
@@ -249,6 +250,7 @@ async fn person_authorizes_a_connection_in_a_browser() -> Result<()> {
     }
     ensure!(call(&client).await?.is_none());
     ensure!(status(&cli).await?["state"] == "ready");
+    ensure!(status(&cli).await?["authorizationExpiresAt"].is_null());
     // The step that has failed before runs again, with all others that died of the same error.
     let code = "CONNECTION_NEEDS_AUTHORIZATION";
     let again = ["execution", "redrive", "--error", code];

@@ -59,7 +59,8 @@
   // Looks until the person has signed in.
   $effect(() => {
     if (!waits) return
-    if (ms(status?.renewedAt) !== waits.since && isReady) {
+    // A renewal of the old tokens leaves the authorization open.
+    if (ms(status?.renewedAt) !== waits.since && isReady && !status?.authorizationExpiresAt) {
       waits = undefined
       ;[address, refusal] = ['', '']
       announce('The connection is authorized', { always: true })

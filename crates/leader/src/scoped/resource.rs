@@ -151,6 +151,7 @@ fn status(connection: &Connection, row: ConnectionTokenRow) -> ConnectionStatus 
         problem: row.problem,
         renewed_at: has_tokens.then(|| timestamp(row.issued_at)),
         expires_at: (has_tokens && row.life_ms > 0).then(|| timestamp(expires_at)),
+        authorization_expires_at: row.authorization.map(|begun| timestamp(begun.expires_at)),
     }
 }
 

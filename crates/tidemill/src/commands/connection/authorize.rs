@@ -71,7 +71,7 @@ impl Authorize {
         while begun.elapsed() < WAIT_MAX {
             sleep(LOOK_EVERY).await;
             let now = status(&client, &name).await?;
-            if now.renewed_at != before.renewed_at {
+            if has_signed_in(&before, &now) {
                 let until = short_time(now.expires_at.as_ref());
                 let until = match until.as_str() {
                     "" => String::new(),
@@ -85,6 +85,13 @@ impl Authorize {
     }
 }
 
+/// Returns true if a sign-in has brought new tokens. A renewal of the old ones leaves the authorization open.
+fn has_signed_in(before: &ConnectionStatus, now: &ConnectionStatus) -> bool {
+    now.authorization_expires_at.is_none()
+        && now.renewed_at.is_some()
+        && now.renewed_at != before.renewed_at
+}
+
 /// Returns the state of the connection's tokens.
 async fn status(client: &Client, name: &str) -> Result<ConnectionStatus, Failure> {
     let request = GetResourceRequest {
@@ -96,4 +103,27 @@ async fn status(client: &Client, name: &str) -> Result<ConnectionStatus, Failure
         Some(Spec::Connection(connection)) => connection.status.unwrap_or_default(),
         _ => ConnectionStatus::default(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn renewed_or_deleted_tokens_are_no_sign_in() {
+        let issued_at = |seconds: i64| {
+            let mut status = ConnectionStatus::default();
+            status.renewed_at.get_or_insert_default().seconds = seconds;
+            status
+        };
+        let before = issued_at(1);
+        let renewed = ConnectionStatus {
+            authorization_expires_at: issued_at(600).renewed_at,
+            ..issued_at(2)
+        };
+        assert!(!has_signed_in(&before, &before));
+        assert!(!has_signed_in(&before, &renewed));
+        assert!(!has_signed_in(&before, &ConnectionStatus::default()));
+        assert!(has_signed_in(&before, &issued_at(2)));
+    }
 }
