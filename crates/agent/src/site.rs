@@ -128,6 +128,7 @@ impl Machine {
                 message_bytes_max: usize::try_from(sent.message_bytes_max).unwrap_or(usize::MAX),
                 pause_max: Duration::from_millis(sent.pause_ms_max),
                 senders: sent.machines,
+                rank: None,
                 now: Timestamp(sent.now_us),
             },
             refused: AtomicU64::new(0),

@@ -1,6 +1,6 @@
 //! The rate limits of connections, and the pauses that their APIs have asked for.
 //!
-//! Both are in the memory of this node. A rate limit applies to the whole cluster, so each node sends an equal share of
+//! Both are in the memory of this node. A rate limit applies to the whole cluster, so each node sends its share of
 //! the requests. Nodes do not count together: that would need a commit for each request.
 
 use std::{

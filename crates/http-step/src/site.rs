@@ -93,6 +93,8 @@ pub struct Settings {
     pub pause_max: Duration,
     /// Number of nodes or machines that share the rate limit of a connection.
     pub senders: u32,
+    /// The position of this one among them, from 0. `None` if it is not known.
+    pub rank: Option<u32>,
     /// The time of the cluster.
     pub now: Timestamp,
 }

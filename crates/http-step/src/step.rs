@@ -501,7 +501,8 @@ impl<S: Site> Attempt<'_, S> {
     async fn turn(&self, step: &ServedStep, connection: Option<&Connection>) -> Option<Duration> {
         let connection = connection?;
         let (tenant, name) = (step.tenant(), step.connection.as_str());
-        let interval = interval(connection, self.site.settings().senders);
+        let settings = self.site.settings();
+        let interval = interval(connection, settings.senders, settings.rank);
         let turn = self.rates.reserve(tenant, name, interval, Instant::now());
         match turn {
             Ok(Duration::ZERO) => None,
@@ -748,13 +749,21 @@ fn idempotency_time(connection: &Connection) -> u64 {
 }
 
 /// Returns the time between two requests of this node, so that all nodes together keep the rate limit.
-fn interval(connection: &Connection, nodes: u32) -> Duration {
+///
+/// Each node gets a whole number of requests. Its first request goes out at once, so it would round a fraction up.
+fn interval(connection: &Connection, nodes: u32, rank: Option<u32>) -> Duration {
     let Some(limit) = &connection.rate_limit else {
         return Duration::ZERO;
     };
     let per = limit.per.parse::<FlowDuration>();
     let per = Duration::from_millis(per.map_or(1_000, |per| per.ms));
-    per * nodes.max(1) / limit.requests.max(1)
+    let (nodes, requests) = (nodes.max(1), limit.requests.max(1));
+    if requests < nodes {
+        // Each node must get turns, so the limit holds only on average.
+        return per * nodes / requests;
+    }
+    let has_extra = rank.is_some_and(|rank| rank < requests % nodes);
+    per / (requests / nodes + u32::from(has_extra))
 }
 
 /// Returns the page where a connection logs in, if it has a valid one.

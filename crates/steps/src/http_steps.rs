@@ -56,8 +56,10 @@ pub struct HttpSteps {
     keyless: Notify,
     /// Notified when this node gives back a step, because it may have missed a change of its connection.
     behind: Notify,
-    /// Number of nodes of the cluster. Each one has an equal share of the rate limits.
+    /// Number of nodes of the cluster. Each one has a share of the rate limits.
     nodes: AtomicU32,
+    /// Number of nodes with a lower id than this one.
+    rank: AtomicU32,
     /// One permit for each step that may run. Further steps wait here, and their leases are renewed.
     places: Semaphore,
 }
@@ -82,6 +84,7 @@ pub fn start(gateway: &Arc<WorkerGateway>) -> JoinHandle<()> {
             keyless: Notify::new(),
             behind: Notify::new(),
             nodes: AtomicU32::new(1),
+            rank: AtomicU32::new(0),
             places: Semaphore::new(gateway.node().config.http_calls as usize),
         });
         addresses::update(&steps).await;

@@ -255,6 +255,7 @@ impl Site for TestSite {
             message_bytes_max: MESSAGE_BYTES_DEFAULT,
             pause_max: PAUSE_MAX,
             senders: 1,
+            rank: None,
             now: self.now,
         }
     }

@@ -1,7 +1,7 @@
 mod flow;
 mod session;
 
-use tidemill_proto::peer::v1::ServedTask;
+use tidemill_proto::{peer::v1::ServedTask, v1::ConnectionRateLimit};
 use tidemill_types::{ExecutionId, StepId, TaskId};
 
 use super::*;
@@ -154,4 +154,26 @@ async fn step_notices_that_its_process_was_frozen_while_it_waited() {
             .await
             .0
     );
+}
+
+#[test]
+fn all_nodes_together_keep_the_rate_limit_from_their_first_request() {
+    // A minute can be divided by each share without a rest.
+    for (requests, nodes) in [(3, 3), (4, 3), (5, 3), (9, 5), (5, 1)] {
+        let connection = Connection {
+            rate_limit: Some(ConnectionRateLimit {
+                requests,
+                per: "1m".into(),
+            }),
+            ..Connection::default()
+        };
+        let in_first_minute = |rank: Option<u32>| {
+            let interval = interval(&connection, nodes, rank).as_millis();
+            60_000_u128.div_ceil(interval)
+        };
+        let of_nodes: u128 = (0..nodes).map(Some).map(in_first_minute).sum();
+        assert_eq!(of_nodes, u128::from(requests));
+        let of_machines = in_first_minute(None) * u128::from(nodes);
+        assert!(of_machines <= u128::from(requests));
+    }
 }

@@ -24,6 +24,11 @@ pub(super) async fn update(steps: &HttpSteps) {
     let members = steps.node.replica.members();
     let nodes = u32::try_from(members.len()).unwrap_or(u32::MAX);
     steps.nodes.store(nodes.max(1), Relaxed);
+    let own = steps.node.replica.node();
+    let rank = members.iter().filter(|member| member.id.0 < own.0).count();
+    steps
+        .rank
+        .store(u32::try_from(rank).unwrap_or(u32::MAX), Relaxed);
     let config = &steps.node.config;
     let configured = [config.grpc, config.http, config.peer];
     let mut forbidden = Forbidden {
@@ -31,7 +36,7 @@ pub(super) async fn update(steps: &HttpSteps) {
         addresses: BTreeSet::new(),
     };
     for member in members {
-        let is_self = member.id == steps.node.replica.node();
+        let is_self = member.id == own;
         for address in [&member.peer, &member.grpc, &member.http] {
             let port = address.rsplit_once(':');
             let port = port.and_then(|(_, port)| port.parse::<u16>().ok());

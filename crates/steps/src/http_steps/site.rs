@@ -36,6 +36,7 @@ impl Site for HttpSteps {
             message_bytes_max: self.node.config.message_bytes_max,
             pause_max: self.node.config.http_pause,
             senders: self.nodes.load(Relaxed),
+            rank: Some(self.rank.load(Relaxed)),
             now: (self.node.clock)(),
         }
     }

@@ -59,6 +59,7 @@ impl Site for Arc<Api> {
             message_bytes_max: 1000,
             pause_max: PAUSE_MAX,
             senders: 1,
+            rank: None,
             now: Timestamp(0),
         }
     }
