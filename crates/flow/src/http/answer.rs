@@ -199,8 +199,8 @@ fn next_page(
     // Some servers refer to the last page again and again, and a missing cursor leads back to the first one. The same request
     // would get the same answer.
     let is_repeated = request(fields, input, &next).is_ok_and(|next| {
-        let mut earlier = [place.next, &Value::Null].into_iter();
-        earlier.any(|one| request(fields, input, one).is_ok_and(|one| one == next))
+        let repeats = |page: &Value| request(fields, input, page).is_ok_and(|one| one == next);
+        repeats(place.next) || (!place.next.is_null() && repeats(&Value::Null))
     });
     Ok((!is_repeated).then(|| place.after(next)))
 }
