@@ -232,6 +232,8 @@ impl Host {
             packages: self.packages.provide(component, last).await?,
             flow_id: task.task().flow_id.clone(),
             flow_version: task.task().flow_version,
+            draft: (task.task().flow_version == 0)
+                .then(|| (task.fields().clone(), settings.clone())),
             node: task.node().to_owned(),
             connection: task
                 .credentials()

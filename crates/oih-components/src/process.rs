@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use serde_json::{Map, Value};
 use tidemill_python::sandbox::{Kept, Stop, remove_folder};
 use tidemill_sdk::TaskError;
 use tidemill_types::limits::COMPLETION_BYTES_MAX;
@@ -34,6 +35,8 @@ pub(crate) struct Purpose {
     pub(crate) flow_id: String,
     /// 0 for a trial. Its draft must not change the modules of the active version.
     pub(crate) flow_version: u32,
+    /// The fields and the settings of a trial, because all drafts have the same version.
+    pub(crate) draft: Option<(Value, Map<String, Value>)>,
     pub(crate) node: String,
     pub(crate) connection: String,
     /// With new secrets, a process could print former ones, which the log would not hide.

@@ -185,6 +185,16 @@ async fn trial_leaves_nothing_in_the_process_of_the_active_version() {
 }
 
 #[tokio::test]
+async fn trial_does_not_use_the_fields_of_an_earlier_draft() {
+    let site = Site::new(&[("f", "return {data: globalThis.url ??= cfg.url};")]);
+    let host = site.host().await;
+    for url in ["live", "sandbox"] {
+        let result = run(&host, "f", json!({ "fields": { "url": url } })).await;
+        assert_eq!(data(&result), json!([url]));
+    }
+}
+
+#[tokio::test]
 async fn idle_process_makes_room_for_another_flow() {
     let site = Site::new(&[("f", "return {data: process.pid};")]);
     let host = site
