@@ -100,6 +100,7 @@ fn collect(value: &Value, is_below_secret: bool, parses: bool, found: &mut Vec<S
                 let tokens = schemes.filter_map(|scheme| text.strip_prefix(scheme));
                 found.extend(tokens.map(str::to_owned));
             }
+            found.extend(password_in(text).map(str::to_owned));
             if parses && let Ok(inner) = serde_json::from_str(text) {
                 collect(&inner, is_below_secret, false, found);
             }
@@ -124,6 +125,13 @@ fn collect(value: &Value, is_below_secret: bool, parses: bool, found: &mut Vec<S
         }
         _ => {}
     }
+}
+
+/// Returns the password of an address such as `mongodb://user:password@host`. The name of its field rarely looks secret.
+fn password_in(text: &str) -> Option<&str> {
+    let (_, rest) = text.split_once("://")?;
+    let (login, _) = rest.split(['/', ' ', '"']).next()?.rsplit_once('@')?;
+    login.split_once(':').map(|(_, password)| password)
 }
 
 fn is_secret(name: &str) -> bool {

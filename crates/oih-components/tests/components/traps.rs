@@ -195,6 +195,7 @@ async fn log_and_error_hide_nested_secrets() {
         "shop": "visible-name",
         "secrets": { "shop": { "live": "hidden-deep" } },
         "credentials": [{ "pin": 1_234_567_890 }],
+        "database": "mongodb://ada:hidden-in-url@db.example:27017/shop",
         "keyFile": r#"{"pem": "hidden-in-text"}"#,
         "config": r#"{"password": "hidden-by-inner-name"}"#,
         "headers": [{ "key": "Authorization", "value": "Bearer hidden-header" }],
