@@ -47,6 +47,8 @@ class Fatal extends Error {
 }
 
 const isObject = (value) => typeof value === "object" && value !== null && !Array.isArray(value);
+/** The errors of code that runs in `vm` have another prototype. */
+const isError = (value) => value instanceof Error || util.types.isNativeError(value);
 const parse = (text, otherwise) => (text ? JSON.parse(keepDigits(text)) : null) ?? otherwise;
 const print = (line) => void process.stderr.write(`${line}\n`);
 const note = (text) => print(`Tidemill: ${text}`);
@@ -221,7 +223,7 @@ class Step {
     this.activeAt = performance.now();
     try {
       // Some components emit the error of their HTTP client as data, and that contains the headers with their tokens.
-      if (event === "data") value instanceof Error ? this.fail(value) : this.add(value);
+      if (event === "data") isError(value) ? this.fail(value) : this.add(value);
       else if (event === "error") this.fail(value);
       else if (event === "end") this.hasEnded = true;
       else if (event === "rebound") this.rebound = String(value?.message ?? value);
@@ -240,16 +242,16 @@ class Step {
     // Unlike the prototype, this also finds the objects of JSONata, of `vm` and of classes.
     const kind = Object.prototype.toString.call(value).slice(8, -1);
     // As from `Promise.allSettled`: a record is missing, and the error of an HTTP client contains its tokens.
-    const isFailure = (item) => item?.status === "rejected" && item.reason instanceof Error;
+    const isFailure = (item) => item?.status === "rejected" && isError(item.reason);
     const failure = kind === "Array" && value.flat().find(isFailure);
     if (failure) return this.fail(failure.reason);
     if (kind === "Array" && isListOfEmits(value)) return;
     // A function that emits its messages often ends with a call of a library, which returns an object of its own.
     const isInstance = kind === "Object" && Object.getPrototypeOf(Object.getPrototypeOf(value) ?? value) !== null;
-    if (isInstance && this.messages.length > 0 && !(value instanceof Error)) {
+    if (isInstance && this.messages.length > 0 && !isError(value)) {
       return note("the function has emitted messages, so the instance of a class that it returns is none");
     }
-    if (kind === "Array" || kind === "Object" || value instanceof Error) this.emit("data", value);
+    if (kind === "Array" || kind === "Object" || isError(value)) this.emit("data", value);
     else note(`the function has returned a value of the type ${kind}, which is no message`);
   }
 

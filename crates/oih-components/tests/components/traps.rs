@@ -344,6 +344,8 @@ async fn message_keeps_its_data_or_the_log_names_the_dropped_key() {
 async fn returned_error_fails_the_step() {
     for body in [
         "return new Error('no');",
+        "return require('vm').runInNewContext('new Error(`no`)');",
+        "this.emit('data', require('vm').runInNewContext('new Error(`no`)'));",
         "return Promise.allSettled([this.emit('data', {data: 1}), Promise.reject(new Error('no'))]);",
     ] {
         assert_eq!(
