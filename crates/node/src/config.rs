@@ -274,13 +274,19 @@ impl Config {
             // A flow that adds an authority to this file lets its author act as a node.
             tls.map(|tls| &*tls.ca),
             provider.and_then(|provider| provider.ca_file.as_deref()),
+            provider.and_then(|provider| provider.client_secret.file()),
             self.first_admin_token_file.as_deref(),
             archive,
             self.components.as_ref().map(|options| &*options.folder),
         ];
+        let of_webhooks = self.webhook_secrets.values().map(SecretText::file);
+        let own = own.into_iter().chain(of_webhooks).flatten();
+        let own: Vec<PathBuf> = own.filter_map(real).collect();
         for folder in self.folders.iter().filter_map(|folder| real(folder)) {
-            let mut own = own.into_iter().flatten().filter_map(real);
-            if let Some(own) = own.find(|own| own.starts_with(&folder) || folder.starts_with(own)) {
+            if let Some(own) = own
+                .iter()
+                .find(|own| own.starts_with(&folder) || folder.starts_with(own))
+            {
                 let (folder, own) = (folder.display(), own.display());
                 let problem = format!(
                     "files.folders: {folder} would let flows read and change {own}: move one of them"

@@ -1,6 +1,9 @@
 //! Secrets of the configuration. They are kept in memory and never printed.
 
-use std::{fmt, path::PathBuf};
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+};
 
 use tidemill_types::{environment, limits::WEBHOOK_NAME_CHARS_MAX};
 use toml::Value;
@@ -10,19 +13,30 @@ const FILE_BYTES_MAX: usize = 64 * 1024;
 
 /// A secret. It is printed as `***`.
 #[derive(Clone, PartialEq, Eq)]
-pub struct SecretText(String);
+pub struct SecretText {
+    text: String,
+    file: Option<PathBuf>,
+}
 
 impl SecretText {
     /// Creates a secret from its text.
     #[must_use]
     pub fn new(text: impl Into<String>) -> Self {
-        Self(text.into())
+        Self {
+            text: text.into(),
+            file: None,
+        }
     }
 
     /// Returns the text of the secret. Call this only where the secret is used.
     #[must_use]
     pub fn expose(&self) -> &str {
-        &self.0
+        &self.text
+    }
+
+    /// Returns the file from which the secret was read, unless it stands in the configuration.
+    pub(super) fn file(&self) -> Option<&Path> {
+        self.file.as_deref()
     }
 
     /// Reads `name = "secret"` or `name = { file = "/run/secrets/name" }`. The name may end with an environment.
@@ -38,10 +52,10 @@ impl SecretText {
                 "{name:?} is not a valid name: use letters, digits, `-`, `_` and `.`, at most {WEBHOOK_NAME_CHARS_MAX}"
             ));
         }
-        let text = match value {
-            Value::String(text) => text.clone(),
+        let (text, file) = match value {
+            Value::String(text) => (text.clone(), None),
             Value::Table(table) => match (table.len(), table.get("file")) {
-                (1, Some(Value::String(file))) => read_file(name, file)?,
+                (1, Some(Value::String(file))) => (read_file(name, file)?, Some(file.into())),
                 _ => return Err(format!("{name}: must be a string or {{ file = \"PATH\" }}")),
             },
             _ => return Err(format!("{name}: must be a string or {{ file = \"PATH\" }}")),
@@ -50,7 +64,7 @@ impl SecretText {
         if text.trim().is_empty() {
             return Err(format!("{name}: the secret is empty"));
         }
-        Ok(Self(text))
+        Ok(Self { text, file })
     }
 }
 
