@@ -318,8 +318,8 @@ fn each_invalid_value_is_reported_with_its_key() {
             "log.level: \"verbos\" is not allowed: \"verbos\" is no level: error, warn, info,",
         ),
         (
-            "[telemetry]\notlp_endpoint = \"x\"",
-            "telemetry.otlp_endpoint: \"x\" is not allowed: must begin with http",
+            "[telemetry]\notlp_endpoint = \"https://x\"",
+            "telemetry.otlp_endpoint: \"https://x\" is not allowed: must begin with http",
         ),
         (
             "[cluster]\nbootstrap = []",
@@ -456,9 +456,9 @@ fn requests_need_tokens_with_certificates_or_when_required() {
 #[test]
 fn password_in_an_address_is_masked() {
     let text =
-        format!("{MINIMAL}[telemetry]\notlp_endpoint = \"https://me@corp:pa55word@host:4317\"");
+        format!("{MINIMAL}[telemetry]\notlp_endpoint = \"http://me@corp:pa55word@host:4317\"");
     let shown = parse(&text).expect("allowed").to_string();
-    assert!(shown.contains("https://***@host:4317"), "{shown}");
+    assert!(shown.contains("http://***@host:4317"), "{shown}");
     assert!(!shown.contains("pa55word"));
 }
 

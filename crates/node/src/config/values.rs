@@ -305,10 +305,9 @@ pub(super) fn site() -> Single<String> {
 /// The address of a collector of traces. Its user name and password are not printed.
 pub(super) fn collector() -> Single<String> {
     let parse = |text: &str| {
-        let is_url = text.starts_with("http://") || text.starts_with("https://");
         allowed(
-            is_url.then(|| text.to_owned()),
-            "must begin with http:// or https://",
+            text.starts_with("http://").then(|| text.to_owned()),
+            "must begin with http://; for TLS, run a collector on this machine that forwards the traces",
         )
     };
     let show = |endpoint: &String| match endpoint.split_once("://") {
