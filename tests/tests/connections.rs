@@ -463,6 +463,7 @@ async fn test_accepts_a_large_answer_but_no_redirect_to_a_web_page() -> Result<(
         let (status, name, value) = match request.path.as_str() {
             "/v2/me" if is_valid => return Reaction::ok(json!("x".repeat(100_000))),
             "/v2/me" => (302, "location", "/sso"),
+            "/v2/search" => (303, "location", "/v2/me"),
             _ => (200, "content-type", "text/html"),
         };
         Reaction::Answer {
@@ -477,6 +478,10 @@ async fn test_accepts_a_large_answer_but_no_redirect_to_a_web_page() -> Result<(
     let cli = cluster.cli();
     apply(&cli, &document(&api, "shop", "valid")).await?;
     tested(&api, &cli, "shop").await?;
+    let with_post =
+        document(&api, "search", "valid").replace(r#""/me""#, r#""/search","method":"POST""#);
+    apply(&cli, &with_post).await?;
+    tested(&api, &cli, "search").await?;
     apply(&cli, &document(&api, "store", "wrong")).await?;
     let output = cli.run(&["connection", "test", "store"]).await?;
     ensure!(

@@ -27,7 +27,7 @@ pub async fn send_test(
         answer_bytes_max: 0,
         ..request.clone()
     };
-    let answer = client.exchange(&request, authentication).await?;
+    let answer = client.perform(&request, authentication, true).await?;
     if answer.is_success() && is_other_page(&request, &answer) {
         // The new URL is left out, because it may contain a session.
         let reason = format!(

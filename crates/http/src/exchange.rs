@@ -93,7 +93,10 @@ impl Client {
 
     /// Does the same as [`exchange`](Self::exchange). If `fetches_answer` is true and the server redirects a `POST` to its
     /// answer, this also gets the answer. A login has its cookies in the first one.
-    pub(crate) async fn perform(
+    ///
+    /// # Errors
+    /// [`Failure`] if there is no complete answer. It says whether the request was sent.
+    pub async fn perform(
         &self,
         request: &Request,
         credentials: &Credentials,
