@@ -337,7 +337,12 @@ mod tests {
         let mut holding = std::pin::pin!(hub.hold_answers(&session));
         answer(4);
         assert!(futures::poll!(&mut holding).is_pending());
-        answer(12);
+        while session.take().is_some() {}
+        assert!(futures::poll!(&mut holding).is_pending());
+        let of_others = hub.hold_items(&session, 8 * ITEMS_OF_SESSION);
+        assert!(of_others.is_ok(), "answers that were read hold no places");
+        drop(of_others);
+        answer(16);
         assert!(futures::poll!(&mut holding).is_ready());
     }
 

@@ -139,7 +139,7 @@ pub(super) struct Session {
     pub unconfirmed: Notify,
     /// Notified when the worker answers a ping.
     pub pong: Notify,
-    /// Notified when the unread answers may need another place.
+    /// Notified when the unread answers may need more or fewer places.
     pub crowded: Notify,
     /// Notified when there is room for results again.
     room: Notify,
@@ -500,6 +500,7 @@ impl Session {
     /// caller drops their [`OnWay`] values.
     pub fn take(&self) -> Option<News> {
         let mut state = self.lock();
+        self.note_reading(&state);
         let State {
             held, tasks, lost, ..
         } = &mut *state;

@@ -30,6 +30,13 @@ impl Session {
         state.results.len() + state.lost.len()
     }
 
+    /// Releases the places of answers that the worker is about to get.
+    pub(super) fn note_reading(&self, state: &State) {
+        if state.results.len() + state.lost.len() >= ITEMS_OF_SESSION {
+            self.crowded.notify_one();
+        }
+    }
+
     pub(super) fn note_answer(&self, state: &State) {
         if (state.results.len() + state.lost.len()).is_multiple_of(ITEMS_OF_SESSION) {
             self.crowded.notify_one();
