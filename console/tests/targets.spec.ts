@@ -46,6 +46,27 @@ test('execution of another flow is shown under its own', async ({ page }) => {
   await expect(node(page, 'push')).toHaveAccessibleName('push, dead, 5 steps, 1 dead')
 })
 
+test('execution of a deleted flow is shown, but its message goes to no other flow', async ({ page }) => {
+  await page.goto('flows/orders-to-crm/settings')
+  await page.getByRole('main').getByRole('button', { name: 'Delete', exact: true }).click()
+  await page.getByLabel('Type orders-to-crm to confirm').fill('orders-to-crm')
+  await page.keyboard.press('Enter')
+  await expect(page).toHaveURL('flows')
+  // Recorded flows have their names in their ids, so another flow stands for the one that was created again.
+  const address = `flows/lead-intake?execution=${EXECUTION}`
+  await page.evaluate((address) => {
+    history.pushState(null, '', `/console/${address}`)
+    dispatchEvent(new PopStateEvent('popstate'))
+  }, address)
+  await expect(page.getByText('belongs to a flow that was deleted')).toBeVisible()
+  await expect(node(page, 'push')).toHaveAccessibleName('push, dead, 5 steps, 1 dead')
+  await expect(page.getByRole('button', { name: 'Play', exact: true })).toBeDisabled()
+  await expect(page.getByRole('button', { name: /^Start anew/ })).toBeDisabled()
+  await expect(page).toHaveURL(address)
+  await page.getByRole('link', { name: 'Document' }).click()
+  await expect(page).toHaveURL('flows/lead-intake/document')
+})
+
 test('alert keeps its name when its request is repeated', async ({ page }) => {
   await page.goto('flows/lead-intake/settings?lossy')
   await page.getByRole('button', { name: 'New alert' }).click()

@@ -31,6 +31,7 @@
   import { kept } from './kept-drafts'
   import { lastExecutions } from './last-executions'
   import OnDemand from './OnDemand.svelte'
+  import { leadToOwner } from './owner.svelte'
   import type { Play } from './play'
   import RunView from './RunView.svelte'
   import SaveNote from './SaveNote.svelte'
@@ -125,7 +126,18 @@
     () => again,
   )
 
-  const editing = $derived(route.get('view') === 'edit' || (isEmpty && route.get('execution') === ''))
+  /** The execution that was started here. Its button is *Cancel* as long as it runs. */
+  let played = $state('')
+  /** The flow id of the execution in the address, if it is another flow's. This flow must not get its message. */
+  const foreign = $derived.by(() => {
+    const [stored, execution] = [loaded.data?.flow, watched.execution]
+    if (!stored || !execution || watched.id !== route.get('execution') || execution.flowId === stored.id) return ''
+    // The flow gets its id with its first run in an environment, and the page has not fetched it yet.
+    if (stored.id === '' && execution.id === played && execution.environment === stored.environment) return ''
+    return execution.flowId
+  })
+
+  const editing = $derived(!foreign && (route.get('view') === 'edit' || (isEmpty && route.get('execution') === '')))
 
   const published = load(
     async (signal) => {
@@ -165,8 +177,6 @@
   )
   /** `Play` runs what somebody looks at: the draft while they edit, else the active version. */
   const playsDraft = $derived(canPlayDraft && (editing || tab === 'document' || !isActive))
-  /** The execution that was started here. Its button is *Cancel* as long as it runs. */
-  let played = $state('')
   /** The last trial of a single node, and the execution before it. Its first message is not one for the whole flow. */
   let partial = $state.raw({ id: '', before: '' })
   /** The execution whose message *Play* takes: the one that is shown. */
@@ -190,18 +200,10 @@
     return id
   }, subject)
 
-  // An execution is shown under its own flow and environment. Otherwise *Play* would give its message to this one.
-  $effect(() => {
-    const [stored, execution] = [loaded.data?.flow, watched.execution]
-    if (!stored || !execution || watched.id !== route.get('execution') || execution.flowId === stored.id) return
-    // The flow gets its id with its first run in an environment, and the page has not fetched it yet.
-    if (stored.id === '' && execution.id === played && execution.environment === stored.environment) return
-    // This page stays until the next screen is loaded.
-    if (!route.path.startsWith('flows/')) return
-    const query = Object.fromEntries(new URLSearchParams(location.search))
-    dialog = undefined
-    untrack(() => route.go(path('', execution.flowId), { query, replace: true }))
-  })
+  const owner = leadToOwner(
+    () => foreign,
+    () => (dialog = undefined),
+  )
 
   const input = $derived(isObject(typed) ? typed.input : undefined)
   /** Plays the draft. The active version, and a draft with an `input`, first show the data. */
@@ -212,7 +214,11 @@
   }
   const chooseMessage = () => (dialog = playsDraft ? 'play' : 'play version')
   const canPlayNext = $derived(
-    canPlayDraft && session.can('executions.data', environment) && !scheduleOf(typed) && webhookOf(typed) !== false,
+    !foreign &&
+      canPlayDraft &&
+      session.can('executions.data', environment) &&
+      !scheduleOf(typed) &&
+      webhookOf(typed) !== false,
   )
   const cancel = action(
     (requestId) => executions.cancelExecution({ executionId: played, reason: 'by hand', requestId }),
@@ -235,7 +241,7 @@
   const hasCode = $derived(codeNode(content) !== undefined)
   const shownTabs = $derived(TABS.filter(([to]) => to !== 'code' || hasCode))
   // The execution that somebody repairs stays in the address on the way through the tabs.
-  const repaired = $derived({ execution: route.get('execution') })
+  const repaired = $derived({ execution: foreign ? '' : route.get('execution') })
   const tabs = $derived(
     shownTabs.map(([to, label]) => ({ label, href: href(path(to), repaired), current: tab === to })),
   )
@@ -263,7 +269,7 @@
     if (!flow) return []
     const own = flow
     return [
-      ...(session.can('executions.start', environment) && (isActive || canPlayDraft)
+      ...(!foreign && session.can('executions.start', environment) && (isActive || canPlayDraft)
         ? [
             { title: 'Play', keys: 'ctrl+enter', run: () => playOrAsk(own) },
             { title: 'Play with another message', run: chooseMessage },
@@ -346,6 +352,10 @@
         {/if}
         {#if isPlaying}
           <button type="button" class="button first" disabled={cancel.running} onclick={cancel.run}>Cancel</button>
+        {:else if foreign}
+          <button type="button" class="button first" disabled title="This execution belongs to another flow">
+            Play
+          </button>
         {:else if session.can('executions.start', environment) && (isActive || canPlayDraft)}
           <span class="play">
             <button
@@ -385,6 +395,11 @@
     <ErrorNote action={start} />
     <ErrorNote action={cancel} />
     <ErrorNote action={change} />
+    {#if owner.error?.kind === 'not_found'}
+      <p class="reason">This execution belongs to a flow that was deleted, so it cannot be played or started anew.</p>
+    {:else}
+      <ErrorNote error={owner.error} />
+    {/if}
     {#if loaded.data?.flow?.statusReason}
       <p class="reason">Version {loaded.data.flow.latestVersion} did not start: {loaded.data.flow.statusReason}</p>
     {/if}
@@ -419,7 +434,7 @@
           {@render lost()}
         {/await}
       {:else if tab === '' && !editing}
-        <RunView flow={stored} {watched} onredriven={() => (again += 1)} {isPlaying}>
+        <RunView flow={stored} {watched} onredriven={() => (again += 1)} {isPlaying} isForeign={foreign !== ''}>
           {@render switcher()}
         </RunView>
       {:else if isLost}

@@ -39,10 +39,12 @@
     onredriven: () => void
     /** The head of the page has the button that cancels this execution. */
     isPlaying: boolean
+    /** The execution belongs to another flow than `flow`, such as a deleted one with the same name. */
+    isForeign: boolean
     /** Buttons above the canvas. */
     children: Snippet
   }
-  let { flow, watched, onredriven, isPlaying, children }: Props = $props()
+  let { flow, watched, onredriven, isPlaying, isForeign, children }: Props = $props()
 
   const execution = $derived(watched.execution)
   const document = $derived(watched.document)
@@ -132,7 +134,9 @@
     if (started && isHere()) route.go(`flows/${encodeURIComponent(name)}`, { query: { execution: started } })
   }, subject)
   const canStart = $derived(['executions.start', 'executions.data'].every((one) => session.can(one, environment)))
-  const isOld = $derived(canStart && flow.activeVersion > 0 && flow.activeVersion !== execution?.flowVersion)
+  const isOld = $derived(
+    !isForeign && canStart && flow.activeVersion > 0 && flow.activeVersion !== execution?.flowVersion,
+  )
 
   // Replay: the marker moves over the axis, so that long waits pass quickly.
   let replaying = $state(false)
@@ -292,7 +296,13 @@
           </button>
         {/if}
         {#if canStart && flow.activeVersion > 0}
-          <button type="button" class="button small" class:first={isOld} onclick={anew.run} disabled={anew.running}>
+          <button
+            type="button"
+            class="button small"
+            class:first={isOld}
+            onclick={anew.run}
+            disabled={anew.running || isForeign}
+          >
             Start anew with version {flow.activeVersion}
           </button>
         {/if}
