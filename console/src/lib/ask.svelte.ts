@@ -1,5 +1,7 @@
 // Asks once before something that cannot be undone.
 
+import { route } from './route.svelte'
+
 export interface Question {
   /** The action as a question, such as `Cancel 2 executions?`. */
   title: string
@@ -20,14 +22,6 @@ export interface Question {
 class Asked {
   question = $state.raw<Question>()
   answer: (yes: boolean) => void = () => {}
-  /** How often the person has gone to another view. */
-  left = 0
-
-  /** Answers with no, because the question was about the view that the person has left. */
-  leave(): void {
-    this.left += 1
-    this.answer(false)
-  }
 }
 
 /** The question that the shell shows. */
@@ -51,6 +45,6 @@ export function ask(question: Question): Promise<boolean> {
  * would take the question to be about the next one.
  */
 export function askHere(): typeof ask {
-  const { left } = asked
-  return async (question) => left === asked.left && ask(question)
+  const isHere = route.stay()
+  return async (question) => isHere() && ask(question)
 }

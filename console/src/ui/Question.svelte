@@ -10,9 +10,10 @@
 
   const answer = (yes: boolean) => asked.answer(yes)
 
+  // The question was about the view that the person has left.
   $effect(() => {
     void route.visit
-    return () => asked.leave()
+    return () => answer(false)
   })
   $effect(() => {
     void question
