@@ -8,6 +8,60 @@ import os
 # The name of the step whose function runs.
 STEP = contextvars.ContextVar("step", default=None)
 PAUSE = r" \(retry [0-9]+\)$"
+# The number of the last call of an asyncio task, and of each task that it descends from.
+LINE = contextvars.ContextVar("line", default=None)
+
+
+class Order:
+    """Finds calls that share a name and could change places in a replay. The SDK has the same rules, in _order.py."""
+
+    def __init__(self):
+        # The asyncio task of the workflow, or `None` if it has none.
+        self.root, self._calls = None, 0
+        # For each name, its thread, and the number, the task and the line of its last call.
+        self._threads, self._last = {}, {}
+        # The number of the first call at which each task existed, and at which it had begun.
+        self._created, self._begun = {}, {}
+
+    def is_certain(self, name):
+        """Records a call. Returns false if a replay could make it before the last call with this name."""
+        thread, asyncio = sys.modules["threading"].current_thread(), sys.modules.get("asyncio")
+        if self._threads.setdefault(name, thread) is not thread:
+            return False
+        task = asyncio and asyncio._get_running_loop() and asyncio.current_task() or self.root
+        line = {**(LINE.get() or {}), task: self._calls}
+        LINE.set(line)
+        last = self._last.get(name)
+        is_certain = last is None or self._follows(last, task, line)
+        self._last[name] = (self._calls, task, line)
+        # Searching all tasks is slow. It is not needed for the function itself, whose new tasks inherit its line.
+        if task is not self.root:
+            for other in asyncio.all_tasks():
+                if other not in self._begun:
+                    self._created.setdefault(other, self._calls)
+                    if not is_new_coroutine(other.get_coro()):
+                        self._begun[other] = self._calls
+        self._calls += 1
+        return is_certain
+
+    def _follows(self, last, task, line):
+        number, caller, callers_line = last
+        if line.get(caller, -1) >= number:
+            return True
+        if caller is self.root:
+            return False
+        if task is self.root or task in callers_line:
+            # This task has started the other one, and has probably awaited it.
+            return caller.done()
+        branch = line.keys() - callers_line.keys() - {self.root}
+        if any(self._begun.get(one, self._calls) <= number for one in branch):
+            return False
+        # Tasks that are created together, as by `gather`, begin in a fixed order.
+        return caller.done() or self._created.get(task, self._calls) <= number
+
+
+def is_new_coroutine(coroutine):
+    return inspect.iscoroutine(coroutine) and inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED
 
 
 class Steps:
@@ -28,8 +82,8 @@ class Steps:
         self.workflow_task, self.failed_late = None, set()
         # The asyncio tasks that have called or run a step. Its error may end one of them. The order counts.
         self.carriers = {}
-        # The number of each asyncio task's first call, and for each name its last caller with the number of that call.
-        self.first_calls, self.last_uses = {}, {}
+        # `failure` ends the run in place of a sleep, when the steps that run are stored.
+        self.order, self.failure = Order(), None
         # The steps whose keys the code has read (`None` is the task), and the number of steps that may have used `key`.
         self.keys_read, self.keyless_steps = set(), 0
         # The last step whose error the workflow has received.
@@ -79,13 +133,6 @@ class Steps:
         except RuntimeError:
             # The caller is a thread without an event loop.
             caller = None
-        # If both branches had begun, a replay may number their steps the other way round.
-        plain = re.sub(r"#[0-9]+$", "", name)
-        begun = self.first_calls.setdefault(caller, len(self.calls))
-        other, at = self.last_uses.get(plain, (caller, 0))
-        if other is not caller and begun < at:
-            self.warn(f"parallel branches use the name {plain!r}, so they may get each other's results: add an id")
-        self.last_uses[plain] = (caller, len(self.calls))
         self.calls[name] = (coroutine, caller)
         self.carriers[caller] = None
 
@@ -136,6 +183,10 @@ class Steps:
         if re.search(PAUSE, name):
             raise Refused(f"{name!r} ends like the names of the pauses of `retry`: choose another", "CHECKPOINT_REJECTED")
         with self.lock:
+            if not self.order.is_certain(name) and not self.is_over:
+                risk = "so a replay could swap their results: give them distinct names, for example with an id"
+                self.failure = f"parallel branches use the name {name!r}, {risk}"
+                self.fall_asleep(name, 0)
             unique = name
             while unique in self.uses:
                 self.uses[name] += 1
@@ -160,6 +211,8 @@ class Steps:
         """Counts the end of a step. After the last one, a sleep can begin."""
         with self.lock:
             self.running -= 1
+            if self.failure and not self.running:
+                self.end({"error": {"code": "CHECKPOINT_REJECTED", "message": self.failure, "traceback": ""}})
             if self.sleep and not self.running:
                 name, ms = self.sleep
                 # All pauses share this sleep. One checkpoint lists the others, so that their tries count too.
@@ -242,6 +295,8 @@ class Context:
         tries = 1
         while f"{name} (retry {tries})" in steps.recorded:
             tries, delay = tries + 1, min(delay * factor, longest)
+        if steps.failure:
+            await self._never()
         must_run = name not in steps.recorded
         if must_run:
             if self._is_async:
@@ -278,7 +333,7 @@ class Context:
         return json.loads(steps.recorded[name])
 
     async def _sleep(self, name, seconds):
-        if name not in self._steps.recorded:
+        if self._steps.failure or name not in self._steps.recorded:
             self._steps.fall_asleep(name, ms_of(seconds))
             await self._never()
 

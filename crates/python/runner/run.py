@@ -74,6 +74,8 @@ class Workflow:
         import asyncio
 
         async def finish():
+            if steps:
+                steps.order.root = asyncio.current_task()
             try:
                 returned = await result
             finally:

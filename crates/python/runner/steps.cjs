@@ -1,15 +1,54 @@
 
 // The `ctx` of a workflow: steps whose results survive a crash, and pauses in which no process waits. See convert.cjs.
 
+const { AsyncLocalStorage } = require('node:async_hooks')
+
 const UNITS = { ms: 1, seconds: 1000, minutes: 60_000, hours: 3_600_000, days: 86_400_000 }
 const PAUSE = / \(retry \d+\)$/
 // Has the name of the step whose function runs.
-const enclosing = new (require('node:async_hooks').AsyncLocalStorage)()
+const enclosing = new AsyncLocalStorage()
+
+/** The last step or sleep that the caller has called, or that was called before its branch began. */
+const line = new AsyncLocalStorage()
+
+/**
+ * Finds calls that share a name and could change places in a replay, where each would get the other's checkpoint.
+ *
+ * JavaScript does not tell branches apart, and a caller does not inherit the `line` of a function that it has awaited. So a call
+ * that does not descend from its namesake is rejected only if their branches have visibly overlapped.
+ * The SDK has the same rules, in order.ts.
+ */
+class Order {
+  /** Grows with each call and each end of one. */
+  #time = 0
+  /** The last call with each name. */
+  #last = new Map()
+
+  constructor() {
+    // Before Node.js 24, promises keep their stores apart only after the first use of one.
+    line.enterWith(undefined)
+  }
+
+  /** Records a call, whose caller must call `end` when it is done. Must run in the same turn as the user's code. */
+  begin(name) {
+    const [last, inherited] = [this.#last.get(name), line.getStore()]
+    const before = inherited?.order === this ? inherited : undefined
+    const use = { order: this, before, begun: ++this.#time, ended: Infinity }
+    line.enterWith(use)
+    this.#last.set(name, use)
+    // Finds the call that this branch had made last when the namesake began.
+    let own = before
+    while (last && own && own.begun > last.begun) own = own.before
+    const isCertain = !last || own === last || (last.ended < use.begun && (own?.ended ?? 0) < last.begun)
+    return { isCertain, end: () => void (use.ended = ++this.#time) }
+  }
+}
 
 /** The durable steps of one run. */
 class Steps {
   /** How often each name was used. */
   #uses = new Map()
+  #order = new Order()
   /** The steps that have begun, and whose results are not saved yet. */
   #running = new Set()
   /** The pauses that the failed tries of this run need, in milliseconds by name. */
@@ -85,11 +124,28 @@ class Steps {
       get idempotencyKey() {
         return key()
       },
-      step: async (name, work) => this.#step(this.#name(name), work),
-      sleep: async (name, duration) => this.#sleep(this.#name(name), msOf(duration)),
+      step: (name, work) => this.#call(name, (unique) => this.#step(unique, work)),
+      sleep: (name, duration) => this.#call(name, (unique) => this.#sleep(unique, msOf(duration))),
       retry: (policy) => ({
-        step: async (name, work) => this.#retry(this.#name(name), work, policy),
+        step: (name, work) => this.#call(name, (unique) => this.#retry(unique, work, policy)),
       }),
+    }
+  }
+
+  /** Begins a step or sleep with the name of its checkpoint, unless a replay could give that name to another call. */
+  async #call(name, begin) {
+    const unique = this.#name(name)
+    const { isCertain, end } = this.#order.begin(name)
+    if (!isCertain && !this.#hasReturned) {
+      const risk = 'so a replay could swap their results: give them distinct names, for example with an id'
+      this.#isAsleep = true
+      this.abort(new Refused(`parallel branches use the name ${inspect(name)}, ${risk}`, 'CHECKPOINT_REJECTED'))
+      return never()
+    }
+    try {
+      return await begin(unique)
+    } finally {
+      end()
     }
   }
 

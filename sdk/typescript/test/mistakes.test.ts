@@ -1,5 +1,6 @@
 import assert from 'node:assert/strict'
 import { test } from 'node:test'
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { Client, Fatal, Worker, type Handler, type Task } from 'tidemill'
 import { runFunction } from 'tidemill/testing'
 
@@ -107,4 +108,35 @@ test('a step after the return is reported', async (t) => {
   await runFunction((_, task) => void (ended = task), null)
   void ended?.step('pay', () => 1)
   assert.match(String(warn.mock.calls[0]?.arguments), /`pay` after the function has returned/)
+})
+
+test('parallel branches must not share a name, but calls in a fixed order may', async () => {
+  const ship = (task: Task, n: number) => task.step('ship', () => n)
+  const branch = async (task: Task, n: number, ready?: Promise<unknown>) => {
+    await task.step(`pack ${n}`, () => ready)
+    return ship(task, n)
+  }
+  const racing: Handler[] = [
+    (_, task) => Promise.allSettled([1, 2].map((n) => branch(task, n))),
+    // One branch ends before the other one continues.
+    (_, task) => branch(task, 2, branch(task, 1)),
+    (_, task) => Promise.all([1, 2].map(async (n) => (await nextTurn(), task.step('ship', () => nextTurn(n))))),
+  ]
+  for (const handler of racing) {
+    const { error, checkpoints } = await runFunction(handler, null)
+    assert.match(error?.message ?? '', /"ship".*distinct names/)
+    assert.ok(!('ship#2' in checkpoints))
+  }
+
+  const { messages } = await runFunction(async (_, task) => {
+    const results = [await branch(task, 0), await branch(task, 1)]
+    for (const n of [2, 4]) results.push(...(await Promise.all([ship(task, n), ship(task, n + 1)])))
+    const count = async (name: string) => {
+      for (const n of [1, 2, 3]) await task.step(name, () => nextTurn(n))
+    }
+    await Promise.all([count('left'), count('right')])
+    await task.sleep('pause', { ms: 1 })
+    return { results }
+  }, null)
+  assert.deepEqual(messages[0]?.data, { results: [0, 1, 2, 3, 4, 5] })
 })

@@ -360,20 +360,46 @@ pub fn assert_warning((report, printed, _): (Report, String, Vec<String>), text:
 }
 
 #[tokio::test]
-async fn log_warns_of_parallel_branches_that_share_a_name() {
-    for (name, text) in [
-        ("'b'", "parallel branches use the name 'b'"),
-        ("f'b{n}'", ""),
+async fn name_is_rejected_if_a_replay_could_swap_its_steps() {
+    for (body, is_rejected) in [
+        ("await asyncio.gather(two(1), two(2))", true),
+        ("await asyncio.gather(late(1), late(2))", true),
+        ("[*ThreadPoolExecutor(2).map(meet, [1, 2])]", true),
+        ("await asyncio.gather(one(1), one(2))", false),
+        ("await asyncio.gather(two(1)); await two(2)", false),
     ] {
         let source = format!(
             "
-import asyncio
+import asyncio, threading
+from concurrent.futures import ThreadPoolExecutor
+both = threading.Barrier(2)
 async def workflow(ctx):
+    def meet(n):
+        both.wait()
+        return ctx.step('b', int, n)
     async def one(n):
+        await ctx.step('b', int, n)
+    async def two(n):
         await ctx.step(f'a{{n}}', asyncio.sleep, 0)
-        await ctx.step({name}, int, n)
-    await asyncio.gather(one(1), one(2))"
+        await one(n)
+    async def late(n):
+        await asyncio.sleep(0)
+        await one(n)
+    {body}
+    await ctx.sleep('pause')"
         );
-        assert_warning(until_done(&source).await, text);
+        assert_shared_name(until_done(&source).await, is_rejected, body);
+    }
+}
+
+pub fn assert_shared_name(done: (Report, String, Vec<String>), is_rejected: bool, body: &str) {
+    if is_rejected {
+        let (code, message) = failure(&done.0);
+        assert!(
+            code == "CHECKPOINT_REJECTED" && message.contains("distinct names"),
+            "{body}: {message}"
+        );
+    } else {
+        assert_warning(done, "");
     }
 }

@@ -417,6 +417,25 @@ async fn parallel_retries_share_the_longest_pause_and_count_each_try() {
 }
 
 #[tokio::test]
+async fn name_is_rejected_if_a_replay_could_swap_its_steps() {
+    let workshop = node().await;
+    for (body, is_rejected) in [
+        ("await Promise.all([1, 2].map(two))", true),
+        ("await Promise.all([1, 2].map(one))", false),
+        ("for (const n of [1, 2]) await two(n)", false),
+    ] {
+        let code = workflow(&format!(
+            "const one = (n) => ctx.step('b', () => n)
+             const two = async (n) => (await ctx.step('a' + n, () => n), one(n))
+             {body}
+             await ctx.sleep('pause', {{ ms: 1 }})"
+        ));
+        let done = durable::until_done_in(&workshop, code).await;
+        durable::assert_shared_name(done, is_rejected, body);
+    }
+}
+
+#[tokio::test]
 async fn log_warns_of_steps_that_may_be_dropped_repeated_or_forgotten() {
     let workshop = node().await;
     for (body, text) in [

@@ -27,6 +27,7 @@ from ._errors import Fatal, TaskError
 from ._hints import Converter, result_converter
 from ._json import decode, encode
 from ._limits import CHECKPOINT_BYTES_MAX, CHECKPOINT_NAME_BYTES_MAX, LOG_BYTES_MAX
+from ._order import Order
 
 T = TypeVar("T")
 
@@ -96,6 +97,7 @@ class Attempt:
         # The pauses that the failed tries of this attempt need, in milliseconds by name.
         self._pauses: dict[str, int] = {}
         self._names: dict[str, int] = {}
+        self._order: Order | None = None
         self._recorded: asyncio.Future[dict[str, bytes]] | None = None
         self._is_async = is_async
         # The number of calls that existed when a step last failed or was cancelled, before the function returned.
@@ -117,6 +119,7 @@ class Attempt:
     def start(self, function: Callable[[], Coroutine[Any, Any, Done]]) -> None:
         self.function = self._loop.create_task(self._run(function))
         self.function.add_done_callback(self._settle)
+        self._order = Order(self.function)
 
     def lose(self) -> None:
         """Cancels the function and its steps, because their results no longer count."""
@@ -360,6 +363,10 @@ class Attempt:
         self._is_late(name)
         if _PAUSE.search(name):
             raise Fatal("CHECKPOINT_REJECTED", f"{name!r} ends like the names of the pauses of `retry`: choose another")
+        if self._order and not self._order.is_certain(name) and not self._is_over():
+            # The function must not catch this. The call is parked, and the steps that run are saved.
+            risk = "so a replay could swap their results: give them distinct names, for example with an id"
+            self._forced = _rejected(f"parallel branches use the name {name!r}, {risk}")
         while name in self._names:
             self._names[given] += 1
             name = f"{given}#{self._names[given]}"

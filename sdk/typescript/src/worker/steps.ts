@@ -8,6 +8,7 @@ import { CHECKPOINT_BYTES_MAX, CHECKPOINTS_MAX, SLEEP_MAX_MS, STEP_NAME_BYTES_MA
 import { Codec } from './codec.js'
 import { toMs, type Duration } from './duration.js'
 import { Fatal } from './errors.js'
+import { Order } from './order.js'
 import type { Task } from './task.js'
 import { WatchedPromise } from './watched.js'
 
@@ -77,6 +78,7 @@ export class Steps {
   readonly #onEnd: (ending: Ending) => void
   /** How often each name was used. */
   readonly #names = new Map<string, number>()
+  readonly #order = new Order()
   #recorded?: Promise<Map<string, Uint8Array>>
   /** The pauses that the failed tries of this attempt need, in milliseconds by name. */
   readonly #pauses = new Map<string, number>()
@@ -171,22 +173,29 @@ export class Steps {
   }
 
   step(name: string, run: (step: StepContext) => unknown, tries = ONCE): Promise<unknown> {
-    return this.#track((call) => this.#step(call, name, run, tries))
+    return this.#track(name, (call) => this.#step(call, name, run, tries))
   }
 
   sleep(name: string, duration: Duration): Promise<void> {
-    return this.#track(() => this.#sleep(name, duration))
+    return this.#track(name, () => this.#sleep(name, duration))
   }
 
   /** Keeps the error of a call until the code takes it. Otherwise `end` fails the task with that error. */
-  #track<T>(begin: (call: Call) => Promise<T>): Promise<T> {
+  #track<T>(name: string, begin: (call: Call) => Promise<T>): Promise<T> {
+    const { isCertain, end } = this.#order.begin(name)
+    // `#name` has a better error for a call inside a step.
+    if (!isCertain && !this.#ending && typeof this.current() !== 'object') {
+      const risk = 'so a replay could swap their results: give them distinct names, for example with an id'
+      return this.#fail(rejected(`parallel branches use the name "${name}", ${risk}`))
+    }
     const call: Call = { isTaken: false, isExcused: false }
     this.#calls.push(call)
     const excuse = () => {
       if (call.isTaken && call.failure && !this.#ending) for (const other of this.#calls) other.isExcused = true
     }
     const promise = begin(call)
-    promise.catch((thrown) => {
+    promise.then(end, (thrown) => {
+      end()
       call.failure = { thrown }
       excuse()
     })
