@@ -138,6 +138,14 @@ pub(super) fn of_catalog(command: &CatalogCommand, name: &'static str) -> Need {
             _ => shared(scope, name),
         },
         Command::SetPassword { scope, .. } => ration(scope.tenant, &scope.actor, name, None),
+        Command::AnswerLogin(answer) => shared(&answer.scope, name),
+        // A login with a password removes the roles of groups, and the next one at the provider adds them again.
+        // The number of the tenant is not known yet.
+        Command::AdmitPerson(person) => {
+            let account = format!("{} {}", person.tenant, person.identity.subject);
+            ration(TenantId::DEFAULT, &account, name, None)
+        }
+        Command::LoginsFailed { tenant, user, .. } => ration(*tenant, user, name, Some(Group::Others)),
         // A flood of events must not prevent backups.
         Command::RecordEvent { scope, request } if request.service == OWN_SERVICE => shared(scope, "own_event"),
         Command::Deploy { scope, request } if request.back => shared(scope, "take_back"),
@@ -183,12 +191,9 @@ pub(super) fn of_catalog(command: &CatalogCommand, name: &'static str) -> Need {
         | Command::Delete { .. }
         | Command::DeleteResource { .. }
         // These have limits of their own, store nothing, or only the node sends them.
-        | Command::LoginsFailed { .. }
         | Command::BeginLogin { .. }
-        | Command::AnswerLogin(_)
         | Command::TokensUsed(_)
         | Command::RecoverAdmin(_)
-        | Command::AdmitPerson(_)
         | Command::AddSeal { .. }
         | Command::Reseal { .. }
         | Command::Armed { .. }
@@ -220,6 +225,41 @@ mod tests {
     use tidemill_types::{FlowId, PartitionId};
 
     use super::*;
+
+    #[test]
+    fn all_records_of_logins_are_rationed() {
+        use tidemill_api::v1::{ExternalIdentity, Token};
+        use tidemill_core::command::{AdmitPerson, AnswerLogin};
+
+        let commands = [
+            CatalogCommand::AnswerLogin(AnswerLogin {
+                scope: Scope::open(),
+                token_hash: tidemill_rows::Hash::default(),
+                confirmed: true,
+                token_name: String::new(),
+                token: Token::default(),
+                login: String::new(),
+            }),
+            CatalogCommand::AdmitPerson(AdmitPerson {
+                tenant: "acme".into(),
+                identity: ExternalIdentity::default(),
+                connect: None,
+                login: None,
+                name: String::new(),
+                display_name: String::new(),
+                request_id: String::new(),
+            }),
+            CatalogCommand::LoginsFailed {
+                tenant: TenantId(7),
+                user: "ada".into(),
+                count: 1,
+            },
+        ];
+        for command in commands {
+            let need = of_catalog(&command, "kind");
+            assert!(need.room.is_none() && need.ration.is_some(), "{command:?}");
+        }
+    }
 
     #[test]
     fn only_a_small_version_starts_without_room() {
