@@ -355,19 +355,34 @@ impl<D: Supervised> PartitionHandle<D> {
     /// [`AskError`]. After [`AskError::Unknown`], the caller may repeat the command if it has a request id.
     pub async fn ask(&self, command: D::Command) -> Result<D::Reply, AskError> {
         self.check()?;
-        if let Some(reason) = self.lacks_space(&command) {
+        let need = D::need(&command);
+        // The ration is taken first, so that a caller cannot escape it by hanging up.
+        let deposit = need
+            .ration
+            .clone()
+            .filter(|ration| ration.counts_only_unchanged);
+        if let Some(reason) = self.lacks_space(need) {
             self.shared.metrics.commands_shed.with(&["disk"]).add(1);
             return Err(AskError::Unavailable(reason));
         }
         let (reply, answer) = oneshot::channel();
-        self.admit(command, Some(reply))?;
-        // The actor has dropped the command without a reply, so the outcome is not known.
-        answer.await.unwrap_or(Err(AskError::Unknown))
+        let admitted = self.admit(command, Some(reply));
+        let answer = match admitted {
+            // The actor has dropped the command without a reply, so the outcome is not known.
+            Ok(()) => answer.await.unwrap_or(Err(AskError::Unknown)),
+            Err(error) => Err(error),
+        };
+        if let Some(deposit) = deposit
+            && !answer.as_ref().is_ok_and(D::is_unchanged)
+        {
+            self.shared.disk.refund(deposit);
+        }
+        answer
     }
 
     /// Returns why the disk has no space for a command, if that is so.
-    fn lacks_space(&self, command: &D::Command) -> Option<String> {
-        let (disk, Need { room, ration }) = (&self.shared.disk, D::need(command));
+    fn lacks_space(&self, Need { room, ration }: Need) -> Option<String> {
+        let disk = &self.shared.disk;
         let rejected = room.and_then(|owner| disk.rejects(self.partition(), owner));
         rejected.or_else(|| disk.ration(ration?))
     }

@@ -39,8 +39,25 @@ enum Payer {
     Group(Group),
 }
 
+type RationKey = (TenantId, &'static str, Payer);
+
+/// Returns who pays for a change, each with a rate and a name for people.
+fn payers(ration: Ration) -> impl Iterator<Item = (RationKey, Rate, &'static str)> + Clone {
+    let (tenant, kind) = (ration.tenant, ration.kind);
+    let account = (Payer::Account(ration.account), OF_ACCOUNT, "account");
+    let group = ration.group.map(|group| {
+        let rate = match group {
+            Group::Administrators | Group::Others => OF_GROUP,
+            Group::Connections => OF_CONNECTIONS,
+        };
+        (Payer::Group(group), rate, "tenant")
+    });
+    let all = [account].into_iter().chain(group);
+    all.map(move |(payer, rate, name)| ((tenant, kind, payer), rate, name))
+}
+
 /// The recent changes, by tenant and kind.
-struct Rations(Mutex<Rates<(TenantId, &'static str, Payer)>>);
+struct Rations(Mutex<Rates<RationKey>>);
 
 impl Default for Rations {
     fn default() -> Self {
@@ -132,17 +149,7 @@ impl DiskSpace {
         if !self.is_rationed.load(Relaxed) {
             return None;
         }
-        let account = (Payer::Account(ration.account), OF_ACCOUNT, "account");
-        let group = ration.group.map(|group| {
-            let rate = match group {
-                Group::Administrators | Group::Others => OF_GROUP,
-                Group::Connections => OF_CONNECTIONS,
-            };
-            (Payer::Group(group), rate, "tenant")
-        });
-        let payers = [account].into_iter().chain(group);
-        let payers =
-            payers.map(|(payer, rate, name)| ((ration.tenant, ration.kind, payer), rate, name));
+        let payers = payers(ration);
         let now = Instant::now();
         let mut rations = self
             .rations
@@ -159,6 +166,21 @@ impl DiskSpace {
         }
         payers.for_each(|(payer, rate, _)| rations.count(payer, rate, now));
         None
+    }
+
+    /// Takes back a change that [`ration`](Self::ration) has counted.
+    pub(super) fn refund(&self, ration: Ration) {
+        if !self.is_rationed.load(Relaxed) {
+            return;
+        }
+        let mut rations = self
+            .rations
+            .0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        for (payer, rate, _) in payers(ration) {
+            rations.forget(&payer, rate);
+        }
     }
 
     /// Returns the steps that may not begin.
@@ -193,6 +215,7 @@ mod tests {
                 kind,
                 account: account.into(),
                 group,
+                counts_only_unchanged: false,
             };
             (0..1_000)
                 .filter(|_| disk.ration(ration.clone()).is_none())
@@ -248,6 +271,44 @@ mod tests {
         );
         tokio::time::advance(Duration::from_secs(10)).await;
         assert_eq!(accepted("c@staging", 0), 10);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_cancellations_that_change_nothing_use_up_a_ration() {
+        use tidemill_core::{
+            Partition,
+            command::{CancelExecution, PartitionCommand, PartitionReply},
+        };
+
+        use crate::actor::Supervised;
+
+        let disk = DiskSpace::default();
+        disk.is_rationed.store(true, Relaxed);
+        let command = PartitionCommand::Cancel(CancelExecution {
+            scope: tidemill_types::Scope {
+                actor: "user:eve".into(),
+                ..tidemill_types::Scope::open()
+            },
+            execution: tidemill_types::ExecutionId::new(1, PartitionId(1), 1),
+            reason: String::new(),
+            request_id: String::new(),
+        });
+        let ration = <Partition as Supervised>::need(&command)
+            .ration
+            .expect("a ration");
+        assert!(ration.counts_only_unchanged);
+        let accepted = |changed| {
+            let reply = PartitionReply::Cancelled { changed };
+            let mut count = 0;
+            while count < 1_000 && disk.ration(ration.clone()).is_none() {
+                count += 1;
+                if !<Partition as Supervised>::is_unchanged(&reply) {
+                    disk.refund(ration.clone());
+                }
+            }
+            count
+        };
+        assert_eq!([true, false].map(accepted), [1_000, 250]);
     }
 
     #[test]

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use tidemill_api::v1::resource::Spec;
 use tidemill_core::{
     Catalog, Decider as _, Owner, Partition,
-    command::{AgentChange, ApplyFlow, CatalogCommand, PartitionCommand, PatchFlow, TokenChange},
+    command::{
+        AgentChange, ApplyFlow, CatalogCommand, ChosenStep, PartitionCommand, PatchFlow,
+        TokenChange,
+    },
     owners::may_take_over,
 };
 use tidemill_types::{Scope, TenantId, environment};
@@ -33,6 +36,8 @@ pub(super) struct Ration {
     /// The accounts with which the ration is shared, so that new ones bring no new ration. `None` for logins, because a flood of
     /// them must not shut colleagues out.
     pub group: Option<Group>,
+    /// Only requests that change nothing count. The others end or remove something, so they cannot be repeated for ever.
+    pub counts_only_unchanged: bool,
 }
 
 /// Administrators are apart, so that the others cannot keep them from taking rights away.
@@ -69,6 +74,15 @@ fn ration(
         kind,
         account: account.into(),
         group,
+        counts_only_unchanged: false,
+    })
+}
+
+/// Returns the ration of a command that stores its request id even if it has nothing to do.
+fn if_unchanged(scope: &Scope, kind: &'static str) -> Option<Ration> {
+    shared(scope, kind).map(|ration| Ration {
+        counts_only_unchanged: true,
+        ..ration
     })
 }
 
@@ -94,6 +108,15 @@ pub(super) fn of_partition(command: &PartitionCommand, name: &'static str) -> Ne
         Command::ChangeSchedule(change) => Need {
             room: None,
             ration: shared(&change.scope, name),
+        },
+        // The node itself cancels only running executions, but hundreds at once.
+        Command::Cancel(cancel) if &*cancel.scope.actor != "system" => Need {
+            room: None,
+            ration: if_unchanged(&cancel.scope, name),
+        },
+        Command::Answer(answer) if answer.data.is_some() && matches!(answer.step, ChosenStep::OfNode(_)) => Need {
+            room: None,
+            ration: if_unchanged(&answer.scope, name),
         },
         // These end work that was accepted before, or they follow a change of the catalog.
         Command::Cancel(_)
@@ -160,9 +183,9 @@ pub(super) fn of_catalog(command: &CatalogCommand, name: &'static str) -> Need {
         | Command::RecordEvent { scope, .. } => shared(scope, name),
         Command::ChangeAgent(agent) => match agent.change {
             AgentChange::Invite(_) => shared(&agent.scope, name),
+            AgentChange::Remove(_) => if_unchanged(&agent.scope, "remove_machine"),
             // The invitation has had its ration, and machines must stay connected.
             AgentChange::Join { .. }
-            | AgentChange::Remove(_)
             | AgentChange::Connect { .. }
             | AgentChange::Seen { .. } => None,
             // The present token stays valid, and the machine tries again.
@@ -186,10 +209,9 @@ pub(super) fn of_catalog(command: &CatalogCommand, name: &'static str) -> Need {
             | TokenChange::Authorized { .. }
             | TokenChange::Reseal { .. } => None,
         },
-        // These undo an earlier change, which has had its ration.
-        Command::Stop { .. }
-        | Command::Delete { .. }
-        | Command::DeleteResource { .. }
+        Command::Stop { scope, .. } | Command::DeleteResource { scope, .. } => if_unchanged(scope, name),
+        // This undoes an earlier change, which has had its ration.
+        Command::Delete { .. }
         // These have limits of their own, store nothing, or only the node sends them.
         | Command::BeginLogin { .. }
         | Command::TokensUsed(_)

@@ -6,8 +6,9 @@ use sha2::{Digest, Sha256};
 use tidemill_core::{
     Catalog, Decider, Partition, Rows,
     command::{
-        CatalogCommand, CatalogEffect, CompletionStatus, Outcome, OutputMessage, PartitionCommand,
-        PartitionEffect, PartitionReply, Restarted, ServedOutcome, SessionKey, StartTrial, Targets,
+        CatalogCommand, CatalogEffect, CatalogReply, CompletionStatus, Outcome, OutputMessage,
+        PartitionCommand, PartitionEffect, PartitionReply, Restarted, ServedOutcome, SessionKey,
+        StartTrial, Targets,
     },
     partition::{Backlog, Forecast, Subject},
 };
@@ -92,6 +93,11 @@ pub trait Supervised:
     /// Returns the disk space that a command needs.
     fn need(command: &Self::Command) -> Need {
         Need::room(Self::new_work(command))
+    }
+
+    /// Returns whether a reply says that its command had nothing to do.
+    fn is_unchanged(_: &Self::Reply) -> bool {
+        false
     }
 
     /// Returns the command that records a panic in the journal, or `None` if this decider does not record panics.
@@ -188,6 +194,14 @@ impl Sequences {
 impl Supervised for Partition {
     fn need(command: &PartitionCommand) -> Need {
         need::of_partition(command, Self::name(command))
+    }
+
+    fn is_unchanged(reply: &PartitionReply) -> bool {
+        match reply {
+            PartitionReply::Cancelled { changed } => !*changed,
+            PartitionReply::Question(question) => !question.changed,
+            _ => false,
+        }
     }
 
     fn name(command: &PartitionCommand) -> &'static str {
@@ -366,6 +380,10 @@ impl Supervised for Partition {
 impl Supervised for Catalog {
     fn need(command: &CatalogCommand) -> Need {
         need::of_catalog(command, Self::name(command))
+    }
+
+    fn is_unchanged(reply: &CatalogReply) -> bool {
+        !reply.changed
     }
 
     fn name(command: &CatalogCommand) -> &'static str {
