@@ -191,6 +191,8 @@ pub struct Partition {
     one_item: bool,
     /// The steps that may not begin, because the disk is nearly full.
     held: HeldSteps,
+    /// The bytes of checkpoints and results that each flow has stored since its steps are held.
+    stored_while_held: BTreeMap<Owner, usize>,
     /// Number of calls of `tick`. It decides which kind of work goes first.
     ticks: usize,
     /// The level of the cluster, see [`Levels`].
@@ -258,6 +260,7 @@ impl Decider for Partition {
             rows_max: usize::MAX,
             one_item: false,
             held: HeldSteps::None,
+            stored_while_held: BTreeMap::new(),
             ticks: 0,
             level: Levels::KNOWN.max,
             leads_since: None,
@@ -466,6 +469,8 @@ impl Decider for Partition {
         let is_holding = !matches!(held, HeldSteps::None);
         self.work.hold_others(is_holding);
         self.dispatch_waits |= self.work.may_match();
+        self.stored_while_held
+            .retain(|owner, _| held.contains(*owner));
         self.held = held;
         self.release_fan_outs();
     }

@@ -141,6 +141,8 @@ pub enum CompletionStatus {
     Already,
     /// The worker no longer holds the lease, and it cannot be restored.
     LeaseLost,
+    /// The disk has no space for the result now. The lease was renewed, and the worker sends the completion again.
+    NoSpace,
     /// The content was not allowed, so the step failed. Contains the reason.
     Invalid(String),
 }

@@ -17,7 +17,7 @@ use tidemill_types::{
     },
 };
 
-use super::{Partition, wait_for::hide_address_keys};
+use super::{Partition, disk_use::ITEM_BYTES, wait_for::hide_address_keys};
 use crate::{
     DecideError, Rejection,
     command::{CompletionStatus, PartitionReply, SaveCheckpoint},
@@ -52,6 +52,8 @@ impl Partition {
         let is_held = execution.row.ending.is_none()
             && step.is_some_and(|step| has_attempt(step, lease, attempt, &command.scope.account()));
         if is_held {
+            let Checkpoint { name, value } = &command.checkpoint;
+            self.claim_disk(id.execution, name.len() + value.len() + ITEM_BYTES)?;
             let actor = format!("worker:{}", self.executions.step(id).1.worker);
             let added = self.add_checkpoint(id, command.checkpoint, &actor, rows)?;
             added.map_err(|reason| Rejection::invalid("checkpoint", reason))?;

@@ -57,6 +57,10 @@ impl Partition {
             // The execution is ending. Its messages must not create new steps, and this step will be cancelled too.
             return Ok(CompletionStatus::LeaseLost);
         }
+        if self.postpones(&command) {
+            return Ok(CompletionStatus::NoSpace);
+        }
+        let (execution, step) = self.executions.step(id);
         let node = execution.node(step.node);
         if node.builtin.is_some() && agent_of_account(&command.account).is_some() {
             // Only code has a log, and only code and `new` have a state. A gateway cannot tell what a machine has run.

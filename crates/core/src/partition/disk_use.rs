@@ -9,14 +9,23 @@ use tidemill_rows::{
     Stored as _,
     table::{DiskUseRow, ExecutionRow, disk_use_key},
 };
-use tidemill_types::{ExecutionId, PartitionId};
+use tidemill_types::{ExecutionId, PartitionId, agent::agent_of_account};
 
 use super::Partition;
 use crate::{
     Owner, Rejection,
+    command::{CompleteTask, Outcome, RenewLease, ServedOutcome},
     disk_shares::visit_sizes,
     write_buffer::{Damage, Rows, WriteBuffer},
 };
+
+/// While the steps of a tenant are held, those that have begun may still store this much in a partition. Their work is done,
+/// and they may time out if they have to wait.
+const HELD_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// A result up to this size is always stored. Each attempt has only one, and its lease and records are about as large.
+const SMALL_RESULT_BYTES: usize = 1024;
+/// The approximate size of what a checkpoint or a message stores besides its content.
+pub(super) const ITEM_BYTES: usize = 256;
 
 #[derive(Debug, Default)]
 struct Size {
@@ -42,6 +51,89 @@ impl Partition {
         }
         Ok(())
     }
+
+    /// Counts a checkpoint or a result of an execution in memory. Rejects it if the steps of its flow are held, and its tenant
+    /// has stored [`HELD_BYTES_MAX`] since then.
+    pub(super) fn claim_disk(
+        &mut self,
+        execution: ExecutionId,
+        bytes: usize,
+    ) -> Result<(), Rejection> {
+        let owner = owner_of(&self.executions[execution].row);
+        if !self.held.contains(owner) {
+            return Ok(());
+        }
+        let flows = self.stored_while_held.iter();
+        let of_tenant = flows.filter(|(other, _)| other.tenant == owner.tenant);
+        if of_tenant.map(|(_, stored)| *stored).sum::<usize>() >= HELD_BYTES_MAX {
+            return Err(Rejection::DiskFull(owner.flow));
+        }
+        *self.stored_while_held.entry(owner).or_default() += bytes;
+        Ok(())
+    }
+
+    /// Returns true if a result must wait for disk space. Then this renews its lease, because workers renew only running tasks.
+    pub(super) fn postpones(&mut self, command: &CompleteTask) -> bool {
+        let id = command.task.step;
+        // The workers inside the nodes have few places, and short timeouts after which the answer of an API would be lost.
+        let is_inside = command.request.is_some() && agent_of_account(&command.account).is_none();
+        if is_inside || self.check_disk(id.execution).is_ok() {
+            return false;
+        }
+        let lease = self
+            .work
+            .lease_of(id)
+            .filter(|lease| lease.account == command.account);
+        let Some(token) = lease.map(|lease| lease.token) else {
+            return false;
+        };
+        let bytes = result_bytes(command);
+        if bytes <= SMALL_RESULT_BYTES || self.claim_disk(id.execution, bytes).is_ok() {
+            return false;
+        }
+        let renewal = RenewLease {
+            tenant: command.tenant,
+            account: command.account.clone(),
+            token,
+            task: command.task,
+            progress: String::new(),
+        };
+        self.work.renew(&renewal, self.writes.now());
+        true
+    }
+}
+
+/// Returns approximately how much a completion stores.
+fn result_bytes(command: &CompleteTask) -> usize {
+    let state_len = |state: Option<&bytes::Bytes>| state.map_or(0, bytes::Bytes::len);
+    let (messages, rest) = match &command.outcome {
+        Outcome::Success {
+            messages,
+            node_state,
+        } => (messages.as_slice(), state_len(node_state.as_ref())),
+        Outcome::Served(ServedOutcome::Page {
+            messages,
+            place,
+            node_state,
+        }) => (
+            messages.as_slice(),
+            place.len() + state_len(node_state.as_ref()),
+        ),
+        Outcome::Failure(error) => (&[][..], error.message.len() + error.details.len()),
+        Outcome::Rebound { .. }
+        | Outcome::Sleep { .. }
+        | Outcome::Served(ServedOutcome::Throttled { .. } | ServedOutcome::NotBegun { .. }) => {
+            (&[][..], 0)
+        }
+    };
+    let of_messages = messages
+        .iter()
+        .map(|output| output.message.stored_len() + ITEM_BYTES);
+    let shown = command
+        .request
+        .as_ref()
+        .map_or(0, |request| request.shown.stored_len());
+    of_messages.sum::<usize>() + rest + shown + command.log.len()
 }
 
 /// The sizes of all flows that have executions.

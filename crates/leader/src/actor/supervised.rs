@@ -335,6 +335,7 @@ impl Supervised for Partition {
                         }
                         CompletionStatus::Already => "already",
                         CompletionStatus::LeaseLost => "lease_lost",
+                        CompletionStatus::NoSpace => continue,
                         CompletionStatus::Invalid(_) => "invalid",
                     };
                     metrics.tasks_completed.with(&[status]).add(1);

@@ -104,6 +104,10 @@ pub(super) fn result(task: TaskId, status: CompletionStatus) -> v1::CompletionRe
         CompletionStatus::Accepted => (Wire::Accepted, String::new()),
         CompletionStatus::Already => (Wire::Already, String::new()),
         CompletionStatus::LeaseLost => (Wire::LeaseLost, String::new()),
+        CompletionStatus::NoSpace => (
+            Wire::Retry,
+            "the disk is nearly full, so this result must wait".to_owned(),
+        ),
         // The reason may contain long names from the completion.
         CompletionStatus::Invalid(mut reason) => {
             truncate(&mut reason, ERROR_MESSAGE_BYTES_MAX);

@@ -451,6 +451,7 @@ impl Workers {
             CompletionStatus::Accepted => "completions accepted",
             CompletionStatus::Already => "completions already delivered",
             CompletionStatus::LeaseLost => "completions stale",
+            CompletionStatus::NoSpace => "completions without space",
             CompletionStatus::Invalid(_) => "completions rejected as invalid",
         });
         env.describe(|| format!("completion of {task}: {status:?}"));

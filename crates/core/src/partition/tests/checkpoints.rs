@@ -99,6 +99,29 @@ fn flow_that_waits_for_disk_space_still_stores_checkpoints() {
 }
 
 #[test]
+fn tenant_that_waits_for_disk_space_stores_only_a_limited_amount() {
+    let mut bench = Bench::with_worker(2);
+    let flow = bench.arm(&chain(1));
+    let [large, small] = [1, 2].map(|number| {
+        bench.start(flow, json!(number));
+        bench.take().task
+    });
+    bench.partition.hold_steps(crate::HeldSteps::All);
+    let value = "1".repeat(1 << 20);
+    let saved = (0..20).filter(|_| bench.save(command(large, "a", &value)).is_ok());
+    assert_eq!(saved.count(), 16);
+    let result = || Outcome::Success {
+        messages: vec![output(json!("x".repeat(5_000)))],
+        node_state: None,
+    };
+    bench.succeed(small, &[json!("done")]);
+    assert_eq!(bench.complete(large, result()), CompletionStatus::NoSpace);
+    bench.partition.hold_steps(crate::HeldSteps::None);
+    assert_eq!(bench.save(command(large, "b", "1")), Ok(true));
+    assert_eq!(bench.complete(large, result()), CompletionStatus::Accepted);
+}
+
+#[test]
 fn only_the_worker_of_the_present_attempt_stores_checkpoints() {
     let (mut bench, first) = Bench::with_task();
     assert_eq!(bench.save(command(first, "a", "1")), Ok(true));
