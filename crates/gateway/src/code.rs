@@ -54,6 +54,7 @@ impl Handle for PushCodeRequest {
 
     async fn handle(mut self, caller: &Caller) -> Result<PushCodeResponse, Status> {
         Checks::flow("flow", &self.flow)?;
+        Checks::short_list("owners", &self.owners)?;
         if !self.no_start {
             access::check_somewhere(&caller.scope, Self::PATH, StartFlowRequest::PERMISSION)?;
         }

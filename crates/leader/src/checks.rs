@@ -26,6 +26,9 @@ pub type CheckResult<T> = Result<T, AskError>;
 /// Default for the data of a message: an empty object, as in the Open Integration Hub.
 const NO_DATA: &[u8] = b"{}";
 
+/// Maximum length of a list that has only a few useful items, such as states or owners.
+const SHORT_LIST_ITEMS_MAX: usize = 100;
+
 /// Returns the error for an invalid field.
 pub fn invalid(field: impl Into<String>, reason: impl Into<String>) -> AskError {
     AskError::Rejected(Rejection::invalid(field, reason))
@@ -74,6 +77,19 @@ impl Checks {
             return Err(invalid(field, "must be printable: no control characters"));
         }
         Ok(())
+    }
+
+    /// Checks the length of a list that has only a few useful items. Repeated and empty items are cheap to send, but not
+    /// to keep, to copy or to search.
+    pub fn short_list<T>(field: &str, items: &[T]) -> CheckResult<()> {
+        if items.len() <= SHORT_LIST_ITEMS_MAX {
+            return Ok(());
+        }
+        let count = items.len();
+        let reason = format!(
+            "has {count} items, at most {SHORT_LIST_ITEMS_MAX} are allowed: name each one only once"
+        );
+        Err(invalid(field, reason))
     }
 
     /// Checks the reason that a client gives for a cancellation or a pause.
@@ -259,5 +275,12 @@ mod tests {
         assert_eq!(trace(parent, "a\n"), (parent.into(), String::new()));
         assert_eq!(trace("00-x", "a=b"), Default::default());
         assert_eq!(trace(&"0".repeat(100_000), ""), Default::default());
+    }
+
+    #[test]
+    fn short_list_is_rejected_when_too_long() {
+        assert!(Checks::short_list("states", &[1; SHORT_LIST_ITEMS_MAX]).is_ok());
+        let long = Checks::short_list("states", &[1; SHORT_LIST_ITEMS_MAX + 1]);
+        assert!(reason(long).starts_with("states: "));
     }
 }

@@ -160,6 +160,7 @@ struct Filter {
 impl Filter {
     fn check(request: &ListExecutionsRequest, partition: PartitionId) -> CheckResult<Self> {
         let page = Page::check(request.page.clone())?;
+        Checks::short_list("states", &request.states)?;
         let mut states = Vec::new();
         for number in &request.states {
             let state = convert::execution_state_filter(*number)

@@ -46,6 +46,7 @@ impl Call for ListStepsRequest {
 
     async fn check<'a>(&mut self, caller: &'a Caller) -> Found<'a, Self> {
         let (home, id) = Checks::execution(&self.execution_id, &caller.gateway.node)?;
+        Checks::short_list("states", &self.states)?;
         let mut states = Vec::new();
         for number in &self.states {
             let state = convert::step_state_filter(*number)

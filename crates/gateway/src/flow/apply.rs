@@ -22,6 +22,7 @@ impl Call for ApplyFlowRequest {
     type Checked = (ApplyFlow, String, Vec<v1::Problem>);
 
     async fn check<'a>(&mut self, caller: &'a Caller) -> Found<'a, Self> {
+        Checks::short_list("owners", &self.owners)?;
         let node = &caller.gateway.node;
         let parse = || {
             let (document, warnings) = document(&self.document)?;

@@ -27,6 +27,8 @@ impl Call for ChangeFlowOwnersRequest {
             access::check(&caller.scope, Self::PATH, "flows.write")?;
         }
         Checks::flow("flow", &self.flow)?;
+        Checks::short_list("add", &self.add)?;
+        Checks::short_list("remove", &self.remove)?;
         Ok((&caller.gateway.node.catalog, ()))
     }
 

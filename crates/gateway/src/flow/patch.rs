@@ -17,6 +17,7 @@ impl Call for PatchFlowRequest {
 
     async fn check<'a>(&mut self, caller: &'a Caller) -> Found<'a, Self> {
         Checks::flow("flow", &self.flow)?;
+        Checks::short_list("owners", &self.owners)?;
         let bytes = self.changes.len();
         if bytes > FLOW_DOCUMENT_BYTES_MAX {
             let reason =

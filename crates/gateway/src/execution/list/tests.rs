@@ -343,3 +343,12 @@ fn label_finds_executions_over_many_pages_but_only_for_callers_who_see_data() {
     let listed = list(&hidden[0], &filter).expect("no damage").executions;
     assert_eq!((listed.len(), listed[0].label.as_str()), (7, ""));
 }
+
+#[test]
+fn filter_with_thousands_of_states_is_rejected() {
+    let request = ListExecutionsRequest {
+        states: vec![1; 10_000],
+        ..ListExecutionsRequest::default()
+    };
+    assert!(Filter::check(&request, PartitionId::CATALOG).is_err());
+}
