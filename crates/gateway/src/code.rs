@@ -9,7 +9,6 @@ mod settings;
 
 use std::{collections::BTreeMap, mem, sync::Arc};
 
-use serde_json::Value;
 use tidemill_access::{self as access, enforce_everywhere, public_url, webhook_url};
 use tidemill_api::{
     Kind as _, Method as _,
@@ -234,7 +233,7 @@ async fn seal_settings(
     for (name, setting) in settings.iter_mut() {
         let known = known.and_then(|known| known.settings.get(name));
         if known.is_some_and(|known| known.value.is_empty())
-            && let Ok(Value::String(text)) = serde_json::from_str(&setting.value)
+            && let Ok(text) = serde_json::from_str::<String>(&setting.value)
         {
             *setting = CodeSetting {
                 secret: Some(text),
