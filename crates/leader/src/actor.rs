@@ -23,6 +23,7 @@ mod supervised;
 #[cfg(test)]
 mod tests;
 mod tiers;
+mod weight;
 
 use std::sync::Arc;
 

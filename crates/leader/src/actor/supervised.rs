@@ -19,12 +19,11 @@ use tidemill_types::{ExecutionId, PartitionId, Timestamp};
 use super::{
     need::{self, Need},
     tiers,
+    weight::{self, ITEM_BYTES},
 };
 
 /// Returns the memory of the messages that a step returns. Thousands of empty ones need much of it too.
 fn payload_len(messages: &[OutputMessage]) -> usize {
-    /// The approximate memory of a message, a header, an attachment or a target without its content.
-    const ITEM_BYTES: usize = 128;
     let of_output = |OutputMessage { message, targets }: &OutputMessage| {
         let named = match targets {
             Targets::Named(names) => names.len(),
@@ -262,15 +261,17 @@ impl Supervised for Partition {
 
     fn weight(command: &PartitionCommand) -> usize {
         match command {
-            PartitionCommand::Start(start) => start.message.payload_len(),
+            PartitionCommand::Start(start) => weight::of_message(&start.message),
             PartitionCommand::StartTrial(trial) => {
-                trial.start.message.payload_len() + trial.document.len()
+                weight::of_message(&trial.start.message) + trial.document.len()
             }
             PartitionCommand::Complete(complete) => {
                 let request = complete.request.as_ref();
                 let shown = request.map_or(0, |request| request.shown.payload_len());
                 outcome_len(&complete.outcome) + complete.log.len() + shown
             }
+            PartitionCommand::Redrive(redrive) => size_of_val(redrive.steps.as_slice()),
+            PartitionCommand::Repair(_, repair) => weight::of_repair(repair),
             PartitionCommand::Call(message) => message.bytes(),
             PartitionCommand::Answer(answer) => answer.data.as_ref().map_or(0, bytes::Bytes::len),
             PartitionCommand::Signal(signal) => signal.data.len(),
@@ -438,14 +439,14 @@ impl Supervised for Catalog {
 
     fn weight(command: &CatalogCommand) -> usize {
         match command {
-            // The size of a parsed document is not known, so use a part of the maximum size of its text.
-            CatalogCommand::Apply(_) => tidemill_types::limits::FLOW_DOCUMENT_BYTES_MAX / 8,
+            CatalogCommand::Apply(apply) => {
+                weight::of_document(&apply.document) + apply.source.len()
+            }
             CatalogCommand::Patch(patch) => patch.changes.len(),
             CatalogCommand::PushCode { request, .. } => prost::Message::encoded_len(request),
-            CatalogCommand::ChangeCodeSettings { request, .. } => {
-                prost::Message::encoded_len(request)
-            }
-            CatalogCommand::ApplyResource { request, .. } => prost::Message::encoded_len(request),
+            CatalogCommand::ChangeCodeSettings { request, .. } => weight::of_settings(request),
+            CatalogCommand::ApplyResource { request, .. } => weight::of_resource(request),
+            CatalogCommand::Deploy { request, .. } => prost::Message::encoded_len(request),
             CatalogCommand::Reseal { resource, .. } => prost::Message::encoded_len(resource),
             _ => 0,
         }

@@ -1,0 +1,140 @@
+//! Estimates the memory of commands that can need much more of it than their requests have bytes.
+
+use std::io;
+
+use prost::Message as _;
+use tidemill_api::v1::{ApplyResourceRequest, ChangeCodeSettingsRequest, Grant, resource::Spec};
+use tidemill_core::command::Repair;
+use tidemill_rows::table::Message;
+use tidemill_types::{
+    flow::FlowDocument,
+    limits::{FLOW_DOCUMENT_BYTES_MAX, MESSAGE_BYTES_MAX},
+};
+
+/// The approximate memory of an item of a list or a map without its content.
+pub(super) const ITEM_BYTES: usize = 128;
+/// The approximate memory of a small JSON object without its content.
+const OBJECT_BYTES: usize = 4 * ITEM_BYTES;
+/// Maximum estimate for a change of the catalog. A heavier command would leave no room for other tenants, or never find any.
+const CHANGE_BYTES_MAX: usize = MESSAGE_BYTES_MAX;
+
+pub(super) fn of_message(message: &Message) -> usize {
+    message.payload_len() + (message.headers.len() + message.attachments.len()) * ITEM_BYTES
+}
+
+pub(super) fn of_repair(repair: &Repair) -> usize {
+    match repair {
+        Repair::Data(data) => data.len(),
+        Repair::Skip { result, .. } => result.as_ref().map_or(0, bytes::Bytes::len),
+    }
+}
+
+/// Even a small document counts as large, because the catalog needs time to check it.
+pub(super) fn of_document(document: &FlowDocument) -> usize {
+    let mut parsed = ParsedJson(0);
+    serde_json::to_writer(&mut parsed, document).expect("a document is JSON");
+    parsed
+        .0
+        .clamp(FLOW_DOCUMENT_BYTES_MAX / 8, CHANGE_BYTES_MAX)
+}
+
+pub(super) fn of_settings(request: &ChangeCodeSettingsRequest) -> usize {
+    let items = request.set.len() + request.remove.len();
+    (request.encoded_len() + items * ITEM_BYTES).min(CHANGE_BYTES_MAX)
+}
+
+pub(super) fn of_resource(request: &ApplyResourceRequest) -> usize {
+    let items = request.resource.as_ref().map_or(0, |resource| {
+        resource.labels.len() + resource.sealed.len() + resource.spec.as_ref().map_or(0, items_of)
+    });
+    (request.encoded_len() + items * ITEM_BYTES).min(CHANGE_BYTES_MAX)
+}
+
+/// Counts the items of the lists and maps that a caller can fill.
+fn items_of(spec: &Spec) -> usize {
+    let of_grants = |grants: &[Grant]| -> usize {
+        grants
+            .iter()
+            .map(|grant| 1 + grant.environments.len())
+            .sum()
+    };
+    match spec {
+        Spec::Role(role) => role.permissions.len(),
+        Spec::User(user) => {
+            let identity = user.identity.as_ref();
+            of_grants(&user.grants) + identity.map_or(0, |identity| of_grants(&identity.grants))
+        }
+        Spec::ServiceAccount(account) => of_grants(&account.grants) + account.components.len(),
+        Spec::Token(token) => token.permissions.len(),
+        Spec::Connection(connection) => {
+            let auth = connection.auth.as_ref();
+            let of_auth = auth.map_or(0, |auth| auth.scopes.len() + auth.parameters.len());
+            of_auth
+                + connection.headers.len()
+                + connection.networks.len()
+                + connection.expired_status.len()
+        }
+        Spec::Code(code) => code.settings.len(),
+        Spec::Alert(alert) => alert.flows.len(),
+        Spec::Environment(_) | Spec::Tenant(_) | Spec::Agent(_) | Spec::Pause(_) => 0,
+    }
+}
+
+/// Adds up the memory that JSON needs when it is parsed. `serde_json` writes each bracket and comma separately.
+struct ParsedJson(usize);
+
+impl io::Write for ParsedJson {
+    fn write(&mut self, part: &[u8]) -> io::Result<usize> {
+        self.0 += match part {
+            b"{" => OBJECT_BYTES,
+            b"[" | b"," => ITEM_BYTES,
+            _ => part.len(),
+        };
+        Ok(part.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidemill_api::v1::{Resource, User};
+
+    use super::*;
+
+    const MIB: usize = 1024 * 1024;
+
+    #[test]
+    fn document_weighs_as_much_as_its_values() {
+        let of_objects = |count: usize| {
+            let list = vec![r#"{"a":0}"#; count].join(",");
+            let node = r#""id":"n","componentId":"c","function":"f""#;
+            let text = format!(r#"{{"graph":{{"nodes":[{{{node},"fields":{{"a":[{list}]}}}}]}}}}"#);
+            of_document(&tidemill_flow::parse(&text).expect("a document")[0])
+        };
+        assert_eq!(of_objects(1), FLOW_DOCUMENT_BYTES_MAX / 8);
+        assert!(of_objects(5_000) > 2 * MIB);
+    }
+
+    #[test]
+    fn empty_items_of_a_resource_have_a_weight() {
+        let of_grants = |count: usize| {
+            let user = User {
+                grants: vec![Grant::default(); count],
+                ..User::default()
+            };
+            let resource = Resource {
+                spec: Some(user.into()),
+                ..Resource::default()
+            };
+            of_resource(&ApplyResourceRequest {
+                resource: Some(resource),
+                ..ApplyResourceRequest::default()
+            })
+        };
+        assert!(of_grants(10_000) > MIB);
+        assert_eq!(of_grants(200_000), CHANGE_BYTES_MAX);
+    }
+}
