@@ -23,6 +23,7 @@ use tidemill_leader::{
 };
 use tidemill_proto::unary;
 use tidemill_replica::PeerChannel;
+use tidemill_rows::table::Message;
 use tidemill_shares::{Share, Shares};
 use tidemill_steps::work::{WorkerGateway, too_many_watchers};
 use tidemill_types::{
@@ -117,6 +118,16 @@ impl Caller {
         self.gateway.computing.run(&self.scope, work).await
     }
 
+    /// Counts the memory of a message with very many headers and attachments, or rejects it. Keep the result while the
+    /// call keeps the message.
+    pub(crate) fn hold_names(&self, message: &Message) -> CheckResult<Option<Share<Party>>> {
+        crate::unread::hold(
+            &self.gateway.starts_of_streams,
+            &self.scope,
+            bytes_of_names(message),
+        )
+    }
+
     /// Sends a request to the same method of the leader's node.
     pub(super) async fn forward<M: Method>(
         &self,
@@ -136,6 +147,16 @@ impl Caller {
         read.await
             .map_err(|_| AskError::Unknown)?
             .map(|(answer, _)| answer)
+    }
+}
+
+/// Returns the memory that headers and attachments need besides their content, or 0 if that is less than a small request.
+fn bytes_of_names(message: &Message) -> usize {
+    const NAME_BYTES: usize = 128;
+    const NAMES_FREE: usize = 512;
+    match message.headers.len() + message.attachments.len() {
+        0..=NAMES_FREE => 0,
+        count => count * NAME_BYTES,
     }
 }
 
@@ -471,5 +492,18 @@ mod tests {
                 assert_eq!(error.code() == Code::OutOfRange, is_too_large, "{error:?}");
             }
         }
+    }
+
+    #[test]
+    fn only_very_many_headers_count_as_memory() {
+        let of_headers = |count: usize| {
+            let headers = (0..count).map(|name| (name.to_string(), String::new()));
+            bytes_of_names(&Message {
+                headers: headers.collect(),
+                ..Message::default()
+            })
+        };
+        assert_eq!(of_headers(256), 0);
+        assert!(of_headers(10_000) > 1024 * 1024);
     }
 }

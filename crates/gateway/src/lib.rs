@@ -93,7 +93,7 @@ pub struct GatewayState {
     large_results: Shares<Party>,
     /// Memory for messages that wait for the client of a stream.
     paused_answers: Shares<Party>,
-    /// Memory for the starts of streams, until they are answered.
+    /// Memory for the starts of streams and for messages with very many headers, until they are answered.
     starts_of_streams: Shares<Party>,
     /// Places for tests of connections, which hold a socket each.
     testing: Shares<Party>,

@@ -113,6 +113,7 @@ impl Handle for StartExecutionRequest {
                 (false, false) => ExecutionTrigger::Request,
             },
         };
+        let _names = caller.hold_names(&checked.message)?;
         let id = resolve(caller, &flow, false).await?;
         let answer = at_home(caller, id, checked).await;
         let Err(error) = &answer else {

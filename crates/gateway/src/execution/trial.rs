@@ -26,11 +26,11 @@ use tidemill_types::{FlowId, environment::qualified, limits::FLOW_NODE_ID_CHARS_
 use tonic::Status;
 
 use super::start::check_request_id;
-use crate::{Call, Caller, Found, Leader, flow::home_knows_owners, parts};
+use crate::{Call, Caller, Found, Leader, flow::home_knows_owners, parts, unread::Held};
 
 impl Call for StartTrialRequest {
     type Decider = Catalog;
-    type Checked = (Message, Flow);
+    type Checked = (Message, Flow, Held);
 
     /// The draft may do what no active version does. So the caller must be allowed to activate flows.
     fn also_needs(&self) -> Option<&'static str> {
@@ -43,6 +43,7 @@ impl Call for StartTrialRequest {
         let node = &caller.gateway.node;
         let message = self.message.clone().unwrap_or_default();
         let message = Checks::message("message", message, node.config.message_bytes_max)?;
+        let names = caller.hold_names(&message)?;
         let mut found = Flow::default();
         // The catalog's leader needs only the revision.
         if caller.origin == Origin::Client {
@@ -56,7 +57,7 @@ impl Call for StartTrialRequest {
             self.expected_revision = current;
             self.flow = by_id(&found);
         }
-        Ok((&node.catalog, (message, found)))
+        Ok((&node.catalog, (message, found, names)))
     }
 
     async fn serve(
@@ -80,7 +81,7 @@ impl Call for StartTrialRequest {
     /// Starts the execution. Until now, only the home partition was prepared for it.
     async fn finish(
         &self,
-        (message, found): &Self::Checked,
+        (message, found, _): &Self::Checked,
         caller: &Caller,
         prepared: Result<StartTrialResponse, Status>,
     ) -> Result<StartTrialResponse, Status> {

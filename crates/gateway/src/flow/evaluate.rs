@@ -19,6 +19,7 @@ impl Handle for EvaluateExpressionRequest {
         let node = &caller.gateway.node;
         let message = self.message.unwrap_or_default();
         let message = Checks::message("message", message, node.config.message_bytes_max)?;
+        let _names = caller.hold_names(&message)?;
         let now = (node.clock)();
         // An expression can need 0.1 s and 64 MiB, so only a few run at the same time.
         let evaluate = || {
