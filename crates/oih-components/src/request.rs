@@ -48,20 +48,11 @@ fn secret(credentials: &TaskCredentials) -> Value {
     if !username.is_empty() || !password.is_empty() {
         return json!({ "username": username, "passphrase": password, "password": password });
     }
-    // The connection's other headers may contain secrets too.
-    let all = credentials.query.iter().chain(&credentials.headers);
-    let rank = |name: &str, value: &str| {
-        (
-            !credentials
-                .secrets
-                .iter()
-                .any(|secret| value.contains(secret)),
-            name != "authorization",
-            !credentials.query.contains_key(name),
-            !is_secret(name),
-        )
-    };
-    let Some((name, value)) = all.min_by_key(|(name, value)| (rank(name, value), *name)) else {
+    // Only `auth` gives the key. The connection's other headers, such as `accept`, must not replace a field named `key`.
+    let mut headers = credentials.headers.iter();
+    let header = headers
+        .find(|&(name, value)| name == "authorization" || credentials.secrets.contains(value));
+    let Some((name, value)) = credentials.query.iter().next().or(header) else {
         return Value::Null;
     };
     match value.strip_prefix("Bearer ") {

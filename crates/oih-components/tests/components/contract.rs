@@ -30,6 +30,7 @@ async fn connection_has_the_names_of_the_secrets_of_the_hub() {
     };
     let key = TaskCredentials {
         headers: [("accept".into(), "a".into()), ("x-key".into(), "k".into())].into(),
+        secrets: vec!["k".into()],
         ..TaskCredentials::default()
     };
     for (credentials, expected) in [
@@ -43,6 +44,24 @@ async fn connection_has_the_names_of_the_secrets_of_the_hub() {
         task.credentials = Some(credentials);
         assert_eq!(first(&complete(Arc::clone(&host), task).await), expected);
     }
+}
+
+#[tokio::test]
+async fn connection_without_auth_does_not_replace_the_field_key() {
+    let site = Site::new(&[("f", "delete cfg.nodeSettings; return {data: cfg};")]);
+    let host = site.host().await;
+    let fields = json!({ "key": "ORDER-7" });
+    let mut task = task("a", "f", "flow");
+    task.fields = fields.to_string().into();
+    task.credentials = Some(TaskCredentials {
+        headers: [
+            ("accept".into(), "a".into()),
+            ("x-shop-key".into(), "b".into()),
+        ]
+        .into(),
+        ..TaskCredentials::default()
+    });
+    assert_eq!(first(&complete(Arc::clone(&host), task).await), fields);
 }
 
 #[tokio::test]
