@@ -236,6 +236,16 @@ async fn oih_client_logs_in_manages_accounts_and_logs_out() -> Result<()> {
     for (line, body) in [
         ("PATCH /api/v1/users/me", json!({ "password": PASSWORD })),
         ("PATCH /api/v1/users/me", json!({ "status": "DISABLED" })),
+        ("PATCH /api/v1/users/me", json!({ "disabled": true })),
+        ("PATCH /api/v1/users/me", json!({ "newPassword": PASSWORD })),
+        (
+            "POST /api/v1/users",
+            json!({ "username": "dan", "staus": "DISABLED" }),
+        ),
+        (
+            "POST /api/v1/roles",
+            json!({ "name": "tester", "environments": ["staging"] }),
+        ),
         (
             "POST /api/v1/tokens",
             json!({ "accountId": "ada", "permissions": ["flows.read"] }),

@@ -190,6 +190,7 @@ pub(super) async fn create(
     };
     let tenant = tenant(&caller);
     update(&mut resource, &body, &tenant)?;
+    check_keys(&resource, &body)?;
     let password = password(&path, &body)?;
     let request_id = request_id(&headers);
     let password_id = part_id(&request_id, "password");
@@ -375,9 +376,10 @@ fn show(resource: &Resource, tenant: &str) -> Value {
     shown
 }
 
-/// Returns true if a document has no status, or the usual one.
+/// Returns true if a document does not ask for a lock-out.
 pub(super) fn stays_active(body: &Value) -> bool {
-    body["status"].is_null() || body["status"] == "ACTIVE"
+    let is_active = body["status"].is_null() || body["status"] == "ACTIVE";
+    is_active && body["disabled"] != true && body["canLogin"] != false
 }
 
 /// Rejects keys that take access away, if they have the wrong type. They would have no effect.
@@ -397,10 +399,11 @@ fn check_types(body: &Value) -> Result<(), HttpError> {
     Ok(())
 }
 
-/// Rejects a change with a key that documents of this kind do not have. A misspelt key would leave access in place.
-fn check_keys(resource: &Resource, body: &Value) -> Result<(), HttpError> {
+/// Rejects a key that documents of this kind do not have. Ignoring it could leave more access than the caller means.
+pub(super) fn check_keys(resource: &Resource, body: &Value) -> Result<(), HttpError> {
+    let is_user = matches!(resource.spec, Some(Spec::User(_)));
     // Nothing may prevent a request that locks the user out.
-    if body["status"] == "DISABLED" {
+    if is_user && body["status"] == "DISABLED" {
         return Ok(());
     }
     let shown = show(resource, "");
@@ -408,7 +411,7 @@ fn check_keys(resource: &Resource, body: &Value) -> Result<(), HttpError> {
     let mut known: BTreeSet<&str> = shown.map(|(key, _)| key.as_str()).collect();
     // OIH's database adds this key to each document.
     known.insert("__v");
-    if matches!(resource.spec, Some(Spec::User(_))) {
+    if is_user {
         known.extend(PROFILE);
         known.extend(OTHER_USER_KEYS);
     }

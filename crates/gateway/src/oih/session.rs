@@ -78,8 +78,8 @@ pub(super) async fn account(caller: &Caller) -> Result<Value, HttpError> {
     Ok(shown)
 }
 
-/// `PATCH /api/v1/users/me`: changes the caller's own name. Like OIH, ignores everything else, unless the caller would
-/// believe that somebody is locked out.
+/// `PATCH /api/v1/users/me`: changes the caller's own name. Like OIH, ignores the other keys of a user, unless the caller
+/// would believe that somebody is locked out.
 pub(super) async fn change_me(
     caller: Caller,
     query: Query,
@@ -97,6 +97,7 @@ pub(super) async fn change_me(
     }
     let names = json!({ "firstname": body["firstname"], "lastname": body["lastname"] });
     let mut named = parts::resource(&caller, "user", user).await?;
+    accounts::check_keys(&named, &body)?;
     accounts::update(&mut named, &names, &tenant(&caller))?;
     parts::rename_self(&caller, named).await?;
     Ok(reply(&query, "OK".into()))

@@ -141,6 +141,7 @@ fn change_with_a_misspelt_key_is_rejected_unless_it_locks_out() {
         (&ada, json!({ "staus": "DISABLED" }), false),
         (&ada, json!({ "role": [] }), false),
         (&role, json!({ "permisions": [] }), false),
+        (&role, json!({ "status": "DISABLED" }), false),
         (&ada, json!({ "phone": "1", "password": "x" }), true),
         (&ada, json!({ "status": "DISABLED", "why": "left" }), true),
     ] {
