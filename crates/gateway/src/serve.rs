@@ -1,6 +1,7 @@
 //! Serves the public ports, with limits for slow callers and a graceful shutdown.
 
 mod answers;
+mod preface;
 
 use std::{
     convert::Infallible,
@@ -33,7 +34,10 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::{Status, TimeoutExpired, body::Body, codegen::Service as _};
 
 pub use self::answers::Answers;
-use self::answers::{Answer, Sends};
+use self::{
+    answers::{Answer, Sends},
+    preface::PrefaceTimeout,
+};
 use crate::{
     calls::{Port, Streams},
     headers,
@@ -264,6 +268,7 @@ async fn serve<A, F, B>(
                             }
                             hyper::service::Service::call(&service, request)
                         });
+                        let stream = PrefaceTimeout::new(stream, true);
                         let connection = http2.serve_connection(TokioIo::new(stream), service);
                         // An error means that the caller has disconnected.
                         let _ = watcher.watch(connection.into_owned()).await;
@@ -271,6 +276,7 @@ async fn serve<A, F, B>(
                 });
                 continue;
             }
+            let connection = PrefaceTimeout::new(connection, http1.is_none());
             let connection = http1
                 .unwrap_or(&http2)
                 .serve_connection(TokioIo::new(connection), service)
