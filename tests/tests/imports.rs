@@ -32,6 +32,8 @@ const SYSTEM_READERS: &[&str] = &[
     "leader/src/actor/log.rs",
     // Checks a whole backup.
     "server/src/backup/drill.rs",
+    // Finds the keys that the secrets of a restored backup need.
+    "server/src/backup/restore.rs",
     // A copied cluster cancels the running executions of all tenants.
     "server/src/boot/copied.rs",
     // A restore is recorded for all tenants.
@@ -274,7 +276,12 @@ fn command_line_uses_only_listed_parts_of_the_server() {
 
 #[test]
 fn only_listed_files_read_the_rows_of_all_tenants() {
-    let ways = [".system()", "snapshot_of(", "rows_of_all_tenants("];
+    let ways = [
+        ".system()",
+        "snapshot_of(",
+        "rows_of_all_tenants(",
+        "StoreRows(",
+    ];
     let mut readers = BTreeSet::new();
     let folders = std::fs::read_dir(root().join("crates")).expect("the folder exists");
     let packages =

@@ -50,7 +50,7 @@ use self::{
 };
 pub use self::{
     disk_space::DiskSpace,
-    log::{PartitionLog, SharedRows, snapshot_of},
+    log::{PartitionLog, SharedRows, StoreRows, snapshot_of},
     need::{Need, OWN_SERVICE},
     supervised::{Sequences, Supervised, digest_of},
 };

@@ -37,7 +37,11 @@ impl NeededKeys {
         Some(ids)
     }
 
-    fn find(&mut self, catalog: &dyn Rows) -> CheckResult<Vec<String>> {
+    /// Returns the ids of the keys, according to these rows of the catalog.
+    ///
+    /// # Errors
+    /// A row cannot be read.
+    pub fn find(&mut self, catalog: &dyn Rows) -> CheckResult<Vec<String>> {
         let mut ids = BTreeSet::new();
         for (tenant, row) in rows::all_seals(catalog)? {
             let Some((newest, older)) = row.seals.split_last() else {

@@ -162,7 +162,7 @@ impl Rows for NoRows {
 }
 
 /// The applied rows, always the newest ones. The decider reads them through its write buffer.
-struct StoreRows(StateStore);
+pub struct StoreRows(pub StateStore);
 
 /// The applied rows at one moment, for code that reads several rows that must match.
 struct ViewRows(StateView);

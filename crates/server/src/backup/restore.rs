@@ -4,20 +4,20 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, bail, ensure};
 use serde_json::json;
+use tidemill_access::secrets::NeededKeys;
 use tidemill_core::resource;
+use tidemill_leader::actor::StoreRows;
 use tidemill_node::{
     clock,
     config::{ClusterStart, Config},
 };
 use tidemill_proto::v1::resource::Spec;
 use tidemill_replica::{Member, NewCluster, remember_former_members, restore_partition};
-use tidemill_rows::{
-    Stored as _,
-    key::Table,
-    table::{SealsRow, seals_key},
+use tidemill_rows::key::Table;
+use tidemill_store::{
+    FORMAT, NodeStore, StateStore, StoreIdentity, StoreOptions, UnfinishedDirectory,
 };
-use tidemill_store::{FORMAT, StateStore, StoreIdentity, StoreOptions, UnfinishedDirectory};
-use tidemill_types::{PartitionId, TenantId, duration::FlowDuration, level::Levels};
+use tidemill_types::{PartitionId, duration::FlowDuration, level::Levels};
 use tokio::task::spawn_blocking;
 
 use super::quiet;
@@ -231,13 +231,7 @@ impl Restoration {
             }
             state.flush()?;
         }
-        let catalog = store.state(PartitionId::CATALOG)?;
-        if let Some(seals) = catalog.get(&seals_key(TenantId::DEFAULT))?
-            && let Some(newest) = SealsRow::from_bytes(seals)?.seals.pop()
-        {
-            StoreIdentity::note_key(store.dir(), &newest.root)?;
-        }
-        drop(catalog);
+        note_needed_keys(&store)?;
         if self.cancels_running {
             cancel_at_start(store.dir())?;
         }
@@ -255,6 +249,17 @@ impl Restoration {
         self.directory.finish()?;
         Ok(())
     }
+}
+
+/// Records the ids of the keys that the secrets need. A backup that was made during a rotation needs the old key too.
+fn note_needed_keys(store: &NodeStore) -> anyhow::Result<()> {
+    let catalog = StoreRows(store.state(PartitionId::CATALOG)?);
+    // One damaged row must not prevent the restore. `--check-config` then says that it has not checked the keys.
+    let ids = NeededKeys::default().find(&catalog).unwrap_or_default();
+    if !ids.is_empty() {
+        StoreIdentity::note_key(store.dir(), &ids.join(" "))?;
+    }
+    Ok(())
 }
 
 /// Checks that the APIs of all connections remember their idempotency keys for this time.
@@ -294,9 +299,50 @@ fn member(config: &Config) -> Member {
 
 #[cfg(test)]
 mod tests {
-    use tidemill_types::NodeId;
+    use tidemill_rows::{
+        Mutation, Stored as _,
+        table::{ConnectionTokenRow, Seal, SealsRow, connection_token_key, seals_key},
+    };
+    use tidemill_types::{NodeId, TenantId};
 
     use super::*;
+
+    #[test]
+    fn backup_during_a_rotation_needs_both_keys() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let config = Config::dev(folder.path());
+        let identity = StoreIdentity::new(config.cluster_name.clone(), config.node_id);
+        let options = StoreOptions {
+            reserve_bytes: 0,
+            ..StoreOptions::default()
+        };
+        let store = NodeStore::open(folder.path(), &identity, options).expect("a new store");
+        let seals = [(1, "old"), (2, "new")].map(|(number, root)| Seal {
+            number,
+            root: root.to_owned(),
+            ..Seal::default()
+        });
+        let seals = SealsRow {
+            seals: seals.into(),
+        };
+        let tokens = ConnectionTokenRow {
+            tokens: "sealed:1:aaaa".to_owned(),
+            ..ConnectionTokenRow::default()
+        };
+        let rows = [
+            (seals_key(TenantId::DEFAULT), seals.to_bytes()),
+            (
+                connection_token_key(TenantId::DEFAULT, "shop"),
+                tokens.to_bytes(),
+            ),
+        ];
+        let rows = rows.map(|(key, value)| Mutation::Put { key, value });
+        let catalog = store.state(PartitionId::CATALOG).expect("an empty state");
+        catalog.write(&rows).expect("written");
+        note_needed_keys(&store).expect("recorded");
+        let ids = StoreIdentity::key(store.dir()).expect("a file");
+        assert_eq!(ids.as_deref(), Some("new old"));
+    }
 
     #[test]
     fn restored_node_has_the_addresses_of_the_bootstrap_list() {
