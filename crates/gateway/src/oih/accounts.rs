@@ -439,8 +439,8 @@ fn require_roles_of_groups(user: &User, grants: &[Grant]) -> Result<(), HttpErro
     Ok(())
 }
 
-/// Changes a resource as a document says. Ignores unknown keys, because OIH's clients send back what they have
-/// received.
+/// Changes a resource as a document says. Ignores the keys that only describe it, because OIH's clients send back what
+/// they have received.
 pub(super) fn update(resource: &mut Resource, body: &Value, tenant: &str) -> Result<(), HttpError> {
     let Resource {
         name, labels, spec, ..
@@ -476,6 +476,11 @@ pub(super) fn update(resource: &mut Resource, body: &Value, tenant: &str) -> Res
                 Some(_) => return Err(HttpError::bad("status must be ACTIVE or DISABLED")),
             }
             if let Some(roles) = body["roles"].as_array() {
+                if roles.iter().any(|role| !role["environments"].is_null()) {
+                    return Err(HttpError::bad(
+                        "roles cannot have environments here: set the grants of the user with `tidemill apply`",
+                    ));
+                }
                 let grant = |role: &Value| {
                     let id = role["_id"].as_str().or(role.as_str());
                     let role = id.unwrap_or_default().to_owned();

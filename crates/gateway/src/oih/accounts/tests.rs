@@ -148,3 +148,10 @@ fn change_with_a_misspelt_key_is_rejected_unless_it_locks_out() {
         assert_eq!(check_keys(resource, &body).is_ok(), is_accepted, "{body}");
     }
 }
+
+#[test]
+fn role_with_environments_is_rejected_instead_of_given_everywhere() {
+    let mut ada = resource("ada", User::default());
+    let body = json!({ "roles": [{ "_id": "developer", "environments": ["staging"] }] });
+    assert!(update(&mut ada, &body, "default").is_err());
+}
