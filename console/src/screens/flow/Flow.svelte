@@ -34,7 +34,6 @@
   import { leadToOwner } from './owner.svelte'
   import type { Play } from './play'
   import RunView from './RunView.svelte'
-  import SaveNote from './SaveNote.svelte'
   import ScheduleButton from './ScheduleButton.svelte'
   import { tour } from './tour.svelte'
   import { watchRun } from './watched-run.svelte'
@@ -332,7 +331,9 @@
         {:else if stored.latestVersion === 0}
           <Chip dashed>Draft</Chip>
         {/if}
-        {#if draft}<SaveNote {draft} onproblem={showProblem} onconflict={() => (dialog = 'conflict')} />{/if}
+        {#if tools && draft}
+          <tools.SaveNote {draft} onproblem={showProblem} onconflict={() => (dialog = 'conflict')} />
+        {/if}
       {/if}
     {/snippet}
     {#snippet actions()}
