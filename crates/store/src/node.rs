@@ -87,14 +87,18 @@ impl NodeStore {
         let counters = Arc::new(Counters::default());
         let space = Arc::new(SpaceMonitor::open(dir, options.reserve_bytes)?);
         let memory = SharedMemory::new(&options)?;
-        let log = LogShared::open(
-            dir,
-            &options,
-            &memory,
-            Arc::clone(&stop),
-            Arc::clone(&counters),
-            Arc::clone(&space),
-        )?;
+        let open_log = || {
+            let (stop, counters) = (Arc::clone(&stop), Arc::clone(&counters));
+            LogShared::open(dir, &options, &memory, stop, counters, Arc::clone(&space))
+        };
+        let log = match open_log() {
+            // The replay can need more than a quarter of a small reserve.
+            Err(StoreError::NoSpace { .. }) => {
+                space.release()?;
+                open_log()?
+            }
+            opened => opened?,
+        };
         Ok(Self {
             dir: dir.to_owned(),
             id,

@@ -96,7 +96,9 @@ impl SpaceMonitor {
         })
     }
 
-    fn release(&self) -> Result<(), StoreError> {
+    /// Deletes the ballast. [`restore`](Self::restore) creates it again when there is enough space.
+    pub fn release(&self) -> Result<(), StoreError> {
+        *self.state.lock().expect("no holder of this lock panics") = Ballast::Wanted;
         if self.ballast.exists() {
             tracing::warn!("disk nearly full, ballast released");
             fs::remove_file(&self.ballast)

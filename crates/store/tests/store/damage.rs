@@ -457,6 +457,29 @@ fn mounted_log_that_has_stopped_does_not_recover_by_itself() {
     });
 }
 
+#[test]
+fn mounted_disk_loses_its_ballast_if_the_log_cannot_be_replayed_otherwise() {
+    on_small_disk(|dir| {
+        let data = dir.join("data");
+        let options = tidemill_store::StoreOptions {
+            reserve_bytes: 8 << 20,
+            log_memory_bytes: 64 << 20,
+            wal_bytes_max: 64 << 20,
+            ..small()
+        };
+        let store = NodeStore::open(&data, &identity(), options.clone()).expect("open");
+        append(&store.log(GROUP), 0..30, 100_000);
+        drop(store);
+        // This is more than a quarter of the reserve, but less than the entries need.
+        let free = rustix::fs::statvfs(dir).expect("space");
+        let free = (free.f_bavail * free.f_frsize) as usize;
+        fs::write(dir.join("other"), vec![1; free - (2_200 << 10)]).expect("fill");
+        let store = NodeStore::open(&data, &identity(), options).expect("opens");
+        assert_eq!(store.log(GROUP).last_index(), Some(29));
+        assert!(!data.join("BALLAST").exists());
+    });
+}
+
 fn on_small_disk(test: fn(&Path)) {
     let dir = tempfile::tempdir().expect("dir");
     // If mounting is impossible here, `make test` skips this test and says so.
