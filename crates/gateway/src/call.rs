@@ -122,7 +122,7 @@ impl Caller {
     /// call keeps the message.
     pub(crate) fn hold_names(&self, message: &Message) -> CheckResult<Option<Share<Party>>> {
         crate::unread::hold(
-            &self.gateway.starts_of_streams,
+            &self.gateway.waiting_requests,
             &self.scope,
             bytes_of_names(message),
         )

@@ -93,8 +93,8 @@ pub struct GatewayState {
     large_results: Shares<Party>,
     /// Memory for messages that wait for the client of a stream.
     paused_answers: Shares<Party>,
-    /// Memory for the starts of streams and for messages with very many headers, until they are answered.
-    starts_of_streams: Shares<Party>,
+    /// Memory for the starts of streams, messages with very many headers, and parsed flow documents, until they are answered.
+    waiting_requests: Shares<Party>,
     /// Places for tests of connections, which hold a socket each.
     testing: Shares<Party>,
     /// Places for pushes of code, which keep their file while workers install its packages.
@@ -124,7 +124,7 @@ impl GatewayState {
             computing: Turns::new(COMPUTED_AT_ONCE_MAX),
             waiting: places(WAITING_CALLS_MAX),
             paused_answers: places(unread::BYTES_MAX),
-            starts_of_streams: places(unread::BYTES_MAX),
+            waiting_requests: places(unread::BYTES_MAX),
             large_results: places(execution::LARGE_RESULTS_MAX),
             testing: places(connection::TESTS_MAX),
             pushing: places(code::PUSHES_MAX),

@@ -53,6 +53,7 @@ pub use self::{
     log::{PartitionLog, SharedRows, StoreRows, snapshot_of},
     need::{Need, OWN_SERVICE},
     supervised::{Sequences, Supervised, digest_of},
+    weight::parsed_bytes,
 };
 
 /// Why a command or a read failed.

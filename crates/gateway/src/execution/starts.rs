@@ -220,7 +220,7 @@ async fn run_start(
         // The headers belong to the whole stream. The trace context of a start is in its request.
         let received = request.receive(&MetadataMap::new(), caller.origin);
         // The limit for large requests counts only the latest message of a stream.
-        let memory = &caller.gateway.starts_of_streams;
+        let memory = &caller.gateway.waiting_requests;
         let result = match received.and_then(|()| unread::hold(memory, &caller.scope, bytes)) {
             Ok(_held) => answer(&caller, request).await,
             Err(error) => Err(error.into()),

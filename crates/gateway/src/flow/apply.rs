@@ -7,28 +7,36 @@ use tidemill_core::{
 };
 use tidemill_flow::{Problem, Severity, canonical_json};
 use tidemill_leader::{
-    actor::AskError,
+    actor::{AskError, parsed_bytes},
     checks::{CheckResult, Checks, FlowRef, invalid},
 };
 use tidemill_proto::v1::{self, ApplyFlowRequest, ApplyFlowResponse};
 use tidemill_types::flow::FlowDocument;
 
 use super::{find::api_flow, validate};
-use crate::{Call, Caller, Found, Leader};
+use crate::{
+    Call, Caller, Found, Leader,
+    unread::{self, Held},
+};
+
+/// Maximum estimate for a parsed document. With a larger one, a valid document might never fit into its account's share.
+const PARSED_BYTES_MAX: usize = unread::BYTES_MAX / 4;
 
 impl Call for ApplyFlowRequest {
     type Decider = Catalog;
-    /// The command, its document as canonical JSON, and the warnings.
-    type Checked = (ApplyFlow, String, Vec<v1::Problem>);
+    /// The command, its document as canonical JSON, the warnings, and the memory of the parsed document.
+    type Checked = (ApplyFlow, String, Vec<v1::Problem>, Held);
 
     async fn check<'a>(&mut self, caller: &'a Caller) -> Found<'a, Self> {
         Checks::short_list("owners", &self.owners)?;
         let node = &caller.gateway.node;
         let parse = || {
             let (document, warnings) = document(&self.document)?;
-            Ok((canonical_json(&document), document, warnings))
+            let bytes = parsed_bytes(&document).min(PARSED_BYTES_MAX);
+            let held = unread::hold(&caller.gateway.waiting_requests, &caller.scope, bytes)?;
+            Ok((canonical_json(&document), document, warnings, held))
         };
-        let (json, document, warnings) = caller.compute(parse).await?;
+        let (json, document, warnings, held) = caller.compute(parse).await?;
         let command = ApplyFlow {
             scope: caller.scope.clone(),
             document: Box::new(document),
@@ -41,12 +49,12 @@ impl Call for ApplyFlowRequest {
             partitions: node.partition_count(),
             owners: self.owners.clone(),
         };
-        Ok((&node.catalog, (command, json, warnings)))
+        Ok((&node.catalog, (command, json, warnings, held)))
     }
 
     async fn serve(
         &self,
-        (command, json, problems): &Self::Checked,
+        (command, json, problems, _): &Self::Checked,
         leader: Leader<'_, Catalog>,
     ) -> CheckResult<ApplyFlowResponse> {
         let reply = leader.ask(CatalogCommand::Apply(command.clone())).await?;

@@ -31,11 +31,15 @@ pub(super) fn of_repair(repair: &Repair) -> usize {
 
 /// Even a small document counts as large, because the catalog needs time to check it.
 pub(super) fn of_document(document: &FlowDocument) -> usize {
+    parsed_bytes(document).clamp(FLOW_DOCUMENT_BYTES_MAX / 8, CHANGE_BYTES_MAX)
+}
+
+/// Estimates the memory of a parsed document. It can be 70 times as large as its text.
+#[must_use]
+pub fn parsed_bytes(document: &FlowDocument) -> usize {
     let mut parsed = ParsedJson(0);
     serde_json::to_writer(&mut parsed, document).expect("a document is JSON");
-    parsed
-        .0
-        .clamp(FLOW_DOCUMENT_BYTES_MAX / 8, CHANGE_BYTES_MAX)
+    parsed.0
 }
 
 pub(super) fn of_settings(request: &ChangeCodeSettingsRequest) -> usize {
