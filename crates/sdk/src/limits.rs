@@ -83,7 +83,7 @@ pub const ERROR_TEXT_BYTES_MAX: usize = 4 * 1024;
 pub const RENEWALS_PER_MESSAGE_MAX: usize = 256;
 /// Time without an answer after which a worker resends a completion on a live stream.
 pub const RESEND_AFTER: Duration = Duration::from_secs(15);
-/// Pause before a worker resends a completion that the server answered with `RETRY`.
+/// Pause before a worker resends a completion that the server answered with `RETRY`. A large one waits longer.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum number of held tasks that a worker can report when it opens a stream.
 pub const HOLDS_MAX: usize = 20_000;

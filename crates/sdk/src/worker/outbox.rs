@@ -19,6 +19,10 @@ use crate::limits::{
 /// Limits of one completion. They leave room for the rest of its request.
 const ITEMS_MAX: usize = GRPC_REQUEST_ITEMS_MAX / 5 * 4;
 const BYTES_MAX: usize = WORK_MESSAGE_BYTES_MAX - COMPLETION_BYTES_PER_MESSAGE;
+/// What each byte of a completion adds to [`RETRY_PAUSE`].
+const RETRY_PAUSE_US_PER_BYTE: u64 = 2;
+/// The longest pause. Each try renews the lease, so it must be far below the default for leases.
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// Replaces a result for which the server would end the stream. It would be sent again for ever, and block all others.
 fn fail_if_too_large(done: &mut Completion) {
@@ -141,8 +145,13 @@ impl Outbox {
     }
 
     /// Resends a completion after a pause, because the server answered `RETRY`.
+    ///
+    /// A large one waits longer. A nearly full disk rejects it again and again, and small ones must not queue behind it.
     pub(super) fn retry(&mut self, task_id: &str) {
-        self.postpone(task_id, RETRY_PAUSE);
+        let pending = self.pending.get(task_id);
+        let bytes = pending.map_or(0, |pending| pending.completion.encoded_len());
+        let for_size = Duration::from_micros(RETRY_PAUSE_US_PER_BYTE * bytes as u64);
+        self.postpone(task_id, (RETRY_PAUSE + for_size).min(RETRY_PAUSE_MAX));
     }
 
     fn postpone(&mut self, task_id: &str, pause: Duration) -> bool {
@@ -228,7 +237,21 @@ mod tests {
         outbox.retry("a");
         outbox.queue_due(now);
         assert!(outbox.batch(now).is_empty());
-        outbox.queue_due(Instant::now() + RETRY_PAUSE);
+        outbox.queue_due(Instant::now() + 2 * RETRY_PAUSE);
+        assert_eq!(outbox.batch(now).len(), 1);
+    }
+
+    #[test]
+    fn large_completion_is_retried_later() {
+        let mut outbox = Outbox::default();
+        let large = Outcome::json(json!("x".repeat(3_000_000)));
+        outbox.put(completion("a".to_owned(), Ok(large)));
+        let now = Instant::now();
+        assert_eq!(outbox.batch(now).len(), 1);
+        outbox.retry("a");
+        outbox.queue_due(now + RETRY_PAUSE_MAX / 2);
+        assert!(outbox.batch(now).is_empty());
+        outbox.queue_due(Instant::now() + RETRY_PAUSE_MAX);
         assert_eq!(outbox.batch(now).len(), 1);
     }
 }

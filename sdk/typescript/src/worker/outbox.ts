@@ -1,5 +1,12 @@
 import type { Completion } from '../generated/tidemill/v1/worker_pb.js'
-import { COMPLETION_BYTES_PER_MESSAGE, COMPLETIONS_PER_MESSAGE_MAX, RESEND_AFTER_MS } from '../limits.js'
+import {
+  COMPLETION_BYTES_PER_MESSAGE,
+  COMPLETIONS_PER_MESSAGE_MAX,
+  RESEND_AFTER_MS,
+  RETRY_PAUSE_MS,
+  RETRY_PAUSE_MS_MAX,
+  RETRY_PAUSE_MS_PER_BYTE,
+} from '../limits.js'
 import { sizeOf } from './handler.js'
 
 /** The completions without a final answer. They are sent as often as necessary, on any stream. */
@@ -46,10 +53,18 @@ export class Outbox {
     }
   }
 
-  /** Returns false if there is no completion for the task. */
-  resend(taskId: string, at: number): boolean {
+  /** Resends a completion after a pause. A large one waits longer, so that small ones do not queue behind it. */
+  retry(taskId: string, now: number): void {
     const sent = this.#sent.get(taskId)
-    if (sent) sent.dueAt = at
+    if (!sent) return
+    const pause = RETRY_PAUSE_MS + sizeOf(sent.completion) * RETRY_PAUSE_MS_PER_BYTE
+    sent.dueAt = now + Math.min(pause, RETRY_PAUSE_MS_MAX)
+  }
+
+  /** Resends a completion at once. Returns false if there is none for the task. */
+  resend(taskId: string): boolean {
+    const sent = this.#sent.get(taskId)
+    if (sent) sent.dueAt = 0
     return sent !== undefined || this.#queued.has(taskId)
   }
 

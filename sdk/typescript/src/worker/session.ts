@@ -157,7 +157,7 @@ export class Session {
     }
     for (const task of tasks) {
       // The server pushes a task again if it does not know that the task runs here, or did not get its completion.
-      if (this.#running.has(task.id) || this.#outbox.resend(task.id, 0)) continue
+      if (this.#running.has(task.id) || this.#outbox.resend(task.id)) continue
       if (this.#running.size < 2 * concurrency) void this.#run(task)
       else warn(`ignored the task ${task.id}, which exceeds the credits`)
     }
@@ -226,7 +226,7 @@ export class Session {
   #settle({ taskId, status, message }: wire.CompletionResult): void {
     const { ACCEPTED, ALREADY, LEASE_LOST, INVALID } = wire.CompletionStatus
     if (status !== ACCEPTED && status !== ALREADY && status !== LEASE_LOST && status !== INVALID) {
-      this.#outbox.resend(taskId, performance.now() + limits.RETRY_PAUSE_MS)
+      this.#outbox.retry(taskId, performance.now())
       return
     }
     if (!this.#outbox.answered(taskId)) return
