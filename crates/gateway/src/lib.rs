@@ -29,6 +29,7 @@ mod oih;
 mod page;
 pub mod pages;
 mod parts;
+mod received;
 mod resource;
 pub mod rest;
 mod schedule;

@@ -12,7 +12,7 @@ use std::{sync::Arc, time::Duration};
 
 use axum::{
     Router,
-    body::{Body, to_bytes},
+    body::Body,
     http::{
         HeaderMap, HeaderName, HeaderValue, StatusCode,
         header::{
@@ -298,9 +298,13 @@ fn gateway(rest: &Rest) -> Result<&Arc<GatewayState>, Failed> {
 
 /// Reads the fields of a form.
 async fn form(content: Body) -> Result<Query, Failed> {
-    let bytes = timeout(FORM_TIMEOUT, to_bytes(content, LOGIN_BYTES_MAX)).await;
+    let bytes = timeout(
+        FORM_TIMEOUT,
+        crate::received::whole(content, LOGIN_BYTES_MAX),
+    )
+    .await;
     let wrong = || invalid("form", "is incomplete, too large or not UTF-8");
-    let bytes = bytes.ok().and_then(Result::ok).ok_or_else(wrong)?;
+    let bytes = bytes.ok().flatten().ok_or_else(wrong)?;
     let text = str::from_utf8(&bytes).map_err(|_| wrong())?;
     Ok(Query::parse(text).map_err(|_| wrong())?)
 }

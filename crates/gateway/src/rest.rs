@@ -234,10 +234,10 @@ async fn json_bytes(
     if !kind.eq_ignore_ascii_case("application/json") {
         return Err(HttpError::not_json_type());
     }
-    timeout(time_max, axum::body::to_bytes(body, bytes_max))
+    timeout(time_max, crate::received::whole(body, bytes_max))
         .await
         .map_err(|_| HttpError::too_slow())?
-        .map_err(|_| HttpError::too_large(bytes_max))
+        .ok_or_else(|| HttpError::too_large(bytes_max))
 }
 
 /// Returns the request id from the headers, or an empty text. With a request id, a write is safe to repeat.

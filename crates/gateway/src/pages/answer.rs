@@ -9,7 +9,7 @@ mod words;
 use std::{sync::Arc, time::Duration};
 
 use axum::{
-    body::{Body, Bytes, HttpBody as _, to_bytes},
+    body::{Body, Bytes, HttpBody as _},
     extract::{Path, State},
     http::{HeaderMap, HeaderValue, StatusCode},
     response::{IntoResponse as _, Response},
@@ -177,10 +177,13 @@ impl Visit {
                     .ok_or_else(HttpError::overloaded)?,
             )
         };
-        timeout(BODY_TIMEOUT, to_bytes(body, STEP_ANSWER_BYTES_MAX))
-            .await
-            .map_err(|_| HttpError::too_slow())?
-            .map_err(|_| HttpError::too_large(STEP_ANSWER_BYTES_MAX))
+        timeout(
+            BODY_TIMEOUT,
+            crate::received::whole(body, STEP_ANSWER_BYTES_MAX),
+        )
+        .await
+        .map_err(|_| HttpError::too_slow())?
+        .ok_or_else(|| HttpError::too_large(STEP_ANSWER_BYTES_MAX))
     }
 
     /// Sends an answer. Without one, only asks what the step waits for.
