@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError, RwLock,
+        Arc, Mutex, MutexGuard, PoisonError, RwLock,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -13,7 +13,7 @@ use tidemill_shares::{Rate, Rates};
 use tidemill_types::{PartitionId, TenantId};
 use tokio::time::Instant;
 
-use super::need::{Group, Ration};
+use super::need::{Group, Need, Ration};
 
 /// How many changes of one kind a [`Group`] of a tenant may make while space is rationed.
 const OF_GROUP: Rate = Rate {
@@ -30,16 +30,23 @@ const OF_CONNECTIONS: Rate = Rate {
     burst: 500,
     every: Duration::from_secs(1),
 };
+/// How often the changes of a [`Group`] may store [`STORED_UNIT_BYTES`] while space is rationed: 16 MiB at first.
+const OF_STORED: Rate = Rate {
+    burst: 1_024,
+    every: Duration::from_secs(60),
+};
+/// A change that stores less counts only for the ration of its kind.
+const STORED_UNIT_BYTES: usize = 16 * 1024;
 /// Maximum number of rations that are remembered. The least used one is forgotten first.
 const RATIONS_MAX: usize = 10_000;
 
 #[derive(Clone, PartialEq, Eq, Hash)]
-enum Payer {
+pub(super) enum Payer {
     Account(Arc<str>),
     Group(Group),
 }
 
-type RationKey = (TenantId, &'static str, Payer);
+pub(super) type RationKey = (TenantId, &'static str, Payer);
 
 /// Returns who pays for a change, each with a rate and a name for people.
 fn payers(ration: Ration) -> impl Iterator<Item = (RationKey, Rate, &'static str)> + Clone {
@@ -58,6 +65,12 @@ fn payers(ration: Ration) -> impl Iterator<Item = (RationKey, Rate, &'static str
 
 /// The recent changes, by tenant and kind.
 struct Rations(Mutex<Rates<RationKey>>);
+
+impl Rations {
+    fn lock(&self) -> MutexGuard<'_, Rates<RationKey>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
 
 impl Default for Rations {
     fn default() -> Self {
@@ -151,11 +164,7 @@ impl DiskSpace {
         }
         let payers = payers(ration);
         let now = Instant::now();
-        let mut rations = self
-            .rations
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut rations = self.rations.lock();
         for (payer, rate, name) in payers.clone() {
             if !rations.wait(&payer, rate, now).is_zero() {
                 let seconds = rate.every.as_secs();
@@ -173,13 +182,53 @@ impl DiskSpace {
         if !self.is_rationed.load(Relaxed) {
             return;
         }
-        let mut rations = self
-            .rations
-            .0
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut rations = self.rations.lock();
         for (payer, rate, _) in payers(ration) {
             rations.forget(&payer, rate);
+        }
+    }
+
+    /// Returns who pays for the bytes that a change stores, or `None` if they are not rationed.
+    ///
+    /// The actor asks right before it decides the change. Only the decision shows the size: a short request can copy a large flow.
+    ///
+    /// # Errors
+    /// The reason for the caller, if that ration is used up.
+    pub(super) fn payer_of_bytes(
+        &self,
+        need: impl FnOnce() -> Need,
+    ) -> Result<Option<RationKey>, String> {
+        if !self.is_rationed.load(Relaxed) {
+            return Ok(None);
+        }
+        let Need {
+            room: Some(_),
+            ration:
+                Some(Ration {
+                    tenant,
+                    group: Some(group),
+                    ..
+                }),
+        } = need()
+        else {
+            return Ok(None);
+        };
+        let payer = (tenant, "bytes", Payer::Group(group));
+        let wait = self.rations.lock().wait(&payer, OF_STORED, Instant::now());
+        if wait.is_zero() {
+            return Ok(Some(payer));
+        }
+        let minutes = wait.as_secs() / 60 + 1;
+        Err(format!(
+            "the disk is nearly full, and the changes of this tenant have stored too much: try again in {minutes} min, or ask the operator for more space"
+        ))
+    }
+
+    /// Counts the bytes that a change has stored.
+    pub(super) fn charge(&self, payer: &RationKey, bytes: usize) {
+        let (mut rations, now) = (self.rations.lock(), Instant::now());
+        for _ in 0..bytes / STORED_UNIT_BYTES {
+            rations.count(payer.clone(), OF_STORED, now);
         }
     }
 

@@ -150,15 +150,29 @@ impl<D: Supervised> LeaderIo<D, Caller<D>, Proposal> for EpochIo<'_, D> {
         if self.stopping || self.decided >= COMMANDS_PER_TURN_MAX || !has_time {
             return Ok(None);
         }
-        let forecast = |subject| forecast_of(decider, subject, &*self.rows);
-        let Some(envelope) = self.rests.pop(&mut self.queue, forecast, begun) else {
-            return Ok(None);
+        let (envelope, payer) = loop {
+            let forecast = |subject| forecast_of(decider, subject, &*self.rows);
+            let Some(envelope) = self.rests.pop(&mut self.queue, forecast, begun) else {
+                return Ok(None);
+            };
+            let options = &self.actor.options;
+            match options.disk.payer_of_bytes(|| D::need(&envelope.command)) {
+                Ok(payer) => break (envelope, payer.map(|payer| (payer, decider.batch_bytes()))),
+                Err(reason) => {
+                    options.metrics.commands_shed.with(&["disk"]).add(1);
+                    envelope.answer(Err(AskError::Unavailable(reason)));
+                }
+            }
         };
         if self.decided == 0 {
             self.thread_time_before = thread_time();
         }
         self.decided += 1;
         let decided = self.handle(envelope, decider, now)?;
+        if let Some((payer, before)) = payer {
+            let stored = decider.batch_bytes().saturating_sub(before);
+            self.actor.options.disk.charge(&payer, stored);
+        }
         let lasted = begun.elapsed();
         // The wall clock alone would blame a command for a busy machine. The earlier commands of the turn do not count.
         let least = BUSY + (begun - self.turn_begun);

@@ -416,6 +416,20 @@ async fn scarce_disk_rejects_only_new_work_of_those_who_store_too_much() {
 }
 
 #[tokio::test]
+async fn scarce_disk_rations_the_bytes_that_changes_store() {
+    let fixture = Fixture::leader();
+    fixture.disk.is_rationed.store(true, SeqCst);
+    fixture.state.row_bytes.store(1 << 20, SeqCst);
+    // All of them are in the queue before the first one is decided.
+    let changes = (0..40).map(|number| fixture.handle.ask(Add::one(&format!("change {number}"))));
+    let answers = futures::future::join_all(changes).await;
+    assert_eq!(answers.iter().flatten().count(), 16);
+    assert_eq!(fixture.handle.ask(Add::one("a")).await, Ok(1));
+    fixture.disk.is_rationed.store(false, SeqCst);
+    assert_eq!(fixture.handle.ask(Add::one("change")).await, Ok(1));
+}
+
+#[tokio::test]
 async fn full_disk_rejects_commands_instead_of_delaying_them() {
     let fixture = Fixture::leader();
     assert_eq!(fixture.handle.ask(Add::one("a")).await, Ok(1));

@@ -264,6 +264,20 @@ impl Supervised for Counters {
         command.clone()
     }
 
+    /// Names that begin with `change` stand for changes of the catalog.
+    fn need(command: &Add) -> Need {
+        let room = Self::new_work(command);
+        let is_change = matches!(command, Add::One { name, .. } if name.starts_with("change"));
+        let ration = room.filter(|_| is_change).map(|owner| need::Ration {
+            tenant: owner.tenant,
+            kind: "change",
+            account: "eve".into(),
+            group: Some(need::Group::Others),
+            counts_only_unchanged: false,
+        });
+        Need { room, ration }
+    }
+
     fn weight(command: &Add) -> usize {
         // A name that ends in `MiB` stands for a payload of 1 MiB.
         match command {
