@@ -32,10 +32,13 @@ def workflow(_request, settings):
     ours, theirs = os.pipe()
     if os.fork() == 0:
         os.setsid()
-        if os.fork() == 0:
-            os.write(theirs, str(os.getpid()).encode())
+        program = os.fork()
+        if program == 0:
             time.sleep(1000)
+        # The program cannot report its own id: as an orphan, it may be killed before it runs.
+        os.write(theirs, str(program).encode())
         os._exit(0)
+    os.wait()
     return int(os.read(ours, 100))
 "#;
 
