@@ -66,8 +66,8 @@ export class WorkerProcess {
   }
 
   /** Also signals the descendants, as a machine that stops would: the Python worker has a second process. */
-  signalAll(signal: NodeJS.Signals): void {
-    if (this.ending !== undefined || this.child.pid === undefined) return
+  signalAll(signal: NodeJS.Signals): number[] {
+    if (this.ending !== undefined || this.child.pid === undefined) return []
     const parents = fs.readdirSync('/proc').map((pid) => [Number(pid), parentOf(pid)] as const)
     const family = [this.child.pid]
     for (const member of family) family.push(...parents.filter(([, parent]) => parent === member).map(([pid]) => pid))
@@ -78,6 +78,7 @@ export class WorkerProcess {
         // It has ended with its parent.
       }
     }
+    return family
   }
 }
 
@@ -143,8 +144,9 @@ export class Stage {
   }
 
   async kill(worker: WorkerProcess): Promise<void> {
-    worker.signalAll('SIGKILL')
-    await this.until('the worker has ended', () => worker.ending !== undefined)
+    const family = worker.signalAll('SIGKILL')
+    // A process that is still ending has its connection, and could get a task of the next scenario.
+    await this.until('the worker has ended', () => worker.ending !== undefined && family.every(hasEnded))
     this.#workers = this.#workers.filter((other) => other !== worker)
   }
 
@@ -164,6 +166,16 @@ export class Stage {
     await this.clear(false)
     await this.server.stop()
     fs.rmSync(this.#folder, { recursive: true, force: true })
+  }
+}
+
+/** Returns true if a process is gone, or only waits for its parent. */
+function hasEnded(pid: number): boolean {
+  try {
+    const status = fs.readFileSync(`/proc/${pid}/status`, 'utf8')
+    return /^State:\s+Z/m.test(status) && /^Threads:\s+1$/m.test(status)
+  } catch {
+    return true
   }
 }
 
