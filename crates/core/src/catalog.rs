@@ -73,7 +73,7 @@ pub struct Catalog {
     next_sweep: Timestamp,
     /// Requests that expire before this key are forgotten. The next search begins here, not at their deleted rows.
     swept_to: Option<Vec<u8>>,
-    /// What the tokens of each tenant's connections count for their limit.
+    /// The size in bytes of each tenant's tokens, as its limit counts them.
     token_bytes: BTreeMap<TenantId, u64>,
     jumps: Jumps,
     aside: Aside,

@@ -43,7 +43,7 @@ export const RENEWALS_PER_MESSAGE_MAX = 256
 /** Time without an answer after which a completion is sent again on a live stream. */
 export const RESEND_AFTER_MS = 15_000
 export const RETRY_PAUSE_MS = 50
-/** What each byte of a completion adds to that pause. */
+/** Each byte of a completion adds this time to that pause. */
 export const RETRY_PAUSE_MS_PER_BYTE = 0.002
 export const RETRY_PAUSE_MS_MAX = 5_000
 export const HOLDS_MAX = 20_000

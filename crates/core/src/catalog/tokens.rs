@@ -35,7 +35,7 @@ const PAUSE_MS_MIN: u64 = 30_000;
 const PAUSE_MS_MAX: u64 = 10 * 60_000;
 /// Longest pause that a provider can ask for.
 const ASKED_PAUSE_MS_MAX: u64 = 60 * 60_000;
-/// What a row counts besides its tokens and its problem.
+/// The size of a row without its tokens and the text of its problem.
 const BYTES_OF_ROW: usize = 512;
 /// Size of the largest tokens after their encryption, which adds a prefix and a tag and uses Base64.
 const SEALED_BYTES_MAX: usize = CONNECTION_TOKEN_BYTES_MAX / 3 * 4 + 64;
@@ -172,7 +172,7 @@ impl Catalog {
     }
 }
 
-/// Returns what a row counts for the limit of its tenant. While a provider is being asked, the row counts as if it had the
+/// Returns the size of a row for its tenant's limit. While a provider is being asked, the row counts as if it had the
 /// largest tokens. So the answer always has room: it may contain a refresh token that nobody can get a second time.
 fn size(row: &ConnectionTokenRow) -> u64 {
     let uses_code = row

@@ -19,7 +19,7 @@ use crate::limits::{
 /// Limits of one completion. They leave room for the rest of its request.
 const ITEMS_MAX: usize = GRPC_REQUEST_ITEMS_MAX / 5 * 4;
 const BYTES_MAX: usize = WORK_MESSAGE_BYTES_MAX - COMPLETION_BYTES_PER_MESSAGE;
-/// What each byte of a completion adds to [`RETRY_PAUSE`].
+/// Each byte of a completion adds this time to [`RETRY_PAUSE`].
 const RETRY_PAUSE_US_PER_BYTE: u64 = 2;
 /// The longest pause. Each try renews the lease, so it must be far below the default for leases.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
