@@ -25,7 +25,7 @@ use tidemill_proto::unary;
 use tidemill_replica::PeerChannel;
 use tidemill_rows::table::Message;
 use tidemill_shares::{Share, Shares};
-use tidemill_steps::work::{WorkerGateway, too_many_watchers};
+use tidemill_steps::work::WorkerGateway;
 use tidemill_types::{
     PartitionId, Permissions, Scope, Timestamp,
     limits::{ANSWER_BYTES_MAX, FLOW_DOCUMENT_BYTES_MAX, GRPC_REQUEST_BYTES_MAX},
@@ -411,7 +411,7 @@ impl<'a, D: Supervised> Leader<'a, D> {
     /// Takes a place for a call that waits for a change. The caller must keep it meanwhile.
     pub fn place_to_wait(&self) -> CheckResult<Share<Party>> {
         let place = self.gateway.waiting.try_take(party(self.scope));
-        place.ok_or_else(too_many_watchers)
+        place.ok_or_else(no_place)
     }
 
     /// Reads many rows when it is this caller's turn.

@@ -47,8 +47,6 @@ pub use self::{
 };
 use std::time::Duration;
 
-use tidemill_leader::actor::AskError;
-
 use crate::Node;
 
 /// How long worker streams stay open when the node stops. In this time, workers receive the answers to their
@@ -59,12 +57,4 @@ const LINGER: Duration = Duration::from_secs(4);
 pub async fn linger(node: &Node) {
     node.shutdown.cancelled().await;
     tokio::time::sleep(LINGER).await;
-}
-
-/// Returns the error for a call that cannot wait because too many others are waiting.
-pub fn too_many_watchers() -> AskError {
-    const RETRY_AFTER_MS: u64 = 1_000;
-    AskError::Overloaded {
-        retry_after_ms: RETRY_AFTER_MS,
-    }
 }

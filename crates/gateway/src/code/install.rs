@@ -15,17 +15,14 @@ use tidemill_flow::{canonical_json, only_node, python};
 use tidemill_leader::{
     actor::AskError,
     checks::{CheckResult, Checks, invalid},
-    turns::party,
+    turns::{no_place, party},
 };
 use tidemill_node::clock;
 use tidemill_proto::{
     peer::v1::StartTrialRequest,
     v1::{ExecutionState, Message, PushCodeRequest, PushCodeResponse, ServedFunction},
 };
-use tidemill_steps::{
-    agents::{first_led, presence},
-    work::too_many_watchers,
-};
+use tidemill_steps::agents::{first_led, presence};
 use tidemill_types::{
     FlowId, environment::qualified, language::Language, limits::PYTHON_BUILD_MS_MAX,
 };
@@ -83,7 +80,7 @@ pub(super) async fn install(
         },
     };
     let place = caller.gateway.waiting.try_take(party(&caller.scope));
-    let _place = place.ok_or_else(too_many_watchers)?;
+    let _place = place.ok_or_else(no_place)?;
     let (id, name) = match (flow.id.as_str(), environment) {
         ("", "") => (request.new_flow_id.clone(), &request.flow),
         // The id of a new flow belongs to `default`, and the catalog has not drawn one for the deployment yet.

@@ -12,7 +12,7 @@ use tidemill_leader::{
 };
 use tidemill_proto::v1::{WaitExecutionRequest, WaitExecutionResponse};
 use tidemill_shares::Shares;
-use tidemill_steps::work::{ExpectedEnd, too_many_watchers};
+use tidemill_steps::work::ExpectedEnd;
 use tidemill_types::{
     ExecutionId, Scope,
     limits::{EXECUTION_WAIT_MS_DEFAULT, EXECUTION_WAIT_MS_MAX},
@@ -141,7 +141,7 @@ pub(super) async fn until_ended(
         true => sink.watch(id),
         false => sink.watch_end(id),
     };
-    let changes = changes.ok_or_else(too_many_watchers)?;
+    let changes = changes.ok_or_else(no_place)?;
     let mut is_timed_out = false;
     let mut is_current = applied == Applied::Start;
     let mut turn = None;

@@ -16,13 +16,14 @@ use tidemill_leader::{
     rows::get,
     scoped::OwnRows,
     status::status,
+    turns::no_place,
 };
 use tidemill_proto::{
     stream::{self, Inbound},
     v1::{WatchExecutionRequest, WatchExecutionResponse},
 };
 use tidemill_rows::table::step_key;
-use tidemill_steps::work::{Changes, too_many_watchers};
+use tidemill_steps::work::Changes;
 use tidemill_types::{ExecutionId, StepId, limits::ANSWER_BYTES_MAX};
 use tokio_stream::Stream;
 use tonic::Status;
@@ -98,7 +99,7 @@ async fn send_changes(
     let _place = leader.place_to_wait()?;
     let sink = gateway.node.effects.of(id.partition());
     let sink = sink.ok_or_else(|| AskError::Unavailable("the partition is not open".into()))?;
-    let watch = sink.watch(id).ok_or_else(too_many_watchers)?;
+    let watch = sink.watch(id).ok_or_else(no_place)?;
     let mut unsent = Changes {
         all: true,
         ..Changes::default()

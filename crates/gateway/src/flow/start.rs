@@ -8,9 +8,9 @@ use tidemill_leader::{
     actor::AskError,
     checks::{CheckResult, Checks, FlowRef},
     status::start_rejected,
+    turns::no_place,
 };
 use tidemill_proto::v1::{Flow, FlowStatus, StartFlowRequest, StartFlowResponse};
-use tidemill_steps::work::too_many_watchers;
 use tidemill_types::FlowId;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
@@ -113,11 +113,7 @@ pub async fn until_settled(leader: &Leader<'_, Catalog>, flow: FlowId) -> CheckR
     let reference = &FlowRef::Id(flow);
     let deadline = Instant::now() + SWITCH_WAIT;
     let node = &leader.gateway.node;
-    let mut changes = node
-        .effects
-        .catalog
-        .watch(flow)
-        .ok_or_else(too_many_watchers)?;
+    let mut changes = node.effects.catalog.watch(flow).ok_or_else(no_place)?;
     loop {
         changes.seen();
         let now = api_flow(&leader.read().await?, reference, false)?;

@@ -10,7 +10,7 @@ use std::{
 
 use tidemill_leader::{
     actor::AskError,
-    turns::{Party, party, places},
+    turns::{Party, no_place, party, places},
 };
 use tidemill_node::metrics::Metrics;
 use tidemill_proto::{
@@ -36,8 +36,6 @@ use crate::Node;
 const FUNCTIONS_OF_SESSION: usize = 16;
 /// The same for the tasks that a worker brings from an earlier session, for its waiting reports and for its unread answers.
 pub(super) const ITEMS_OF_SESSION: usize = 256;
-/// When a worker should try again if there is no place for it.
-const RETRY_AFTER_MS: u64 = 1_000;
 
 /// The part of this node that serves workers.
 pub struct Hub {
@@ -128,9 +126,7 @@ impl Hub {
         let functions = hello.serves.len().div_ceil(FUNCTIONS_OF_SESSION);
         let places = functions.max(1) + hello.holds.len() / ITEMS_OF_SESSION;
         let place = self.places.try_take_many(party(scope), places);
-        let place = place.ok_or(AskError::Overloaded {
-            retry_after_ms: RETRY_AFTER_MS,
-        })?;
+        let place = place.ok_or_else(no_place)?;
         let id = self.last_session.fetch_add(1, Relaxed) + 1;
         self.taken().insert(id, place);
         self.sessions.send_modify(|sessions| *sessions += 1);
@@ -165,9 +161,7 @@ impl Hub {
         }
         let party = (session.tenant, Arc::clone(&session.account));
         let share = self.places.try_take_many(party, items / ITEMS_OF_SESSION);
-        share.map(Some).ok_or(AskError::Overloaded {
-            retry_after_ms: RETRY_AFTER_MS,
-        })
+        share.map(Some).ok_or_else(no_place)
     }
 
     /// Holds places for the answers that a worker has not read. Returns when there are none left, and its stream must end.

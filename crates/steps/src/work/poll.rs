@@ -11,8 +11,8 @@ use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use prost::Message as _;
 use tidemill_leader::{
-    actor::AskError,
     checks::{CheckResult, invalid},
+    turns::no_place,
 };
 use tidemill_proto::v1::{
     CompletionResult, CompletionStatus, PollTasksRequest, PollTasksResponse, WorkResponse,
@@ -39,8 +39,6 @@ use crate::Node;
 const RESULTS_WAIT: Duration = Duration::from_secs(8);
 /// Maximum time to wait for the answer to a marker. If it takes longer, the partition has no leader, or a slow one.
 const MARKER_WAIT: Duration = Duration::from_secs(2);
-/// When a client should poll again if there was no memory for its tasks.
-const RETRY_AFTER_MS: u64 = 1_000;
 
 struct Poll<'a> {
     node: &'a Node,
@@ -160,9 +158,7 @@ async fn poll(
         }
         if poll.lacks_memory && poll.answer == PollTasksResponse::default() {
             // After an empty answer, the client would ask again at once.
-            return Err(AskError::Overloaded {
-                retry_after_ms: RETRY_AFTER_MS,
-            });
+            return Err(no_place());
         }
         if poll.open_turns > 0 || poll.is_full() {
             hub.give_back_unsent(&poll.connected.session);
