@@ -6,7 +6,7 @@
 mod message;
 mod secret;
 
-pub use self::message::Excess;
+pub use self::message::{Excess, ITEM_BYTES};
 
 /// The messages (`proto/tidemill/v1`).
 #[allow(clippy::all, clippy::pedantic, missing_docs)]

@@ -6,6 +6,9 @@ use tidemill_types::limits::MESSAGE_HEAD_BYTES_MAX;
 
 use crate::v1::Message;
 
+/// The approximate memory of an item of a list or a map without its content. On the wire, an item may have 2 bytes.
+pub const ITEM_BYTES: usize = 128;
+
 /// The part of a message that is too large.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("{bytes} bytes of {part}, at most {bytes_max} are allowed")]
@@ -71,6 +74,12 @@ impl Message {
     #[must_use]
     pub fn stored_len(&self) -> usize {
         self.payload_len() + 12 * (self.headers.len() + self.attachments.len())
+    }
+
+    /// Returns the approximate memory of the message in bytes. Even an empty header or attachment needs some.
+    #[must_use]
+    pub fn memory_len(&self) -> usize {
+        self.payload_len() + ITEM_BYTES * (self.headers.len() + self.attachments.len())
     }
 }
 

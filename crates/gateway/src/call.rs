@@ -10,7 +10,7 @@ use std::{
 
 use prost::Message as _;
 use tidemill_access::{self as access, Access, Credential, SignedIn};
-use tidemill_api::Method;
+use tidemill_api::{ITEM_BYTES, Method};
 use tidemill_core::Decider;
 use tidemill_leader::{
     actor::{AskError, PartitionHandle, Supervised},
@@ -152,11 +152,10 @@ impl Caller {
 
 /// Returns the memory that headers and attachments need besides their content, or 0 if that is less than a small request.
 fn bytes_of_names(message: &Message) -> usize {
-    const NAME_BYTES: usize = 128;
     const NAMES_FREE: usize = 512;
     match message.headers.len() + message.attachments.len() {
         0..=NAMES_FREE => 0,
-        count => count * NAME_BYTES,
+        count => count * ITEM_BYTES,
     }
 }
 

@@ -126,19 +126,13 @@ pub(super) fn output(rows: &dyn Rows, id: ExecutionId) -> CheckResult<Output> {
     )
 }
 
-/// Returns the approximate memory of a message in bytes. Even an empty header or attachment needs some.
-pub(super) fn memory_of(message: &Message) -> usize {
-    const ENTRY_BYTES: usize = 128;
-    message.payload_len() + ENTRY_BYTES * (message.headers.len() + message.attachments.len())
-}
-
 /// Reads messages until they exceed [`PAGE_BYTES_MAX`]. Always reads the first one.
 pub(super) fn page(rows: impl Iterator<Item = CheckResult<Message>>) -> CheckResult<Output> {
     let mut output = Output::default();
     let mut bytes = 0;
     for row in rows {
         let row = row?;
-        bytes += memory_of(&row);
+        bytes += row.memory_len();
         if bytes > PAGE_BYTES_MAX && !output.messages.is_empty() {
             output.is_truncated = true;
             break;

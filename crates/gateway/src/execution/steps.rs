@@ -200,7 +200,7 @@ fn step_with_messages(
     let sent = match row.request.checked_sub(1) {
         Some(number) => {
             let message = read::message(rows, id, number)?;
-            *bytes += read::memory_of(&message);
+            *bytes += message.memory_len();
             Some(message)
         }
         None => None,
@@ -277,7 +277,7 @@ fn read_messages(
                 break;
             }
             let message = read::message(rows, id, number)?;
-            *bytes += read::memory_of(&message);
+            *bytes += message.memory_len();
             messages.push(message);
         }
         Ok(messages)

@@ -3,6 +3,7 @@
 
 use rustc_hash::{FxBuildHasher, FxHashMap};
 use sha2::{Digest, Sha256};
+use tidemill_api::ITEM_BYTES;
 use tidemill_core::{
     Catalog, Decider, Partition, Rows,
     command::{
@@ -18,19 +19,17 @@ use tidemill_types::{ExecutionId, PartitionId, Timestamp};
 
 use super::{
     need::{self, Need},
-    tiers,
-    weight::{self, ITEM_BYTES},
+    tiers, weight,
 };
 
 /// Returns the memory of the messages that a step returns. Thousands of empty ones need much of it too.
-fn payload_len(messages: &[OutputMessage]) -> usize {
+fn messages_len(messages: &[OutputMessage]) -> usize {
     let of_output = |OutputMessage { message, targets }: &OutputMessage| {
         let named = match targets {
             Targets::Named(names) => names.len(),
             Targets::All | Targets::None => 0,
         };
-        let items = 1 + named + message.headers.len() + message.attachments.len();
-        message.payload_len() + items * ITEM_BYTES
+        message.memory_len() + (1 + named) * ITEM_BYTES
     };
     messages.iter().map(of_output).sum()
 }
@@ -42,12 +41,12 @@ fn outcome_len(outcome: &Outcome) -> usize {
         Outcome::Success {
             messages,
             node_state,
-        } => payload_len(messages) + state_len(node_state),
+        } => messages_len(messages) + state_len(node_state),
         Outcome::Served(ServedOutcome::Page {
             messages,
             place,
             node_state,
-        }) => payload_len(messages) + place.len() + state_len(node_state),
+        }) => messages_len(messages) + place.len() + state_len(node_state),
         Outcome::Failure(error) => error.code.len() + error.message.len() + error.details.len(),
         Outcome::Served(ServedOutcome::Throttled { reason, .. }) => reason.len(),
         Outcome::Sleep { name, .. } => name.len(),
@@ -261,9 +260,9 @@ impl Supervised for Partition {
 
     fn weight(command: &PartitionCommand) -> usize {
         match command {
-            PartitionCommand::Start(start) => weight::of_message(&start.message),
+            PartitionCommand::Start(start) => start.message.memory_len(),
             PartitionCommand::StartTrial(trial) => {
-                weight::of_message(&trial.start.message) + trial.document.len()
+                trial.start.message.memory_len() + trial.document.len()
             }
             PartitionCommand::Complete(complete) => {
                 let request = complete.request.as_ref();

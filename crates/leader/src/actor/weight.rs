@@ -3,24 +3,20 @@
 use std::io;
 
 use prost::Message as _;
-use tidemill_api::v1::{ApplyResourceRequest, ChangeCodeSettingsRequest, Grant, resource::Spec};
+use tidemill_api::{
+    ITEM_BYTES,
+    v1::{ApplyResourceRequest, ChangeCodeSettingsRequest, Grant, resource::Spec},
+};
 use tidemill_core::command::Repair;
-use tidemill_rows::table::Message;
 use tidemill_types::{
     flow::FlowDocument,
     limits::{FLOW_DOCUMENT_BYTES_MAX, MESSAGE_BYTES_MAX},
 };
 
-/// The approximate memory of an item of a list or a map without its content.
-pub(super) const ITEM_BYTES: usize = 128;
 /// The approximate memory of a small JSON object without its content.
 const OBJECT_BYTES: usize = 4 * ITEM_BYTES;
 /// Maximum estimate for a change of the catalog. A heavier command would leave no room for other tenants, or never find any.
 const CHANGE_BYTES_MAX: usize = MESSAGE_BYTES_MAX;
-
-pub(super) fn of_message(message: &Message) -> usize {
-    message.payload_len() + (message.headers.len() + message.attachments.len()) * ITEM_BYTES
-}
 
 pub(super) fn of_repair(repair: &Repair) -> usize {
     match repair {

@@ -231,7 +231,7 @@ impl Link {
             // The other fields would keep the dropped outcome in memory.
             sent = reported::copy(&sent);
         }
-        let of_items = reported::items(&completion) * reported::ITEM_BYTES;
+        let of_items = reported::items(&completion) * tidemill_api::ITEM_BYTES;
         let bytes = completion.encoded_len() + sent.encoded_len() + of_items;
         let party = (TenantId(sent.tenant), sent.account.as_str().into());
         let Some(room) = self.room_for(party, bytes).await else {

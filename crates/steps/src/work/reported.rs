@@ -7,8 +7,6 @@ use tidemill_types::{limits::STEP_LOG_BYTES_MAX, text::truncate};
 
 /// The parts of a request up to this size share its memory.
 const SHARED_BYTES_MAX: usize = 64 * 1024;
-/// The approximate memory of one of the [`items`] of a completion. On the wire, an item may have 2 bytes.
-pub(super) const ITEM_BYTES: usize = 128;
 /// The first entry of a map allocates the memory of this number of further items.
 const ITEMS_OF_MAP: usize = 4;
 

@@ -289,7 +289,7 @@ async fn empty_messages_count_for_the_size_of_waiting_completions() {
     use tidemill_proto::v1::{OutputMessage, Success};
     let link = link();
     let success = Success {
-        messages: vec![OutputMessage::default(); 4 * MIB / reported::ITEM_BYTES],
+        messages: vec![OutputMessage::default(); 4 * MIB / tidemill_api::ITEM_BYTES],
         ..Success::default()
     };
     let completion = Completion {
