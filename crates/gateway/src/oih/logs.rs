@@ -21,7 +21,7 @@ use tonic::Status;
 
 use crate::{
     Caller, answer, journal,
-    json::Json,
+    json::{Json, JsonList},
     rest::{Answer, HttpError, Query, body, check, flow_id, request_id, tenant, time},
 };
 
@@ -76,17 +76,23 @@ pub(super) async fn list(caller: Caller, query: Query) -> Answer {
     let meta = page.meta(found.len());
     let newest = found.into_iter().rev();
     let on_page: Vec<u64> = newest.skip(page.offset()).take(page.size).collect();
-    let mut data = Vec::new();
+    // As a JSON value, an event can need 100 times the memory of its record. So only one is a value at a time.
+    let mut records = Vec::new();
     if let (Some(last), Some(first)) = (on_page.first(), on_page.last()) {
         let keep = |record: JournalRecord| {
             if on_page.contains(&record.seq) {
-                data.extend(show(&record, &tenant));
+                records.push(record);
             }
         };
         read(&caller, *first, *last, keep).await?;
     }
-    data.reverse();
-    Ok(Json(json!({ "data": data, "meta": meta })).into_response())
+    let mut data = JsonList::new();
+    for record in records.iter().rev() {
+        if let Some(shown) = show(record, &tenant) {
+            data.push(&shown);
+        }
+    }
+    Ok(data.finish(&meta))
 }
 
 /// Calls `each` for the records of the catalog's journal with these numbers.
