@@ -791,6 +791,8 @@ pub const BROWSER_CALLS_MAX: usize = 512;
 pub const REST_BODY_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Maximum number of JSON values in the body of a REST request. Each needs about 100 bytes of memory.
 pub const REST_BODY_VALUES_MAX: usize = 100_000;
+/// Maximum number of parameters in the query of a REST request, or in the form of a page.
+pub const REST_PARAMETERS_MAX: usize = 1_000;
 /// Maximum number of flows that a REST list may match. The server sorts and counts all of them.
 pub const REST_FLOWS_LISTED_MAX: usize = 100_000;
 /// Maximum number of executions of a flow that REST lists and counts. These are the newest ones.

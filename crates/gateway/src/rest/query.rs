@@ -1,7 +1,7 @@
 //! Reads query parameters: `page[size]`, `page[number]`, `filter[…]`, `sort` and `search`. Others are ignored.
 
 use serde_json::{Value, json};
-use tidemill_types::limits::{FLOW_NAME_CHARS_MAX, PAGE_SIZE_MAX};
+use tidemill_types::limits::{FLOW_NAME_CHARS_MAX, PAGE_SIZE_MAX, REST_PARAMETERS_MAX};
 
 use super::HttpError;
 
@@ -55,6 +55,11 @@ impl Query {
         };
         let mut pairs = Vec::new();
         for pair in text.split('&').filter(|pair| !pair.is_empty()) {
+            if pairs.len() >= REST_PARAMETERS_MAX {
+                return Err(HttpError::bad(format!(
+                    "the query has more than {REST_PARAMETERS_MAX} parameters: send fewer at once"
+                )));
+            }
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let name = decode(name)?;
             if value.is_empty() && NEVER_EMPTY.contains(&name.as_str()) {

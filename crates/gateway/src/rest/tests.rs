@@ -62,6 +62,13 @@ fn ids_in_paths_are_accepted_in_all_formats() {
 }
 
 #[test]
+fn query_with_too_many_parameters_is_rejected() {
+    let most = tidemill_types::limits::REST_PARAMETERS_MAX;
+    assert!(Query::parse(&"a&".repeat(most)).is_ok());
+    assert!(Query::parse(&"a&".repeat(most + 1)).is_err());
+}
+
+#[test]
 fn query_parameters_are_decoded_and_checked() {
     let query = Query::parse("page[size]=5&page%5Bnumber%5D=3&search=A+b%C3%BC&x").expect("valid");
     let page = query.page().expect("a page");
