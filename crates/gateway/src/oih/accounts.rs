@@ -16,7 +16,7 @@ use tidemill_proto::v1::{
     ApplyResourceRequest, DeleteResourceRequest, GetResourceRequest, Grant, ListResourcesRequest,
     PageRequest, Resource, SetPasswordRequest, User, resource::Spec,
 };
-use tidemill_types::limits::{PAGE_SIZE_MAX, REST_ACCOUNTS_LISTED_MAX};
+use tidemill_types::limits::{GRANTS_MAX, PAGE_SIZE_MAX, REST_ACCOUNTS_LISTED_MAX};
 use tonic::Status;
 
 use super::{missing, patch::replace, permissions, reply, tokens};
@@ -426,6 +426,22 @@ pub(super) fn check_keys(resource: &Resource, body: &Value) -> Result<(), HttpEr
     Ok(())
 }
 
+/// Checks the roles in the document of a user, before each of them gets a copy of its environments.
+fn check_roles(user: &User, roles: &[Value]) -> Result<(), HttpError> {
+    let of_groups = user.identity.as_ref().map_or(0, |it| it.grants.len());
+    if roles.len() > GRANTS_MAX + of_groups {
+        return Err(HttpError::bad(format!(
+            "roles may have at most {GRANTS_MAX} items besides those from single sign-on: send fewer"
+        )));
+    }
+    if roles.iter().any(|role| !role["environments"].is_null()) {
+        return Err(HttpError::bad(
+            "roles cannot have environments here: set the grants of the user with `tidemill apply`",
+        ));
+    }
+    Ok(())
+}
+
 /// Rejects a list that leaves out a role from single sign-on, because the user would keep that role.
 fn require_roles_of_groups(user: &User, grants: &[Grant]) -> Result<(), HttpError> {
     for Grant { role, .. } in user.identity.iter().flat_map(|identity| &identity.grants) {
@@ -476,11 +492,7 @@ pub(super) fn update(resource: &mut Resource, body: &Value, tenant: &str) -> Res
                 Some(_) => return Err(HttpError::bad("status must be ACTIVE or DISABLED")),
             }
             if let Some(roles) = body["roles"].as_array() {
-                if roles.iter().any(|role| !role["environments"].is_null()) {
-                    return Err(HttpError::bad(
-                        "roles cannot have environments here: set the grants of the user with `tidemill apply`",
-                    ));
-                }
+                check_roles(user, roles)?;
                 let grant = |role: &Value| {
                     let id = role["_id"].as_str().or(role.as_str());
                     let role = id.unwrap_or_default().to_owned();

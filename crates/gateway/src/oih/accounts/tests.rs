@@ -155,3 +155,11 @@ fn role_with_environments_is_rejected_instead_of_given_everywhere() {
     let body = json!({ "roles": [{ "_id": "developer", "environments": ["staging"] }] });
     assert!(update(&mut ada, &body, "default").is_err());
 }
+
+#[test]
+fn too_many_roles_are_rejected_before_they_become_grants() {
+    let mut ada = resource("ada", User::default());
+    let body = |count: usize| json!({ "roles": vec!["viewer"; count] });
+    assert!(update(&mut ada, &body(GRANTS_MAX), "default").is_ok());
+    assert!(update(&mut ada, &body(GRANTS_MAX + 1), "default").is_err());
+}
