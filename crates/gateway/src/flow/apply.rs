@@ -9,9 +9,11 @@ use tidemill_flow::{Problem, Severity, canonical_json};
 use tidemill_leader::{
     actor::{AskError, parsed_bytes},
     checks::{CheckResult, Checks, FlowRef, invalid},
+    turns::Party,
 };
 use tidemill_proto::v1::{self, ApplyFlowRequest, ApplyFlowResponse};
-use tidemill_types::flow::FlowDocument;
+use tidemill_shares::Shares;
+use tidemill_types::{Scope, flow::FlowDocument};
 
 use super::{find::api_flow, validate};
 use crate::{
@@ -32,8 +34,7 @@ impl Call for ApplyFlowRequest {
         let node = &caller.gateway.node;
         let parse = || {
             let (document, warnings) = document(&self.document)?;
-            let bytes = parsed_bytes(&document).min(PARSED_BYTES_MAX);
-            let held = unread::hold(&caller.gateway.waiting_requests, &caller.scope, bytes)?;
+            let held = hold(&caller.gateway.waiting_requests, &caller.scope, &document)?;
             Ok((canonical_json(&document), document, warnings, held))
         };
         let (json, document, warnings, held) = caller.compute(parse).await?;
@@ -73,6 +74,11 @@ impl Call for ApplyFlowRequest {
     }
 }
 
+/// Takes the memory for a parsed document, or rejects it.
+fn hold(memory: &Shares<Party>, scope: &Scope, document: &FlowDocument) -> CheckResult<Held> {
+    unread::hold(memory, scope, parsed_bytes(document).min(PARSED_BYTES_MAX))
+}
+
 /// Returns the text if it is worth keeping: YAML can have comments, JSON cannot.
 fn source(text: &str) -> String {
     match serde_json::from_str::<IgnoredAny>(text) {
@@ -102,7 +108,33 @@ fn document(text: &str) -> CheckResult<(FlowDocument, Vec<v1::Problem>)> {
 
 #[cfg(test)]
 mod tests {
+    use tidemill_leader::turns::{no_place, places};
+    use tidemill_types::TenantId;
+
     use super::*;
+
+    #[test]
+    fn parsed_documents_of_one_tenant_leave_memory_for_others() {
+        // The text has 40 KB, and about 3 MiB when it is parsed.
+        let list = vec![r#"{"a":0}"#; 5_000].join(",");
+        let node = r#""id":"n","componentId":"c","function":"f""#;
+        let graph = format!(r#"{{"nodes":[{{{node},"fields":{{"a":[{list}]}}}}]}}"#);
+        let (parsed, _) = document(&format!(r#"{{"name":"a","graph":{graph}}}"#)).expect("valid");
+        let memory = places(32 * 1024 * 1024);
+        let apply = |tenant: u32| {
+            let scope = Scope {
+                tenant: TenantId(tenant),
+                ..Scope::open()
+            };
+            hold(&memory, &scope, &parsed)
+        };
+        let waiting: Vec<_> = (0..10).map_while(|_| apply(1).ok()).collect();
+        assert!((1..10).contains(&waiting.len()), "{}", waiting.len());
+        assert_eq!(apply(1).err(), Some(no_place()));
+        assert!(apply(2).is_ok());
+        drop(waiting);
+        assert!(apply(1).is_ok());
+    }
 
     #[test]
     fn apply_rejects_a_text_with_two_documents() {
