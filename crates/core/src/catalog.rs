@@ -45,8 +45,8 @@ use tidemill_types::{
 };
 
 use crate::{
-    Culprit, DecideError, Decider, Owner, Rejection,
-    command::{ApplyFlow, CatalogCommand, CatalogEffect, CatalogReply, PatchFlow},
+    Culprit, DecideError, Decider, Lane, Owner, Rejection,
+    command::{AgentChange, ApplyFlow, CatalogCommand, CatalogEffect, CatalogReply, PatchFlow},
     journal::{self, ChangeJournal},
     jumps::Jumps,
     quarantine::{Aside, contain},
@@ -156,6 +156,29 @@ impl Decider for Catalog {
         }
         let after = (self.batch_len(), self.batch_bytes());
         contain(reply, after == before)
+    }
+
+    fn lane(command: &CatalogCommand) -> Lane {
+        let scope = match command {
+            // Clients can send any number of these, so their tenants must take turns.
+            CatalogCommand::Stop { scope, .. }
+            | CatalogCommand::Delete { scope, .. }
+            | CatalogCommand::DeleteResource { scope, .. }
+            | CatalogCommand::SetPassword { scope, .. }
+            | CatalogCommand::ChangeOwners { scope, .. } => scope,
+            CatalogCommand::PrepareTrial(trial) => &trial.scope,
+            CatalogCommand::AnswerLogin(answer) => &answer.scope,
+            CatalogCommand::ChangeAgent(agent)
+                if matches!(
+                    agent.change,
+                    AgentChange::Invite(_) | AgentChange::Remove(_)
+                ) =>
+            {
+                &agent.scope
+            }
+            _ => return Self::new_work(command).map_or(Lane::Shared, Lane::NewWork),
+        };
+        Lane::Progress(scope.tenant)
     }
 
     fn new_work(command: &CatalogCommand) -> Option<Owner> {

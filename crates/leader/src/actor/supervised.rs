@@ -446,6 +446,9 @@ impl Supervised for Catalog {
             CatalogCommand::ChangeCodeSettings { request, .. } => weight::of_settings(request),
             CatalogCommand::ApplyResource { request, .. } => weight::of_resource(request),
             CatalogCommand::Deploy { request, .. } => prost::Message::encoded_len(request),
+            CatalogCommand::DeleteResource { request, .. } => prost::Message::encoded_len(request),
+            CatalogCommand::SetPassword { request, .. } => prost::Message::encoded_len(request),
+            CatalogCommand::ChangeOwners { request, .. } => prost::Message::encoded_len(request),
             CatalogCommand::Reseal { resource, .. } => prost::Message::encoded_len(resource),
             _ => 0,
         }
@@ -488,6 +491,18 @@ mod tests {
         );
         assert_eq!(sequences.changed(execution(3_000), true), Some(1));
         assert!(sequences.commits.is_empty());
+    }
+
+    #[test]
+    fn long_name_in_a_deletion_counts_for_the_size_of_the_queue() {
+        let command = CatalogCommand::DeleteResource {
+            scope: tidemill_types::Scope::open(),
+            request: tidemill_api::v1::DeleteResourceRequest {
+                name: "x".repeat(100_000),
+                ..Default::default()
+            },
+        };
+        assert!(Catalog::weight(&command) >= 100_000);
     }
 
     #[test]

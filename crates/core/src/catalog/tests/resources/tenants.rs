@@ -118,3 +118,21 @@ fn tenant_is_deleted_with_its_accounts_but_not_with_anything_else() {
         assert_eq!(left, Ok(Vec::new()));
     }
 }
+
+#[test]
+fn deletions_of_one_tenant_do_not_hold_up_those_of_another() {
+    let mut queue = crate::CommandQueue::default();
+    for tenant in [1, 1, 1, 2].map(TenantId) {
+        let command = CatalogCommand::DeleteResource {
+            scope: Scope {
+                tenant,
+                ..Scope::open()
+            },
+            request: DeleteResourceRequest::default(),
+        };
+        queue.push(Catalog::lane(&command), tenant);
+    }
+    assert_eq!(queue.pop(), Some(TenantId(1)));
+    queue.pass_turn();
+    assert_eq!(queue.pop(), Some(TenantId(2)));
+}
