@@ -185,7 +185,7 @@ impl PeerCall<Node> for LogInRequest {
         // Strangers cannot take the turns of people who have logged in before.
         let hashing = &node.access.hashing;
         let turn = if guesses.knows(guesser) {
-            hashing.turn_of(account).await
+            hashing.turn_of(tenant, account).await
         } else {
             hashing.turn_at(&address).await
         };

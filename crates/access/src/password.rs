@@ -15,6 +15,7 @@ use tidemill_leader::{
 };
 use tidemill_shares::Queue;
 use tidemill_types::{
+    TenantId,
     address::site,
     limits::{
         PASSWORD_CHARS_MAX, PASSWORD_CHARS_MIN, PASSWORDS_HASHED_MAX, PASSWORDS_WAITING_MAX,
@@ -70,15 +71,20 @@ const RETRY_AFTER_MS: u64 = 2_000;
 /// Limits how many passwords a node hashes at the same time.
 ///
 /// Strangers have turns of their own, which their sites share. So they cannot delay anybody whom the node knows.
+/// Tenants share the other turns, because each can create any number of accounts.
 pub struct Hashing {
-    accounts: Queue<String>,
+    accounts: Queue<(TenantId, String)>,
     sites: Queue<Option<IpAddr>>,
 }
 
 impl Default for Hashing {
     fn default() -> Self {
         Self {
-            accounts: Queue::new(PASSWORDS_HASHED_MAX, PASSWORDS_WAITING_MAX),
+            accounts: Queue::grouped(
+                PASSWORDS_HASHED_MAX,
+                PASSWORDS_WAITING_MAX,
+                |(tenant, _)| (*tenant, String::new()),
+            ),
             sites: Queue::new(PASSWORDS_HASHED_MAX, PASSWORDS_WAITING_MAX),
         }
     }
@@ -94,8 +100,8 @@ impl Hashing {
     ///
     /// # Errors
     /// [`AskError::Overloaded`] if too many wait, or for too long.
-    pub async fn turn_of(&self, account: String) -> CheckResult<Turn> {
-        turn(&self.accounts, account).await
+    pub async fn turn_of(&self, tenant: TenantId, account: String) -> CheckResult<Turn> {
+        turn(&self.accounts, (tenant, account)).await
     }
 
     /// Waits for a turn of a stranger at this address.
@@ -196,7 +202,10 @@ mod tests {
     async fn repeated_request_has_the_same_hash_only_with_the_same_password() {
         let hashing = Hashing::default();
         let hash = async |password: &str, request: &str| {
-            let turn = hashing.turn_of("0 ada".to_owned()).await.expect("a turn");
+            let turn = hashing
+                .turn_of(TenantId::DEFAULT, "ada".to_owned())
+                .await
+                .expect("a turn");
             let hash = turn.hash(password.to_owned(), request.to_owned()).await;
             hash.expect("a hash")
         };
@@ -272,7 +281,35 @@ mod tests {
             turns.push(hashing.turn_at(&format!("192.0.{number}.1")).await);
         }
         let _waiting = flood(&hashing, at_many_sites);
-        assert!(hashing.turn_of("0 ada".to_owned()).await.is_ok());
+        assert!(
+            hashing
+                .turn_of(TenantId::DEFAULT, "ada".to_owned())
+                .await
+                .is_ok()
+        );
+    }
+
+    #[tokio::test]
+    async fn tenant_with_many_accounts_leaves_turns_for_others() {
+        let hashing = Hashing::default();
+        let ask = |tenant: u32, account: usize| {
+            hashing
+                .turn_of(TenantId(tenant), account.to_string())
+                .boxed()
+        };
+        let _held = ask(1, 0).await.expect("a turn");
+        let mut flood: Vec<_> = (1..=PASSWORDS_WAITING_MAX)
+            .map(|account| ask(1, account))
+            .collect();
+        for asked in &mut flood {
+            assert!(asked.now_or_never().is_none(), "it waits");
+        }
+        let first = ask(2, 0).await.expect("a turn");
+        // The queue is full, so the flood loses a request.
+        let mut second = ask(2, 1);
+        assert!((&mut second).now_or_never().is_none(), "it waits");
+        drop(first);
+        assert!(second.await.is_ok());
     }
 
     #[tokio::test]

@@ -1,11 +1,13 @@
 //! Places for which a limited number of requests wait.
 
+use std::collections::BTreeMap;
+
 use super::{Share, Shares, State};
 
 /// [`Shares`] with a limited queue.
 ///
 /// A request that waits takes nothing from others: if too many wait, the party with the most waiting requests loses its
-/// newest one.
+/// newest one. If parties have groups, it is a party of the group with the most waiting requests.
 pub struct Queue<K: Ord + Clone> {
     shares: Shares<K>,
     waiting_max: usize,
@@ -17,6 +19,15 @@ impl<K: Ord + Clone> Queue<K> {
     pub fn new(places: usize, waiting_max: usize) -> Self {
         Self {
             shares: Shares::new(places),
+            waiting_max,
+        }
+    }
+
+    /// Does the same for parties that belong to groups. See [`Shares::grouped`].
+    #[must_use]
+    pub fn grouped(places: usize, waiting_max: usize, group_of: fn(&K) -> K) -> Self {
+        Self {
+            shares: Shares::grouped(places, group_of),
             waiting_max,
         }
     }
@@ -37,10 +48,16 @@ impl<K: Ord + Clone> State<K> {
             .iter()
             .map(|key| self.parties[key].waiting.len());
         let too_many = lengths.sum::<usize>().saturating_sub(most);
+        let group_of = self.group_of;
+        let group = |key: &K| group_of.map(|group_of| group_of(key));
         for _ in 0..too_many {
+            let mut of_groups: BTreeMap<Option<K>, usize> = BTreeMap::new();
+            for key in &self.waiting {
+                *of_groups.entry(group(key)).or_default() += self.parties[key].waiting.len();
+            }
             let busiest = self.waiting.iter().max_by_key(|key| {
                 let party = &self.parties[*key];
-                (party.waiting.len(), party.turn)
+                (of_groups[&group(key)], party.waiting.len(), party.turn)
             });
             let Some(key) = busiest.cloned() else { return };
             if let Some(party) = self.parties.get_mut(&key) {

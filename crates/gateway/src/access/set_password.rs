@@ -30,8 +30,12 @@ impl Call for SetPasswordRequest {
             self.login = caller.login.as_deref().unwrap_or_default().to_owned();
             check_password(&self.password)?;
             let password = std::mem::take(&mut self.password);
-            let account = format!("{} {}", caller.scope.tenant, caller.scope.actor);
-            let turn = node.access.hashing.turn_of(account).await?;
+            let account = caller.scope.actor.to_string();
+            let turn = node
+                .access
+                .hashing
+                .turn_of(caller.scope.tenant, account)
+                .await?;
             let request = format!("{} {} {}", caller.scope.tenant, self.user, self.request_id);
             self.hash = turn.hash(password, request).await?;
         }
