@@ -250,6 +250,10 @@ async fn oih_client_logs_in_manages_accounts_and_logs_out() -> Result<()> {
             "POST /api/v1/tokens",
             json!({ "accountId": "ada", "permissions": ["flows.read"] }),
         ),
+        (
+            "POST /api/v1/tokens",
+            json!({ "accountId": "ada", "expires_in": "10m" }),
+        ),
     ] {
         let (status, error) = oih.call(line, &ada, body).await?;
         ensure!(status == 400, "{line}: {status} {error}");

@@ -70,6 +70,23 @@ fn missing() -> HttpError {
     HttpError::new(StatusCode::NOT_IMPLEMENTED, message)
 }
 
+/// Rejects an object with another key than these, unless its value is null. A misspelt key must not look like a success.
+fn require_known_keys(object: &Value, known: &[&str]) -> Result<(), HttpError> {
+    for (key, value) in object.as_object().into_iter().flatten() {
+        if !value.is_null() && !known.contains(&key.as_str()) {
+            return Err(unknown_key(key, known));
+        }
+    }
+    Ok(())
+}
+
+fn unknown_key(key: &str, known: &[&str]) -> HttpError {
+    let known = known.join(", ");
+    HttpError::bad(format!(
+        "the key {key:?} is unknown: correct it or leave it out; known here: {known}"
+    ))
+}
+
 impl<S: Send + Sync> FromRequestParts<S> for Query {
     type Rejection = HttpError;
 

@@ -19,7 +19,7 @@ use tidemill_proto::v1::{
 use tidemill_types::limits::{GRANTS_MAX, PAGE_SIZE_MAX, REST_ACCOUNTS_LISTED_MAX};
 use tonic::Status;
 
-use super::{missing, patch::replace, permissions, reply, tokens};
+use super::{missing, patch::replace, permissions, reply, tokens, unknown_key};
 use crate::{
     Caller, answer, parts,
     rest::{Answer, HttpError, Query, body, part_id, request_id, tenant, time},
@@ -417,10 +417,7 @@ pub(super) fn check_keys(resource: &Resource, body: &Value) -> Result<(), HttpEr
     }
     for (key, _) in body.as_object().into_iter().flatten() {
         if !known.contains(key.as_str()) {
-            let known = Vec::from_iter(known).join(", ");
-            return Err(HttpError::bad(format!(
-                "the key {key:?} is unknown: correct it or leave it out; known here: {known}"
-            )));
+            return Err(unknown_key(key, &Vec::from_iter(known)));
         }
     }
     Ok(())

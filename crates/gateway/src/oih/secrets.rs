@@ -23,6 +23,7 @@ use tidemill_proto::v1::{
 use super::{
     accounts::{all, read},
     patch::replace,
+    require_known_keys,
 };
 use crate::{
     Caller, answer,
@@ -36,6 +37,39 @@ const KIND: &str = "connection";
 const MASK: &str = "***";
 /// Number of documents on a page, unless the client asks for another one.
 const PAGE_SIZE: usize = 30;
+/// The keys of all documents, here or in OIH. Most have no effect, but clients send back what they have received.
+const KEYS: [&str; 11] = [
+    "name",
+    "type",
+    "_id",
+    "id",
+    "__v",
+    "description",
+    "owners",
+    "tenant",
+    "domain",
+    "createdAt",
+    "updatedAt",
+];
+/// The further keys of a secret.
+const SECRET_KEYS: [&str; 5] = [
+    "value",
+    "encryptedFields",
+    "currentError",
+    "lockedAt",
+    "mixedProperties",
+];
+/// The further keys of an auth client.
+const CLIENT_KEYS: [&str; 8] = [
+    "clientId",
+    "clientSecret",
+    "endpoints",
+    "predefinedScope",
+    "redirectUri",
+    "refreshWithScope",
+    "preprocessor",
+    "mappings",
+];
 
 /// The two collections of documents.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -225,8 +259,7 @@ fn show(resource: &Resource, collection: Collection, tenant: &str) -> Option<Val
     (found == collection).then_some(shown)
 }
 
-/// Changes a connection as a document says. Ignores unknown keys, because OIH's clients send back what they have
-/// received.
+/// Changes a connection as a document says.
 fn update(resource: &mut Resource, body: &Value, collection: Collection) -> Result<(), HttpError> {
     // Clients may send the document itself, or within `data`.
     let body = body
@@ -264,8 +297,21 @@ fn update(resource: &mut Resource, body: &Value, collection: Collection) -> Resu
             _ => {}
         }
     }
+    check_keys(&auth.r#type, body)?;
     fill(auth, body);
     Ok(())
+}
+
+/// Rejects keys that this type of authentication does not have. With a misspelt one, the old secret would stay in use.
+fn check_keys(kind: &str, body: &Value) -> Result<(), HttpError> {
+    let of_value: &[&str] = match kind {
+        "basic" => &["username", "passphrase"],
+        "apiKey" => &["key", "headerName"],
+        "token" => &["key"],
+        _ => return require_known_keys(body, &[&KEYS[..], &CLIENT_KEYS[..]].concat()),
+    };
+    require_known_keys(body, &[&KEYS[..], &SECRET_KEYS[..]].concat())?;
+    require_known_keys(&body["value"], of_value)
 }
 
 /// Rejects secrets that would be ignored. The answer shows none, so the caller would take the old one for replaced.
@@ -401,6 +447,37 @@ mod tests {
         );
         let auth = auth.expect("valid");
         assert_eq!((&*auth.r#type, auth.token.as_deref()), ("token", Some("k")));
+    }
+
+    #[test]
+    fn secret_under_a_wrong_key_is_rejected() {
+        let (simple, client) = ("SIMPLE", "OA2_AUTHORIZATION_CODE");
+        for (body, collection) in [
+            (
+                json!({ "type": simple, "value": { "password": "new" } }),
+                Collection::Secrets,
+            ),
+            (
+                json!({ "type": simple, "value": { "key": "new" } }),
+                Collection::Secrets,
+            ),
+            (
+                json!({ "type": simple, "passphrase": "new" }),
+                Collection::Secrets,
+            ),
+            (
+                json!({ "type": client, "client_secret": "new" }),
+                Collection::Clients,
+            ),
+        ] {
+            let answer = updated(&mut empty(), &body, collection);
+            assert_eq!(answer, Err(StatusCode::BAD_REQUEST), "{body}");
+        }
+        let mut resource = empty();
+        let body = json!({ "type": client, "clientId": "a", "clientSecret": "b" });
+        updated(&mut resource, &body, Collection::Clients).expect("valid");
+        let shown = show(&resource, Collection::Clients, "acme").expect("a client");
+        updated(&mut resource, &shown, Collection::Clients).expect("clients may send it back");
     }
 
     #[test]

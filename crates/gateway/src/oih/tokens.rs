@@ -19,7 +19,7 @@ use tidemill_proto::{
 use tidemill_types::{Timestamp, duration::FlowDuration};
 use tonic::Status;
 
-use super::{permissions, reply, session};
+use super::{permissions, reply, require_known_keys, session};
 use crate::{
     Caller, answer,
     rest::{Answer, HttpError, Query, Rest, body, check, time},
@@ -29,6 +29,17 @@ use crate::{
 const SERVICE: &str = "service:";
 /// How long requests can prolong a token: 7 days after its creation.
 const TOTAL_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
+/// The keys of a request for a token. The last three only tell OIH whether it may return an earlier token.
+const KEYS: [&str; 8] = [
+    "accountId",
+    "expiresIn",
+    "description",
+    "permissions",
+    "customPermissions",
+    "inquirer",
+    "new",
+    "forceNew",
+];
 
 /// `POST /api/v1/tokens`: issues a token to an account.
 pub(super) async fn create(
@@ -60,6 +71,7 @@ pub(super) async fn create(
         let message = "this token would have all permissions of its account: leave out permissions, or use `tidemill token create`";
         return Err(HttpError::bad(message));
     }
+    require_known_keys(&body, &KEYS)?;
     let account = text("accountId");
     let owner = match account.strip_prefix(SERVICE) {
         Some(name) => Owner::ServiceAccount(name.to_owned()),
