@@ -64,10 +64,11 @@ impl Resource for Environment {
                 return Err(Rejection::invalid("/name", reason).into());
             }
         }
-        // The flow may be private, so the error does not name it.
-        if name_with_end(resources, &flows_by_name_prefix(tenant), &end)?.is_some() {
+        // The flow may be private. But this change needs `access.write`, with which the caller can list such flows anyway.
+        if let Some(flow) = name_with_end(resources, &flows_by_name_prefix(tenant), &end)? {
             let reason = format!(
-                "would change the meaning of a flow whose name ends with {end}: rename it first"
+                "would change the meaning of the flow {flow:?}: rename or delete it first. If it is private, add yourself with \
+                 `tidemill flow owners`"
             );
             return Err(Rejection::invalid("/name", reason).into());
         }

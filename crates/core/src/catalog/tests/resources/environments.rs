@@ -105,6 +105,8 @@ fn no_name_changes_its_meaning() {
             ["/name"]
         );
     }
+    let refused = bench.store("acme", Environment::default());
+    assert!(refused.is_err_and(|error| error.to_string().contains("\"mail@acme\"")));
     for name in ["new@staging", "new@default"] {
         let request_id = bench.request();
         let applied = bench.apply_as(&DOCUMENT.replace("orders", name), 0, &request_id);
