@@ -243,9 +243,13 @@ impl Table {
         }
     }
 
-    /// Splits the name with which a user logs in, such as `ada`, or `acme/bob` in the tenant `acme`.
+    /// Splits the name with which a user logs in, such as `ada`, or `acme/bob` in the tenant `acme`. The user `acme/bob`
+    /// of the tenant `default` is then `default/acme/bob`.
     pub fn tenant_and_user<'a>(&self, name: &'a str) -> (TenantId, &'a str) {
         let in_tenant = name.split_once('/').and_then(|(tenant, user)| {
+            if tenant == TenantId::DEFAULT_NAME {
+                return Some((TenantId::DEFAULT, user));
+            }
             let mut names = self.names.iter();
             let (id, _) = names.find(|(_, known)| *known == tenant)?;
             Some((*id, user))
@@ -255,10 +259,10 @@ impl Table {
 
     /// Returns the name with which a user logs in. It is the reverse of [`tenant_and_user`](Self::tenant_and_user).
     pub fn login_name(&self, tenant: TenantId, user: &str) -> String {
-        match tenant {
-            TenantId::DEFAULT => user.to_owned(),
-            other => format!("{}/{user}", self.tenant_name(other)),
+        if self.tenant_and_user(user) == (tenant, user) {
+            return user.to_owned();
         }
+        format!("{}/{user}", self.tenant_name(tenant))
     }
 
     /// Returns whether a tenant has an account with this name in the journal, such as `user:ada`.

@@ -199,6 +199,8 @@ fn only_accounts_of_the_tenant_default_have_permissions_for_the_cluster() {
     for (name, expected) in [
         ("ada", (TenantId::DEFAULT, "ada")),
         ("acme/a/b", (OTHER, "a/b")),
+        ("default/acme/dev", (TenantId::DEFAULT, "acme/dev")),
+        ("default/default/dev", (TenantId::DEFAULT, "default/dev")),
         ("other/ada", (TenantId::DEFAULT, "other/ada")),
     ] {
         assert_eq!(table.tenant_and_user(name), expected);

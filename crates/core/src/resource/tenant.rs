@@ -43,6 +43,11 @@ impl Resource for Tenant {
             let reason = "only the tenant default can have other tenants";
             return Err(Rejection::invalid("/tenant", reason).into());
         }
+        if change.before.is_none() && change.name.contains('/') {
+            let reason =
+                "must not contain `/`, because users log in as TENANT/USER: choose another name";
+            return Err(Rejection::invalid("/name", reason).into());
+        }
         let (Some(tenant), None) = (change.before, change.after) else {
             return Ok(());
         };

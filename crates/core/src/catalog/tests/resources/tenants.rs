@@ -136,3 +136,9 @@ fn deletions_of_one_tenant_do_not_hold_up_those_of_another() {
     queue.pass_turn();
     assert_eq!(queue.pop(), Some(TenantId(2)));
 }
+
+#[test]
+fn name_of_a_new_tenant_has_no_slash() {
+    let refused = Bench::new().store("acme/east", Tenant::default());
+    assert_eq!(pointers(refused), ["/name"]);
+}
