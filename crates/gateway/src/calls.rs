@@ -48,7 +48,7 @@ use crate::{
 /// The permission of methods that need no token.
 const FOR_EVERYBODY: &str = "none";
 /// Maximum size of a request to such a method. Strangers must not fill the memory.
-const OPEN_REQUEST_BYTES_MAX: usize = 16 * 1024;
+pub const OPEN_REQUEST_BYTES_MAX: usize = 16 * 1024;
 
 /// The response future of a method.
 type Answer = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
@@ -181,7 +181,8 @@ impl Calls {
         self.add(path, permission, gateway, serve)
     }
 
-    /// Adds a method that does not belong to the API, such as a health check. Everyone may call it.
+    /// Adds a method that does not belong to the API, such as a health check. Everyone may call it, so the service must
+    /// reject messages over [`OPEN_REQUEST_BYTES_MAX`].
     pub fn open<S>(mut self, path: &'static str, service: S) -> Self
     where
         S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>

@@ -29,7 +29,7 @@ use tidemill_access::{
 use tidemill_core::{Catalog, Partition};
 use tidemill_gateway::{
     self as gateway, GatewayState, HttpCallers,
-    calls::{Calls, Port},
+    calls::{Calls, OPEN_REQUEST_BYTES_MAX, Port},
     cluster_service::Cluster,
     health::Health,
     http::{self, Hosts, Monitor},
@@ -167,6 +167,7 @@ pub async fn start_unless(
     metrics.sources.set_build(started);
     let peer_routes = LateRoutes::default();
     let (health, health_service) = tonic_health::server::health_reporter();
+    let health_service = health_service.max_decoding_message_size(OPEN_REQUEST_BYTES_MAX);
     health
         .set_service_status("", tonic_health::ServingStatus::NotServing)
         .await;
@@ -637,7 +638,8 @@ fn early_calls<H: tonic_health::pb::health_server::Health>(
         .register_encoded_file_descriptor_set(tidemill_proto::DESCRIPTORS)
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         .build_v1()
-        .context("the build makes valid descriptors")?;
+        .context("the build makes valid descriptors")?
+        .max_decoding_message_size(OPEN_REQUEST_BYTES_MAX);
     let cluster = Arc::new(cluster);
     let calls = Calls::new(Origin::Client, &cluster.access)
         .unary::<GetStatusRequest>(&cluster)

@@ -75,6 +75,32 @@ async fn get(address: SocketAddr, path: &str) -> (u16, String) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn health_and_reflection_reject_large_messages() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let running = ready(config(&dir)).await;
+    let channel = channel(running.grpc).await;
+    let large = "x".repeat(20 * 1024);
+
+    let check = HealthCheckRequest {
+        service: large.clone(),
+    };
+    let answer = HealthClient::new(channel.clone()).check(check).await;
+    assert_eq!(answer.expect_err("too large").code(), Code::OutOfRange);
+
+    let list = ServerReflectionRequest {
+        host: large,
+        message_request: Some(MessageRequest::ListServices(String::new())),
+    };
+    let mut reflection = ServerReflectionClient::new(channel);
+    let answers = reflection
+        .server_reflection_info(tokio_stream::once(list))
+        .await;
+    let first = answers.expect("a stream").into_inner().next().await;
+    assert!(!matches!(first, Some(Ok(_))), "it has an answer");
+    running.drain().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn node_serves_health_reflection_status_and_metrics() {
     let dir = tempfile::tempdir().expect("a folder");
     let running = ready(config(&dir)).await;
