@@ -122,6 +122,8 @@ struct Messages {
     head: Vec<u8>,
     /// Number of bytes of the present message that have not arrived.
     missing: usize,
+    /// Number of messages whose size has arrived.
+    count: u64,
 }
 
 impl Messages {
@@ -143,6 +145,7 @@ impl Messages {
             {
                 self.missing = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
                 begun = Some(self.missing);
+                self.count += 1;
                 self.head.clear();
             }
         }
@@ -215,6 +218,11 @@ impl Limited {
             && let Some(part) = frame.data_ref()
         {
             let begun = self.messages.read(part);
+            // tonic keeps the first message while it skips further ones, which would replace its share of the memory.
+            if !self.is_stream && self.messages.count > 1 {
+                let error = Status::internal("the request must have one message");
+                return Poll::Ready(Some(Err(error)));
+            }
             if begun.is_some() || self.messages.missing == 0 {
                 self.large = None;
             }
@@ -359,11 +367,21 @@ mod tests {
             assert!(arrives(&mut body) && is_free());
             assert!(arrives(&mut body) && !is_free());
             // The reader of a stream asks for the next message.
-            assert!(arrives(&mut body));
+            assert_eq!(arrives(&mut body), is_stream);
             assert_eq!(is_free(), is_stream);
             eve.memory.release();
             assert!(is_free());
         }
+    }
+
+    #[tokio::test]
+    async fn second_message_ends_a_call_that_is_no_stream() {
+        let parts = vec![beginning(b"content".len()), beginning(MIB)];
+        let mut body = limited(&Incoming::default(), &caller("service:eve"), parts, false);
+        assert!(arrives(&mut body));
+        let next = std::future::poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
+        let error = next.expect("a frame").expect_err("a second message");
+        assert_eq!(error.code(), tonic::Code::Internal);
     }
 
     #[tokio::test(start_paused = true)]
