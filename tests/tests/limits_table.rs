@@ -65,6 +65,7 @@ const SHARED: &[(&str, &str)] = &[
     ),
     ("gateway/src/calls/incoming.rs", "gRPC calls whose request"),
     ("gateway/src/calls/incoming.rs", "large messages"),
+    ("gateway/src/calls/ongoing.rs", "gRPC calls with one answer"),
     ("gateway/src/http/grpc_web.rs", "calls of the console"),
     ("gateway/src/lib.rs", "lists that a node reads"),
     ("gateway/src/lib.rs", "expressions, documents and schedules"),

@@ -7,6 +7,7 @@
 mod anonymous;
 mod forwarded;
 mod incoming;
+mod ongoing;
 
 use std::{
     collections::HashMap,
@@ -37,7 +38,7 @@ use tidemill_shares::Shares;
 use tidemill_types::{agent::MACHINE_PERMISSION, limits::OPEN_STREAMS_MAX};
 use tonic::{Status, body::Body, codegen::Service};
 
-use self::{anonymous::Anonymous, incoming::Incoming};
+use self::{anonymous::Anonymous, incoming::Incoming, ongoing::Ongoing};
 use crate::{
     Caller, Handle, answer,
     call::{hold, overloaded},
@@ -65,6 +66,7 @@ pub struct Calls {
     origin: Origin,
     access: Arc<Access>,
     incoming: Incoming,
+    ongoing: Ongoing,
     anonymous: Anonymous,
     streams: Shares<Party>,
     /// The memory of answers to other nodes.
@@ -79,6 +81,7 @@ impl Calls {
             origin,
             access: Arc::clone(access),
             incoming: Incoming::default(),
+            ongoing: Ongoing::default(),
             anonymous: Anonymous::default(),
             streams: places(OPEN_STREAMS_MAX),
             forwarded: places(forwarded::BYTES_MAX),
@@ -89,7 +92,18 @@ impl Calls {
     /// Adds a method with one request and one answer.
     pub fn unary<M: Handle>(self, gateway: &M::Gateway) -> Self {
         let (incoming, forwarded) = (self.incoming.clone(), self.forwarded.clone());
+        // Strangers have places of their own, and other nodes count a call before they forward it.
+        let is_counted = self.origin == Origin::Client && M::PERMISSION != FOR_EVERYBODY;
+        let ongoing = is_counted.then(|| self.ongoing.clone());
         let serve: Serve<M::Gateway> = Arc::new(move |caller, request| {
+            let ongoing = ongoing.clone();
+            let admitted = ongoing
+                .as_ref()
+                .map(|ongoing| ongoing.admit(&caller.scope, request.headers()));
+            let place = match admitted.transpose() {
+                Ok(place) => place,
+                Err(status) => return rejected(status),
+            };
             let request = match M::PERMISSION {
                 // These have places of their own, so that they take none from accounts.
                 FOR_EVERYBODY => request,
@@ -97,11 +111,20 @@ impl Calls {
             };
             let memory = (caller.origin == Origin::Peer).then(|| forwarded.clone());
             Box::pin(async move {
-                let (caller, memory) = (&caller, &memory);
+                let _place = place;
+                let (caller, memory, ongoing) = (&caller, &memory, &ongoing);
                 processor::enter(&caller.scope).await;
                 let handler = |request: tonic::Request<M>| async move {
                     let (headers, _, mut request) = request.into_parts();
                     request.receive(&headers, caller.origin)?;
+                    // They include the trailers, which have no places.
+                    drop(headers);
+                    let _places = match ongoing {
+                        Some(ongoing) => {
+                            ongoing.hold(&caller.scope, prost::Message::encoded_len(&request))?
+                        }
+                        None => None,
+                    };
                     let mut response = tonic::Response::new(answer(caller, request).await?);
                     if let Some(memory) = memory
                         && let Some(share) = hold::<M>(memory, &caller.scope, response.get_ref())?

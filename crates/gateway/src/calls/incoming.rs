@@ -3,8 +3,7 @@
 //! A message is complete in memory before anybody looks at it, and may have many megabytes. So a client must wait before it
 //! sends a large one if its account or its tenant already uses much of the memory. HTTP/2 tells it to wait.
 //!
-//! Small messages do not count with their size. But a client need never finish one, so the number of requests that have not
-//! arrived is limited too.
+//! A client need never finish a small message either, so the number of requests that have not arrived is limited too.
 
 use std::{
     pin::Pin,
@@ -31,7 +30,7 @@ use tonic::{Status, body::Body};
 use crate::{Caller, call::Memory};
 
 /// From this size on, messages count.
-const LARGE_BYTES: usize = 64 * 1024;
+pub(super) const LARGE_BYTES: usize = 64 * 1024;
 /// Number of bytes for which a message needs one place.
 const UNIT_BYTES: usize = 1024;
 /// Maximum time until a large message has arrived. Otherwise, a client could send one byte now and then forever.
