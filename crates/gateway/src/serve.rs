@@ -1,7 +1,6 @@
 //! Serves the public ports, with limits for slow callers and a graceful shutdown.
 
 mod answers;
-mod preface;
 
 use std::{
     convert::Infallible,
@@ -25,7 +24,7 @@ use hyper_util::{
     server::{conn::auto::Builder, graceful::GracefulShutdown},
 };
 use tidemill_access::{Access, Proxies};
-use tidemill_replica::{PortTls, SendsProxyHeader, accept_connections};
+use tidemill_replica::{PortTls, PrefaceTimeout, SendsProxyHeader, accept_connections};
 use tidemill_types::limits::{
     HTTP_STREAMS_PER_CONNECTION_MAX, REQUEST_HEADERS_BYTES_MAX, STREAMS_PER_CONNECTION_MAX,
 };
@@ -34,10 +33,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::{Status, TimeoutExpired, body::Body, codegen::Service as _};
 
 pub use self::answers::Answers;
-use self::{
-    answers::{Answer, Sends},
-    preface::PrefaceTimeout,
-};
+use self::answers::{Answer, Sends};
 use crate::{
     calls::{Port, Streams},
     headers,

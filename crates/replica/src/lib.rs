@@ -82,8 +82,8 @@ pub use member::Member;
 #[doc(hidden)]
 pub use network::fuzz;
 pub use network::{
-    Connection, NoticeKey, PeerChannel, PeerIdentity, PeerTls, PortTls, SendsProxyHeader,
-    accept_connections, any_node_name, node_name,
+    Connection, NoticeKey, PeerChannel, PeerIdentity, PeerTls, PortTls, PrefaceTimeout,
+    SendsProxyHeader, accept_connections, any_node_name, node_name,
 };
 pub use others::Others;
 pub use replica::Replica;

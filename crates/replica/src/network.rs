@@ -13,6 +13,7 @@ pub mod fuzz;
 mod heartbeat;
 mod link;
 mod notice;
+mod preface;
 mod proxy;
 mod returning;
 mod serve;
@@ -39,6 +40,7 @@ pub use self::{
     accept::{Connection, PortTls, SendsProxyHeader, accept_connections},
     link::{PeerChannel, PeerIdentity},
     notice::NoticeKey,
+    preface::PrefaceTimeout,
     tls::{PeerTls, any_node_name, node_name},
 };
 use crate::{

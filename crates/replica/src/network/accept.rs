@@ -14,7 +14,7 @@ use std::{
 };
 
 use futures::{
-    FutureExt as _, Stream,
+    FutureExt as _, Stream, TryStreamExt as _,
     future::{BoxFuture, select},
     stream,
 };
@@ -33,6 +33,7 @@ use tonic::transport::server::Connected;
 
 use super::{
     notice::{Notice, OnNotice},
+    preface::PrefaceTimeout,
     proxy,
     tls::Plain,
 };
@@ -118,7 +119,10 @@ where
         on_notice: Some(on_notice),
         ..port
     };
-    connections(port, describe)
+    connections(port, describe).map_ok(|mut connection| {
+        connection.stream = Box::new(PrefaceTimeout::new(connection.stream, true));
+        connection
+    })
 }
 
 fn connections<I, D>(
@@ -433,7 +437,7 @@ impl<I: Unpin> AsyncWrite for Connection<I> {
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::TcpSocket;
+    use tokio::{io::AsyncReadExt as _, net::TcpSocket};
 
     use super::*;
 
@@ -461,6 +465,20 @@ mod tests {
             accepted.push(next.expect("a place is free for the other address"));
         }
         accepted.len() - 1
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn silent_connection_to_the_peer_port_ends() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let to = listener.local_addr().expect("its address");
+        let on_notice: OnNotice = Arc::new(|_: Notice, _: IpAddr| ());
+        let mut port = Box::pin(accept_nodes(listener, 8, None, None, on_notice, |_, _| ()));
+        let _silent = TcpStream::connect(to).await.expect("a connection");
+        let next = port.try_next().await.expect("no error");
+        let mut connection = next.expect("a connection");
+        let read = timeout(Duration::from_secs(60), connection.read_u8()).await;
+        let error = read.expect("an end").expect_err("no preface");
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }
 
     #[tokio::test]

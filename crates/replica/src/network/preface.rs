@@ -22,7 +22,7 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const PREFACE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A connection whose reads fail if the preface is late.
-pub(super) struct PrefaceTimeout<S> {
+pub struct PrefaceTimeout<S> {
     stream: S,
     missing_bytes: usize,
     /// `None` after the preface, and for HTTP/1.1.
@@ -31,7 +31,8 @@ pub(super) struct PrefaceTimeout<S> {
 
 impl<S> PrefaceTimeout<S> {
     /// Starts the time, unless the connection uses HTTP/1.1, which has a timeout of its own.
-    pub(super) fn new(stream: S, is_http2: bool) -> Self {
+    #[must_use]
+    pub fn new(stream: S, is_http2: bool) -> Self {
         Self {
             stream,
             missing_bytes: PREFACE.len(),
