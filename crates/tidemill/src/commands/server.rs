@@ -121,6 +121,9 @@ impl Server {
                 format!("node {id} of the cluster {cluster}: the configuration is valid"),
             );
         }
+        // SIGHUP reloads certificates, and must not end a node that has none. The handler stays after this line.
+        // `tidemill dev` does not install it, so that it ends with its terminal.
+        let _ = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup());
         serve(config, greeting).await
     }
 }
