@@ -33,6 +33,8 @@ use crate::{
 const RANGE_MS_DEFAULT: i64 = 60 * MINUTE_MS;
 /// Maximum length of an interval: 1 day.
 const INTERVAL_MINUTES_MAX: u32 = 24 * 60;
+/// The end of the year 9999. The answer repeats times of the range, and protobuf has no later ones.
+const TO_MS_MAX: i64 = 253_402_300_800_000;
 
 impl Handle for GetActivityRequest {
     type Gateway = Arc<GatewayState>;
@@ -93,6 +95,9 @@ impl Range {
         // The end is set before the partitions get the request.
         let to_ms = ms(&request.to).unwrap_or_default();
         let to_ms = to_ms.saturating_add(MINUTE_MS - 1).div_euclid(MINUTE_MS) * MINUTE_MS;
+        if to_ms > TO_MS_MAX {
+            return Err(invalid("to", "must be before the year 10000"));
+        }
         let from_ms = ms(&request.from).unwrap_or(to_ms.saturating_sub(RANGE_MS_DEFAULT));
         let from_ms = from_ms.div_euclid(MINUTE_MS) * MINUTE_MS;
         if from_ms < 0 || from_ms >= to_ms {
@@ -383,5 +388,7 @@ mod tests {
         assert!(check(at(0), at((24 * 60 + 1) * MINUTE_MS), 1).is_err());
         assert!(check(at(0), day, INTERVAL_MINUTES_MAX + 1).is_err());
         assert!(check(day, at(0), 1).is_err());
+        assert!(check(None, at(TO_MS_MAX - 1), 1).is_ok());
+        assert!(check(None, at(TO_MS_MAX + 1), 1).is_err());
     }
 }
