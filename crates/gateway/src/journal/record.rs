@@ -64,6 +64,12 @@ fn check(request: &mut RecordEventRequest) -> CheckResult<()> {
             return Err(invalid(field, reason));
         }
     }
+    // Other alphabets have letters that look like those of the reserved services.
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || " -_.:/@".contains(c);
+    if !service.chars().all(is_allowed) {
+        let reason = "may contain only ASCII letters, digits, spaces and `-_.:/@`";
+        return Err(invalid("service", reason));
+    }
     check_size(payload)?;
     let text = match payload.as_str() {
         "" => "{}",
@@ -95,6 +101,21 @@ mod tests {
             service: "crm".into(),
             payload: payload.into(),
             request_id: String::new(),
+        }
+    }
+
+    #[test]
+    fn service_has_only_allowed_characters() {
+        for (service, is_allowed) in [
+            ("", true),
+            ("@acme/crm-sync_2.0 eu:1", true),
+            ("tidemi\u{217c}l", false),
+            ("t\u{456}demill", false),
+            ("tidemi||", false),
+        ] {
+            let mut event = request("backup.restored", "{}");
+            event.service = service.into();
+            assert_eq!(check(&mut event).is_ok(), is_allowed, "{service}");
         }
     }
 
