@@ -497,7 +497,8 @@ async fn stopping_node_waits_for_running_requests() -> Result<()> {
     })
     .await?;
     // The request gets no answer, so the node reports an unknown outcome before it ends.
-    cluster.node_mut(1).terminate().await?;
+    ensure!(cluster.node_mut(1).terminate().await?.code() == Some(1));
+    cluster.node(1).logs("without a stored result").await?;
     cluster.restart(1).await?;
     let client = cluster.client().await?;
     let ended = client.wait(&execution, PATIENCE).await?;

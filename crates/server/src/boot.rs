@@ -123,6 +123,8 @@ pub struct Running {
     pub(crate) supervisor: Supervisor,
     /// The worker for `http` steps.
     pub(crate) http_steps: JoinHandle<()>,
+    /// The steps of that worker without a stored result.
+    pub(crate) unfinished: Arc<http_steps::Unfinished>,
 }
 
 /// Starts a node. Returns when the node is a member of its cluster and serves requests.
@@ -387,7 +389,8 @@ pub async fn start_unless(
     calls::spawn(&node);
     let workers = Arc::new(WorkerGateway::new(Arc::clone(&node)));
     ports.push(oauth::start(&node));
-    let http_worker = http_steps::start(&workers);
+    let unfinished = Arc::new(http_steps::Unfinished::default());
+    let http_worker = http_steps::start(&workers, Arc::clone(&unfinished));
     let supervisor = Supervisor::start(&node, grpc_address);
     // Cannot fail: the calls are set only here.
     let _ = public_calls.set(gateway::public_calls(&gateway, &workers, access));
@@ -412,6 +415,7 @@ pub async fn start_unless(
         engine,
         supervisor,
         http_steps: http_worker,
+        unfinished,
     }))
 }
 

@@ -13,7 +13,7 @@
 //! A node without others cannot transfer anything. Its actors work until all pending requests have their answers, and new
 //! HTTP requests get 503.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures::future::{join, join_all};
 use tidemill_access as access;
@@ -44,7 +44,7 @@ const EXIT_CUT_SHORT: i32 = 143;
 /// at once on a second signal, or when the drain exceeds its deadline.
 ///
 /// # Errors
-/// The node cannot start.
+/// The node cannot start, or it has stopped without the results of some `http` steps.
 pub async fn run(config: Config, greeting: fn(&Running) -> String) -> anyhow::Result<()> {
     config.refuse_open_ports()?;
     let telemetry = telemetry::init(&config)?;
@@ -93,18 +93,29 @@ pub async fn run(config: Config, greeting: fn(&Running) -> String) -> anyhow::Re
         }
     }
     tracing::info!("draining");
+    let unfinished = Arc::clone(&running.unfinished);
     tokio::select! {
         drained = timeout(deadline, running.drain()) => if drained.is_err() {
-            tracing::error!("the drain exceeded its deadline");
+            let lost_steps = unfinished.report();
+            tracing::error!(lost_steps, "the drain exceeded its deadline");
             exit_at_once(EXIT_CUT_SHORT);
         },
         () = signals.next() => {
-            tracing::warn!("received a second stop signal, exiting at once");
+            let lost_steps = unfinished.report();
+            tracing::warn!(lost_steps, "received a second stop signal, exiting at once");
             exit_at_once(EXIT_CUT_SHORT);
         }
     }
-    tracing::info!("drained");
+    let lost_steps = unfinished.report();
+    if lost_steps == 0 {
+        tracing::info!("drained");
+    }
     telemetry.stop().await;
+    anyhow::ensure!(
+        lost_steps == 0,
+        "`[drain] deadline` ran out before the results of all steps were stored. Steps without a result: {lost_steps}. \
+         The log names them: check their executions. If an API or the cluster was slow, set a longer deadline"
+    );
     Ok(())
 }
 
@@ -168,7 +179,7 @@ impl Running {
         let (ended, ()) = join(timeout_at(steps_end, workers), sleep(notice)).await;
         if ended.is_err() {
             tracing::warn!(
-                "steps still run although most of the time of `[drain] deadline` is over; they are given up"
+                "most of `[drain] deadline` is over, but steps still run or wait for a leader; the node stops anyway"
             );
         }
         // Only a leader can store the answer, and the provider may not give it a second time.

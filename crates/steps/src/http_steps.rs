@@ -8,6 +8,7 @@
 mod addresses;
 mod probe;
 mod site;
+mod unfinished;
 
 use std::{
     collections::HashMap,
@@ -30,7 +31,8 @@ use tokio::{
     time::{Instant, interval, sleep, sleep_until, timeout},
 };
 
-pub use self::probe::test_connection;
+use self::unfinished::ABANDONED;
+pub use self::{probe::test_connection, unfinished::Unfinished};
 use crate::{
     Node,
     work::{Inside, Received, WorkerGateway, linger},
@@ -62,6 +64,7 @@ pub struct HttpSteps {
     rank: AtomicU32,
     /// One permit for each step that may run. Further steps wait here, and their leases are renewed.
     places: Semaphore,
+    unfinished: Arc<Unfinished>,
 }
 
 /// A step that this node runs, until its completion has an answer.
@@ -74,8 +77,8 @@ struct Running {
 }
 
 /// Runs the worker until the node stops. The task ends when the running steps have ended, at the latest soon after
-/// `shutdown`.
-pub fn start(gateway: &Arc<WorkerGateway>) -> JoinHandle<()> {
+/// `shutdown`. The steps that it could not finish remain in `unfinished`.
+pub fn start(gateway: &Arc<WorkerGateway>, unfinished: Arc<Unfinished>) -> JoinHandle<()> {
     let gateway = Arc::clone(gateway);
     tokio::spawn(async move {
         let steps = Arc::new(HttpSteps {
@@ -86,6 +89,7 @@ pub fn start(gateway: &Arc<WorkerGateway>) -> JoinHandle<()> {
             nodes: AtomicU32::new(1),
             rank: AtomicU32::new(0),
             places: Semaphore::new(gateway.node().config.http_calls as usize),
+            unfinished,
         });
         addresses::update(&steps).await;
         let node = Arc::clone(&steps.node);
@@ -117,6 +121,7 @@ async fn work(gateway: &WorkerGateway, steps: &Arc<HttpSteps>) {
                 tracing::warn!(
                     "a leader knows a newer session of this node, probably because its clock was set back"
                 );
+                steps.unfinished.clear();
                 number = None;
             }
             Err(error) => {
@@ -236,13 +241,16 @@ impl Worker {
                 // Cannot fail: each completion has one answer.
                 let _ = running.answers.try_send(status);
             }
-            if status != CompletionStatus::Retry {
-                self.running.remove(&result.task_id);
+            if status != CompletionStatus::Retry
+                && let Some(running) = self.running.remove(&result.task_id)
+            {
+                self.steps.unfinished.end(running.id);
             }
         }
         for task_id in received.lost_leases {
             if let Some(running) = self.running.remove(&task_id) {
                 running.task.abort();
+                self.steps.unfinished.end(running.id);
             }
         }
         for step in received.steps {
@@ -253,6 +261,7 @@ impl Worker {
     fn begin(&mut self, step: ServedStep) {
         let (id, tenant) = (step.id, step.tenant());
         let task_id = step.task.id.clone();
+        self.steps.unfinished.begin(id);
         let (answers, statuses) = mpsc::channel(ANSWERS);
         let (inside, steps) = (Arc::clone(&self.inside), Arc::clone(&self.steps));
         let task = self.tasks.spawn(run(inside, steps, step, statuses));
@@ -374,5 +383,8 @@ impl HttpSteps {
             Ended::NotBegun(_) => "not_begun",
         };
         self.node.metrics.http_steps.with(&[outcome]).add(1);
+        let is_abandoned = outcome == "unknown" && self.node.shutdown.is_cancelled();
+        let noted = if is_abandoned { ABANDONED } else { outcome };
+        self.unfinished.set_outcome(step.id, noted);
     }
 }
