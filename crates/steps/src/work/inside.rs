@@ -28,8 +28,8 @@ use super::{
 };
 use crate::Node;
 
-/// Maximum time for which a node that leaves waits for the steps on their way to it. The node may be the only one that
-/// runs, or it may be removed because it reaches nobody.
+/// Maximum time for which a node that is being removed waits for the steps on their way to it. It may be removed because
+/// it reaches nobody. A node that stops waits at least as long.
 const ARRIVAL_WAIT: Duration = Duration::from_secs(10);
 /// The same for a partition without a leader. It is enough for a few elections.
 const LEADERLESS_WAIT: Duration = Duration::from_secs(3);
@@ -154,7 +154,12 @@ impl Inside {
                 () = stays_leaderless(node, PartitionId(id), LEADERLESS_WAIT) => {}
             }
         });
-        if timeout(ARRIVAL_WAIT, join_all(partitions)).await.is_err() {
+        // A slow leader may still commit a lease. After this process has ended, nobody can tell that its step was not begun.
+        let wait = match node.finishing.is_cancelled() {
+            true => ARRIVAL_WAIT.max(node.config.time_for_steps()),
+            false => ARRIVAL_WAIT,
+        };
+        if timeout(wait, join_all(partitions)).await.is_err() {
             tracing::warn!(
                 "a leader does not answer; steps may still be on their way to this node"
             );
