@@ -24,6 +24,7 @@ use crate::{
 mod durable;
 mod fingerprint;
 mod lease;
+mod order;
 mod outage;
 mod outbox;
 mod outcome;

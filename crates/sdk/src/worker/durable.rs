@@ -18,7 +18,11 @@ use tidemill_proto::v1::{Checkpoint, ListCheckpointsRequest, SaveCheckpointReque
 use tidemill_types::limits::{CHECKPOINT_NAME_CHARS_MAX, CHECKPOINTS_BYTES_MAX};
 use tokio::sync::{OnceCell, RwLock, SetOnce};
 
-use super::{Outcome, TaskContext, TaskError, fingerprint::fingerprint};
+use super::{
+    Outcome, TaskContext, TaskError,
+    fingerprint::fingerprint,
+    order::{Call, Order},
+};
 use crate::{Client, ErrorKind, backoff::Backoff};
 
 /// The code of a checkpoint that cannot be stored, or that does not fit the code.
@@ -37,6 +41,7 @@ pub(super) struct Durable {
     recorded: OnceCell<HashMap<String, Bytes>>,
     /// How often each name was used.
     uses: Mutex<HashMap<String, u32>>,
+    order: Order,
     /// The pauses that the failed tries of this attempt need.
     pauses: Mutex<HashMap<String, Duration>>,
     /// The first step whose error the handler has received.
@@ -53,6 +58,7 @@ impl Durable {
             client,
             recorded: OnceCell::new(),
             uses: Mutex::default(),
+            order: Order::default(),
             pauses: Mutex::default(),
             failed: OnceLock::new(),
             awake: RwLock::default(),
@@ -105,6 +111,9 @@ impl TaskContext {
     /// key, which differs between steps and is the same in all attempts. A name that is used again becomes `name#2`: use
     /// different names for steps whose order may change. A task may have 1,000 steps and sleeps, with 4 MiB of results.
     ///
+    /// **Parallel branches must not share a name**: after a crash or a sleep, one could get the result of another. The log
+    /// warns if their steps overlap, but the task does not fail.
+    ///
     /// Every attempt gets the result as it is read back from JSON. The log warns if this changes it, as with `Some(NaN)`.
     /// It cannot notice fields with `#[serde(skip)]`, or variants of an `untagged` enum that have the same content.
     ///
@@ -136,7 +145,7 @@ impl TaskContext {
         T: Serialize + DeserializeOwned,
         F: Future<Output = Result<T, TaskError>>,
     {
-        let name = self.durable.unique(name)?;
+        let (name, _call) = self.begin_step(name)?;
         let _awake = self.durable.awake.read().await;
         let result = self.run_step(&name, work).await?;
         result.inspect_err(|_| drop(self.durable.failed.set(name)))
@@ -223,6 +232,25 @@ impl TaskContext {
             result = handler => self.durable.end.get().cloned().unwrap_or(result),
             end = self.durable.end.wait() => end.clone(),
         }
+    }
+
+    /// Returns the name of a step's checkpoint. The caller must hold the call until the step ends.
+    fn begin_step<'a>(&'a self, name: &'a str) -> Result<(String, Call<'a>), TaskError> {
+        let unique = self.durable.unique(name)?;
+        let call = self.durable.order.begin(name);
+        if call.is_racing {
+            let warning = format!(
+                "Warning: parallel branches seem to use the name {name:?}, so a replay could swap their results: give them distinct \
+                 names, for example with an id"
+            );
+            tracing::warn!(
+                task_id = self.id(),
+                step = name,
+                "parallel branches seem to share the name of a step"
+            );
+            self.log(warning);
+        }
+        Ok((unique, call))
     }
 
     /// The inner error is that of `work`. The caller must hold `awake`.
@@ -406,7 +434,7 @@ impl Retry<'_> {
         F: Future<Output = Result<T, TaskError>>,
     {
         let task = self.task;
-        let name = task.durable.unique(name)?;
+        let (name, _call) = task.begin_step(name)?;
         // Taken before the checkpoints are loaded, so that the pause of another step cannot overtake this try.
         let awake = task.durable.awake.read().await;
         // Each pause ends the attempt, so the recorded pauses count the tries.
