@@ -334,6 +334,8 @@ impl<S: Site> Attempt<'_, S> {
         let request = &prepared.request;
         let sending = prepared.client.send(request, &prepared.authentication);
         let outcome = tokio::select! {
+            // On a busy machine, the answer and the stop can both be there. The answer must win.
+            biased;
             outcome = sending => outcome,
             // A node that is stopped has waited before, as long as its configuration allows.
             () = self.site.shutdown().cancelled() => {

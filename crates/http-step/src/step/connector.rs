@@ -167,6 +167,8 @@ impl<S: ConnectorSite> Attempt<'_, S> {
         call: &Call,
     ) -> Result<Reply, Fault> {
         let reason = tokio::select! {
+            // A reply that is already there must win against the stop.
+            biased;
             reply = timeout(call.timeout + GRACE, connectors.run(component, call)) => match reply {
                 Ok(reply) => return reply,
                 Err(_) => "the attempt has exceeded the node's timeout",

@@ -14,6 +14,7 @@ struct Api {
     status: u16,
     idempotency_header: &'static str,
     is_login_down: bool,
+    answers_at_stop: bool,
     calls: Mutex<Vec<&'static str>>,
     running: CancellationToken,
 }
@@ -21,6 +22,9 @@ struct Api {
 impl Transport for Api {
     async fn send(&self, request: &Request, _: &Authentication) -> Outcome {
         self.calls.lock().unwrap().push("send");
+        if self.answers_at_stop {
+            self.running.cancelled().await;
+        }
         let details = json!({ "status": self.status });
         let problem = Problem {
             details,
@@ -172,4 +176,27 @@ async fn first_page_that_links_to_itself_is_the_last_one() {
         r#"{"path": "/orders", "pages": {"next": "{% $response.body.next %}"}}"#.into();
     let (ended, _) = Attempts::default().run(&api, &mut step).await;
     assert!(matches!(ended, Ended::Succeeded { place: None, .. }));
+}
+
+#[tokio::test]
+async fn answer_that_arrives_together_with_the_stop_counts() {
+    let attempts = Attempts::default();
+    // Without an order, `select!` chooses at random.
+    for _ in 0..32 {
+        let api = Arc::new(Api {
+            status: 200,
+            answers_at_stop: true,
+            ..Api::default()
+        });
+        let mut step = step_of(ServedTask::default());
+        step.task.fields = r#"{"method": "POST"}"#.into();
+        let stop = async {
+            while api.calls.lock().unwrap().is_empty() {
+                tokio::task::yield_now().await;
+            }
+            api.running.cancel();
+        };
+        let ((ended, _), ()) = tokio::join!(attempts.run(&api, &mut step), stop);
+        assert!(matches!(ended, Ended::Succeeded { .. }));
+    }
 }
