@@ -232,13 +232,11 @@ impl<S: Site> Attempt<'_, S> {
         step: &mut ServedStep,
         sent: &mut Option<Sent>,
     ) -> Result<Ended, ErrorRow> {
-        if self.site.finishing().is_cancelled() {
-            return Ok(Ended::NotBegun(Duration::ZERO));
-        }
         let prepared = tokio::select! {
-            prepared = self.prepare(step) => prepared,
-            // The connection waits for a token, so nothing was sent.
+            biased;
+            // The connection may wait for a token. Nothing was sent.
             () = self.site.finishing().cancelled() => return Ok(Ended::NotBegun(Duration::ZERO)),
+            prepared = self.prepare(step) => prepared,
         };
         if prepared.is_err() && self.site.gives_back(step).await {
             return Ok(Ended::NotBegun(Duration::ZERO));
@@ -276,8 +274,9 @@ impl<S: Site> Attempt<'_, S> {
         // The API has refused the request, so it had no effect and may be sent again.
         if matches!(outcome, Some(Outcome::Expired(_))) {
             let is_renewed = tokio::select! {
-                is_renewed = self.renew(step, &mut prepared) => is_renewed,
+                biased;
                 () = self.site.finishing().cancelled() => return Ok(Ended::NotBegun(Duration::ZERO)),
+                is_renewed = self.renew(step, &mut prepared) => is_renewed,
             };
             if is_renewed.map_err(|error| not_renewed(step, &prepared.request, error))? {
                 outcome = self.send(step, &prepared, sent).await?;

@@ -100,10 +100,16 @@ impl<S: ConnectorSite> Attempt<'_, S> {
         let begun = Instant::now();
         let mut reply = self.call(connectors, component, &plan, &call).await;
         let is_refused = matches!(&reply, Err(fault) if fault.verdict == Verdict::Expired);
-        if let (true, Some(found), refused @ 1..) = (is_refused, found, reach.token.number)
-            && let Some(token) = self.site.renew(step, found, refused).await?
-            && let Some(endpoint) = &mut call.endpoint
-        {
+        let mut renewed = None;
+        if let (true, Some(found), refused @ 1..) = (is_refused, found, reach.token.number) {
+            renewed = tokio::select! {
+                biased;
+                // The refused call had no effect, and a second one might not end before the stop.
+                () = self.site.finishing().cancelled() => return Ok(not_begun),
+                token = self.site.renew(step, found, refused) => token?,
+            };
+        }
+        if let (Some(found), Some(token), Some(endpoint)) = (found, renewed, &mut call.endpoint) {
             endpoint.login =
                 login(S::connection(found).0, &token.authentication).map_err(error_row)?;
             reply = self.call(connectors, component, &plan, &call).await;

@@ -178,25 +178,41 @@ async fn first_page_that_links_to_itself_is_the_last_one() {
     assert!(matches!(ended, Ended::Succeeded { place: None, .. }));
 }
 
+/// Sends a `POST` whose answer arrives at the moment when the node stops.
+async fn answered_at_stop(attempts: &Attempts, status: u16) -> (Arc<Api>, Ended) {
+    let api = Arc::new(Api {
+        status,
+        answers_at_stop: true,
+        ..Api::default()
+    });
+    let mut step = step_of(ServedTask::default());
+    step.task.fields = r#"{"method": "POST"}"#.into();
+    let stop = async {
+        while api.calls.lock().unwrap().is_empty() {
+            tokio::task::yield_now().await;
+        }
+        api.running.cancel();
+    };
+    let ((ended, _), ()) = tokio::join!(attempts.run(&api, &mut step), stop);
+    (api, ended)
+}
+
 #[tokio::test]
 async fn answer_that_arrives_together_with_the_stop_counts() {
     let attempts = Attempts::default();
     // Without an order, `select!` chooses at random.
     for _ in 0..32 {
-        let api = Arc::new(Api {
-            status: 200,
-            answers_at_stop: true,
-            ..Api::default()
-        });
-        let mut step = step_of(ServedTask::default());
-        step.task.fields = r#"{"method": "POST"}"#.into();
-        let stop = async {
-            while api.calls.lock().unwrap().is_empty() {
-                tokio::task::yield_now().await;
-            }
-            api.running.cancel();
-        };
-        let ((ended, _), ()) = tokio::join!(attempts.run(&api, &mut step), stop);
+        let (_, ended) = answered_at_stop(&attempts, 200).await;
         assert!(matches!(ended, Ended::Succeeded { .. }));
+    }
+}
+
+#[tokio::test]
+async fn refused_request_is_given_back_once_the_node_stops() {
+    let attempts = Attempts::default();
+    for _ in 0..32 {
+        let (api, ended) = answered_at_stop(&attempts, 401).await;
+        assert!(matches!(ended, Ended::NotBegun(_)));
+        assert_eq!(*api.calls.lock().unwrap(), ["send"]);
     }
 }
