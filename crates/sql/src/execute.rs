@@ -8,6 +8,7 @@ use tidemill_types::limits::SQL_STATEMENTS_MAX;
 use crate::{
     change::{self, Change},
     dialect::Dialect,
+    large::Places,
     pool::Pool,
     rows::Rows,
     session::{Access, Session},
@@ -44,7 +45,12 @@ struct Execute<'a> {
     rows: Vec<&'a Map<String, Value>>,
 }
 
-pub async fn run(pool: &Pool, call: &Call, dialect: Dialect) -> Result<Reply, Fault> {
+pub async fn run(
+    pool: &Pool,
+    places: &Places,
+    call: &Call,
+    dialect: Dialect,
+) -> Result<Reply, Fault> {
     let fields: Fields = call.fields()?;
     let texts = fields
         .sql
@@ -59,8 +65,11 @@ pub async fn run(pool: &Pool, call: &Call, dialect: Dialect) -> Result<Reply, Fa
     };
     let mut statements = Vec::new();
     for text in texts {
-        statements.push(Statement::read(text, dialect, Access::Change)?);
-        tokio::task::coop::consume_budget().await;
+        statements.push(
+            places
+                .read(call.tier, text, dialect, Access::Change)
+                .await?,
+        );
     }
     let rows = change::rows(&fields.rows)?;
     if rows.is_empty() {

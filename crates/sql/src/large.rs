@@ -2,6 +2,8 @@
 //!
 //! Such values need up to 400 bytes each, and converting them would stall an async thread. Any statement can return them,
 //! because the server may be hostile. So the turn belongs to the whole attempt, and not to one of its statements.
+//!
+//! Long statements are read in turns too.
 
 use std::sync::Arc;
 
@@ -10,16 +12,23 @@ use tidemill_shares::{Share, Shares};
 use tidemill_types::sharing::Tier;
 use tokio::{sync::OnceCell, task::spawn_blocking};
 
-use crate::fault;
+use crate::{dialect::Dialect, fault, session::Access, statement::Statement};
 
 /// A result with more elements needs a turn.
 pub const ELEMENTS: usize = 10_000;
 const PLACES: usize = 6;
+/// A longer statement needs a turn. Each parameter in many brackets takes microseconds to judge.
+const SHORT_STATEMENT_BYTES: usize = 1024;
+const READERS: usize = 3;
 
 tokio::task_local!(static TURN: Arc<Turn>);
 
-/// The places for large results. Tenants share them, and then their tiers.
-pub struct Places(Shares<Tier>);
+/// Tenants share these places, and then their tiers.
+pub struct Places {
+    results: Shares<Tier>,
+    /// Separate, because a result keeps its place while it waits for the database.
+    statements: Shares<Tier>,
+}
 
 struct Turn {
     places: Shares<Tier>,
@@ -29,7 +38,10 @@ struct Turn {
 
 impl Default for Places {
     fn default() -> Self {
-        Self(Shares::of_tiers(PLACES))
+        Self {
+            results: Shares::of_tiers(PLACES),
+            statements: Shares::of_tiers(READERS),
+        }
     }
 }
 
@@ -37,11 +49,33 @@ impl Places {
     /// Runs an attempt. It has a place from its first call of [`convert`] until it ends.
     pub async fn attempt<T>(&self, tier: Tier, attempt: impl Future<Output = T>) -> T {
         let turn = Turn {
-            places: self.0.clone(),
+            places: self.results.clone(),
             tier,
             place: OnceCell::new(),
         };
         TURN.scope(Arc::new(turn), attempt).await
+    }
+
+    /// Reads a statement, and lets other tasks run.
+    pub async fn read(
+        &self,
+        tier: Tier,
+        sql: &str,
+        dialect: Dialect,
+        access: Access,
+    ) -> Result<Statement, Fault> {
+        if sql.len() <= SHORT_STATEMENT_BYTES {
+            tokio::task::yield_now().await;
+            return Statement::read(sql, dialect, access);
+        }
+        let place = self.statements.take(tier).await;
+        let sql = sql.to_owned();
+        let read = spawn_blocking(move || {
+            let _place = place;
+            Statement::read(&sql, dialect, access)
+        });
+        read.await
+            .map_err(|_| Fault::field("sql", "cannot be read"))?
     }
 }
 
@@ -72,6 +106,20 @@ mod tests {
     use super::*;
 
     #[tokio::test]
+    async fn long_statements_are_read_in_turns() {
+        let places = Places::default();
+        let [greedy, other] = [1, 2].map(|id| Tier::production(TenantId(id)));
+        let long = format!("SELECT {}1", ":a,".repeat(SHORT_STATEMENT_BYTES));
+        let read = |tier| places.read(tier, &long, Dialect::MySql, Access::Read);
+        let taken: Vec<_> = std::iter::from_fn(|| places.statements.try_take(greedy)).collect();
+        let mut waiting = Box::pin(read(greedy));
+        assert!((&mut waiting).now_or_never().is_none());
+        read(other).await.unwrap();
+        drop(taken);
+        waiting.await.unwrap();
+    }
+
+    #[tokio::test]
     async fn tenant_with_many_large_results_leaves_turns_for_others() {
         let (places, greedy) = (Places::default(), Tier::production(TenantId(1)));
         // Their servers never send the rest.
@@ -84,7 +132,7 @@ mod tests {
         for attempt in &mut attempts {
             assert!(attempt.now_or_never().is_none());
         }
-        assert!(places.0.try_take(greedy).is_none());
+        assert!(places.results.try_take(greedy).is_none());
         assert_eq!(
             places
                 .attempt(Tier::production(TenantId(2)), convert(|| 7))

@@ -50,8 +50,8 @@ impl Connector for Sql {
         let dialect = Dialect::of(call.endpoint()?)?;
         let attempt = async {
             match call.function.as_str() {
-                "query" => query::run(&self.pool, call, dialect).await,
-                "execute" => execute::run(&self.pool, call, dialect).await,
+                "query" => query::run(&self.pool, &self.large, call, dialect).await,
+                "execute" => execute::run(&self.pool, &self.large, call, dialect).await,
                 "write" => write::run(&self.pool, call, dialect).await,
                 _ => Err(Fault::field(
                     "function",

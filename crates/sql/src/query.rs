@@ -7,11 +7,11 @@ use tidemill_connector::{Call, Fault, Reply};
 use crate::{
     dialect::Dialect,
     fault,
+    large::Places,
     new::{New, Reading},
     pool::Pool,
     rows::Rows,
     session::Access,
-    statement::Statement,
     value::Decimals,
 };
 
@@ -28,9 +28,16 @@ struct Fields {
     new: Option<New>,
 }
 
-pub async fn run(pool: &Pool, call: &Call, dialect: Dialect) -> Result<Reply, Fault> {
+pub async fn run(
+    pool: &Pool,
+    places: &Places,
+    call: &Call,
+    dialect: Dialect,
+) -> Result<Reply, Fault> {
     let fields: Fields = call.fields()?;
-    let statement = Statement::read(&fields.sql, dialect, Access::Read)?;
+    let statement = places
+        .read(call.tier, &fields.sql, dialect, Access::Read)
+        .await?;
     if fields.new.is_some() && statement.has_limit {
         let reason = "cannot have LIMIT, OFFSET or FETCH with `new`, because the rows that they leave out would never \
                       be read. Remove them: `new` reads in pages. If a column has such a name, quote it";

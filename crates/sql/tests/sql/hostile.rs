@@ -244,3 +244,13 @@ async fn server_that_does_not_read_cannot_pile_up_requests() {
         assert_eq!(fault.code, "SQL_TIMEOUT", "{scheme}");
     }
 }
+
+#[tokio::test]
+async fn other_tasks_run_while_statements_are_read() {
+    let endpoint = endpoint("postgres://127.0.0.1:1/shop", None).await;
+    let fields = json!({"sql": vec!["DELETE FROM t"; SQL_STATEMENTS_MAX], "rows": []});
+    let call = call(&endpoint, "execute", fields);
+    let other = tokio::spawn(async {});
+    Sql::default().run(&call).await.unwrap();
+    assert!(other.is_finished());
+}
