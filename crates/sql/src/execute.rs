@@ -18,6 +18,8 @@ use crate::{
 
 /// The statements are bound in batches with about this number of statements and values, which limits their memory.
 const BATCH_SIZE: usize = 20_000;
+/// This many bytes of a statement count as one value, which limits the time that a batch takes from an async thread.
+const BYTES_PER_VALUE: usize = 64;
 /// The size of the reply without its list of rows.
 const ENVELOPE_BYTES: usize = r#"{"count":18446744073709551615,"rows":}"#.len();
 
@@ -105,15 +107,17 @@ impl Change for Execute<'_> {
             for statement in &self.statements {
                 let bound =
                     statement.bind(&self.fields.parameters, has_rows.then_some((index, row)))?;
-                size += 1 + bound.values.len();
+                size += 1 + bound.values.len() + statement.bytes / BYTES_PER_VALUE;
                 batch.push(bound);
-            }
-            if size > BATCH_SIZE || index + 1 == self.rows.len() {
-                count = count.saturating_add(session.run(&batch, &mut returned).await?);
-                batch.clear();
-                size = 0;
+                if size > BATCH_SIZE {
+                    count = count.saturating_add(session.run(&batch, &mut returned).await?);
+                    batch.clear();
+                    size = 0;
+                    tokio::task::yield_now().await;
+                }
             }
         }
+        count = count.saturating_add(session.run(&batch, &mut returned).await?);
         Ok(json!({"count": count, "rows": returned.list}))
     }
 }

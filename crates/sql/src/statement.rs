@@ -30,6 +30,8 @@ pub struct Statement {
     texts: HashSet<String>,
     /// The outermost query has LIMIT, OFFSET or FETCH.
     pub has_limit: bool,
+    /// The size as it was written. The work of each run grows with it, even if it has only one value.
+    pub bytes: usize,
 }
 
 impl Statement {
@@ -158,6 +160,7 @@ fn read(sql: &str, dialect: Dialect, access: Access) -> Result<Statement, String
             items: items(&parts),
             texts: lists::used_as_text(&parts),
             has_limit: has_limit(&parts),
+            bytes: sql.len(),
         });
     }
     let reason = match access {

@@ -254,3 +254,18 @@ async fn other_tasks_run_while_statements_are_read() {
     Sql::default().run(&call).await.unwrap();
     assert!(other.is_finished());
 }
+
+#[tokio::test]
+async fn long_statement_is_bound_for_few_rows_at_a_time() {
+    let (endpoint, _) = server("postgres", b"Z\0\0\0\x05I".repeat(10)).await;
+    let sql = format!("DELETE FROM t WHERE a = :a -- {}", "x".repeat(60_000));
+    // The last row would fail first if all rows were in one batch.
+    let mut rows = vec![json!({"a": 1}); 100];
+    rows.push(json!({}));
+    let call = call(&endpoint, "execute", json!({"sql": sql, "rows": rows}));
+    assert_failed(
+        Sql::default().run(&call).await,
+        "SQL_PROTOCOL",
+        "skipped a statement",
+    );
+}
