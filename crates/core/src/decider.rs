@@ -156,6 +156,9 @@ pub trait Decider: Sized {
     /// free some.
     fn hold_steps(&mut self, _held: HeldSteps) {}
 
+    /// Sets whether results and checkpoints over [`NEAR_RESERVE_BYTES_MAX`](crate::NEAR_RESERVE_BYTES_MAX) must wait.
+    fn hold_large_results(&mut self, _is_held: bool) {}
+
     /// Closes the next batch and gives it the number `seq` within the epoch. Its time is [`now`](Self::now).
     ///
     /// # Errors

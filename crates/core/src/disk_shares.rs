@@ -21,6 +21,10 @@ use tidemill_types::{FlowId, PartitionId, TenantId, sharing::Tier};
 
 use crate::{Damage, Owner, Rows, write_buffer};
 
+/// While a disk is near its reserve, new work, a result or a checkpoint may have at most this size. A burst of larger ones
+/// would take the rest before their flow is over its share.
+pub const NEAR_RESERVE_BYTES_MAX: usize = 64 * 1024;
+
 /// The rows that a flow has besides its executions.
 const LASTING: [fn(FlowId) -> Key; 3] =
     [node_states_prefix, plan_versions_prefix, occurrences_prefix];

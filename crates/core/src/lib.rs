@@ -30,7 +30,7 @@ pub use catalog::Catalog;
 pub use clock::{ClockNotice, GroupClock, NodeClock};
 pub use command_queue::{CommandQueue, Lane};
 pub use decider::{DecideError, Decider};
-pub use disk_shares::{DiskUse, HeldSteps, OverShare};
+pub use disk_shares::{DiskUse, HeldSteps, NEAR_RESERVE_BYTES_MAX, OverShare};
 pub use owners::Owned;
 pub use partition::Partition;
 pub use quarantine::Culprit;

@@ -191,6 +191,8 @@ pub struct Partition {
     one_item: bool,
     /// The steps that may not begin, because the disk is nearly full.
     held: HeldSteps,
+    /// True while the disk is near its reserve.
+    holds_large_results: bool,
     /// The bytes of checkpoints and results that each flow has stored since its steps are held.
     stored_while_held: BTreeMap<Owner, usize>,
     /// Number of calls of `tick`. It decides which kind of work goes first.
@@ -260,6 +262,7 @@ impl Decider for Partition {
             rows_max: usize::MAX,
             one_item: false,
             held: HeldSteps::None,
+            holds_large_results: false,
             stored_while_held: BTreeMap::new(),
             ticks: 0,
             level: Levels::KNOWN.max,
@@ -458,6 +461,10 @@ impl Decider for Partition {
 
     fn was_busy(&mut self, ms: u64) {
         self.work.pause_leases(ms);
+    }
+
+    fn hold_large_results(&mut self, is_held: bool) {
+        self.holds_large_results = is_held;
     }
 
     fn hold_steps(&mut self, held: HeldSteps) {

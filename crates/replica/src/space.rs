@@ -1,9 +1,12 @@
 //! Watches the free disk space. It is read at intervals, because a system call for each proposal would be too slow.
+//!
+//! Between two checks, the logs may take only a part of the space that was left. Further entries wait for the next check, on
+//! leaders and on followers. So no burst can pass a threshold unnoticed.
 
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -15,6 +18,10 @@ use crate::tasks::Tasks;
 /// Interval between two checks of the disk space. Other background tasks of this crate use the same interval.
 pub(crate) const INTERVAL: Duration = Duration::from_millis(500);
 
+/// The logs may take this part of the space between two checks. An entry is written up to four times: to the WAL, to a file of
+/// the log, to a file of the state, and by a compaction. The last three may come only after the next check, which doubles that.
+const ALLOWANCE_DIVISOR: u64 = 8;
+
 /// The result of the last check of the disk space.
 #[derive(Default)]
 pub(crate) struct SpaceWatch {
@@ -22,10 +29,43 @@ pub(crate) struct SpaceWatch {
     low: AtomicBool,
     tight: AtomicBool,
     critical: AtomicBool,
+    near_reserve: AtomicBool,
     used_percent: AtomicU32,
+    /// The bytes of log entries since the last check.
+    written: AtomicU64,
+    /// The bytes that the logs may take until the next check. 0 means that entries do not wait.
+    allowance: AtomicU64,
 }
 
 impl SpaceWatch {
+    /// Counts the bytes of log entries that this node is about to write.
+    pub fn count(&self, bytes: usize) {
+        self.written.fetch_add(bytes as u64, Relaxed);
+    }
+
+    /// Returns whether further log entries must wait for the next check.
+    pub fn is_spent(&self) -> bool {
+        let allowance = self.allowance.load(Relaxed);
+        allowance > 0 && self.written.load(Relaxed) >= allowance
+    }
+
+    /// Returns whether at most a quarter more than the reserve is free. That quarter is for small messages.
+    pub fn is_near_reserve(&self) -> bool {
+        self.near_reserve.load(Relaxed)
+    }
+
+    /// Sets how much the logs may take until the next check.
+    fn allow(&self, free: u64, reserve: u64) {
+        let quarter = reserve / 4;
+        let is_near = free < reserve.saturating_add(quarter);
+        self.near_reserve.store(is_near, Relaxed);
+        // Below the last quarter, entries are rejected instead.
+        let room = free.saturating_sub(if is_near { quarter } else { reserve });
+        self.allowance
+            .store(room.div_ceil(ALLOWANCE_DIVISOR), Relaxed);
+        self.written.store(0, Relaxed);
+    }
+
     /// Returns whether the logs must be as short as possible.
     pub fn is_scarce(&self) -> bool {
         self.scarce.load(Relaxed)
@@ -67,6 +107,7 @@ impl SpaceWatch {
                     self.used_percent.store(used.unwrap_or_default(), Relaxed);
                     let was_critical = self.critical.swap(space.critical, Relaxed);
                     let free = space.free;
+                    self.allow(free, space.reserve);
                     if space.critical && !was_critical {
                         tracing::warn!(
                             free,
@@ -76,8 +117,35 @@ impl SpaceWatch {
                         tracing::info!(free, "this node accepts log entries again");
                     }
                 }
-                Err(error) => tracing::warn!(%error, "disk space is unknown"),
+                Err(error) => {
+                    self.written.store(0, Relaxed);
+                    tracing::warn!(%error, "disk space is unknown");
+                }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn logs_take_only_a_part_of_the_room_between_two_checks() {
+        let watch = SpaceWatch::default();
+        let taken = |free| {
+            watch.allow(free, 320);
+            let mut bytes = 0;
+            while bytes < 1_000 && !watch.is_spent() {
+                watch.count(1);
+                bytes += 1;
+            }
+            (bytes, watch.is_near_reserve())
+        };
+        assert_eq!(taken(1 << 30), (1_000, false));
+        assert_eq!(taken(400), (10, false), "the reserve stays free");
+        assert_eq!(taken(160), (10, true), "a quarter of it stays free");
+        assert_eq!(taken(81), (1, true));
+        assert_eq!(taken(79), (1_000, true), "a rejection need not wait");
     }
 }

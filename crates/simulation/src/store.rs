@@ -54,6 +54,7 @@ const HALF_ERASED_PER_MILLE: u64 = 50;
 pub(crate) struct Space {
     pub free: u64,
     pub size: u64,
+    pub reserve: u64,
     pub scarce: bool,
     pub low: bool,
     pub tight: bool,
@@ -165,6 +166,7 @@ impl NodeStore {
             scarce: false,
             free: if full { 0 } else { 1 << 30 },
             size: 1 << 30,
+            reserve: 0,
             low: full,
             tight: full,
             critical: full,

@@ -13,7 +13,7 @@ use tidemill_types::{ExecutionId, PartitionId, agent::agent_of_account};
 
 use super::Partition;
 use crate::{
-    Owner, Rejection,
+    NEAR_RESERVE_BYTES_MAX, Owner, Rejection,
     command::{CompleteTask, Outcome, RenewLease, ServedOutcome},
     disk_shares::visit_sizes,
     write_buffer::{Damage, Rows, WriteBuffer},
@@ -53,13 +53,16 @@ impl Partition {
     }
 
     /// Counts a checkpoint or a result of an execution in memory. Rejects it if the steps of its flow are held, and its tenant
-    /// has stored [`HELD_BYTES_MAX`] since then.
+    /// has stored [`HELD_BYTES_MAX`] since then. Near the reserve, also rejects each large one.
     pub(super) fn claim_disk(
         &mut self,
         execution: ExecutionId,
         bytes: usize,
     ) -> Result<(), Rejection> {
         let owner = owner_of(&self.executions[execution].row);
+        if self.holds_large_results && bytes > NEAR_RESERVE_BYTES_MAX {
+            return Err(Rejection::DiskFull(owner.flow));
+        }
         if !self.held.contains(owner) {
             return Ok(());
         }
@@ -77,7 +80,7 @@ impl Partition {
         let id = command.task.step;
         // The workers inside the nodes have few places, and short timeouts after which the answer of an API would be lost.
         let is_inside = command.request.is_some() && agent_of_account(&command.account).is_none();
-        if is_inside || self.check_disk(id.execution).is_ok() {
+        if is_inside || (!self.holds_large_results && self.check_disk(id.execution).is_ok()) {
             return false;
         }
         let lease = self

@@ -31,6 +31,8 @@ use super::{
 /// Timers are checked at least this often, because the clock may jump.
 const TIMER_CHECK: Duration = Duration::from_secs(1);
 const LEVEL_CHECK: Duration = Duration::from_secs(1);
+/// How often a batch that waits for a check of the disk space looks whether it is done.
+const SPACE_POLL: Duration = Duration::from_millis(20);
 /// After this time, a turn decides no further commands. A longer turn is reported to the decider. Most turns take less
 /// than 1 ms.
 pub(super) const BUSY: Duration = Duration::from_millis(20);
@@ -160,6 +162,8 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
             .disk
             .held_steps(self.io.actor.partition);
         self.proposer.decider.hold_steps(held);
+        let is_near_reserve = self.io.actor.log.is_near_reserve();
+        self.proposer.decider.hold_large_results(is_near_reserve);
         let node_time = (self.io.actor.options.clock)();
         let steady = begun - self.begun;
         let jumped = self
@@ -243,7 +247,10 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
             let rested = rested.map(|end| end.saturating_duration_since(Instant::now()));
             self.until_due().into_iter().chain(rested).min()
         });
-        let due = due.flatten();
+        // Only the disk keeps a batch back while nothing is in flight, and no event reports the end of that wait.
+        let is_kept_back = self.proposer.is_idle() && self.proposer.decider.has_batch();
+        let poll = is_kept_back.then_some(SPACE_POLL);
+        let due = due.flatten().into_iter().chain(poll).min();
         if can_decide && (!self.io.queue.is_empty() || due.is_some_and(|due| due.is_zero())) {
             // There is more to decide, so only collect events that have already happened. The yield lets other tasks of
             // this thread run between two full turns.

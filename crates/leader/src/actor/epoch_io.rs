@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use tidemill_core::{
-    CommandQueue, Lane, Rejection, Rows,
+    CommandQueue, Lane, NEAR_RESERVE_BYTES_MAX, Rejection, Rows,
     partition::{Forecast, Subject},
     proposer::{Decided, Failure, InFlight, LeaderIo, ReadyBatch, guarded, handle},
 };
@@ -89,6 +89,21 @@ pub(super) struct EpochIo<'a, D: Supervised> {
 }
 
 impl<D: Supervised> EpochIo<'_, D> {
+    /// Rejects large new work while the disk is near its reserve. Changes of the catalog have a ration instead.
+    fn check_size(&self, envelope: &Envelope<D>) -> Result<(), String> {
+        if envelope.bytes > NEAR_RESERVE_BYTES_MAX
+            && !self.actor.partition.is_catalog()
+            && self.actor.log.is_near_reserve()
+            && D::need(&envelope.command).room.is_some()
+        {
+            let kib = NEAR_RESERVE_BYTES_MAX / 1024;
+            return Err(format!(
+                "the disk is nearly full, so a request may store at most {kib} KiB: ask the operator for more space"
+            ));
+        }
+        Ok(())
+    }
+
     /// Passes a command to the decider, unless it is in quarantine.
     pub(super) fn handle(
         &mut self,
@@ -156,7 +171,10 @@ impl<D: Supervised> LeaderIo<D, Caller<D>, Proposal> for EpochIo<'_, D> {
                 return Ok(None);
             };
             let options = &self.actor.options;
-            match options.disk.payer_of_bytes(|| D::need(&envelope.command)) {
+            let payer = self
+                .check_size(&envelope)
+                .and_then(|()| options.disk.payer_of_bytes(|| D::need(&envelope.command)));
+            match payer {
                 Ok(payer) => break (envelope, payer.map(|payer| (payer, decider.batch_bytes()))),
                 Err(reason) => {
                     options.metrics.commands_shed.with(&["disk"]).add(1);
@@ -184,7 +202,9 @@ impl<D: Supervised> LeaderIo<D, Caller<D>, Proposal> for EpochIo<'_, D> {
     }
 
     fn may_propose(&self, in_flight: usize) -> bool {
+        // An epoch that stops does not wait for a batch that is not in flight.
         self.batch_size.may_send(in_flight, Instant::now())
+            && (self.stopping || !self.actor.log.awaits_space_check())
     }
 
     fn propose(&mut self, ready: ReadyBatch) -> Proposal {

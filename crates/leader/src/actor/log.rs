@@ -53,6 +53,14 @@ pub trait PartitionLog: Send + Sync + 'static {
     fn clock_may_be_behind(&self) -> bool {
         false
     }
+    /// Returns whether the next batch must wait until the node has checked its free disk space again.
+    fn awaits_space_check(&self) -> bool {
+        false
+    }
+    /// Returns whether the node's disk is so near its reserve that the rest is for small messages.
+    fn is_near_reserve(&self) -> bool {
+        false
+    }
     /// Returns the level of the cluster, see `tidemill_types::level`.
     fn level(&self) -> u32 {
         Levels::KNOWN.max
@@ -117,6 +125,14 @@ impl PartitionLog for Slot {
 
     fn clock_may_be_behind(&self) -> bool {
         self.clock_may_be_behind()
+    }
+
+    fn awaits_space_check(&self) -> bool {
+        self.group().is_some_and(|group| group.awaits_space_check())
+    }
+
+    fn is_near_reserve(&self) -> bool {
+        self.group().is_some_and(|group| group.is_near_reserve())
     }
 
     fn retire(&self, reason: &str) {

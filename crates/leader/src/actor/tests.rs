@@ -430,6 +430,33 @@ async fn scarce_disk_rations_the_bytes_that_changes_store() {
 }
 
 #[tokio::test]
+async fn batch_waits_for_the_next_check_of_the_disk() {
+    let fixture = Fixture::leader();
+    assert_eq!(fixture.handle.ask(Add::one("a")).await, Ok(1));
+    let (proposed, decided) = (fixture.log.proposed(), fixture.decided());
+    fixture.log.awaits_space_check.store(true, SeqCst);
+    let ask = fixture.ask("a");
+    settled(|| fixture.decided() > decided).await;
+    assert_eq!(fixture.log.proposed(), proposed);
+    fixture.log.awaits_space_check.store(false, SeqCst);
+    assert_eq!(ask.await.expect("no panic"), Ok(2));
+}
+
+#[tokio::test]
+async fn disk_near_its_reserve_rejects_only_large_new_work() {
+    let fixture = Fixture::leader();
+    fixture.log.is_near_reserve.store(true, SeqCst);
+    let error = fixture
+        .handle
+        .ask(Add::one("1 MiB"))
+        .await
+        .expect_err("large");
+    assert!(error.to_string().contains("at most 64 KiB"), "{error}");
+    assert_eq!(fixture.handle.ask(Add::one("a")).await, Ok(1));
+    assert_eq!(fixture.handle.ask(Add::progress("1 MiB")).await, Ok(1));
+}
+
+#[tokio::test]
 async fn full_disk_rejects_commands_instead_of_delaying_them() {
     let fixture = Fixture::leader();
     assert_eq!(fixture.handle.ask(Add::one("a")).await, Ok(1));

@@ -128,6 +128,9 @@ impl PeerServer {
     }
 }
 
+/// How often entries that wait for a check of the disk space look whether it is done.
+const SPACE_POLL: std::time::Duration = std::time::Duration::from_millis(20);
+
 type Answers = Pin<Box<dyn Stream<Item = Result<peer::AppendResponse, Status>> + Send>>;
 
 #[tonic::async_trait]
@@ -155,10 +158,15 @@ impl PeerService for PeerServer {
             .then(move |request| {
                 let (directory, group) = (Arc::clone(&directory), replica.clone());
                 async move {
+                    let request = request.ok()?;
+                    // Heartbeats take another way, so this wait causes no election.
+                    while directory.space().is_spent() {
+                        tokio::time::sleep(SPACE_POLL).await;
+                    }
                     if directory.space().is_critical() || directory.clones.check(sender).is_err() {
                         return None;
                     }
-                    let request = request.ok()?;
+                    directory.space().count(prost::Message::encoded_len(&request));
                     let report = wire::report_from_wire(&request);
                     let request: AppendEntriesRequest<Types> =
                         wire::append_from_wire(request).ok()?;

@@ -122,6 +122,37 @@ fn tenant_that_waits_for_disk_space_stores_only_a_limited_amount() {
 }
 
 #[test]
+fn large_results_of_any_flow_wait_near_the_reserve() {
+    let mut bench = Bench::with_worker(2);
+    let flow = bench.arm(&chain(1));
+    let [large, small] = [1, 2].map(|number| {
+        bench.start(flow, json!(number));
+        bench.take().task
+    });
+    bench.partition.hold_large_results(true);
+    let value = "1".repeat(100_000);
+    assert!(bench.save(command(large, "a", &value)).is_err());
+    assert_eq!(bench.save(command(large, "a", "1")), Ok(true));
+    let result = |bytes| Outcome::Success {
+        messages: vec![output(json!("x".repeat(bytes)))],
+        node_state: None,
+    };
+    assert_eq!(
+        bench.complete(small, result(5_000)),
+        CompletionStatus::Accepted
+    );
+    assert_eq!(
+        bench.complete(large, result(100_000)),
+        CompletionStatus::NoSpace
+    );
+    bench.partition.hold_large_results(false);
+    assert_eq!(
+        bench.complete(large, result(100_000)),
+        CompletionStatus::Accepted
+    );
+}
+
+#[test]
 fn only_the_worker_of_the_present_attempt_stores_checkpoints() {
     let (mut bench, first) = Bench::with_task();
     assert_eq!(bench.save(command(first, "a", "1")), Ok(true));

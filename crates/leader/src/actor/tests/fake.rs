@@ -59,6 +59,8 @@ pub(super) struct FakeLog {
     /// Another node begins an epoch as soon as it has committed the next batch.
     has_successor: AtomicBool,
     pub(super) clock_may_be_behind: AtomicBool,
+    pub(super) awaits_space_check: AtomicBool,
+    pub(super) is_near_reserve: AtomicBool,
     /// The reasons for which the actor has stopped the partition.
     pub(super) retired: Mutex<Vec<String>>,
 }
@@ -297,6 +299,14 @@ impl PartitionLog for Handle {
         Box::pin(std::future::ready(Ok(())))
     }
 
+    fn awaits_space_check(&self) -> bool {
+        self.0.awaits_space_check.load(SeqCst)
+    }
+
+    fn is_near_reserve(&self) -> bool {
+        self.0.is_near_reserve.load(SeqCst)
+    }
+
     fn clock_may_be_behind(&self) -> bool {
         self.0.clock_may_be_behind.load(SeqCst)
     }
@@ -386,6 +396,8 @@ impl Fixture {
             proposed: AtomicUsize::new(0),
             barriers: AtomicUsize::new(0),
             clock_may_be_behind: AtomicBool::new(false),
+            awaits_space_check: AtomicBool::new(false),
+            is_near_reserve: AtomicBool::new(false),
             has_successor: AtomicBool::new(false),
             index: AtomicU64::new(1),
             turn: AtomicUsize::new(0),
