@@ -451,7 +451,6 @@ async fn bind(address: SocketAddr, what: &str) -> anyhow::Result<TcpListener> {
 async fn open_store(config: &Config) -> anyhow::Result<NodeStore> {
     let identity = StoreIdentity::new(config.cluster_name.clone(), config.node_id);
     let options = StoreOptions {
-        reserve_bytes: config.reserve_bytes,
         block_cache_bytes: config.block_cache_bytes,
         state_memory_bytes: config.state_memory_bytes,
         on_fail_stop: Some(Arc::new(|why: &str| {
@@ -461,7 +460,7 @@ async fn open_store(config: &Config) -> anyhow::Result<NodeStore> {
             );
             crate::exit::exit_at_once(EXIT_FAIL_STOP);
         })),
-        ..StoreOptions::default()
+        ..StoreOptions::with_reserve(config.reserve_bytes)
     };
     let dir = config.data_dir.clone();
     let opened =

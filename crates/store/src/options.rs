@@ -43,6 +43,22 @@ pub struct StoreOptions {
     pub on_fail_stop: Option<OnFailStop>,
 }
 
+impl StoreOptions {
+    /// Returns the defaults for a reserve. A small one gets a smaller memory and WAL for the log: below a quarter of the reserve,
+    /// the node accepts no entries, and the flush of that memory must still fit.
+    #[must_use]
+    pub fn with_reserve(reserve_bytes: u64) -> Self {
+        let default = Self::default();
+        let eighth = usize::try_from(reserve_bytes / 8).unwrap_or(usize::MAX);
+        Self {
+            reserve_bytes,
+            log_memory_bytes: eighth.clamp(MIB, default.log_memory_bytes),
+            wal_bytes_max: (reserve_bytes / 4).clamp(2 * MIB as u64, default.wal_bytes_max),
+            ..default
+        }
+    }
+}
+
 impl Default for StoreOptions {
     fn default() -> Self {
         Self {
@@ -128,4 +144,18 @@ pub(crate) fn direct_io_works(dir: &Path) -> bool {
         .open(&probe);
     let _ = fs::remove_file(&probe);
     opened.is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flush_of_the_log_fits_into_the_last_quarter_of_the_reserve() {
+        let sizes = |mib: u64| {
+            let options = StoreOptions::with_reserve(mib << 20);
+            (options.log_memory_bytes >> 20, options.wal_bytes_max >> 20)
+        };
+        assert_eq!([32, 256, 4_096].map(sizes), [(4, 8), (32, 64), (32, 64)]);
+    }
 }

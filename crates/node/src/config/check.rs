@@ -23,6 +23,17 @@ pub(super) fn check(config: &Config, problems: &mut Vec<String>) {
             units::show_duration(most)
         ),
     );
+    // Half of the reserve must hold a message that is written four times. Below five times the reserve, the node writes all
+    // state from memory to files, and the reserve must be left after that.
+    let least = (config.message_bytes_max as u64 * 8).max(config.state_memory_bytes as u64 / 4);
+    reject_if(
+        config.reserve_bytes < least,
+        format!(
+            "storage.reserve: {} is not allowed: at least {}, which is 8 times limits.message or a quarter of storage.state_memory, so that the node cannot fill its disk",
+            units::show_bytes(config.reserve_bytes),
+            units::show_bytes(least)
+        ),
+    );
     let public_url = config.public_url.as_deref();
     let public_url = public_url.and_then(|url| Url::parse(url).ok());
     reject_if(

@@ -228,6 +228,8 @@ fn each_invalid_value_is_reported_with_its_key() {
             "[listen]\npublic_url = \"https://a.example/tidemill\"",
             "listen.public_url: \"https://a.example/tidemill\" is not allowed: must be an address without a path",
         ),
+        ("[storage]\nreserve = \"31MiB\"", "at least 32MiB"),
+        ("[storage]\nstate_memory = \"2GiB\"", "at least 512MiB"),
         ("[raft]\nsnapshot_entries = 0", "raft.snapshot_entries:"),
         ("[raft]\nsnapshot_keep = 10000001", "raft.snapshot_keep:"),
         (
