@@ -259,6 +259,41 @@ async fn cluster_keeps_working_when_a_damaged_node_is_replaced() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn partition_with_a_stopped_replica_and_a_lost_node_is_unavailable() -> Result<()> {
+    let mut cluster = Cluster::start(3).await?;
+    let flow = flow_of(&cluster, 1).await?;
+    cluster.node_mut(1).terminate().await?;
+    let state = cluster.node(1).data_dir.join("state/1/00000000");
+    for manifest in damage::files(&state, "MANIFEST", "")? {
+        damage::flip_all_over(&manifest)?;
+    }
+    cluster.node_mut(1).launch()?;
+    let known_leader = async |cluster: &Cluster| {
+        let status = cluster.status_of(1).await.ok()?;
+        let found = status.partitions.into_iter().find(|p| p.id == 1)?;
+        (!found.fault.is_empty()).then_some(found.leader)
+    };
+    let leader = until("the damaged node knows the leader", async || {
+        known_leader(&cluster).await.filter(|leader| *leader > 1)
+    })
+    .await?;
+    cluster.node_mut(leader).kill()?;
+    until("the damaged node knows no leader", async || {
+        known_leader(&cluster).await.filter(|leader| *leader == 0)
+    })
+    .await?;
+
+    let (request, json) = (
+        format!("POST /hook/{flow}"),
+        [("content-type", "application/json")],
+    );
+    let hook = http::send(&cluster.node(1).http, &request, &json, b"{}").await?;
+    ensure!(hook.status == 503, "{hook:?}");
+    ensure!(hook.header("retry-after").is_some(), "{hook:?}");
+    Ok(())
+}
+
 /// Damages the journal of a partition in the files of a running node. Only reads of the journal use these files.
 fn damage_journal(cluster: &Cluster, node: u64, partition: u32) -> Result<()> {
     let state = format!("state/{partition}/00000000");

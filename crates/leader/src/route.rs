@@ -151,8 +151,12 @@ impl Node {
             let cannot_recover = partition.fault().is_some() && self.replica.members().len() == 1;
             if cannot_recover || Instant::now() >= deadline {
                 return Err(lost.outcome(status(match partition.fault() {
-                    // No other node has become the leader, so waiting longer does not help.
-                    Some(fault) => AskError::Corrupt(fault),
+                    Some(fault) if cannot_recover => AskError::Corrupt(fault),
+                    // The other replicas can still elect a leader, so the caller must retry.
+                    Some(_) => AskError::Unavailable(format!(
+                        "partition {} has stopped on this node, and no other node answers as its leader",
+                        partition.partition()
+                    )),
                     None => AskError::NotLeader { leader: now.leader },
                 })));
             }

@@ -77,9 +77,9 @@ impl Triggers {
         let Some(home) = node.partition(id.partition()) else {
             return Ok(None);
         };
-        // A replica that is joining may still have a version from long ago.
-        let is_absent =
-            node.replica.has_plan() && node.replica.settled_group(id.partition()).is_none();
+        // A replica that is joining or has stopped may still have a version from long ago.
+        let is_absent = home.fault().is_some()
+            || (node.replica.has_plan() && node.replica.settled_group(id.partition()).is_none());
         let armed = |scope: &Scope| {
             let found = if is_absent {
                 // An old trigger would refuse a request for good, or take the wrong header for its id.
