@@ -291,6 +291,17 @@ async fn partition_with_a_stopped_replica_and_a_lost_node_is_unavailable() -> Re
     let hook = http::send(&cluster.node(1).http, &request, &json, b"{}").await?;
     ensure!(hook.status == 503, "{hook:?}");
     ensure!(hook.header("retry-after").is_some(), "{hook:?}");
+
+    let healthy = if leader == 2 { 3 } else { 2 };
+    let cause = format!("the replica on node 1 has stopped, node {leader} is missing");
+    until("the status names the cause", async || {
+        let problems = cluster.status_of(healthy).await.ok()?.problems;
+        problems
+            .iter()
+            .any(|problem| problem.text.contains(&cause))
+            .then_some(())
+    })
+    .await?;
     Ok(())
 }
 

@@ -4,8 +4,10 @@
 //! problem, how it is called, or what to do about it. The command only merges the lists of the nodes, and knows who has answered it.
 
 mod disk;
+mod election;
 mod membership;
 mod paused;
+mod wall_clock;
 
 use std::{
     sync::{Arc, OnceLock},
@@ -29,11 +31,12 @@ use tidemill_rows::{
     key::{self, Table},
     table::QuarantineRow,
 };
-use tidemill_types::{NodeId, PartitionId, duration::FlowDuration, limits::CLOCK_JUMP_MS_MAX};
+use tidemill_types::{NodeId, PartitionId, duration::FlowDuration};
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 pub use self::paused::{PAUSED_BY_RESTORE, PausedSchedules};
+use self::wall_clock::check_clock;
 use crate::GatewayState;
 
 /// How long a node may take to apply the entries that were committed when somebody asks. After that, it is behind.
@@ -42,8 +45,6 @@ const APPLIED_WAIT: Duration = Duration::from_secs(1);
 pub const STALLED_AFTER: Duration = Duration::from_secs(5);
 /// A member that does not answer for this time is unreachable. A busy node may miss a call.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
-/// A clock that differs from the others by more than this is a problem. NTP keeps clocks a hundred times closer.
-const CLOCK_DIFFERENCE_MAX: Duration = Duration::from_secs(1);
 /// The time of a partition may be ahead of the clocks by this.
 const TIME_AHEAD_MAX: Duration = Duration::from_secs(60);
 
@@ -86,6 +87,8 @@ kinds! {
         "start them with their data; if it is gone, no node can be removed or added: restore a backup (docs/operations.md, \"If a majority of the nodes is lost\")";
     PartitionDown "partition_down" true false
         "start the nodes with its replicas, or repair the network; only partitions with a leader continue (docs/scaling.md)";
+    TooFewReplicas "too_few_replicas" true true "start the missing nodes first, and only then replace a node with a stopped replica";
+    LeaderUnheard "leader_unheard" true true "repair the network between the two, or move the leader with `tidemill cluster transfer`";
     Electing "electing" false true "an election takes a few seconds, so look again";
     OldCopy "old_copy" true true
         "start all nodes; if the problem stays, replace that node (docs/operations.md, \"Replace a node\")";
@@ -229,13 +232,13 @@ impl Health {
         for text in self.paused.texts(node).await {
             found.everywhere(Kind::SchedulesPaused, text);
         }
-        let checks = (0..=node.partition_count()).map(|id| self.check(PartitionId(id)));
-        let checks = futures::future::join_all(checks);
         // A node that has lost its data answers, but cannot vote.
         let rejecting = Vec::from_iter(self.replica.others().rejections.into_keys());
         let mut missing = self.silent();
         missing.retain(|id| !rejecting.contains(id));
         missing.extend(&rejecting);
+        let checks = (0..=node.partition_count()).map(|id| self.check(PartitionId(id), &missing));
+        let checks = futures::future::join_all(checks).await;
         let reaches_majority = self.has_majority_without(&missing);
         if !reaches_majority {
             // The others may have leaders, so this says nothing about the partitions.
@@ -253,11 +256,11 @@ impl Health {
             let missing: Vec<_> = missing.iter().map(ToString::to_string).collect();
             found.here(kind, format!("{why}; missing: {}", missing.join(", ")));
         }
-        let mut checks: Vec<_> = checks.await.into_iter().flatten().collect();
+        let mut checks: Vec<_> = checks.into_iter().flatten().collect();
         if self.replica.is_unreachable() {
             // The others may have leaders that this node does not hear. While it leads everything, it stays ready.
             let before = checks.len();
-            checks.retain(|(kind, _)| !matches!(kind, Kind::Electing | Kind::ElectionsFail));
+            checks.retain(|(kind, _)| !kind.is_about_election());
             let address = self.replica.peer_address();
             found.problems.push(ClusterProblem {
                 node: found.node,
@@ -270,12 +273,14 @@ impl Health {
             match kind {
                 // What this node knows about the partitions is out of date. `add_machine` names the cause.
                 _ if self.replica.disk_hangs() => {}
-                Kind::Electing | Kind::ElectionsFail | Kind::NoLeader | Kind::NoVote
-                    if !reaches_majority => {}
+                Kind::NoLeader | Kind::NoVote if !reaches_majority => {}
+                _ if kind.is_about_election() && !reaches_majority => {}
                 // Any node can be the leader, so this concerns all of them.
-                Kind::Electing | Kind::ElectionsFail | Kind::OldCopy | Kind::PartitionDown => {
-                    found.everywhere(kind, text)
-                }
+                Kind::Electing
+                | Kind::ElectionsFail
+                | Kind::TooFewReplicas
+                | Kind::OldCopy
+                | Kind::PartitionDown => found.everywhere(kind, text),
                 _ => found.here(kind, text),
             }
         }
@@ -292,7 +297,7 @@ impl Health {
     }
 
     /// Returns what is wrong with a partition. Of one that is elsewhere, or on its way, this node needs only the leader.
-    async fn check(&self, id: PartitionId) -> Option<(Kind, String)> {
+    async fn check(&self, id: PartitionId, missing: &[NodeId]) -> Option<(Kind, String)> {
         let replica = &self.replica;
         let leads = replica.leadership(id).borrow().is_self;
         let group = match leads {
@@ -311,6 +316,9 @@ impl Health {
                     Kind::NoVote,
                     format!("the node does not vote in partition {id}, and knows no leader of it"),
                 )),
+                problem @ (Kind::ElectionsFail, _) => {
+                    election::cause(replica, id, missing).or(Some(problem))
+                }
                 problem => Some(problem),
             };
         }
@@ -561,24 +569,6 @@ fn check_leader(stats: &GroupStats) -> Option<(Kind, String)> {
     let text =
         format!("partition {id} has work and has committed nothing for {seconds} s: {reason}");
     Some((Kind::Stalled, text))
-}
-
-/// Returns what is wrong with the wall clock. `jumped` is how far it is ahead of the time that this node uses, and `differs`
-/// how far it is ahead of the other nodes, both in seconds. `is_wrong` means that most nodes contradict it.
-fn check_clock(is_wrong: bool, jumped: f64, differs: f64) -> Option<(Kind, String)> {
-    let difference = format!("its clock differs from the others by {differs:+.1} s");
-    if is_wrong {
-        let text = format!("{difference}: most nodes contradict this node's wall clock");
-        return Some((Kind::ClockWrong, text));
-    }
-    #[allow(clippy::cast_precision_loss)] // a few seconds
-    if jumped.abs() > CLOCK_JUMP_MS_MAX as f64 / 1e3 {
-        let side = if jumped > 0.0 { "ahead" } else { "back" };
-        let text = format!("its wall clock has jumped {side} by {}", duration(jumped));
-        return Some((Kind::ClockJumped, text));
-    }
-    let is_large = differs.abs() > CLOCK_DIFFERENCE_MAX.as_secs_f64();
-    is_large.then_some((Kind::ClockDiffers, difference))
 }
 
 #[cfg(test)]

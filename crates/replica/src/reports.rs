@@ -48,12 +48,24 @@ impl Replica {
     /// serve the clients better than this one. Always false without a plan.
     #[must_use]
     pub fn is_down(&self, id: PartitionId) -> bool {
-        let Directory { seats, reports, .. } = &*self.directory;
-        let knows = |status: &StatusResponse| status.led.contains(&id.0.into());
+        let seats = &self.directory.seats;
         self.has_plan()
             && seats.leader(id).is_none()
             && seats.leader(PartitionId::CATALOG).is_some()
-            && !reports.all().values().any(knows)
+            && !self.others_know_leader(id)
+    }
+
+    /// Returns whether another node that answers knows a leader of the partition.
+    #[must_use]
+    pub fn others_know_leader(&self, id: PartitionId) -> bool {
+        let knows = |status: &StatusResponse| status.led.contains(&id.0.into());
+        self.directory.reports.all().values().any(knows)
+    }
+
+    /// Returns whether a partition is known to have stopped on a node, or the disk of that node hangs.
+    #[must_use]
+    pub fn has_stopped(&self, node: NodeId, id: PartitionId) -> bool {
+        self.directory.has_stopped(node, id)
     }
 
     /// Returns the partitions in which the replicas with free disk space are no majority. They must take no new work, or else

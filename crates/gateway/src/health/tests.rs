@@ -125,3 +125,17 @@ fn two_voters_are_reported_for_the_cluster_or_its_partitions() {
         assert!(text.starts_with(what), "{text}");
     }
 }
+
+#[test]
+fn missing_nodes_and_stopped_replicas_are_named_when_no_majority_is_left() {
+    let voters = [1, 2, 3].map(NodeId);
+    let lacking = |missing: &[NodeId], stopped: u64| {
+        election::lacking(&voters, missing, |node| node == NodeId(stopped))
+    };
+    assert_eq!(lacking(&[], 3), None);
+    assert_eq!(lacking(&[NodeId(3), NodeId(4)], 3), None);
+    assert_eq!(
+        lacking(&[NodeId(2)], 3).as_deref(),
+        Some("node 2 is missing, the replica on node 3 has stopped")
+    );
+}

@@ -315,10 +315,13 @@ impl<'a> Report<'a> {
         let nodes = self.answers.nodes.values();
         let all = nodes.flat_map(|status| status.problems.iter().map(move |found| (status, found)));
         for (status, found) in all {
-            let mut problem = self.late(found).unwrap_or_else(|| found.clone());
-            if found.node == 0 && self.contradicts(status, found) {
-                problem.node = status.node_id;
-            }
+            let problem = self.cut_link(status, found).unwrap_or_else(|| {
+                let mut problem = self.late(found).unwrap_or_else(|| found.clone());
+                if found.node == 0 && self.contradicts(status, found) {
+                    problem.node = status.node_id;
+                }
+                problem
+            });
             // Several nodes report the same problem of the cluster.
             if !problems.contains(&problem) {
                 problems.push(problem);
@@ -351,11 +354,32 @@ impl<'a> Report<'a> {
         agree.len() > 1 && !agree.contains(&true)
     }
 
+    /// Returns one problem for two nodes that have both answered this command, but find each other unreachable.
+    fn cut_link(
+        &self,
+        status: &GetStatusResponse,
+        found: &ClusterProblem,
+    ) -> Option<ClusterProblem> {
+        let own = status.node_id;
+        let mut nodes = self.answers.nodes.values();
+        let other = nodes
+            .find(|other| other.node_id != own && found.text == unreachable_text(other.node_id))?;
+        let is_mutual = other
+            .problems
+            .iter()
+            .any(|problem| problem.text == unreachable_text(own));
+        let (first, second) = (own.min(other.node_id), own.max(other.node_id));
+        is_mutual.then(|| ClusterProblem {
+            text: format!("nodes {first} and {second} do not reach each other, so sub-flows between their partitions wait"),
+            remedy: "repair the network between them, or move the leaders with `tidemill cluster transfer`".to_owned(),
+            ..found.clone()
+        })
+    }
+
     /// Returns what to do if a node has answered this command, although others find it unreachable: it needs no replacement.
     fn late(&self, problem: &ClusterProblem) -> Option<ClusterProblem> {
         let mut nodes = self.answers.nodes.keys();
-        let silent = |id: &u64| format!("node {id} does not answer the other nodes");
-        let id = nodes.find(|id| problem.text == silent(id))?;
+        let id = nodes.find(|id| problem.text == unreachable_text(**id))?;
         Some(ClusterProblem {
             text: format!("node {id} answers the other nodes late, or not at all"),
             remedy: "look at its CPU and disk, and at the network between the nodes".to_owned(),
@@ -440,6 +464,11 @@ impl<'a> Report<'a> {
         }
         value
     }
+}
+
+/// Returns the sentence with which a node reports that it does not reach another one.
+fn unreachable_text(id: u64) -> String {
+    format!("node {id} does not answer the other nodes")
 }
 
 /// Adds the fields of one JSON object to another.

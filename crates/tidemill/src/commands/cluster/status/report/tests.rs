@@ -239,3 +239,22 @@ PARTITION    NODES      LEADER  TERM  COMMITTED  MOVE
     assert_eq!(json["partitions"][1]["leaving"], json!([3]));
     assert_eq!(json["partitions"][2]["replicas"][0]["node"], 2);
 }
+
+#[test]
+fn cut_link_is_reported_once_with_both_nodes() {
+    let mut all = answers();
+    all.push(Status {
+        node_id: 3,
+        problems: Vec::new(),
+        ..all[0].clone()
+    });
+    all[0].problems = vec![of(0, &unreachable_text(2), "start it")];
+    all[1].problems = vec![of(0, &unreachable_text(1), "start it")];
+    let answers = Answers::new(all, BTreeMap::new());
+    let lines: Vec<_> = report(&answers).problems().iter().map(line).collect();
+    assert_eq!(lines.len(), 1, "{lines:?}");
+    assert!(
+        lines[0].starts_with("nodes 1 and 2 do not reach each other"),
+        "{lines:?}"
+    );
+}
