@@ -323,7 +323,8 @@ async fn mounted_full_disk_makes_a_leader_transfer_its_leadership() -> Result<()
         "the node with the full disk reports that it is behind",
         async || {
             let (code, body) = http::get(&cluster.node(full).http, "/ready").await.ok()?;
-            (code == 503 && body.contains("is behind its leader")).then_some(())
+            let says_wait = body.contains("if the distance grows");
+            (code == 503 && body.contains("is behind its leader") && !says_wait).then_some(())
         },
     )
     .await?;

@@ -281,6 +281,15 @@ impl Health {
                 | Kind::TooFewReplicas
                 | Kind::OldCopy
                 | Kind::PartitionDown => found.everywhere(kind, text),
+                // Waiting does not help a node that has no room for the entries.
+                Kind::Behind if self.replica.space().is_some_and(|space| space.low) => {
+                    found.problems.push(ClusterProblem {
+                        node: found.node,
+                        text,
+                        remedy: Kind::DiskLow.problem().remedy,
+                        ..kind.problem()
+                    });
+                }
                 _ => found.here(kind, text),
             }
         }

@@ -516,7 +516,10 @@ fn disk(status: &GetStatusResponse) -> String {
     }
     let gib = |bytes: u64| bytes as f64 / f64::from(1 << 30);
     let (free, all) = (gib(status.disk_free_bytes), gib(status.disk_bytes));
-    format!("{free:.1} of {all:.1} GiB")
+    match status.disk_free_bytes >> 20 {
+        mib @ ..1024 => format!("{mib} MiB of {all:.1} GiB"),
+        _ => format!("{free:.1} of {all:.1} GiB"),
+    }
 }
 
 #[cfg(test)]

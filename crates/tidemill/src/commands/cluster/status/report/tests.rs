@@ -258,3 +258,13 @@ fn cut_link_is_reported_once_with_both_nodes() {
         "{lines:?}"
     );
 }
+
+#[test]
+fn little_free_space_is_shown_in_mib() {
+    let status = Status {
+        disk_free_bytes: 40 << 20,
+        disk_bytes: 2 << 30,
+        ..Status::default()
+    };
+    assert_eq!(disk(&status), "40 MiB of 2.0 GiB");
+}
