@@ -63,7 +63,8 @@ pub async fn verify(
         let end = place(cut.archived_seq, &cut.archived_hash);
         let Some(history) = joined.history(partition, Some(end)) else {
             problems.push(problem(format!(
-                "partition {partition}: the archive at {archive} has no records, but the cluster has stored {} there",
+                "partition {partition}: the archive at {archive} has no intact file of this partition, but the cluster has \
+                 stored {} records there",
                 cut.archived_seq
             )));
             continue;
