@@ -1,13 +1,14 @@
 //! Counts the journal records that each flow has caused since disk space became scarce. They outlast their executions, so a flow
 //! with a short retention would otherwise fill the disk without storing anything.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidemill_core::{Damage, Owner, Rows};
 use tidemill_rows::{
     Key, Stored as _,
     journal::{JournalEntry, JournalRecord, journal_key},
     key::after,
+    table::{ExecutionRow, execution_key},
 };
 use tidemill_types::{ExecutionId, FlowId, PartitionId, TenantId};
 
@@ -22,7 +23,7 @@ pub(super) struct JournalUse {
     /// The key of the last record that was read in each partition.
     last: BTreeMap<PartitionId, Key>,
     bytes: BTreeMap<(TenantId, FlowId), u64>,
-    /// Records of steps do not name their flow, so they count when their execution ends.
+    /// Records of steps do not name their flow. If the row of their execution is gone too, they count with its last record.
     running: BTreeMap<ExecutionId, u64>,
     /// The most free space since the counting began.
     free_max: u64,
@@ -38,6 +39,7 @@ impl JournalUse {
                 .insert(partition, newest.map_or(start, |(key, _)| key));
             return Ok(());
         };
+        let mut seen = BTreeSet::new();
         for _ in 0..PARTS_MAX {
             let part = rows.scan(&after(last), &end, RECORDS_AT_ONCE, false)?;
             if part.is_empty() {
@@ -54,6 +56,7 @@ impl JournalUse {
                             bytes + of_steps.unwrap_or_default();
                     }
                     (None, Some(execution)) => {
+                        seen.insert(execution);
                         *self.running.entry(execution).or_default() += bytes;
                         if self.running.len() > RUNNING_MAX {
                             self.running.pop_first();
@@ -61,6 +64,15 @@ impl JournalUse {
                     }
                     (None, None) => {}
                 }
+            }
+        }
+        for execution in seen {
+            if self.running.contains_key(&execution)
+                && let Some(row) = rows.get(&execution_key(execution))?
+            {
+                let row = ExecutionRow::from_bytes(row)?;
+                *self.bytes.entry((row.tenant, row.flow)).or_default() +=
+                    self.running.remove(&execution).unwrap_or_default();
             }
         }
         Ok(())
@@ -83,7 +95,45 @@ impl JournalUse {
 
 #[cfg(test)]
 mod tests {
+    use tidemill_core::memory::MemoryRows;
+    use tidemill_rows::Mutation;
+
     use super::*;
+
+    #[test]
+    fn records_of_steps_count_while_their_execution_runs() {
+        let partition = PartitionId(1);
+        let (flow, execution) = (
+            FlowId::new(0, partition, 1),
+            ExecutionId::new(1, partition, 2),
+        );
+        let (mut journal, mut rows) = (JournalUse::default(), MemoryRows::default());
+        journal.read(partition, &rows).expect("readable");
+        let row = ExecutionRow {
+            flow,
+            ..ExecutionRow::default()
+        };
+        let record = JournalRecord {
+            execution: Some(execution),
+            ..JournalRecord::default()
+        };
+        let entry = JournalEntry {
+            record: record.to_bytes(),
+            ..JournalEntry::default()
+        };
+        let (key, value) = (journal_key(partition, 1), entry.to_bytes());
+        let bytes = (key.len() + value.len()) as u64;
+        rows.apply(&[
+            Mutation::Put { key, value },
+            Mutation::Put {
+                key: execution_key(execution),
+                value: row.to_bytes(),
+            },
+        ]);
+        journal.read(partition, &rows).expect("readable");
+        assert_eq!(journal.bytes.get(&(row.tenant, flow)), Some(&bytes));
+        assert!(journal.running.is_empty());
+    }
 
     #[test]
     fn records_count_only_while_the_disk_lacks_their_space() {
