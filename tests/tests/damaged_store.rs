@@ -302,6 +302,17 @@ async fn partition_with_a_stopped_replica_and_a_lost_node_is_unavailable() -> Re
             .then_some(())
     })
     .await?;
+
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().display().to_string();
+    let backup = ["backup", "create", &place, "--timeout", "3s"];
+    until("a backup names the partition", async || {
+        let run = cluster.cli().run(&backup).await.ok()?;
+        run.stderr
+            .contains("partition 1 has no leader")
+            .then_some(())
+    })
+    .await?;
     Ok(())
 }
 

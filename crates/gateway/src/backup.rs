@@ -26,7 +26,7 @@ use tonic::Status;
 
 pub(crate) use self::leased::LeasedCopies;
 use self::{
-    copy::{CopiedPartition, copy_all},
+    copy::{CopiedPartition, copy_all, require_leaders},
     own::unknown_file,
 };
 use super::{Caller, parts};
@@ -85,6 +85,7 @@ async fn send(
     let why = "this node is making another backup: end that command if it hangs, or name another node with --endpoint";
     let busy = || AskError::Unavailable(why.into());
     let _only = caller.gateway.backup.try_lock().map_err(|_| busy())?;
+    require_leaders(node)?;
     // The caller gets the data of all tenants, so an auditor must see that.
     parts::record_backup(caller).await?;
 

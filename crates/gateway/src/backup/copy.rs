@@ -111,13 +111,25 @@ pub async fn copy_all(gateway: &Arc<GatewayState>) -> Result<Vec<CopiedPartition
     }
     let mut ids = (1..=node.partition_count()).map(PartitionId);
     if let Some(id) = ids.find(|id| node.replica.is_down(*id)) {
-        let why =
-            format!("partition {id} has no leader: `tidemill cluster status` shows its nodes");
-        return Err(unavailable(why).into());
+        return Err(no_leader(id).into());
     }
     let why =
         "the partitions could not be copied in time: look at the load and the disks of the nodes";
     Err(unavailable(why.into()).into())
+}
+
+/// Fails at once if a partition has had no leader for longer than an election takes. Otherwise, the caller's time could end
+/// before it learns the reason.
+pub fn require_leaders(node: &Node) -> CheckResult<()> {
+    let mut ids = (0..=node.partition_count()).map(PartitionId);
+    let leaderless = ids.find(|id| node.replica.slot(*id).is_leaderless());
+    leaderless.map_or(Ok(()), |id| Err(no_leader(id)))
+}
+
+fn no_leader(id: PartitionId) -> AskError {
+    unavailable(format!(
+        "partition {id} has no leader: `tidemill cluster status` shows its nodes"
+    ))
 }
 
 /// Begins or ends the hold of calls at the leaders of all partitions. Returns their terms.

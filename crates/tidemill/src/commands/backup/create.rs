@@ -1,6 +1,6 @@
 //! `tidemill backup create`
 
-use std::time::Duration;
+use std::{sync::OnceLock, time::Duration};
 
 use bytes::Bytes;
 use clap::Args;
@@ -209,21 +209,28 @@ impl NodeCopy {
         let time_max = context.timeout_given.unwrap_or(BEGIN_WAIT_DEFAULT);
         let asked_at = Instant::now();
         let time_left = || time_max.saturating_sub(asked_at.elapsed());
+        let refusal = OnceLock::<String>::new();
         // The cluster may just be electing a leader.
-        let begun = context.until_reached(async || Self::begin_at_any(context, time_left).await);
+        let begun =
+            context.until_reached(async || Self::begin_at_any(context, time_left, &refusal).await);
         timeout(time_max, begun).await.map_err(|_| {
-            let text = format!("no node has made a copy after {time_max:?}");
+            let why = refusal
+                .get()
+                .map_or_else(String::new, |why| format!(": {why}"));
+            let text = format!("no node has made a copy after {time_max:?}{why}");
             Failure::failed("DEADLINE_EXCEEDED", text)
                 .hint("there is no new backup; `tidemill cluster status` shows problems")
         })?
     }
 
     /// Tries the endpoints in their order. Asks no other member, because each further node sends all its files again.
+    /// `refusal` gets the first reason that a node has given.
     async fn begin_at_any(
         context: &Context,
         time_left: impl Fn() -> Duration,
+        refusal: &OnceLock<String>,
     ) -> Result<(Self, Backup), Failure> {
-        let mut failures = Vec::new();
+        let (mut failures, mut late) = (Vec::new(), Vec::new());
         for (number, endpoint) in (1..).zip(&context.endpoints) {
             // A node that hangs must leave time for the next ones.
             let is_last = number == context.endpoints.len();
@@ -233,7 +240,12 @@ impl NodeCopy {
                 time_left() / 2
             };
             match timeout(share, Self::begin_at(context, endpoint)).await {
-                Ok(Err(failure)) if failure.is_temporary() => failures.push(failure),
+                Ok(Err(failure)) if failure.is_temporary() => {
+                    if failure.exit() != Exit::Unreachable {
+                        refusal.get_or_init(|| failure.message().to_owned());
+                    }
+                    failures.push(failure);
+                }
                 Ok(outcome) => return outcome,
                 Err(_) => {
                     let message = format!("{endpoint} has made no copy after {}", seconds(share));
@@ -241,7 +253,7 @@ impl NodeCopy {
                         .output
                         .note(format!("{message}; trying the next endpoint"));
                     // It may wait for a leader, so the failure of the next endpoint does not prove that no node runs.
-                    failures.push(Failure::from(ClientError {
+                    late.push(Failure::from(ClientError {
                         kind: ErrorKind::Unavailable,
                         code: "DEADLINE_EXCEEDED".to_owned(),
                         message,
@@ -254,6 +266,7 @@ impl NodeCopy {
         // The answer of a node helps more than the address of one that is down.
         let best = failures
             .into_iter()
+            .chain(late)
             .min_by_key(|failure| failure.exit() == Exit::Unreachable);
         Err(best.unwrap_or_else(|| Failure::usage("--endpoint names no node")))
     }
