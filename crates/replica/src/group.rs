@@ -129,18 +129,6 @@ impl Group {
         }
     }
 
-    /// Returns whether the next batch should wait until this node has checked its free disk space again.
-    #[must_use]
-    pub fn awaits_space_check(&self) -> bool {
-        self.inner.space.is_spent()
-    }
-
-    /// Returns whether this node's disk has at most a quarter more than its reserve free.
-    #[must_use]
-    pub fn is_near_reserve(&self) -> bool {
-        self.inner.space.is_near_reserve()
-    }
-
     fn enqueue(&self, batch: EncodedBatch) -> Result<WriteReceiver, ProposeError> {
         self.check()?;
         let got = batch.bytes().len();

@@ -51,6 +51,18 @@ impl Slot {
         self.catalog.clone().or_else(|| self.directory.get(self.id))
     }
 
+    /// Returns whether the next batch should wait until this node has checked its free disk space again.
+    #[must_use]
+    pub fn awaits_space_check(&self) -> bool {
+        self.directory.space().is_spent()
+    }
+
+    /// Returns whether this node's disk has at most a quarter more than its reserve free.
+    #[must_use]
+    pub fn is_near_reserve(&self) -> bool {
+        self.directory.space().is_near_reserve()
+    }
+
     /// See [`Replica::leadership`].
     #[must_use]
     pub fn leadership(&self) -> watch::Receiver<Leadership> {

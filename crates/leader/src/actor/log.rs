@@ -128,11 +128,11 @@ impl PartitionLog for Slot {
     }
 
     fn awaits_space_check(&self) -> bool {
-        self.group().is_some_and(|group| group.awaits_space_check())
+        self.awaits_space_check()
     }
 
     fn is_near_reserve(&self) -> bool {
-        self.group().is_some_and(|group| group.is_near_reserve())
+        self.is_near_reserve()
     }
 
     fn retire(&self, reason: &str) {

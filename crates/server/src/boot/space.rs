@@ -6,7 +6,7 @@
 //! | below 4 times the reserve | starts of flows that store more than their share |
 //! | below 3 times the reserve | starts of tenants that store more than their share |
 //! | below 2 times the reserve | the steps of these flows and tenants |
-//! | below 1.25 times the reserve | large starts and results, see `Group::is_near_reserve` |
+//! | below 1.25 times the reserve | large starts and results, see `Slot::is_near_reserve` |
 //! | below the reserve | all starts |
 //! | below half of the reserve | all steps |
 
