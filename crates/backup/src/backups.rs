@@ -232,8 +232,8 @@ impl Backups {
     /// Deletes the chosen backups but the newest `count` of each [cluster](Backup::has_cluster_of), and all files that no
     /// backup needs any more. Call it only when no backup is under way.
     ///
-    /// A backup replaces only those of its own [history](Backup::fork), and none if it lacks a file. The newest one that replaces
-    /// another is verified first. To verify all would read the whole location after each backup.
+    /// A backup replaces only those of its own [history](Backup::fork), and none if it lacks a file. Before any backup is
+    /// deleted, the newest chosen one is verified, and the newest one that replaces it. To verify all would read the whole location after each backup.
     ///
     /// # Errors
     /// [`BackupError::Damaged`] before anything is deleted. The files that were deleted before another error belong to no backup.
@@ -246,7 +246,8 @@ impl Backups {
         let all = self.list().await?;
         let stored = Listing::of(&self.storage, &FILES).await?;
         let (mut verified, mut of_deleted) = (HashSet::new(), HashSet::new());
-        let (mut kept, mut deleted, mut usable) = (Vec::new(), Vec::new(), Vec::<Backup>::new());
+        let (mut kept, mut deleted, mut usable) =
+            (Vec::<Backup>::new(), Vec::new(), Vec::<Backup>::new());
         for Found { name, backup } in all {
             // Without its manifest, it is not known which files the backup needs.
             let backup = backup?;
@@ -267,6 +268,14 @@ impl Backups {
                 usable.push(backup.clone());
             }
             kept.push(backup);
+        }
+        // The newest backup may be of another origin than the deleted ones.
+        let is_newest = |backup: &&Backup| is_chosen(backup) && backup.taken_at <= now;
+        if !deleted.is_empty()
+            && let Some(newest) = kept.iter().find(is_newest)
+            && !verified.contains(&newest.name)
+        {
+            self.verify(newest).await?;
         }
         for name in &deleted {
             self.storage.delete(&manifest(name)).await?;

@@ -419,6 +419,33 @@ async fn backup_without_all_files_replaces_none() {
 }
 
 #[tokio::test]
+async fn damaged_newest_backup_keeps_those_of_an_older_origin() {
+    let backups = Backups::of(Storage::in_memory());
+    for at in [1, 2] {
+        let old = Backup {
+            origin: Some("old".to_owned()),
+            directory: "00000000000000aa".to_owned(),
+            ..start(at)
+        };
+        let new = backups.begin(old).await.expect("begun");
+        let finished = new.finish(vec![PartitionCopy::default()]).await;
+        finished.expect("complete");
+    }
+    let (newest, _) = store(&backups, SECOND, &[("CURRENT", "a")]).await;
+    let place = newest.paths().next().expect("a file");
+    let created = backups.storage_for_tests().create(&place).await;
+    let mut damaged = created.expect("created");
+    damaged
+        .write(Bytes::from_static(b"b"))
+        .await
+        .expect("written");
+    damaged.finish().await.expect("written");
+    let pruned = backups.keep(|_| true, 1, LATER).await;
+    assert!(matches!(pruned, Err(BackupError::Damaged(_))), "{pruned:?}");
+    assert_eq!(backups.list().await.expect("a list").len(), 3);
+}
+
+#[tokio::test]
 async fn overlapping_backups_can_store_the_same_table() {
     let folder = tempfile::tempdir().expect("a folder");
     let [backups, _] = storages(folder.path());
