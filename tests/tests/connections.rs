@@ -396,6 +396,29 @@ async fn secret_reaches_its_api_until_it_is_revoked_and_survives_a_new_key() -> 
     other_nodes_run_the_steps(&cluster, &api).await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_names_an_old_key_that_secrets_still_need() -> Result<()> {
+    const VARIABLE: &str = "TIDEMILL_SECRETS_KEY";
+    let cluster = Cluster::builder(1).variable(VARIABLE, KEYS[0]);
+    let mut cluster = cluster.start().await?;
+    let cli = cluster.cli();
+    let shop = "{name: shop, baseUrl: 'https://shop.example', auth: {type: token, token: s3cret}}";
+    apply(&cli, shop).await?;
+
+    // After this rotation, the node has the newest key, but not the one of the secret.
+    cluster.node_mut(1).set_variable(VARIABLE, Some(KEYS[1]));
+    restart(&mut cluster, 1).await?;
+    let rotated = cli.run(&["secrets", "rotate"]).await?;
+    ensure!(rotated.stderr.contains("SECRETS_UNREADABLE"), "{rotated}");
+    restart(&mut cluster, 1).await?;
+    let line = "node 1: the node cannot read secrets: some still need the key with the id";
+    until("the status names the key", async || {
+        let status = cli.run(&["cluster", "status"]).await.ok()?;
+        status.stdout.contains(line).then_some(())
+    })
+    .await
+}
+
 /// Runs steps with a secret until node 3, which has a wrong key, has received one. Each step has only one attempt.
 async fn other_nodes_run_the_steps(cluster: &Cluster, api: &Api) -> Result<()> {
     let client = cluster.client().await?;

@@ -392,3 +392,20 @@ async fn snapshot_of_another_history_does_not_replace_the_only_copy_of_work() ->
     })
     .await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn status_names_a_node_while_it_accepts_old_copies() -> Result<()> {
+    let mut cluster = Cluster::start(1).await?;
+    for setting in [Some("1"), None] {
+        let node = cluster.node_mut(1);
+        node.terminate().await?;
+        node.set_variable("TIDEMILL_RAFT_ACCEPT_OLD_COPIES", setting);
+        cluster.restart(1).await?;
+        let problems = cluster.status_of(1).await?.problems;
+        let is_named = problems
+            .iter()
+            .any(|problem| problem.name == "accepts_old_copies" && problem.node == 1);
+        ensure!(is_named == setting.is_some(), "{problems:?}");
+    }
+    Ok(())
+}
