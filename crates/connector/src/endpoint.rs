@@ -34,6 +34,8 @@ pub struct Endpoint {
     pub from: String,
     /// The folders below which `file:///` may point on this machine.
     pub folders: Arc<[PathBuf]>,
+    /// The data directory of this node, and the bytes that files in these folders must leave free on its disk.
+    pub keep_free: Option<(PathBuf, u64)>,
 }
 
 impl Endpoint {
@@ -53,6 +55,7 @@ impl Endpoint {
             host_key: String::new(),
             from: String::new(),
             folders: Arc::default(),
+            keep_free: None,
         }
     }
 }

@@ -27,6 +27,8 @@ use crate::{
 pub struct Folder {
     base: PathBuf,
     allowed: Arc<[PathBuf]>,
+    /// See [`Endpoint::keep_free`].
+    keep_free: Option<(PathBuf, u64)>,
     /// A thread that hangs on a network drive keeps the permit, so one drive cannot use up all threads.
     _permit: Arc<Permit>,
 }
@@ -41,6 +43,7 @@ impl Folder {
         Ok(Self {
             base: endpoint.url.to_file_path().map_err(invalid)?,
             allowed: Arc::clone(&endpoint.folders),
+            keep_free: endpoint.keep_free.clone(),
             _permit: permit,
         })
     }
@@ -153,8 +156,9 @@ impl Folder {
                 content.part(offset, FILE_PART_BYTES_MAX).await?,
                 target.path.clone(),
             );
-            let writing = self.run(move |_| {
-                file.write_all(&part)
+            let writing = self.run(move |this| {
+                check_space(&file, part.len(), this.keep_free.as_ref())
+                    .and_then(|()| file.write_all(&part))
                     .map(|()| file)
                     .map_err(|error| fault(&path, &error))
             });
@@ -421,6 +425,31 @@ fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 
 fn not_allowed(message: String) -> Fault {
     faults::failed("FOLDER_NOT_ALLOWED", message)
+}
+
+/// Fails if a file is on the disk of the node's data, and `bytes` more would leave too little of it.
+#[cfg(unix)]
+fn check_space(file: &File, bytes: usize, keep_free: Option<&(PathBuf, u64)>) -> io::Result<()> {
+    let Some((data_dir, kept)) = keep_free else {
+        return Ok(());
+    };
+    let device = |metadata: Metadata| std::os::unix::fs::MetadataExt::dev(&metadata);
+    if device(file.metadata()?) != device(fs::metadata(data_dir)?) {
+        return Ok(());
+    }
+    let disk = rustix::fs::fstatvfs(file)?;
+    if disk.f_bavail.saturating_mul(disk.f_frsize) < kept.saturating_add(bytes as u64) {
+        let reason = "the node needs the rest of this disk: delete files, or ask the operator for more space";
+        return Err(io::Error::new(ErrorKind::StorageFull, reason));
+    }
+    Ok(())
+}
+
+/// Only agents run on other systems.
+#[cfg(not(unix))]
+#[allow(clippy::unnecessary_wraps)] // it can fail on Unix
+const fn check_space(_: &File, _: usize, _: Option<&(PathBuf, u64)>) -> io::Result<()> {
+    Ok(())
 }
 
 fn fault(path: &str, error: &io::Error) -> Fault {

@@ -155,6 +155,11 @@ pub trait ConnectorSite: Site<Transport = Client> {
     /// Returns the folders that connections with `file:///` may use.
     fn folders(&self) -> Arc<[PathBuf]>;
 
+    /// Returns the data directory of the node, and the bytes that files in these folders must leave free on its disk.
+    fn keep_free(&self) -> Option<(PathBuf, u64)> {
+        None
+    }
+
     /// Finds the [second connection](ServedStep::second_connection) of a step.
     fn reach_second(
         &self,

@@ -22,6 +22,18 @@ async fn folder_passes_all_scenarios() {
 }
 
 #[tokio::test]
+async fn files_leave_space_only_on_the_disk_of_the_node() {
+    let (folder, mut rig) = start().await;
+    rig.endpoint.keep_free = Some((folder.path().to_owned(), u64::MAX));
+    let fields = json!({"path": "a", "text": "1"});
+    assert_eq!(rig.code("write", fields).await, "FILE_STORE_FAILED");
+    assert!(rig.names("").await.is_empty());
+    let (_other, mut rig) = start().await;
+    rig.endpoint.keep_free = Some(("/dev".into(), u64::MAX));
+    rig.write("a", "1").await;
+}
+
+#[tokio::test]
 async fn file_that_is_still_being_uploaded_is_not_returned() {
     let (folder, rig) = start().await;
     let (fields, place) = (json!({"new": {"from": "start"}}), &mut None);

@@ -301,6 +301,7 @@ impl<S: ConnectorSite> Attempt<'_, S> {
                 revision: changed_at.0.unsigned_abs().wrapping_add(reach.token.number),
                 sockets_max: (whole.sockets_max / self.site.settings().senders.max(1)).max(1),
                 folders: self.site.folders(),
+                keep_free: self.site.keep_free(),
                 ..whole
             }))
         };

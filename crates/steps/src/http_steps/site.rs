@@ -101,6 +101,13 @@ impl ConnectorSite for HttpSteps {
         self.node.config.folders.as_slice().into()
     }
 
+    fn keep_free(&self) -> Option<(PathBuf, u64)> {
+        let config = &self.node.config;
+        // With less, running executions begin to wait.
+        let bytes = config.reserve_bytes.saturating_mul(2);
+        Some((config.data_dir.clone(), bytes))
+    }
+
     async fn reach_second(
         &self,
         step: &ServedStep,
