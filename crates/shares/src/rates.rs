@@ -50,8 +50,12 @@ impl Bucket {
     /// Returns the bucket after an event at this time.
     #[must_use]
     pub fn count(self, rate: Rate, at: Instant) -> Self {
+        self.count_many(rate, 1, at)
+    }
+
+    fn count_many(self, rate: Rate, events: u32, at: Instant) -> Self {
         Self {
-            full_at: self.full_with(rate).max(at) + rate.every,
+            full_at: self.full_with(rate).max(at) + rate.every * events,
             last: (at, rate.every),
         }
     }
@@ -101,13 +105,18 @@ impl<K: Clone + Eq + Hash> Rates<K> {
 
     /// Counts an event. If there are too many parties, the one that has done least is forgotten.
     pub fn count(&mut self, party: K, rate: Rate, now: Instant) {
+        self.count_many(party, rate, 1, now);
+    }
+
+    /// Counts several events at once, like [`count`](Self::count).
+    pub fn count_many(&mut self, party: K, rate: Rate, events: u32, now: Instant) {
         if !self.has_room(&party, now) {
             let least = self.buckets.iter().min_by_key(|(_, bucket)| bucket.full_at);
             let least = least.map(|(party, _)| party.clone());
             least.and_then(|party| self.buckets.remove(&party));
         }
         let bucket = self.buckets.entry(party).or_insert(Bucket::full(now));
-        *bucket = bucket.count(rate, now);
+        *bucket = bucket.count_many(rate, events, now);
     }
 
     /// Takes back an event that was counted, because it does not matter any more.

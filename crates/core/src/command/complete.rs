@@ -71,6 +71,35 @@ pub enum Outcome {
     Served(ServedOutcome),
 }
 
+impl Outcome {
+    /// Returns the messages, and the size of everything else in bytes.
+    #[must_use]
+    pub fn content(&self) -> (&[OutputMessage], usize) {
+        let state_len = |state: Option<&Bytes>| state.map_or(0, Bytes::len);
+        match self {
+            Self::Success {
+                messages,
+                node_state,
+            } => (messages.as_slice(), state_len(node_state.as_ref())),
+            Self::Served(ServedOutcome::Page {
+                messages,
+                place,
+                node_state,
+            }) => (
+                messages.as_slice(),
+                place.len() + state_len(node_state.as_ref()),
+            ),
+            Self::Failure(error) => (
+                &[],
+                error.code.len() + error.message.len() + error.details.len(),
+            ),
+            Self::Served(ServedOutcome::Throttled { reason, .. }) => (&[], reason.len()),
+            Self::Sleep { name, .. } => (&[], name.len()),
+            Self::Rebound { .. } | Self::Served(ServedOutcome::NotBegun { .. }) => (&[], 0),
+        }
+    }
+}
+
 /// Outcome of an attempt of a built-in component that runs in a worker inside each node.
 #[derive(Clone, Debug)]
 pub enum ServedOutcome {

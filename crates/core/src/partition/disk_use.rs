@@ -14,7 +14,7 @@ use tidemill_types::{ExecutionId, PartitionId, agent::agent_of_account};
 use super::Partition;
 use crate::{
     NEAR_RESERVE_BYTES_MAX, Owner, Rejection,
-    command::{CompleteTask, Outcome, RenewLease, ServedOutcome},
+    command::{CompleteTask, RenewLease},
     disk_shares::visit_sizes,
     write_buffer::{Damage, Rows, WriteBuffer},
 };
@@ -108,27 +108,7 @@ impl Partition {
 
 /// Returns approximately how much a completion stores.
 fn result_bytes(command: &CompleteTask) -> usize {
-    let state_len = |state: Option<&bytes::Bytes>| state.map_or(0, bytes::Bytes::len);
-    let (messages, rest) = match &command.outcome {
-        Outcome::Success {
-            messages,
-            node_state,
-        } => (messages.as_slice(), state_len(node_state.as_ref())),
-        Outcome::Served(ServedOutcome::Page {
-            messages,
-            place,
-            node_state,
-        }) => (
-            messages.as_slice(),
-            place.len() + state_len(node_state.as_ref()),
-        ),
-        Outcome::Failure(error) => (&[][..], error.message.len() + error.details.len()),
-        Outcome::Rebound { .. }
-        | Outcome::Sleep { .. }
-        | Outcome::Served(ServedOutcome::Throttled { .. } | ServedOutcome::NotBegun { .. }) => {
-            (&[][..], 0)
-        }
-    };
+    let (messages, rest) = command.outcome.content();
     let of_messages = messages
         .iter()
         .map(|output| output.message.stored_len() + ITEM_BYTES);

@@ -225,10 +225,12 @@ impl DiskSpace {
     }
 
     /// Counts the bytes that a change has stored.
-    pub(super) fn charge(&self, payer: &RationKey, bytes: usize) {
-        let (mut rations, now) = (self.rations.lock(), Instant::now());
-        for _ in 0..bytes / STORED_UNIT_BYTES {
-            rations.count(payer.clone(), OF_STORED, now);
+    pub(super) fn charge(&self, payer: RationKey, bytes: usize) {
+        let units = u32::try_from(bytes / STORED_UNIT_BYTES).unwrap_or(u32::MAX);
+        if units > 0 {
+            self.rations
+                .lock()
+                .count_many(payer, OF_STORED, units, Instant::now());
         }
     }
 

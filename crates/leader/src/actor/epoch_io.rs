@@ -189,7 +189,7 @@ impl<D: Supervised> LeaderIo<D, Caller<D>, Proposal> for EpochIo<'_, D> {
         let decided = self.handle(envelope, decider, now)?;
         if let Some((payer, before)) = payer {
             let stored = decider.batch_bytes().saturating_sub(before);
-            self.actor.options.disk.charge(&payer, stored);
+            self.actor.options.disk.charge(payer, stored);
         }
         let lasted = begun.elapsed();
         // The wall clock alone would blame a command for a busy machine. The earlier commands of the turn do not count.

@@ -8,8 +8,8 @@ use tidemill_core::{
     Catalog, Decider, Partition, Rows,
     command::{
         CatalogCommand, CatalogEffect, CatalogReply, CompletionStatus, Outcome, OutputMessage,
-        PartitionCommand, PartitionEffect, PartitionReply, Restarted, ServedOutcome, SessionKey,
-        StartTrial, Targets,
+        PartitionCommand, PartitionEffect, PartitionReply, Restarted, SessionKey, StartTrial,
+        Targets,
     },
     partition::{Backlog, Forecast, Subject},
 };
@@ -36,22 +36,8 @@ fn messages_len(messages: &[OutputMessage]) -> usize {
 
 /// Returns the memory of an outcome as a worker has sent it. Only the decider cuts or rejects parts that are too large.
 fn outcome_len(outcome: &Outcome) -> usize {
-    let state_len = |state: &Option<bytes::Bytes>| state.as_ref().map_or(0, bytes::Bytes::len);
-    match outcome {
-        Outcome::Success {
-            messages,
-            node_state,
-        } => messages_len(messages) + state_len(node_state),
-        Outcome::Served(ServedOutcome::Page {
-            messages,
-            place,
-            node_state,
-        }) => messages_len(messages) + place.len() + state_len(node_state),
-        Outcome::Failure(error) => error.code.len() + error.message.len() + error.details.len(),
-        Outcome::Served(ServedOutcome::Throttled { reason, .. }) => reason.len(),
-        Outcome::Sleep { name, .. } => name.len(),
-        Outcome::Rebound { .. } | Outcome::Served(ServedOutcome::NotBegun { .. }) => 0,
-    }
+    let (messages, rest) = outcome.content();
+    messages_len(messages) + rest
 }
 
 /// A decider that an actor can run.
@@ -475,6 +461,7 @@ impl Supervised for Catalog {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tidemill_core::command::ServedOutcome;
 
     #[test]
     fn batches_of_an_execution_are_counted() {
