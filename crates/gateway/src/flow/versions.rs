@@ -1,6 +1,6 @@
 //! `ListFlowVersions` and `GetFlowVersion`: read the published versions of a flow.
 
-use tidemill_core::{Catalog, Rejection};
+use tidemill_core::{Catalog, Rejection, Rows};
 use tidemill_leader::{
     actor::AskError,
     checks::{CheckResult, Checks, FlowRef},
@@ -18,12 +18,16 @@ use tidemill_rows::{
     Stored,
     table::{FlowVersionRow, flow_version_key, flow_versions_prefix, version_of_key},
 };
+use tidemill_types::FlowId;
 
 use super::find::source;
 use crate::{
     Call, Caller, Found, Leader,
     page::{self, Page},
 };
+
+/// Maximum number of versions in one scan. Each row contains a whole document.
+const ROWS_PER_SCAN: usize = 16;
 
 impl Call for ListFlowVersionsRequest {
     type Decider = Catalog;
@@ -47,26 +51,35 @@ impl Call for ListFlowVersionsRequest {
 
 fn read_list(rows: &Scoped, flow: &FlowRef, page: &Page) -> CheckResult<ListFlowVersionsResponse> {
     let (id, _, own) = rows.flow(flow)?;
+    read_page(&own, id, page)
+}
+
+fn read_page(rows: &dyn Rows, id: FlowId, page: &Page) -> CheckResult<ListFlowVersionsResponse> {
     let (mut from, to) = prefix_range(&flow_versions_prefix(id));
     if let Some(version) = page.after_key()? {
         from = after(&flow_version_key(id, u32::from_be_bytes(version)));
     }
-    let mut found = scan(&own, &from, &to, page.size + 1, false)?;
-    let has_more = found.len() > page.size;
-    found.truncate(page.size);
     let mut answer = ListFlowVersionsResponse::default();
-    for (key, value) in found {
-        let version = version_of_key(&key)
-            .ok_or_else(|| AskError::Corrupt(format!("a version's key of {id} is damaged")))?;
-        let row = FlowVersionRow::from_bytes(value).map_err(damaged)?;
-        answer
-            .versions
-            .push(convert::flow_version(id, version, &row, false));
+    let mut last = 0_u32;
+    loop {
+        let part = scan(rows, &from, &to, ROWS_PER_SCAN, false)?;
+        let is_last = part.len() < ROWS_PER_SCAN;
+        for (key, value) in part {
+            if answer.versions.len() == page.size {
+                answer.next_token = page::token(&last.to_be_bytes());
+                return Ok(answer);
+            }
+            from = after(&key);
+            last = version_of_key(&key)
+                .ok_or_else(|| AskError::Corrupt(format!("a version's key of {id} is damaged")))?;
+            let row = FlowVersionRow::from_bytes(value).map_err(damaged)?;
+            let version = convert::flow_version(id, last, &row, false);
+            answer.versions.push(version);
+        }
+        if is_last {
+            return Ok(answer);
+        }
     }
-    if let (true, Some(last)) = (has_more, answer.versions.last()) {
-        answer.next_token = page::token(&last.version.to_be_bytes());
-    }
-    Ok(answer)
 }
 
 impl Call for GetFlowVersionRequest {
@@ -114,4 +127,58 @@ pub(super) fn api_version(
         answer.source = source(&own, id, version)?;
     }
     Ok(answer)
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use tidemill_core::{memory::MemoryRows, write_buffer::RowsError};
+    use tidemill_proto::v1::PageRequest;
+    use tidemill_rows::{Key, Mutation};
+    use tidemill_types::{
+        PartitionId,
+        limits::{FLOW_DOCUMENT_BYTES_MAX, PAGE_BYTES_MAX},
+    };
+
+    use super::*;
+
+    /// Rows that fail a scan which could need more memory than a page.
+    struct SmallScans(MemoryRows);
+
+    impl Rows for SmallScans {
+        fn get(&self, key: &[u8]) -> Result<Option<Bytes>, RowsError> {
+            self.0.get(key)
+        }
+
+        fn scan(
+            &self,
+            from: &[u8],
+            to: &[u8],
+            limit: usize,
+            reverse: bool,
+        ) -> Result<Vec<(Key, Bytes)>, RowsError> {
+            assert!(limit * FLOW_DOCUMENT_BYTES_MAX <= PAGE_BYTES_MAX, "{limit}");
+            self.0.scan(from, to, limit, reverse)
+        }
+    }
+
+    #[test]
+    fn list_of_versions_has_few_documents_in_memory() {
+        let id = FlowId::new(1, PartitionId(1), 1);
+        let mut rows = SmallScans(MemoryRows::default());
+        for version in 1..=64 {
+            rows.0.apply(&[Mutation::Put {
+                key: flow_version_key(id, version),
+                value: FlowVersionRow::default().to_bytes(),
+            }]);
+        }
+        let mut token = String::new();
+        for expected in [1..=32, 33..=64] {
+            let page = Page::check(Some(PageRequest { size: 32, token })).expect("valid");
+            let answer = read_page(&rows, id, &page).expect("no damage");
+            assert!(answer.versions.iter().map(|one| one.version).eq(expected));
+            token = answer.next_token;
+        }
+        assert_eq!(token, "");
+    }
 }
