@@ -44,18 +44,31 @@ pub(crate) struct JsonList(String);
 
 impl JsonList {
     pub fn new() -> Self {
-        Self(r#"{"data":["#.to_owned())
+        Self::after(r#"{"data":"#)
     }
 
-    pub fn push(&mut self, item: &Value) {
+    /// Begins a body of another form, which has this text before the list. End it with [`close`](Self::close).
+    pub fn after(head: &str) -> Self {
+        Self(format!("{head}["))
+    }
+
+    /// Adds an item, and returns the size of its text.
+    pub fn push(&mut self, item: &Value) -> usize {
         if !self.0.ends_with('[') {
             self.0.push(',');
         }
-        self.0 += &item.to_string();
+        let text = item.to_string();
+        self.0 += &text;
+        text.len()
     }
 
-    pub fn finish(mut self, meta: &Value) -> Response {
-        self.0.extend([r#"],"meta":"#, &meta.to_string(), "}"]);
+    pub fn finish(self, meta: &Value) -> Response {
+        self.close(&format!(r#","meta":{meta}}}"#))
+    }
+
+    /// Ends the body with this text after the list.
+    pub fn close(mut self, tail: &str) -> Response {
+        self.0.extend(["]", tail]);
         ([(CONTENT_TYPE, "application/json")], self.0).into_response()
     }
 }

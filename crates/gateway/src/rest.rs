@@ -20,7 +20,12 @@ mod switch;
 #[cfg(test)]
 mod tests;
 
-use std::{cell::RefCell, fmt::Display, sync::Arc, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    fmt::Display,
+    sync::Arc,
+    time::Duration,
+};
 
 use axum::{
     Router,
@@ -126,7 +131,7 @@ async fn guard(State(rest): State<Arc<Rest>>, request: Request, next: Next) -> R
 }
 
 tokio::task_local! {
-    /// The places of the request that this task serves. Only its handler reads the body, and learns how many it needs.
+    /// The places of the request that this task serves. Only its handler learns how many it needs.
     static PLACES: Places;
 }
 
@@ -134,28 +139,61 @@ struct Places {
     all: Shares<Party>,
     party: Party,
     held: RefCell<Share<Party>>,
+    /// Size of all that the request keeps for its answer.
+    kept_bytes: Cell<usize>,
+    /// Number of places that it has for them.
+    kept_places: Cell<usize>,
 }
 
 impl Places {
     /// Number of JSON values in a body that count as one more request. An object with one member needs about 700 bytes.
     const VALUES: usize = 5_000;
+    /// Number of kept bytes that count as one more request.
+    const BYTES: usize = 2 * 1024 * 1024;
+    /// Maximum number of places for kept bytes. With more, a valid list might never fit into the share of its account.
+    const KEPT_MAX: usize = REST_REQUESTS_MAX / 4;
 
     fn take(all: &Shares<Party>, party: Party) -> Option<Self> {
         Some(Self {
             held: RefCell::new(all.try_take(party.clone())?),
             all: all.clone(),
             party,
+            kept_bytes: Cell::new(0),
+            kept_places: Cell::new(0),
         })
     }
 
     /// Takes more places for a body with this number of values. Returns false if that exceeds the share of the account.
     fn add_values(&self, values: usize) -> bool {
-        let count = values / Self::VALUES;
+        self.add(values / Self::VALUES)
+    }
+
+    /// Does the same for further kept bytes. They count even if this fails.
+    fn add_bytes(&self, bytes: usize) -> bool {
+        self.kept_bytes.set(self.kept_bytes.get() + bytes);
+        let needed = (self.kept_bytes.get() / Self::BYTES).min(Self::KEPT_MAX);
+        let fits = self.add(needed - self.kept_places.get());
+        if fits {
+            self.kept_places.set(needed);
+        }
+        fits
+    }
+
+    fn add(&self, count: usize) -> bool {
         count == 0 || {
             let more = self.all.try_take_many(self.party.clone(), count);
             more.map(|more| self.held.borrow_mut().merge(more))
                 .is_some()
         }
+    }
+}
+
+/// Counts further memory that this request keeps while it reads more, or rejects the request. Each handler that collects
+/// its answer from several calls must do this.
+pub(super) fn keep(bytes: usize) -> Result<(), HttpError> {
+    match PLACES.try_with(|places| places.add_bytes(bytes)) {
+        Ok(false) => Err(HttpError::overloaded()),
+        _ => Ok(()),
     }
 }
 

@@ -21,8 +21,10 @@ use tonic::Status;
 
 use super::{missing, patch::replace, permissions, reply, tokens, unknown_key};
 use crate::{
-    Caller, answer, parts,
-    rest::{Answer, HttpError, Query, body, part_id, request_id, tenant, time},
+    Caller, answer,
+    json::JsonList,
+    parts,
+    rest::{Answer, HttpError, Query, body, keep, part_id, request_id, tenant, time},
 };
 
 /// What OIH knows about a person. Tidemill keeps it as labels of the user.
@@ -73,26 +75,45 @@ fn name_key(kind: &Spec) -> &'static str {
 
 /// `GET /api/v1/{kind}`: returns all documents.
 pub(super) async fn list(caller: Caller, Path(path): Path<String>, query: Query) -> Answer {
-    let resources = all(&caller, kind(&path)?.kind().name).await?;
     let tenant = tenant(&caller);
-    let shown = resources.iter().map(|resource| show(resource, &tenant));
-    let mut shown: Vec<Value> = shown.collect();
+    let has_meta = query.get("meta") == Some("true");
+    let mut data = if has_meta {
+        JsonList::new()
+    } else {
+        JsonList::after("")
+    };
+    let mut total = 0_usize;
+    let add = |resource: &Resource| {
+        let shown = show(resource, &tenant);
+        let matches = FILTERS.iter().all(|(parameter, key)| {
+            let wanted: Vec<&str> = query.all(parameter).collect();
+            wanted.is_empty() || wanted.iter().any(|wanted| shown[*key] == *wanted)
+        });
+        if !matches {
+            return Ok(());
+        }
+        total += 1;
+        keep(data.push(&shown))
+    };
+    each(&caller, kind(&path)?.kind().name, add).await?;
     if query.get("token").is_some() {
         let message = "to find a token by its text, use POST /api/v1/tokens/introspect";
         return Err(HttpError::bad(message));
     }
-    shown.retain(|one| {
-        FILTERS.iter().all(|(parameter, key)| {
-            let wanted: Vec<&str> = query.all(parameter).collect();
-            wanted.is_empty() || wanted.iter().any(|wanted| one[*key] == *wanted)
-        })
-    });
-    Ok(reply(&query, Value::Array(shown)))
+    Ok(if has_meta {
+        data.finish(&json!({ "total": total }))
+    } else {
+        data.close("")
+    })
 }
 
-/// Returns all resources of a kind.
-pub(super) async fn all(caller: &Caller, kind: &str) -> Result<Vec<Resource>, HttpError> {
-    let (mut found, mut token) = (Vec::new(), String::new());
+/// Calls `visit` for all resources of a kind. Has only one page of them in memory.
+pub(super) async fn each(
+    caller: &Caller,
+    kind: &str,
+    mut visit: impl FnMut(&Resource) -> Result<(), HttpError>,
+) -> Result<(), HttpError> {
+    let (mut count, mut token) = (0, String::new());
     loop {
         let request = ListResourcesRequest {
             kind: kind.to_owned(),
@@ -102,12 +123,13 @@ pub(super) async fn all(caller: &Caller, kind: &str) -> Result<Vec<Resource>, Ht
             }),
         };
         let part = answer(caller, request).await?;
-        found.extend(part.resources);
+        count += part.resources.len();
+        part.resources.iter().try_for_each(&mut visit)?;
         token = part.next_token;
         if token.is_empty() {
-            return Ok(found);
+            return Ok(());
         }
-        if found.len() >= REST_ACCOUNTS_LISTED_MAX {
+        if count >= REST_ACCOUNTS_LISTED_MAX {
             return Err(HttpError::bad(format!(
                 "there are more than {REST_ACCOUNTS_LISTED_MAX} of the kind {kind}: list them by gRPC"
             )));

@@ -22,7 +22,7 @@ use tonic::Status;
 use crate::{
     Caller, answer, journal,
     json::{Json, JsonList},
-    rest::{Answer, HttpError, Query, body, check, flow_id, request_id, tenant, time},
+    rest::{Answer, HttpError, Query, body, check, flow_id, keep, request_id, tenant, time},
 };
 
 /// Partition of the journal with all changes of flows and accounts.
@@ -71,6 +71,7 @@ pub(super) async fn list(caller: Caller, query: Query) -> Answer {
         if shown.is_some_and(|shown| matches(&shown, &query)) {
             found.push(record.seq);
         }
+        Ok(())
     };
     read(&caller, first, last, find).await?;
     let meta = page.meta(found.len());
@@ -79,12 +80,14 @@ pub(super) async fn list(caller: Caller, query: Query) -> Answer {
     // As a JSON value, an event can need 100 times the memory of its record. So only one is a value at a time.
     let mut records = Vec::new();
     if let (Some(last), Some(first)) = (on_page.first(), on_page.last()) {
-        let keep = |record: JournalRecord| {
+        let add = |record: JournalRecord| {
             if on_page.contains(&record.seq) {
+                keep(record.encoded_len())?;
                 records.push(record);
             }
+            Ok::<_, HttpError>(())
         };
-        read(&caller, *first, *last, keep).await?;
+        read(&caller, *first, *last, add).await?;
     }
     let mut data = JsonList::new();
     for record in records.iter().rev() {
@@ -100,7 +103,7 @@ async fn read(
     caller: &Caller,
     first: u64,
     last: u64,
-    mut each: impl FnMut(JournalRecord),
+    mut each: impl FnMut(JournalRecord) -> Result<(), HttpError>,
 ) -> Result<(), HttpError> {
     let request = ReadJournalRequest {
         partition: CATALOG,
@@ -113,7 +116,7 @@ async fn read(
         for entry in part?.entries {
             // Records of other tenants are empty, which is no event.
             let record = JournalRecord::decode(entry.record);
-            each(record.map_err(|error| Status::data_loss(error.to_string()))?);
+            each(record.map_err(|error| Status::data_loss(error.to_string()))?)?;
         }
     }
     Ok(())

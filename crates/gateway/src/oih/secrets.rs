@@ -21,15 +21,15 @@ use tidemill_proto::v1::{
 };
 
 use super::{
-    accounts::{all, read},
+    accounts::{each, read},
     patch::replace,
     require_known_keys,
 };
 use crate::{
     Caller, answer,
-    json::Json,
+    json::{Json, JsonList},
     parts,
-    rest::{Answer, HttpError, Query, body, request_id, tenant, time},
+    rest::{Answer, HttpError, Query, body, keep, request_id, tenant, time},
 };
 
 const KIND: &str = "connection";
@@ -97,18 +97,20 @@ pub(super) async fn list(caller: Caller, uri: Uri, query: Query) -> Answer {
         page.size = PAGE_SIZE;
     }
     let tenant = tenant(&caller);
-    let found = all(&caller, KIND).await?;
-    let shown = found
-        .iter()
-        .filter_map(|resource| show(resource, Collection::of(&uri), &tenant));
-    let shown: Vec<Value> = shown.collect();
-    let meta = page.meta(shown.len());
-    let data: Vec<Value> = shown
-        .into_iter()
-        .skip(page.offset())
-        .take(page.size)
-        .collect();
-    Ok(Json(json!({ "data": data, "meta": meta })).into_response())
+    let collection = Collection::of(&uri);
+    let on_page = page.offset()..page.offset().saturating_add(page.size);
+    let (mut data, mut total) = (JsonList::new(), 0_usize);
+    let add = |resource: &Resource| -> Result<(), HttpError> {
+        if let Some(shown) = show(resource, collection, &tenant) {
+            if on_page.contains(&total) {
+                keep(data.push(&shown))?;
+            }
+            total += 1;
+        }
+        Ok(())
+    };
+    each(&caller, KIND, add).await?;
+    Ok(data.finish(&page.meta(total)))
 }
 
 /// `GET /{id}`: returns a document without its secrets.

@@ -14,7 +14,7 @@ use tidemill_types::limits::{FLOW_DOCUMENTS_PER_TEXT_MAX, PAGE_BYTES_MAX};
 use super::{
     Answer, HttpError, body, check,
     flows::{change_one, create_one},
-    owners, part_id, request_id, shape,
+    keep, owners, part_id, request_id, shape,
 };
 use crate::{Caller, json::JsonList};
 
@@ -72,11 +72,16 @@ pub(super) async fn change(caller: Caller, headers: HeaderMap, content: Body) ->
         return Err(HttpError::bad("a list of flows is expected"));
     };
     let mut results = Results::new(&caller, items.len())?;
+    let mut counted = 0;
     for (at, item) in items.into_iter().enumerate() {
         // A small change can belong to a large flow, and the response contains all of it.
+        let kept = keep(results.bytes - counted);
+        counted = results.bytes;
         let changed = if results.bytes > PAGE_BYTES_MAX {
             let message = "not changed, because the response is too large: send the rest again";
             Err(HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, message))
+        } else if let Err(overloaded) = kept {
+            Err(overloaded)
         } else {
             change_item(&caller, item, part_id(&request_id, at)).await
         };

@@ -6,6 +6,7 @@ use axum::{
     extract::{Path, RawQuery},
     response::IntoResponse as _,
 };
+use prost::Message as _;
 use serde_json::{Value, json};
 use tidemill_proto::v1::{
     Execution, ExecutionState, GetExecutionRequest, ListExecutionsRequest, ListStepsRequest,
@@ -14,7 +15,7 @@ use tidemill_proto::v1::{
 use tidemill_types::{ExecutionId, limits::PAGE_SIZE_MAX, limits::REST_EXECUTIONS_LISTED_MAX};
 
 use super::{
-    Answer, HttpError, check, ids,
+    Answer, HttpError, check, ids, keep,
     query::Query,
     shape::{self, StepCounter},
 };
@@ -102,6 +103,7 @@ async fn part(
         let answer = answer(caller, request).await?;
         for execution in answer.executions {
             if total >= offset && shown.len() < size {
+                keep(size_of::<Execution>() + execution.encoded_len())?;
                 shown.push(execution);
             }
             total += 1;

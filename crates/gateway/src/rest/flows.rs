@@ -18,7 +18,7 @@ use tidemill_types::{FlowId, level::Feature, limits::PAGE_BYTES_MAX};
 use tonic::{Code, Status};
 
 use super::{
-    Answer, HttpError, body, bulk, check, ids,
+    Answer, HttpError, body, bulk, check, ids, keep,
     listed::FlowQuery,
     owners, part_id,
     query::Query,
@@ -53,9 +53,11 @@ pub(super) async fn list(caller: Caller, RawQuery(query): RawQuery) -> Answer {
         .take(page.size)
         .map(|flow| flow.id.clone())
         .collect();
-    let reads = shown
-        .into_iter()
-        .map(|id| async move { get_flow(caller, &id, NONE_FOUND).await });
+    let reads = shown.into_iter().map(|id| async move {
+        let flow = get_flow(caller, &id, NONE_FOUND).await?;
+        keep(flow.document.len() + flow.source.len())?;
+        Ok::<_, HttpError>(flow)
+    });
     let mut documents = stream::iter(reads).buffered(READ_AT_ONCE);
     let tenant = owners::tenant(caller);
     let (mut data, mut bytes) = (JsonList::new(), 0);

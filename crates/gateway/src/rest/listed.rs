@@ -9,7 +9,7 @@ use tidemill_types::{
     short_id,
 };
 
-use super::{HttpError, owners, query::Query, shape::TEMPLATE};
+use super::{HttpError, keep, owners, query::Query, shape::TEMPLATE};
 use crate::{Caller, answer};
 
 /// The filters and the order of a list.
@@ -32,6 +32,13 @@ enum Sort {
     CreatedAt,
     UpdatedAt,
     Name,
+}
+
+/// A matching flow. Has only what the order needs, because the description and the labels of one flow may have 100 KB.
+pub(super) struct Listed {
+    pub id: String,
+    /// The time or the name that the list is sorted by.
+    key: (Option<(i64, i32)>, String),
 }
 
 impl FlowQuery {
@@ -84,7 +91,7 @@ impl FlowQuery {
     }
 
     /// Returns all matching flows in the requested order.
-    pub async fn find(&self, caller: &Caller) -> Result<Vec<Flow>, HttpError> {
+    pub async fn find(&self, caller: &Caller) -> Result<Vec<Listed>, HttpError> {
         let mut found = Vec::new();
         let mut token = String::new();
         loop {
@@ -109,14 +116,19 @@ impl FlowQuery {
         Ok(found)
     }
 
-    /// Adds the matching flows of a page to `found`, without their documents.
-    fn add_matching(&self, flows: Vec<Flow>, found: &mut Vec<Flow>) -> Result<(), HttpError> {
-        let matching = flows.into_iter().filter(|flow| self.matches(flow));
-        found.extend(matching.map(|flow| Flow {
-            document: String::new(),
-            source: String::new(),
-            ..flow
-        }));
+    /// Adds the matching flows of a page to `found`.
+    fn add_matching(&self, flows: Vec<Flow>, found: &mut Vec<Listed>) -> Result<(), HttpError> {
+        let time =
+            |time: Option<prost_types::Timestamp>| time.map(|time| (time.seconds, time.nanos));
+        for flow in flows.into_iter().filter(|flow| self.matches(flow)) {
+            let key = match self.sort {
+                Sort::CreatedAt => (time(flow.created_at), String::new()),
+                Sort::UpdatedAt => (time(flow.updated_at), String::new()),
+                Sort::Name => (None, flow.name),
+            };
+            keep(size_of::<Listed>() + flow.id.len() + key.1.len())?;
+            found.push(Listed { id: flow.id, key });
+        }
         if found.len() > REST_FLOWS_LISTED_MAX {
             return Err(HttpError::bad(format!(
                 "more than {REST_FLOWS_LISTED_MAX} flows: filter them, or list them by gRPC"
@@ -142,16 +154,9 @@ impl FlowQuery {
             && (self.types.is_empty() || self.types.contains(&type_of(flow).as_str()))
     }
 
-    fn order(&self, flows: &mut [Flow]) {
-        let time = |time: &Option<prost_types::Timestamp>| {
-            time.as_ref().map(|time| (time.seconds, time.nanos))
-        };
+    fn order(&self, flows: &mut [Listed]) {
         flows.sort_by(|a, b| {
-            let order = match self.sort {
-                Sort::CreatedAt => time(&a.created_at).cmp(&time(&b.created_at)),
-                Sort::UpdatedAt => time(&a.updated_at).cmp(&time(&b.updated_at)),
-                Sort::Name => a.name.cmp(&b.name),
-            };
+            let order = a.key.cmp(&b.key);
             let order = if self.descending {
                 order.reverse()
             } else {

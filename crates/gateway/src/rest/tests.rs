@@ -195,3 +195,18 @@ async fn body_with_many_values_needs_many_places() {
     );
     assert_eq!(status("user:bob").await, None);
 }
+
+#[test]
+fn request_that_keeps_much_needs_many_places() {
+    let all = places(REST_REQUESTS_MAX);
+    let take = |name: &str| Places::take(&all, (TenantId::DEFAULT, name.into())).expect("a place");
+    let held = [(); 2].map(|()| take("user:eve"));
+    for places in &held {
+        // No list is too large on its own.
+        assert!((0..1_000).all(|_| places.add_bytes(Places::BYTES / 2)));
+    }
+    let fits = |name, bytes| PLACES.sync_scope(take(name), || keep(bytes).is_ok());
+    assert!(!fits("user:eve", 8 * Places::BYTES));
+    assert!(fits("user:eve", Places::BYTES - 1));
+    assert!(fits("user:bob", 8 * Places::BYTES));
+}
