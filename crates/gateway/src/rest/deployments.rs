@@ -15,7 +15,7 @@ use super::{
     Answer, body, check,
     query::Query,
     request_id,
-    resources::{page, reject_empty, wrong},
+    resources::{list_body, page, reject_empty, wrong},
 };
 use crate::{Caller, answer, json::Json};
 
@@ -26,7 +26,8 @@ pub(super) async fn list(caller: Caller, RawQuery(query): RawQuery) -> Answer {
         page: Some(page(&query)?),
         ..ListFlowsRequest::default()
     };
-    Ok(Json(to_json(&answer(&caller, request).await?)).into_response())
+    let found = answer(&caller, request).await?;
+    Ok(list_body("flows", &found.flows, &found.next_token))
 }
 
 /// `POST /v1/deployments/{flow}`: starts, promotes or takes back a version.

@@ -7,9 +7,10 @@ use axum::{
     body::Body,
     extract::{Path, RawQuery},
     http::HeaderMap,
-    response::IntoResponse as _,
+    response::{IntoResponse as _, Response},
 };
-use serde_json::Value;
+use prost::Name;
+use serde_json::{Value, json};
 use tidemill_leader::checks::invalid;
 use tidemill_proto::{
     json::{from_json, to_json},
@@ -21,7 +22,10 @@ use tidemill_proto::{
 use tonic::Status;
 
 use super::{Answer, HttpError, body, query::Query, request_id};
-use crate::{Caller, answer, json::Json};
+use crate::{
+    Caller, answer,
+    json::{Json, JsonList},
+};
 
 /// `GET /v1/{kind}`: lists resources by name. `size` and `token` select the page.
 pub(super) async fn list(
@@ -32,7 +36,27 @@ pub(super) async fn list(
     let query = Query::parse(&query.unwrap_or_default())?;
     let page = Some(page(&query)?);
     let found = answer(&caller, ListResourcesRequest { kind, page }).await?;
-    Ok(Json(to_json(&found)).into_response())
+    Ok(list_body("resources", &found.resources, &found.next_token))
+}
+
+/// Returns the same JSON as [`to_json`] for a page with the list `key`. Converts one item at a time, because the values of
+/// a whole page need many times its size.
+pub(super) fn list_body<M: Name>(key: &str, items: &[M], next_token: &str) -> Response {
+    if items.is_empty() {
+        let body = match next_token {
+            "" => json!({}),
+            token => json!({ "nextToken": token }),
+        };
+        return Json(body).into_response();
+    }
+    let mut list = JsonList::after(&format!(r#"{{"{key}":"#));
+    for item in items {
+        list.push(&to_json(item));
+    }
+    match next_token {
+        "" => list.close("}"),
+        token => list.close(&format!(r#","nextToken":{}}}"#, Value::from(token))),
+    }
 }
 
 /// `GET /v1/{kind}/{name}`: returns a resource.
@@ -141,9 +165,28 @@ fn number<N: FromStr + Default>(query: &Query, name: &str) -> Result<N, HttpErro
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use tidemill_proto::v1::{ListResourcesResponse, Resource};
 
     use super::*;
+
+    #[tokio::test]
+    async fn page_has_the_json_of_its_message() {
+        for (count, token) in [(0, ""), (0, "ab"), (1, ""), (2, "ab")] {
+            let resource = Resource {
+                name: "ada".into(),
+                ..Resource::default()
+            };
+            let page = ListResourcesResponse {
+                resources: vec![resource; count],
+                next_token: token.into(),
+            };
+            let body = list_body("resources", &page.resources, token).into_body();
+            let text = axum::body::to_bytes(body, usize::MAX)
+                .await
+                .expect("a body");
+            assert_eq!(text, to_json(&page).to_string());
+        }
+    }
 
     #[test]
     fn guard_of_a_put_needs_a_value() {
