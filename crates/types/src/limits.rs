@@ -369,6 +369,8 @@ pub const TURN_WAIT_MS_MAX: u64 = 10_000;
 pub const TRACE_BYTES_MAX: usize = 512;
 /// Number of flow versions for which a gateway keeps the ids of the flow nodes in memory.
 pub const NODE_NAMES_CACHED_MAX: usize = 256;
+/// Maximum memory of the ids and waits of flow nodes that a gateway keeps, by estimate.
+pub const NODE_NAMES_CACHED_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Maximum number of journal records in one message.
 pub const JOURNAL_ENTRIES_PER_MESSAGE_MAX: usize = 500;
 /// A message with journal records accepts no further record when it has reached this size.

@@ -79,7 +79,11 @@ impl Call for AnswerStepRequest {
             step: question.step,
             node: question.node.to_string(),
             changed: question.changed,
-            wait: Some(wait(wait_for, question.until, question.answer.as_ref())),
+            wait: Some(wait(
+                wait_of_node(wait_for),
+                question.until,
+                question.answer.as_ref(),
+            )),
             title: wait_for.title.clone(),
             description: wait_for.description.clone(),
             fields: fields.collect(),
@@ -87,20 +91,27 @@ impl Call for AnswerStepRequest {
     }
 }
 
-/// Describes the wait of a step for the API, without its address and the content of its answer.
-pub(super) fn wait(
-    wait_for: &WaitFor,
-    until: Option<Timestamp>,
-    answer: Option<&AnswerRow>,
-) -> StepWait {
+/// Describes the part of a wait that all steps of a flow node have in common.
+pub(super) fn wait_of_node(wait_for: &WaitFor) -> StepWait {
     StepWait {
         form: wait_for.form.iter().map(ToString::to_string).collect(),
         roles: wait_for.roles.clone(),
         signal: wait_for.signal.iter().map(|signal| &*signal.name).collect(),
+        ..StepWait::default()
+    }
+}
+
+/// Describes the wait of a step for the API, without its address and the content of its answer.
+pub(super) fn wait(
+    of_node: StepWait,
+    until: Option<Timestamp>,
+    answer: Option<&AnswerRow>,
+) -> StepWait {
+    StepWait {
         until: until.map(timestamp),
         answered_by: answer.map(|answer| answer.by.clone()).unwrap_or_default(),
         answered_at: answer.map(|answer| timestamp(answer.at)),
-        ..StepWait::default()
+        ..of_node
     }
 }
 

@@ -67,10 +67,10 @@ pub(super) fn step(number: u32, row: StepRow, names: &Names) -> CheckResult<v1::
             "step {number} refers to flow node {at}, which does not exist"
         ))
     })?;
-    let wait = wait_for.as_ref().map(|wait_for| {
+    let wait = wait_for.as_deref().map(|of_node| {
         let until = row.due_at.filter(|_| row.state == StepState::Running);
         let answer = row.answer.as_ref().filter(|_| !row.state.is_live());
-        super::answer::wait(wait_for, until, answer)
+        super::answer::wait(of_node.clone(), until, answer)
     });
     Ok(v1::Step {
         wait,
