@@ -23,6 +23,18 @@ pub fn content_hash(doc: &FlowDocument) -> [u8; 32] {
     Sha256::digest(canonical_json(doc)).into()
 }
 
+/// Estimates the memory of canonical JSON after it is parsed. It can be 80 times as large as its text.
+pub fn parsed_json_bytes(json: &[u8]) -> usize {
+    /// Approximate memory of a value, besides its text.
+    const VALUE_BYTES: usize = 100;
+    /// Approximate memory of the table of an object that has members.
+    const OBJECT_BYTES: usize = 300;
+    // To count commas in texts too does no harm.
+    let values = json.iter().filter(|byte| b",[{".contains(byte)).count();
+    let objects = json.windows(2).filter(|pair| matches!(pair, [b'{', b'"']));
+    json.len() + values * VALUE_BYTES + objects.count() * OBJECT_BYTES
+}
+
 /// Returns any JSON value in canonical form.
 pub(super) fn canonical_value(value: &Value) -> String {
     let mut out = String::new();

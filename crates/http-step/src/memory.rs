@@ -19,6 +19,8 @@ use tidemill_types::{
 pub(crate) const PAUSE: Duration = Duration::from_millis(250);
 /// The size of a place. Smaller attempts need none, because their number is limited.
 const PLACE_BYTES: usize = 64 * 1024;
+/// Plans up to this size need no place. Many attempts usually share one, and their number is limited.
+const SMALL_PLAN_BYTES: usize = 512 * 1024;
 /// A connector may hold its data as it got it, encoded, and in the buffer of its socket.
 const COPIES: usize = 3;
 
@@ -69,6 +71,11 @@ impl Memory {
         };
         Some(Reserved { _share: share })
     }
+}
+
+/// Returns the memory that an attempt must reserve for its compiled fields, which need `bytes`.
+pub(crate) const fn of_plan(bytes: usize) -> usize {
+    bytes.saturating_sub(SMALL_PLAN_BYTES)
 }
 
 /// Estimates the most memory that an attempt of a connector holds while it waits for its server.

@@ -11,7 +11,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use tidemill_flow::{Budget, HttpPlan, with_budget};
+use tidemill_flow::{Budget, HttpPlan, parsed_json_bytes, with_budget};
 use tidemill_rows::table::ErrorRow;
 use tidemill_shares::Shares;
 use tidemill_types::{
@@ -29,7 +29,8 @@ const LONG: Duration = Duration::from_millis(1);
 /// The compiled fields of one or more nodes with the same content.
 pub(super) struct Compiled {
     pub plan: HttpPlan,
-    expression_bytes: usize,
+    /// Approximate memory of the plan.
+    pub bytes: usize,
     takes_long: AtomicBool,
 }
 
@@ -78,16 +79,20 @@ impl Plans {
             return Ok(Arc::clone(known));
         }
         let text = fields.clone();
-        let compile = move || with_budget(Budget::UNLIMITED, || HttpPlan::compile(&text));
-        let (plan, expression_bytes) = self.on_thread((tier, Purpose::Request), compile).await;
+        let compile = move || {
+            let (plan, expression_bytes) =
+                with_budget(Budget::UNLIMITED, || HttpPlan::compile(&text));
+            (plan, expression_bytes + parsed_json_bytes(&text))
+        };
+        let (plan, bytes) = self.on_thread((tier, Purpose::Request), compile).await;
         let compiled = Arc::new(Compiled {
             plan: plan?,
-            expression_bytes,
+            bytes,
             takes_long: AtomicBool::new(false),
         });
         if fields.len() <= HTTP_PLAN_BYTES_MAX {
             let mut kept = lock();
-            let kept_bytes: usize = kept.values().map(|one| one.expression_bytes).sum();
+            let kept_bytes: usize = kept.values().map(|one| one.bytes).sum();
             if kept.len() >= HTTP_PLANS_KEPT_MAX || kept_bytes > PLANS_CACHED_BYTES_MAX {
                 kept.clear();
             }
@@ -164,6 +169,21 @@ mod tests {
         let kept = plans.kept.lock().expect("not poisoned").len();
         assert!(kept <= HTTP_PLANS_KEPT_MAX);
         assert!(!Arc::ptr_eq(&first, &compile(0).await));
+    }
+
+    #[tokio::test]
+    async fn kept_plans_count_with_their_constants() {
+        const OBJECTS: usize = 8_000;
+        const MOST: usize = PLANS_CACHED_BYTES_MAX / (400 * OBJECTS) + 1;
+        let plans = Plans::new();
+        let body = vec![r#"{"a":0}"#; OBJECTS].join(",");
+        for number in 0..=MOST {
+            let url = format!("https://example.com/{number}");
+            let fields = format!(r#"{{"method":"POST","url":"{url}","body":[{body}]}}"#);
+            assert!(plans.compiled(OWN.0, &Bytes::from(fields)).await.is_ok());
+        }
+        let kept = plans.kept.lock().expect("not poisoned").len();
+        assert!((1..=MOST).contains(&kept), "{kept}");
     }
 
     #[tokio::test]

@@ -139,6 +139,9 @@ impl Input {
     }
 }
 
+/// The memory of an attempt: for its plan, and for its request.
+type Reservations = [Reserved; 2];
+
 /// A request that is ready to be sent.
 struct Prepared<S: Site> {
     compiled: Arc<Compiled>,
@@ -375,8 +378,14 @@ impl<S: Site> Attempt<'_, S> {
     async fn prepare(
         &self,
         step: &mut ServedStep,
-    ) -> Result<Option<(Prepared<S>, Reserved)>, ErrorRow> {
+    ) -> Result<Option<(Prepared<S>, Reservations)>, ErrorRow> {
         let compiled = self.plans.compiled(step.tier(), &step.task.fields).await?;
+        let (tier, flow) = (step.tier(), step.flow());
+        // The attempt keeps its plan while it waits for a thread and for its API.
+        let bytes = memory::of_plan(compiled.bytes);
+        let Some(for_plan) = self.memory.reserve(tier, flow, &step.connection, bytes) else {
+            return Ok(None);
+        };
         let input = Arc::new(Input::of(step));
         let bytes = input.message.payload_len();
         let of_call = Arc::clone(&input);
@@ -384,13 +393,12 @@ impl<S: Site> Attempt<'_, S> {
         let turn = (step.tier(), Purpose::Request);
         let call = self.plans.evaluate(turn, &compiled, bytes, call).await?;
         let bytes = call.body.as_ref().map_or(0, |body| body.bytes.len());
-        let (tier, flow) = (step.tier(), step.flow());
         let Some(memory) = self.memory.reserve(tier, flow, &step.connection, bytes) else {
             return Ok(None);
         };
         let is_harmless = compiled.plan.is_harmless();
         let prepared = self.connect(step, compiled, call, input).await;
-        let prepared = prepared.map(|prepared| Some((prepared, memory)));
+        let prepared = prepared.map(|prepared| Some((prepared, [for_plan, memory])));
         prepared.map_err(|error| {
             // The connection may have changed since an earlier attempt, which may have sent its request. If that
             // request had a key, a later attempt may still repeat it.

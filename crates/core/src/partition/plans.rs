@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use tidemill_flow::Plan;
+use tidemill_flow::{Plan, parsed_json_bytes};
 use tidemill_types::{
     FlowId,
     limits::{PLANS_CACHED_BYTES_MAX, PLANS_CACHED_MAX},
@@ -10,9 +10,6 @@ use tidemill_types::{
 };
 
 use super::Partition;
-
-/// Approximate memory of a JSON value, besides its text.
-const VALUE_BYTES: usize = 100;
 
 /// How much is kept of the reason why a version does not compile.
 const REASON_BYTES_MAX: usize = 1_000;
@@ -62,11 +59,10 @@ impl Plans {
 
     /// Adds the plan of this document.
     pub fn insert(&mut self, flow: FlowId, version: u32, plan: Plan, document: &[u8]) -> Arc<Plan> {
-        // A plan has the fields of its nodes as text and as values. To count commas in texts too does no harm.
-        let values = document.iter().filter(|byte| b",[{".contains(byte)).count();
+        // A plan has the fields of its nodes as text and as values.
         let upstream = plan.nodes.iter().map(|node| size_of_val(&*node.upstream));
-        let bytes = 2 * document.len()
-            + values * VALUE_BYTES
+        let bytes = document.len()
+            + parsed_json_bytes(document)
             + plan.expression_bytes
             + upstream.sum::<usize>();
         self.remove(flow, version);
@@ -150,6 +146,16 @@ mod tests {
     fn plan() -> Plan {
         let document = br#"{"name":"f","graph":{"nodes":[{"id":"a","componentId":"log","function":"write"}],"edges":[]}}"#;
         compile(document, "").expect("a valid flow")
+    }
+
+    #[test]
+    fn small_objects_count_with_their_tables() {
+        const OBJECTS: usize = 1_000;
+        let document = r#"{"":"#.repeat(OBJECTS);
+        let mut plans = Plans::default();
+        let flow = FlowId::new(0, PartitionId(1), 1);
+        plans.insert(flow, 1, plan(), document.as_bytes());
+        assert!(plans.bytes > 400 * OBJECTS);
     }
 
     #[test]

@@ -11,6 +11,7 @@ use tidemill_connector::{Call, Endpoint, Fault, Reply, Verdict};
 use tidemill_flow::{
     Builtin,
     connector::{ConnectorPlan, RESULT_INVALID, component_of},
+    parsed_json_bytes,
 };
 use tidemill_http::for_flow;
 use tidemill_rows::table::{ErrorRow, REQUEST_SUCCEEDED};
@@ -201,8 +202,9 @@ impl<S: ConnectorSite> Attempt<'_, S> {
         );
         let evaluate = move || {
             let plan = ConnectorPlan::compile(component, &function, &fields)?;
+            let of_plan = memory::of_plan(parsed_json_bytes(&fields));
             let fields = plan.fields(&of_step.message, of_step.created_at)?;
-            let bytes = memory::of_connector(component, &fields, &of_step.message);
+            let bytes = of_plan + memory::of_connector(component, &fields, &of_step.message);
             Ok::<_, ErrorRow>((Arc::new(plan), fields, bytes))
         };
         let (plan, fields, bytes) = self
