@@ -273,18 +273,21 @@ fn scan_back(dfa: &Dfa, input: &Input<'_>, pay: &mut Pay<'_>) -> Result<usize, E
 
 /// Returns at most how many slow classes [`translate`] misses, because the `regex` crates accept more than JavaScript.
 fn hidden_slow_classes(source: &str, ignores_case: bool) -> usize {
-    let has_inner_flag = |flag: char| {
-        source.split("(?").skip(1).any(|rest| {
+    let has_inner_flag = |start: &str, flag: char| {
+        source.split(start).skip(1).any(|rest| {
             let mut flags = rest.chars().take_while(char::is_ascii_alphabetic);
             flags.any(|found| found == flag)
         })
     };
-    if !ignores_case && !has_inner_flag('i') {
+    // After the flag `x`, spaces and comments may stand between `(` and `?`.
+    let is_verbose = has_inner_flag("(?", 'x');
+    let start = if is_verbose { "?" } else { "(?" };
+    if !ignores_case && !has_inner_flag(start, 'i') {
         return 0;
     }
     let count = |mark: &str| source.matches(mark).count();
     // A `]` at the start of a class or in a comment does not end the class. Any class or set operation may then be slow.
-    if has_inner_flag('x') || source.contains("[]") || source.contains("[^]") {
+    if is_verbose || source.contains("[]") || source.contains("[^]") {
         ["[", "--", "&&", "~~"].into_iter().map(count).sum()
     } else if ignores_case {
         0

@@ -342,6 +342,7 @@ fn slow_classes_count_in_any_syntax() {
         ("(?i)", r"[a\S]", ""),
         ("", r"[]\S[a]\\]", "i"),
         ("(?xi)", r"[ ]\S[a]\\]", ""),
+        ("(?x)( ?i)", r"[a\S]", ""),
     ] {
         let source = format!("/{start}(?:{}){{0}}/{flags}", class.repeat(17));
         let error = parse_new(&source).expect_err(class);
