@@ -89,7 +89,9 @@ impl Expression {
     #[must_use]
     pub fn mentions(&self, variable: &str) -> bool {
         let variables = &self.parsed.tree.variables;
-        variables.iter().any(|known| known.name == variable)
+        variables
+            .binary_search_by(|known| known.name.as_str().cmp(variable))
+            .is_ok()
     }
 
     /// Returns the variables that the source mentions but never defines, each with its position in characters. They

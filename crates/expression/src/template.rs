@@ -13,6 +13,8 @@ use crate::{Expression, Parsed, parser};
 #[derive(Debug, Clone)]
 pub struct Template {
     parts: Vec<Part>,
+    /// The result of [`Self::only_expression`]. The search for it reads all white space, so it runs only once.
+    only: Option<Expression>,
 }
 
 /// A part of a [`Template`].
@@ -36,7 +38,7 @@ impl Template {
             if !text.is_empty() {
                 parts.push(Part::Text(text.to_owned()));
             }
-            return Ok(Self { parts });
+            return Ok(Self::of(parts));
         }
         parser::check_length(text)?;
         // One tokenizer reads the whole text. A new one for each expression would copy the rest of the text each time.
@@ -48,7 +50,7 @@ impl Template {
                 parts.push(Part::Text(before));
             }
             if !has_expression {
-                return Ok(Self { parts });
+                return Ok(Self::of(parts));
             }
             let start = tokenizer.position();
             let (tree, after) = parser::parse_embedded(tokenizer, &mut regex_bytes_left)?;
@@ -84,14 +86,19 @@ impl Template {
     /// a block of YAML ends with a line break.
     #[must_use]
     pub fn only_expression(&self) -> Option<&Expression> {
-        let mut parts = self.parts.iter().filter(|part| match part {
+        self.only.as_ref()
+    }
+
+    fn of(parts: Vec<Part>) -> Self {
+        let mut filled = parts.iter().filter(|part| match part {
             Part::Text(text) => !text.trim().is_empty(),
             Part::Expression(_) => true,
         });
-        match (parts.next(), parts.next()) {
-            (Some(Part::Expression(expression)), None) => Some(expression),
+        let only = match (filled.next(), filled.next()) {
+            (Some(Part::Expression(expression)), None) => Some(expression.clone()),
             _ => None,
-        }
+        };
+        Self { parts, only }
     }
 }
 

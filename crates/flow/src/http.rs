@@ -153,7 +153,7 @@ pub struct HttpBody {
 /// The parts of an answer that are not in its message. Expressions must not conclude that the API has left them out.
 #[derive(Debug, Default)]
 pub struct HttpOmitted {
-    /// The names of the headers that flows must not see.
+    /// The names of the headers that flows must not see, in lower case.
     pub headers: Vec<String>,
     /// Whether the body is only an attachment because of its size.
     pub data: bool,

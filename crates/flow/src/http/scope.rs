@@ -1,6 +1,6 @@
 //! Evaluates the expressions of one step, with a limit on their total work.
 
-use std::fmt;
+use std::{collections::BTreeSet, fmt};
 
 use bytes::Bytes;
 use serde_json::Value;
@@ -71,7 +71,10 @@ pub(crate) struct Scope<'m> {
     /// `$response.body` is not what the expressions expect, so they would take all its members for missing.
     pub is_body_unread: bool,
     /// The headers of the answer that `$response.headers` lacks. An expression would conclude that the API has not sent them.
-    pub removed_headers: &'m [String],
+    /// The names are in lower case.
+    pub removed_headers: BTreeSet<&'m str>,
+    /// The addresses of the sources that have passed [`Self::check`].
+    checked: BTreeSet<usize>,
     callback_url: Option<Value>,
     limits: Limits,
     fuel_spent: u64,
@@ -95,7 +98,8 @@ impl<'m> Scope<'m> {
             variables: MessageVariables::default(),
             response: None,
             is_body_unread: false,
-            removed_headers: &[],
+            removed_headers: BTreeSet::new(),
+            checked: BTreeSet::new(),
             callback_url: None,
             limits: mapping_limits(time),
             fuel_spent: 0,
@@ -131,7 +135,8 @@ impl<'m> Scope<'m> {
         self.run(expression, Expression::select)
     }
 
-    fn run<T>(&mut self, expression: &Expression, evaluate: Evaluate<T>) -> Result<T, Invalid> {
+    /// Fails if an expression reads something that is left out.
+    fn check(&self, expression: &Expression) -> Result<(), Invalid> {
         if self.is_body_unread
             && expression.mentions("response")
             && expression.source().contains("body")
@@ -140,11 +145,32 @@ impl<'m> Scope<'m> {
                 "the body of the answer is no valid JSON or XML, or it is incomplete or too large",
             ));
         }
-        let mut removed = self.removed_headers.iter();
-        if let Some(name) = removed.find(|name| reads_header(expression, name)) {
+        let is_removed = |name: &String| self.removed_headers.contains(name.as_str());
+        if !self.removed_headers.is_empty()
+            && let Some(name) = headers_read(expression).find(is_removed)
+        {
             return Err(Invalid::new(format!(
                 "flows cannot read the header `{name}`, because its name is that of a credential"
             )));
+        }
+        if self.callback_url.is_none()
+            && expression
+                .free_variables()
+                .any(|(name, _)| name == CALLBACK_URL)
+        {
+            return Err(Invalid::new(
+                "`$callbackUrl` needs a key for its signature: set `key_file` under [secrets] in the configuration of all nodes",
+            ));
+        }
+        Ok(())
+    }
+
+    fn run<T>(&mut self, expression: &Expression, evaluate: Evaluate<T>) -> Result<T, Invalid> {
+        // The check reads the whole source and costs no fuel, so it must not run again for each item of a page.
+        let address = expression.source().as_ptr().addr();
+        if !self.checked.contains(&address) {
+            self.check(expression)?;
+            self.checked.insert(address);
         }
         if self.data.is_none() {
             self.data = Some(parse(&self.message.data, "data")?);
@@ -158,19 +184,7 @@ impl<'m> Scope<'m> {
         self.limits.steps = HTTP_FUEL_MAX.saturating_sub(self.fuel_spent);
         let mut bindings = self.variables.bindings();
         bindings.extend(self.response.iter().map(|response| ("response", response)));
-        match &self.callback_url {
-            Some(url) => bindings.push((CALLBACK_URL, url)),
-            None if expression.mentions(CALLBACK_URL)
-                && expression
-                    .free_variables()
-                    .any(|(name, _)| name == CALLBACK_URL) =>
-            {
-                return Err(Invalid::new(
-                    "`$callbackUrl` needs a key for its signature: set `key_file` under [secrets] in the configuration of all nodes",
-                ));
-            }
-            None => {}
-        }
+        bindings.extend(self.callback_url.iter().map(|url| (CALLBACK_URL, url)));
         let data = self.data.as_ref().unwrap_or(&Value::Null);
         evaluate(
             expression,
@@ -197,15 +211,15 @@ impl<'m> Scope<'m> {
     }
 }
 
-/// Returns whether an expression names this header of the answer, in a path or in `$lookup`.
-fn reads_header(expression: &Expression, name: &str) -> bool {
-    let mut uses = expression.source().split("$response.headers").skip(1);
-    uses.any(|rest| {
+/// Returns the headers of the answer that an expression names in a path or in `$lookup`, in lower case.
+fn headers_read(expression: &Expression) -> impl Iterator<Item = String> {
+    let uses = expression.source().split("$response.headers").skip(1);
+    uses.filter_map(|rest| {
         let rest = rest.trim_start_matches(['.', ',', ' ', '`', '"', '\'']);
         let after = rest.trim_start_matches(|c: char| c.is_alphanumeric() || "-_".contains(c));
         // In `{'all': $response.headers, 'token': 1}`, the name is the next key.
         let is_key = after.starts_with("':") || after.starts_with("\":");
-        !is_key && rest[..rest.len() - after.len()].eq_ignore_ascii_case(name)
+        (!is_key).then(|| rest[..rest.len() - after.len()].to_ascii_lowercase())
     })
 }
 

@@ -318,6 +318,21 @@ fn expression_fails_when_it_reads_a_removed_header() {
     }
 }
 
+/// A search of the source for each item and each removed header would take hours.
+#[test]
+fn long_output_is_not_searched_for_each_item_and_removed_header() {
+    let (message, response) = (message(&json!({})), response(200, &json!({})));
+    let removed = HttpOmitted {
+        headers: (0..1_000).map(|n| format!("x{n}-token")).collect(),
+        data: false,
+    };
+    let output = format!("{{% 1 /* {} */ %}}", "$response.headers.a ".repeat(3_000));
+    let pages = json!({"next": "{% null %}", "items": "{% [1..10000] %}"});
+    let plan = plan(&json!({"pages": pages, "output": output}));
+    let result = plan.answer(&input(&message), &response, &removed);
+    assert_eq!(result.expect("a result").messages.len(), 10_000);
+}
+
 #[test]
 fn headers_of_the_answer_are_found_in_any_case() {
     let (data, body) = (json!({}), json!({"id": 9}));
