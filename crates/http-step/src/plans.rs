@@ -31,16 +31,22 @@ pub(super) struct Compiled {
     pub plan: HttpPlan,
     /// Approximate memory of the plan.
     pub bytes: usize,
-    takes_long: AtomicBool,
+    /// One for each [`Purpose`], because a quick request says nothing about the expressions for its answer.
+    takes_long: [AtomicBool; 2],
 }
 
 impl Compiled {
+    const fn takes_long(&self, purpose: Purpose) -> &AtomicBool {
+        &self.takes_long[purpose as usize]
+    }
+
     /// Runs `work`, and remembers whether it took long. A busy machine can interrupt any thread, so one long evaluation
     /// must not count forever.
-    fn measured<T>(&self, work: impl FnOnce(&HttpPlan) -> T) -> T {
+    fn measured<T>(&self, purpose: Purpose, work: impl FnOnce(&HttpPlan) -> T) -> T {
         let begun = Instant::now();
         let result = work(&self.plan);
-        self.takes_long.store(begun.elapsed() > LONG, Relaxed);
+        self.takes_long(purpose)
+            .store(begun.elapsed() > LONG, Relaxed);
         result
     }
 }
@@ -85,12 +91,14 @@ impl Plans {
             (plan, expression_bytes + parsed_json_bytes(&text))
         };
         let (plan, bytes) = self.on_thread((tier, Purpose::Request), compile).await;
+        let is_kept = fields.len() <= HTTP_PLAN_BYTES_MAX;
         let compiled = Arc::new(Compiled {
             plan: plan?,
             bytes,
-            takes_long: AtomicBool::new(false),
+            // A plan that is not kept would forget that it is slow.
+            takes_long: [!is_kept; 2].map(AtomicBool::new),
         });
-        if fields.len() <= HTTP_PLAN_BYTES_MAX {
+        if is_kept {
             let mut kept = lock();
             let kept_bytes: usize = kept.values().map(|one| one.bytes).sum();
             if kept.len() >= HTTP_PLANS_KEPT_MAX || kept_bytes > PLANS_CACHED_BYTES_MAX {
@@ -110,11 +118,11 @@ impl Plans {
         bytes: usize,
         work: impl FnOnce(&HttpPlan) -> Result<T, ErrorRow> + Send + 'static,
     ) -> Result<T, ErrorRow> {
-        if bytes <= SMALL_BYTES && !compiled.takes_long.load(Relaxed) {
-            return compiled.measured(work);
+        if bytes <= SMALL_BYTES && !compiled.takes_long(purpose).load(Relaxed) {
+            return compiled.measured(purpose, work);
         }
         let compiled = Arc::clone(compiled);
-        self.on_thread((tier, purpose), move || compiled.measured(work))
+        self.on_thread((tier, purpose), move || compiled.measured(purpose, work))
             .await
     }
 
@@ -191,7 +199,8 @@ mod tests {
         let plans = Plans::new();
         let spaces = " ".repeat(HTTP_PLAN_BYTES_MAX);
         let large = Bytes::from([&fields(0)[..], spaces.as_bytes()].concat());
-        assert!(plans.compiled(OWN.0, &large).await.is_ok());
+        let compiled = plans.compiled(OWN.0, &large).await.expect("valid fields");
+        assert!(compiled.takes_long(Purpose::Answer).load(Relaxed));
         assert!(plans.kept.lock().expect("not poisoned").is_empty());
     }
 
@@ -210,16 +219,34 @@ mod tests {
         };
         assert_eq!(evaluate(SMALL_BYTES).await, Ok(own));
         assert_ne!(evaluate(SMALL_BYTES + 1).await, Ok(own));
-        compiled.takes_long.store(true, Relaxed);
+        compiled.takes_long(OWN.1).store(true, Relaxed);
         assert_ne!(evaluate(1).await, Ok(own));
         let slow = |_: &HttpPlan| {
             let begun = Instant::now();
             while begun.elapsed() <= LONG {}
             Ok(())
         };
-        compiled.takes_long.store(false, Relaxed);
+        compiled.takes_long(OWN.1).store(false, Relaxed);
         assert_eq!(plans.evaluate(OWN, &compiled, 1, slow).await, Ok(()));
-        assert!(compiled.takes_long.load(Relaxed));
+        assert!(compiled.takes_long(OWN.1).load(Relaxed));
+    }
+
+    #[tokio::test]
+    async fn quick_request_does_not_hide_a_slow_answer() {
+        let plans = Plans::new();
+        let compiled = plans
+            .compiled(OWN.0, &fields(0))
+            .await
+            .expect("valid fields");
+        let slow = |_: &HttpPlan| {
+            let begun = Instant::now();
+            while begun.elapsed() <= LONG {}
+            Ok(std::thread::current().id())
+        };
+        let (answer, own) = ((OWN.0, Purpose::Answer), std::thread::current().id());
+        assert_eq!(plans.evaluate(answer, &compiled, 1, slow).await, Ok(own));
+        assert_eq!(plans.evaluate(OWN, &compiled, 1, |_| Ok(())).await, Ok(()));
+        assert_ne!(plans.evaluate(answer, &compiled, 1, slow).await, Ok(own));
     }
 
     #[tokio::test]
