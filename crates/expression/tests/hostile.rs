@@ -197,6 +197,11 @@ fn harmful_sources_are_rejected() {
             format!("a{}{}", ".a".repeat(15_000), ".%".repeat(15_000)),
             "TX0003",
         ),
+        (
+            "many parents behind many variables",
+            format!("a{}.[%{}]", ".a@$b".repeat(6_000), ",%".repeat(15_000)),
+            "TX0003",
+        ),
         ("a back-reference", r"/(a)\1/".into(), "TX0005"),
         ("look-ahead", "/a(?=b)/".into(), "TX0005"),
         (

@@ -35,3 +35,18 @@ fn digits_of_a_huge_double_cost_fuel() {
     });
     assert!(huge > small + 590, "{small} and {huge}");
 }
+
+#[test]
+fn long_names_of_variables_in_a_path_cost_fuel() {
+    let (input, limits) = (calls::input(), Limits::transform().at(0));
+    let [short, long] = [1, 6_400].map(|length| {
+        let name = "v".repeat(length);
+        let source = format!("[1..100].$[true]#${name}a#${name}b");
+        let expression = Expression::parse(&source).expect("an expression");
+        let mut fuel = 0;
+        let result = expression.evaluate_counted(&input, &[], &limits, &mut fuel);
+        assert!(result.is_ok(), "{length}");
+        fuel
+    });
+    assert!(long > short + 1_000, "{short} and {long}");
+}

@@ -220,7 +220,7 @@ impl<'a> Evaluator<'a> {
                             names: Vec::new(),
                         };
                         if let Some(name) = &step.index {
-                            tuple.set(name, Value::Number(position as f64));
+                            self.set_in(&mut tuple, name, Value::Number(position as f64))?;
                         }
                         result.push(tuple);
                     }
@@ -259,7 +259,7 @@ impl<'a> Evaluator<'a> {
                     let mut next = tuple.clone();
                     next.context = below.context.clone();
                     for (name, value) in &below.names {
-                        next.set(name, value.clone());
+                        self.set_in(&mut next, name, value.clone())?;
                     }
                     self.push_tuple(&mut expanded, next)?;
                 }
@@ -271,20 +271,27 @@ impl<'a> Evaluator<'a> {
             for (position, item) in results.items().enumerate() {
                 let mut next = tuple.clone();
                 match &step.focus {
-                    Some(name) => next.set(name, item),
+                    Some(name) => self.set_in(&mut next, name, item)?,
                     None => next.context = item,
                 }
                 if let Some(name) = &step.index {
-                    next.set(name, Value::Number(position as f64));
+                    self.set_in(&mut next, name, Value::Number(position as f64))?;
                 }
                 if let Some(slot) = step.ancestor {
                     let tree = self.tree;
-                    next.set(&tree.labels[slot], tuple.context.clone());
+                    self.set_in(&mut next, &tree.labels[slot], tuple.context.clone())?;
                 }
                 self.push_tuple(&mut expanded, next)?;
             }
         }
         Ok(expanded)
+    }
+
+    /// Sets a variable of a tuple, and charges for the comparison with each name that it has.
+    fn set_in(&mut self, tuple: &mut Tuple<'a>, name: &'a str, value: Value<'a>) -> Result<()> {
+        self.charge_parts(tuple.names.len() * (1 + name.len() / 64))?;
+        tuple.set(name, value);
+        Ok(())
     }
 
     fn push_tuple(&mut self, tuples: &mut Vec<Tuple<'a>>, tuple: Tuple<'a>) -> Result<()> {
@@ -310,8 +317,7 @@ impl<'a> Evaluator<'a> {
                 Stage::Index(name) => {
                     self.charge_elements(tuples.len())?;
                     for (position, tuple) in tuples.iter_mut().enumerate() {
-                        self.charge_parts(tuple.names.len())?;
-                        tuple.set(name, Value::Number(position as f64));
+                        self.set_in(tuple, name, Value::Number(position as f64))?;
                     }
                 }
             }

@@ -88,6 +88,7 @@ impl Ancestry {
                 next -= 1;
                 // Neighbouring steps that bind a variable with `@` share one context.
                 while next > 0 && steps[next].focus.is_some() && steps[next - 1].focus.is_some() {
+                    self.examined += 1;
                     next -= 1;
                 }
                 self.seek(&mut steps[next], slot)?;
