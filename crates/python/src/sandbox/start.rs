@@ -14,8 +14,8 @@ use nix::sys::signal::SigSet;
 use rustix::{
     io::dup,
     process::{
-        Resource, Rlimit, Signal, getppid, getrlimit, nice, set_parent_process_death_signal,
-        setrlimit,
+        Resource, Rlimit, Signal, getpid, getppid, getrlimit, nice, set_child_subreaper,
+        set_parent_process_death_signal, setrlimit,
     },
     thread::{CapabilitySet, CapabilitySets, capabilities, set_capabilities, set_no_new_privs},
 };
@@ -154,6 +154,11 @@ impl Start {
         SigSet::all().thread_unblock()?;
         if self.keeper != 0 {
             end_with(self.keeper)?;
+        }
+        // Only the processes below a runner of Python are watched, not the other children of its keeper. The runner itself
+        // would do this too late: Python runs the `.pth` files of packages first.
+        if program.gets_report && !program.is_run {
+            set_child_subreaper(Some(getpid()))?;
         }
         // Code must not keep the node from its work.
         nice(STEPS_BELOW_NODE)?;

@@ -435,3 +435,14 @@ async fn package_has_no_more_memory_than_its_file() {
     let (_, message) = failure(&report);
     assert!(message.contains("more than 512 MiB"), "{message}");
 }
+
+#[tokio::test]
+async fn orphan_of_a_package_stays_below_the_runner() {
+    let mut workshop = Workshop::confined();
+    // The second wait fails if the keeper has adopted the orphan. No limit would hold for it there.
+    let line = "import os; os.fork() or (os.fork(), os._exit(0)); os.wait(); os.wait(); os.environ['ADOPTED'] = '1'";
+    workshop.install(&[("a.pth", line)]);
+    let source = "import os\ndef workflow(_request, settings): return int(os.getenv('ADOPTED', 0))";
+    let report = workshop.run(&code(source), Value::Null).await;
+    assert_eq!(data(&report), json!(1));
+}
