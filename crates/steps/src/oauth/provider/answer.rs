@@ -40,12 +40,18 @@ fn hide(body: &mut Value, secrets: &[&str]) {
         if let Some(hidden) = hidden(reason.as_bytes(), &secrets) {
             *reason = String::from_utf8_lossy(&hidden).into_owned();
         }
-        // `hidden` ignores short secrets, so this replaces them.
+        // `hidden` ignores short secrets, so this replaces them. The stars come last: each secret `*` would triple them.
+        let mut parts = vec![reason.as_str()];
         for secret in secrets.iter().filter(|secret| !secret.is_empty()) {
-            *reason = reason
-                .replace(secret, "***")
-                .replace(&encoded(secret), "***");
+            let in_url = encoded(secret);
+            for form in [secret.as_str(), in_url.as_str()] {
+                parts = parts
+                    .into_iter()
+                    .flat_map(|part| part.split(form))
+                    .collect();
+            }
         }
+        *reason = parts.join("***");
     }
 }
 

@@ -84,6 +84,13 @@ fn reason_contains_no_secret_when_the_provider_repeats_the_request() {
 }
 
 #[test]
+fn stars_are_not_hidden_again() {
+    let mut body = json!({ "error": "a*b" });
+    hide(&mut body, &["*"; 9]);
+    assert_eq!(body["error"], "a***b");
+}
+
+#[test]
 fn huge_tokens_count_as_a_refusal() {
     let asked = |bytes: usize| {
         let token = "a".repeat(bytes);
