@@ -5,7 +5,11 @@ use std::{
     time::Duration,
 };
 
-use futures::future::{BoxFuture, join_all};
+use futures::{
+    StreamExt as _,
+    future::{BoxFuture, join_all},
+    stream::FuturesOrdered,
+};
 use tidemill_proto::peer::v1::{StatusRequest, StatusResponse};
 use tidemill_types::{NodeId, PartitionId};
 use tonic::{Request, Status};
@@ -14,6 +18,7 @@ use crate::{
     Replica,
     directory::Directory,
     group::Group,
+    limits::CAUGHT_UP_LAG_MAX,
     members::{led_by_another, successors},
     network::within,
     replica_id::node_of,
@@ -32,13 +37,76 @@ impl Replica {
     }
 }
 
-/// If this node leads the partition, transfers the leadership to the voter that has most of the log.
+/// How well another node can take over from a node that stops. The best comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Fitness {
+    Fit,
+    /// It lacks a key for secrets. Everything else works there.
+    LacksKey,
+    /// Its disk is nearly full, or its clock is wrong. Running executions can still finish there.
+    Limited,
+    /// It stops too, and must transfer the leadership again.
+    Stopping,
+    /// It does not answer, lacks many entries or cannot store them. It would probably lose its election.
+    Doubtful,
+}
+
+/// If this node leads the partition, transfers the leadership to the fittest voter. If that fails, tries one more.
 pub(crate) async fn at_drain(directory: &Directory, group: &Group) {
-    let Some(to) = successors(group).first().copied() else {
-        return;
-    };
-    if !transfer(directory, group, to).await {
+    let mut failed = None;
+    while let Some((fitness, to)) = fittest(directory, group, failed).await {
+        // A second attempt delays the stop, so it is only for a node that can keep the leadership.
+        if failed.is_some() && fitness >= Fitness::Stopping {
+            return;
+        }
+        if transfer(directory, group, to).await {
+            return;
+        }
         tracing::warn!(partition = %group.id(), to = node_of(to).0, "leadership was not transferred in time");
+        if failed.replace(to).is_some() {
+            return;
+        }
+    }
+}
+
+/// If this node leads the partition, returns the fittest other voter. Among equals, the one with most of the log wins.
+async fn fittest(
+    directory: &Directory,
+    group: &Group,
+    except: Option<u64>,
+) -> Option<(Fitness, u64)> {
+    let mut voters = successors(group);
+    voters.retain(|to| Some(*to) != except);
+    let mut answers = FuturesOrdered::new();
+    for to in voters {
+        answers.push_back(async move { (fitness_of(directory, group, node_of(to)).await, to) });
+    }
+    let mut found = Vec::new();
+    while let Some((fitness, to)) = answers.next().await {
+        // Callers wait for a leader, so do not wait for the other answers.
+        if fitness == Fitness::Fit {
+            return Some((fitness, to));
+        }
+        found.push((fitness, to));
+    }
+    found.into_iter().min_by_key(|(fitness, _)| *fitness)
+}
+
+async fn fitness_of(directory: &Directory, group: &Group, node: NodeId) -> Fitness {
+    let Ok(status) = ask(directory, node).await else {
+        return Fitness::Doubtful;
+    };
+    let is_far = |(id, lag): &(NodeId, u64)| *id == node && *lag > CAUGHT_UP_LAG_MAX;
+    if !can_store(&status, group.id()) || group.stats().lags.iter().any(is_far) {
+        Fitness::Doubtful
+    } else if status.stopping != 0 {
+        Fitness::Stopping
+    } else if !can_lead(&status, group.id()) {
+        Fitness::Limited
+    } else if status.lacks_key && group.id().is_catalog() {
+        Fitness::LacksKey
+    } else {
+        Fitness::Fit
     }
 }
 

@@ -5,7 +5,7 @@ use std::{
     time::Instant,
 };
 
-use tidemill_replica::{ChangeError, Group, ProposeError, SnapshotPolicy};
+use tidemill_replica::{ChangeError, Group, ProposeError, SnapshotPolicy, Stopping};
 use tidemill_rows::Epoch;
 use tidemill_types::PartitionId;
 use tokio::time::timeout;
@@ -190,6 +190,20 @@ async fn drained_node_transfers_all_leaderships() {
         leader(&nodes, *id).await;
     }
     println!("all led by others after {:?}", started.elapsed());
+    stop(&mut nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn drained_node_passes_over_a_node_that_stops_too() {
+    let mut nodes = cluster(1, SnapshotPolicy::default()).await;
+    let at = leader(&nodes, GROUP).await;
+    replicas_are_equal(&nodes, GROUP).await;
+    // With equal logs, the node with the lower id would come first.
+    let others: Vec<usize> = (0..3).filter(|other| *other != at).collect();
+    nodes[others[0]].replica().set_stopping(Stopping::Steps);
+    nodes[at].replica().drain().await;
+    nodes[at].stop().await;
+    assert_eq!(leader(&nodes, GROUP).await, others[1]);
     stop(&mut nodes).await;
 }
 
