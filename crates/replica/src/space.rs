@@ -55,7 +55,7 @@ impl SpaceWatch {
     }
 
     /// Sets how much the logs may take until the next check.
-    fn allow(&self, free: u64, reserve: u64) {
+    pub fn allow(&self, free: u64, reserve: u64) {
         let quarter = reserve / 4;
         let is_near = free < reserve.saturating_add(quarter);
         self.near_reserve.store(is_near, Relaxed);

@@ -25,11 +25,12 @@ use crate::{
     directory::Directory,
     elsewhere,
     group::Group,
-    limits::PARTITIONS_MAX,
+    limits::{APPENDS_IN_FLIGHT_MAX, PARTITIONS_MAX},
     members,
     raft::Types,
     replica_id::generation_of,
     room,
+    space::SpaceWatch,
 };
 
 /// Name of the metadata field that contains the number of an append stream's partition.
@@ -131,6 +132,23 @@ impl PeerServer {
 /// How often entries that wait for a check of the disk space look whether it is done.
 const SPACE_POLL: std::time::Duration = std::time::Duration::from_millis(20);
 
+/// Keeps requests back until the next check of the disk, if the logs have taken their part of the space.
+///
+/// It reads all that the leader has in flight meanwhile. Unread requests would fill the HTTP/2 window of the connection, and
+/// block the heartbeats and votes of all partitions.
+fn paced<S: Stream>(requests: S, space: Arc<SpaceWatch>) -> impl Stream<Item = S::Item> {
+    let waiting = requests.map(move |request| {
+        let space = Arc::clone(&space);
+        async move {
+            while space.is_spent() {
+                tokio::time::sleep(SPACE_POLL).await;
+            }
+            request
+        }
+    });
+    waiting.buffered(APPENDS_IN_FLIGHT_MAX)
+}
+
 type Answers = Pin<Box<dyn Stream<Item = Result<peer::AppendResponse, Status>> + Send>>;
 
 #[tonic::async_trait]
@@ -153,16 +171,11 @@ impl PeerService for PeerServer {
         let (directory, sender) = (Arc::clone(&self.directory), Sender::of(&request)?);
         let replica = group.clone();
         // An invalid request ends the stream. The leader then opens another one.
-        let requests = request
-            .into_inner()
+        let requests = paced(request.into_inner(), Arc::clone(directory.space()))
             .then(move |request| {
                 let (directory, group) = (Arc::clone(&directory), replica.clone());
                 async move {
                     let request = request.ok()?;
-                    // Heartbeats take another way, so this wait causes no election.
-                    while directory.space().is_spent() {
-                        tokio::time::sleep(SPACE_POLL).await;
-                    }
                     if directory.space().is_critical() || directory.clones.check(sender).is_err() {
                         return None;
                     }
@@ -360,5 +373,28 @@ impl PeerService for PeerServer {
         Ok(Response::new(peer::ChangeMemberResponse {
             result: Some(result),
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{cell::Cell, pin::pin};
+
+    use futures::{FutureExt as _, stream};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn follower_reads_requests_while_they_wait_for_a_check_of_the_disk() {
+        let space = Arc::new(SpaceWatch::default());
+        space.allow(400, 320);
+        space.count(10);
+        let read = Cell::new(0);
+        let sent = stream::iter([1, 2, 3]).inspect(|number| read.set(*number));
+        let mut requests = pin!(paced(sent, Arc::clone(&space)));
+        assert_eq!(requests.next().now_or_never(), None);
+        assert_eq!(read.get(), 3);
+        space.allow(400, 320);
+        assert_eq!(requests.collect::<Vec<_>>().await, [1, 2, 3]);
     }
 }
