@@ -47,6 +47,8 @@ pub struct Options {
     pub time_limit: Duration,
     /// A process ends after this time without a step, or up to a quarter later.
     pub idle: Duration,
+    /// Free space on the disk that others need, in bytes.
+    pub keep_free: u64,
 }
 
 /// A component and a flow.
@@ -95,7 +97,7 @@ impl Host {
         components: Vec<Component>,
         mut options: Options,
     ) -> Result<Arc<Self>, String> {
-        let node = Node::find(&options.node).await?;
+        let node = Node::find(&options.node, options.keep_free).await?;
         let created = DirBuilder::new()
             .recursive(true)
             .mode(0o700)

@@ -24,10 +24,12 @@ pub(crate) struct Node {
     /// The program itself. The one on the `PATH` may be the script of a version manager.
     path: PathBuf,
     pub(crate) version: String,
+    /// The bytes that its processes leave free on the disk.
+    keep_free: u64,
 }
 
 impl Node {
-    pub(crate) async fn find(program: &Path) -> Result<Self, String> {
+    pub(crate) async fn find(program: &Path, keep_free: u64) -> Result<Self, String> {
         let mut command = Command::new(program);
         command.args(["-p", "process.versions.node + ' ' + process.execPath"]);
         let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
@@ -52,6 +54,7 @@ impl Node {
             Some(VERSION_MIN..) => Ok(Self {
                 path: path.into(),
                 version: version.to_owned(),
+                keep_free,
             }),
             _ => Err(problem(format!("has the version {version:?}"))),
         }
@@ -91,6 +94,7 @@ impl Node {
             work: work.to_owned(),
             current: work.to_owned(),
             memory_mib: None,
+            keep_free: self.keep_free,
         }
     }
 }

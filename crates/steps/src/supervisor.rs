@@ -258,7 +258,7 @@ impl Start {
         command.arg0("tidemill").arg("worker");
         match &self.kind {
             Kind::Python(options) => add_python(&mut command, config, options),
-            Kind::Components(options) => add_components(&mut command, options),
+            Kind::Components(options) => add_components(&mut command, config, options),
         }
         command
             .args(["--stop-at-eof", "--only-endpoint"])
@@ -307,13 +307,14 @@ fn add_python(command: &mut Command, config: &Config, options: &PythonOptions) {
     }
 }
 
-fn add_components(command: &mut Command, options: &ComponentOptions) {
+fn add_components(command: &mut Command, config: &Config, options: &ComponentOptions) {
     command
         .arg("node")
         .arg(&options.folder)
         .arg("--node")
         .arg(&options.node)
         .args(["--processes", &options.processes.to_string()])
+        .args(["--keep-free", &config.reserve_bytes.to_string()])
         .args(["--memory", &(options.memory_bytes >> 20).to_string()])
         .args([
             "--time-limit",

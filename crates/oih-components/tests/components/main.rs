@@ -68,6 +68,7 @@ impl Site {
             memory_mib: 256,
             time_limit: PATIENCE,
             idle: PATIENCE,
+            keep_free: 0,
         }
     }
 

@@ -53,6 +53,21 @@ async fn crash_fails_only_its_own_step() {
 }
 
 #[tokio::test]
+async fn component_that_writes_to_a_nearly_full_disk_is_killed() {
+    let write = "require('fs').writeFileSync(process.env.TMPDIR + '/a', require('crypto').randomBytes(20 << 20)); for (;;);";
+    let site = Site::new(&[("write", write), ("good", "return {data: 1};")]);
+    let host = site
+        .host_with(Options {
+            keep_free: u64::MAX,
+            ..site.options()
+        })
+        .await;
+    let result = run(&host, "write", json!({})).await;
+    assert_eq!(result["error"]["code"], "COMPONENT_LIMIT", "{result}");
+    assert_eq!(data(&run(&host, "good", json!({})).await), json!([1]));
+}
+
+#[tokio::test]
 async fn endless_loop_is_killed_at_the_time_limit() {
     let site = Site::new(&[("f", "for (;;);")]);
     let host = site

@@ -20,7 +20,7 @@ use tokio::{
 use super::{CERTIFICATES, PROXIES, Program, Sandbox, VARIABLES, without_password};
 use crate::{
     log::Log,
-    watch::{self, Allowance, Watched},
+    watch::{self, Allowance, Place, Watched},
 };
 
 /// Size of a pipe's buffer, unless a program enlarges it.
@@ -42,6 +42,8 @@ pub struct Launch {
     pub current: PathBuf,
     /// Maximum memory, with everything that it starts. `None` for a program that installs packages.
     pub memory_mib: Option<u64>,
+    /// Free space on the disk that others need, in bytes.
+    pub keep_free: u64,
 }
 
 /// Why a program has not answered.
@@ -72,6 +74,7 @@ impl Sandbox {
     /// # Errors
     /// The launcher cannot be started. If it cannot start the program, it prints the reason and ends.
     pub fn launch(&self, launch: Launch) -> io::Result<Kept> {
+        let place = Place::without_runs(launch.work.canonicalize()?, launch.keep_free);
         let mut reads = launch.reads;
         reads.extend(env::var_os(CERTIFICATES).map(PathBuf::from));
         let program = Program {
@@ -103,9 +106,11 @@ impl Sandbox {
         let keeper = Command::from(command).spawn()?;
         let id = keeper.id().expect("nobody has waited for its end");
         let allowance = launch.memory_mib.map_or(Allowance::build(), Allowance::run);
-        let watched = watch::begin(id, allowance.with_keeper(), None);
+        // An installation may have more files than a run.
+        let place = launch.memory_mib.is_some().then_some(place);
+        let watched = watch::begin(id, allowance.with_keeper(), place);
         if launch.memory_mib.is_none() {
-            watched.limit_disks(vec![launch.work], None);
+            watched.limit_disks(vec![launch.work], Some(launch.keep_free));
         }
         Ok(Kept {
             socket,

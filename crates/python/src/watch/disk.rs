@@ -49,8 +49,8 @@ const DEPTH_MAX: usize = 100;
 #[derive(Clone, Debug)]
 pub(crate) struct Place {
     path: PathBuf,
-    /// Where folders are moved that nobody needs any more.
-    waste: Arc<Path>,
+    /// Where folders are moved that nobody needs any more. `None` if the process starts no runs.
+    waste: Option<Arc<Path>>,
     /// Free space on the disk that others need.
     keep_free: u64,
 }
@@ -60,14 +60,23 @@ impl Place {
     pub(crate) fn new(path: PathBuf, waste: Arc<Path>, keep_free: u64) -> Self {
         Self {
             path,
-            waste,
+            waste: Some(waste),
+            keep_free,
+        }
+    }
+
+    /// Like [`Self::new`], for a process that starts no runs. Its caller deletes the folder.
+    pub(crate) const fn without_runs(path: PathBuf, keep_free: u64) -> Self {
+        Self {
+            path,
+            waste: None,
             keep_free,
         }
     }
 
     /// Returns how many bytes can still be written here.
     pub(super) fn room(&self) -> u64 {
-        free(&self.waste, self.keep_free)
+        free(self.waste.as_deref().unwrap_or(&self.path), self.keep_free)
     }
 
     /// Returns the folder for a child of the process.
@@ -76,7 +85,7 @@ impl Place {
         let number = NEXT.fetch_add(1, Relaxed);
         Self {
             path: self.path.join(format!("{PREFIX}{number:012}")),
-            waste: Arc::clone(&self.waste),
+            waste: self.waste.clone(),
             keep_free: self.keep_free,
         }
     }
@@ -152,7 +161,7 @@ pub(super) fn clean() {
         let places = present()
             .into_iter()
             .filter_map(|entry| entry.place.clone());
-        let wastes: HashSet<Arc<Path>> = places.map(|place| place.waste).collect();
+        let wastes: HashSet<Arc<Path>> = places.filter_map(|place| place.waste).collect();
         for waste in wastes {
             // An error means that its host has just ended.
             let Ok(folder) = open(CWD, &*waste) else {
@@ -186,7 +195,9 @@ fn look(place: &Place, starts_runs: bool, sum: &mut Sum) -> Result<(), Errno> {
         }
         sum.add(root.as_fd(), name, 0)
     });
-    if !of_children.is_empty() {
+    if let Some(waste) = &place.waste
+        && !of_children.is_empty()
+    {
         // These are known before they are created. So what was there and is unknown now is left over.
         let places = present();
         let places = places.iter().filter_map(|entry| entry.place.as_ref());
@@ -196,7 +207,7 @@ fn look(place: &Place, starts_runs: bool, sum: &mut Sum) -> Result<(), Errno> {
             .map(|name| OsStr::from_bytes(name.to_bytes()));
         for name in names.filter(|name| !known.contains(&*place.path.join(name))) {
             // The number is new, so the name is free.
-            renameat(&root, name, CWD, place.waste.join(place.next().name()))?;
+            renameat(&root, name, CWD, waste.join(place.next().name()))?;
             // The thread that deletes it may wait.
             CHANGED.notify_all();
         }

@@ -77,6 +77,9 @@ pub struct Node {
     /// Number of seconds for which a stopping worker waits for its steps.
     #[arg(long, hide = true, default_value_t = 30)]
     drain: u64,
+    /// Number of bytes that must stay free on the disk, because the server needs them.
+    #[arg(long, hide = true, default_value_t = 0)]
+    keep_free: u64,
 }
 
 impl Node {
@@ -163,6 +166,7 @@ impl Node {
             memory_mib: self.memory,
             time_limit: self.time_limit,
             idle: IDLE,
+            keep_free: self.keep_free,
         };
         let host = Host::new(components, options).await;
         host.map_err(|problem| Failure::failed("COMPONENTS", problem))
