@@ -6,7 +6,9 @@
 
 mod file;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap, os::unix::fs::MetadataExt as _, path::Path, sync::Arc, time::Duration,
+};
 
 use tidemill_backup::Archive;
 use tidemill_core::{Rows, journal::ChangeJournal};
@@ -207,6 +209,10 @@ impl Keeper<'_> {
         }
         let mut cut = self.cut(partition)?;
         for _ in 0..FILES_AT_ONCE {
+            // A file makes space only when its records are removed, so the archive stays one file ahead of that.
+            if cut.archived > cut.removed && self.archive_takes_reserve().await {
+                break;
+            }
             let next = block_in_place(|| self.next_file(partition, end_of_archive(&cut)));
             let Some(file) = next.map_err(text)? else {
                 break;
@@ -231,6 +237,16 @@ impl Keeper<'_> {
             cut = after;
         }
         Ok(())
+    }
+
+    /// Returns whether the archive is on the disk of this node's data, and that disk is nearly full.
+    async fn archive_takes_reserve(&self) -> bool {
+        let config = &self.node.config;
+        let JournalArchive::At(place) = &config.journal.archive else {
+            return false;
+        };
+        self.node.replica.space().is_some_and(|space| space.low)
+            && is_same_disk(Path::new(place), &config.data_dir).await
     }
 
     /// Returns true if the operator has accepted the loss of the last file in the archive.
@@ -399,6 +415,17 @@ fn record_bytes(
     Ok(bytes / count.max(1))
 }
 
+/// Returns whether both folders exist on the same disk. A share that hangs is on another one.
+async fn is_same_disk(one: &Path, other: &Path) -> bool {
+    let both = async {
+        (
+            tokio::fs::metadata(one).await,
+            tokio::fs::metadata(other).await,
+        )
+    };
+    matches!(timeout(LOOKED_EVERY, both).await, Ok((Ok(one), Ok(other))) if one.dev() == other.dev())
+}
+
 /// Returns the record after which the next file begins. Records that were removed without an archive are missing there.
 fn end_of_archive(cut: &JournalCutRow) -> JournalHead {
     if cut.archived < cut.removed {
@@ -446,4 +473,19 @@ async fn within_time<T>(
 
 fn text(error: impl std::fmt::Display) -> String {
     error.to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_folder_can_be_on_the_disk_of_the_node() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let data = folder.path().join("data");
+        std::fs::create_dir(&data).expect("created");
+        assert!(is_same_disk(folder.path(), &data).await);
+        assert!(!is_same_disk(Path::new("/dev"), &data).await);
+        assert!(!is_same_disk(Path::new("s3://journal"), &data).await);
+    }
 }

@@ -74,7 +74,7 @@ impl Create {
         let copied = backup.partitions.clone();
         let mut new = backups.begin(backup).await?;
         let backup = match self.store(&mut copy, &mut new, &copied).await {
-            Err(failure) if failure.message().contains("No space left") => {
+            Err(failure) if may_have_filled_disk(&self.location.location, failure.message()) => {
                 // Otherwise, the files would keep the disk full for a day.
                 if let Err(error) = backups.discard(new, copied).await {
                     context
@@ -139,6 +139,12 @@ impl Create {
         }
         Ok(backup.finish(partitions.to_vec()).await?)
     }
+}
+
+/// Returns whether the files of a failed backup may be the reason for a full disk. A folder may be on the disk of the node.
+fn may_have_filled_disk(location: &str, error: &str) -> bool {
+    let is_folder = !location.starts_with("s3://");
+    error.contains("No space left") || (is_folder && error.contains("is nearly full"))
 }
 
 /// Returns whether the journal has another record where an earlier copy ends.
@@ -407,5 +413,13 @@ mod tests {
         }));
         assert_eq!(failure.exit(), Exit::Failed);
         assert!(failure.is_temporary());
+    }
+
+    #[test]
+    fn folder_may_be_on_the_full_disk_of_the_node() {
+        let error = "the disk of this node is nearly full, so it cannot keep the copy any longer";
+        assert!(may_have_filled_disk("/var/backups", error));
+        assert!(!may_have_filled_disk("s3://backups", error));
+        assert!(!may_have_filled_disk("/var/backups", "connection reset"));
     }
 }
