@@ -1,5 +1,6 @@
 //! Sets up logs and traces, and reads the trace context of requests.
 
+mod budget;
 mod lines;
 
 use std::{collections::HashMap, io::IsTerminal as _};
@@ -38,7 +39,7 @@ pub fn init(config: &Config) -> anyhow::Result<Telemetry> {
         EnvFilter::try_new(with_quiet_libraries(&config.log_level)).context("log.level")?;
     // Logs go to standard error, because callers read the results on standard output.
     let text = tracing_subscriber::fmt::layer()
-        .with_writer(lines::writer())
+        .with_writer(budget::Budgeted::new(lines::writer()))
         .with_ansi(std::io::stderr().is_terminal());
     let logs = match config.log_format {
         LogFormat::Text => text.boxed(),

@@ -490,6 +490,10 @@ pub const BATCH_ROWS_MAX: usize = 4_096;
 pub const BATCH_ROWS_MIN: usize = 128;
 /// Maximum number of log lines that wait to be written. Further lines are dropped and counted.
 pub const LOG_LINES_WAITING_MAX: usize = 8_192;
+/// Maximum number of bytes that one log statement writes in a burst. Further lines are dropped and counted.
+pub const LOG_STATEMENT_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// Number of bytes that one log statement may write each second after a burst.
+pub const LOG_STATEMENT_BYTES_PER_SECOND: u32 = 1024;
 /// Maximum number of flows for which a node counts failures in its metrics. It counts those of further flows together. The
 /// metric of stored bytes shows only this number of flows.
 pub const FLOWS_MEASURED_MAX: usize = 200;

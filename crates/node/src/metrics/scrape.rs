@@ -126,7 +126,7 @@ impl Sources {
             memory: r.gauge("process_resident_memory_bytes", "Resident memory of the process."),
             lines_dropped: r.gauge(
                 "tidemill_log_lines_dropped",
-                "Log lines dropped since the start because standard error was not read fast enough.",
+                "Log lines dropped since the start because standard error was not read fast enough, or one message came too often.",
             ),
             start: r.gauge(
                 "process_start_time_seconds",

@@ -40,9 +40,9 @@ pub fn finish() {
     drop(guard);
 }
 
-/// Returns the number of lines that were dropped because too many were waiting.
+/// Returns the number of lines that were dropped because too many were waiting, or their statement wrote too much.
 pub fn dropped() -> usize {
-    DROPPED.get().map_or(0, ErrorCounter::dropped_lines)
+    DROPPED.get().map_or(0, ErrorCounter::dropped_lines) + super::budget::dropped()
 }
 
 #[cfg(test)]
