@@ -316,6 +316,27 @@ async fn partition_with_a_stopped_replica_and_a_lost_node_is_unavailable() -> Re
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_that_is_cut_off_takes_no_names_from_its_catalog() -> Result<()> {
+    let mut cluster = Cluster::start(3).await?;
+    let document = "name: closed\ntrigger: {webhook: false}\n\
+        graph: {nodes: [{id: a, componentId: nobody, function: f}], edges: []}";
+    cluster.client().await?.apply_and_start(document).await?;
+    let address = cluster.node(1).http.clone();
+    let answers = async |status: u16| {
+        let json = [("content-type", "application/json")];
+        let hook = http::send(&address, "POST /hook/closed", &json, b"{}").await;
+        hook.ok().filter(|hook| hook.status == status)
+    };
+    until("the node rejects the webhook", || answers(404)).await?;
+    for id in [2, 3] {
+        cluster.node_mut(id).kill()?;
+    }
+    // Another flow may have the name by now, and senders do not repeat a request after 404.
+    until("the node doubts the name", || answers(503)).await?;
+    Ok(())
+}
+
 /// Damages the journal of a partition in the files of a running node. Only reads of the journal use these files.
 fn damage_journal(cluster: &Cluster, node: u64, partition: u32) -> Result<()> {
     let state = format!("state/{partition}/00000000");

@@ -431,6 +431,13 @@ impl<'a, D: Supervised> Leader<'a, D> {
     }
 }
 
+/// Returns whether this node's copy of the catalog may be used to decide a request. If the replica has stopped or is cut
+/// off, a name in it may belong to something else by now.
+pub(super) fn follows_catalog(gateway: &GatewayState) -> bool {
+    // A single node cannot miss a change.
+    gateway.node.access.is_current() || gateway.node.replica.members().len() == 1
+}
+
 /// Returns the rows that this node has applied. They may be older than the leader's rows.
 pub(super) fn stale<D: Decider>(partition: &PartitionHandle<D>, scope: &Scope) -> Scoped {
     Scoped::new(partition.system().stale(), scope)

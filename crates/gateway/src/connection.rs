@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use tidemill_access::secrets::rotate;
+use tidemill_access::{catch_up, secrets::rotate};
 use tidemill_api::{Kind as _, Method as _};
 use tidemill_core::{Catalog, Rejection, owners::require_in};
 use tidemill_leader::{
@@ -23,7 +23,7 @@ use tonic::Status;
 
 use super::{
     GatewayState,
-    call::{Call, Caller, Found, Handle, Leader, stale},
+    call::{Call, Caller, Found, Handle, Leader, follows_catalog, stale},
 };
 
 /// Maximum number of tests of connections that a node runs at once.
@@ -40,6 +40,11 @@ impl Handle for TestConnectionRequest {
     type Gateway = Arc<GatewayState>;
 
     async fn handle(self, caller: &Caller) -> Result<TestConnectionResponse, Status> {
+        // The connection may have been revoked. A node that has just started only needs a moment.
+        if !follows_catalog(&caller.gateway) && !Box::pin(catch_up(&caller.gateway.node)).await {
+            let reason = "this node does not receive changes of the catalog: use another node";
+            return Err(AskError::Unavailable(reason.into()).into());
+        }
         let rows = stale(&caller.gateway.node.catalog, &caller.scope);
         check_environment(&rows, Self::PERMISSION, &self.name)?;
         let place = caller.gateway.testing.try_take(party(&caller.scope));

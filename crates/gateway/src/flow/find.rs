@@ -14,7 +14,11 @@ use tidemill_rows::table::{flow_draft_key, flow_source_key};
 use tidemill_types::FlowId;
 use tonic::Status;
 
-use crate::{Caller, call::stale, parts};
+use crate::{
+    Caller,
+    call::{follows_catalog, stale},
+    parts,
+};
 
 /// Reads the draft of a flow, which is canonical JSON.
 pub(super) fn draft(rows: &dyn Rows, id: FlowId) -> CheckResult<Bytes> {
@@ -58,10 +62,12 @@ pub fn check_filter(caller: &Caller, has_flow: bool, environment: &mut String) -
 
 /// Returns the id of a flow in the environment that the caller names. Looks up names in this node's copy of the catalog first, which can be outdated.
 /// With `fresh`, always asks the catalog's leader: use it when the first result turned out to be wrong.
+/// A node that does not follow the catalog asks the leader for every name.
 pub async fn resolve(caller: &Caller, flow: &FlowRef, fresh: bool) -> Result<FlowId, Status> {
     if !fresh {
         match flow {
             FlowRef::Id(id) => return Ok(*id),
+            FlowRef::Name(_) if !follows_catalog(&caller.gateway) => {}
             FlowRef::Name(name) => {
                 let (gateway, tenant) = (&caller.gateway, caller.scope.tenant);
                 let catalog = &gateway.node.catalog;
