@@ -157,6 +157,7 @@ pub trait Decider: Sized {
     fn hold_steps(&mut self, _held: HeldSteps) {}
 
     /// Sets whether results and checkpoints over [`NEAR_RESERVE_BYTES_MAX`](crate::NEAR_RESERVE_BYTES_MAX) must wait.
+    /// The next call of [`hold_steps`](Self::hold_steps) also holds the steps of their flows.
     fn hold_large_results(&mut self, _is_held: bool) {}
 
     /// Closes the next batch and gives it the number `seq` within the epoch. Its time is [`now`](Self::now).

@@ -255,6 +255,17 @@ impl HeldSteps {
         }
     }
 
+    /// Returns these steps and those of further flows.
+    pub(crate) fn with(&self, flows: &BTreeSet<FlowId>) -> Self {
+        let mut over = match self {
+            Self::None if !flows.is_empty() => OverShare::default(),
+            Self::Of(over) if !flows.is_empty() => OverShare::clone(over),
+            _ => return self.clone(),
+        };
+        over.flows.extend(flows);
+        Self::Of(Arc::new(over))
+    }
+
     /// Returns true if both certainly hold the same steps.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         match (self, other) {

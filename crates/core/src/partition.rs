@@ -191,8 +191,9 @@ pub struct Partition {
     one_item: bool,
     /// The steps that may not begin, because the disk is nearly full.
     held: HeldSteps,
-    /// True while the disk is near its reserve.
-    holds_large_results: bool,
+    /// The part of them that the node has asked for.
+    held_by_node: HeldSteps,
+    large_results: disk_use::LargeResults,
     /// The bytes of checkpoints and results that each flow has stored since its steps are held.
     stored_while_held: BTreeMap<Owner, usize>,
     /// Number of calls of `tick`. It decides which kind of work goes first.
@@ -262,7 +263,8 @@ impl Decider for Partition {
             rows_max: usize::MAX,
             one_item: false,
             held: HeldSteps::None,
-            holds_large_results: false,
+            held_by_node: HeldSteps::None,
+            large_results: disk_use::LargeResults::default(),
             stored_while_held: BTreeMap::new(),
             ticks: 0,
             level: Levels::KNOWN.max,
@@ -464,13 +466,16 @@ impl Decider for Partition {
     }
 
     fn hold_large_results(&mut self, is_held: bool) {
-        self.holds_large_results = is_held;
+        self.large_results.hold(is_held);
     }
 
     fn hold_steps(&mut self, held: HeldSteps) {
-        if held.is_same(&self.held) {
+        let is_changed = std::mem::take(&mut self.large_results.is_changed);
+        if !is_changed && held.is_same(&self.held_by_node) {
             return;
         }
+        self.held_by_node = held;
+        let held = self.held_by_node.with(&self.large_results.flows);
         self.builtins.release_held();
         self.timers.release_held(&held);
         let is_holding = !matches!(held, HeldSteps::None);

@@ -3,13 +3,13 @@
 //! The counts are rows, so a new leader continues with them. A batch writes the row of a flow once, however many of its
 //! executions have changed. All counts stay in memory: there is one for each flow with executions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidemill_rows::{
     Stored as _,
     table::{DiskUseRow, ExecutionRow, disk_use_key},
 };
-use tidemill_types::{ExecutionId, PartitionId, agent::agent_of_account};
+use tidemill_types::{ExecutionId, FlowId, PartitionId, agent::agent_of_account};
 
 use super::Partition;
 use crate::{
@@ -32,6 +32,26 @@ struct Size {
     bytes: u64,
     /// True if the write buffer does not have the row yet.
     is_changed: bool,
+}
+
+/// The large results and checkpoints that wait while the disk is near its reserve.
+#[derive(Debug, Default)]
+pub(super) struct LargeResults {
+    are_held: bool,
+    /// Their flows begin no steps. Otherwise, each further attempt would repeat its work, wait and time out.
+    pub flows: BTreeSet<FlowId>,
+    /// True if the held steps do not match `flows` yet.
+    pub is_changed: bool,
+}
+
+impl LargeResults {
+    pub fn hold(&mut self, are_held: bool) {
+        self.are_held = are_held;
+        if !are_held && !self.flows.is_empty() {
+            self.flows.clear();
+            self.is_changed = true;
+        }
+    }
 }
 
 /// Returns the flow of an execution, with its tenant.
@@ -60,7 +80,8 @@ impl Partition {
         bytes: usize,
     ) -> Result<(), Rejection> {
         let owner = owner_of(&self.executions[execution].row);
-        if self.holds_large_results && bytes > NEAR_RESERVE_BYTES_MAX {
+        if self.large_results.are_held && bytes > NEAR_RESERVE_BYTES_MAX {
+            self.large_results.is_changed |= self.large_results.flows.insert(owner.flow);
             return Err(Rejection::DiskFull(owner.flow));
         }
         if !self.held.contains(owner) {
@@ -80,7 +101,7 @@ impl Partition {
         let id = command.task.step;
         // The workers inside the nodes have few places, and short timeouts after which the answer of an API would be lost.
         let is_inside = command.request.is_some() && agent_of_account(&command.account).is_none();
-        if is_inside || (!self.holds_large_results && self.check_disk(id.execution).is_ok()) {
+        if is_inside || (!self.large_results.are_held && self.check_disk(id.execution).is_ok()) {
             return false;
         }
         let lease = self

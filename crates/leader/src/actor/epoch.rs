@@ -161,9 +161,9 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
             .options
             .disk
             .held_steps(self.io.actor.partition);
-        self.proposer.decider.hold_steps(held);
         let is_near_reserve = self.io.actor.log.is_near_reserve();
         self.proposer.decider.hold_large_results(is_near_reserve);
+        self.proposer.decider.hold_steps(held);
         let node_time = (self.io.actor.options.clock)();
         let steady = begun - self.begun;
         let jumped = self

@@ -153,6 +153,28 @@ fn large_results_of_any_flow_wait_near_the_reserve() {
 }
 
 #[test]
+fn flow_whose_large_result_waits_begins_no_steps() {
+    let mut bench = Bench::with_worker(3);
+    let [large, other] = [1, 2].map(|length| bench.arm(&chain(length)));
+    bench.start(large, json!(1));
+    let task = bench.take().task;
+    bench.partition.hold_large_results(true);
+    let result = Outcome::Success {
+        messages: vec![output(json!("x".repeat(100_000)))],
+        node_state: None,
+    };
+    assert_eq!(bench.complete(task, result), CompletionStatus::NoSpace);
+    bench.partition.hold_steps(crate::HeldSteps::None);
+    let [held, free] = [large, other].map(|flow| bench.start(flow, json!(2)));
+    assert_eq!(bench.step_states(held), [StepState::Pending]);
+    assert_eq!(bench.step_states(free), [StepState::Running]);
+    bench.partition.hold_large_results(false);
+    bench.partition.hold_steps(crate::HeldSteps::None);
+    bench.advance(crate::partition::HOLD_MS);
+    assert_eq!(bench.step_states(held), [StepState::Running]);
+}
+
+#[test]
 fn only_the_worker_of_the_present_attempt_stores_checkpoints() {
     let (mut bench, first) = Bench::with_task();
     assert_eq!(bench.save(command(first, "a", "1")), Ok(true));
