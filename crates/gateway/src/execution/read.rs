@@ -20,8 +20,9 @@ use tidemill_types::{ExecutionId, Scope, StepId, limits::PAGE_BYTES_MAX};
 use super::nodes::{Names, NodeNames};
 use crate::data_permission::DATA;
 
-/// Maximum number of steps in one scan.
-const STEPS_PER_SCAN: usize = 1_000;
+/// Maximum number of steps in one scan. The row of a step may have 90 KiB besides its inputs, which are limited for the
+/// whole execution.
+pub(super) const STEPS_PER_SCAN: usize = 128;
 
 /// Returns the numbers and encoded rows of at most `limit` steps, beginning with step `from`.
 pub(super) fn stored_steps(

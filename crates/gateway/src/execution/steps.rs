@@ -26,9 +26,6 @@ use crate::{
     page::{self, Page},
 };
 
-/// Maximum number of steps in one scan.
-const STEPS_PER_SCAN: usize = 1_000;
-
 /// The selection of a valid request.
 pub struct Checked {
     page: Page,
@@ -159,7 +156,7 @@ fn answer(
             is_in_group && (states.is_empty() || states.contains(&row.state))
         };
         loop {
-            let part = read::stored_steps(&own, id, from, STEPS_PER_SCAN.min(page.size + 1))?;
+            let part = read::stored_steps(&own, id, from, read::STEPS_PER_SCAN.min(page.size + 1))?;
             let Some((last, _)) = part.last() else {
                 break;
             };

@@ -37,8 +37,6 @@ const QUEUE: usize = 2;
 /// Maximum number of steps in a message.
 /// A step with its attempts has at most 90 KiB, so a message stays below 4 MiB, the default limit of gRPC clients.
 const STEPS_PER_MESSAGE: usize = 40;
-/// Maximum number of steps in one scan.
-const STEPS_PER_SCAN: usize = 1_000;
 
 type Watching = Pin<Box<dyn Stream<Item = Result<WatchExecutionResponse, Status>> + Send>>;
 
@@ -213,7 +211,7 @@ impl Steps {
             Self::Since { from, known } => {
                 let mut changed = Vec::new();
                 loop {
-                    let part = read::stored_steps(rows, id, *from, STEPS_PER_SCAN)?;
+                    let part = read::stored_steps(rows, id, *from, read::STEPS_PER_SCAN)?;
                     if part.is_empty() {
                         return Ok(changed);
                     }
@@ -251,7 +249,10 @@ mod tests {
 
     use tidemill_core::{RowsError, memory::MemoryRows};
     use tidemill_rows::{Key, Mutation, Stored as _, table::StepRow};
-    use tidemill_types::{PartitionId, limits::EXECUTION_STEPS_MAX};
+    use tidemill_types::{
+        PartitionId,
+        limits::{EXECUTION_STEPS_MAX, PAGE_BYTES_MAX},
+    };
 
     use super::*;
 
@@ -274,6 +275,7 @@ mod tests {
             limit: usize,
             reverse: bool,
         ) -> Result<Vec<(Key, Bytes)>, RowsError> {
+            assert!(limit * 90 * 1024 <= PAGE_BYTES_MAX, "{limit} large steps");
             let found = self.rows.scan(from, to, limit, reverse)?;
             self.read.set(self.read.get() + found.len());
             Ok(found)

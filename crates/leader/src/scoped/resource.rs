@@ -15,6 +15,9 @@ use crate::{
     rows::{after, damaged, get, prefix_range, scan, stored},
 };
 
+/// Maximum number of resources in one scan.
+const ROWS_PER_SCAN: usize = 32;
+
 impl<R: Rows + Sync> Scoped<R> {
     /// Returns the resource with this name, also if it is built in. `kind` is any spec of its kind.
     pub fn resource(&self, kind: &Spec, name: &str) -> CheckResult<Option<Resource>> {
@@ -84,19 +87,24 @@ impl<R: Rows + Sync> Scoped<R> {
         }
         let mut found = resource::built_in(kind);
         found.retain(|known| last.is_none_or(|last| known.name.as_str() > last));
-        loop {
-            let page = scan(&self.rows, &from, &to, limit + 1, false)?;
-            let is_last = page.len() <= limit;
-            if let Some((last, _)) = page.last() {
-                from = after(last);
-            }
-            for (_, value) in page {
+        let (mut seen, mut seen_bytes) = (0, 0);
+        'read: loop {
+            let part = scan(&self.rows, &from, &to, ROWS_PER_SCAN, false)?;
+            let is_last = part.len() < ROWS_PER_SCAN;
+            for (key, value) in part {
+                from = after(&key);
                 let stored = resource::from_row(value).map_err(damaged)?;
                 if self.sees(kind, &stored.name)? {
+                    seen += 1;
+                    seen_bytes += stored.encoded_len();
                     found.push(stored);
                 }
+                // The last one does not fit, and shows that there are more.
+                if seen > limit || seen_bytes > PAGE_BYTES_MAX {
+                    break 'read;
+                }
             }
-            if is_last || found.len() > limit {
+            if is_last {
                 break;
             }
         }
@@ -218,5 +226,30 @@ mod tests {
             let first = rows.resource(&kind, "a").expect("readable");
             assert_eq!(first.is_some(), has_more, "{actor}");
         }
+    }
+
+    #[test]
+    fn list_decodes_nothing_after_a_full_page() {
+        let mut rows = MemoryRows::default();
+        let kind = Spec::from(Connection::default());
+        for name in ["a", "b", "c"] {
+            let large = Resource {
+                name: name.repeat(PAGE_BYTES_MAX / 2 + 1),
+                ..Resource::default()
+            };
+            let value = match name {
+                "c" => Bytes::from_static(b"\xff"),
+                _ => large.encode_to_vec().into(),
+            };
+            let id = ResourceId {
+                kind: kind.kind().number,
+                name: name.to_owned(),
+            };
+            let key = resource_key(TenantId::DEFAULT, &id);
+            rows.apply(&[Mutation::Put { key, value }]);
+        }
+        let rows = Scoped::new(rows, &Scope::open());
+        let (found, has_more) = rows.resources(&kind, None, 9).expect("c is not read");
+        assert_eq!((found.len(), has_more), (1, true));
     }
 }
