@@ -16,15 +16,16 @@ use tidemill_leader::{
     rows::get,
     scoped::OwnRows,
     status::status,
-    turns::no_place,
+    turns::{Party, no_place},
 };
 use tidemill_proto::{
     stream::{self, Inbound},
     v1::{WatchExecutionRequest, WatchExecutionResponse},
 };
 use tidemill_rows::table::step_key;
+use tidemill_shares::Shares;
 use tidemill_steps::work::Changes;
-use tidemill_types::{ExecutionId, StepId, limits::ANSWER_BYTES_MAX};
+use tidemill_types::{ExecutionId, Scope, StepId, limits::ANSWER_BYTES_MAX};
 use tokio_stream::Stream;
 use tonic::Status;
 
@@ -112,7 +113,7 @@ async fn send_changes(
         // The rows can be newer than the recorded changes.
         // The last message must contain all changes, so wait until the end of the execution is recorded too.
         if !has_ended || unsent.all || unsent.has_ended {
-            let names = read::names(&gateway.nodes, &own, &execution)?;
+            let (flow, version) = (execution.flow, execution.version);
             let execution = read::execution(leader.scope, id, execution);
             let changes = std::mem::take(&mut unsent);
             let mut steps = if changes.all && execution.revision <= known {
@@ -123,11 +124,12 @@ async fn send_changes(
             };
             let mut part = next_part(leader, &mut steps, &own, id).await?;
             let mut next = next_part(leader, &mut steps, &own, id).await?;
+            let mut names = gateway.nodes.of(&own, flow, version)?;
             loop {
                 // Release the rows before sending: a slow client must not delay the removal of old rows.
                 drop(rows);
-                let mut shown = Vec::with_capacity(part.len());
-                for (number, value) in part {
+                let mut shown = Vec::with_capacity(part.steps.len());
+                for (number, value) in part.steps {
                     let mut step = read::step(number, read::step_row(value)?, &names)?;
                     let progress = sink.progress(StepId {
                         execution: id,
@@ -136,8 +138,11 @@ async fn send_changes(
                     step.progress = progress.unwrap_or_default();
                     shown.push(step);
                 }
+                // Only the message and the next part may wait for the client: they are counted.
+                drop(names);
+                drop(part.held);
                 hide_data(leader.scope, &execution.environment, &mut shown);
-                let is_last = next.is_empty();
+                let is_last = next.steps.is_empty();
                 let message = WatchExecutionResponse {
                     execution: Some(execution.clone()),
                     steps: shown,
@@ -158,6 +163,7 @@ async fn send_changes(
                 };
                 part = next;
                 next = next_part(leader, &mut steps, &own, id).await?;
+                names = gateway.nodes.of(&own, flow, version)?;
             }
             if has_ended {
                 return Ok(());
@@ -176,17 +182,32 @@ enum Steps {
     Some(BTreeSet<u32>),
 }
 
+/// The rows of the steps for one message. They may wait for a turn or for the client, so their memory counts.
+struct Part {
+    steps: Vec<(u32, Bytes)>,
+    held: unread::Held,
+}
+
+impl Part {
+    fn new(memory: &Shares<Party>, scope: &Scope, steps: Vec<(u32, Bytes)>) -> CheckResult<Self> {
+        let bytes = steps.iter().map(|(_, value)| value.len()).sum();
+        let held = unread::hold(memory, scope, bytes)?;
+        Ok(Self { steps, held })
+    }
+}
+
 /// Reads the steps for the next message. A search through all steps takes a while, so it counts as a list.
 async fn next_part(
     leader: &Leader<'_, Partition>,
     steps: &mut Steps,
     rows: &OwnRows<'_>,
     id: ExecutionId,
-) -> CheckResult<Vec<(u32, Bytes)>> {
-    match steps {
-        Steps::Since { .. } => leader.list(|| steps.next_part(rows, id)).await,
-        Steps::Some(_) => steps.next_part(rows, id),
-    }
+) -> CheckResult<Part> {
+    let found = match steps {
+        Steps::Since { .. } => leader.list(|| steps.next_part(rows, id)).await?,
+        Steps::Some(_) => steps.next_part(rows, id)?,
+    };
+    Part::new(&leader.gateway.paused_answers, leader.scope, found)
 }
 
 impl Steps {
@@ -325,5 +346,16 @@ mod tests {
         let known = u64::from(EXECUTION_STEPS_MAX) - 50;
         let later = EXECUTION_STEPS_MAX - 50..EXECUTION_STEPS_MAX;
         assert!(sent(all, known).into_iter().eq(later));
+    }
+
+    #[test]
+    fn steps_that_are_read_ahead_count_as_memory() {
+        let memory = tidemill_leader::turns::places(1_000_000);
+        let large = Bytes::from(vec![0; 100_000]);
+        let read = || Part::new(&memory, &Scope::open(), vec![(0, large.clone())]);
+        let parts: Vec<_> = (0..11).map(|_| read()).collect();
+        assert!(parts[0].is_ok() && parts[10].is_err());
+        drop(parts);
+        assert!(read().is_ok());
     }
 }
