@@ -3,7 +3,6 @@
 
 use std::{collections::BTreeMap, mem, sync::Arc};
 
-use futures::future::join_all;
 use tidemill_core::{Partition, Rows};
 use tidemill_leader::{
     checks::{CheckResult, invalid},
@@ -24,7 +23,7 @@ use tonic::Status;
 use super::preview::spec_in;
 use crate::{
     Caller, GatewayState, Handle, Leader, answer,
-    gather::{OfPartition, ask_leader},
+    gather::{OfPartition, ask_leader, join_counted},
 };
 
 impl Handle for ListSchedulesRequest {
@@ -57,7 +56,7 @@ impl Handle for ListSchedulesRequest {
                 answers.push(ask_leader(caller, partition.0.into(), request));
             }
         }
-        for answer in join_all(answers).await {
+        for answer in join_counted(&caller.gateway.paused_answers, &caller.scope, answers).await {
             schedules.extend(answer?.schedules);
         }
         schedules.sort_by(|a, b| a.flow_name.cmp(&b.flow_name));
