@@ -38,6 +38,8 @@ const QUEUE: usize = 2;
 /// Maximum number of steps in a message.
 /// A step with its attempts has at most 90 KiB, so a message stays below 4 MiB, the default limit of gRPC clients.
 const STEPS_PER_MESSAGE: usize = 40;
+/// The memory that the number of a step needs in a set.
+const NUMBER_BYTES: usize = 12;
 
 type Watching = Pin<Box<dyn Stream<Item = Result<WatchExecutionResponse, Status>> + Send>>;
 
@@ -116,6 +118,8 @@ async fn send_changes(
             let (flow, version) = (execution.flow, execution.version);
             let execution = read::execution(leader.scope, id, execution);
             let changes = std::mem::take(&mut unsent);
+            let bytes = NUMBER_BYTES * changes.steps.len();
+            let _numbers = unread::hold(&gateway.paused_answers, leader.scope, bytes)?;
             let mut steps = if changes.all && execution.revision <= known {
                 // The client knows this state already.
                 Steps::Some(BTreeSet::new())

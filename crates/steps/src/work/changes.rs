@@ -43,16 +43,53 @@ impl Changes {
     }
 }
 
+/// The changes that wait for a call. Thousands of calls may stall, so each step takes only one bit.
+#[derive(Default)]
+struct Unread {
+    /// Has no steps.
+    flags: Changes,
+    steps: Vec<u64>,
+}
+
+impl Unread {
+    fn add(&mut self, later: &Changes) {
+        self.flags.all |= later.all;
+        self.flags.has_ended |= later.has_ended;
+        self.flags.has_progress |= later.has_progress;
+        for step in &later.steps {
+            let word = (step / u64::BITS) as usize;
+            if word >= self.steps.len() {
+                self.steps.resize(word + 1, 0);
+            }
+            self.steps[word] |= 1 << (step % u64::BITS);
+        }
+    }
+
+    fn into_changes(self) -> Changes {
+        let words = (0_u32..).zip(self.steps).filter(|(_, bits)| *bits != 0);
+        let steps = words.flat_map(|(word, bits)| {
+            let set = (0..u64::BITS).filter(move |bit| bits & (1_u64 << *bit) != 0);
+            set.map(move |bit| word * u64::BITS + bit)
+        });
+        let mut changes = self.flags;
+        changes.add(&Changes {
+            steps: steps.take(CHANGED_STEPS_MAX + 1).collect(),
+            ..Changes::default()
+        });
+        changes
+    }
+}
+
 #[derive(Default)]
 struct Call {
     /// `None` if the call has read all changes. There may be changes without steps, if only the execution itself has
     /// changed.
-    changes: Mutex<Option<Changes>>,
+    changes: Mutex<Option<Unread>>,
     news: Notify,
 }
 
 impl Call {
-    fn lock(&self) -> MutexGuard<'_, Option<Changes>> {
+    fn lock(&self) -> MutexGuard<'_, Option<Unread>> {
         self.changes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -123,7 +160,8 @@ pub struct ExecutionWatch {
 impl ExecutionWatch {
     /// Returns the changes since the last time.
     pub fn take(&self) -> Changes {
-        self.call.lock().take().unwrap_or_default()
+        let unread = self.call.lock().take();
+        unread.map(Unread::into_changes).unwrap_or_default()
     }
 
     /// Waits until there are changes to read.
@@ -188,6 +226,15 @@ mod tests {
         watchers.notify(execution(1), &changed([most]));
         let behind = watch.take();
         assert!(behind.all && behind.steps.is_empty());
+    }
+
+    #[test]
+    fn unread_step_takes_one_bit() {
+        let changes = changed((0..6_400).chain([6_463, 6_464]));
+        let mut unread = Unread::default();
+        unread.add(&changes);
+        assert_eq!(unread.steps.len(), 102);
+        assert_eq!(unread.into_changes(), changes);
     }
 
     #[test]
