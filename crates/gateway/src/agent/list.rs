@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use futures::future::join_all;
+use prost::Message as _;
 use tidemill_access::agents::stored;
 use tidemill_api::Kind as _;
 use tidemill_core::{
@@ -26,7 +27,7 @@ use tidemill_steps::agents::presence;
 use tidemill_types::{ExecutionId, StepId};
 use tonic::Status;
 
-use crate::{Caller, GatewayState, Handle, Leader, answer};
+use crate::{Caller, GatewayState, Handle, Leader, answer, unread};
 
 impl Handle for ListAgentsRequest {
     type Gateway = Arc<GatewayState>;
@@ -66,6 +67,15 @@ impl Handle for ListAgentsRequest {
             return Ok(listed);
         }
         let names: Vec<String> = resources.iter().map(|agent| agent.name.clone()).collect();
+        // The page and the answers of all partitions wait for the slowest leader.
+        let page_bytes: usize = resources.iter().map(Resource::encoded_len).sum();
+        let parts_bytes =
+            usize::from(node.partition_count()) * names.len() * size_of::<AgentPresence>();
+        let _held = unread::hold(
+            &caller.gateway.paused_answers,
+            &caller.scope,
+            page_bytes + parts_bytes,
+        )?;
         let asked = node
             .partitions
             .iter()
@@ -195,7 +205,11 @@ pub async fn note_delays(
         return Ok(());
     }
     let names = waiting.keys().cloned().collect();
-    // An overloaded leader still lists its steps.
+    // An overloaded leader still lists its steps. They may wait for it only if their memory counts.
+    let bytes = steps.iter().map(Step::encoded_len).sum();
+    let Ok(_held) = unread::hold(&leader.gateway.paused_answers, leader.scope, bytes) else {
+        return Ok(());
+    };
     let Ok(PartitionReply::Agents(known)) = leader
         .ask(PartitionCommand::ListAgents { tenant, names })
         .await
