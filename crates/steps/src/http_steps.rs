@@ -31,7 +31,7 @@ use tokio::{
     time::{Instant, interval, sleep, sleep_until, timeout},
 };
 
-use self::unfinished::ABANDONED;
+use self::unfinished::{ABANDONED, UNKNOWN};
 pub use self::{probe::test_connection, unfinished::Unfinished};
 use crate::{
     Node,
@@ -261,7 +261,7 @@ impl Worker {
     fn begin(&mut self, step: ServedStep) {
         let (id, tenant) = (step.id, step.tenant());
         let task_id = step.task.id.clone();
-        self.steps.unfinished.begin(id);
+        self.steps.unfinished.begin(id, &step.task);
         let (answers, statuses) = mpsc::channel(ANSWERS);
         let (inside, steps) = (Arc::clone(&self.inside), Arc::clone(&self.steps));
         let task = self.tasks.spawn(run(inside, steps, step, statuses));
@@ -376,14 +376,14 @@ impl HttpSteps {
                     connection = step.connection,
                     "the request of an http step may have taken effect, but nobody knows; the step was not repeated"
                 );
-                "unknown"
+                UNKNOWN
             }
             Ended::Failed(_) => "failed",
             Ended::Throttled { .. } => "throttled",
             Ended::NotBegun(_) => "not_begun",
         };
         self.node.metrics.http_steps.with(&[outcome]).add(1);
-        let is_abandoned = outcome == "unknown" && self.node.shutdown.is_cancelled();
+        let is_abandoned = outcome == UNKNOWN && self.node.shutdown.is_cancelled();
         let noted = if is_abandoned { ABANDONED } else { outcome };
         self.unfinished.set_outcome(step.id, noted);
     }

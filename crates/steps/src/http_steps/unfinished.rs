@@ -5,47 +5,81 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
+use bytes::Bytes;
+use tidemill_flow::{Builtin, HttpPlan, connector::ConnectorPlan};
+use tidemill_proto::v1::Task;
 use tidemill_types::TaskId;
 
 /// The outcome of an attempt that has not ended.
 const RUNNING: &str = "running";
 /// The outcome of an attempt that must not be repeated, and whose answer the stopping node could not wait for.
 pub(super) const ABANDONED: &str = "abandoned";
+/// The outcome of an attempt whose request may have taken effect.
+pub(super) const UNKNOWN: &str = "unknown";
+
+#[derive(Clone)]
+struct Step {
+    outcome: &'static str,
+    component: Option<Builtin>,
+    function: String,
+    fields: Bytes,
+}
+
+impl Step {
+    /// Returns whether the next leader can simply run the step again. Compiles its fields, so only a report calls this.
+    fn is_harmless(&self) -> bool {
+        if [ABANDONED, UNKNOWN].contains(&self.outcome) {
+            return false;
+        }
+        match self.component.filter(|one| one.is_connector()) {
+            Some(component) => ConnectorPlan::compile(component, &self.function, &self.fields)
+                .is_ok_and(|plan| plan.is_harmless()),
+            None => HttpPlan::compile(&self.fields).is_ok_and(|plan| plan.is_harmless()),
+        }
+    }
+}
 
 /// The steps of the worker inside this node, with the outcomes of their attempts.
 #[derive(Default)]
-pub struct Unfinished(Mutex<BTreeMap<TaskId, &'static str>>);
+pub struct Unfinished(Mutex<BTreeMap<TaskId, Step>>);
 
 impl Unfinished {
-    /// Logs each step that is left when the node has stopped. Returns their number.
+    /// Logs each step that is left when the node has stopped, unless it can be repeated without harm. Returns their number.
     pub fn report(&self) -> usize {
-        let steps = self.lock().clone();
-        for (task, outcome) in &steps {
+        let mut steps = self.lock().clone();
+        steps.retain(|_, step| !step.is_harmless());
+        for (task, step) in &steps {
             tracing::error!(
                 execution_id = %task.step.execution,
                 task_id = %task,
-                outcome = *outcome,
+                outcome = step.outcome,
                 "the node stops without a stored result of this step; if the step must not be repeated, its outcome may be unknown"
             );
         }
         steps.len()
     }
 
-    pub(super) fn begin(&self, task: TaskId) {
-        self.lock().insert(task, RUNNING);
+    pub(super) fn begin(&self, id: TaskId, task: &Task) {
+        let step = Step {
+            outcome: RUNNING,
+            component: Builtin::from_component(&task.component),
+            function: task.function.clone(),
+            fields: task.fields.clone(),
+        };
+        self.lock().insert(id, step);
     }
 
     /// Notes how an attempt has ended, unless its lease is already lost.
     pub(super) fn set_outcome(&self, task: TaskId, outcome: &'static str) {
         if let Some(noted) = self.lock().get_mut(&task) {
-            *noted = outcome;
+            noted.outcome = outcome;
         }
     }
 
     /// Forgets a step after the answer of its leader. An abandoned step stays, because its result is lost anyway.
     pub(super) fn end(&self, task: TaskId) {
         let mut steps = self.lock();
-        if steps.get(&task) != Some(&ABANDONED) {
+        if steps.get(&task).map(|step| step.outcome) != Some(ABANDONED) {
             steps.remove(&task);
         }
     }
@@ -54,7 +88,7 @@ impl Unfinished {
         self.lock().clear();
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<TaskId, &'static str>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<TaskId, Step>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -62,6 +96,25 @@ impl Unfinished {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn request(method: &str) -> Task {
+        let fields = serde_json::json!({"method": method, "url": "https://example.com/"});
+        Task {
+            fields: fields.to_string().into(),
+            ..Task::default()
+        }
+    }
+
+    #[test]
+    fn step_that_can_be_repeated_is_not_reported() {
+        let (unfinished, id) = (Unfinished::default(), TaskId::default());
+        unfinished.begin(id, &request("GET"));
+        assert_eq!(unfinished.report(), 0);
+        unfinished.set_outcome(id, "succeeded");
+        assert_eq!(unfinished.report(), 0);
+        unfinished.set_outcome(id, UNKNOWN);
+        assert_eq!(unfinished.report(), 1);
+    }
 
     #[test]
     fn only_steps_without_a_stored_result_are_reported() {
@@ -71,7 +124,7 @@ mod tests {
             ..TaskId::default()
         };
         for attempt in 1..=5 {
-            unfinished.begin(task(attempt));
+            unfinished.begin(task(attempt), &request("POST"));
         }
         unfinished.set_outcome(task(2), "succeeded");
         for (attempt, outcome) in [(3, ABANDONED), (4, "succeeded")] {
@@ -81,7 +134,11 @@ mod tests {
         // The lease is lost before the attempt ends.
         unfinished.end(task(5));
         unfinished.set_outcome(task(5), "failed");
-        let left: Vec<_> = unfinished.lock().values().copied().collect();
+        let left: Vec<_> = unfinished
+            .lock()
+            .values()
+            .map(|step| step.outcome)
+            .collect();
         assert_eq!(left, [RUNNING, "succeeded", ABANDONED]);
         assert_eq!(unfinished.report(), 3);
     }
