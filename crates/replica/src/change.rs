@@ -166,29 +166,12 @@ pub(crate) async fn raise_level(
     level: u32,
     origin: DirectoryId,
 ) -> Result<bool, String> {
-    let Some(nodes) = members_with_level(catalog, level, origin) else {
-        return Ok(false);
-    };
-    let nodes = ChangeMembers::SetNodes(nodes);
-    let written = catalog.change_membership(nodes, true).await;
-    written.map(|_| true).map_err(|error| error.to_string())
-}
-
-fn members_with_level(
-    catalog: &Raft,
-    level: u32,
-    origin: DirectoryId,
-) -> Option<BTreeMap<u64, Peer>> {
-    let metrics = catalog.metrics();
-    let metrics = metrics.borrow_watched();
-    let stored = &metrics.membership_config;
-    let members = stored.membership();
-    let is_committed = metrics.committed_membership_config.log_id() == stored.log_id();
-    let is_joint = members.get_joint_config().len() > 1;
+    let view = GroupView::of(catalog);
+    let members = &view.members;
+    let leads = view.leads && members.get_node(catalog.node_id()).is_some();
     let is_done = standing::level(members) >= Some(level);
-    let leads = metrics.state == ServerState::Leader && members.get_node(&metrics.id).is_some();
-    if !leads || !is_committed || is_joint || is_done {
-        return None;
+    if !leads || !view.is_committed || view.is_joint() || is_done {
+        return Ok(false);
     }
     let origin = standing::origin_at(level, members, origin);
     let nodes = members.nodes().map(|(id, peer)| {
@@ -200,7 +183,13 @@ fn members_with_level(
         };
         (*id, peer)
     });
-    Some(nodes.collect())
+    let nodes = ChangeMembers::SetNodes(nodes.collect());
+    match view.write(nodes, true).await {
+        Ok(Changed::Done(_)) => Ok(true),
+        Ok(Changed::Refused(why)) => Err(why),
+        Ok(_) => Ok(false),
+        Err(status) => Err(status.message().to_owned()),
+    }
 }
 
 pub(crate) fn refused(why: &str) -> Result<Changed, Status> {
