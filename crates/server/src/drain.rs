@@ -29,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     boot::{Running, start_unless},
     exit::exit_at_once,
+    localhost,
 };
 
 /// How long pending requests may take after the streams have been asked to end.
@@ -66,6 +67,7 @@ pub async fn run(config: Config, greeting: fn(&Running) -> String) -> anyhow::Re
     } else {
         tracing::warn!(grpc = %config.grpc, http = %config.http, peer = %config.peer, "insecure_no_auth is set: anyone who can reach these ports has full access");
     }
+    let _occupied = localhost::occupy(&config);
     let deadline = config.drain_deadline;
     let give_up = CancellationToken::new();
     let start = start_unless(config, &give_up);
