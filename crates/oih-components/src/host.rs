@@ -296,7 +296,7 @@ fn conclude(
     task: &TaskContext,
     answer: Result<Vec<u8>, TaskError>,
     mut log: String,
-    secrets: &[String],
+    secrets: &[Vec<String>; 2],
 ) -> (Result<Outcome, TaskError>, bool) {
     let answer = answer.and_then(|bytes| Answer::parse(&bytes));
     let is_last = answer.as_ref().map_or(true, |answer| answer.is_last);
@@ -304,11 +304,16 @@ fn conclude(
     if log.is_empty() && result.is_ok() {
         return (result, is_last);
     }
-    let mask = Mask::new(secrets.iter().map(String::as_str));
-    task.log(mask.text(&log));
+    // The author of the flow chooses its texts. If they were compared with the secrets of the connection, he could
+    // guess these letter by letter.
+    let [of_connection, of_flow] = secrets
+        .each_ref()
+        .map(|texts| Mask::new(texts.iter().map(String::as_str)));
+    let hide = |text: &str| of_flow.text(&of_connection.text(text));
+    task.log(hide(&log));
     let result = result.map_err(|error| TaskError {
-        code: mask.text(&error.code),
-        message: mask.text(&error.message),
+        code: hide(&error.code),
+        message: hide(&error.message),
         ..error
     });
     (result, is_last)

@@ -40,7 +40,7 @@ pub(crate) struct Purpose {
     pub(crate) node: String,
     pub(crate) connection: String,
     /// With new secrets, a process could print former ones, which the log would not hide.
-    pub(crate) secrets: Vec<String>,
+    pub(crate) secrets: [Vec<String>; 2],
     pub(crate) has_legacy_tls: bool,
 }
 

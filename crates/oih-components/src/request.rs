@@ -61,23 +61,26 @@ fn secret(credentials: &TaskCredentials) -> Value {
     }
 }
 
-/// Returns the texts that the log must hide, sorted.
-pub(crate) fn secrets(task: &TaskContext, settings: &Map<String, Value>) -> Vec<String> {
-    let mut found = Vec::new();
-    let connection = task.credentials().map(secret).unwrap_or_default();
-    for value in [task.fields(), &Value::from(settings.clone()), &connection] {
-        collect(value, false, true, &mut found);
-    }
+/// Returns the texts that the log must hide, sorted: first those of the connection, and then those of the flow.
+pub(crate) fn secrets(task: &TaskContext, settings: &Map<String, Value>) -> [Vec<String>; 2] {
+    let (mut of_connection, mut of_flow) = (Vec::new(), Vec::new());
     if let Some(credentials) = task.credentials() {
+        collect(&secret(credentials), false, true, &mut of_connection);
         let headers = credentials
             .headers
             .iter()
             .filter(|(name, _)| is_secret(name));
-        found.extend(headers.map(|(_, value)| value.clone()));
+        of_connection.extend(headers.map(|(_, value)| value.clone()));
+        of_connection.extend_from_slice(&credentials.secrets);
     }
-    found.sort();
-    found.dedup();
-    found
+    for value in [task.fields(), &Value::from(settings.clone())] {
+        collect(value, false, true, &mut of_flow);
+    }
+    [of_connection, of_flow].map(|mut found| {
+        found.sort();
+        found.dedup();
+        found
+    })
 }
 
 /// Adds everything below a secret name, however deep it is. With `parses`, this also looks into texts that are JSON, such as

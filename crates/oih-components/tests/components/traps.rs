@@ -175,6 +175,22 @@ async fn log_and_error_hide_the_secrets_of_connection_and_fields() {
 }
 
 #[tokio::test]
+async fn fields_cannot_confirm_a_part_of_the_secret_of_a_connection() {
+    let site = Site::new(&[(
+        "f",
+        "console.log(`logged text ${cfg.accessToken}`); throw new Error(`thrown text ${cfg.accessToken}`);",
+    )]);
+    let mut task = connected("f", "flow", "shop", "hidden-token");
+    task.fields = json!({ "passes": ["logged text h", "thrown text h"] })
+        .to_string()
+        .into();
+    let shown = format!("{:?}", complete(site.host().await, task).await);
+    for part in ["logged text ***", "thrown text ***"] {
+        assert!(shown.contains(part), "{shown}");
+    }
+}
+
+#[tokio::test]
 async fn error_that_is_cut_keeps_no_part_of_a_secret() {
     // The cut falls inside the emoji. Each copy shrinks to `***`, so the cut comes within the server's limit.
     let body = "throw new Error('.'.repeat(248) + `${cfg.apiKey} `.repeat(256));";
