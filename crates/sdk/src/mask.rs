@@ -8,10 +8,6 @@ use tidemill_types::text::url_encoded;
 
 /// Secrets with fewer characters are not hidden. Otherwise, a secret such as `1` would make every text unreadable.
 const SECRET_CHARS_MIN: usize = 8;
-/// Where a text was cut, a part of a secret may be left. Parts with fewer bytes stay.
-const PART_BYTES_MIN: usize = 4;
-/// A log has a single cut. It may contain another log, with cuts of its own.
-const CUTS_MAX: usize = 4;
 /// Longer secrets are searched in parts. A user chooses both the secrets and the text, and the work for each byte of the
 /// text can grow with the length of what is searched.
 const SEARCHED_CHARS_MAX: usize = 64;
@@ -19,15 +15,13 @@ const STARS: &str = "***";
 
 /// Replaces secrets by `***`.
 pub struct Mask {
-    /// The texts to hide, each with 8 to 64 characters.
-    secrets: Vec<String>,
-    /// Finds them all in a single pass. `None` if there are none.
+    /// Finds the texts to hide, each with 8 to 64 characters, in a single pass. `None` if there are none.
     finder: Option<AhoCorasick>,
 }
 
 impl Mask {
     pub fn new<'a>(secrets: impl IntoIterator<Item = &'a str>) -> Self {
-        let mut found = BTreeSet::new();
+        let mut found = BTreeSet::<String>::new();
         for secret in secrets {
             // Programs print the lines of a key one after the other.
             let lines = secret.lines().map(str::trim);
@@ -40,82 +34,64 @@ impl Mask {
                 }
             }
         }
-        let secrets: Vec<String> = found.into_iter().collect();
-        let finder = (!secrets.is_empty()).then(|| finder_of(&secrets));
-        Self { secrets, finder }
+        let finder = (!found.is_empty()).then(|| finder_of(&found));
+        Self { finder }
     }
 
-    /// Returns a text without secrets, and also without the parts of secrets beside the places where it was cut.
+    /// Returns a text without secrets. If there are any, it also hides 64 characters on both sides of each place where the
+    /// text was cut, because a part of a secret may be left there.
     #[must_use]
     pub fn text(&self, text: &str) -> String {
         let Some(finder) = &self.finder else {
             return text.to_owned();
         };
         let mut masked = String::with_capacity(text.len());
-        let (mut cuts, mut begin, mut end) = (0, 0, 0);
+        let (mut begin, mut end) = (0, 0);
         for line in text.split_inclusive('\n') {
-            let is_last = end + line.len() == text.len();
-            if (cuts < CUTS_MAX || is_last) && is_cut_marker(line) {
-                masked.push_str(&self.piece(finder, &text[begin..end], (cuts > 0, true)));
+            if is_cut_marker(line) {
+                masked.push_str(&piece(finder, &text[begin..end], (begin > 0, true)));
                 masked.push_str(line);
-                cuts += 1;
                 begin = end + line.len();
             }
             end += line.len();
         }
-        masked.push_str(&self.piece(finder, &text[begin..], (cuts > 0, false)));
+        masked.push_str(&piece(finder, &text[begin..], (begin > 0, false)));
         masked
     }
+}
 
-    /// Masks a piece of a text. `is_cut` tells whether its beginning and its end are missing.
-    fn piece(&self, finder: &AhoCorasick, text: &str, is_cut: (bool, bool)) -> String {
-        let mut hidden = Vec::new();
-        if is_cut.0 {
-            join(&mut hidden, 0..self.end_of_secret(text));
-        }
-        for found in finder.find_overlapping_iter(text) {
-            join(&mut hidden, found.range());
-        }
-        if text.contains('%') {
-            let mut all = std::mem::take(&mut hidden);
-            all.extend(in_urls(finder, text));
-            all.sort_unstable_by_key(|range| range.end);
-            all.into_iter().for_each(|range| join(&mut hidden, range));
-        }
-        if is_cut.1 {
-            // The line break belongs to the marker.
-            let text = text.strip_suffix('\n').unwrap_or(text);
-            let begin = text.len() - self.begin_of_secret(text);
-            join(&mut hidden, begin..text.len());
-        }
-        let mut masked = String::with_capacity(text.len());
-        let mut copied = 0;
-        for range in hidden {
-            masked.extend([&text[copied..range.start], STARS]);
-            copied = range.end;
-        }
-        masked + &text[copied..]
+/// Masks a piece of a text. `is_cut` tells whether its beginning and its end are missing.
+///
+/// The characters beside a cut are not compared with the secrets. Whoever chooses them could guess a secret letter by letter.
+fn piece(finder: &AhoCorasick, text: &str, is_cut: (bool, bool)) -> String {
+    // The line break belongs to the marker.
+    let kept = text.strip_suffix('\n').filter(|_| is_cut.1).unwrap_or(text);
+    let begins = || kept.char_indices().map(|(at, _)| at);
+    let mut hidden = Vec::new();
+    for found in finder.find_overlapping_iter(text) {
+        join(&mut hidden, found.range());
     }
-
-    /// Returns how many bytes at the beginning of a text are the end of a secret.
-    fn end_of_secret(&self, text: &str) -> usize {
-        let longest = self.secrets.iter().filter_map(|secret| {
-            let ends = secret.char_indices().map(|(at, _)| &secret[at..]);
-            let mut ends = ends.take_while(|end| end.len() >= PART_BYTES_MIN);
-            ends.find(|end| text.starts_with(*end)).map(str::len)
-        });
-        longest.max().unwrap_or(0)
+    if text.contains('%') {
+        hidden.extend(in_urls(finder, text));
     }
-
-    /// Returns how many bytes at the end of a text are the beginning of a secret.
-    fn begin_of_secret(&self, text: &str) -> usize {
-        let longest = self.secrets.iter().filter_map(|secret| {
-            let begins = secret.char_indices().rev().map(|(at, _)| &secret[..at]);
-            let mut begins = begins.take_while(|begin| begin.len() >= PART_BYTES_MIN);
-            begins.find(|begin| text.ends_with(*begin)).map(str::len)
-        });
-        longest.max().unwrap_or(0)
+    if is_cut.0 {
+        hidden.push(0..begins().nth(SEARCHED_CHARS_MAX).unwrap_or(kept.len()));
     }
+    if is_cut.1 {
+        hidden.push(begins().nth_back(SEARCHED_CHARS_MAX - 1).unwrap_or(0)..kept.len());
+    }
+    hidden.sort_unstable_by_key(|range| range.end);
+    let mut joined = Vec::new();
+    for range in hidden {
+        join(&mut joined, range);
+    }
+    let mut masked = String::with_capacity(text.len());
+    let mut copied = 0;
+    for range in joined {
+        masked.extend([&text[copied..range.start], STARS]);
+        copied = range.end;
+    }
+    masked + &text[copied..]
 }
 
 /// Returns what finds all of these secrets in a single pass over a text.
@@ -272,11 +248,11 @@ mod tests {
     }
 
     #[test]
-    fn cut_at_the_end_counts_after_any_number_of_others() {
+    fn cut_counts_after_any_number_of_others() {
         let cut = "\n… 9 bytes left out …\n";
-        let text = format!("{}key=s3cret-to{cut}", cut.repeat(CUTS_MAX));
+        let text = format!("{}{}s3cret-to{cut}end", cut.repeat(9), ".".repeat(200));
         let masked = Mask::new(["s3cret-token"]).text(&text);
-        assert!(masked.ends_with(&format!("key=***{cut}")), "{masked}");
+        assert!(masked.ends_with(&format!(".***{cut}***")), "{masked}");
     }
 
     #[test]
@@ -323,16 +299,12 @@ mod tests {
     }
 
     #[test]
-    fn parts_of_secrets_are_hidden_where_a_text_was_cut() {
+    fn cut_hides_parts_of_secrets_and_confirms_no_guess() {
         let mask = Mask::new(["s3cret-token"]);
         let cut = "… 1,234 bytes left out …\n";
-        for (before, after, expected) in [
-            ("a s3cret-t\n", "ken b\n", format!("a ***\n{cut}ken b\n")),
-            ("a\n", "token b\n", format!("a\n{cut}*** b\n")),
-            ("s3cret-token\n", "s3cret-token", format!("***\n{cut}***")),
-            ("a s3\n", "en b", format!("a s3\n{cut}en b")),
-        ] {
-            assert_eq!(mask.text(&format!("{before}{cut}{after}")), expected);
+        for (before, after) in [("s3cret-t", "oken"), ("s3cret-x", "xken"), ("s3", "en")] {
+            let masked = mask.text(&format!("a{before:>64}\n{cut}{after:<64}b"));
+            assert_eq!(masked, format!("a***\n{cut}***b"));
         }
         // These texts are complete, so their ends are no parts of secrets.
         for text in ["token: s3cret", "token\n… some bytes left out …\ntoken"] {
