@@ -24,5 +24,5 @@ pub use self::{
     probe::send_test,
     sent::Sent,
     site::{ConnectorSite, Reach, ServedStep, Settings, Site, Token, Transport, target},
-    step::{Attempts, Ended, NodeState, expired_on, login_url},
+    step::{Attempts, Ended, NodeState, expired_on, login_url, unstored::Unstored},
 };

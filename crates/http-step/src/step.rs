@@ -11,6 +11,7 @@ mod connector;
 mod key;
 #[cfg(test)]
 mod tests;
+pub(crate) mod unstored;
 
 use std::{sync::Arc, time::Duration};
 

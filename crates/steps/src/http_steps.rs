@@ -6,6 +6,7 @@
 //! its request; `tidemill_http_step` decides whether there may be another one.
 
 mod addresses;
+mod deliver;
 mod probe;
 mod site;
 mod unfinished;
@@ -20,9 +21,9 @@ use std::{
 use futures::{FutureExt as _, future::BoxFuture};
 use tidemill_access::secrets::KEYLESS_FOR;
 use tidemill_flow::Builtin;
-use tidemill_http_step::{Attempts, Ended, ServedStep, completion};
+use tidemill_http_step::{Attempts, Ended, ServedStep, Unstored, completion};
 use tidemill_node::clock;
-use tidemill_proto::v1::CompletionStatus;
+use tidemill_proto::v1::{CompletionResult, CompletionStatus};
 use tidemill_types::error::is_outcome_unknown;
 use tidemill_types::{TaskId, TenantId, limits::LEASE_MS_DEFAULT};
 use tokio::{
@@ -40,8 +41,6 @@ use crate::{
 
 /// How often leases are renewed. Most requests end earlier.
 const RENEW_EVERY: Duration = Duration::from_millis(LEASE_MS_DEFAULT as u64 / 3);
-/// Pause before a completion is sent again, because the partition's leader has changed.
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How long a step waits for this node to catch up with the catalog, and how often it looks.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(2);
 const CATCH_UP_LOOK: Duration = Duration::from_millis(20);
@@ -72,7 +71,7 @@ struct Running {
     id: TaskId,
     tenant: TenantId,
     renewed_at: Instant,
-    answers: mpsc::Sender<CompletionStatus>,
+    answers: mpsc::Sender<CompletionResult>,
     task: AbortHandle,
 }
 
@@ -239,7 +238,7 @@ impl Worker {
             let status = result.status();
             if let Some(running) = self.running.get(&result.task_id) {
                 // Cannot fail: each completion has one answer.
-                let _ = running.answers.try_send(status);
+                let _ = running.answers.try_send(result.clone());
             }
             if status != CompletionStatus::Retry
                 && let Some(running) = self.running.remove(&result.task_id)
@@ -318,7 +317,7 @@ async fn run(
     inside: Arc<Inside>,
     steps: Arc<HttpSteps>,
     mut step: ServedStep,
-    mut statuses: mpsc::Receiver<CompletionStatus>,
+    answers: mpsc::Receiver<CompletionResult>,
 ) {
     let place = tokio::select! {
         biased;
@@ -337,14 +336,9 @@ async fn run(
         None => (Ended::NotBegun(Duration::ZERO), None),
     };
     steps.observe(&step, &ended);
-    let (id, completion) = (step.id, completion(step, ended, sent));
-    loop {
-        inside.complete(id, completion.clone()).await;
-        if statuses.recv().await != Some(CompletionStatus::Retry) {
-            return;
-        }
-        sleep(RETRY_PAUSE).await;
-    }
+    let owner = (step.id, Unstored::of(&step));
+    let completion = completion(step, ended, sent);
+    deliver::deliver(&inside, &steps, owner, completion, answers).await;
 }
 
 impl HttpSteps {

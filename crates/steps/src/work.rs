@@ -38,6 +38,7 @@ mod translate;
 mod window;
 
 pub use self::sink::PartitionSink;
+pub(crate) use self::translate::NO_SPACE;
 pub use self::{
     agent::AgentStream,
     changes::Changes,

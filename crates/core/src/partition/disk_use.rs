@@ -99,9 +99,13 @@ impl Partition {
     /// Returns true if a result must wait for disk space. Then this renews its lease, because workers renew only running tasks.
     pub(super) fn postpones(&mut self, command: &CompleteTask) -> bool {
         let id = command.task.step;
-        // The workers inside the nodes have few places, and short timeouts after which the answer of an API would be lost.
         let is_inside = command.request.is_some() && agent_of_account(&command.account).is_none();
-        if is_inside || (!self.large_results.are_held && self.check_disk(id.execution).is_ok()) {
+        let may_wait = match is_inside {
+            // The workers inside the nodes drop an answer that waits too long, so it waits only to protect the reserve.
+            true => self.large_results.are_held && self.stores_large_answer(command),
+            false => self.large_results.are_held || self.check_disk(id.execution).is_err(),
+        };
+        if !may_wait {
             return false;
         }
         let lease = self
@@ -124,6 +128,15 @@ impl Partition {
         };
         self.work.renew(&renewal, self.writes.now());
         true
+    }
+
+    /// Returns true if a completion would store large messages. Errors do not count: they say what has become of a request.
+    fn stores_large_answer(&self, command: &CompleteTask) -> bool {
+        let (execution, step) = self.executions.step(command.task.step);
+        let node = execution.node(step.node);
+        let drops_messages = node.is_detached || node.wait_for.is_some();
+        let (messages, _) = command.outcome.content();
+        !drops_messages && !messages.is_empty() && result_bytes(command) > NEAR_RESERVE_BYTES_MAX
     }
 }
 

@@ -69,6 +69,12 @@ impl Unfinished {
         self.lock().insert(id, step);
     }
 
+    /// Returns whether a step can run again without harm.
+    pub(super) fn is_harmless(&self, task: TaskId) -> bool {
+        let step = self.lock().get(&task).cloned();
+        step.is_some_and(|step| step.is_harmless())
+    }
+
     /// Notes how an attempt has ended, unless its lease is already lost.
     pub(super) fn set_outcome(&self, task: TaskId, outcome: &'static str) {
         if let Some(noted) = self.lock().get_mut(&task) {

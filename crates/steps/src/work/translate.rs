@@ -27,6 +27,8 @@ use tidemill_types::{
 
 /// Error code of a step that failed because its completion is invalid.
 pub(super) const INVALID_COMPLETION: &str = "INVALID_COMPLETION";
+/// The answer to a result that must wait for disk space. The workers inside other nodes recognise this text, so keep it.
+pub(crate) const NO_SPACE: &str = "the disk is nearly full, so this result must wait";
 
 /// Converts a task into the message for its gateway.
 pub(super) fn session_task(node: &crate::Node, mut grant: TaskGrant) -> SessionTask {
@@ -104,10 +106,7 @@ pub(super) fn result(task: TaskId, status: CompletionStatus) -> v1::CompletionRe
         CompletionStatus::Accepted => (Wire::Accepted, String::new()),
         CompletionStatus::Already => (Wire::Already, String::new()),
         CompletionStatus::LeaseLost => (Wire::LeaseLost, String::new()),
-        CompletionStatus::NoSpace => (
-            Wire::Retry,
-            "the disk is nearly full, so this result must wait".to_owned(),
-        ),
+        CompletionStatus::NoSpace => (Wire::Retry, NO_SPACE.to_owned()),
         // The reason may contain long names from the completion.
         CompletionStatus::Invalid(mut reason) => {
             truncate(&mut reason, ERROR_MESSAGE_BYTES_MAX);

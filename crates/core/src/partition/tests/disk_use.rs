@@ -156,3 +156,49 @@ fn many_small_tests_wait_before_production() {
         "these tests are not the cause"
     );
 }
+
+#[test]
+fn large_answer_to_a_node_waits_near_the_reserve_but_an_error_does_not() {
+    let mut bench = Bench::new();
+    let flow = bench.arm(&super::served::flow(", method: POST"));
+    bench.node_worker(1, 1, 99, &[]);
+    let [kept, dropped, small] = [1, 2, 3].map(|number| {
+        bench.start(flow, json!(number));
+        bench.take().task
+    });
+    let is_stored = |bench: &mut Bench, task, outcome| {
+        let reply = bench.ask(PartitionCommand::Complete(CompleteTask {
+            tenant: TenantId::DEFAULT,
+            account: "".into(),
+            task,
+            outcome,
+            request: Some(SentRequest {
+                shown: message(json!("x".repeat(4_000))),
+                protection: 0,
+            }),
+            session: SessionKey {
+                gateway: 1,
+                session: 1,
+            },
+            log: String::new(),
+            state_revision: None,
+        }));
+        match reply {
+            Ok(PartitionReply::Completed(CompletionStatus::Accepted)) => true,
+            Ok(PartitionReply::Completed(CompletionStatus::NoSpace)) => false,
+            other => panic!("not completed: {other:?}"),
+        }
+    };
+    let answer = |bytes| Outcome::Success {
+        messages: vec![output(json!("x".repeat(bytes)))],
+        node_state: None,
+    };
+    bench.partition.hold_large_results(true);
+    assert!(!is_stored(&mut bench, kept, answer(100_000)));
+    assert!(!is_stored(&mut bench, dropped, answer(100_000)));
+    assert!(is_stored(&mut bench, dropped, failure(&"x".repeat(65_000))));
+    assert!(is_stored(&mut bench, small, answer(5_000)));
+    bench.fail_over();
+    bench.partition.hold_large_results(false);
+    assert!(is_stored(&mut bench, kept, answer(100_000)));
+}

@@ -1,0 +1,66 @@
+//! Sends the completion of a step until its leader has answered. A large result may have to wait for disk space.
+
+use std::time::Duration;
+
+use prost::Message as _;
+use tidemill_http_step::Unstored;
+use tidemill_proto::{
+    peer::v1::SessionCompletion,
+    v1::{CompletionResult, CompletionStatus, completion::Outcome},
+};
+use tidemill_types::TaskId;
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep, timeout},
+};
+
+use super::{HttpSteps, leaves};
+use crate::work::{Inside, NO_SPACE};
+
+/// Pause before a completion is sent again, because the partition's leader has changed.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// How long a result waits for disk space. Its leader ends the attempt 10 minutes after the step's timeout, and then nobody
+/// would know that the request has succeeded.
+const SPACE_WAIT: Duration = Duration::from_secs(5 * 60);
+/// The first and the longest pause of such a result. It may have megabytes, so the pause doubles.
+const SPACE_PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(15)];
+
+/// Returns when the leader has given its last answer. The worker renews the lease meanwhile.
+pub(super) async fn deliver(
+    inside: &Inside,
+    steps: &HttpSteps,
+    (id, unstored): (TaskId, Unstored),
+    mut completion: SessionCompletion,
+    mut answers: mpsc::Receiver<CompletionResult>,
+) {
+    let [mut pause, longest] = SPACE_PAUSES;
+    let (mut memory, mut refused_at) = (None, None::<Instant>);
+    loop {
+        inside.complete(id, completion.clone()).await;
+        let answer = answers.recv().await;
+        let Some(answer) = answer.filter(|one| one.status() == CompletionStatus::Retry) else {
+            return;
+        };
+        if answer.message != NO_SPACE || !is_success(&completion) {
+            sleep(RETRY_PAUSE).await;
+            continue;
+        }
+        memory = memory.or_else(|| unstored.reserve(&steps.attempts, completion.encoded_len()));
+        let waited = refused_at.get_or_insert_with(Instant::now).elapsed();
+        let is_leaving = steps.node.finishing.is_cancelled() || steps.node.pause.lasts();
+        if memory.is_some() && waited < SPACE_WAIT && !is_leaving {
+            // A node that begins to leave makes its last try at once.
+            let _ = timeout(pause, leaves(&steps.node)).await;
+            pause = longest.min(pause * 2);
+            continue;
+        }
+        tracing::warn!(task_id = %id, "the result of a step is dropped, because the disk of its leader is nearly full");
+        unstored.give_up(&mut completion, steps.unfinished.is_harmless(id));
+        memory = None;
+    }
+}
+
+fn is_success(sent: &SessionCompletion) -> bool {
+    let completion = sent.completion.as_ref();
+    completion.is_some_and(|one| matches!(one.outcome, Some(Outcome::Success(_))))
+}
