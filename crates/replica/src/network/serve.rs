@@ -137,9 +137,12 @@ const SPACE_POLL: std::time::Duration = std::time::Duration::from_millis(20);
 /// It reads all that the leader has in flight meanwhile. Unread requests would fill the HTTP/2 window of the connection, and
 /// block the heartbeats and votes of all partitions.
 fn paced<S: Stream>(requests: S, space: Arc<SpaceWatch>) -> impl Stream<Item = S::Item> {
+    // Only the oldest request looks at the space. Later ones would pass before it is counted, and be written together with it.
+    let turn = Arc::new(tokio::sync::Mutex::new(()));
     let waiting = requests.map(move |request| {
-        let space = Arc::clone(&space);
+        let (space, turn) = (Arc::clone(&space), Arc::clone(&turn));
         async move {
+            let _turn = turn.lock().await;
             while space.is_spent() {
                 tokio::time::sleep(SPACE_POLL).await;
             }
@@ -396,5 +399,22 @@ mod tests {
         assert_eq!(read.get(), 3);
         space.allow(400, 320);
         assert_eq!(requests.collect::<Vec<_>>().await, [1, 2, 3]);
+    }
+
+    #[tokio::test]
+    async fn later_request_does_not_pass_on_the_allowance_of_an_earlier_one() {
+        let space = Arc::new(SpaceWatch::default());
+        space.allow(400, 320);
+        space.count(10);
+        let (sender, sent) = tokio::sync::mpsc::channel(2);
+        let sent = tokio_stream::wrappers::ReceiverStream::new(sent);
+        let mut requests = pin!(paced(sent, Arc::clone(&space)));
+        sender.try_send(1).expect("room");
+        assert_eq!(requests.next().now_or_never(), None);
+        space.allow(400, 320);
+        sender.try_send(2).expect("room");
+        assert_eq!(requests.next().await, Some(1));
+        space.count(10);
+        assert_eq!(requests.next().now_or_never(), None);
     }
 }
