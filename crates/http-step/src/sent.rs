@@ -273,11 +273,16 @@ fn hidden(text: &str, authentication: &Authentication) -> Option<String> {
 /// Returns a body as JSON without secrets, and whether that is all of it. Short JSON stays as it is. Of any other text,
 /// the result is a string with the beginning.
 fn beginning(body: &Bytes, authentication: &Authentication) -> (Bytes, bool) {
-    // Twice the size that is shown, because only a complete secret is recognised.
-    let mut known = body.slice(..body.len().min(2 * HTTP_KEPT_BYTES));
-    let is_known = known.len() == body.len();
-    if let Some(hidden) = authentication.hide(&known) {
-        known = hidden.into();
+    // More than is shown, because only a complete secret is recognised. An encoded byte can take 6 bytes.
+    let longest = authentication.secrets().iter().map(String::len).max();
+    let searched = 2 * HTTP_KEPT_BYTES + 6 * longest.unwrap_or(0);
+    let mut known = body.slice(..body.len().min(searched));
+    let mut is_known = known.len() == body.len();
+    // Hiding shortens the text, so a secret that the end of `known` divides could move into view.
+    if authentication.hide(&known).is_some()
+        && let Some(hidden) = authentication.hide(body)
+    {
+        (known, is_known) = (hidden.into(), true);
     }
     let is_short = is_known && known.len() <= HTTP_KEPT_BYTES;
     if is_short && serde_json::from_slice::<Value>(&known).is_ok() {

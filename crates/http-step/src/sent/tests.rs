@@ -167,3 +167,14 @@ fn key_protects_a_request_only_at_the_same_address_and_in_the_same_header() {
     );
     assert_eq!(changed(|shop| shop.idempotency_header.clear()), 0);
 }
+
+#[test]
+fn repeated_or_long_secret_leaves_no_part_in_the_beginning() {
+    for (length, copies) in [(1_000, 30), (9_000, 1)] {
+        let secret = format!("canary{}", "x".repeat(length));
+        let key = Authentication::token("", &secret.as_str().into());
+        let body = Bytes::from(format!("{secret} ").repeat(copies));
+        let (json, _) = super::beginning(&body, &key);
+        assert_eq!(json, format!("\"{}\"", "*** ".repeat(copies)));
+    }
+}
