@@ -23,6 +23,7 @@ pub fn hidden(text: &[u8], secrets: &[String]) -> Option<Vec<u8>> {
             [compared(&secret), unchanged.map(without_plus).collect()]
         })
         .filter(|secret| secret.len() >= BYTES_MIN)
+        .flat_map(|secret| [after_digits(&secret).to_vec(), secret])
         .collect();
     if secrets.is_empty() {
         return None;
@@ -56,6 +57,13 @@ pub fn hidden(text: &[u8], secrets: &[String]) -> Option<Vec<u8>> {
         left = left.max(length).saturating_sub(1);
     }
     Some(hidden)
+}
+
+/// Returns a secret without its first hex digits. After a `%` or a `\u` of the text, they would be decoded with it.
+fn after_digits(secret: &[u8]) -> &[u8] {
+    const DIGITS_MAX: usize = 4;
+    let first = secret.iter().take(DIGITS_MAX.min(secret.len() - BYTES_MIN));
+    &secret[first.take_while(|byte| byte.is_ascii_hexdigit()).count()..]
 }
 
 /// Returns a text in the form in which texts are compared.
@@ -185,6 +193,20 @@ mod tests {
         ] {
             let found = hidden(&[br"\u00e4", form, br"\ud83d&#228;"].concat(), &secrets);
             assert_eq!(found.as_deref(), Some(&br"\u00e4***\ud83d&#228;"[..]));
+        }
+    }
+
+    #[test]
+    fn begun_escape_before_a_secret_does_not_reveal_it() {
+        let secrets = ["00ab9/secret-key".to_owned()];
+        for (text, expected) in [
+            ("%00ab9/secret-key", "%00ab***"),
+            ("%2500ab9%2Fsecret-key", "%2500ab***"),
+            (r"\u00ab9\/secret-key", r"\u00ab***"),
+            ("=00ab9/secret-key", "=***"),
+        ] {
+            let found = hidden(text.as_bytes(), &secrets).expect(text);
+            assert_eq!(String::from_utf8_lossy(&found), expected);
         }
     }
 
