@@ -33,6 +33,18 @@ pub(crate) fn occupy(config: &Config) -> Vec<TcpSocket> {
     bound.collect()
 }
 
+/// Warns if code can get the logins of people. Browsers send a cookie to all ports of a host, and only HTTPS keeps code from
+/// answering on one of them.
+pub(crate) fn warn_of_cookies(config: &Config) {
+    let public_url = config.public_url.as_deref();
+    let has_https = config.tls.is_some() || public_url.is_some_and(|url| url.starts_with("https:"));
+    if config.python.is_some() && config.needs_token() && !has_https {
+        tracing::warn!(
+            "the console has no HTTPS, so whoever may push code can take over the logins of its users: set up certificates (docs/certificates.md)"
+        );
+    }
+}
+
 /// Returns the address of `localhost` that a port lacks, if it has the other one.
 fn other_address(own: SocketAddr) -> Option<SocketAddr> {
     let ip: IpAddr = match own.ip() {
