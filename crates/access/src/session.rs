@@ -52,10 +52,8 @@ pub struct Cookies {
 
 impl Cookies {
     pub fn new(config: &Config) -> Self {
-        let public = config.public_url.as_deref();
-        let is_secure = |url: &str| url.starts_with("https://");
         Self {
-            is_secure: config.tls.is_some() || public.is_some_and(is_secure),
+            is_secure: config.has_https(),
         }
     }
 

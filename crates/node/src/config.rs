@@ -390,6 +390,13 @@ impl Config {
         self.access_required || (self.tls.is_some() && !self.insecure_no_auth)
     }
 
+    /// Returns whether browsers reach the node by HTTPS, directly or through a proxy.
+    #[must_use]
+    pub fn has_https(&self) -> bool {
+        let public_url = self.public_url.as_deref();
+        self.tls.is_some() || public_url.is_some_and(|url| url.starts_with("https://"))
+    }
+
     /// Refuses ports that other machines can reach, unless there are certificates or `insecure_no_auth` is set. Also
     /// refuses access control in a cluster whose nodes have nothing by which they recognise each other.
     ///

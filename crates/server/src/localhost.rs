@@ -36,9 +36,7 @@ pub(crate) fn occupy(config: &Config) -> Vec<TcpSocket> {
 /// Warns if code can get the logins of people. Browsers send a cookie to all ports of a host, and only HTTPS keeps code from
 /// answering on one of them.
 pub(crate) fn warn_of_cookies(config: &Config) {
-    let public_url = config.public_url.as_deref();
-    let has_https = config.tls.is_some() || public_url.is_some_and(|url| url.starts_with("https:"));
-    if config.python.is_some() && config.needs_token() && !has_https {
+    if config.python.is_some() && config.needs_token() && !config.has_https() {
         tracing::warn!(
             "the console has no HTTPS, so whoever may push code can take over the logins of its users: set up certificates (docs/certificates.md)"
         );
