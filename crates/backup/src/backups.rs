@@ -232,8 +232,9 @@ impl Backups {
     /// Deletes the chosen backups but the newest `count` of each [cluster](Backup::has_cluster_of), and all files that no
     /// backup needs any more. Call it only when no backup is under way.
     ///
-    /// A backup replaces only those of its own [history](Backup::fork), and none if it lacks a file. Before any backup is
-    /// deleted, the newest chosen one is verified, and the newest one that replaces it. To verify all would read the whole location after each backup.
+    /// A backup replaces only those of its own [history](Backup::fork), and none if it lacks a file. Before a backup is
+    /// deleted, two are verified: the newest one that replaces it, and the newest chosen one. Verifying all would read the whole
+    /// location after each backup.
     ///
     /// # Errors
     /// [`BackupError::Damaged`] before anything is deleted. The files that were deleted before another error belong to no backup.

@@ -33,8 +33,8 @@ use super::{Caller, parts};
 
 /// Number of parts that are read from the disk before the caller needs them.
 const PARTS_AHEAD: usize = 2;
-/// Interval between two looks at the free disk space. The caller may store the backup on this disk, at 100 MiB a second by
-/// default, and must not use up the reserve between two looks.
+/// Interval between two checks of the free disk space. The caller may store the backup on this disk, at 100 MiB a second by
+/// default, and must not use up the reserve between two checks.
 const SPACE_INTERVAL: Duration = Duration::from_millis(100);
 
 type Reading = ReceiverStream<Result<ReadBackupResponse, Status>>;

@@ -139,9 +139,9 @@ struct Places {
     all: Shares<Party>,
     party: Party,
     held: RefCell<Share<Party>>,
-    /// Size of all that the request keeps for its answer.
+    /// Number of bytes that the request keeps for its answer.
     kept_bytes: Cell<usize>,
-    /// Number of places that it has for them.
+    /// Number of places that the request has for these bytes.
     kept_places: Cell<usize>,
 }
 

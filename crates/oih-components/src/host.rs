@@ -304,7 +304,7 @@ fn conclude(
     if log.is_empty() && result.is_ok() {
         return (result, is_last);
     }
-    // The author of the flow chooses its texts. If they were compared with the secrets of the connection, he could
+    // The author of the flow chooses its texts. If they were compared with the secrets of the connection, the author could
     // guess these letter by letter.
     let [of_connection, of_flow] = secrets
         .each_ref()

@@ -415,7 +415,7 @@ fn record_bytes(
     Ok(bytes / count.max(1))
 }
 
-/// Returns whether both folders exist on the same disk. A share that hangs is on another one.
+/// Returns whether both folders exist on the same disk. A network drive that hangs counts as another disk.
 async fn is_same_disk(one: &Path, other: &Path) -> bool {
     let both = async {
         (

@@ -31,7 +31,7 @@ use super::{
 /// Timers are checked at least this often, because the clock may jump.
 const TIMER_CHECK: Duration = Duration::from_secs(1);
 const LEVEL_CHECK: Duration = Duration::from_secs(1);
-/// How often a batch that waits for a check of the disk space looks whether it is done.
+/// Interval at which a batch that waits for the next check of the disk space tries again.
 const SPACE_POLL: Duration = Duration::from_millis(20);
 /// After this time, a turn decides no further commands. A longer turn is reported to the decider. Most turns take less
 /// than 1 ms.
