@@ -116,7 +116,7 @@ pub async fn run(config: Config, greeting: fn(&Running) -> String) -> anyhow::Re
     telemetry.stop().await;
     anyhow::ensure!(
         lost_steps == 0,
-        "`[drain] deadline` ran out before the results of all steps were stored. Steps without a result: {lost_steps}. \
+        "`[drain] deadline` or the disk space ran out before the results of all steps were stored. Steps without a result: {lost_steps}. \
          The log names them: check their executions. If an API or the cluster was slow, set a longer deadline"
     );
     Ok(())

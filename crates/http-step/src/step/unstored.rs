@@ -11,7 +11,7 @@ use tidemill_proto::{
 use tidemill_types::{FlowId, sharing::Tier};
 
 use super::Attempts;
-use crate::{ServedStep, errors::fatal};
+use crate::{ServedStep, errors::fatal, plans::Purpose};
 
 /// Time until a harmless step is pending again. Its leader begins it only when there is space.
 const REBOUND_MS: u64 = 1_000;
@@ -41,6 +41,16 @@ impl Unstored {
     pub fn reserve(&self, attempts: &Attempts, bytes: usize) -> Option<impl Send + use<>> {
         let memory = &attempts.memory;
         memory.reserve(self.tier, self.flow, &self.connection, bytes)
+    }
+
+    /// Runs a check that compiles the fields of the step. That may take long, so it needs a turn on the threads for answers.
+    pub async fn check(
+        &self,
+        attempts: &Attempts,
+        check: impl FnOnce() -> bool + Send + 'static,
+    ) -> bool {
+        let turn = (self.tier, Purpose::Answer);
+        attempts.plans.on_thread(turn, check).await
     }
 
     /// Drops the result of a successful attempt. A harmless step runs again later. Any other one fails with a code of

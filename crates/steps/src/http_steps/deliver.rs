@@ -1,6 +1,6 @@
 //! Sends the completion of a step until its leader has answered. A large result may have to wait for disk space.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use prost::Message as _;
 use tidemill_http_step::Unstored;
@@ -14,7 +14,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{HttpSteps, leaves};
+use super::{HttpSteps, leaves, unfinished::DROPPED};
 use crate::work::{Inside, NO_SPACE};
 
 /// Pause before a completion is sent again, because the partition's leader has changed.
@@ -54,8 +54,19 @@ pub(super) async fn deliver(
             pause = longest.min(pause * 2);
             continue;
         }
-        tracing::warn!(task_id = %id, "the result of a step is dropped, because the disk of its leader is nearly full");
-        unstored.give_up(&mut completion, steps.unfinished.is_harmless(id));
+        let unfinished = Arc::clone(&steps.unfinished);
+        let is_harmless = unstored.check(&steps.attempts, move || unfinished.is_harmless(id));
+        let is_harmless = is_harmless.await;
+        tracing::warn!(
+            execution_id = %id.step.execution,
+            task_id = %id,
+            runs_again = is_harmless,
+            "the result of a step is dropped, because the disk of its leader is nearly full"
+        );
+        if !is_harmless && steps.node.finishing.is_cancelled() {
+            steps.unfinished.set_outcome(id, DROPPED);
+        }
+        unstored.give_up(&mut completion, is_harmless);
         memory = None;
     }
 }

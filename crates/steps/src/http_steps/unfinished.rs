@@ -14,6 +14,8 @@ use tidemill_types::TaskId;
 const RUNNING: &str = "running";
 /// The outcome of an attempt that must not be repeated, and whose answer the stopping node could not wait for.
 pub(super) const ABANDONED: &str = "abandoned";
+/// The outcome of an attempt that must not be repeated, and whose result still waited for disk space when the node stopped.
+pub(super) const DROPPED: &str = "dropped";
 /// The outcome of an attempt whose request may have taken effect.
 pub(super) const UNKNOWN: &str = "unknown";
 
@@ -26,7 +28,7 @@ struct Step {
 }
 
 impl Step {
-    /// Returns whether the next leader can simply run the step again. Compiles its fields, so only a report calls this.
+    /// Returns whether the next leader can simply run the step again. Compiles its fields, which may take long.
     fn is_harmless(&self) -> bool {
         if [ABANDONED, UNKNOWN].contains(&self.outcome) {
             return false;
@@ -82,10 +84,11 @@ impl Unfinished {
         }
     }
 
-    /// Forgets a step after the answer of its leader. An abandoned step stays, because its result is lost anyway.
+    /// Forgets a step after the answer of its leader, unless its result is lost anyway because the node stops.
     pub(super) fn end(&self, task: TaskId) {
         let mut steps = self.lock();
-        if steps.get(&task).map(|step| step.outcome) != Some(ABANDONED) {
+        let outcome = steps.get(&task).map(|step| step.outcome);
+        if !matches!(outcome, Some(ABANDONED | DROPPED)) {
             steps.remove(&task);
         }
     }
@@ -129,11 +132,11 @@ mod tests {
             attempt,
             ..TaskId::default()
         };
-        for attempt in 1..=5 {
+        for attempt in 1..=6 {
             unfinished.begin(task(attempt), &request("POST"));
         }
         unfinished.set_outcome(task(2), "succeeded");
-        for (attempt, outcome) in [(3, ABANDONED), (4, "succeeded")] {
+        for (attempt, outcome) in [(3, ABANDONED), (4, "succeeded"), (6, DROPPED)] {
             unfinished.set_outcome(task(attempt), outcome);
             unfinished.end(task(attempt));
         }
@@ -145,7 +148,7 @@ mod tests {
             .values()
             .map(|step| step.outcome)
             .collect();
-        assert_eq!(left, [RUNNING, "succeeded", ABANDONED]);
-        assert_eq!(unfinished.report(), 3);
+        assert_eq!(left, [RUNNING, "succeeded", ABANDONED, DROPPED]);
+        assert_eq!(unfinished.report(), 4);
     }
 }
