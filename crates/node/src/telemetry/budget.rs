@@ -16,9 +16,12 @@ use tidemill_types::limits::{LOG_STATEMENT_BYTES_MAX, LOG_STATEMENT_BYTES_PER_SE
 use tracing::{Level, Metadata, callsite::Identifier};
 use tracing_subscriber::fmt::MakeWriter;
 
+/// The target of the texts of `log` steps. All flows share one statement, so a budget would let one flow silence the others.
+const FLOW_LOG: &str = "tidemill::flow";
+
 static DROPPED: AtomicUsize = AtomicUsize::new(0);
 
-/// A writer that drops the lines of statements without budget. `debug` and `trace` have no limit.
+/// A writer that drops the lines of statements without budget. `debug`, `trace` and [`FLOW_LOG`] have no limit.
 pub(super) struct Budgeted<W> {
     output: W,
     /// For each statement, the time at which its budget is complete again.
@@ -68,9 +71,10 @@ impl<'a, W: Write + Clone + 'a> MakeWriter<'a> for Budgeted<W> {
     }
 
     fn make_writer_for(&'a self, meta: &Metadata<'_>) -> Self::Writer {
+        let has_limit = *meta.level() <= Level::INFO && meta.target() != FLOW_LOG;
         Line {
             log: self,
-            statement: (*meta.level() <= Level::INFO).then(|| meta.callsite()),
+            statement: has_limit.then(|| meta.callsite()),
         }
     }
 }
@@ -107,6 +111,7 @@ mod tests {
         tracing::subscriber::with_default(log.finish(), || {
             for _ in 0..5 {
                 tracing::warn!(text, "flood");
+                tracing::info!(target: "tidemill::flow", text, "flow log");
             }
             assert_eq!(dropped(), 3);
             tracing::warn!(text, "another message");
