@@ -78,7 +78,9 @@ async fn development_server_starts_components_for_a_flow_and_none_survives_it() 
     let server = dev.stdout(Stdio::null()).stderr(Stdio::inherit()).spawn()?;
     within(PATIENCE, "the worker connects", async || {
         let workers = cli.json(&["worker", "list"]).await.ok()?;
-        workers.to_string().contains("mail-adapter").then_some(())
+        // Production has a session of its own, whose credits tests cannot use up.
+        let workers = workers.to_string();
+        (workers.contains("mail-adapter") && workers.contains("-production (Node")).then_some(())
     })
     .await?;
     assert_eq!(runners(&folder), 0);

@@ -51,8 +51,9 @@ pub struct Options {
     pub keep_free: u64,
 }
 
-/// A component and a flow.
-type Party = (String, String);
+/// A component and a flow. The flows of other environments than `default` have no component: they all count as one, however
+/// many components they use.
+type Party = (Option<String>, String);
 
 /// Runs the steps of components.
 pub struct Host {
@@ -60,7 +61,7 @@ pub struct Host {
     node: Node,
     components: HashMap<String, (Component, Last)>,
     packages: Packages,
-    /// Components share the places, and the flows of a component share its part.
+    /// Components share the places, and the flows of a component share its part. Tests leave places for production.
     places: Shares<Party>,
     pool: Mutex<Pool>,
     endings: TaskTracker,
@@ -142,9 +143,11 @@ impl Host {
                 node.clone(),
                 options.sandbox.clone(),
             ),
-            places: Shares::grouped(options.processes, |(component, _)| {
-                (component.clone(), String::new())
-            }),
+            places: Shares::tiered(
+                options.processes,
+                |(component, _): &Party| (component.clone(), String::new()),
+                |(component, _): &Party| component.is_none(),
+            ),
             pool: Mutex::default(),
             endings: TaskTracker::new(),
             leaving: CancellationToken::new(),
@@ -244,10 +247,9 @@ impl Host {
             secrets: secrets(task, settings),
             has_legacy_tls: settings.get("legacyTls") == Some(&Value::Bool(true)),
         };
-        let share = self
-            .places
-            .take((component.name.clone(), purpose.flow_id.clone()))
-            .await;
+        let is_production = task.task().environment.is_empty();
+        let group = is_production.then(|| component.name.clone());
+        let share = self.places.take((group, purpose.flow_id.clone())).await;
         self.pool().busy += 1;
         Ok((
             purpose,

@@ -184,6 +184,41 @@ async fn slow_component_leaves_a_place_for_others_and_waiting_steps_are_given_ba
 }
 
 #[tokio::test]
+async fn slow_flows_in_staging_leave_a_place_for_production_of_the_same_component() {
+    let body = "await new Promise((end) => require('net').connect(cfg.port, '127.0.0.1').resume().on('close', end)); return {data: 1};";
+    let site = Site::new(&[("slow", body), ("fast", "return {data: 2};")]);
+    site.add("b", &[("slow", body)]);
+    let host = site.host().await;
+    let gate = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let fields = json!({ "port": gate.local_addr().expect("an address").port() });
+    let flows = [("a", "1"), ("a", "2"), ("a", "3"), ("b", "4"), ("b", "5")];
+    let slow = flows.map(|(component, flow)| {
+        let mut task = task(component, "slow", flow);
+        task.environment = "staging".to_owned();
+        task.fields = fields.to_string().into();
+        tokio::spawn(complete(Arc::clone(&host), task))
+    });
+    let mut held = Vec::new();
+    for _ in 0..2 {
+        held.push(gate.accept().await.expect("a step that runs"));
+    }
+    let fast = tokio::time::timeout(
+        PATIENCE,
+        complete(Arc::clone(&host), task("a", "fast", "6")),
+    );
+    assert_eq!(first(&fast.await.expect("a free place")), 2);
+    host.leave();
+    until("three steps are given back", || {
+        slow.iter().filter(|step| step.is_finished()).count() == 3
+    })
+    .await;
+    drop(held);
+    for step in slow {
+        step.await.expect("no panic");
+    }
+}
+
+#[tokio::test]
 async fn trial_leaves_nothing_in_the_process_of_the_active_version() {
     let site = Site::new(&[(
         "f",

@@ -5,8 +5,8 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use clap::Args;
 use tidemill_oih_components::{Component, Host, Options, find, try_function};
 use tidemill_python::{Sandbox, allow_files};
-use tidemill_sdk::Worker;
-use tidemill_types::limits::MESSAGE_BYTES_MAX;
+use tidemill_sdk::{Worker, worker::WorkerReport};
+use tidemill_types::{environment::ALL, limits::MESSAGE_BYTES_MAX};
 
 use super::{
     log_to_stderr,
@@ -116,37 +116,55 @@ impl Node {
         log_to_stderr(!self.stop_at_eof)?;
         allow_files(self.processes);
         let host = self.host(components.clone()).await?;
-        let mut worker = Worker::builder(&context.endpoints);
-        if let Some(instance) = &self.instance {
-            worker = worker.instance(instance, u64::from(self.start) * SESSIONS_MAX);
-        }
-        for component in components {
-            let host = Arc::clone(&host);
-            worker = worker.component(component.name, move |task| Arc::clone(&host).run(task));
-        }
+        let (token, ca) = (context.token()?, context.ca()?);
         let system = rustix::system::uname();
         let machine = system.nodename().to_string_lossy();
-        let worker = worker
-            .name(format!(
-                "components-{machine} (Node {})",
-                host.node_version()
-            ))
-            .token(context.token()?)
-            .ca_file(context.ca()?)
-            .discover(!self.only_endpoint)
-            .environment(&context.environment)
-            .concurrency(self.processes * TASKS_PER_PROCESS)
-            .drain_timeout(Duration::from_secs(self.drain))
-            .build()
-            .map_err(|error| Failure::usage(error.to_string()))?;
+        let version = host.node_version();
+        let build = |environment: &str, suffix: &str, tasks: u32| {
+            let mut worker = Worker::builder(&context.endpoints);
+            if let Some(instance) = &self.instance {
+                let sessions = u64::from(self.start) * SESSIONS_MAX;
+                worker = worker.instance(format!("{instance}{suffix}"), sessions);
+            }
+            for component in &components {
+                let (name, host) = (component.name.clone(), Arc::clone(&host));
+                worker = worker.component(name, move |task| Arc::clone(&host).run(task));
+            }
+            worker
+                .name(format!("components-{machine}{suffix} (Node {version})"))
+                .token(token.clone())
+                .ca_file(ca.clone())
+                .discover(!self.only_endpoint)
+                .environment(environment)
+                .concurrency(tasks)
+                .drain_timeout(Duration::from_secs(self.drain))
+                .build()
+                .map_err(|error| Failure::usage(error.to_string()))
+        };
+        // Steps of tests that wait for a process could use up all credits. So half of these belong to a second session,
+        // which serves only production.
+        let mut tasks = self.processes * TASKS_PER_PROCESS;
+        let production = if context.environment == ALL {
+            tasks /= 2;
+            Some(build("", "-production", tasks)?)
+        } else {
+            None
+        };
+        let worker = build(&context.environment, "", tasks)?;
         let stop = stop_signal()?;
-        let stopped = async {
+        let stopped = futures::FutureExt::shared(async {
             stop.await;
             host.leave();
+        });
+        let serve_production = async {
+            match production {
+                Some(production) => production.run_until(stopped.clone()).await,
+                None => WorkerReport::default(),
+            }
         };
-        let report = worker.run_until(stopped).await;
+        let (first, second) = tokio::join!(worker.run_until(stopped.clone()), serve_production);
         host.close().await;
-        show(context, &report)
+        show(context, &sum(&first, &second))
     }
 
     async fn host(&self, components: Vec<Component>) -> Result<Arc<Host>, Failure> {
@@ -170,5 +188,19 @@ impl Node {
         };
         let host = Host::new(components, options).await;
         host.map_err(|problem| Failure::failed("COMPONENTS", problem))
+    }
+}
+
+fn sum(first: &WorkerReport, second: &WorkerReport) -> WorkerReport {
+    WorkerReport {
+        taken: first.taken + second.taken,
+        accepted: first.accepted + second.accepted,
+        already: first.already + second.already,
+        lost: first.lost + second.lost,
+        invalid: first.invalid + second.invalid,
+        panics: first.panics + second.panics,
+        unanswered: first.unanswered + second.unanswered,
+        abandoned: first.abandoned + second.abandoned,
+        connections: first.connections + second.connections,
     }
 }
