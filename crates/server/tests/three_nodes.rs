@@ -5,6 +5,9 @@ use std::{collections::HashMap, net::SocketAddr, time::Duration};
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 use tidemill_node::config::ClusterStart;
+use tidemill_proto::peer::v1::{
+    self as peer, partition_work_service_client::PartitionWorkServiceClient,
+};
 use tidemill_proto::v1::{
     execution_service_client::ExecutionServiceClient, flow_service_client::FlowServiceClient,
     worker_service_client::WorkerServiceClient, *,
@@ -15,7 +18,7 @@ use tidemill_server::{
     boot::{Running, start},
 };
 use tidemill_test_servers::free_address;
-use tidemill_types::NodeId;
+use tidemill_types::{ExecutionId, NodeId, PartitionId, TaskId};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
@@ -369,4 +372,62 @@ async fn any_node_accepts_webhooks_as_soon_as_the_flow_is_active() {
     for node in nodes {
         node.drain().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn late_report_on_an_abandoned_stream_leaves_the_session_on_the_new_one() {
+    let dirs = [(); 3].map(|()| tempfile::tempdir().expect("a folder"));
+    let nodes = three(&dirs).await;
+    let partition = PartitionId(1);
+    let leadership = |one: &Running| *one.node.replica.leadership(partition).borrow();
+    let gateway = nodes.iter().find(|one| !leadership(one).is_self);
+    let gateway = gateway.expect("a follower");
+    let leader = leadership(gateway).leader.expect("a ready node knows it");
+    let channel = gateway.node.replica.peer_channel(leader).expect("a member");
+    let open = async || {
+        let (requests, sent) = mpsc::channel(1);
+        let mut client = PartitionWorkServiceClient::new(channel.clone());
+        let answers = client.attach(ReceiverStream::new(sent)).await;
+        (requests, answers.expect("a stream").into_inner())
+    };
+    let (abandoned, mut old_answers) = open().await;
+    let (current, mut new_answers) = open().await;
+
+    let report = peer::AttachRequest {
+        partition: partition.0.into(),
+        sessions: vec![peer::Session {
+            id: 7,
+            instance: 1,
+            number: 1,
+            serves: vec![ComponentFunction {
+                component: "shop".into(),
+                function: String::new(),
+            }],
+            ..peer::Session::default()
+        }],
+        ..peer::AttachRequest::default()
+    };
+    // The answer to a completion shows that the leader has read the report before it.
+    let mut task = TaskId::default();
+    task.step.execution = ExecutionId::new(0, partition, 1);
+    let mut first = report.clone();
+    first.completions.push(peer::SessionCompletion {
+        completion: Some(Completion {
+            task_id: task.to_string(),
+            ..Completion::default()
+        }),
+        ..peer::SessionCompletion::default()
+    });
+    current.send(first).await.expect("open");
+    let answer = timeout(WAIT, new_answers.message()).await.expect("in time");
+    assert_eq!(answer.expect("open").expect("an answer").results.len(), 1);
+
+    abandoned.send(report).await.expect("open");
+    tokio::select! {
+        old = timeout(WAIT, old_answers.message()) => {
+            assert_eq!(old.expect("in time").expect("open").expect("an answer").superseded, [7]);
+        }
+        new = new_answers.message() => panic!("the current stream got {new:?}"),
+    }
+    join_all(nodes.into_iter().map(Running::drain)).await;
 }

@@ -1,7 +1,10 @@
 //! The leader's side of a gateway's stream. It passes messages of the gateway to the partition's actor, and the actor's
 //! effects to the gateway.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
+};
 
 use futures::future::join_all;
 use prost::Message as _;
@@ -42,6 +45,9 @@ const EVENTS: usize = 512;
 /// Maximum number of messages whose renewals wait for an answer. With more, the stream is not read.
 const RENEWING_MAX: usize = 16;
 
+/// The number of the latest stream. With it, a leader can tell the commands of an ended stream from those of the next one.
+static LAST_STREAM: AtomicU64 = AtomicU64::new(0);
+
 #[tonic::async_trait]
 impl PartitionWorkService for PeerService {
     type AttachStream = ReceiverStream<Result<AttachResponse, Status>>;
@@ -52,29 +58,36 @@ impl PartitionWorkService for PeerService {
     ) -> Result<Response<Self::AttachStream>, Status> {
         let node = Arc::clone(&self.node);
         let (sender, receiver) = mpsc::channel(QUEUE);
-        tokio::spawn(serve(node, request.into_inner(), sender));
+        serve(node, request.into_inner(), sender);
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
 }
 
-/// Serves one gateway until either side disconnects, this node's epoch ends, or the gateway reads too slowly.
-pub(super) async fn serve(
+/// Serves one gateway on a task of its own, until either side disconnects, this node's epoch ends, or the gateway reads too
+/// slowly.
+pub(super) fn serve(
     node: Arc<Node>,
     inbound: impl Stream<Item = Result<AttachRequest, Status>> + Send + 'static,
     outbound: mpsc::Sender<Result<AttachResponse, Status>>,
 ) {
-    let ended = tokio::select! {
-        ended = run(&node, inbound, &outbound) => ended,
-        () = outbound.closed() => return,
-        () = linger(&node) => Err(Status::unavailable("the node is shutting down")),
-    };
-    if let Err(status) = ended {
-        let _ = outbound.send(Err(status)).await;
-    }
+    // The leader trusts the stream with the higher number. So the number must be taken before the gateway can give up this
+    // stream and open the next one. Later, both may wait for the same epoch, and wake in any order.
+    let gateway = LAST_STREAM.fetch_add(1, Relaxed) + 1;
+    tokio::spawn(async move {
+        let ended = tokio::select! {
+            ended = run(&node, gateway, inbound, &outbound) => ended,
+            () = outbound.closed() => return,
+            () = linger(&node) => Err(Status::unavailable("the node is shutting down")),
+        };
+        if let Err(status) = ended {
+            let _ = outbound.send(Err(status)).await;
+        }
+    });
 }
 
 async fn run(
     node: &Node,
+    gateway: u64,
     inbound: impl Stream<Item = Result<AttachRequest, Status>> + Send,
     outbound: &mpsc::Sender<Result<AttachResponse, Status>>,
 ) -> Result<(), Status> {
@@ -93,7 +106,7 @@ async fn run(
             first.partition
         )));
     };
-    let (gateway, events) = sink.attach().await.map_err(status)?;
+    let events = sink.attach(gateway).await.map_err(status)?;
     // Dropping this tells the actor that the gateway has gone. So it happens however this function ends.
     let attached = Attached {
         partition,

@@ -358,7 +358,7 @@ impl Link {
         let responses: Responses = if now.is_self {
             let (sender, receiver) = mpsc::channel(QUEUE);
             let inbound = ReceiverStream::new(to_send).map(Ok);
-            tokio::spawn(attach::serve(Arc::clone(node), inbound, sender));
+            attach::serve(Arc::clone(node), inbound, sender);
             Box::pin(ReceiverStream::new(receiver))
         } else {
             let channel = now

@@ -43,9 +43,6 @@ pub(super) enum GatewayEvent {
 #[derive(Default)]
 struct State {
     gateways: HashMap<u64, mpsc::Sender<GatewayEvent>>,
-    /// The number of the latest stream. Every stream of a gateway gets a new number, so that the leader can distinguish
-    /// commands from an ended stream and from the next one.
-    last_gateway: u64,
     progress: Progress,
 }
 
@@ -120,7 +117,10 @@ impl PartitionSink {
     }
 
     /// Waits for this node's epoch to begin, then registers a stream of a gateway. The stream ends with the epoch.
-    pub(super) async fn attach(&self) -> Result<(u64, mpsc::Receiver<GatewayEvent>), AskError> {
+    pub(super) async fn attach(
+        &self,
+        gateway: u64,
+    ) -> Result<mpsc::Receiver<GatewayEvent>, AskError> {
         let mut leading = self.leading.subscribe();
         // The result locks `leading`, so it must be dropped before `state` is locked: the actor locks them in the other order.
         let begins = timeout(EPOCH_WAIT, leading.wait_for(|leading| *leading));
@@ -134,10 +134,8 @@ impl PartitionSink {
         if !*self.leading.borrow() {
             return Err(AskError::NotLeader { leader: None });
         }
-        state.last_gateway += 1;
-        let gateway = state.last_gateway;
         state.gateways.insert(gateway, sender);
-        Ok((gateway, receiver))
+        Ok(receiver)
     }
 
     pub(super) fn detach(&self, gateway: u64) {
@@ -303,15 +301,15 @@ mod tests {
     async fn effects_reach_the_gateway_of_their_session() {
         let sink = PartitionSink::new(PartitionId(1), Arc::default());
         sink.epoch_began();
-        let (one, mut events) = sink.attach().await.expect("leads");
-        let (two, mut others) = sink.attach().await.expect("leads");
-        sink.deliver(vec![result(one), result(99)]);
+        let mut events = sink.attach(1).await.expect("leads");
+        let mut others = sink.attach(2).await.expect("leads");
+        sink.deliver(vec![result(1), result(99)]);
         let event = events.recv().await;
         assert!(matches!(
             event,
             Some(GatewayEvent::Result { session: 7, .. })
         ));
-        sink.detach(two);
+        sink.detach(2);
         assert!(others.recv().await.is_none());
     }
 
@@ -319,8 +317,8 @@ mod tests {
     async fn slow_gateway_is_disconnected_and_blocks_nobody() {
         let sink = PartitionSink::new(PartitionId(1), Arc::default());
         sink.epoch_began();
-        let (stalled, mut events) = sink.attach().await.expect("leads");
-        sink.deliver((0..=GATEWAY_QUEUE_MAX).map(|_| result(stalled)).collect());
+        let mut events = sink.attach(1).await.expect("leads");
+        sink.deliver((0..=GATEWAY_QUEUE_MAX).map(|_| result(1)).collect());
         let mut taken = 0;
         while events.recv().await.is_some() {
             taken += 1;
@@ -332,7 +330,7 @@ mod tests {
     async fn streams_end_with_the_epoch() {
         let sink = PartitionSink::new(PartitionId(1), Arc::default());
         sink.epoch_began();
-        let (_, mut events) = sink.attach().await.expect("leads");
+        let mut events = sink.attach(1).await.expect("leads");
         let watch = sink.watch(ExecutionId::default()).expect("room");
         sink.epoch_ended();
         assert!(events.recv().await.is_none());
@@ -367,7 +365,7 @@ mod tests {
     #[tokio::test]
     async fn early_gateway_waits_for_the_epoch() {
         let sink = PartitionSink::new(PartitionId(1), Arc::default());
-        let (attached, ()) = tokio::join!(sink.attach(), async { sink.epoch_began() });
+        let (attached, ()) = tokio::join!(sink.attach(1), async { sink.epoch_began() });
         attached.expect("leads");
     }
 
@@ -380,7 +378,7 @@ mod tests {
                 let mut runtime = tokio::runtime::Builder::new_current_thread();
                 let runtime = runtime.enable_time().build().expect("a runtime");
                 for _ in 0..20_000 {
-                    drop(runtime.block_on(sink.attach()));
+                    drop(runtime.block_on(sink.attach(1)));
                 }
             });
             while !gateway.is_finished() {
