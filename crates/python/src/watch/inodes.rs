@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use rustix::fs::statvfs;
-use tidemill_types::limits::PYTHON_BUILD_FILES_MAX;
+use tidemill_types::limits::{PYTHON_BUILD_FILES_MAX, PYTHON_FREE_BYTES_MIN};
 
 use super::free;
 
@@ -53,12 +53,19 @@ pub(super) struct Quota {
     room: u64,
     /// The bytes that others need on the disk, if that is known.
     keep_free: Option<u64>,
+    /// With fewer free bytes, the installation ends, whatever it has written: the kernel counts neither folders nor a tmpfs.
+    free_bytes_min: u64,
 }
 
 impl Quota {
     pub(super) fn new(folder: PathBuf, keep_free: Option<u64>) -> Self {
         let disk = Disk::of(&folder);
+        let has_room = |keep_free: &u64| free(&folder, *keep_free) > 0;
+        let free_bytes_min = keep_free
+            .filter(has_room)
+            .map_or(0, |keep_free| keep_free + PYTHON_FREE_BYTES_MIN / 2);
         Self {
+            free_bytes_min,
             folder,
             used: disk.used,
             room: disk.room().unwrap_or_default(),
@@ -74,6 +81,11 @@ impl Quota {
 
     /// Returns the reason to end the installation, if there is one.
     pub(super) fn excess(&self) -> Option<String> {
+        let free_bytes = statvfs(&self.folder)
+            .map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
+        if free_bytes < self.free_bytes_min {
+            return Some("was still writing when the disk was nearly full".to_owned());
+        }
         let added = Disk::of(&self.folder).used.saturating_sub(self.used);
         (added > self.room).then(|| format!("created more than {} files and folders", self.room))
     }
@@ -82,6 +94,25 @@ impl Quota {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn installation_ends_when_the_free_space_is_used_up_whatever_it_has_written() {
+        let quota = |keep_free| Quota::new(PathBuf::from("/dev/null/none"), keep_free);
+        // A disk of unknown size counts as empty.
+        assert!(quota(Some(7)).free_bytes_min > 7);
+        assert_eq!(quota(Some(u64::MAX)).free_bytes_min, 0);
+        assert_eq!(quota(None).free_bytes_min, 0);
+        let used_up = Quota {
+            folder: std::env::temp_dir(),
+            free_bytes_min: u64::MAX,
+            ..quota(None)
+        };
+        assert!(
+            used_up
+                .excess()
+                .is_some_and(|why| why.contains("nearly full"))
+        );
+    }
 
     #[test]
     fn installation_leaves_files_of_the_disk_to_others() {
