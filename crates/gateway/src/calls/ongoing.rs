@@ -4,6 +4,7 @@
 //! a thousand of them.
 
 use axum::http::HeaderMap;
+use tidemill_api::ITEM_BYTES;
 use tidemill_leader::turns::{Party, party, places};
 use tidemill_shares::{Share, Shares};
 use tidemill_types::Scope;
@@ -16,8 +17,6 @@ use crate::headers::bytes_of;
 const CALLS_MAX: usize = 65_536;
 /// Number of bytes of a request that count as one more call.
 const UNIT_BYTES: usize = 8 * 1024;
-/// The memory that a header needs besides its text.
-const HEADER_BYTES: usize = 128;
 
 /// The places of a node for calls with one answer. Tenants share them, and then their accounts.
 #[derive(Clone)]
@@ -32,7 +31,7 @@ impl Default for Ongoing {
 impl Ongoing {
     /// Takes the places for a call and its headers.
     pub fn admit(&self, scope: &Scope, headers: &HeaderMap) -> Result<Share<Party>, Status> {
-        let bytes = bytes_of(headers) + headers.len() * HEADER_BYTES;
+        let bytes = bytes_of(headers) + headers.len() * ITEM_BYTES;
         self.take(scope, 1 + bytes / UNIT_BYTES)
     }
 
