@@ -38,7 +38,7 @@ pub(crate) fn occupy(config: &Config) -> Vec<TcpSocket> {
 pub(crate) fn warn_of_cookies(config: &Config) {
     if config.python.is_some() && config.needs_token() && !config.has_https() {
         tracing::warn!(
-            "the console has no HTTPS, so whoever may push code can take over the logins of its users: set up certificates (docs/certificates.md)"
+            "the console does not use HTTPS, so pushed code can steal the login cookies of its users: set up certificates (docs/certificates.md)"
         );
     }
 }
