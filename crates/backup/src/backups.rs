@@ -282,10 +282,8 @@ impl Backups {
             self.storage.delete(&manifest(name)).await?;
         }
         // Another backup may have ended while the newest one was verified, which can take hours.
-        let mut needed = HashSet::new();
-        for found in self.list().await? {
-            needed.extend(found.backup?.paths());
-        }
+        let mut needed = self.needed(self.names().await?, &stored).await?;
+        needed.extend(kept.iter().flat_map(Backup::paths));
         let unused_before = now.0.div_euclid(1_000_000) - UNUSED_KEPT_SECONDS;
         for file in stored.0.values().filter(|file| is_place(&file.name)) {
             let is_old = file.modified < unused_before;
@@ -294,6 +292,28 @@ impl Backups {
             }
         }
         Ok(Pruned { deleted, kept })
+    }
+
+    /// Returns the places of the files that complete backups need. `listed` has the names of the listed manifests.
+    ///
+    /// A bucket may answer a listing with status 200 and an error, which `object_store` takes for an empty list. So this also
+    /// asks for the manifest of each backup that has files in `stored`.
+    pub(crate) async fn needed(
+        &self,
+        listed: Vec<String>,
+        stored: &Listing,
+    ) -> Result<HashSet<String>, BackupError> {
+        let places = stored.0.keys().filter(|place| is_place(place));
+        let owners = places.filter_map(|place| place.strip_prefix("files/")?.split('/').next());
+        let names: HashSet<String> = owners.map(str::to_owned).chain(listed).collect();
+        let mut needed = HashSet::new();
+        for name in names {
+            match self.read(&name).await {
+                Err(BackupError::NotFound(_)) => {}
+                read => needed.extend(read?.paths()),
+            }
+        }
+        Ok(needed)
     }
 
     /// Deletes the files of a failed backup with these partitions, unless a complete backup needs them.
@@ -305,10 +325,8 @@ impl Backups {
         failed: NewBackup<'_>,
         partitions: Vec<PartitionCopy>,
     ) -> Result<(), BackupError> {
-        let mut needed = HashSet::new();
-        for found in self.list().await? {
-            needed.extend(found.backup?.paths());
-        }
+        let stored = Listing::of(&self.storage, &["files"]).await?;
+        let needed = self.needed(self.names().await?, &stored).await?;
         let failed = Backup {
             partitions,
             ..failed.backup
@@ -364,10 +382,10 @@ impl NewBackup<'_> {
 }
 
 /// The files in some folders, by their places.
-struct Listing(HashMap<String, StoredFile>);
+pub(crate) struct Listing(HashMap<String, StoredFile>);
 
 impl Listing {
-    async fn of(storage: &Storage, folders: &[&str]) -> Result<Self, BackupError> {
+    pub(crate) async fn of(storage: &Storage, folders: &[&str]) -> Result<Self, BackupError> {
         let mut stored = HashMap::new();
         for folder in folders {
             let files = storage.list(folder).await?.into_iter();

@@ -5,7 +5,9 @@ use std::path::Path;
 use bytes::Bytes;
 use tidemill_types::Timestamp;
 
-use crate::{Backup, BackupError, Backups, FileCopy, PartitionCopy, storage::Storage};
+use crate::{
+    Backup, BackupError, Backups, FileCopy, PartitionCopy, backups::Listing, storage::Storage,
+};
 
 const SECOND: i64 = 1_000_000;
 const DAY: i64 = 24 * 60 * 60 * SECOND;
@@ -475,4 +477,15 @@ async fn fork_stays_apart_when_it_overtakes_the_first_history() {
         assert_eq!(new.fork, expected.map(Timestamp), "{at}");
         earlier.insert(0, new);
     }
+}
+
+#[tokio::test]
+async fn files_stay_needed_when_the_listing_lacks_their_manifest() {
+    let backups = Backups::of(Storage::in_memory());
+    let (backup, _) = store(&backups, SECOND, &[("1.sst", "a"), ("CURRENT", "b")]).await;
+    let stored = Listing::of(backups.storage_for_tests(), &["files"]).await;
+    let stored = stored.expect("a list");
+    let needed = backups.needed(Vec::new(), &stored).await.expect("read");
+    assert_eq!(needed.len(), 4);
+    assert!(backup.paths().all(|place| needed.contains(&place)));
 }
