@@ -51,7 +51,7 @@ pub struct Pruned {
 
 /// A backup that is being written. It does not exist before [`Self::finish`].
 pub struct NewBackup<'a> {
-    storage: &'a Storage,
+    backups: &'a Backups,
     backup: Backup,
     /// The table files of earlier backups.
     stored: Listing,
@@ -157,7 +157,7 @@ impl Backups {
         let backup = Backup::new(Backup { name, ..backup });
         let tables = format!("tables/{}", backup.directory);
         Ok(NewBackup {
-            storage: &self.storage,
+            backups: self,
             stored: Listing::of(&self.storage, &[&tables]).await?,
             backup,
         })
@@ -351,7 +351,7 @@ impl NewBackup<'_> {
     /// [`BackupError::Storage`] if the storage does not accept it.
     pub async fn upload(&mut self, partition: u32, file: &FileCopy) -> Result<Upload, BackupError> {
         let place = self.backup.place(partition, file);
-        let created = self.storage.create(&place).await?;
+        let created = self.backups.storage.create(&place).await?;
         self.backup.uploaded_bytes += file.len;
         Ok(Upload::new(created, file.clone()))
     }
@@ -359,7 +359,8 @@ impl NewBackup<'_> {
     /// Completes the backup by storing its manifest. All files must be stored before.
     ///
     /// # Errors
-    /// [`BackupError::Storage`] if a file is missing: somebody has deleted it in the meantime.
+    /// [`BackupError::Storage`] if a file is missing: somebody has deleted it in the meantime, or the storage has lost it.
+    /// [`BackupError::Damaged`] if the stored manifest cannot be read.
     pub async fn finish(&self, partitions: Vec<PartitionCopy>) -> Result<Backup, BackupError> {
         let backup = Backup {
             partitions,
@@ -367,17 +368,25 @@ impl NewBackup<'_> {
         };
         let files = format!("files/{}", backup.name);
         let tables = format!("tables/{}", backup.directory);
-        let stored = Listing::of(self.storage, &[&files, &tables]).await?;
+        let storage = &self.backups.storage;
+        let stored = Listing::of(storage, &[&files, &tables]).await?;
         if let Some(place) = stored.missing(&backup) {
             return Err(BackupError::storage(
                 format!("{place} was deleted during the backup"),
                 &"run the command again when no other backup or `prune` uses this location",
             ));
         }
-        let mut file = self.storage.create(&manifest(&backup.name)).await?;
+        let mut file = storage.create(&manifest(&backup.name)).await?;
         file.write(backup.encode().into()).await?;
         file.finish().await?;
-        Ok(backup)
+        // The listing has shown the other files. Without this one, the backup would not exist.
+        match self.backups.read(&backup.name).await {
+            Err(BackupError::NotFound(_)) => Err(BackupError::storage(
+                format!("{} is missing after it was written", manifest(&backup.name)),
+                &"check the folder or the bucket, and run the command again",
+            )),
+            read => read,
+        }
     }
 }
 

@@ -489,3 +489,14 @@ async fn files_stay_needed_when_the_listing_lacks_their_manifest() {
     assert_eq!(needed.len(), 4);
     assert!(backup.paths().all(|place| needed.contains(&place)));
 }
+
+#[tokio::test]
+async fn backup_fails_when_its_manifest_cannot_be_read_again() {
+    let backups = Backups::of(Storage::in_memory());
+    let new = backups.begin(start(SECOND)).await.expect("begun");
+    let without_catalog = new.finish(Vec::new()).await;
+    assert!(
+        matches!(without_catalog, Err(BackupError::Damaged(_))),
+        "{without_catalog:?}"
+    );
+}
