@@ -331,7 +331,10 @@ impl Backups {
             partitions,
             ..failed.backup
         };
-        for place in failed.paths().filter(|place| !needed.contains(place)) {
+        for place in failed
+            .paths()
+            .filter(|place| is_place(place) && !needed.contains(place))
+        {
             self.storage.delete(&place).await?;
         }
         Ok(())
@@ -348,8 +351,15 @@ impl NewBackup<'_> {
     /// Begins to store a file.
     ///
     /// # Errors
-    /// [`BackupError::Storage`] if the storage does not accept it.
+    /// [`BackupError::Storage`] if the storage does not accept it, or its name is a path.
     pub async fn upload(&mut self, partition: u32, file: &FileCopy) -> Result<Upload, BackupError> {
+        // The node chooses the name, and must not reach other files on the machine with the backups.
+        if !is_plain(&file.name) {
+            return Err(BackupError::storage(
+                format!("the node has sent {:?}, which is no file name", file.name),
+                &"check that --endpoint names your node, and that nobody else controls it",
+            ));
+        }
         let place = self.backup.place(partition, file);
         let created = self.backups.storage.create(&place).await?;
         self.backup.uploaded_bytes += file.len;

@@ -500,3 +500,23 @@ async fn backup_fails_when_its_manifest_cannot_be_read_again() {
         "{without_catalog:?}"
     );
 }
+
+#[tokio::test]
+async fn node_cannot_write_or_delete_files_outside_its_backup() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let other = folder.path().join("other");
+    std::fs::write(&other, "precious").expect("written");
+    let [backups, _] = storages(&folder.path().join("backups"));
+    let mut new = backups.begin(start(SECOND)).await.expect("begun");
+    let files = vec![file("../../../../other", ""), file("CURRENT", "")];
+    // This file creates the folders through which the path leads.
+    let upload = new.upload(0, &files[1]).await.expect("accepted");
+    upload.finish().await.expect("as announced");
+    assert!(new.upload(0, &files[0]).await.is_err());
+    let copy = PartitionCopy {
+        files,
+        ..PartitionCopy::default()
+    };
+    assert_eq!(backups.discard(new, vec![copy]).await, Ok(()));
+    assert!(other.exists());
+}
