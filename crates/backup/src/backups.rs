@@ -92,7 +92,9 @@ impl Backups {
             let backup = match self.read(&name).await {
                 // Somebody has deleted it in the meantime.
                 Err(BackupError::NotFound(_)) => continue,
-                Err(error @ BackupError::Storage { .. }) => return Err(error),
+                Err(error @ (BackupError::Storage { .. } | BackupError::NoSpace(_))) => {
+                    return Err(error);
+                }
                 read => read,
             };
             found.push(Found { name, backup });

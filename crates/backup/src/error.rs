@@ -1,5 +1,7 @@
 //! Errors of backups.
 
+use std::io;
+
 use thiserror::Error;
 
 /// Why a backup cannot be written or read.
@@ -27,9 +29,21 @@ pub enum BackupError {
         /// The error of the operating system or the bucket.
         reason: String,
     },
+    /// The disk of the folder is full, or the user's quota is used up.
+    #[error("{0}")]
+    NoSpace(String),
 }
 
 impl BackupError {
+    pub(crate) fn io(what: &str, error: &io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+                Self::NoSpace(format!("{what}: {error}"))
+            }
+            _ => Self::storage(what, error),
+        }
+    }
+
     pub(crate) fn storage(what: impl Into<String>, reason: &impl ToString) -> Self {
         Self::Storage {
             what: what.into(),

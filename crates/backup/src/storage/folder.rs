@@ -70,7 +70,7 @@ async fn create_file(path: &Path) -> io::Result<File> {
 
 fn failed(doing: &str, path: &Path) -> impl Fn(io::Error) -> BackupError + use<> {
     let what = format!("cannot {doing} {}", path.display());
-    move |error| BackupError::storage(what.clone(), &error)
+    move |error| BackupError::io(&what, &error)
 }
 
 impl Folder {

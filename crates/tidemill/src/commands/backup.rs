@@ -22,6 +22,8 @@ mod verify;
 
 /// The clocks of two machines may differ by this.
 const AHEAD_MS_MAX: u64 = 60 * 60 * 1_000;
+/// The code of a failure because the folder of the backups has no space.
+const NO_SPACE: &str = "NO_SPACE";
 
 #[derive(Debug, Subcommand)]
 pub enum Backup {
@@ -185,6 +187,7 @@ impl From<BackupError> for Failure {
                 "use another backup, and delete the damaged file: the next backup stores it again if it needs it",
             ),
             BackupError::Storage { .. } => Self::failed("STORAGE", text),
+            BackupError::NoSpace(_) => Self::failed(NO_SPACE, text),
         }
     }
 }

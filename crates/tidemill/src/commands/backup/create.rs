@@ -17,7 +17,7 @@ use tidemill_sdk::{
 };
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::{Location, other_history, seconds, size};
+use super::{Location, NO_SPACE, other_history, seconds, size};
 use crate::{
     context::Context,
     failure::{Exit, Failure},
@@ -74,7 +74,7 @@ impl Create {
         let copied = backup.partitions.clone();
         let mut new = backups.begin(backup).await?;
         let backup = match self.store(&mut copy, &mut new, &copied).await {
-            Err(failure) if may_have_filled_disk(&self.location.location, failure.message()) => {
+            Err(failure) if may_have_filled_disk(&self.location.location, &failure) => {
                 // Otherwise, the files would keep the disk full for a day.
                 if let Err(error) = backups.discard(new, copied).await {
                     context
@@ -142,9 +142,10 @@ impl Create {
 }
 
 /// Returns whether the files of a failed backup may be the reason for a full disk. A folder may be on the disk of the node.
-fn may_have_filled_disk(location: &str, error: &str) -> bool {
+fn may_have_filled_disk(location: &str, failure: &Failure) -> bool {
     let is_folder = !location.starts_with("s3://");
-    error.contains("No space left") || (is_folder && error.contains("is nearly full"))
+    // Nodes have one code for all temporary problems, so only the text shows that their disk is the reason.
+    failure.code() == NO_SPACE || (is_folder && failure.message().contains("is nearly full"))
 }
 
 /// Returns whether the journal has another record where an earlier copy ends.
@@ -418,8 +419,15 @@ mod tests {
     #[test]
     fn folder_may_be_on_the_full_disk_of_the_node() {
         let error = "the disk of this node is nearly full, so it cannot keep the copy any longer";
-        assert!(may_have_filled_disk("/var/backups", error));
-        assert!(!may_have_filled_disk("s3://backups", error));
-        assert!(!may_have_filled_disk("/var/backups", "connection reset"));
+        let [full, other] = [error, "connection reset"].map(|text| Failure::failed("TM0201", text));
+        assert!(may_have_filled_disk("/var/backups", &full));
+        assert!(!may_have_filled_disk("s3://backups", &full));
+        assert!(!may_have_filled_disk("/var/backups", &other));
+    }
+
+    #[test]
+    fn full_folder_is_recognised_whatever_the_text_of_its_error() {
+        let error = tidemill_backup::BackupError::NoSpace("Disk quota exceeded".to_owned());
+        assert!(may_have_filled_disk("/var/backups", &Failure::from(error)));
     }
 }
