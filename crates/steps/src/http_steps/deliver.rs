@@ -33,8 +33,7 @@ pub(super) async fn deliver(
     mut completion: SessionCompletion,
     mut answers: mpsc::Receiver<CompletionResult>,
 ) {
-    let [mut pause, longest] = SPACE_PAUSES;
-    let (mut memory, mut refused_at) = (None, None::<Instant>);
+    let (mut memory, mut wait) = (None, None);
     loop {
         inside.complete(id, completion.clone()).await;
         let answer = answers.recv().await;
@@ -46,12 +45,9 @@ pub(super) async fn deliver(
             continue;
         }
         memory = memory.or_else(|| unstored.reserve(&steps.attempts, completion.encoded_len()));
-        let waited = refused_at.get_or_insert_with(Instant::now).elapsed();
+        let wait = wait.get_or_insert_with(SpaceWait::begin);
         let is_leaving = steps.node.finishing.is_cancelled() || steps.node.pause.lasts();
-        if memory.is_some() && waited < SPACE_WAIT && !is_leaving {
-            // A node that begins to leave makes its last try at once.
-            let _ = timeout(pause, leaves(&steps.node)).await;
-            pause = longest.min(pause * 2);
+        if memory.is_some() && !is_leaving && wait.pause(leaves(&steps.node)).await {
             continue;
         }
         let unfinished = Arc::clone(&steps.unfinished);
@@ -71,7 +67,58 @@ pub(super) async fn deliver(
     }
 }
 
+/// The wait of one result for disk space.
+struct SpaceWait {
+    refused_at: Instant,
+    next_pause: Duration,
+}
+
+impl SpaceWait {
+    fn begin() -> Self {
+        Self {
+            refused_at: Instant::now(),
+            next_pause: SPACE_PAUSES[0],
+        }
+    }
+
+    /// Waits for the next try. Returns false at once if the result has waited long enough.
+    async fn pause(&mut self, leaving: impl Future<Output = ()>) -> bool {
+        if self.refused_at.elapsed() >= SPACE_WAIT {
+            return false;
+        }
+        // A node that begins to leave makes its last try at once.
+        let _ = timeout(self.next_pause, leaving).await;
+        self.next_pause = SPACE_PAUSES[1].min(self.next_pause * 2);
+        true
+    }
+}
+
 fn is_success(sent: &SessionCompletion) -> bool {
     let completion = sent.completion.as_ref();
     completion.is_some_and(|one| matches!(one.outcome, Some(Outcome::Success(_))))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn result_is_sent_less_and_less_often_for_five_minutes() {
+        let (begun, mut wait) = (Instant::now(), SpaceWait::begin());
+        let mut tries = Vec::new();
+        while wait.pause(pending()).await {
+            tries.push(begun.elapsed().as_secs());
+        }
+        assert_eq!(tries[..6], [1, 3, 7, 15, 30, 45]);
+        assert_eq!(tries.last(), Some(&300));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn node_that_begins_to_leave_tries_again_at_once() {
+        let (begun, mut wait) = (Instant::now(), SpaceWait::begin());
+        assert!(wait.pause(ready(())).await);
+        assert_eq!(begun.elapsed(), Duration::ZERO);
+    }
 }
