@@ -42,7 +42,7 @@ pub(crate) fn check(directory: &Directory, group: &Group, bytes: u64) -> Result<
     let placement = directory.placement(id);
     let is_moving = placement.is_some_and(|placed| placed.is_joining(group.replica()));
     if let Some(space) = directory.store().and_then(|store| store.space().ok())
-        && let missing @ 1.. = missing_bytes(bytes, space.free, space.reserve, is_moving)
+        && let missing @ 1.. = missing_bytes(bytes, space.usable, space.reserve, is_moving)
     {
         shortages.all().insert(id, (missing, Instant::now()));
         return Err(Status::resource_exhausted(sentence(

@@ -1,7 +1,7 @@
 //! Watches the free disk space. It is read at intervals, because a system call for each proposal would be too slow.
 //!
 //! Between two checks, the logs may take only a part of the space that was left. Further entries wait for the next check, on
-//! leaders and on followers. So no burst can pass a threshold unnoticed.
+//! leaders and on followers. So no burst can pass a threshold unnoticed. Data that is not flushed yet counts as used.
 
 use std::{
     sync::{
@@ -13,7 +13,7 @@ use std::{
 
 use tidemill_store::NodeStore;
 
-use crate::tasks::Tasks;
+use crate::{platform::run_blocking, tasks::Tasks};
 
 /// Interval between two checks of the disk space. Other background tasks of this crate use the same interval.
 pub(crate) const INTERVAL: Duration = Duration::from_millis(500);
@@ -21,6 +21,10 @@ pub(crate) const INTERVAL: Duration = Duration::from_millis(500);
 /// The logs may take this part of the space between two checks. An entry is written up to four times: to the WAL, to a file of
 /// the log, to a file of the state, and by a compaction. The last three may come only after the next check, which doubles that.
 const ALLOWANCE_DIVISOR: u64 = 8;
+/// An accepted entry needs space in the WAL, in a file of the log and in a file of the state.
+const ENTRY_COPIES: u64 = 3;
+/// These copies must leave this part of the reserve. RocksDB allocates up to that much for a new WAL file.
+const KEPT_DIVISOR: u64 = 8;
 
 /// The result of the last check of the disk space.
 #[derive(Default)]
@@ -35,12 +39,34 @@ pub(crate) struct SpaceWatch {
     written: AtomicU64,
     /// The bytes that the logs may take until the next check. 0 means that entries do not wait.
     allowance: AtomicU64,
+    /// The bytes that all copies of the entries since the last check must fit into.
+    capacity: AtomicU64,
+    /// Entries did not fit since the last check.
+    has_rejected: AtomicBool,
 }
 
 impl SpaceWatch {
     /// Counts the bytes of log entries that this node is about to write.
     pub fn count(&self, bytes: usize) {
         self.written.fetch_add(bytes as u64, Relaxed);
+    }
+
+    /// Counts the bytes of entries from a leader, or returns false if they do not fit. The allowance alone lets one request
+    /// of any size pass, and that can be more than a quarter of a small reserve.
+    pub fn admit(&self, bytes: usize) -> bool {
+        let needed = (self.written.load(Relaxed) + bytes as u64) * ENTRY_COPIES;
+        // Without an allowance, the space is either unknown or critical.
+        if self.allowance.load(Relaxed) > 0 && needed > self.capacity.load(Relaxed) {
+            self.has_rejected.store(true, Relaxed);
+            return false;
+        }
+        self.count(bytes);
+        true
+    }
+
+    /// Returns whether entries did not fit since the last check. Their leader should not send them again before the next one.
+    pub fn has_rejected(&self) -> bool {
+        self.has_rejected.load(Relaxed)
     }
 
     /// Returns whether further log entries must wait for the next check.
@@ -61,9 +87,17 @@ impl SpaceWatch {
         self.near_reserve.store(is_near, Relaxed);
         // Below the last quarter, entries are rejected instead.
         let room = free.saturating_sub(if is_near { quarter } else { reserve });
+        // The latest entries may not be applied yet, so no state counts them.
+        let kept = reserve / KEPT_DIVISOR + self.begin_interval();
+        self.capacity.store(free.saturating_sub(kept), Relaxed);
         self.allowance
             .store(room.div_ceil(ALLOWANCE_DIVISOR), Relaxed);
-        self.written.store(0, Relaxed);
+    }
+
+    /// Forgets the entries since the last check, and returns their bytes.
+    fn begin_interval(&self) -> u64 {
+        self.has_rejected.store(false, Relaxed);
+        self.written.swap(0, Relaxed)
     }
 
     /// Returns whether the logs must be as short as possible.
@@ -92,11 +126,38 @@ impl SpaceWatch {
         self.critical.load(Relaxed)
     }
 
-    /// Checks the disk space at intervals. Runs until it is dropped.
+    /// Checks the disk space at intervals, and flushes states while it is scarce. Runs until it is dropped.
     pub async fn run(self: Arc<Self>, store: Arc<NodeStore>, tasks: Tasks) {
+        // A flush may take long, and the checks must continue meanwhile.
+        tokio::join!(self.check(&store, &tasks), self.flush(&store, &tasks));
+    }
+
+    async fn flush(&self, store: &NodeStore, tasks: &Tasks) {
         let mut tick = tasks.interval(INTERVAL);
         loop {
             tick.tick().await;
+            if !self.is_scarce() {
+                continue;
+            }
+            for state in store.states_to_flush() {
+                // The store reports damage and failed writes itself.
+                if let Ok(Err(error)) = run_blocking(move || state.flush()).await {
+                    tracing::debug!(%error, "cannot flush a state while disk space is scarce");
+                }
+            }
+        }
+    }
+
+    async fn check(&self, store: &NodeStore, tasks: &Tasks) {
+        let mut tick = tasks.interval(INTERVAL);
+        let mut had_rejected = false;
+        loop {
+            tick.tick().await;
+            let has_rejected = self.has_rejected();
+            if has_rejected && !had_rejected {
+                tracing::warn!("large log entries do not fit on the disk: make space");
+            }
+            had_rejected = has_rejected;
             match store.space() {
                 Ok(space) => {
                     self.scarce.store(space.scarce, Relaxed);
@@ -107,7 +168,7 @@ impl SpaceWatch {
                     self.used_percent.store(used.unwrap_or_default(), Relaxed);
                     let was_critical = self.critical.swap(space.critical, Relaxed);
                     let free = space.free;
-                    self.allow(free, space.reserve);
+                    self.allow(space.usable, space.reserve);
                     if space.critical && !was_critical {
                         tracing::warn!(
                             free,
@@ -118,7 +179,7 @@ impl SpaceWatch {
                     }
                 }
                 Err(error) => {
-                    self.written.store(0, Relaxed);
+                    self.begin_interval();
                     tracing::warn!(%error, "disk space is unknown");
                 }
             }
@@ -147,5 +208,19 @@ mod tests {
         assert_eq!(taken(160), (10, true), "a quarter of it stays free");
         assert_eq!(taken(81), (1, true));
         assert_eq!(taken(79), (1_000, true), "a rejection need not wait");
+    }
+
+    #[test]
+    fn follower_rejects_entries_whose_copies_do_not_fit() {
+        let watch = SpaceWatch::default();
+        assert!(watch.admit(30), "the space is not known yet");
+        watch.allow(130, 320);
+        assert!(!watch.admit(21), "the earlier entries may not be applied");
+        assert!(watch.has_rejected());
+        watch.allow(130, 320);
+        assert!(!watch.has_rejected());
+        assert!(!watch.admit(31));
+        assert!(watch.admit(30));
+        assert!(!watch.admit(1), "all partitions count together");
     }
 }

@@ -53,6 +53,7 @@ const HALF_ERASED_PER_MILLE: u64 = 50;
 /// Free space on the disk.
 pub(crate) struct Space {
     pub free: u64,
+    pub usable: u64,
     pub size: u64,
     pub reserve: u64,
     pub scarce: bool,
@@ -162,15 +163,22 @@ impl NodeStore {
     #[allow(clippy::unnecessary_wraps)] // the production store can fail here
     pub fn space(&self) -> Result<Space, StoreError> {
         let full = self.disk.is_full();
+        let free = if full { 0 } else { 1 << 30 };
         Ok(Space {
             scarce: false,
-            free: if full { 0 } else { 1 << 30 },
+            free,
+            usable: free,
             size: 1 << 30,
             reserve: 0,
             low: full,
             tight: full,
             critical: full,
         })
+    }
+
+    /// Returns no state, because simulated space is never scarce.
+    pub fn states_to_flush(&self) -> Vec<StateStore> {
+        Vec::new()
     }
 
     /// Returns whether the process must end.

@@ -14,7 +14,10 @@
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
 };
 
 use tidemill_types::{DirectoryId, PartitionId};
@@ -31,6 +34,9 @@ use crate::{
     unfinished,
 };
 
+/// While space is scarce, the states may keep this part of the reserve in memory. Their flushes leave as much on the disk.
+const UNFLUSHED_DIVISOR: u64 = 8;
+
 /// The store of a node. It locks its data directory until the store and all handles from it are dropped.
 pub struct NodeStore {
     dir: PathBuf,
@@ -42,6 +48,8 @@ pub struct NodeStore {
     log: Arc<LogShared>,
     memory: SharedMemory,
     states: Mutex<BTreeMap<PartitionId, StateStore>>,
+    /// The last known size of the unflushed rows of all states.
+    unflushed_rows: AtomicU64,
 }
 
 impl NodeStore {
@@ -109,6 +117,7 @@ impl NodeStore {
             space,
             log: Arc::new(log),
             states: Mutex::new(BTreeMap::new()),
+            unflushed_rows: AtomicU64::new(0),
         })
     }
 
@@ -206,7 +215,8 @@ impl NodeStore {
         self.stop.why()
     }
 
-    /// Returns the free space on the data directory's file system. Costs three system calls.
+    /// Returns the free space on the data directory's file system. Costs three system calls. While space is scarce, it
+    /// also asks each database how much it still has to flush.
     ///
     /// Call this at intervals. It stops the store if the data directory was deleted or unmounted. Otherwise the node would
     /// acknowledge entries in files that no longer have a name, until it needs a new one.
@@ -225,7 +235,50 @@ impl NodeStore {
                 return Err(StoreError::Stopped);
             }
         }
-        self.space.read()
+        let space = self.space.read(0)?;
+        if !space.scarce {
+            return Ok(space);
+        }
+        // Opening a state holds the lock and waits for the disk. The last size must do meanwhile.
+        if let Ok(states) = self.states.try_lock() {
+            let bytes: u64 = states.values().map(StateStore::unflushed_bytes).sum();
+            self.unflushed_rows.store(bytes, Relaxed);
+        }
+        let (_, in_log) = self.log.database.sizes();
+        // The disk is read last. Otherwise, a flush that ends in between would count in neither place.
+        self.space.read(in_log + self.unflushed_rows.load(Relaxed))
+    }
+
+    /// Returns the states that the caller should flush because space is scarce. Their rows count for [`Space::usable`] with
+    /// their size in memory, and a node that accepts no entries would never find out that the files are smaller.
+    ///
+    /// Leaves out a state that may not fit: a flush that fills the disk can make a write to the log fail.
+    #[must_use]
+    pub fn states_to_flush(&self) -> Vec<StateStore> {
+        let Some(space) = self.space.read(0).ok().filter(|space| space.scarce) else {
+            return Vec::new();
+        };
+        let Ok(states) = self.states.try_lock() else {
+            return Vec::new();
+        };
+        let sizes: Vec<u64> = states.values().map(StateStore::unflushed_bytes).collect();
+        let total: u64 = sizes.iter().sum();
+        let allowed = space.reserve / UNFLUSHED_DIVISOR;
+        if total <= allowed {
+            return Vec::new();
+        }
+        let average = total / sizes.len() as u64;
+        let (_, in_log) = self.log.database.sizes();
+        let mut room = space.free.saturating_sub(in_log + allowed);
+        let mut due = Vec::new();
+        for (state, bytes) in states.values().zip(sizes) {
+            // Smaller states wait for a later call, because each flush creates several files.
+            if (average..=room).contains(&bytes) {
+                room -= bytes;
+                due.push(state.clone());
+            }
+        }
+        due
     }
 
     /// Reads the whole log and verifies all checksums. Waits for the disk. To verify state, use [`StateStore::verify`].
@@ -239,9 +292,7 @@ impl NodeStore {
     /// Returns a number that grows at least once a second, unless a write to the log waits for the disk. Never waits itself.
     #[must_use]
     pub fn writer_turns(&self) -> u64 {
-        self.counters
-            .writer_turns
-            .load(std::sync::atomic::Ordering::Relaxed)
+        self.counters.writer_turns.load(Relaxed)
     }
 
     /// Returns counters and sizes.

@@ -3,7 +3,7 @@
 //!
 //! There are three thresholds. Below `reserve_bytes`, the node accepts no new work, but running executions can finish and
 //! elections still work. Below a half, their steps wait too, and people can still cancel and delete. Below a quarter, followers
-//! should reject log entries.
+//! should reject log entries. Data that RocksDB still has to flush counts as used for all three.
 //!
 //! The ballast is a file with the size of that quarter. If another process fills the disk anyway, the node stops and
 //! deletes the ballast at its next start. It needs this space, because RocksDB writes new files when it replays a log.
@@ -29,17 +29,19 @@ pub const CRITICAL_DIVISOR: u64 = 4;
 pub struct Space {
     /// Bytes that this process can still use, not counting the ballast.
     pub free: u64,
+    /// Bytes that are left after all data in memory is flushed. The same as `free` unless space is scarce.
+    pub usable: u64,
     /// Size of the file system in bytes.
     pub size: u64,
     /// The configured reserve in bytes.
     pub reserve: u64,
     /// Free space is below five times the reserve. Save space that counts for no flow.
     pub scarce: bool,
-    /// Free space is below the reserve. Reject new work as unavailable.
+    /// Usable space is below the reserve. Reject new work as unavailable.
     pub low: bool,
-    /// Free space is below half of the reserve. Start no steps, so that there is space to end or delete something.
+    /// Usable space is below half of the reserve. Start no steps, so that there is space to end or delete something.
     pub tight: bool,
-    /// Free space is below a quarter of the reserve. Reject replicated entries and snapshots too, because a failed
+    /// Usable space is below a quarter of the reserve. Reject replicated entries and snapshots too, because a failed
     /// write to the log would stop the node.
     pub critical: bool,
 }
@@ -69,7 +71,7 @@ impl SpaceMonitor {
             ballast: dir.join(BALLAST_FILE),
             reserve,
         };
-        if monitor.read()?.critical {
+        if monitor.read(0)?.critical {
             monitor.release()?;
         } else {
             monitor.restore()?;
@@ -81,18 +83,21 @@ impl SpaceMonitor {
         self.reserve / CRITICAL_DIVISOR
     }
 
-    pub fn read(&self) -> Result<Space, StoreError> {
+    /// Returns the space. `unflushed` bytes in memory count as used.
+    pub fn read(&self, unflushed: u64) -> Result<Space, StoreError> {
         let stat = statvfs(&self.dir)
             .map_err(|errno| StoreError::path("read free space of", &self.dir, &errno.into()))?;
         let free = stat.f_bavail.saturating_mul(stat.f_frsize);
+        let usable = free.saturating_sub(unflushed);
         Ok(Space {
             free,
+            usable,
             size: stat.f_blocks.saturating_mul(stat.f_frsize),
             reserve: self.reserve,
             scarce: free < self.reserve.saturating_mul(5),
-            low: free < self.reserve,
-            tight: free < self.reserve / 2,
-            critical: free < self.critical(),
+            low: usable < self.reserve,
+            tight: usable < self.reserve / 2,
+            critical: usable < self.critical(),
         })
     }
 
@@ -116,7 +121,7 @@ impl SpaceMonitor {
         let size = self.critical().max(1);
         let found = fs::metadata(&self.ballast).map_or(0, |file| file.len());
         let enough = self.reserve.saturating_add(2 * self.critical());
-        if found > size || self.read()?.free >= enough {
+        if found > size || self.read(0)?.free >= enough {
             *state = self.take_ballast(size);
         }
         Ok(())

@@ -341,6 +341,11 @@ impl StateStore {
         self.current().sizes()
     }
 
+    /// Returns the size of the rows in memory that a flush still has to write, in bytes.
+    pub(crate) fn unflushed_bytes(&self) -> u64 {
+        self.current().unflushed_bytes()
+    }
+
     fn stop_unless_full(&self, error: StoreError) -> StoreError {
         match error {
             StoreError::NoSpace { .. } if self.shared.recovery.failed() => {

@@ -98,6 +98,7 @@ fn scarce_disk_is_reported_before_it_is_nearly_full() {
     let kind = |scarce, low| {
         let space = Space {
             free: 1 << 29,
+            usable: 1 << 29,
             size: 1 << 34,
             reserve: 1 << 28,
             scarce,

@@ -170,6 +170,9 @@ impl PeerService for PeerServer {
             ))
         })?;
         self.check_space()?;
+        if self.directory.space().has_rejected() {
+            return Err(Status::resource_exhausted("the disk is nearly full"));
+        }
         let group = self.replica(group, generation).await?;
         let (directory, sender) = (Arc::clone(&self.directory), Sender::of(&request)?);
         let replica = group.clone();
@@ -182,7 +185,9 @@ impl PeerService for PeerServer {
                     if directory.space().is_critical() || directory.clones.check(sender).is_err() {
                         return None;
                     }
-                    directory.space().count(prost::Message::encoded_len(&request));
+                    if !directory.space().admit(prost::Message::encoded_len(&request)) {
+                        return None;
+                    }
                     let report = wire::report_from_wire(&request);
                     let request: AppendEntriesRequest<Types> =
                         wire::append_from_wire(request).ok()?;

@@ -239,6 +239,7 @@ mod tests {
         let waits = |free| {
             Waits::at(Space {
                 free,
+                usable: free,
                 size: 1_000,
                 reserve: 10,
                 scarce: false,

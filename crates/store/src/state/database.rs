@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -93,6 +93,10 @@ pub struct StateDatabase {
     write_unless_stalled: WriteOptions,
     damage: Arc<Damage>,
     delete: AtomicBool,
+    /// The size of all batches since the database was opened.
+    written_bytes: AtomicU64,
+    /// The value of `written_bytes` before the last requested flush.
+    flushed_bytes: AtomicU64,
     /// See [`Self::keep_journal_files`].
     journal_files: Mutex<()>,
 }
@@ -206,6 +210,8 @@ impl StateDatabase {
             write_unless_stalled,
             damage: Arc::clone(damage),
             delete: AtomicBool::new(false),
+            written_bytes: AtomicU64::new(0),
+            flushed_bytes: AtomicU64::new(0),
             journal_files: Mutex::default(),
         };
         for family in Family::ALL.into_iter().filter(|family| family.ascends()) {
@@ -321,6 +327,7 @@ impl StateDatabase {
         self.share.update();
         match self.db().write_opt(batch, options) {
             Ok(()) => {
+                self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
                 self.free_journal(changes)?;
                 Ok(Some(bytes))
             }
@@ -398,9 +405,12 @@ impl StateDatabase {
 
     pub fn flush(&self) -> Result<(), StoreError> {
         let all = Family::ALL.map(|family| self.family(family));
+        let written = self.written_bytes.load(Ordering::Relaxed);
         self.db()
             .flush_cfs_opt(&all, &FlushOptions::default())
-            .map_err(self.failed("flush"))
+            .map_err(self.failed("flush"))?;
+        self.flushed_bytes.fetch_max(written, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Estimates the size of a range of keys in the files. Both keys must belong to the same table.
@@ -452,6 +462,21 @@ impl StateDatabase {
             size(properties::TOTAL_SST_FILES_SIZE),
             size(properties::SIZE_ALL_MEM_TABLES),
         )
+    }
+
+    /// Returns the size of the rows in memory that a flush still has to write, in bytes.
+    pub fn unflushed_bytes(&self) -> u64 {
+        let size = |family| {
+            let property = properties::CUR_SIZE_ALL_MEM_TABLES;
+            let value = self
+                .db()
+                .property_int_value_cf(self.family(family), property);
+            value.ok().flatten().unwrap_or_default()
+        };
+        let in_memory: u64 = Family::ALL.into_iter().map(size).sum();
+        // RocksDB counts its filters and whole blocks, which is far too much for a few rows.
+        let written = self.written_bytes.load(Ordering::Relaxed);
+        in_memory.min(written.saturating_sub(self.flushed_bytes.load(Ordering::Relaxed)))
     }
 
     /// Deletes the files as soon as the last view of this state is dropped.

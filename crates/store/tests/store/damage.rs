@@ -480,7 +480,7 @@ fn mounted_disk_loses_its_ballast_if_the_log_cannot_be_replayed_otherwise() {
     });
 }
 
-fn on_small_disk(test: fn(&Path)) {
+pub(crate) fn on_small_disk(test: fn(&Path)) {
     let dir = tempfile::tempdir().expect("dir");
     // If mounting is impossible here, `make test` skips this test and says so.
     let mounted = std::process::Command::new("mount")

@@ -185,6 +185,59 @@ fn space_is_low_below_the_reserve() {
 }
 
 #[test]
+fn unflushed_data_counts_as_used_while_space_is_scarce() {
+    let dir = tempfile::tempdir().expect("dir");
+    let options = StoreOptions {
+        // Every disk is scarce with this reserve.
+        reserve_bytes: 1 << 60,
+        log_memory_bytes: 64 << 20,
+        state_memory_bytes: 64 << 20,
+        ..small()
+    };
+    let store = NodeStore::open(dir.path(), &identity(), options).expect("open");
+    let state = store.state(GROUP).expect("state");
+    let unflushed_mib = || {
+        let space = store.space().expect("space");
+        (space.free - space.usable) >> 20
+    };
+    assert_eq!(unflushed_mib(), 0);
+    append(&store.log(GROUP), 0..1, 1 << 20);
+    assert_eq!(unflushed_mib(), 1);
+    let row = Mutation::Put {
+        key: key::start(GROUP, Table::Fence).freeze(),
+        value: vec![1_u8; 2 << 20].into(),
+    };
+    state.write(&[row]).expect("written");
+    assert_eq!(unflushed_mib(), 3);
+    state.flush().expect("flushed");
+    assert_eq!(unflushed_mib(), 1);
+}
+
+#[test]
+fn mounted_scarce_disk_flushes_a_state_only_if_it_fits() {
+    super::damage::on_small_disk(|dir| {
+        let options = StoreOptions {
+            reserve_bytes: 8 << 20,
+            state_memory_bytes: 64 << 20,
+            ..small()
+        };
+        let store = NodeStore::open(&dir.join("data"), &identity(), options).expect("open");
+        let state = store.state(GROUP).expect("state");
+        assert!(store.states_to_flush().is_empty());
+        let row = Mutation::Put {
+            key: key::start(GROUP, Table::Fence).freeze(),
+            value: vec![1_u8; 4 << 20].into(),
+        };
+        state.write(&[row]).expect("written");
+        assert_eq!(store.states_to_flush().len(), 1);
+        let free = store.space().expect("space").free as usize;
+        fs::write(dir.join("other"), vec![1; free - (4 << 20)]).expect("fill");
+        assert!(store.space().expect("space").critical);
+        assert!(store.states_to_flush().is_empty());
+    });
+}
+
+#[test]
 fn ballast_gets_its_size_after_a_crash_and_with_another_reserve() {
     let dir = tempfile::tempdir().expect("dir");
     drop(open(dir.path()));
