@@ -29,7 +29,7 @@ pub(super) fn check(config: &Config, problems: &mut Vec<String>) {
     reject_if(
         config.reserve_bytes < least,
         format!(
-            "storage.reserve: {} is not allowed: at least {}, which is 8 times limits.message or a quarter of storage.state_memory, so that the node cannot fill its disk",
+            "storage.reserve: {} is not allowed: at least {}, which is 8 times limits.message or a quarter of storage.state_memory; raise it or lower these options",
             units::show_bytes(config.reserve_bytes),
             units::show_bytes(least)
         ),
