@@ -89,6 +89,7 @@ pub use others::Others;
 pub use replica::Replica;
 pub use restored::{CANCEL_RUNNING_FILE, remember_former_members};
 pub use slot::Slot;
+pub use space::SPACE_POLL;
 pub use standing::{KEEP_ONE_CLUSTER, NO_DATA};
 pub use stats::{GroupStats, PeerStats, ReplicaStats, Stall, Whereabouts};
 pub use stopping::Stopping;

@@ -17,6 +17,8 @@ use crate::{platform::run_blocking, tasks::Tasks};
 
 /// Interval between two checks of the disk space. Other background tasks of this crate use the same interval.
 pub(crate) const INTERVAL: Duration = Duration::from_millis(500);
+/// Interval at which entries that wait for the next check of the disk space try again.
+pub const SPACE_POLL: Duration = Duration::from_millis(20);
 
 /// The logs may take this part of the space between two checks. An entry is written up to four times: to the WAL, to a file of
 /// the log, to a file of the state, and by a compaction. The last three may come only after the next check, which doubles that.

@@ -7,7 +7,7 @@ use tidemill_core::{
     CommandQueue, Culprit, Rejection,
     proposer::{Failure, Proposer, Turn, guarded},
 };
-use tidemill_replica::{ProposeError, ReadError};
+use tidemill_replica::{ProposeError, ReadError, SPACE_POLL};
 use tidemill_rows::Epoch;
 use tidemill_types::{
     Timestamp,
@@ -31,8 +31,6 @@ use super::{
 /// Timers are checked at least this often, because the clock may jump.
 const TIMER_CHECK: Duration = Duration::from_secs(1);
 const LEVEL_CHECK: Duration = Duration::from_secs(1);
-/// Interval at which a batch that waits for the next check of the disk space tries again.
-const SPACE_POLL: Duration = Duration::from_millis(20);
 /// After this time, a turn decides no further commands. A longer turn is reported to the decider. Most turns take less
 /// than 1 ms.
 pub(super) const BUSY: Duration = Duration::from_millis(20);

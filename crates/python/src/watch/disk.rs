@@ -98,9 +98,13 @@ impl Place {
 /// Returns how many bytes Python code can still write to the disk with this folder. It leaves `keep_free` to others, and some
 /// space for what it writes before somebody notices it.
 pub(crate) fn free(folder: &Path, keep_free: u64) -> u64 {
+    available(folder).saturating_sub(keep_free.saturating_add(PYTHON_FREE_BYTES_MIN))
+}
+
+/// Returns all free bytes of the disk with this folder.
+pub(super) fn available(folder: &Path) -> u64 {
     // There is no reason why this could fail for a folder that exists.
-    let free = statvfs(folder).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
-    free.saturating_sub(keep_free.saturating_add(PYTHON_FREE_BYTES_MIN))
+    statvfs(folder).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 /// The files in the folder of a process. Those in the folders of other processes do not count.

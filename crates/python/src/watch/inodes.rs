@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::statvfs;
 use tidemill_types::limits::{PYTHON_BUILD_FILES_MAX, PYTHON_FREE_BYTES_MIN};
 
-use super::free;
+use super::disk::{available, free};
 
 /// Installations leave one in this number of files to others, but at most as many as one of them may create.
 const ALL_PER_RESERVED: u64 = 10;
@@ -81,9 +81,7 @@ impl Quota {
 
     /// Returns the reason to end the installation, if there is one.
     pub(super) fn excess(&self) -> Option<String> {
-        let free_bytes = statvfs(&self.folder)
-            .map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize));
-        if free_bytes < self.free_bytes_min {
+        if available(&self.folder) < self.free_bytes_min {
             return Some("was still writing when the disk was nearly full".to_owned());
         }
         let added = Disk::of(&self.folder).used.saturating_sub(self.used);

@@ -30,7 +30,7 @@ use crate::{
     raft::Types,
     replica_id::generation_of,
     room,
-    space::SpaceWatch,
+    space::{SPACE_POLL, SpaceWatch},
 };
 
 /// Name of the metadata field that contains the number of an append stream's partition.
@@ -128,9 +128,6 @@ impl PeerServer {
         Ok(wire::appended_to_wire(result))
     }
 }
-
-/// How often entries that wait for a check of the disk space look whether it is done.
-const SPACE_POLL: std::time::Duration = std::time::Duration::from_millis(20);
 
 /// Keeps requests back until the next check of the disk, if the logs have taken their part of the space.
 ///
