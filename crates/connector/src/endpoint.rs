@@ -79,7 +79,9 @@ pub enum Login {
 }
 
 impl Login {
-    /// Replaces the secret with `***` in a fault. Some servers repeat what they reject.
+    /// Replaces the secret with `***` in the fault of a login. Some servers repeat what they reject.
+    ///
+    /// Never use it for a fault that can contain texts of a flow. The stars would show which of many guesses is the secret.
     #[must_use]
     pub fn hide(&self, mut fault: Fault) -> Fault {
         let credentials = match self.clone() {

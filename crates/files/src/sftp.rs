@@ -50,7 +50,8 @@ impl Sftp {
             Some(rest) if rest.is_empty() || rest.starts_with('/') => format!(".{rest}"),
             _ => format!("/{path}"),
         };
-        let ssh = Ssh::connect(endpoint).await?;
+        let ssh = Ssh::connect(endpoint).await;
+        let ssh = ssh.map_err(|fault| endpoint.login.hide(fault))?;
         let session = Session::new(ssh.open_sftp().await?);
         let version = session.ask(RawSftpSession::init).await;
         let extensions = version.map_err(faults::lost)?.extensions;

@@ -43,15 +43,13 @@ impl Connectors {
     pub async fn run(&self, component: Builtin, call: &Call) -> Result<Reply, Fault> {
         use tidemill_connector::Connector as _;
         // Boxed, so that the steps of `http` do not carry the size of these futures.
-        let reply = match component {
+        match component {
             Builtin::Sql => Box::pin(self.sql.run(call)).await,
             Builtin::File => Box::pin(self.files.run(call)).await,
             Builtin::Table => Box::pin(self.table.run(call)).await,
             Builtin::Mail => Box::pin(self.mail.run(call)).await,
             _ => Err(missing(component)),
-        };
-        let logins = call.endpoint.iter().chain(&call.second);
-        reply.map_err(|fault| logins.fold(fault, |fault, at| at.login.hide(fault)))
+        }
     }
 
     async fn test(&self, component: Builtin, endpoint: &Endpoint) -> Result<String, Fault> {
@@ -106,7 +104,7 @@ pub async fn test_connector(
     let component = component_of(&connection.base_url).unwrap_or(Builtin::Http);
     // With connectors of its own, the test needs no socket of the steps, and closes its own.
     match timeout(TEST_MAX, Connectors::default().test(component, &endpoint)).await {
-        Ok(tested) => tested.map_err(|fault| endpoint.login.hide(fault).message),
+        Ok(tested) => tested.map_err(|fault| fault.message),
         Err(_) => Err(format!("no answer after {TEST_MAX:?}")),
     }
 }
@@ -169,4 +167,35 @@ pub(crate) fn login(
             ));
         }
     })
+}
+
+#[cfg(all(test, feature = "connectors"))]
+mod tests {
+    use serde_json::json;
+    use tidemill_http::{Clients, Target};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn error_does_not_confirm_a_guessed_password() {
+        let client = Clients::new("test").client("t", 0, Target::default).await;
+        let url = "smtp://mail.example".parse().unwrap();
+        let endpoint = Endpoint {
+            login: Login::Password {
+                user: "ada".to_owned(),
+                password: "correct-horse".into(),
+            },
+            ..Endpoint::new("t/a".to_owned(), url, client.unwrap())
+        };
+        let guesses = "wrong-horse correct-horse";
+        let call = Call {
+            function: "send".to_owned(),
+            fields: json!({"from": guesses, "to": "ada@example.com", "subject": "", "text": ""}),
+            endpoint: Some(endpoint),
+            ..Call::default()
+        };
+        let result = Connectors::default().run(Builtin::Mail, &call).await;
+        let fault = result.unwrap_err();
+        assert!(fault.message.contains(guesses), "{fault:?}");
+    }
 }

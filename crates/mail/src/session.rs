@@ -80,7 +80,9 @@ impl Session {
             session.wire = session.wire.encrypt(endpoint, host).await?;
             session.greet(&hello).await?;
         }
-        session.log_in(&endpoint.login).await?;
+        let logged_in = session.log_in(&endpoint.login).await;
+        logged_in.map_err(|fault| endpoint.login.hide(fault))?;
+        session.wire.stop_hiding();
         Ok(session)
     }
 

@@ -60,11 +60,16 @@ impl Wire {
         })
     }
 
-    /// Removes a secret from all later answers.
+    /// Removes a secret from later answers.
     pub fn hide(&mut self, secret: &str) {
         if !secret.is_empty() {
             self.secrets.push(secret.into());
         }
+    }
+
+    /// Ends the login. Later answers repeat the addresses of a flow, so stars would confirm a guessed password.
+    pub fn stop_hiding(&mut self) {
+        self.secrets.clear();
     }
 
     pub async fn write(&mut self, bytes: &[u8]) -> Result<(), Fault> {

@@ -105,10 +105,11 @@ pub enum Session {
 
 impl Session {
     pub async fn connect(endpoint: &Endpoint) -> Result<Self, Fault> {
-        Ok(match Dialect::of(endpoint)? {
-            Dialect::Postgres => Self::Postgres(Postgres::connect(endpoint).await?),
-            Dialect::MySql => Self::MySql(MySql::connect(endpoint).await?),
-        })
+        let connected = match Dialect::of(endpoint)? {
+            Dialect::Postgres => Postgres::connect(endpoint).await.map(Self::Postgres),
+            Dialect::MySql => MySql::connect(endpoint).await.map(Self::MySql),
+        };
+        connected.map_err(|fault| endpoint.login.hide(fault))
     }
 
     /// Begins a transaction. The database gets the timeout too, in case that this machine dies.

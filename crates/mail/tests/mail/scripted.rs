@@ -211,6 +211,14 @@ async fn answers_are_quoted_in_part_and_without_secrets() {
 }
 
 #[tokio::test]
+async fn repeated_address_does_not_confirm_a_guessed_password() {
+    let echo = "550 <hunter2@example.com> is unknown";
+    let answers = ["220 hi", "250-hi\r\n250 auth plain", "235 ok", echo];
+    let result = result_of(&answers, |endpoint| endpoint.login = password("hunter2")).await;
+    fails(result, Verdict::Failed, "MAIL_REJECTED", echo);
+}
+
+#[tokio::test]
 async fn connection_is_busy_while_its_sockets_are_in_use() {
     let (listener, endpoint) = listen().await;
     let mail = Arc::new(Mail::default());

@@ -15,7 +15,7 @@ use tokio::{
     sync::watch,
 };
 
-use crate::database::{assert_failed, call, endpoint};
+use crate::database::{assert_failed, call, endpoint, login};
 
 /// Starts a server that sends these bytes to each client. The receiver counts the sockets that clients have closed.
 async fn server(scheme: &str, bytes: Vec<u8>) -> (Endpoint, watch::Receiver<usize>) {
@@ -46,6 +46,18 @@ async fn refused_session_does_not_look_like_a_rejected_statement() {
     let call = call(&endpoint, "execute", json!({"sql": "DELETE FROM t"}));
     let fault = Sql::default().run(&call).await.unwrap_err();
     assert_eq!(fault.code, "CONNECTION_INVALID", "{fault:?}");
+}
+
+#[tokio::test]
+async fn refused_login_does_not_show_the_password() {
+    let (mut endpoint, _) = server("mysql", packet(b"\xff\x15\x04wrong: correct horse")).await;
+    endpoint.login = login("ada", "correct horse");
+    let call = call(&endpoint, "query", json!({"sql": "SELECT 1"}));
+    assert_failed(
+        Sql::default().run(&call).await,
+        "LOGIN_REFUSED",
+        "wrong: ***",
+    );
 }
 
 #[tokio::test]
