@@ -239,6 +239,10 @@ impl Folder {
                     .map_err(failed)?
                     .is_none()
             {
+                // Folders need space too, and they stay if their file cannot be written.
+                if let Some(parent) = &opened.handle {
+                    check_space(parent, 0, self.keep_free.as_ref()).map_err(failed)?;
+                }
                 match fs::create_dir(&path) {
                     Err(error) if error.kind() != ErrorKind::AlreadyExists => {
                         return Err(failed(error));
@@ -438,11 +442,20 @@ fn check_space(file: &File, bytes: usize, keep_free: Option<&(PathBuf, u64)>) ->
         return Ok(());
     }
     let disk = rustix::fs::fstatvfs(file)?;
-    if disk.f_bavail.saturating_mul(disk.f_frsize) < kept.saturating_add(bytes as u64) {
+    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+    if free < kept.saturating_add(bytes as u64) || lacks_inodes(disk.f_ffree, disk.f_files) {
         let reason = "the node needs the rest of this disk: delete files, or ask the operator for more space";
         return Err(io::Error::new(ErrorKind::StorageFull, reason));
     }
     Ok(())
+}
+
+/// Returns whether the node needs all inodes that are left. With many small files, they run out long before the bytes.
+/// Both numbers are 0 if the disk does not count them.
+#[cfg(unix)]
+fn lacks_inodes(free: u64, all: u64) -> bool {
+    const KEPT_MAX: u64 = 100_000;
+    free < (all / 10).min(KEPT_MAX)
 }
 
 /// Only agents run on other systems.
@@ -465,5 +478,17 @@ fn fault(path: &str, error: &io::Error) -> Fault {
             faults::store(Verdict::Failed, message)
         }
         _ => faults::store(Verdict::Retry, message),
+    }
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn last_inodes_are_kept_for_the_node() {
+        assert!(lacks_inodes(199, 2_000) && !lacks_inodes(200, 2_000));
+        assert!(lacks_inodes(99_999, 50_000_000) && !lacks_inodes(100_000, 50_000_000));
+        assert!(!lacks_inodes(0, 0));
     }
 }

@@ -34,6 +34,20 @@ async fn files_leave_space_only_on_the_disk_of_the_node() {
 }
 
 #[tokio::test]
+async fn no_folder_is_created_in_the_space_of_the_node() {
+    let (folder, mut rig) = start().await;
+    rig.write("a", "1").await;
+    rig.endpoint.keep_free = Some((folder.path().to_owned(), u64::MAX));
+    for (function, fields) in [
+        ("write", json!({"path": "b/c/d", "text": "1"})),
+        ("move", json!({"path": "a", "to": {"path": "b/c/d"}})),
+    ] {
+        assert_eq!(rig.code(function, fields).await, "FILE_STORE_FAILED");
+        assert_eq!(entries(folder.path()), ["a"]);
+    }
+}
+
+#[tokio::test]
 async fn file_that_is_still_being_uploaded_is_not_returned() {
     let (folder, rig) = start().await;
     let (fields, place) = (json!({"new": {"from": "start"}}), &mut None);
