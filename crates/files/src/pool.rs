@@ -18,6 +18,9 @@ use tokio::{
 
 use crate::{bucket::Bucket, folder::Folder, sftp::Sftp, store::Store};
 
+/// Maximum number of idle sessions of all connections. No step holds memory for them, and each has two file descriptors.
+const IDLE_SESSIONS_MAX: usize = 64;
+
 #[derive(Default)]
 pub struct Pool(Arc<Shared>);
 
@@ -37,6 +40,7 @@ struct Table {
 #[derive(Default)]
 struct Sockets {
     in_use: usize,
+    /// The oldest one is first.
     idle: Vec<Idle>,
 }
 
@@ -134,6 +138,7 @@ impl Lease {
         if let (Store::Sftp(session), false) = (self.store, is_doubtful) {
             let until = Instant::now() + Duration::from_millis(FILE_IDLE_MS_MAX);
             let mut table = self.permit.shared.table();
+            table.make_room();
             let sockets = table.by_id.entry(self.permit.id.clone()).or_default();
             sockets.idle.push(Idle {
                 session,
@@ -158,6 +163,22 @@ impl Drop for Permit {
             }
         }
         self.shared.freed.notify_waiters();
+    }
+}
+
+impl Table {
+    /// Closes the oldest idle session if no other one fits.
+    fn make_room(&mut self) {
+        let count: usize = self.by_id.values().map(|sockets| sockets.idle.len()).sum();
+        if count < IDLE_SESSIONS_MAX {
+            return;
+        }
+        let with_idle = self.by_id.values_mut().filter(|one| !one.idle.is_empty());
+        if let Some(oldest) = with_idle.min_by_key(|sockets| sockets.idle[0].until) {
+            oldest.idle.remove(0);
+        }
+        self.by_id
+            .retain(|_, sockets| sockets.in_use > 0 || !sockets.idle.is_empty());
     }
 }
 

@@ -168,6 +168,21 @@ async fn sftp_session_is_kept_until_it_is_idle_or_outdated() {
 }
 
 #[tokio::test]
+async fn idle_sessions_of_all_connections_are_limited() {
+    const IDLE_MAX: usize = 64;
+    let server = Sshd::start();
+    let proxy = Proxy::start(server.port).await;
+    let mut rig = connect(&server, "ed25519", proxy.port).await;
+    // The first connection loses its session to the last one. It needs a new session, and then keeps it.
+    for id in (0..=IDLE_MAX).chain([0, 0]) {
+        rig.endpoint.id = id.to_string();
+        rig.files.test(&rig.endpoint).await.unwrap();
+    }
+    assert_eq!(proxy.accepted.load(SeqCst), IDLE_MAX + 2);
+    until(|| proxy.open.load(SeqCst) <= IDLE_MAX).await;
+}
+
+#[tokio::test]
 async fn silent_ssh_server_loses_its_socket_when_the_time_is_up() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let rig = Rig::new(&format!("sftp://{}/", listener.local_addr().unwrap())).await;
