@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, time::Duration};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tidemill_types::{Timestamp, sharing::Tier};
+use tidemill_types::{FlowId, Timestamp, sharing::Tier};
 
 pub use self::{
     endpoint::{Endpoint, Login},
@@ -33,6 +33,8 @@ pub trait Connector: Send + Sync {
 pub struct Call {
     /// The attempt uses the places and threads of this tier.
     pub tier: Tier,
+    /// The flows of a tier share the places that an attempt holds while it waits for its server.
+    pub flow: FlowId,
     /// The node's `function`, such as `query`.
     pub function: String,
     /// The node's `fields` with their values. Without `items`, `output`, `failWhen` and `idempotent`, which the step handles.

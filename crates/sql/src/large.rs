@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use tidemill_connector::Fault;
 use tidemill_shares::{Share, Shares};
-use tidemill_types::sharing::Tier;
+use tidemill_types::{FlowId, sharing::Tier};
 use tokio::{sync::OnceCell, task::spawn_blocking};
 
 use crate::{dialect::Dialect, fault, session::Access, statement::Statement};
@@ -23,23 +23,27 @@ const READERS: usize = 3;
 
 tokio::task_local!(static TURN: Arc<Turn>);
 
+type Party = (Tier, FlowId);
+
 /// Tenants share these places, and then their tiers.
 pub struct Places {
-    results: Shares<Tier>,
+    /// The flows of a tier share these too, because a slow database keeps a place until the timeout.
+    results: Shares<Party>,
     /// Separate, because a result keeps its place while it waits for the database.
     statements: Shares<Tier>,
 }
 
 struct Turn {
-    places: Shares<Tier>,
-    tier: Tier,
-    place: OnceCell<Share<Tier>>,
+    places: Shares<Party>,
+    party: Party,
+    place: OnceCell<Share<Party>>,
 }
 
 impl Default for Places {
     fn default() -> Self {
+        let tenant_of = |(tier, _): &Party| (Tier::production(tier.tenant), FlowId::default());
         Self {
-            results: Shares::of_tiers(PLACES),
+            results: Shares::tiered(PLACES, tenant_of, |(tier, _)| tier.is_test),
             statements: Shares::of_tiers(READERS),
         }
     }
@@ -47,10 +51,10 @@ impl Default for Places {
 
 impl Places {
     /// Runs an attempt. It has a place from its first call of [`convert`] until it ends.
-    pub async fn attempt<T>(&self, tier: Tier, attempt: impl Future<Output = T>) -> T {
+    pub async fn attempt<T>(&self, party: Party, attempt: impl Future<Output = T>) -> T {
         let turn = Turn {
             places: self.results.clone(),
-            tier,
+            party,
             place: OnceCell::new(),
         };
         TURN.scope(Arc::new(turn), attempt).await
@@ -85,7 +89,9 @@ pub async fn convert<T: Send + 'static>(
 ) -> Result<T, Fault> {
     let turn = TURN.try_with(Arc::clone).ok();
     if let Some(turn) = &turn {
-        turn.place.get_or_init(|| turn.places.take(turn.tier)).await;
+        turn.place
+            .get_or_init(|| turn.places.take(turn.party))
+            .await;
     }
     let converted = spawn_blocking(move || {
         // The thread goes on after a timeout, so it keeps the place.
@@ -119,26 +125,37 @@ mod tests {
         waiting.await.unwrap();
     }
 
-    #[tokio::test]
-    async fn tenant_with_many_large_results_leaves_turns_for_others() {
-        let (places, greedy) = (Places::default(), Tier::production(TenantId(1)));
-        // Their servers never send the rest.
+    fn party(tenant: u8, flow: u8) -> Party {
+        (
+            Tier::production(TenantId(tenant.into())),
+            FlowId([flow; 16]),
+        )
+    }
+
+    /// Checks that `other` gets a turn after each of `greedy` has begun an attempt whose server never sends the rest.
+    async fn check_flood(greedy: impl Iterator<Item = Party>, other: Party) {
+        let places = Places::default();
         let stalled = || async {
             convert(|| ()).await.unwrap();
             pending::<()>().await;
         };
-        let attempts = (0..2 * PLACES).map(|_| Box::pin(places.attempt(greedy, stalled())));
+        let attempts = greedy.map(|party| Box::pin(places.attempt(party, stalled())));
         let mut attempts: Vec<_> = attempts.collect();
         for attempt in &mut attempts {
             assert!(attempt.now_or_never().is_none());
         }
-        assert!(places.results.try_take(greedy).is_none());
-        assert_eq!(
-            places
-                .attempt(Tier::production(TenantId(2)), convert(|| 7))
-                .await
-                .unwrap(),
-            7
-        );
+        assert!(places.results.try_take(party(1, 0)).is_none());
+        assert!(places.results.try_take(other).is_some());
+        assert_eq!(places.attempt(other, convert(|| 7)).await.unwrap(), 7);
+    }
+
+    #[tokio::test]
+    async fn tenant_with_many_large_results_leaves_turns_for_others() {
+        check_flood((0..20).map(|flow| party(1, flow)), party(2, 0)).await;
+    }
+
+    #[tokio::test]
+    async fn flow_with_many_large_results_leaves_turns_for_other_flows() {
+        check_flood((0..20).map(|_| party(1, 0)), party(1, 1)).await;
     }
 }

@@ -59,7 +59,7 @@ impl Connector for Sql {
                 )),
             }
         };
-        self.large.attempt(call.tier, attempt).await
+        self.large.attempt((call.tier, call.flow), attempt).await
     }
 
     async fn test(&self, endpoint: &Endpoint) -> Result<String, Fault> {

@@ -239,7 +239,8 @@ impl<S: ConnectorSite> Attempt<'_, S> {
         }
         let settings = self.site.settings();
         let call = Call {
-            tier: step.tier(),
+            tier,
+            flow,
             function: step.task.function.clone(),
             fields,
             attachments: input.message.attachments.clone(),
