@@ -8,6 +8,7 @@ mod environments;
 mod limited_logins;
 mod logins;
 mod owners;
+mod plain_logins;
 mod request_ids;
 mod revoked;
 mod roles;

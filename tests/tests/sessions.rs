@@ -1,4 +1,5 @@
 //! People log in with a browser, and confirm the logins of command lines there, on a cluster with access control.
+//! A proxy with HTTPS is assumed. `access/plain_logins.rs` tests logins without one.
 
 use std::{os::unix::fs::PermissionsExt as _, path::Path, time::Duration};
 
@@ -27,6 +28,7 @@ use tokio::{
 use tonic::{Code, Request, transport::Endpoint};
 
 const PASSWORD: &str = "correct horse battery";
+const PUBLIC_URL: &str = "https://localhost:7480";
 /// Time limit for everything that takes much less, even on a busy machine.
 const WAIT: Duration = Duration::from_secs(60);
 const JSON: (&str, &str) = ("content-type", "application/json");
@@ -37,7 +39,9 @@ const HOOKED: &str = "{name: hooked, trigger: {webhook: {authentication: token}}
 
 async fn start(nodes: usize) -> Result<Cluster> {
     let settings = "[access]\nrequired = true";
-    Cluster::builder(nodes).settings(settings).start().await
+    let cluster = Cluster::builder(nodes).settings(settings);
+    let cluster = cluster.variable("TIDEMILL_PUBLIC_URL", PUBLIC_URL);
+    cluster.start().await
 }
 
 /// Makes `ada` an administrator. Returns the invitation and the path of its page.
@@ -45,8 +49,8 @@ async fn invite_ada(cluster: &Cluster) -> Result<(String, String)> {
     let config = cluster.node(1).config.display().to_string();
     let args = ["admin", "create", "ada", "--link", "--config", &config];
     let link = cluster.cli().run(&args).await?.success()?.stdout;
-    let site = format!("http://{}", cluster.node(1).http);
-    let path = link.trim().strip_prefix(&site).context("another site")?;
+    let path = link.trim().strip_prefix(PUBLIC_URL);
+    let path = path.context("another site")?;
     let (_, invitation) = path.split_once("?token=").context("no token")?;
     ensure!(invitation.starts_with("tdmi_"));
     Ok((invitation.to_owned(), path.to_owned()))
@@ -55,7 +59,7 @@ async fn invite_ada(cluster: &Cluster) -> Result<(String, String)> {
 /// A browser. It shows the test where it is sent, instead of going there.
 struct Browser {
     http: reqwest::Client,
-    /// The cookie that it has received last, such as `tidemill=…`.
+    /// The cookie that it has received last, such as `__Host-tidemill=…`.
     cookie: String,
 }
 
@@ -95,8 +99,8 @@ impl Browser {
 
     /// Sends the form of a page.
     async fn submit(&mut self, node: &str, path: &str, fields: &[(&str, &str)]) -> Result<Page> {
-        let site = format!("http://{node}");
-        let request = self.form(&format!("{site}{path}"), fields);
+        let site = format!("https://{node}");
+        let request = self.form(&format!("http://{node}{path}"), fields);
         self.send(request.header(ORIGIN, site)).await
     }
 
@@ -501,6 +505,7 @@ async fn authorize(meanwhile: &[&str]) -> Result<()> {
     let settings = "[access]\nrequired = true";
     let cluster = Cluster::builder(1).settings(settings);
     let cluster = cluster.variable("TIDEMILL_SECRETS_KEY", &"01".repeat(32));
+    let cluster = cluster.variable("TIDEMILL_PUBLIC_URL", PUBLIC_URL);
     let cluster = cluster.start().await?;
     let node = cluster.node(1).http.clone();
     let mut ada = Browser::of_ada(&cluster).await?;

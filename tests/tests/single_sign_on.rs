@@ -27,7 +27,8 @@ use url::Url;
 
 const PASSWORD: &str = "correct horse battery";
 /// The address under which browsers would reach the cluster. The test calls the nodes directly instead.
-const PUBLIC_URL: &str = "http://localhost:7480";
+const PUBLIC_URL: &str = "https://localhost:7480";
+const LOGIN: &str = "__Host-tidemill";
 
 /// Starts nodes that trust a provider, and returns them with the token of the administrator `ada`.
 async fn start(nodes: usize, issuer: &str) -> Result<(Cluster, String)> {
@@ -186,10 +187,7 @@ impl Browser {
 
     /// Returns the token of the person who is logged in.
     fn token(&self) -> Result<&str> {
-        let token = self
-            .cookies
-            .get("tidemill")
-            .context("nobody is logged in")?;
+        let token = self.cookies.get(LOGIN).context("nobody is logged in")?;
         Ok(token.as_str())
     }
 
@@ -467,7 +465,7 @@ async fn user_connects_the_own_account_with_the_provider() -> Result<()> {
     let path = "/login/oidc/connect";
     ensure!(browser.get(&node, path).await?.status == 401);
     let token = log_in_with_password(&cluster, &admin, "ada").await?;
-    browser.cookies.insert("tidemill".to_owned(), token);
+    browser.cookies.insert(LOGIN.to_owned(), token);
     let page = browser.get(&node, path).await?;
     ensure!(
         page.status == 200 && page.text.contains("user:ada"),
@@ -509,7 +507,7 @@ async fn login_that_has_ended_or_is_limited_connects_nobody() -> Result<()> {
     // Mallory has stolen a login of Ada. Before he is back from the provider, Ada gets a new password.
     let mut browser = Browser::open()?;
     let stolen = log_in_with_password(&cluster, &admin, "ada").await?;
-    browser.cookies.insert("tidemill".to_owned(), stolen);
+    browser.cookies.insert(LOGIN.to_owned(), stolen);
     let back = browser.begin_to_connect(&node).await?;
     log_in_with_password(&cluster, &admin, "ada").await?;
     let page = browser.get(&node, &back).await?;
@@ -528,7 +526,7 @@ async fn login_that_has_ended_or_is_limited_connects_nobody() -> Result<()> {
         ..CreateTokenRequest::default()
     };
     let limited = admin.send(limited).await?.text;
-    browser.cookies.insert("tidemill".to_owned(), limited);
+    browser.cookies.insert(LOGIN.to_owned(), limited);
     let page = browser.ask_to_connect(&node).await?;
     ensure!(page.status == 403, "{}: {}", page.status, page.text);
 
@@ -554,7 +552,7 @@ async fn login_that_has_ended_or_is_limited_connects_nobody() -> Result<()> {
         ..CreateTokenRequest::default()
     };
     let issued = admin.send(issued).await?.text;
-    browser.cookies.insert("tidemill".to_owned(), issued);
+    browser.cookies.insert(LOGIN.to_owned(), issued);
     let page = browser.ask_to_connect(&node).await?;
     ensure!(page.status == 403, "{}: {}", page.status, page.text);
 
@@ -571,7 +569,7 @@ async fn new_password_ends_logins_that_are_on_their_way() -> Result<()> {
     provider.set_claims(json!({ "sub": "m-1", "preferred_username": "mallory" }));
     let mut browser = Browser::open()?;
     let stolen = log_in_with_password(&cluster, &admin, "ada").await?;
-    browser.cookies.insert("tidemill".to_owned(), stolen);
+    browser.cookies.insert(LOGIN.to_owned(), stolen);
     let back = browser.begin_to_connect(&node).await?;
     browser.get(&node, &back).await?;
     let mut browsers = Vec::new();

@@ -14,10 +14,22 @@ import { ResourceService } from './generated/tidemill/v1/resource_pb'
 import { ScheduleService } from './generated/tidemill/v1/schedule_pb'
 import { WorkerService } from './generated/tidemill/v1/worker_pb'
 
+/** Adds the login, which `crates/gateway/src/pages/login.js` stores if the server has no HTTPS. Otherwise, it is a cookie. */
+function withLogin(init?: RequestInit): RequestInit {
+  const headers = new Headers(init?.headers)
+  try {
+    const login = localStorage.getItem('tidemill-login')
+    if (login) headers.set('authorization', `Bearer ${login}`)
+  } catch {
+    // The browser forbids storage.
+  }
+  return { ...init, headers }
+}
+
 /** Sends a request, and notes whether the server answers. */
 async function observed(input: RequestInfo | URL, init?: RequestInit): Promise<Response> {
   try {
-    const response = await fetch(input, init)
+    const response = await fetch(input, withLogin(init))
     connection.answered()
     return response
   } catch (error) {

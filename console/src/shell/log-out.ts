@@ -5,7 +5,7 @@ import { counted } from '../lib/run/time-words'
 import { forget, keptFlows } from '../screens/flow/kept-drafts'
 import { forgetMessages } from '../screens/flow/used-messages'
 
-/** Leads to the server's page with the button that ends the login. That page has no script, so the data goes first. */
+/** Leads to the server's page with the button that ends the login. That page knows no drafts, so the data goes first. */
 export async function logOut(): Promise<void> {
   const count = keptFlows().length
   const question = {

@@ -3,6 +3,9 @@
 //! A browser adds the cookie to all requests to this host, also to those that a page of another site sends. So a cookie
 //! counts only if one of our own pages has sent the request. Requests of programs that use the API also need a content
 //! type that no form has. The gRPC port and webhooks ignore cookies.
+//!
+//! Without HTTPS, a browser also shares its cookies with all other ports of the host, where the code of flows can listen.
+//! Then no cookie is a login: our pages store the token for their own port, and send it in the header `authorization`.
 
 use std::net::SocketAddr;
 
@@ -57,6 +60,11 @@ impl Cookies {
         }
     }
 
+    /// Returns whether a browser keeps its login in a cookie. Otherwise, the scripts of our pages keep it.
+    pub fn has_logins(self) -> bool {
+        self.is_secure
+    }
+
     /// Returns the name of a cookie as the browser knows it.
     fn name(self, cookie: Cookie) -> &'static str {
         if self.is_secure {
@@ -66,7 +74,7 @@ impl Cookies {
         }
     }
 
-    /// Returns the value of `Set-Cookie` that gives a browser this token.
+    /// Returns the value of `Set-Cookie` that gives a browser this token. Use it only if [`Self::has_logins`] is true.
     pub fn set(self, token: &TokenText) -> HeaderValue {
         self.header(LOGIN, token.expose(), Lifetime::BROWSER.seconds())
     }
@@ -102,14 +110,17 @@ impl Cookies {
 
     /// Returns the token in a browser's cookie, as a value of the header `authorization`.
     pub fn token(self, headers: &HeaderMap) -> Option<HeaderValue> {
-        let token = self.find(LOGIN, headers)?;
-        // Somebody who has stolen another token must not get a longer one on the pages for people.
-        if !token.starts_with(TokenKind::Login.prefix()) {
-            return None;
+        let token = self.find(LOGIN, headers).filter(|_| self.has_logins())?;
+        as_login(token)
+    }
+
+    /// Returns the login with which a browser requests a page, as a value of the header `authorization`.
+    pub fn login(self, headers: &HeaderMap) -> Option<HeaderValue> {
+        if self.has_logins() {
+            return self.token(headers);
         }
-        let mut header = HeaderValue::try_from(format!("Bearer {token}")).ok()?;
-        header.set_sensitive(true);
-        Some(header)
+        let sent = headers.get(AUTHORIZATION)?.to_str().ok()?;
+        as_login(sent.strip_prefix("Bearer ")?)
     }
 
     /// Rejects a request that none of our own pages has sent.
@@ -139,6 +150,17 @@ impl Cookies {
             headers.insert(AUTHORIZATION, token);
         }
     }
+}
+
+/// Returns the value of the header `authorization` for a token, if it is the login of a person.
+fn as_login(token: &str) -> Option<HeaderValue> {
+    // Somebody who has stolen another token must not get a longer one on the pages for people.
+    if !token.starts_with(TokenKind::Login.prefix()) {
+        return None;
+    }
+    let mut header = HeaderValue::try_from(format!("Bearer {token}")).ok()?;
+    header.set_sensitive(true);
+    Some(header)
 }
 
 /// Lets our own pages use the API with the cookie.
@@ -254,16 +276,16 @@ mod tests {
 
     #[test]
     fn cookie_counts_only_for_requests_of_our_own_pages() {
-        let cookie = format!("tidemill={}", token().expose());
+        let cookie = format!("__Host-tidemill={}", token().expose());
         let counts = |more: &[(&'static str, &str)]| {
             let mut headers = headers(more);
             headers.insert(COOKIE, cookie.parse().expect("ASCII"));
-            LOCAL.authorize(&mut headers);
+            OVER_TLS.authorize(&mut headers);
             headers.contains_key(AUTHORIZATION)
         };
         let json = ("content-type", "application/json; charset=utf-8");
         let same = ("sec-fetch-site", "same-origin");
-        let origin = ("origin", "http://127.0.0.1:7480");
+        let origin = ("origin", "https://127.0.0.1:7480");
         assert!(counts(&[json, same]));
         assert!(counts(&[json, origin]));
         assert!(counts(&[
@@ -284,6 +306,31 @@ mod tests {
     }
 
     #[test]
+    fn cookie_is_no_login_without_tls() {
+        let cookie = format!("tidemill={}", token().expose());
+        let mut planted = headers(&[
+            ("cookie", &cookie),
+            ("content-type", "application/json"),
+            ("sec-fetch-site", "same-origin"),
+        ]);
+        LOCAL.authorize(&mut planted);
+        assert!(!planted.contains_key(AUTHORIZATION));
+        assert_eq!(LOCAL.login(&planted), None);
+    }
+
+    #[test]
+    fn pages_accept_a_login_in_the_header_only_without_tls() {
+        let sent = |kind| {
+            let value = format!("Bearer {}", TokenText::new(kind, [7; 32]).expose());
+            headers(&[("authorization", &value)])
+        };
+        let login = sent(TokenKind::Login);
+        assert_eq!(LOCAL.login(&login).as_ref(), login.get(AUTHORIZATION));
+        assert_eq!(OVER_TLS.login(&login), None);
+        assert_eq!(LOCAL.login(&sent(TokenKind::CommandLine)), None);
+    }
+
+    #[test]
     fn page_without_tls_is_not_our_own_if_we_have_tls() {
         let is_own = |origin| {
             OVER_TLS
@@ -295,14 +342,14 @@ mod tests {
 
     #[test]
     fn token_in_the_headers_wins_over_the_cookie() {
-        let cookie = format!("tidemill={}", token().expose());
+        let cookie = format!("__Host-tidemill={}", token().expose());
         let mut headers = headers(&[
             ("cookie", &cookie),
             ("authorization", "Bearer x"),
             ("content-type", "application/json"),
             ("sec-fetch-site", "same-origin"),
         ]);
-        LOCAL.authorize(&mut headers);
+        OVER_TLS.authorize(&mut headers);
         assert_eq!(headers[AUTHORIZATION], "Bearer x");
     }
 }

@@ -158,7 +158,7 @@ impl HttpCallers {
     /// Returns the person whose browser has sent a request. Use it only to show a page: any site can cause such a
     /// request.
     pub async fn person(&self, headers: &HeaderMap) -> Result<Caller, Status> {
-        let token = self.cookies.token(headers).ok_or(Refusal::NoToken)?;
+        let token = self.cookies.login(headers).ok_or(Refusal::NoToken)?;
         self.caller(&mut HeaderMap::from_iter([(AUTHORIZATION, token)]))
             .await
     }

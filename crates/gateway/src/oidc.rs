@@ -55,7 +55,7 @@ use self::{
 use crate::{
     HttpCallers,
     late::starting,
-    pages::{Html, go_on, message, own_path, page},
+    pages::{Html, go_on, hand_over, message, own_path, page},
     parts::start_session,
 };
 
@@ -173,6 +173,10 @@ async fn start(
     Query(Start { next }): Query<Start>,
 ) -> Response {
     match sign_on.begin(address.ip(), &headers, &next, None).await {
+        // The script of this page notes the login, and later accepts only the answer to it.
+        Ok((url, cookie)) if !sign_on.callers.cookies.has_logins() => {
+            go_on(cookie, url.to_str().unwrap_or("/"))
+        }
         Ok((url, cookie)) => {
             let no_store = HeaderValue::from_static("no-store");
             let headers = [
@@ -360,7 +364,11 @@ impl SignOn {
         })
         .await?;
         let cookies = self.callers.cookies;
-        let mut response = go_on(cookies.set(&token), &pending.next);
+        let mut response = if cookies.has_logins() {
+            go_on(cookies.set(&token), &pending.next)
+        } else {
+            hand_over(cookies, &token, &pending.next)
+        };
         let headers = response.headers_mut();
         headers.append(SET_COOKIE, cookies.header(PENDING, "", 0));
         let known = remember(&admitted.user, cookies, &self.seal, clock::now());

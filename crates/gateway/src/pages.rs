@@ -1,5 +1,6 @@
 //! The pages for people who log in with a browser: log in and out, confirm the login of a command line, and choose a
-//! password. Also the page where people answer a step. They are plain HTML and work without scripts.
+//! password. Also the page where people answer a step. They are plain HTML. With HTTPS, they work without
+//! scripts. Otherwise, `pages/login.js` keeps the login and sends it.
 //!
 //! `POST /login` belongs to clients of the Open Integration Hub, so the forms have paths of their own.
 
@@ -23,8 +24,9 @@ use axum::{
     response::{IntoResponse, Response},
     routing::{get, post},
 };
+use tidemill_access::Cookies;
 use tidemill_leader::{actor::AskError, checks::invalid};
-use tidemill_types::{limits::LOGIN_BYTES_MAX, text::url_encoded};
+use tidemill_types::{limits::LOGIN_BYTES_MAX, text::url_encoded, token::TokenText};
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
@@ -35,16 +37,18 @@ use super::{
 use crate::late::starting;
 
 const STYLE: &str = include_str!("pages/style.css");
+const SCRIPT: &str = include_str!("pages/login.js");
 /// Maximum time to receive a form.
 pub(super) const FORM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The headers of all pages.
 const HEADERS: [(HeaderName, &str); 5] = [
     (CONTENT_TYPE, "text/html; charset=utf-8"),
-    // Nothing but our own style sheet, and nobody may show the page inside another one.
+    // Nothing but our own style sheet and script, and nobody may show the page inside another one.
     (
         CONTENT_SECURITY_POLICY,
-        "default-src 'none'; style-src 'self'; form-action 'self'; frame-ancestors 'none'; base-uri 'none'",
+        "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; \
+         form-action 'self'; frame-ancestors 'none'; base-uri 'none'",
     ),
     (CACHE_CONTROL, "no-store"),
     (X_CONTENT_TYPE_OPTIONS, "nosniff"),
@@ -71,6 +75,10 @@ pub(super) fn routes() -> Router<Arc<Rest>> {
         .route(
             "/login/style.css",
             get(|| async { ([(CONTENT_TYPE, "text/css")], STYLE) }),
+        )
+        .route(
+            "/login/login.js",
+            get(|| async { ([(CONTENT_TYPE, "text/javascript")], SCRIPT) }),
         )
 }
 
@@ -173,6 +181,7 @@ fn render_in(
         .raw("<meta name=\"viewport\" content=\"width=device-width, initial-scale=1\"><title>")
         .text(title)
         .raw(" – Tidemill</title><link rel=\"stylesheet\" href=\"/login/style.css\">")
+        .raw("<script type=\"module\" src=\"/login/login.js\"></script>")
         .html(head)
         .raw("</head><body><main><p class=\"brand\">Tidemill</p><h1>")
         .text(title)
@@ -206,6 +215,32 @@ pub fn go_on(cookie: HeaderValue, url: &str) -> Response {
     let content = Html::default().link(url, "Continue");
     let mut response = render(StatusCode::OK, "One moment", &head, &content);
     response.headers_mut().append(SET_COOKIE, cookie);
+    response
+}
+
+/// Answers a form that has logged a person in: gives the browser the login, and continues at the path `next`.
+fn enter(cookies: Cookies, token: &TokenText, next: &str) -> Response {
+    if !cookies.has_logins() {
+        return hand_over(cookies, token, next);
+    }
+    let mut response = see_other(next);
+    let cookie = cookies.set(token);
+    response.headers_mut().append(SET_COOKIE, cookie);
+    response
+}
+
+/// Returns a page whose script stores a login and continues at the path `next`. Pages of other ports cannot read it.
+pub fn hand_over(cookies: Cookies, token: &TokenText, next: &str) -> Response {
+    let content = Html::default()
+        .raw("<p>Without HTTPS, a login needs JavaScript and the storage of this browser.</p>")
+        .raw("<a class=\"button\" data-login=\"")
+        .text(token.expose())
+        .raw("\" href=\"")
+        .text(next)
+        .raw("\">Continue</a>");
+    let mut response = page(StatusCode::OK, "One moment", content);
+    // An older release may have put a login into the cookie.
+    response.headers_mut().append(SET_COOKIE, cookies.clear());
     response
 }
 
@@ -361,11 +396,15 @@ mod tests {
     }
 
     #[test]
-    fn pages_run_no_scripts_and_cannot_be_framed() {
+    fn pages_run_only_our_script_and_cannot_be_framed() {
         let response = message(StatusCode::OK, "Title", "Text", None);
         let policy = response.headers()[CONTENT_SECURITY_POLICY].to_str();
         let policy = policy.expect("ASCII");
-        for part in ["default-src 'none'", "frame-ancestors 'none'"] {
+        for part in [
+            "default-src 'none'",
+            "script-src 'self';",
+            "frame-ancestors 'none'",
+        ] {
             assert!(policy.contains(part), "{policy}");
         }
         assert_eq!(response.headers()[CACHE_CONTROL], "no-store");

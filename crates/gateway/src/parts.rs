@@ -55,7 +55,7 @@ fn system(gateway: &Arc<GatewayState>, tenant: TenantId, actor: &str) -> Caller 
 }
 
 /// Logs a person in with a browser who has proved to be this user. Works on every node. Give the token to the browser
-/// with [`Cookies::set`](tidemill_access::Cookies::set). `limit` names the permissions that the login can have at most. Empty
+/// in a cookie or with `pages::hand_over`. `limit` names the permissions that the login can have at most. Empty
 /// means all of the user.
 ///
 /// `is_proven` tells whether the proof still holds for the user. A new password ends only the logins that exist, so one that

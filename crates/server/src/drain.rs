@@ -67,7 +67,6 @@ pub async fn run(config: Config, greeting: fn(&Running) -> String) -> anyhow::Re
     } else {
         tracing::warn!(grpc = %config.grpc, http = %config.http, peer = %config.peer, "insecure_no_auth is set: anyone who can reach these ports has full access");
     }
-    localhost::warn_of_cookies(&config);
     let _occupied = localhost::occupy(&config);
     let deadline = config.drain_deadline;
     let give_up = CancellationToken::new();

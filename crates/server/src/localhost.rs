@@ -33,16 +33,6 @@ pub(crate) fn occupy(config: &Config) -> Vec<TcpSocket> {
     bound.collect()
 }
 
-/// Warns if code can get the logins of people. Browsers send a cookie to all ports of a host, and only HTTPS keeps code from
-/// answering on one of them.
-pub(crate) fn warn_of_cookies(config: &Config) {
-    if config.python.is_some() && config.needs_token() && !config.has_https() {
-        tracing::warn!(
-            "the console does not use HTTPS, so pushed code can steal the login cookies of its users: set up certificates (docs/certificates.md)"
-        );
-    }
-}
-
 /// Returns the address of `localhost` that a port lacks, if it has the other one.
 fn other_address(own: SocketAddr) -> Option<SocketAddr> {
     let ip: IpAddr = match own.ip() {

@@ -150,10 +150,10 @@ async fn addresses_take_their_answers_after_the_leader_is_killed() -> Result<()>
     let node = guarded.cluster.node(killed % 3 + 1).http.clone();
 
     let (get, post) = (format!("GET {path}"), format!("POST {path}?from=page"));
-    let [of_eve, of_bob] = [&eve, &bob].map(|token| format!("tidemill={token}"));
-    let browser = |cookie, site| {
+    let [of_eve, of_bob] = [&eve, &bob].map(|token| format!("Bearer {token}"));
+    let browser = |login, site| {
         [
-            ("cookie", cookie),
+            ("authorization", login),
             ("sec-fetch-site", site),
             ("accept-language", "de"),
         ]

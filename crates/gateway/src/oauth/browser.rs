@@ -89,8 +89,8 @@ pub(super) async fn begin(
     let url = provider_url(node, &id, &begun, state)?;
     let seconds = CONNECTION_AUTHORIZATION_MS_MAX / 1_000;
     let cookie = callers.cookies.header(BEGUN, &hash.to_string(), seconds);
-    if is_confirmed {
-        // A page, because browsers do not let the answer to a form redirect to another site.
+    if is_confirmed || !callers.cookies.has_logins() {
+        // A page, because browsers do not let the answer to a form or to our script redirect to another site.
         return Ok(go_on(cookie, &url));
     }
     let location = HeaderValue::try_from(url).expect("a URL is ASCII");

@@ -5,7 +5,7 @@ use std::{net::SocketAddr, sync::Arc};
 use axum::{
     body::Body,
     extract::{ConnectInfo, State},
-    http::{HeaderMap, StatusCode, header::SET_COOKIE},
+    http::{HeaderMap, StatusCode},
     response::Response,
 };
 use tidemill_access::{Lifetime, Refusal, SignedIn, check_password, log_in};
@@ -15,7 +15,7 @@ use tidemill_proto::v1::{GetResourceRequest, SetPasswordRequest, resource::Spec}
 use tidemill_types::token::TokenText;
 use tonic::{Code, Status};
 
-use super::{Answer, Html, form, gateway, message, page, see_other, sign_in::login_name};
+use super::{Answer, Html, enter, form, gateway, message, page, sign_in::login_name};
 use crate::{
     GatewayState, answer,
     parts::{self, start_session},
@@ -100,10 +100,7 @@ pub(super) async fn accept(
             }
         }
     };
-    let mut response = see_other("/");
-    let cookie = rest.callers.cookies.set(&session);
-    response.headers_mut().append(SET_COOKIE, cookie);
-    Ok(response)
+    Ok(enter(rest.callers.cookies, &session, "/"))
 }
 
 /// Returns what is wrong with a new password.

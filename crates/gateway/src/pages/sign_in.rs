@@ -14,7 +14,8 @@ use tidemill_types::Scope;
 use tonic::Code;
 
 use super::{
-    Answer, Html, console, encoded, form, gateway, message, own_path, page, see_other, sentence,
+    Answer, Html, console, encoded, enter, form, gateway, message, own_path, page, see_other,
+    sentence,
 };
 use crate::{
     GatewayState, answer,
@@ -123,12 +124,7 @@ pub(super) async fn log_in(
     let (name, password) = (user.to_owned(), password.to_owned());
     let login = access::log_in(node, name, password, address.ip(), Lifetime::BROWSER);
     match login.await {
-        Ok((_, token)) => {
-            let mut response = see_other(next);
-            let cookie = rest.callers.cookies.set(&token);
-            response.headers_mut().append(SET_COOKIE, cookie);
-            Ok(response)
-        }
+        Ok((_, token)) => Ok(enter(rest.callers.cookies, &token, next)),
         Err(error) => {
             let text = sentence(error.message());
             let error = HttpError::from(error);
