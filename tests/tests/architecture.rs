@@ -85,7 +85,9 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("replica", &["types", "shares", "rows", "proto", "store"]),
     (
         "node",
-        &["types", "http", "rows", "core", "proto", "store", "replica"],
+        &[
+            "types", "shares", "http", "rows", "core", "proto", "store", "replica",
+        ],
     ),
     (
         "leader",

@@ -3,7 +3,7 @@
 //! Each statement has its own budget. So a flood of one message hides no other message.
 
 use std::{
-    collections::HashMap,
+    hash::Hash,
     io::{self, Write},
     sync::{
         Mutex, PoisonError,
@@ -12,20 +12,22 @@ use std::{
     time::{Duration, Instant},
 };
 
+use tidemill_shares::{Rate, Rates};
 use tidemill_types::limits::{LOG_STATEMENT_BYTES_MAX, LOG_STATEMENT_BYTES_PER_SECOND};
 use tracing::{Level, Metadata, callsite::Identifier};
 use tracing_subscriber::fmt::MakeWriter;
 
 /// The target of the texts of `log` steps. All flows share one statement, so a budget would let one flow silence the others.
 const FLOW_LOG: &str = "tidemill::flow";
+/// Maximum number of budgets that are remembered. Beyond it, the one that was used least is forgotten.
+const PARTIES_MAX: usize = 10_000;
 
 static DROPPED: AtomicUsize = AtomicUsize::new(0);
 
 /// A writer that drops the lines of statements without budget. `debug`, `trace` and [`FLOW_LOG`] have no limit.
 pub(super) struct Budgeted<W> {
     output: W,
-    /// For each statement, the time at which its budget is complete again.
-    refilled_at: Mutex<HashMap<Identifier, Instant>>,
+    statements: Budgets<Identifier>,
 }
 
 /// Writes one line, which arrives in a single call.
@@ -39,22 +41,41 @@ impl<W> Budgeted<W> {
     pub(super) fn new(output: W) -> Self {
         Self {
             output,
-            refilled_at: Mutex::default(),
+            statements: Budgets::new(LOG_STATEMENT_BYTES_MAX, LOG_STATEMENT_BYTES_PER_SECOND),
+        }
+    }
+}
+
+/// Counts the bytes that each party writes.
+struct Budgets<K> {
+    /// Each byte is one event.
+    rate: Rate,
+    written: Mutex<Rates<K>>,
+}
+
+impl<K: Clone + Eq + Hash> Budgets<K> {
+    fn new(bytes_max: u64, bytes_per_second: u32) -> Self {
+        Self {
+            rate: Rate {
+                burst: u32::try_from(bytes_max).unwrap_or(u32::MAX),
+                every: Duration::from_secs(1) / bytes_per_second,
+            },
+            written: Mutex::new(Rates::new(PARTIES_MAX)),
         }
     }
 
-    /// Takes bytes from the budget of a statement. Returns false, and takes nothing, if too few are left.
-    fn take(&self, statement: Identifier, bytes: usize, now: Instant) -> bool {
-        let refill = |bytes: u64| Duration::from_secs(bytes) / LOG_STATEMENT_BYTES_PER_SECOND;
-        let mut all = self
-            .refilled_at
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        let refilled_at = all.entry(statement).or_insert(now);
-        let debt = refilled_at.saturating_duration_since(now) + refill(bytes as u64);
-        let fits = debt <= refill(LOG_STATEMENT_BYTES_MAX);
+    /// Takes bytes from the budget of a party. Returns false, and takes nothing, if too few are left.
+    fn take(&self, party: K, bytes: usize, now: Instant) -> bool {
+        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
+        // The last byte must be allowed after all others.
+        let of_last_byte = Rate {
+            burst: self.rate.burst.saturating_sub(bytes.saturating_sub(1)),
+            ..self.rate
+        };
+        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let fits = written.wait(&party, of_last_byte, now.into()).is_zero();
         if fits {
-            *refilled_at = now + debt;
+            written.count_many(party, self.rate, bytes, now.into());
         }
         fits
     }
@@ -82,7 +103,10 @@ impl<'a, W: Write + Clone + 'a> MakeWriter<'a> for Budgeted<W> {
 impl<W: Write + Clone> Write for Line<'_, W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if let Some(statement) = self.statement.clone()
-            && !self.log.take(statement, bytes.len(), Instant::now())
+            && !self
+                .log
+                .statements
+                .take(statement, bytes.len(), Instant::now())
         {
             DROPPED.fetch_add(1, Relaxed);
             return Ok(bytes.len());
