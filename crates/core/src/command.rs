@@ -31,7 +31,9 @@ use tidemill_rows::{
         FlowOwners, Message, ScheduleChange,
     },
 };
-use tidemill_types::{ExecutionId, FlowId, Scope, StepId, TaskId, TenantId, Timestamp};
+use tidemill_types::{
+    ExecutionId, FlowId, Scope, StepId, TaskId, TenantId, Timestamp, sharing::Tier,
+};
 
 pub use self::{
     agents::{AgentChange, AgentPresence, AgentRoutes, ChangeAgent, RoutedAgent},
@@ -583,6 +585,8 @@ pub enum PartitionEffect {
         step: StepId,
         /// Id of the flow node.
         node: Arc<str>,
+        /// The tier whose share of the log the line uses.
+        tier: Tier,
         /// The text to log.
         text: String,
     },

@@ -18,7 +18,10 @@ use tracing_subscriber::{
     EnvFilter, Layer as _, layer::SubscriberExt as _, util::SubscriberInitExt as _,
 };
 
-pub use self::lines::{dropped as lines_dropped, finish as finish_lines};
+pub use self::{
+    budget::admit_flow_log,
+    lines::{dropped as lines_dropped, finish as finish_lines},
+};
 use crate::config::{Config, LogFormat};
 
 /// The logs and traces of this process. [`Telemetry::stop`] sends the remaining traces.

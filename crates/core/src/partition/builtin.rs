@@ -11,6 +11,7 @@ use tidemill_rows::{
 use tidemill_types::{
     StepId, Timestamp,
     limits::{FLOW_DURATION_MS_MAX, MESSAGE_HEAD_BYTES_MAX},
+    sharing::Tier,
     text::truncated,
 };
 
@@ -155,6 +156,7 @@ impl Partition {
                 self.effects.push(PartitionEffect::Log {
                     step: id,
                     node,
+                    tier: Tier::of(execution.row.tenant, &execution.row.environment),
                     text,
                 });
                 Ok(BuiltinResult::Input)

@@ -1,28 +1,42 @@
 //! Limits how much each log statement writes, so that requests cannot fill the disk that holds the log.
 //!
-//! Each statement has its own budget. So a flood of one message hides no other message.
+//! Each statement has its own budget. So a flood of one message hides no other message. The texts of `log` steps have a
+//! budget for each tier of a tenant instead, because a tenant can create any number of flows.
 
 use std::{
     hash::Hash,
     io::{self, Write},
     sync::{
-        Mutex, PoisonError,
+        LazyLock, Mutex, PoisonError,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
 
 use tidemill_shares::{Rate, Rates};
-use tidemill_types::limits::{LOG_STATEMENT_BYTES_MAX, LOG_STATEMENT_BYTES_PER_SECOND};
+use tidemill_types::{
+    TenantId,
+    limits::{LOG_STATEMENT_BYTES_MAX, LOG_STATEMENT_BYTES_PER_SECOND},
+    sharing::Tier,
+};
 use tracing::{Level, Metadata, callsite::Identifier};
 use tracing_subscriber::fmt::MakeWriter;
 
-/// The target of the texts of `log` steps. All flows share one statement, so a budget would let one flow silence the others.
+/// The target of the texts of `log` steps. All flows share one statement, so its budget would let one flow silence the others.
 const FLOW_LOG: &str = "tidemill::flow";
+/// Maximum number of bytes that the `log` steps of a tier write in a burst.
+const TIER_BYTES_MAX: u64 = 64 * 1024 * 1024;
+/// Number of bytes that they may write each second after a burst.
+const TIER_BYTES_PER_SECOND: u32 = 64 * 1024;
+/// Approximate size of the line of a `log` step without its text.
+const FLOW_LINE_BYTES: usize = 200;
 /// Maximum number of budgets that are remembered. Beyond it, the one that was used least is forgotten.
 const PARTIES_MAX: usize = 10_000;
 
 static DROPPED: AtomicUsize = AtomicUsize::new(0);
+/// All partitions of the process write to the same log.
+static TIERS: LazyLock<Budgets<(TenantId, bool)>> =
+    LazyLock::new(|| Budgets::new(TIER_BYTES_MAX, TIER_BYTES_PER_SECOND));
 
 /// A writer that drops the lines of statements without budget. `debug`, `trace` and [`FLOW_LOG`] have no limit.
 pub(super) struct Budgeted<W> {
@@ -119,7 +133,23 @@ impl<W: Write + Clone> Write for Line<'_, W> {
     }
 }
 
-/// Returns the number of lines that were dropped because their statement had no budget.
+/// Returns whether a `log` step may write its text. Counts its line as written or as dropped.
+#[must_use]
+pub fn admit_flow_log(tier: Tier, text: &str) -> bool {
+    let fits = take_flow_line(tier, text, Instant::now());
+    if !fits {
+        DROPPED.fetch_add(1, Relaxed);
+    }
+    fits
+}
+
+fn take_flow_line(tier: Tier, text: &str, now: Instant) -> bool {
+    // The log escapes control characters, which makes them up to six times as long.
+    let escaped: usize = text.escape_debug().map(char::len_utf8).sum();
+    TIERS.take((tier.tenant, tier.is_test), FLOW_LINE_BYTES + escaped, now)
+}
+
+/// Returns the number of lines that were dropped because their statement or their tier had no budget.
 pub(super) fn dropped() -> usize {
     DROPPED.load(Relaxed)
 }
@@ -141,5 +171,19 @@ mod tests {
             tracing::warn!(text, "another message");
             assert_eq!(dropped(), 3);
         });
+    }
+
+    #[test]
+    fn flood_of_log_steps_drops_only_the_lines_of_their_tier() {
+        let (staging, now) = (Tier::of(TenantId(1), "staging"), Instant::now());
+        let almost_all = usize::try_from(TIER_BYTES_MAX).expect("small") - 1_000;
+        assert!(TIERS.take((staging.tenant, true), almost_all, now));
+        assert!(!take_flow_line(staging, &"\u{1}".repeat(200), now));
+        let text = "x".repeat(500);
+        assert!(take_flow_line(staging, &text, now));
+        assert!(!take_flow_line(staging, &text, now));
+        assert!(take_flow_line(Tier::production(TenantId(1)), &text, now));
+        assert!(take_flow_line(Tier::of(TenantId(2), "staging"), &text, now));
+        assert!(take_flow_line(staging, &text, now + Duration::from_secs(1)));
     }
 }

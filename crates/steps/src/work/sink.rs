@@ -8,6 +8,7 @@ use std::{
 
 use tidemill_core::command::{CompletionStatus, PartitionEffect, SessionKey, TaskGrant};
 use tidemill_leader::actor::{AskError, EffectSink};
+use tidemill_node::telemetry::admit_flow_log;
 use tidemill_types::{ExecutionId, PartitionId, StepId, TaskId, limits::GATEWAY_QUEUE_MAX};
 use tokio::{
     sync::{mpsc, watch},
@@ -238,7 +239,15 @@ impl EffectSink<PartitionEffect> for PartitionSink {
                         "this work is set aside, because Tidemill has failed on it; everything else continues: report this bug, and see docs/operations.md, \"Work that is set aside\""
                     );
                 }
-                PartitionEffect::Log { step, node, text } => {
+                PartitionEffect::Log {
+                    step,
+                    node,
+                    tier,
+                    text,
+                } => {
+                    if !admit_flow_log(tier, &text) {
+                        continue;
+                    }
                     tracing::info!(
                         target: "tidemill::flow",
                         partition = %self.partition,

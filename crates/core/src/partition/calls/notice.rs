@@ -10,6 +10,7 @@ use tidemill_rows::{
 use tidemill_types::{
     ExecutionId, FlowId, PartitionId,
     limits::{NOTICE_WAITS_MS_MAX, NOTICES_WAITING_MAX},
+    sharing::Tier,
 };
 
 use super::{each::of_data, outbox::Item};
@@ -120,6 +121,7 @@ impl Partition {
         self.effects.push(PartitionEffect::Log {
             step: notice.parent.call.step_id(),
             node: "alert".into(),
+            tier: Tier::of(notice.tenant, &notice.environment),
             text: format!(
                 "a notice for the flow {:?} is dropped: {reason}",
                 notice.name
