@@ -5,7 +5,10 @@
 
 use std::{
     future::{pending, ready},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{
+        Arc, Mutex, PoisonError,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
 };
 
 use prost::Message as _;
@@ -196,7 +199,14 @@ impl Gateway for Arc<WorkerGateway> {
 
 /// The memory that the present message of a request uses.
 #[derive(Clone, Default)]
-pub struct Memory(Arc<Mutex<Option<Share<Party>>>>);
+pub struct Memory(Arc<Used>);
+
+#[derive(Default)]
+struct Used {
+    /// Only a large message has a share.
+    share: Mutex<Option<Share<Party>>>,
+    bytes: AtomicUsize,
+}
 
 impl Memory {
     /// Returns the memory, because nobody needs the message any more.
@@ -205,10 +215,19 @@ impl Memory {
     }
 
     pub(crate) fn set(&self, share: Option<Share<Party>>) {
-        let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut held = self.0.share.lock().unwrap_or_else(PoisonError::into_inner);
         let before = std::mem::replace(&mut *held, share);
         drop(held);
         drop(before);
+    }
+
+    /// Returns the size in which the message has arrived from a client by gRPC.
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.bytes.load(Relaxed)
+    }
+
+    pub(crate) fn set_bytes(&self, bytes: usize) {
+        self.0.bytes.store(bytes, Relaxed);
     }
 }
 

@@ -120,9 +120,7 @@ impl Calls {
                     // They include the trailers, which have no places.
                     drop(headers);
                     let _places = match ongoing {
-                        Some(ongoing) => {
-                            ongoing.hold(&caller.scope, prost::Message::encoded_len(&request))?
-                        }
+                        Some(ongoing) => ongoing.hold(&caller.scope, caller.memory.bytes())?,
                         None => None,
                     };
                     let mut response = tonic::Response::new(answer(caller, request).await?);

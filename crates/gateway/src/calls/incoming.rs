@@ -123,6 +123,8 @@ struct Messages {
     missing: usize,
     /// Number of messages whose size has arrived.
     count: u64,
+    /// Size of the last of these messages.
+    last_bytes: usize,
 }
 
 impl Messages {
@@ -145,6 +147,7 @@ impl Messages {
                 self.missing = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
                 begun = Some(self.missing);
                 self.count += 1;
+                self.last_bytes = self.missing;
                 self.head.clear();
             }
         }
@@ -222,6 +225,7 @@ impl Limited {
                 let error = Status::internal("the request must have one message");
                 return Poll::Ready(Some(Err(error)));
             }
+            self.memory.set_bytes(self.messages.last_bytes);
             if begun.is_some() || self.messages.missing == 0 {
                 self.large = None;
             }
@@ -370,6 +374,16 @@ mod tests {
             assert_eq!(is_free(), is_stream);
             eve.memory.release();
             assert!(is_free());
+        }
+    }
+
+    #[tokio::test]
+    async fn caller_learns_the_size_of_a_whole_or_begun_message() {
+        for length in [b"content".len(), 20_000] {
+            let eve = caller("service:eve");
+            let mut body = limited(&Incoming::default(), &eve, vec![beginning(length)], false);
+            assert!(arrives(&mut body));
+            assert_eq!(eve.memory.bytes(), length);
         }
     }
 
