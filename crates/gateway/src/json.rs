@@ -66,9 +66,17 @@ impl JsonList {
         self.close(&format!(r#","meta":{meta}}}"#))
     }
 
+    /// Ends the list, and returns the text so far.
+    pub fn into_text(self) -> String {
+        self.0 + "]"
+    }
+
     /// Ends the body with this text after the list.
-    pub fn close(mut self, tail: &str) -> Response {
-        self.0.extend(["]", tail]);
-        ([(CONTENT_TYPE, "application/json")], self.0).into_response()
+    pub fn close(self, tail: &str) -> Response {
+        (
+            [(CONTENT_TYPE, "application/json")],
+            self.into_text() + tail,
+        )
+            .into_response()
     }
 }

@@ -17,15 +17,13 @@ use std::sync::Arc;
 use axum::{
     Router,
     extract::FromRequestParts,
-    http::{StatusCode, request::Parts},
+    http::{StatusCode, header::CONTENT_TYPE, request::Parts},
     response::{IntoResponse as _, Response},
     routing::{get, post},
 };
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::rest::{HttpError, Query, Rest};
-
-use crate::json::Json;
 
 /// The routes of OIH's services for accounts (IAM), for secrets, and for the audit log.
 pub(super) fn routes() -> Router<Arc<Rest>> {
@@ -98,12 +96,24 @@ impl<S: Send + Sync> FromRequestParts<S> for Query {
 /// Returns a response with this value. OIH's web interface adds `?meta=true` to its requests, and then expects `data`
 /// and `meta`.
 fn reply(query: &Query, value: Value) -> Response {
-    if query.get("meta") == Some("true") {
-        let total = value.as_array().map_or(1, Vec::len);
-        return Json(json!({ "data": value, "meta": { "total": total } })).into_response();
-    }
     match value {
-        Value::String(text) => text.into_response(),
-        value => Json(value).into_response(),
+        Value::String(text) if !wants_meta(query) => text.into_response(),
+        value => {
+            let total = value.as_array().map_or(1, Vec::len);
+            reply_with_json(query, value.to_string(), total)
+        }
     }
+}
+
+/// Like [`reply`], for a JSON text with `total` items.
+fn reply_with_json(query: &Query, mut json: String, total: usize) -> Response {
+    if wants_meta(query) {
+        json.insert_str(0, r#"{"data":"#);
+        json += &format!(r#","meta":{{"total":{total}}}}}"#);
+    }
+    ([(CONTENT_TYPE, "application/json")], json).into_response()
+}
+
+fn wants_meta(query: &Query) -> bool {
+    query.get("meta") == Some("true")
 }

@@ -19,7 +19,7 @@ use tidemill_proto::v1::{
 use tidemill_types::limits::{GRANTS_MAX, PAGE_SIZE_MAX, REST_ACCOUNTS_LISTED_MAX};
 use tonic::Status;
 
-use super::{missing, patch::replace, permissions, reply, tokens, unknown_key};
+use super::{missing, patch::replace, permissions, reply, reply_with_json, tokens, unknown_key};
 use crate::{
     Caller, answer,
     json::JsonList,
@@ -76,12 +76,7 @@ fn name_key(kind: &Spec) -> &'static str {
 /// `GET /api/v1/{kind}`: returns all documents.
 pub(super) async fn list(caller: Caller, Path(path): Path<String>, query: Query) -> Answer {
     let tenant = tenant(&caller);
-    let has_meta = query.get("meta") == Some("true");
-    let mut data = if has_meta {
-        JsonList::new()
-    } else {
-        JsonList::after("")
-    };
+    let mut data = JsonList::after("");
     let mut total = 0_usize;
     let add = |resource: &Resource| {
         let shown = show(resource, &tenant);
@@ -100,11 +95,7 @@ pub(super) async fn list(caller: Caller, Path(path): Path<String>, query: Query)
         let message = "to find a token by its text, use POST /api/v1/tokens/introspect";
         return Err(HttpError::bad(message));
     }
-    Ok(if has_meta {
-        data.finish(&json!({ "total": total }))
-    } else {
-        data.close("")
-    })
+    Ok(reply_with_json(&query, data.into_text(), total))
 }
 
 /// Calls `visit` for all resources of a kind. Has only one page of them in memory.
