@@ -53,7 +53,6 @@ pub use self::{
     log::{PartitionLog, SharedRows, StoreRows, snapshot_of},
     need::{Need, OWN_SERVICE},
     supervised::{Sequences, Supervised, digest_of},
-    weight::parsed_bytes,
 };
 
 /// Why a command or a read failed.

@@ -5,9 +5,9 @@ use tidemill_core::{
     Catalog, Rejection,
     command::{ApplyFlow, CatalogCommand},
 };
-use tidemill_flow::{Problem, Severity, canonical_json};
+use tidemill_flow::{Problem, Severity, canonical_json, parsed_json_bytes};
 use tidemill_leader::{
-    actor::{AskError, parsed_bytes},
+    actor::AskError,
     checks::{CheckResult, Checks, FlowRef, invalid},
     turns::Party,
 };
@@ -34,8 +34,9 @@ impl Call for ApplyFlowRequest {
         let node = &caller.gateway.node;
         let parse = || {
             let (document, warnings) = document(&self.document)?;
-            let held = hold(&caller.gateway.waiting_requests, &caller.scope, &document)?;
-            Ok((canonical_json(&document), document, warnings, held))
+            let json = canonical_json(&document);
+            let held = hold(&caller.gateway.waiting_requests, &caller.scope, &json)?;
+            Ok((json, document, warnings, held))
         };
         let (json, document, warnings, held) = caller.compute(parse).await?;
         let command = ApplyFlow {
@@ -74,9 +75,10 @@ impl Call for ApplyFlowRequest {
     }
 }
 
-/// Takes the memory for a parsed document, or rejects it.
-fn hold(memory: &Shares<Party>, scope: &Scope, document: &FlowDocument) -> CheckResult<Held> {
-    unread::hold(memory, scope, parsed_bytes(document).min(PARSED_BYTES_MAX))
+/// Takes the memory that the document with this canonical JSON needs when it is parsed, or rejects it.
+fn hold(memory: &Shares<Party>, scope: &Scope, json: &str) -> CheckResult<Held> {
+    let bytes = parsed_json_bytes(json.as_bytes());
+    unread::hold(memory, scope, bytes.min(PARSED_BYTES_MAX))
 }
 
 /// Returns the text if it is worth keeping: YAML can have comments, JSON cannot.
@@ -115,7 +117,7 @@ mod tests {
 
     #[test]
     fn parsed_documents_of_one_tenant_leave_memory_for_others() {
-        // The text has 40 KB, and about 3 MiB when it is parsed.
+        // The text has 40 KB, and about 2.5 MB when it is parsed.
         let list = vec![r#"{"a":0}"#; 5_000].join(",");
         let node = r#""id":"n","componentId":"c","function":"f""#;
         let graph = format!(r#"{{"nodes":[{{{node},"fields":{{"a":[{list}]}}}}]}}"#);
@@ -126,10 +128,10 @@ mod tests {
                 tenant: TenantId(tenant),
                 ..Scope::open()
             };
-            hold(&memory, &scope, &parsed)
+            hold(&memory, &scope, &canonical_json(&parsed))
         };
-        let waiting: Vec<_> = (0..10).map_while(|_| apply(1).ok()).collect();
-        assert!((1..10).contains(&waiting.len()), "{}", waiting.len());
+        let waiting: Vec<_> = (0..20).map_while(|_| apply(1).ok()).collect();
+        assert!((1..13).contains(&waiting.len()), "{}", waiting.len());
         assert_eq!(apply(1).err(), Some(no_place()));
         assert!(apply(2).is_ok());
         drop(waiting);

@@ -1,20 +1,16 @@
 //! Estimates the memory of commands that can need much more of it than their requests have bytes.
 
-use std::io;
-
 use prost::Message as _;
 use tidemill_api::{
     ITEM_BYTES,
     v1::{ApplyResourceRequest, ChangeCodeSettingsRequest, Grant, resource::Spec},
 };
-use tidemill_core::command::Repair;
+use tidemill_core::{command::Repair, parsed_json_bytes};
 use tidemill_types::{
     flow::FlowDocument,
     limits::{FLOW_DOCUMENT_BYTES_MAX, MESSAGE_BYTES_MAX},
 };
 
-/// The approximate memory of a small JSON object without its content.
-const OBJECT_BYTES: usize = 4 * ITEM_BYTES;
 /// Maximum estimate for a change of the catalog. A heavier command would leave no room for other tenants, or never find any.
 const CHANGE_BYTES_MAX: usize = MESSAGE_BYTES_MAX;
 
@@ -27,15 +23,8 @@ pub(super) fn of_repair(repair: &Repair) -> usize {
 
 /// Even a small document counts as large, because the catalog needs time to check it.
 pub(super) fn of_document(document: &FlowDocument) -> usize {
-    parsed_bytes(document).clamp(FLOW_DOCUMENT_BYTES_MAX / 8, CHANGE_BYTES_MAX)
-}
-
-/// Estimates the memory of a parsed document. It can be 70 times as large as its text.
-#[must_use]
-pub fn parsed_bytes(document: &FlowDocument) -> usize {
-    let mut parsed = ParsedJson(0);
-    serde_json::to_writer(&mut parsed, document).expect("a document is JSON");
-    parsed.0
+    let json = serde_json::to_vec(document).expect("a document is JSON");
+    parsed_json_bytes(&json).clamp(FLOW_DOCUMENT_BYTES_MAX / 8, CHANGE_BYTES_MAX)
 }
 
 pub(super) fn of_settings(request: &ChangeCodeSettingsRequest) -> usize {
@@ -77,24 +66,6 @@ fn items_of(spec: &Spec) -> usize {
         Spec::Code(code) => code.settings.len(),
         Spec::Alert(alert) => alert.flows.len(),
         Spec::Environment(_) | Spec::Tenant(_) | Spec::Agent(_) | Spec::Pause(_) => 0,
-    }
-}
-
-/// Adds up the memory that JSON needs when it is parsed. `serde_json` writes each bracket and comma separately.
-struct ParsedJson(usize);
-
-impl io::Write for ParsedJson {
-    fn write(&mut self, part: &[u8]) -> io::Result<usize> {
-        self.0 += match part {
-            b"{" => OBJECT_BYTES,
-            b"[" | b"," => ITEM_BYTES,
-            _ => part.len(),
-        };
-        Ok(part.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }
 
