@@ -74,7 +74,14 @@ impl Sandbox {
     /// # Errors
     /// The launcher cannot be started. If it cannot start the program, it prints the reason and ends.
     pub fn launch(&self, launch: Launch) -> io::Result<Kept> {
-        let place = Place::without_runs(launch.work.canonicalize()?, launch.keep_free);
+        // An installation may have more files than a run, so it gets no place.
+        let place = match launch.memory_mib {
+            Some(_) => Some(Place::without_runs(
+                launch.work.canonicalize()?,
+                launch.keep_free,
+            )),
+            None => None,
+        };
         let mut reads = launch.reads;
         reads.extend(env::var_os(CERTIFICATES).map(PathBuf::from));
         let program = Program {
@@ -106,8 +113,6 @@ impl Sandbox {
         let keeper = Command::from(command).spawn()?;
         let id = keeper.id().expect("nobody has waited for its end");
         let allowance = launch.memory_mib.map_or(Allowance::build(), Allowance::run);
-        // An installation may have more files than a run.
-        let place = launch.memory_mib.is_some().then_some(place);
         let watched = watch::begin(id, allowance.with_keeper(), place);
         if launch.memory_mib.is_none() {
             watched.limit_disks(vec![launch.work], Some(launch.keep_free));
