@@ -1,5 +1,7 @@
 //! People log in at a provider of single sign-on, with a browser that talks to several nodes.
 
+mod invitations;
+
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, ensure};

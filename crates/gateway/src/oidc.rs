@@ -359,7 +359,7 @@ impl SignOn {
         }
         let tenant = TenantId(admitted.tenant);
         // Only a login without a limit can connect a person, so this one needs none.
-        let token = start_session(gateway, tenant, &admitted.user, Vec::new(), |user| {
+        let token = start_session(gateway, tenant, &admitted.user, |user| {
             is_connected(user, &subject)
         })
         .await?;

@@ -55,8 +55,7 @@ fn system(gateway: &Arc<GatewayState>, tenant: TenantId, actor: &str) -> Caller 
 }
 
 /// Logs a person in with a browser who has proved to be this user. Works on every node. Give the token to the browser
-/// in a cookie or with `pages::hand_over`. `limit` names the permissions that the login can have at most. Empty
-/// means all of the user.
+/// in a cookie or with `pages::hand_over`. For passwords, use [`log_in`](tidemill_access::log_in()).
 ///
 /// `is_proven` tells whether the proof still holds for the user. A new password ends only the logins that exist, so one that
 /// was on its way must not reach the browser.
@@ -64,7 +63,6 @@ pub(super) async fn start_session(
     gateway: &Arc<GatewayState>,
     tenant: TenantId,
     user: &str,
-    limit: Vec<String>,
     is_proven: impl FnOnce(&Resource) -> bool,
 ) -> Result<TokenText, Status> {
     let caller = system(gateway, tenant, &format!("user:{user}"));
@@ -72,7 +70,6 @@ pub(super) async fn start_session(
         name: new_login_name(),
         token: Some(Token {
             owner: Some(Owner::User(user.to_owned())),
-            permissions: limit,
             ..Lifetime::BROWSER.token()
         }),
         request_id: String::new(),

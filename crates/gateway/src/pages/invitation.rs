@@ -11,14 +11,12 @@ use axum::{
 use tidemill_access::{Lifetime, Refusal, SignedIn, check_password, log_in};
 use tidemill_core::Rejection;
 use tidemill_leader::actor::AskError;
-use tidemill_proto::v1::{GetResourceRequest, SetPasswordRequest, resource::Spec};
-use tidemill_types::token::TokenText;
+use tidemill_proto::v1::{GetResourceRequest, SetPasswordRequest};
 use tonic::{Code, Status};
 
 use super::{Answer, Html, enter, form, gateway, message, page, sign_in::login_name};
 use crate::{
-    GatewayState, answer,
-    parts::{self, start_session},
+    GatewayState, answer, parts,
     rest::{Query, Rest},
 };
 
@@ -71,7 +69,7 @@ pub(super) async fn accept(
     let form = form(content).await?;
     let field = |name| form.get(name).unwrap_or_default();
     let (token, password) = (field("token"), field("password"));
-    let session = match gateway.node.access.invited(token).await {
+    let changed_user = match gateway.node.access.invited(token).await {
         Ok(invited) => {
             let problem = if password == field("again") {
                 problem(password)
@@ -83,22 +81,24 @@ pub(super) async fn accept(
                 let status = StatusCode::BAD_REQUEST;
                 return Ok(ask(status, token, &user, Some(&problem)));
             }
-            set_password(gateway, &invited, password).await?
+            let is_set = set_password(gateway, &invited, password).await?;
+            is_set.then(|| login_name(gateway, &invited.scope))
         }
         Err(Refusal::Behind) => return Err(Status::from(Refusal::Behind).into()),
         Err(_) => None,
     };
-    let session = match session {
-        Some(session) => session,
-        None => {
-            // A double click sends the form twice. If the first request has set this password, it works now.
-            let (user, password) = (field("user").to_owned(), password.to_owned());
-            let (node, address) = (&gateway.node, address.ip());
-            match log_in(node, user, password, address, Lifetime::BROWSER).await {
-                Ok((_, session)) => session,
-                Err(_) => return Ok(gone()),
-            }
+    let is_set = changed_user.is_some();
+    // A double click sends the form twice. If the first request has set this password, it works now.
+    let user = changed_user.unwrap_or_else(|| field("user").to_owned());
+    let (node, password) = (&gateway.node, password.to_owned());
+    let session = match log_in(node, user, password, address.ip(), Lifetime::BROWSER).await {
+        Ok((_, session)) => session,
+        Err(error) if is_set => {
+            let text = format!("But you are not logged in: {}.", error.message());
+            let link = Some(("/login", "Log in"));
+            return Ok(message(StatusCode::OK, "Your password is set", &text, link));
         }
+        Err(_) => return Ok(gone()),
     };
     Ok(enter(rest.callers.cookies, &session, "/"))
 }
@@ -114,16 +114,15 @@ fn problem(password: &str) -> Option<String> {
     }
 }
 
-/// Sets the password of the invited user, which also ends the invitation. Returns `None` if the invitation has been
+/// Sets the password of the invited user, which also ends the invitation. Returns false if the invitation has been
 /// used in the meantime.
 async fn set_password(
     gateway: &Arc<GatewayState>,
     invited: &SignedIn,
     password: &str,
-) -> Result<Option<TokenText>, Status> {
+) -> Result<bool, Status> {
     let caller = parts::invited(gateway, invited);
-    let (tenant, actor) = (caller.scope.tenant, Arc::clone(&caller.scope.actor));
-    let user = actor.strip_prefix("user:").unwrap_or_default();
+    let user = caller.scope.actor.strip_prefix("user:").unwrap_or_default();
     let get = |kind: &str, name: &str| GetResourceRequest {
         kind: kind.to_owned(),
         name: name.to_owned(),
@@ -132,30 +131,20 @@ async fn set_password(
     // The invitation still exists after the user was read. So if somebody uses it from now on, the revision is no
     // longer the same.
     let invitation = invited.login.as_deref().unwrap_or_default();
-    let invitation = match answer(&caller, get("token", invitation)).await {
-        Ok(found) => found.resource.and_then(|found| found.spec),
-        Err(error) if error.code() == Code::NotFound => return Ok(None),
+    match answer(&caller, get("token", invitation)).await {
+        Ok(_) => {}
+        Err(error) if error.code() == Code::NotFound => return Ok(false),
         Err(error) => return Err(error),
-    };
-    let Some(Spec::Token(invitation)) = invitation else {
-        return Ok(None);
-    };
-    let revision = found.unwrap_or_default().revision;
+    }
     let request = SetPasswordRequest {
         user: user.to_owned(),
         password: password.to_owned(),
-        expected_revision: revision,
+        expected_revision: found.unwrap_or_default().revision,
         ..SetPasswordRequest::default()
     };
     match answer(&caller, request).await {
-        Ok(_) => {}
-        Err(error) if error.code() == Code::FailedPrecondition => return Ok(None),
-        Err(error) => return Err(error),
+        Ok(_) => Ok(true),
+        Err(error) if error.code() == Code::FailedPrecondition => Ok(false),
+        Err(error) => Err(error),
     }
-    // The password has the limit of the invitation, so this login has it too.
-    let session = start_session(gateway, tenant, user, invitation.permissions, |user| {
-        user.revision == revision + 1
-    })
-    .await;
-    session.map(Some)
 }
