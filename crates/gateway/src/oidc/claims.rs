@@ -147,8 +147,9 @@ fn name(claims: &Claims) -> String {
     let is_other = |letter: char| !letter.is_ascii() || matches!(letter, '/' | ':');
     let name = name.map(|name| name.replace(is_other, "-").to_lowercase());
     let name = name.unwrap_or_default();
-    match name.trim_matches('-') {
-        "" => "user".to_owned(),
+    match name.trim_matches(['-', ' ']) {
+        // No URL can name such a user: `/api/v1/users/me` is the caller, and clients resolve the dots.
+        "" | "me" | "." | ".." => "user".to_owned(),
         name => name.to_owned(),
     }
 }
@@ -296,6 +297,10 @@ mod tests {
             ),
             (json!({ "name": "service:billing" }), "service-billing"),
             (json!({}), "user"),
+            (json!({ "preferred_username": "Me" }), "user"),
+            (json!({ "preferred_username": "- me" }), "user"),
+            (json!({ "preferred_username": "." }), "user"),
+            (json!({ "preferred_username": "/.." }), "user"),
             // The first letter is Cyrillic.
             (json!({ "preferred_username": "\u{430}da" }), "da"),
             (
