@@ -55,8 +55,12 @@ pub(super) fn check(
     #[allow(clippy::cast_precision_loss)] // seconds since 1970 fit an f64
     let now = now as f64;
     ensure!(now < time("exp")? + LEEWAY_SECONDS, "the token has expired");
+    let not_before = match claims.get("nbf") {
+        None | Some(Value::Null) => now,
+        Some(_) => time("nbf")?,
+    };
     ensure!(
-        time("iat")? <= now + LEEWAY_SECONDS,
+        time("iat")?.max(not_before) <= now + LEEWAY_SECONDS,
         "the token comes from the future: compare the clocks of this node and the provider"
     );
     Ok(())
@@ -205,6 +209,8 @@ mod tests {
             json!({ "aud": ["other", "tidemill"], "azp": "tidemill" }),
             json!({ "exp": NOW - 59, "iat": NOW - 400 }),
             json!({ "iat": NOW as f64 + 59.5 }),
+            json!({ "nbf": NOW + 60 }),
+            json!({ "nbf": 0 }),
         ] {
             assert_eq!(checked(changes.clone()), Ok(()), "{changes}");
         }
@@ -231,6 +237,8 @@ mod tests {
             (json!({ "exp": "never" }), "exp"),
             (json!({ "iat": NOW + 61 }), "future"),
             (json!({ "iat": null }), "iat"),
+            (json!({ "nbf": NOW + 61 }), "future"),
+            (json!({ "nbf": "soon" }), "nbf"),
         ] {
             let error = checked(changes.clone()).expect_err("rejected");
             assert!(error.contains(expected), "{changes}: {error}");
