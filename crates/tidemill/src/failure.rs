@@ -5,7 +5,10 @@ use std::{fmt::Write as _, process::ExitCode};
 use serde_json::{Value, json};
 use tidemill_sdk::{ClientError, ErrorKind};
 
-use crate::output::{Format, Output};
+use crate::{
+    output::{Format, Output, escaped},
+    table::printable_lines,
+};
 
 /// All exit codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -179,12 +182,17 @@ impl Failure {
     /// Prints the failure on stderr and returns its exit code.
     pub fn report(&self, output: &Output) -> Exit {
         if self.exit != Exit::ReaderGone {
-            match output.format {
-                Format::Json => eprintln!("{}", self.json()),
-                Format::Table => eprint!("{}", self.text()),
-            }
+            eprintln!("{}", self.shown(output.format));
         }
         self.exit
+    }
+
+    /// Returns the failure without controls: its message may come from a flow or a webhook.
+    fn shown(&self, format: Format) -> String {
+        match format {
+            Format::Json => escaped(&self.json().to_string()),
+            Format::Table => printable_lines(&self.text()),
+        }
     }
 
     fn json(&self) -> Value {
@@ -488,5 +496,14 @@ mod tests {
         assert_eq!(json["error"]["class"], "invalid");
         assert_eq!(json["error"]["problems"][0]["pointer"], "/graph");
         assert_eq!(json["error"]["problems"][0]["file"], "a.yaml");
+    }
+
+    #[test]
+    fn failure_cannot_control_the_terminal() {
+        let failure = Failure::failed("X", "a\u{9b}\u{1b}\nb");
+        let json = failure.shown(Format::Json);
+        assert!(json.contains(r"a\u009b\u001b\nb"), "{json}");
+        let text = failure.shown(Format::Table);
+        assert_eq!(text, "error: a\u{fffd}\u{fffd}\nb (X)");
     }
 }

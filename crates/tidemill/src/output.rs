@@ -58,17 +58,23 @@ impl Output {
         }
     }
 
+    /// Prints text with JSON in it. Also escapes hidden controls for a pipe, which often ends at a terminal. Other text
+    /// stays unchanged there, because an escape would change its meaning.
+    pub fn json_text(&self, text: impl AsRef<str>) -> Result<(), Failure> {
+        self.line(escaped(text.as_ref()))
+    }
+
     /// Prints one JSON document: indented on a terminal, otherwise on one line, which suits line tools such as grep.
     pub fn document(&self, value: &Value) -> Result<(), Failure> {
         if self.terminal {
-            return self.line(format!("{value:#}"));
+            return self.json_text(format!("{value:#}"));
         }
-        self.line(value.to_string())
+        self.stream(value)
     }
 
     /// Prints one JSON document of a stream, on one line.
     pub fn stream(&self, value: &Value) -> Result<(), Failure> {
-        self.line(value.to_string())
+        self.json_text(value.to_string())
     }
 
     pub fn table(&self, table: &Table) -> Result<(), Failure> {
@@ -105,7 +111,7 @@ impl Output {
 
 /// Writes hidden controls as JSON would, so that a document keeps its meaning and the sender of a webhook cannot control
 /// the terminal.
-fn escaped(text: &str) -> String {
+pub fn escaped(text: &str) -> String {
     let mut shown = String::with_capacity(text.len());
     for c in text.chars() {
         if is_hidden_control(c) {

@@ -60,6 +60,15 @@ pub fn printable(text: &str) -> String {
     text.replace(|c: char| c.is_control() || is_hidden_control(c), "\u{fffd}")
 }
 
+/// Returns the text with visible characters only, except for its line breaks.
+pub fn printable_lines(text: &str) -> String {
+    let lines = text.lines();
+    let lines: Vec<String> = lines
+        .map(|line| printable(&line.replace('\t', "    ")))
+        .collect();
+    lines.join("\n")
+}
+
 /// Returns true for the controls that JSON does not escape: those of C1, and those that change the direction of text.
 pub fn is_hidden_control(c: char) -> bool {
     matches!(c, '\u{80}'..='\u{9f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')

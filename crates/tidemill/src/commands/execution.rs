@@ -92,7 +92,7 @@ pub fn show_ended(context: &Context, ended: StartExecutionResponse) -> Result<()
     } else {
         output.line(describe(&run, output.color))?;
         for message in &ended.output {
-            output.line(format!("\n{:#}", views::message(message)["data"]))?;
+            output.json_text(format!("\n{:#}", views::message(message)["data"]))?;
         }
     }
     if ended.output_truncated {

@@ -10,7 +10,7 @@ use tidemill_sdk::{
 use crate::{
     context::Context,
     failure::Failure,
-    table::{Table, printable},
+    table::{Table, printable, printable_lines},
     views::{self, cell, short_time, step_remark, step_state, took},
 };
 
@@ -73,7 +73,7 @@ impl Steps {
         output.table(&table(&steps))?;
         if self.messages {
             for line in steps.iter().flat_map(details) {
-                output.line(line)?;
+                output.json_text(line)?;
             }
         }
         Ok(())
@@ -118,15 +118,6 @@ fn details(step: &Step) -> Vec<String> {
     let output = step.output.iter().map(views::message);
     lines.extend(output.map(|output| shown("output", &output)));
     lines
-}
-
-/// Returns the text with visible characters only, except for its line breaks.
-fn printable_lines(text: &str) -> String {
-    let lines = text.lines();
-    let lines: Vec<String> = lines
-        .map(|line| printable(&line.replace('\t', "    ")))
-        .collect();
-    lines.join("\n")
 }
 
 fn table(steps: &[Step]) -> Table {

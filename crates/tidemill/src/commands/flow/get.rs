@@ -54,7 +54,7 @@ impl Get {
         context.output.line(describe(&flow, color))?;
         context
             .output
-            .line(format!("\n{:#}", document(&flow.document)?))
+            .json_text(format!("\n{:#}", document(&flow.document)?))
     }
 }
 
