@@ -248,13 +248,18 @@ impl Catalog {
         Err(Rejection::invalid(field, reason))
     }
 
-    /// Rejects a new name of a flow that ends with an environment.
+    /// Rejects a new name of a flow that ends with an environment, or that no URL can contain.
     pub(super) fn require_plain_name(
         &self,
         tenant: TenantId,
         name: &str,
         rows: &dyn Rows,
     ) -> Result<(), DecideError> {
+        if matches!(name, "." | "..") {
+            let reason =
+                "must not be `.` or `..`, because no URL can name such a flow: choose another name";
+            return Err(Rejection::invalid("/name", reason).into());
+        }
         let Some((plain, end)) = Resources::new(tenant, &self.writes, rows).split(name)? else {
             return Ok(());
         };

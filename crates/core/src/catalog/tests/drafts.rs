@@ -315,3 +315,18 @@ fn flows_of_a_tenant_are_limited_together() {
     let key = tenant_flow_bytes_key(TenantId::DEFAULT);
     assert_eq!(bench.catalog.number(&key, &bench.rows).ok(), Some(0));
 }
+
+#[test]
+fn flow_cannot_get_a_name_that_urls_resolve() {
+    let mut bench = Bench::new();
+    bench.apply(DOCUMENT);
+    for (name, changes) in [("'.'", r#"{"name":"."}"#), ("'..'", r#"{"name":".."}"#)] {
+        let created = bench.apply_as(&DOCUMENT.replace("orders", name), 0, "create");
+        let renamed = bench.ask(patch("orders", changes, "rename"));
+        for answer in [created, renamed] {
+            let error = answer.expect_err("rejected").to_string();
+            assert!(error.contains("no URL"), "{error}");
+        }
+    }
+    assert!(bench.apply(&DOCUMENT.replace("orders", "'...'")).created);
+}
