@@ -109,7 +109,7 @@ fn delete_unused(folder: &Path) {
     if folder.join(UNUSED).exists() {
         // Deleting many small files can take seconds.
         let folder = folder.to_owned();
-        std::thread::spawn(move || empty(&folder));
+        std::thread::spawn(move || empty_after(&folder, || ()));
     }
 }
 
@@ -214,7 +214,11 @@ fn take(folder: &Path, environment: &Path, may_go: fn(&Path) -> bool) -> io::Res
     }
     let unused = folder.join(UNUSED);
     fs::create_dir_all(&unused)?;
-    fs::rename(environment, unused.join(id))?;
+    match fs::rename(environment, unused.join(id)) {
+        // A failed installation, or another one that needs room, has deleted it since it was listed.
+        Err(_) if !environment.try_exists()? => {}
+        moved => moved?,
+    }
     remove(&environment.with_extension(UNFINISHED))?;
     Ok(true)
 }
@@ -245,24 +249,24 @@ fn move_cache(folder: &Path) -> io::Result<()> {
 
 /// Deletes an environment, unless somebody uses it. Returns whether it is gone.
 pub(super) fn delete(folder: &Path, environment: &Path) -> io::Result<bool> {
-    let is_taken = take(folder, environment, |_| true)?;
-    empty(folder);
-    Ok(is_taken)
+    empty_after(folder, || take(folder, environment, |_| true))
 }
 
 /// Deletes uv's cache, unless uv runs.
 pub(super) fn delete_cache(folder: &Path) -> io::Result<()> {
-    move_cache(folder)?;
-    empty(folder);
-    Ok(())
+    empty_after(folder, || move_cache(folder))
 }
 
-/// Deletes what nobody uses any more.
-fn empty(folder: &Path) {
-    // Another process may do the same.
+/// Calls `fill`, which moves folders to [`UNUSED`], and then deletes that folder. Waits while another thread or process does
+/// the same: it would delete the target of the move, or still occupy its name.
+fn empty_after<T>(folder: &Path, fill: impl FnOnce() -> T) -> T {
+    // A full disk may have no room for the lock, and then deleting matters most.
+    let _lock = open_lock(folder, UNUSED).and_then(|lock| lock.lock().map(|()| lock));
+    let filled = fill();
     if let Err(error) = remove(&folder.join(UNUSED)) {
         tracing::warn!(folder = %folder.display(), %error, "cannot delete unused packages of Python code");
     }
+    filled
 }
 
 /// Returns when an environment was last used, or last changed if it is incomplete.
@@ -368,5 +372,26 @@ mod tests {
         assert!(!folder.join(&old).exists());
         assert!(is_ready(&folder.join(ID)).expect("read"));
         assert!(!is_ready(&folder.join(&old)).expect("read"));
+    }
+
+    #[test]
+    fn several_threads_can_delete_the_same_environments() {
+        let root = tempfile::tempdir().expect("a folder");
+        let folder = root.path();
+        let paths: Vec<_> = (10..40).map(|id| folder.join(id.to_string())).collect();
+        for path in &paths {
+            fs::create_dir_all(path.join("a/b/c")).expect("created");
+        }
+        std::thread::scope(|scope| {
+            for _ in 0..4 {
+                scope.spawn(|| {
+                    for path in &paths {
+                        delete(folder, path).expect("no error");
+                    }
+                });
+            }
+        });
+        assert!(paths.iter().all(|path| !path.exists()));
+        assert!(!folder.join(UNUSED).exists());
     }
 }
