@@ -279,9 +279,11 @@ fn beginning(body: &Bytes, authentication: &Authentication) -> (Bytes, bool) {
     let mut known = body.slice(..body.len().min(searched));
     let mut is_known = known.len() == body.len();
     // Hiding shortens the text, so a secret that the end of `known` divides could move into view.
-    if authentication.hide(&known).is_some()
-        && let Some(hidden) = authentication.hide(body)
-    {
+    let hidden = match authentication.hide(&known) {
+        Some(_) if !is_known => authentication.hide(body),
+        hidden => hidden,
+    };
+    if let Some(hidden) = hidden {
         (known, is_known) = (hidden.into(), true);
     }
     let is_short = is_known && known.len() <= HTTP_KEPT_BYTES;

@@ -168,6 +168,20 @@ impl Credentials {
         }
     }
 
+    /// Replaces the secrets in a body that was not read to its end, and drops the end, where a secret may be incomplete.
+    /// The dropped length does not depend on the text, so it confirms no guess.
+    pub(crate) fn hide_in_cut(&self, body: &mut Bytes) {
+        let Some(longest) = self.secrets().iter().map(String::len).max() else {
+            return;
+        };
+        if let Some(hidden) = self.hide(body) {
+            *body = hidden.into();
+        }
+        // An encoded byte can take 6 bytes. Rounding conceals the length of the secret.
+        let dropped = (6 * longest).next_power_of_two();
+        body.truncate(body.len().saturating_sub(dropped));
+    }
+
     /// Replaces a secret of the query in the headers of an answer, such as `Location` and `Link`. Flows can read them.
     pub(crate) fn hide_in(&self, headers: &mut HeaderMap) {
         let Self::Query { name, value } = self else {

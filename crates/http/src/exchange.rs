@@ -197,6 +197,11 @@ impl Client {
                 {
                     credentials.hide_in_error(&mut answer.headers, &mut answer.body);
                 }
+                if answer.is_cut
+                    && let Some(credentials) = credentials
+                {
+                    credentials.hide_in_cut(&mut answer.body);
+                }
                 return Ok(answer);
             };
             let (Next::Same(mut target) | Next::Get(mut target)) = next.clone();

@@ -226,6 +226,25 @@ async fn long_error_body_is_cut() {
 }
 
 #[tokio::test]
+async fn cut_error_body_shows_no_part_of_a_secret() {
+    let secret = format!("canary{}", "x".repeat(994));
+    let credentials = Credentials::token("", &SecretString::from(secret.as_str()));
+    let broken = "HTTP/1.1 400 Status\r\ncontent-length: 2000\r\n\r\nbad key canaryxxxx";
+    // Hiding shortens the first body so much that its end comes into view.
+    for then in [
+        answer(400, &[], secret.repeat(70)),
+        Then::Close(broken.into()),
+    ] {
+        let server = Server::start([then]).await;
+        let request = get(&server.url("/orders"));
+        let answer = client().await.exchange(&request, &credentials).await;
+        let answer = answer.expect("the status decides");
+        let body = String::from_utf8_lossy(&answer.body);
+        assert!(answer.is_cut && !body.contains("canary"), "{body}");
+    }
+}
+
+#[tokio::test]
 async fn error_has_status_headers_and_body_without_cookies() {
     let headers = [
         "content-type: application/problem+json",
