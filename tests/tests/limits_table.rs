@@ -110,6 +110,7 @@ const SHARED: &[(&str, &str)] = &[
     ("http-step/src/plans.rs", "threads for slow expressions"),
     ("sql/src/large.rs", "results of `sql` steps"),
     ("steps/src/oauth/renew.rs", "renewals of the tokens"),
+    ("steps/src/oauth/renew.rs", "threads for `login.token`"),
     (
         "steps/src/work/agent/requests.rs",
         "tests, logins and requests for tokens",

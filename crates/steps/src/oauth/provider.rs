@@ -15,11 +15,13 @@ use tidemill_http::{
 };
 use tidemill_leader::{actor::AskError, checks::CheckResult};
 use tidemill_proto::v1::ConnectionAuth;
+use tidemill_shares::Shares;
 use tidemill_types::{
     Timestamp,
     limits::{
         CONNECTION_TOKEN_BYTES_MAX, CONNECTION_TOKEN_REQUEST_MS_MAX, HTTP_ERROR_BODY_BYTES_MAX,
     },
+    sharing::Tier,
 };
 
 use super::{ConnectionId, held::Held};
@@ -73,6 +75,8 @@ pub(super) struct Provider {
     found: Arc<Credentials>,
     client: Sender,
     now: Timestamp,
+    tier: Tier,
+    threads: Shares<Tier>,
 }
 
 impl Provider {
@@ -83,6 +87,8 @@ impl Provider {
         let client = Sender::new(node, id.tenant, &id.name, &found).await;
         let client = client.map_err(|error| AskError::Unavailable(error.message))?;
         Ok(Self {
+            tier: Tier::of(id.tenant, &found.environment),
+            threads: node.tokens.renewals.threads.clone(),
             found,
             client,
             now: (node.clock)(),

@@ -3,6 +3,7 @@
 use std::{
     collections::HashMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    thread::available_parallelism,
     time::Duration,
 };
 
@@ -24,6 +25,7 @@ use tidemill_shares::{Share, Shares};
 use tidemill_types::{
     TenantId, environment,
     limits::{CONNECTION_RENEWALS_MAX, CONNECTION_RENEWALS_PER_TENANT_MAX},
+    sharing::Tier,
 };
 use tokio::{
     task::JoinHandle,
@@ -67,6 +69,8 @@ pub(super) struct Renewals {
     of_tenants: Mutex<HashMap<TenantId, Shares<Source>>>,
     /// The number of failures in the row after this node's last request, and how many of them were unclear answers to logins.
     failures: Notes<(u32, u32)>,
+    /// Threads for the expressions in `login.token`, which must not slow down everything else.
+    pub threads: Shares<Tier>,
 }
 
 impl Default for Renewals {
@@ -76,6 +80,8 @@ impl Default for Renewals {
             permits: Shares::new(CONNECTION_RENEWALS_MAX),
             of_tenants: Mutex::default(),
             failures: Notes::default(),
+            // A single tenant always leaves one free.
+            threads: Shares::of_tiers(available_parallelism().map_or(1, usize::from) + 1),
         }
     }
 }

@@ -13,7 +13,8 @@ use tidemill_http::{Answer, Body, Credentials as Authentication};
 use tidemill_http_step::login_url;
 use tidemill_proto::v1::{ConnectionAuth, ConnectionLogin};
 use tidemill_rows::table::Message;
-use tidemill_types::Timestamp;
+use tidemill_shares::Shares;
+use tidemill_types::{Timestamp, sharing::Tier};
 use tokio::task::spawn_blocking;
 
 use super::{Asked, Provider, answer::pause, form_body, request, without_answer};
@@ -42,7 +43,7 @@ impl Provider {
         let problem = format!("the login was answered with the status {status}");
         match status {
             // After a login with a form, many servers redirect to a page.
-            200..=399 => match session(&login, answer).await {
+            200..=399 => match session(&login, answer, &self.threads, self.tier).await {
                 Ok(tokens) => Asked::Issued { tokens, life_ms: 0 },
                 Err(problem) => unclear(problem, count),
             },
@@ -91,7 +92,12 @@ fn unclear(problem: String, count: Option<&mut u32>) -> Asked {
 }
 
 /// Finds the token or the cookies of a new session. The error says what is missing, for people.
-async fn session(login: &ConnectionLogin, answer: Answer) -> Result<Held, String> {
+async fn session(
+    login: &ConnectionLogin,
+    answer: Answer,
+    threads: &Shares<Tier>,
+    tier: Tier,
+) -> Result<Held, String> {
     if login.token.is_empty() {
         return match cookies(&answer) {
             cookies if cookies.is_empty() => Err(
@@ -106,6 +112,7 @@ async fn session(login: &ConnectionLogin, answer: Answer) -> Result<Held, String
     }
     let expression = login.token.clone();
     // An expression may take a while.
+    let _thread = threads.take(tier).await;
     let token = spawn_blocking(move || token(&expression, &answer)).await;
     let access = token.map_err(|_| "`login.token` panicked".to_owned())??;
     Ok(Held {
@@ -173,6 +180,9 @@ fn response(answer: &Answer) -> Message {
 
 #[cfg(test)]
 mod tests {
+    use tidemill_http::{HeaderMap, Url};
+    use tidemill_types::TenantId;
+
     use super::*;
 
     #[test]
@@ -183,5 +193,25 @@ mod tests {
             let asked = unclear(String::new(), Some(&mut count));
             assert_eq!(matches!(asked, Asked::Later(..)), is_repeated);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_token_expressions_delay_only_their_own_tenant() {
+        let threads = Shares::of_tiers(3);
+        let [eve, ada] = [1, 2].map(|tenant| Tier::production(TenantId(tenant)));
+        let _busy: Vec<_> = std::iter::from_fn(|| threads.try_take(eve)).collect();
+        let login = ConnectionLogin {
+            token: "{% 'abc' %}".into(),
+            ..ConnectionLogin::default()
+        };
+        let log_in = |tier| {
+            let url = Url::parse("https://example.com/login").expect("a URL");
+            let answer = Answer::relayed(200, HeaderMap::new(), "{}".into(), url, false);
+            // The paused clock advances only while no expression runs.
+            let found = session(&login, answer, &threads, tier);
+            tokio::time::timeout(Duration::from_secs(1), found)
+        };
+        assert!(log_in(eve).await.is_err());
+        assert!(log_in(ada).await.is_ok());
     }
 }
