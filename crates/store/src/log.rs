@@ -6,6 +6,7 @@
 mod committed;
 mod database;
 mod format;
+mod manifest;
 mod mark;
 mod tail;
 mod writer;
@@ -34,6 +35,7 @@ use self::{
 };
 use crate::{
     StoreError, StoreOptions,
+    identity::STATES,
     memory::SharedMemory,
     space::SpaceMonitor,
     stats::{Counters, add},
@@ -92,7 +94,9 @@ impl LogShared {
         space: Arc<SpaceMonitor>,
     ) -> Result<Self, StoreError> {
         let mark = SyncMark::open(dir)?;
-        let database = Arc::new(LogDatabase::open(dir, options, memory, mark.exists())?);
+        // The log is created before any state. With a new log, the node would forget its votes and its newest entries.
+        let exists = mark.exists() || dir.join(STATES).exists();
+        let database = Arc::new(LogDatabase::open(dir, options, memory, exists)?);
         mark.check(database.sequence())?;
         let tail_bytes = Arc::new(AtomicUsize::new(0));
         let mut groups = BTreeMap::new();

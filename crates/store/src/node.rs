@@ -5,6 +5,7 @@
 //! SYNCED                           how far the log was synced
 //! BALLAST                          reserved space, for a start on a full disk
 //! log/                             RocksDB: the log of all partitions
+//! log/SYNCED_MANIFEST              how far the manifest of the log was synced
 //! replicas/<partition>             the last replica that the node has had, if replicas have moved
 //! state/<partition>/CURRENT_STATE  name of the directory with the partition's current state
 //! state/<partition>/<number>/      RocksDB: the partition's state

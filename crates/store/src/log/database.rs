@@ -20,6 +20,7 @@ use tidemill_types::PartitionId;
 
 use super::{
     format::{self, Position},
+    manifest::ManifestMark,
     tail::Recovered,
 };
 use crate::{LogEntry, StoreError, StoreOptions, file, memory::SharedMemory, options};
@@ -49,7 +50,9 @@ pub struct LogDatabase {
     new_family: Options,
     synced: WriteOptions,
     unsynced: WriteOptions,
-    /// Dropped after `db`.
+    /// Dropped after `db`, so that it records the last flush.
+    manifest: Mutex<ManifestMark>,
+    /// Dropped last.
     _lock: Lock,
 }
 
@@ -86,6 +89,8 @@ fn database_options(store: &StoreOptions, exists: bool) -> Options {
     // RocksDB allows recycled WAL files only in this mode, because their ends always look damaged. In this mode, it
     // also accepts a log that ends too early. The comparison with the sync mark detects that.
     options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
+    // The sync mark covers only the newest WAL file. Without this option, RocksDB skips an older one that is missing or empty.
+    options.set_track_and_verify_wals_in_manifest(true);
     // A sync is faster if the file does not grow, because the file system then writes nothing to its journal. When the
     // size limit is reached, RocksDB releases all WAL files at once. All of them are kept for reuse, or else the next
     // files would have to grow.
@@ -149,6 +154,7 @@ impl LogDatabase {
             StoreError::rocksdb(format!("log: open {}", path.display()), &error)
         };
         let mut names = if exists || current.exists() {
+            ManifestMark::check(&path)?;
             DBWithThreadMode::<MultiThreaded>::list_cf(&options, &path).map_err(not_opened)?
         } else {
             Vec::new()
@@ -174,8 +180,15 @@ impl LogDatabase {
             new_family: family_options(store, memory),
             synced,
             unsynced: WriteOptions::default(),
+            manifest: Mutex::new(ManifestMark::new(path.clone())),
             _lock: lock,
         })
+    }
+
+    /// Records how much of the manifest is synced. Waits for the disk only after a change, such as a flush.
+    pub fn mark_manifest(&self) {
+        let mut mark = self.manifest.lock().expect("no holder of this lock panics");
+        mark.advance();
     }
 
     /// Returns the sequence number of the last change, in the WAL or in table files.

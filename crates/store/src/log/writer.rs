@@ -291,6 +291,7 @@ impl Writer {
         if let Err(error) = self.mark.sync() {
             self.stop.stop(&error.to_string());
         }
+        self.database.mark_manifest();
         if let Err(error) = self.space.restore() {
             tracing::warn!(%error, "free disk space is unknown");
         }

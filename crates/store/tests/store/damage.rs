@@ -20,7 +20,7 @@ fn flip(path: &Path, at: usize) {
     fs::write(path, bytes).expect("write");
 }
 
-fn open_error(dir: &Path) -> StoreError {
+pub fn open_error(dir: &Path) -> StoreError {
     match NodeStore::open(dir, &identity(), small()) {
         Ok(_) => panic!("opened"),
         Err(OpenError::Store { error, .. }) => error,

@@ -3,6 +3,7 @@
 mod damage;
 mod kill;
 mod log;
+mod losses;
 mod model;
 mod node;
 mod shares;
