@@ -35,6 +35,15 @@ pub fn open_current(
             dir.join(POINTER).display()
         )));
     }
+    // If the pointer is wrong, one of the other directories is the only copy of the state.
+    let named = path_of(dir, number).join("CURRENT");
+    if current.is_some() && matches!(named.try_exists(), Ok(false)) {
+        return Err(StoreError::corrupt(format!(
+            "{} is missing, or {} is wrong",
+            named.display(),
+            dir.join(POINTER).display()
+        )));
+    }
     remove_others(dir, current)?;
     let database = StateDatabase::open(
         group,
@@ -234,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn state_without_its_pointer_is_damaged_and_stays() {
+    fn state_with_a_missing_or_wrong_pointer_is_damaged_and_stays() {
         let dir = tempfile::tempdir().expect("dir");
         let pointer = dir.path().join(POINTER);
         drop(open(dir.path()));
@@ -244,6 +253,9 @@ mod tests {
 
         let name = fs::read(&pointer).expect("read");
         fs::remove_file(&pointer).expect("remove");
+        let error = try_open(dir.path()).err().expect("damaged");
+        assert!(error.to_string().contains(POINTER), "{error}");
+        fs::write(&pointer, "00000001\n").expect("write");
         let error = try_open(dir.path()).err().expect("damaged");
         assert!(error.to_string().contains(POINTER), "{error}");
         fs::write(&pointer, name).expect("write");
