@@ -449,7 +449,7 @@ async fn new_node_gets_its_snapshot_from_an_undamaged_node() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn partition_whose_folder_was_deleted_stops_alone() -> Result<()> {
+async fn partition_whose_folder_is_old_or_deleted_stops_alone() -> Result<()> {
     let settings = "[raft]\nsnapshot_entries = 100\nsnapshot_keep = 10\n";
     let mut cluster = Cluster::builder(1).settings(settings).start().await?;
     let load = Load::start(&cluster, STARTERS).await?;
@@ -459,18 +459,36 @@ async fn partition_whose_folder_was_deleted_stops_alone() -> Result<()> {
         status.partitions.into_iter().find(|p| p.id == hurt)
     };
     until("the node has purged its log", async || {
-        (partition(&cluster).await?.snapshot_index > 300).then_some(())
+        (partition(&cluster).await?.snapshot_index > 100).then_some(())
+    })
+    .await?;
+    cluster.node_mut(1).terminate().await?;
+    let folder = cluster.node(1).data_dir.join(format!("state/{hurt}"));
+    let old = cluster.node(1).data_dir.with_file_name("old");
+    damage::copy_folder(&folder, &old)?;
+    cluster.restart(1).await?;
+    let copied = until("the node reports the partition", async || {
+        Some(partition(&cluster).await?.applied_index)
+    })
+    .await?;
+    until("the node has purged its log beyond the copy", async || {
+        (partition(&cluster).await?.snapshot_index > copied + 200).then_some(())
     })
     .await?;
     load.finish(&cluster).await?;
     cluster.node_mut(1).terminate().await?;
-    let folder = cluster.node(1).data_dir.join(format!("state/{hurt}"));
-    std::fs::remove_dir_all(&folder)?;
-    cluster.node_mut(1).launch()?;
-    let fault = until("the node reports the loss", async || {
-        Some(partition(&cluster).await?.fault).filter(|fault| !fault.is_empty())
-    })
-    .await?;
-    ensure!(fault.contains(&*folder.to_string_lossy()), "{fault}");
+    for is_old in [true, false] {
+        fs::remove_dir_all(&folder)?;
+        if is_old {
+            damage::copy_folder(&old, &folder)?;
+        }
+        cluster.node_mut(1).launch()?;
+        let fault = until("the node reports the loss", async || {
+            Some(partition(&cluster).await?.fault).filter(|fault| !fault.is_empty())
+        })
+        .await?;
+        ensure!(fault.contains(&*folder.to_string_lossy()), "{fault}");
+        cluster.node_mut(1).kill()?;
+    }
     Ok(())
 }

@@ -15,6 +15,7 @@ use super::{Group, Inner, Leadership, barrier::Barriers, keeper::Keeper, proposa
 use crate::{
     ReplicaConfig, StartError,
     acknowledged::Indexes,
+    codec::decode_log_id,
     history::Led,
     limits::{
         APPEND_ENTRIES_MAX, ENGINE_MESSAGES_MAX, SNAPSHOT_TIMEOUT, STATE_MACHINE_COMMANDS_MAX,
@@ -109,20 +110,20 @@ impl Group {
             .read_vote()
             .map_err(|error| failed(error.to_string()))?
             .is_some();
-        let is_state_lost = shared.applied_index() == 0 && matches!(log.read_purged(), Ok(Some(_)));
+        // The log is purged only up to a flushed state. RocksDB returns to an earlier flush if its manifest is cut.
+        let purged = log.read_purged().ok().flatten();
+        let purged = purged.and_then(|marker| decode_log_id(&marker).ok());
+        if purged.is_some_and(|purged| purged.index() > shared.applied_index()) {
+            let folder = store.dir().join(format!("state/{id}"));
+            return Err(damaged(format!(
+                "{} has lost rows or is an old copy, and the log no longer has them",
+                folder.display()
+            )));
+        }
         let log = Log::new(log, Arc::clone(&shared));
         let raft = Raft::build(replica, Arc::new(engine), network, log.clone(), machine)
             .await
-            .map_err(|error| {
-                if !is_state_lost {
-                    return failed(error.to_string());
-                }
-                let folder = store.dir().join(format!("state/{id}"));
-                damaged(format!(
-                    "{} has lost its rows, and the log no longer has them",
-                    folder.display()
-                ))
-            })?;
+            .map_err(|error| failed(error.to_string()))?;
         let has_copies = config.accept_old_copies.is_some();
         if has_copies {
             // openraft has read the stored value before.
