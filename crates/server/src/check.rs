@@ -136,6 +136,10 @@ mod tests {
         assert_eq!(check(&[]), Ok(None));
         let note = check(&["a1"]).expect("a new node").expect("a note");
         assert!(note.starts_with("Not checked"), "{note}");
+        for damaged in ["", "a\0%1"] {
+            StoreIdentity::note_key(dir.path(), damaged).expect("a file");
+            assert_eq!(check(&["a1"]), Ok(Some(note.clone())));
+        }
         StoreIdentity::note_key(dir.path(), "a1").expect("a file");
         assert_eq!(check(&["b2", "a1"]), Ok(None));
         for (ids, found) in [(&["b2"][..], "has only b2"), (&[], "has no key")] {

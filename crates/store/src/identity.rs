@@ -147,13 +147,15 @@ impl StoreIdentity {
     }
 
     /// Returns the ids of the keys that the secrets of the cluster need, separated by spaces, if the node has recorded them.
-    /// Works while a node uses the directory.
+    /// A file that has no ids counts as missing, because the node writes it again. Works while a node uses the directory.
     ///
     /// # Errors
     /// [`StoreError`] if the file cannot be read.
     pub fn key(dir: &Path) -> Result<Option<String>, StoreError> {
-        let bytes = file::read(&dir.join(KEY_ID))?;
-        Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).trim().to_owned()))
+        let bytes = file::read(&dir.join(KEY_ID))?.unwrap_or_default();
+        let ids = String::from_utf8_lossy(&bytes).trim().to_owned();
+        let is_text = ids.chars().all(|c| c.is_ascii_alphanumeric() || c == ' ');
+        Ok((is_text && !ids.is_empty()).then_some(ids))
     }
 
     /// Records the ids of the keys that the secrets of the cluster need, separated by spaces.
