@@ -240,12 +240,18 @@ async fn own(file: &Path) -> anyhow::Result<Zeroizing<String>> {
         found => return found.with_context(context),
     }
     let key = Zeroizing::new(format!("{}\n", new_key().expose()));
+    // A crash must not leave an empty file, with which the server would never start again.
+    let temporary = file.with_extension("tmp");
     let mut options = fs::OpenOptions::new();
-    options.write(true).create_new(true).mode(0o600);
-    let mut created = options.open(file).await.with_context(context)?;
+    options.write(true).create(true).truncate(true).mode(0o600);
+    let mut created = options.open(&temporary).await.with_context(context)?;
     created.write_all(key.as_bytes()).await?;
     created.flush().await?;
     created.sync_all().await?;
+    fs::rename(&temporary, file).await.with_context(context)?;
+    // Secrets must not outlast the name of their key.
+    let folder = fs::File::open(file.with_file_name(".")).await?;
+    folder.sync_all().await?;
     Ok(key)
 }
 

@@ -99,7 +99,11 @@ async fn keys_come_from_a_file_a_command_or_the_data_directory() {
         assert_eq!(loaded.expect("readable").ids(), expected);
     }
     let own = async || RootKeys::load(Some(&KeySource::Own), folder.path()).await;
+    // A crash during the first start has left this file.
+    let torn = folder.path().join("secrets.tmp");
+    std::fs::write(&torn, "ab").expect("written");
     let created = own().await.expect("created").ids();
+    assert!(!torn.exists());
     assert_eq!(own().await.expect("readable").ids(), created);
     assert_ne!(created, expected);
 }
