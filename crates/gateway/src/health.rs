@@ -232,8 +232,10 @@ impl Health {
         for text in self.paused.texts(node).await {
             found.everywhere(Kind::SchedulesPaused, text);
         }
-        // A node that has lost its data answers, but cannot vote.
-        let rejecting = Vec::from_iter(self.replica.others().rejections.into_keys());
+        // A node that has lost its data, or was restored from a backup, answers but cannot vote.
+        let others = self.replica.others();
+        let mut rejecting = others.displaced;
+        rejecting.extend(others.rejections.into_keys());
         let mut missing = self.silent();
         missing.retain(|id| !rejecting.contains(id));
         missing.extend(&rejecting);

@@ -44,6 +44,8 @@ pub struct Others {
     pub waiting: Vec<NodeId>,
     /// Why members reject this node, by their ids. For example, they have lost their data.
     pub rejections: BTreeMap<NodeId, String>,
+    /// The members at whose address a node of another cluster answers.
+    pub displaced: Vec<NodeId>,
     /// The members whose release knows fewer levels than that of this node.
     pub older: Vec<NodeId>,
 }
@@ -97,11 +99,12 @@ pub(crate) async fn ask_all(directory: &Directory) {
     let (of_members, of_further) = tokio::join!(join_all(of_members), join_all(of_further));
     let (strangers, waiting): (Vec<_>, Vec<_>) = of_further.into_iter().unzip();
     let mut strangers: Vec<_> = strangers.into_iter().flatten().collect();
-    let (mut rejections, mut older) = (BTreeMap::new(), Vec::new());
+    let (mut rejections, mut older, mut displaced) = (BTreeMap::new(), Vec::new(), Vec::new());
     let mut settings = BTreeMap::from([(own, directory.settings())]);
     for (member, answer) in of_members {
         if let Some(stranger) = stranger(directory, &member.peer, &answer) {
             strangers.push(stranger);
+            displaced.push(member.id);
             continue;
         }
         match answer {
@@ -138,6 +141,7 @@ pub(crate) async fn ask_all(directory: &Directory) {
         differences: settings::differences(&settings),
         waiting: waiting.filter(|node| !removed.contains(node)).collect(),
         rejections,
+        displaced,
         older,
     });
 }

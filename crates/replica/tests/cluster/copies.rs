@@ -244,6 +244,7 @@ async fn restored_node_waits_for_the_end_of_its_former_cluster() {
     let expected = format!("node 1 at {address} belongs to another cluster");
     assert!(found[0].starts_with(&expected), "{found:?}");
     assert_eq!(old[1].replica().others().callers, [""; 0], "named once");
+    assert_eq!(old[1].replica().others().displaced, [first.id]);
     assert_eq!(restored.exclusion(), None);
     assert_eq!(old[1].replica().exclusion(), None);
     let rejected = restored.add_member(&old[2].member()).await;
