@@ -33,7 +33,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::{Status, TimeoutExpired, body::Body, codegen::Service as _};
 
 pub use self::answers::Answers;
-use self::answers::{Answer, Sends};
+use self::answers::{Answer, Buffer, Sends};
 use crate::{
     calls::{Port, Streams},
     headers,
@@ -51,7 +51,7 @@ const TUNNEL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of bytes that one stream may send before the receiver has read them. It has room for a few typical messages.
 const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
-/// Number of bytes of an answer that may wait for the socket of an HTTP/2 connection.
+/// Number of bytes of an answer that may wait for the socket of an HTTP/2 connection. [`Buffer`] limits their sum.
 const SEND_BUFFER_BYTES: usize = 64 * 1024;
 /// Number of bytes that an HTTP/1.1 connection reads at once. hyper doubles its buffer whenever a read fills it, and keeps it.
 const READ_BYTES: usize = 16 * 1024;
@@ -240,14 +240,18 @@ async fn serve<A, F, B>(
             let (address, access, answer) =
                 (connection.address(), Arc::clone(&access), answer.clone());
             let is_unused = Mutex::new(http1.map(|_| unused.token()));
+            let buffer = Buffer::new(&answers, address.ip());
+            let for_answers = Arc::clone(&buffer);
             let service = service_fn(move |request: Request<Incoming>| {
                 drop(is_unused.lock().map(|mut token| token.take()));
                 let reader: IpAddr = access.proxies.caller(address.ip(), request.headers());
                 let answer = answer(request, address);
+                let buffer = Arc::clone(&for_answers);
                 async move {
                     let response = answer.await;
                     let is_stream = response.extensions().get::<Streams>().is_some();
-                    let response = response.map(|body| Answer::new(body, reader, is_stream));
+                    let response =
+                        response.map(|body| Answer::new(body, buffer, reader, is_stream));
                     Ok::<_, Infallible>(response)
                 }
             });
@@ -267,7 +271,7 @@ async fn serve<A, F, B>(
                         let stream = PrefaceTimeout::new(stream, true);
                         let connection = http2.serve_connection(TokioIo::new(stream), service);
                         // An error means that the caller has disconnected.
-                        let _ = watcher.watch(connection.into_owned()).await;
+                        let _ = buffer.serve(watcher.watch(connection.into_owned())).await;
                     }
                 });
                 continue;
@@ -282,9 +286,10 @@ async fn serve<A, F, B>(
             tokio::spawn(async move {
                 // With HTTP/2, each answer has a task of its own.
                 let ended = if is_http1 {
-                    answers.send(watched, Sends::Connection).await
+                    let sent = answers.send(watched, Sends::Connection);
+                    buffer.serve(sent).await.flatten()
                 } else {
-                    Some(watched.await)
+                    buffer.serve(watched).await
                 };
                 if let Some(Err(error)) = ended {
                     // The caller has disconnected, is too slow, or does not speak HTTP.
@@ -468,6 +473,36 @@ mod tests {
         assert!(ask("/").await.ends_with(b"hello"));
         close.cancel();
         timeout(WAIT, port).await.expect("ends").expect("no panic");
+    }
+
+    #[tokio::test]
+    async fn finished_answers_that_wait_for_a_window_close_their_connection_over_the_limit() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = listener.local_addr().expect("an address");
+        let port = PublicPort {
+            answers: Answers::with_limit(Arc::default(), 100_000),
+            ..port(listener)
+        };
+        let http2 = Builder::new(port.answers.clone()).http2_only();
+        let answer = |_: Request<Incoming>, _: SocketAddr| {
+            std::future::ready(Response::new(axum::body::Body::from(vec![0_u8; 1_000])))
+        };
+        let close = CancellationToken::new();
+        tokio::spawn(serve(port, None, http2, answer, close, || false));
+        let mut frames = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+        // SETTINGS with a window of one byte for each stream. That is enough for hyper to queue an answer and end its task.
+        frames.extend_from_slice(&[0, 0, 6, 4, 0, 0, 0, 0, 0, 0, 4, 0, 0, 0, 1]);
+        for id in (1..=u8::MAX).step_by(2) {
+            // HEADERS with `GET /`.
+            frames.extend_from_slice(&[0, 0, 3, 1, 5, 0, 0, 0, id, 0x82, 0x86, 0x84]);
+        }
+        let mut stream = TcpStream::connect(address).await.expect("connected");
+        stream.write_all(&frames).await.expect("sent");
+        let mut received = Vec::new();
+        // An error means that the connection was reset.
+        let _ = timeout(WAIT, stream.read_to_end(&mut received))
+            .await
+            .expect("closed in time");
     }
 
     #[tokio::test]

@@ -4,11 +4,15 @@
 //! anybody who asks for large answers and reads none of them could fill the memory.
 //!
 //! Hyper stops polling the body of an answer while the reader takes nothing, so a body cannot end itself. Instead,
-//! [`Answers::send`] drops the whole task that sends it. This frees all its memory. The reader sees that its stream was
+//! [`Answers::send`] drops the whole task that sends it. This frees the answer. The reader sees that its stream was
 //! reset or, with HTTP/1.1, that the connection was closed.
 //!
 //! Most answers leave at once and are never counted. An answer counts from the moment at which its task has to wait for the
 //! reader. A stream that has nothing to send waits for its service instead, and does not count.
+//!
+//! The parts that a connection has already taken have a limit of the same size: see [`Buffer`].
+
+mod buffer;
 
 use std::{
     cell::Cell,
@@ -35,9 +39,12 @@ use tokio::{
     time::{Instant, Sleep, sleep},
 };
 
+pub(super) use self::buffer::Buffer;
+use self::buffer::Buffers;
+
 /// Answers leave in parts of this size. The buffers of a connection may still contain the last one when its task ends.
 const PART_BYTES: usize = 16 * 1024;
-/// Size of the last part, which nobody counts after the task has ended.
+/// Size of the last part, which stays in the buffer of the connection after the task has ended.
 const LAST_PART_BYTES: usize = 1024;
 /// An address whose reader has taken something within this time loses an answer only if there is no slower one.
 const SLOW_AFTER: Duration = Duration::from_secs(1);
@@ -91,6 +98,7 @@ struct Shared {
 struct Waiting {
     bytes: usize,
     sites: BTreeMap<IpAddr, Site>,
+    buffers: Buffers,
     next: u64,
     logged_at: Option<Instant>,
 }
@@ -277,6 +285,7 @@ impl Drop for Place {
 /// The body of an answer, which leaves in small parts.
 pub(super) struct Answer<B> {
     body: B,
+    buffer: Arc<Buffer>,
     site: IpAddr,
     is_stream: bool,
     /// The bytes of the present part of `body` that were not sent yet.
@@ -286,9 +295,10 @@ pub(super) struct Answer<B> {
 }
 
 impl<B> Answer<B> {
-    pub(super) fn new(body: B, reader: IpAddr, is_stream: bool) -> Self {
+    pub(super) fn new(body: B, buffer: Arc<Buffer>, reader: IpAddr, is_stream: bool) -> Self {
         Self {
             body,
+            buffer,
             site: site(reader),
             is_stream,
             rest: Bytes::new(),
@@ -296,15 +306,13 @@ impl<B> Answer<B> {
         }
     }
 
-    /// Returns the next part of `rest`. It is a copy, because a slice would keep all of the memory.
+    /// Returns the next part of `rest`.
     fn next_part(&mut self) -> Bytes {
         let size = match self.rest.len() {
             rest if rest > LAST_PART_BYTES => PART_BYTES.min(rest - LAST_PART_BYTES),
-            // Nothing was cut off.
-            rest if rest == self.bytes => return std::mem::take(&mut self.rest),
             rest => rest,
         };
-        Bytes::copy_from_slice(&self.rest.split_to(size))
+        self.buffer.part(&self.rest.split_to(size))
     }
 }
 

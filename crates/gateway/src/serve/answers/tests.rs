@@ -27,6 +27,11 @@ fn reader(site: u8) -> IpAddr {
     [192, 0, site, 1].into()
 }
 
+fn answer_of(body: Body) -> Answer<Body> {
+    let buffer = Buffer::new(&limited(usize::MAX), reader(1));
+    Answer::new(body, buffer, reader(1), false)
+}
+
 /// Polls the body of an answer for its first part, and never again. Hyper does this if the reader takes nothing.
 fn send_unread(
     answers: &Answers,
@@ -37,7 +42,8 @@ fn send_unread(
     let alive = Arc::new(());
     let memory = Arc::downgrade(&alive);
     let content = Bytes::from_owner(Memory(vec![1; bytes], alive));
-    let mut answer = Answer::new(Body::from(content), reader, is_stream);
+    let buffer = Buffer::new(answers, reader);
+    let mut answer = Answer::new(Body::from(content), buffer, reader, is_stream);
     let answers = answers.clone();
     let task = tokio::spawn(async move {
         let send = async {
@@ -73,7 +79,7 @@ async fn streams_may_pause_and_idle_connections_stay_open() {
     assert_eq!(memory.strong_count(), 1);
 
     let idle = async {
-        let answer = Answer::new(Body::from("answer"), reader(1), false);
+        let answer = answer_of(Body::from("answer"));
         to_bytes(Body::new(answer), 100).await.expect("complete");
         pending::<()>().await;
     };
@@ -84,7 +90,7 @@ async fn streams_may_pause_and_idle_connections_stay_open() {
     );
     let silent = async {
         let never = futures::stream::pending::<Result<Bytes, axum::Error>>();
-        let answer = Answer::new(Body::from_stream(never), reader(1), false);
+        let answer = answer_of(Body::from_stream(never));
         to_bytes(Body::new(answer), 100).await.expect("complete");
     };
     assert!(
@@ -117,7 +123,7 @@ async fn greedy_site_loses_its_slowest_answers_and_others_keep_theirs() {
 async fn answers_arrive_complete_and_in_small_parts() {
     for size in [0, 1, 1_024, 1_025, 16_384, 17_408, 17_409, 100_000] {
         let content: Vec<_> = (0..size).map(|i| (i % 251) as u8).collect();
-        let mut answer = Answer::new(Body::from(content.clone()), reader(1), false);
+        let mut answer = answer_of(Body::from(content.clone()));
         let (mut received, mut last) = (Vec::new(), 0);
         while !answer.is_end_stream() {
             assert_eq!(
