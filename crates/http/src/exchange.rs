@@ -189,18 +189,11 @@ impl Client {
                     is_cut,
                     _place: place.map(Arc::new),
                 };
-                let mut answer = self
-                    .read(answer, response, &sending.request, api, deadline)
-                    .await?;
+                let mut answer = self.read(answer, response, sending, api).await?;
                 if !answer.is_success()
                     && let Some(credentials) = credentials
                 {
                     credentials.hide_in_error(&mut answer.headers, &mut answer.body);
-                }
-                if answer.is_cut
-                    && let Some(credentials) = credentials
-                {
-                    credentials.hide_in_cut(&mut answer.body);
                 }
                 return Ok(answer);
             };
@@ -284,10 +277,10 @@ impl Client {
         &self,
         mut answer: Answer,
         mut response: Response<Incoming>,
-        request: &Request,
+        sending: &Sending<'_>,
         api: &str,
-        deadline: Instant,
     ) -> Result<Answer, Failure> {
+        let (request, deadline) = (&*sending.request, sending.deadline);
         let status = answer.status;
         let is_needed = answer.is_success() && request.answer_bytes_max > 0;
         if is_needed && answer.is_cut {
@@ -354,6 +347,9 @@ impl Client {
         }
         answer.body = body.freeze();
         answer.is_cut = true;
+        if let Some(credentials) = sending.credentials {
+            credentials.hide_in_cut(&mut answer.body);
+        }
         Ok(answer)
     }
 }

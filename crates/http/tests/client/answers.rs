@@ -245,6 +245,18 @@ async fn cut_error_body_shows_no_part_of_a_secret() {
 }
 
 #[tokio::test]
+async fn error_with_too_many_headers_keeps_its_whole_body() {
+    let line = format!("x-long: {}", "v".repeat(8 * 1024));
+    let server = Server::start([answer(404, &[line.as_str(); 9], "no such order")]).await;
+    let credentials = Credentials::token("", &SecretString::from("canary-token"));
+    let request = get(&server.url("/orders"));
+    let answer = client().await.exchange(&request, &credentials).await;
+    let answer = answer.expect("the status decides");
+    assert!(answer.is_cut);
+    assert_eq!(answer.body, "no such order");
+}
+
+#[tokio::test]
 async fn error_has_status_headers_and_body_without_cookies() {
     let headers = [
         "content-type: application/problem+json",
