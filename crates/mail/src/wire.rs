@@ -67,7 +67,7 @@ impl Wire {
         }
     }
 
-    /// Ends the login. Later answers repeat the addresses of a flow, so stars would confirm a guessed password.
+    /// Call this after the login. Later answers repeat the addresses of a flow, so stars would confirm a guessed password.
     pub fn stop_hiding(&mut self) {
         self.secrets.clear();
     }

@@ -35,7 +35,7 @@ use crate::{
     unfinished,
 };
 
-/// While space is scarce, the states may keep this part of the reserve in memory. Their flushes leave as much on the disk.
+/// While space is scarce, the states may keep this part of the reserve in memory. An early flush must leave the same part free.
 const UNFLUSHED_DIVISOR: u64 = 8;
 
 /// The store of a node. It locks its data directory until the store and all handles from it are dropped.
@@ -240,7 +240,7 @@ impl NodeStore {
         if !space.scarce {
             return Ok(space);
         }
-        // Opening a state holds the lock and waits for the disk. The last size must do meanwhile.
+        // Opening a state holds the lock and waits for the disk. Meanwhile, the last known size counts.
         if let Ok(states) = self.states.try_lock() {
             let bytes: u64 = states.values().map(StateStore::unflushed_bytes).sum();
             self.unflushed_rows.store(bytes, Relaxed);

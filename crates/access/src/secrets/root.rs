@@ -249,7 +249,7 @@ async fn own(file: &Path) -> anyhow::Result<Zeroizing<String>> {
     created.flush().await?;
     created.sync_all().await?;
     fs::rename(&temporary, file).await.with_context(context)?;
-    // Secrets must not outlast the name of their key.
+    // Otherwise, a power cut could remove the key and keep the secrets.
     let folder = fs::File::open(file.with_file_name(".")).await?;
     folder.sync_all().await?;
     Ok(key)

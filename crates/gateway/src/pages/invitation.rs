@@ -94,7 +94,7 @@ pub(super) async fn accept(
     let session = match log_in(node, user, password, address.ip(), Lifetime::BROWSER).await {
         Ok((_, session)) => session,
         Err(error) if is_set => {
-            let text = format!("But you are not logged in: {}.", error.message());
+            let text = format!("The login with it has failed: {}.", error.message());
             let link = Some(("/login", "Log in"));
             return Ok(message(StatusCode::OK, "Your password is set", &text, link));
         }

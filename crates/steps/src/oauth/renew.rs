@@ -80,7 +80,7 @@ impl Default for Renewals {
             permits: Shares::new(CONNECTION_RENEWALS_MAX),
             of_tenants: Mutex::default(),
             failures: Notes::default(),
-            // A single tenant always leaves one free.
+            // One more than processors, because a single tenant always leaves one place free.
             threads: Shares::of_tiers(available_parallelism().map_or(1, usize::from) + 1),
         }
     }

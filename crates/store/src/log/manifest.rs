@@ -135,7 +135,7 @@ impl ManifestMark {
             file::sync_dir(&self.folder)?;
             file::replace(&mark, &synced.encode())?;
         } else {
-            // Commits wait for this thread, so there is no sync. The bytes are in one sector, which a power cut cannot tear.
+            // The mark is not synced, because commits wait for this thread. A power cut cannot tear its one sector.
             let opened = OpenOptions::new().write(true).open(&mark);
             opened
                 .and_then(|file| file.write_all_at(&synced.encode(), 0))
