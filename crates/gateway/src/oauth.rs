@@ -25,7 +25,7 @@ use tidemill_steps::oauth::{
 use tidemill_types::address::network;
 
 use self::browser::Refused;
-use super::HttpCallers;
+use super::{HttpCallers, pages::demand_proof};
 
 /// Maximum number of requests at the same time. Anybody can send them, and each one asks the leader of the catalog.
 const REQUESTS_MAX: usize = 16;
@@ -110,7 +110,11 @@ async fn handle(
         return page(StatusCode::BAD_REQUEST, "The address is not complete.");
     };
     let cookies = callback.callers.cookies;
-    if is_of_one_browser(&returned.state) && !browser::has_begun(cookies, &headers, state) {
+    let is_bound = is_of_one_browser(&returned.state);
+    if is_bound && let Some(demand) = demand_proof(cookies, &headers, &returned.state) {
+        return demand;
+    }
+    if is_bound && !browser::has_begun(cookies, &headers, state) {
         return page(
             StatusCode::FORBIDDEN,
             "The connection is not authorized: somebody has begun this in another browser, or has begun another one since. \

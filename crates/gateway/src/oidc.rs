@@ -55,7 +55,7 @@ use self::{
 use crate::{
     HttpCallers,
     late::starting,
-    pages::{Html, go_on, hand_over, message, own_path, page},
+    pages::{Html, demand_proof, go_on, hand_over, message, own_path, page},
     parts::start_session,
 };
 
@@ -173,7 +173,7 @@ async fn start(
     Query(Start { next }): Query<Start>,
 ) -> Response {
     match sign_on.begin(address.ip(), &headers, &next, None).await {
-        // The script of this page notes the login, and later accepts only the answer to it.
+        // The script of this page notes the login, for `demand_proof`.
         Ok((url, cookie)) if !sign_on.callers.cookies.has_logins() => {
             go_on(cookie, url.to_str().unwrap_or("/"))
         }
@@ -196,6 +196,10 @@ async fn callback(
     headers: HeaderMap,
     Query(answer): Query<Answer>,
 ) -> Response {
+    let state = answer.state.as_deref().unwrap_or_default();
+    if let Some(demand) = demand_proof(sign_on.callers.cookies, &headers, state) {
+        return demand;
+    }
     let finished = sign_on.finish(address.ip(), &headers, answer).await;
     finished.unwrap_or_else(|failure| sign_on.explain(failure))
 }

@@ -38,6 +38,8 @@ use crate::late::starting;
 
 const STYLE: &str = include_str!("pages/style.css");
 const SCRIPT: &str = include_str!("pages/login.js");
+/// The header in which the script sends the parameter `state` of the last visit to a provider that it has begun.
+const BEGUN: &str = "x-tidemill-begun";
 /// Maximum time to receive a form.
 pub(super) const FORM_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -242,6 +244,27 @@ pub fn hand_over(cookies: Cookies, token: &TokenText, next: &str) -> Response {
     // An older release may have put a login into the cookie.
     response.headers_mut().append(SET_COOKIE, cookies.clear());
     response
+}
+
+/// Returns the page that a browser gets when it comes back from a provider, unless it has proved that it has begun the visit
+/// with this `state`.
+///
+/// With HTTPS, a cookie proves that. Otherwise, every port of the host can set the cookie. So our script notes the `state`
+/// in the storage of this port, and repeats the request with it in a header, which no other page can send.
+pub fn demand_proof(cookies: Cookies, headers: &HeaderMap, state: &str) -> Option<Response> {
+    if cookies.has_logins() {
+        return None;
+    }
+    let Some(begun) = headers.get(BEGUN) else {
+        let content = Html::default().raw(
+            "<p data-repeat>Without HTTPS, this needs JavaScript and the storage of this browser.</p>",
+        );
+        return Some(page(StatusCode::OK, "One moment", content));
+    };
+    let text = "Somebody has begun this in another browser, or this browser has begun something else since. \
+                Nothing has changed. Close this page, and begin again if you want to.";
+    let is_other = begun.as_bytes() != state.as_bytes();
+    is_other.then(|| message(StatusCode::FORBIDDEN, "This did not work", text, None))
 }
 
 /// The paths to which a login can lead, with everything below them. Flows answer under other paths of the same host, and

@@ -10,6 +10,7 @@ use tidemill_tests::{
 
 const PUBLIC_URL: &str = "http://localhost:7480";
 const PASSWORD: &str = "correct+horse+battery";
+const BEGUN: &str = "x-tidemill-begun";
 const JSON: (&str, &str) = ("content-type", "application/json");
 const OWN_PAGE: (&str, &str) = ("sec-fetch-site", "same-origin");
 
@@ -115,6 +116,14 @@ groups = {{ developers = "developer" }}
     let confirmed = browser.get(address).send().await?;
     let back = confirmed.headers()["location"].to_str()?;
     let back = back.strip_prefix(PUBLIC_URL).context("another site")?;
-    let page = send(node, &format!("GET {back}"), &[("cookie", cookie)], b"").await?;
+    let (line, cookie) = (format!("GET {back}"), ("cookie", cookie));
+    // Another port can plant the cookie. These requests must neither log anybody in nor use up the code.
+    let page = send(node, &line, &[cookie], b"").await?;
+    ensure!(String::from_utf8_lossy(&page.body).contains("data-repeat"));
+    let page = send(node, &line, &[cookie, (BEGUN, "another")], b"").await?;
+    ensure!(page.status == 403, "{}", page.head);
+    let (_, state) = back.split_once("state=").context("no state")?;
+    let state = state.split('&').next().unwrap_or_default();
+    let page = send(node, &line, &[cookie, (BEGUN, state)], b"").await?;
     check_login(node, &page).await
 }
