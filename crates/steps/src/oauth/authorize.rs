@@ -91,7 +91,9 @@ pub async fn authorize(
     let redirect_url = redirect_url(node);
     let mut url = address(auth, &state, &verifier, &redirect_url)?;
     if needs_login {
-        url = format!("{}{START_PATH}?state={}", public_url(node), *state);
+        // The callback recognises the browser only under the same host name.
+        let site = redirect_url.trim_end_matches(CALLBACK_PATH);
+        url = format!("{site}{START_PATH}?state={}", *state);
     }
     let sealed = node.seal(id.verifier(), &verifier).await;
     let change = TokenChange::Authorize {
