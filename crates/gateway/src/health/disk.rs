@@ -7,8 +7,13 @@ use super::Kind;
 
 /// Returns what is wrong with the free space. `silent` names the members that do not answer.
 pub(super) fn check(space: Space, silent: &[NodeId]) -> Option<(Kind, String)> {
+    // Otherwise, the text could call a disk full that has more than the reserve.
+    let unflushed = match space.free.saturating_sub(space.usable) {
+        bytes if bytes >> 20 == 0 => String::new(),
+        bytes => format!(", {} of them are needed for data in memory", size(bytes)),
+    };
     let [free, size, reserve] = [space.free, space.size, space.reserve].map(size);
-    let left = format!("{free} of {size} are free, and `storage.reserve` is {reserve}");
+    let left = format!("{free} of {size} are free{unflushed}, and `storage.reserve` is {reserve}");
     let (kind, mut text) = if space.low {
         let text = format!(
             "the disk is nearly full ({left}), so the node rejects new work; once the disk is full, the node no longer counts for a majority"

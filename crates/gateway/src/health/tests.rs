@@ -114,6 +114,22 @@ fn scarce_disk_is_reported_before_it_is_nearly_full() {
 }
 
 #[test]
+fn full_disk_names_the_space_for_unflushed_data() {
+    let space = Space {
+        free: 40 << 20,
+        usable: 30 << 20,
+        size: 1 << 34,
+        reserve: 32 << 20,
+        scarce: true,
+        low: true,
+        tight: false,
+        critical: false,
+    };
+    let (_, text) = disk::check(space, &[]).expect("a problem");
+    assert!(text.contains("10 MiB of them are needed"), "{text}");
+}
+
+#[test]
 fn two_voters_are_reported_for_the_cluster_or_its_partitions() {
     assert_eq!(membership::two_voters(&[1, 1]), None);
     assert_eq!(membership::two_voters(&[5, 3]), None);
