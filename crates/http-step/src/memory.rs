@@ -23,6 +23,10 @@ const PLACE_BYTES: usize = 64 * 1024;
 const SMALL_PLAN_BYTES: usize = 512 * 1024;
 /// A connector may hold its data as it got it, encoded, and in the buffer of its socket.
 const COPIES: usize = 3;
+/// Approximate memory of an object's hash table, and of its room for further members.
+const TABLE_BYTES: usize = 256;
+/// Memory of a member of an object besides its value and the text of its key.
+const MEMBER_BYTES: usize = size_of::<String>() + 2 * size_of::<usize>();
 
 /// A tier, a flow, and the name of a connection.
 type Party = (Tier, FlowId, String);
@@ -97,15 +101,20 @@ pub(crate) fn of_connector(component: Builtin, fields: &Value, message: &Message
     COPIES * size_of_value(fields) + more
 }
 
+/// Estimates the memory of a parsed value. Small objects and arrays need many times the size of their text.
 fn size_of_value(value: &Value) -> usize {
     let (mut size, mut rest) = (0, vec![value]);
     while let Some(value) = rest.pop() {
         size += size_of::<Value>();
         match value {
             Value::String(text) => size += text.len(),
-            Value::Array(items) => rest.extend(items),
-            Value::Object(members) => {
-                size += members.keys().map(String::len).sum::<usize>();
+            Value::Array(items) => {
+                size += (items.capacity() - items.len()) * size_of::<Value>();
+                rest.extend(items);
+            }
+            Value::Object(members) if !members.is_empty() => {
+                let keys = members.keys().map(|key| MEMBER_BYTES + key.len());
+                size += TABLE_BYTES + keys.sum::<usize>();
                 rest.extend(members.values());
             }
             _ => {}
@@ -147,6 +156,15 @@ mod tests {
         assert!(reserve(0).is_none());
         drop(held);
         assert!(reserve(0).is_some());
+    }
+
+    #[test]
+    fn small_objects_count_with_their_memory() {
+        // In a trial, each step with these rows kept up to 130 MB.
+        let nested = (0..13).fold(json!({}), |inner, _| json!({ "": inner }));
+        let fields = json!({"rows": vec![json!({"id": 1, "v": nested}); 10_000]});
+        let bytes = of_connector(Builtin::Sql, &fields, &Message::default());
+        assert!((130_000_000..200_000_000).contains(&bytes), "{bytes}");
     }
 
     #[test]
