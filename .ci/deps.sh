@@ -181,8 +181,9 @@ fi
 # does not stop tests that hang.
 if [ "${1:-}" = test ] && ! has cargo-nextest && [ -z "${TIDEMILL_NO_NEXTEST:-}" ]; then
   say "cargo-nextest is missing; installing it (TIDEMILL_NO_NEXTEST=1 prevents this)"
-  # Use a temporary target folder for this build.
-  if env -u CARGO_TARGET_DIR cargo install --quiet --locked cargo-nextest; then
+  # Use a temporary target folder for this build. The version is fixed, because the newest one may need a newer Rust, or
+  # crates that a package cache does not have yet.
+  if env -u CARGO_TARGET_DIR cargo install --quiet --locked cargo-nextest --version 0.9.143; then
     say "installed cargo-nextest"
   else
     say "cargo-nextest cannot be installed here; tests will run with cargo test"
