@@ -1,4 +1,4 @@
-//! Lets few steps at once work on results with many values in arrays or JSON.
+//! Lets few steps at once work on results with many cells, or with many values in arrays or JSON.
 //!
 //! Such values need up to 400 bytes each, and converting them would stall an async thread. Any statement can return them,
 //! because the server may be hostile. So the turn belongs to the whole attempt, and not to one of its statements.
@@ -16,6 +16,8 @@ use crate::{dialect::Dialect, fault, session::Access, statement::Statement};
 
 /// A result with more elements needs a turn.
 pub const ELEMENTS: usize = 10_000;
+/// A result with more cells needs a turn. Each one needs over 100 bytes, although its text may have only 6.
+pub const CELLS: usize = 100_000;
 const PLACES: usize = 6;
 /// A longer statement needs a turn. Each parameter in many brackets takes microseconds to judge.
 const SHORT_STATEMENT_BYTES: usize = 1024;
@@ -50,7 +52,7 @@ impl Default for Places {
 }
 
 impl Places {
-    /// Runs an attempt. It has a place from its first call of [`convert`] until it ends.
+    /// Runs an attempt. It has a place from its first call of [`take_turn`] until it ends.
     pub async fn attempt<T>(&self, party: Party, attempt: impl Future<Output = T>) -> T {
         let turn = Turn {
             places: self.results.clone(),
@@ -83,16 +85,22 @@ impl Places {
     }
 }
 
-/// Waits for the turn of the present attempt, if there is one, and runs `work` on a thread of its own.
-pub async fn convert<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Fault> {
+/// Waits for the turn of the present attempt, if there is one.
+pub async fn take_turn() {
     let turn = TURN.try_with(Arc::clone).ok();
     if let Some(turn) = &turn {
         turn.place
             .get_or_init(|| turn.places.take(turn.party))
             .await;
     }
+}
+
+/// Waits for the turn of the present attempt, and runs `work` on a thread of its own.
+pub async fn convert<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Fault> {
+    take_turn().await;
+    let turn = TURN.try_with(Arc::clone).ok();
     let converted = spawn_blocking(move || {
         // The thread goes on after a timeout, so it keeps the place.
         let _turn = turn;
@@ -110,6 +118,10 @@ mod tests {
     use tidemill_types::TenantId;
 
     use super::*;
+    use crate::{
+        rows::{Cell, Rows},
+        value::{Column, Decimals, Kind},
+    };
 
     #[tokio::test]
     async fn long_statements_are_read_in_turns() {
@@ -130,6 +142,29 @@ mod tests {
             Tier::production(TenantId(tenant.into())),
             FlowId([flow; 16]),
         )
+    }
+
+    #[tokio::test]
+    async fn result_with_many_cells_needs_a_turn() {
+        const WIDTH: usize = 100;
+        let (places, own) = (Places::default(), party(1, 0));
+        let column = |index: usize| Column {
+            name: index.to_string(),
+            kind: Kind::Text,
+            is_list: false,
+        };
+        let columns: Vec<Column> = (0..WIDTH).map(column).collect();
+        let cells: Vec<Cell<'_>> = vec![None; WIDTH];
+        let taken: Vec<_> = std::iter::from_fn(|| places.results.try_take(own)).collect();
+        let mut rows = Rows::new(Decimals::Number, usize::MAX);
+        for _ in 0..CELLS / WIDTH {
+            let pushed = places.attempt(own, rows.push(&columns, &cells));
+            pushed.now_or_never().unwrap().unwrap();
+        }
+        let mut waiting = Box::pin(places.attempt(own, rows.push(&columns, &cells)));
+        assert!((&mut waiting).now_or_never().is_none());
+        drop(taken);
+        waiting.await.unwrap();
     }
 
     /// Checks that `other` gets a turn after each of `greedy` has begun an attempt whose server never sends the rest.

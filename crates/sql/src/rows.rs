@@ -24,6 +24,7 @@ pub struct Rows {
     decimals: Decimals,
     bytes: usize,
     elements: usize,
+    cells: usize,
     pub bytes_max: usize,
 }
 
@@ -53,6 +54,7 @@ impl Rows {
             decimals,
             bytes: "[]".len(),
             elements: 0,
+            cells: 0,
             bytes_max,
         }
     }
@@ -72,6 +74,10 @@ impl Rows {
         let is_large = bytes > self.bytes_max || self.elements > SQL_ELEMENTS_MAX;
         if is_full || is_large || self.list.len() == SQL_ROWS_MAX {
             return self.overflow();
+        }
+        self.cells += cells.len();
+        if self.cells > large::CELLS {
+            large::take_turn().await;
         }
         let decimals = self.decimals;
         let (row, bytes) = if self.elements > large::ELEMENTS.max(elements_before) {
