@@ -19,7 +19,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use tidemill_flow::{
     HTTP_ANSWER_INVALID as ANSWER_INVALID, HttpAddress, HttpCall, HttpInput, HttpPlan,
-    joined_message,
+    joined_message, parsed_json_bytes,
 };
 use tidemill_http::{
     Answer, Body, Credentials as Authentication, Event, Method, Outcome, Problem, Request, Rules,
@@ -140,7 +140,7 @@ impl Input {
     }
 }
 
-/// The memory of an attempt: for its plan, and for its request.
+/// The memory of an attempt: for its plan and its place, and for its request.
 type Reservations = [Reserved; 2];
 
 /// A request that is ready to be sent.
@@ -283,6 +283,8 @@ impl<S: Site> Attempt<'_, S> {
                 is_renewed = self.renew(step, &mut prepared) => is_renewed,
             };
             if is_renewed.map_err(|error| not_renewed(step, &prepared.request, error))? {
+                // The parsed body of the refusal can need megabytes, and the API may be slow.
+                drop(outcome);
                 outcome = self.send(step, &prepared, sent).await?;
             }
         }
@@ -382,8 +384,8 @@ impl<S: Site> Attempt<'_, S> {
     ) -> Result<Option<(Prepared<S>, Reservations)>, ErrorRow> {
         let compiled = self.plans.compiled(step.tier(), &step.task.fields).await?;
         let (tier, flow) = (step.tier(), step.flow());
-        // The attempt keeps its plan while it waits for a thread and for its API.
-        let bytes = memory::of_plan(compiled.bytes);
+        // The attempt keeps its plan and its parsed place while it waits for a thread and for its API.
+        let bytes = memory::of_plan(compiled.bytes) + parsed_json_bytes(&step.served.place);
         let Some(for_plan) = self.memory.reserve(tier, flow, &step.connection, bytes) else {
             return Ok(None);
         };

@@ -84,3 +84,22 @@ async fn attempt_passes_its_flow_to_the_client() {
         assert_eq!(error.message, flow, "{component}");
     }
 }
+
+#[tokio::test]
+async fn page_needs_memory_for_its_parsed_place() {
+    let cursor = vec![json!({"": {"": 0}}); 1_000];
+    let place = json!({"next": {"next": {"body": cursor}}});
+    let mut step = step_of(ServedTask {
+        place: place.to_string().into(),
+        ..ServedTask::default()
+    });
+    step.task.fields = r#"{"url": "https://api.example"}"#.into();
+    let (attempts, site) = (Attempts::default(), Probe::default());
+    let all = tidemill_types::limits::ATTEMPTS_BYTES_MAX;
+    let held = attempts
+        .memory
+        .reserve(step.tier(), step.flow(), "shop", all);
+    assert!(held.is_some());
+    let (ended, _) = attempts.run(&site, &mut step).await;
+    assert!(matches!(ended, Ended::NotBegun(pause) if pause == memory::PAUSE));
+}
