@@ -66,7 +66,8 @@ impl Memory {
         connection: &str,
         bytes: usize,
     ) -> Option<Reserved> {
-        let share = match bytes / PLACE_BYTES {
+        // A party that holds nothing may take all that is free, so one huge attempt could stop all others until its timeout.
+        let share = match bytes.min(ATTEMPTS_BYTES_MAX / 2) / PLACE_BYTES {
             0 => None,
             places => Some(
                 self.0
@@ -156,6 +157,17 @@ mod tests {
         assert!(reserve(0).is_none());
         drop(held);
         assert!(reserve(0).is_some());
+    }
+
+    #[test]
+    fn huge_attempt_leaves_memory_for_other_tenants() {
+        let memory = Memory::new();
+        let reserve = |tenant, bytes| {
+            memory.reserve(Tier::production(TenantId(tenant)), flow(0), "db", bytes)
+        };
+        let huge = reserve(1, 2 * ATTEMPTS_BYTES_MAX);
+        assert!(huge.is_some() && reserve(1, 2 * ATTEMPTS_BYTES_MAX).is_none());
+        assert!(reserve(2, SQL_MESSAGE_BYTES_MAX).is_some());
     }
 
     #[test]

@@ -95,11 +95,12 @@ async fn page_needs_memory_for_its_parsed_place() {
     });
     step.task.fields = r#"{"url": "https://api.example"}"#.into();
     let (attempts, site) = (Attempts::default(), Probe::default());
-    let all = tidemill_types::limits::ATTEMPTS_BYTES_MAX;
-    let held = attempts
-        .memory
-        .reserve(step.tier(), step.flow(), "shop", all);
-    assert!(held.is_some());
+    let half = tidemill_types::limits::ATTEMPTS_BYTES_MAX / 2;
+    let held = [7, 8].map(|tenant| {
+        let tier = tidemill_types::sharing::Tier::production(tidemill_types::TenantId(tenant));
+        attempts.memory.reserve(tier, step.flow(), "shop", half)
+    });
+    assert!(held.iter().all(Option::is_some));
     let (ended, _) = attempts.run(&site, &mut step).await;
     assert!(matches!(ended, Ended::NotBegun(pause) if pause == memory::PAUSE));
 }
