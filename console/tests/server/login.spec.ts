@@ -67,7 +67,9 @@ test('person whose login has ended gets to the wanted page with the right passwo
 
 test('page of a flow cannot read the login', async ({ page, server }) => {
   const run = await enter(page, server, server.remoteUrl)
-  const body = '<body><script>try { document.write(localStorage.length) } catch (e) { document.write(e.name) }</script>'
+  const script = 'try { document.write(localStorage.length) } catch (e) { document.write(e.name) }'
+  // Without an icon, the browser asks for one and logs the 404.
+  const body = `<link rel="icon" href="data:,"><body><script>${script}</script>`
   const fields = { headers: { 'content-type': 'text/html' }, body }
   const nodes = [{ id: 'a', componentId: 'respond', function: 'reply', fields }]
   const flow = { name: 'thief', trigger: { webhook: { reply: 'wait' } }, graph: { nodes, edges: [] } }
