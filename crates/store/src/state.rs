@@ -84,6 +84,7 @@ impl StateStore {
     ) -> Result<Self, StoreError> {
         let damage = Arc::new(Damage::new(&dir));
         let current = install::open_current(group, &dir, options, memory, &damage)?;
+        current.check_files()?;
         damage.check_again(|| current.verify().map(drop))?;
         Ok(Self {
             shared: Arc::new(StateShared {

@@ -158,7 +158,11 @@ impl LinkedCheckpoint {
         let kept = database.keep_journal_files();
         Checkpoint::new(database.db())
             .and_then(|checkpoint| checkpoint.create_checkpoint(dir))
-            .map_err(database.failed("checkpoint"))?;
+            // A failed link has the same error whether its source or the folder of its target is missing.
+            .map_err(|error| match database.check_files() {
+                Err(damage @ StoreError::Corrupt { .. }) => database.noted(damage),
+                _ => database.failed("checkpoint")(error),
+            })?;
         drop(kept);
         Ok(Self {
             dir: dir.to_owned(),

@@ -1,7 +1,7 @@
 //! The RocksDB database of one state, in its own directory.
 
 use std::{
-    fs,
+    fs, io,
     ops::AddAssign,
     path::{Path, PathBuf},
     sync::{
@@ -433,6 +433,28 @@ impl StateDatabase {
             if let Some(family) = family.filter(|_| file.num_deletions > 0) {
                 self.db()
                     .compact_range_cf(self.family(family), file.start_key, file.end_key);
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that each table file in use exists and has its size. RocksDB opens most files only when it needs their rows.
+    /// Returns damage without reporting it to the partition.
+    pub fn check_files(&self) -> Result<(), StoreError> {
+        let live_files = || self.db().live_files().map_err(opening("list the files"));
+        for table in live_files()? {
+            let path = self.dir.join(table.name.trim_start_matches('/'));
+            let problem = match fs::metadata(&path) {
+                Ok(found) if found.len() == table.size as u64 => continue,
+                Ok(found) => format!("has {} bytes instead of {}", found.len(), table.size),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => "is missing".to_owned(),
+                Err(error) => return Err(StoreError::path("look at", &path, &error)),
+            };
+            // A compaction may have deleted the file meanwhile. RocksDB removes it from the list first, and never uses
+            // its name again.
+            if live_files()?.iter().any(|live| live.name == table.name) {
+                let what = format!("state: {} {problem}", path.display());
+                return Err(StoreError::corrupt(what));
             }
         }
         Ok(())

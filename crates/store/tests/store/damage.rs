@@ -291,7 +291,7 @@ fn flipped_bits_in_table_files_of_a_state_are_detected() {
 }
 
 /// Returns a state whose rows are flushed and in the block cache, and its table file.
-fn flushed(store: &NodeStore, dir: &Path) -> (StateStore, PathBuf) {
+pub fn flushed(store: &NodeStore, dir: &Path) -> (StateStore, PathBuf) {
     let state = store.state(GROUP).expect("state");
     let rows = (0..500_u32).map(|key| Mutation::Put {
         key: Key::from(&key.to_be_bytes()),
@@ -304,7 +304,7 @@ fn flushed(store: &NodeStore, dir: &Path) -> (StateStore, PathBuf) {
 }
 
 /// Returns a channel that receives the damage reports of a state.
-fn reports(state: &StateStore) -> Receiver<String> {
+pub fn reports(state: &StateStore) -> Receiver<String> {
     let (sender, reported) = sync_channel(1);
     state.on_damage(move |what| sender.send(what.to_owned()).expect("the test listens"));
     reported

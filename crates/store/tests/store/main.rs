@@ -9,6 +9,7 @@ mod node;
 mod shares;
 mod state;
 mod sync;
+mod tables;
 
 use std::{
     collections::BTreeMap,
