@@ -111,7 +111,9 @@ pub enum OpenError {
     },
     /// The directory contains files but no `IDENTITY`, so Tidemill did not create it.
     #[error(
-        "data directory {dir} has no IDENTITY, but other files: choose an empty directory, or repeat `tidemill backup restore` if it was interrupted"
+        "data directory {dir} has no IDENTITY, but other files: choose an empty directory, or repeat `tidemill backup restore` \
+         if it was interrupted; if a member of a cluster has lost the file, replace that node under a new node_id \
+         (docs/operations.md, \"Replace a node\")"
     )]
     NotOurs {
         /// Path of the data directory.

@@ -46,7 +46,8 @@ use crate::{
 
 /// Why the store stops if the disk has space again but RocksDB still rejects writes. `tests/src/campaign/faults.rs`
 /// searches for this text.
-const STUCK: &str = "there is room on the disk again, and the state does not get over having been full: a new start does";
+const STUCK: &str = "the disk has free bytes, but the state does not get over having been full: start the node again; \
+                     if that fails, check with `df -i` that the disk has free inodes";
 
 /// The state of one partition. Clones refer to the same state.
 #[derive(Clone)]
