@@ -30,6 +30,7 @@ mod machine;
 mod priority;
 mod rest;
 mod total;
+mod tree;
 
 use std::{
     path::PathBuf,
@@ -225,6 +226,7 @@ impl Drop for Watched {
 /// Kills everything that this process has started, also through others.
 pub(crate) fn end_all_children() {
     let own = getpid().as_raw_nonzero().get().unsigned_abs();
+    tree::kill_below(own);
     let parent = Seen::read(own).map_or(0, |seen| seen.parent);
     let entry = Arc::new(Entry::new(parent, Allowance::build(), None));
     let _ = entry.process.set(own);

@@ -207,7 +207,7 @@ pub(super) fn chase(parent: u32, is_leftover: impl Fn(u32, u64) -> bool) {
 }
 
 /// Returns the children of all threads of a process.
-fn children(id: u32) -> Vec<u32> {
+pub(super) fn children(id: u32) -> Vec<u32> {
     let threads = fs::read_dir(format!("/proc/{id}/task"));
     let threads = threads.into_iter().flatten().flatten();
     let lists = threads.map(|thread| read_text(thread.path().join("children")));
@@ -331,11 +331,11 @@ impl Seen {
         matches!(self.state, 'Z' | 'X') && self.tasks == 1
     }
 
-    fn is_still(&self, id: u32) -> bool {
+    pub(super) fn is_still(&self, id: u32) -> bool {
         Self::read(id).is_some_and(|now| now.started == self.started)
     }
 
-    fn signal(&self, id: u32, signal: Signal) {
+    pub(super) fn signal(&self, id: u32, signal: Signal) {
         let process = i32::try_from(id).ok().and_then(Pid::from_raw);
         let handle = process.and_then(|process| pidfd_open(process, PidfdFlags::empty()).ok());
         // With the handle, the signal cannot reach a later process with the same id.
