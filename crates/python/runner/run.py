@@ -167,6 +167,8 @@ def failure_of(error, file, limits, is_confined, code="PYTHON_EXCEPTION"):
     message, trace, module = text_of(error), "", None
     if is_confined and isinstance(error, PermissionError) and error.errno in ALLOWED:
         message += f": {ALLOWED[error.errno]}"
+        if error.errno == errno.EACCES and error.filename is None:
+            message += "; a server must listen on port 0, so that the system chooses its port"
     # The last line of the user's file that the exception has passed.
     line = next((line for name, line in reversed(frames) if name == file), None)
     if isinstance(error, Refused):

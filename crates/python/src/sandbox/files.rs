@@ -1,10 +1,10 @@
-//! The files that a confined program can read and change.
+//! The files that a confined program can read and change, and the ports on which it can listen.
 
 use std::path::{Path, PathBuf};
 
 use landlock::{
-    ABI, Access as _, AccessFs, LandlockStatus, Ruleset, RulesetAttr as _, RulesetCreated,
-    RulesetCreatedAttr as _, RulesetStatus, Scope, path_beneath_rules,
+    ABI, Access as _, AccessFs, AccessNet, LandlockStatus, NetPort, Ruleset, RulesetAttr as _,
+    RulesetCreated, RulesetCreatedAttr as _, RulesetStatus, Scope, path_beneath_rules,
 };
 
 use super::Program;
@@ -55,6 +55,9 @@ const ETC: [&str; 23] = [
 ];
 /// The newest version of Landlock that this code knows. Older kernels enforce a part of it.
 const NEWEST: ABI = ABI::V9;
+/// With this number, the kernel chooses a free port. Code that could choose would take the ports of a crashed node, and get the
+/// tokens of its clients.
+const ANY_PORT: u16 = 0;
 
 /// Returns the files and folders that a program may read, besides those that it may change.
 pub(super) fn readable(program: &Program) -> Vec<PathBuf> {
@@ -84,8 +87,8 @@ pub fn system_folder_of(path: &Path) -> Option<PathBuf> {
     folders.find(|folder| path.starts_with(folder))
 }
 
-/// Takes all other files from this process and from everything that it starts. From Linux 6.12 on, also signals to other
-/// processes. Returns whether this kernel does that.
+/// Takes all other files from this process and from everything that it starts. From Linux 6.7 on, also the choice of a TCP
+/// port, and from 6.12 on, signals to other processes. Returns whether this kernel limits signals.
 ///
 /// # Errors
 /// The reason why the kernel enforces nothing.
@@ -97,10 +100,12 @@ pub(super) fn confine(program: &Program) -> Result<bool, String> {
     let writes = program.writes.iter().map(PathBuf::as_path);
     let status = Ruleset::default()
         .handle_access(all)
+        .and_then(|rules| rules.handle_access(AccessNet::BindTcp))
         .and_then(|rules| rules.scope(Scope::from_all(NEWEST)))
         .and_then(Ruleset::create)
         .and_then(|rules| rules.add_rules(path_beneath_rules(reads, read)))
         .and_then(|rules| rules.add_rules(path_beneath_rules(writes.chain([nothing]), all)))
+        .and_then(|rules| rules.add_rule(NetPort::new(ANY_PORT, AccessNet::BindTcp)))
         .and_then(RulesetCreated::restrict_self)
         .map_err(|error| error.to_string())?;
     let has_scopes = matches!(

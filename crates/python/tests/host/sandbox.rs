@@ -57,6 +57,29 @@ def workflow(_request, settings):
     assert_eq!(result, expected);
 }
 
+/// An attacker had taken the port of a killed node, and got the tokens of its workers.
+#[tokio::test(flavor = "multi_thread")]
+async fn code_cannot_choose_its_port_if_the_kernel_can_forbid_that() {
+    use landlock::{AccessNet, CompatLevel, Compatible as _, Ruleset, RulesetAttr as _};
+
+    let file = r#"
+import socket
+
+def workflow(_request, settings):
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        address = server.getsockname()
+    try:
+        socket.create_server(address).close()
+    except PermissionError:
+        return True
+    return False
+"#;
+    let rules = Ruleset::default().set_compatibility(CompatLevel::HardRequirement);
+    let can_forbid = rules.handle_access(AccessNet::BindTcp).is_ok();
+    let is_refused = result(&Workshop::confined(), file, Value::Null).await;
+    assert_eq!(is_refused, can_forbid);
+}
+
 /// An attacker had kept gigabytes in pipes, and in the sockets of threads with their own tables of files.
 #[tokio::test(flavor = "multi_thread")]
 async fn code_cannot_keep_memory_where_nobody_counts_it() {
