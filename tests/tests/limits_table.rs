@@ -118,6 +118,10 @@ const SHARED: &[(&str, &str)] = &[
     ("steps/src/work/added.rs", "the credentials and settings"),
     ("steps/src/work/hub.rs", "sessions of workers"),
     ("steps/src/work/link.rs", "completions and renewals"),
+    (
+        "files/src/bucket/parsers.rs",
+        "threads that parse answers of buckets",
+    ),
     ("table/src/read.rs", "packed tables"),
     ("table/src/threads.rs", "threads that read and write tables"),
 ];

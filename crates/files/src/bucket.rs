@@ -2,6 +2,7 @@
 
 mod login;
 mod odd_keys;
+mod parsers;
 mod transport;
 
 use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
@@ -21,6 +22,7 @@ use tidemill_types::{
 };
 use tokio::runtime::Handle;
 
+pub use self::parsers::Parsers;
 use self::transport::{Refusal, Transport};
 use crate::{
     faults,

@@ -20,12 +20,13 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Deserializer};
 use tidemill_connector::{Call, Connector, Endpoint, Fault, Piece, Pieces, Reply, Verdict};
 
-use crate::{path::FilePath, pool::Pool};
+use crate::{bucket::Parsers, path::FilePath, pool::Pool};
 
 /// The component `file`.
 #[derive(Default)]
 pub struct Files {
     pool: Pool,
+    parsers: Parsers,
 }
 
 impl Files {
@@ -79,10 +80,13 @@ impl Connector for Files {
                 )),
             }
         };
-        if call.is_idempotent || ["list", "read"].contains(&&*call.function) {
-            return within(call.timeout, Box::pin(running)).await;
-        }
-        self.at_most_once(call, Box::pin(running)).await
+        let attempt = async {
+            if call.is_idempotent || ["list", "read"].contains(&&*call.function) {
+                return within(call.timeout, Box::pin(running)).await;
+            }
+            self.at_most_once(call, Box::pin(running)).await
+        };
+        self.parsers.attempt(call.tier, Box::pin(attempt)).await
     }
 
     async fn test(&self, endpoint: &Endpoint) -> Result<String, Fault> {

@@ -16,10 +16,10 @@ use tidemill_connector::{Endpoint, Fault, Login, Verdict};
 use tidemill_http::{Client, Failure, Stage, Unreachable};
 use tidemill_types::limits::FILE_PART_BYTES_MAX;
 
-use super::odd_keys;
+use super::{odd_keys, parsers::take_turn};
 use crate::faults;
 
-/// Maximum number of tags in an answer that the library parses on an async thread. A page of 1,000 files has under 100,000.
+/// Maximum number of tags in an answer that the library parses. A page of 1,000 files has under 100,000.
 const TAGS_MAX: usize = 200_000;
 /// The library's time grows with the square of the attributes. Honest stores send a few hundred bytes of them.
 const ATTRIBUTE_BYTES_MAX: usize = 64 * 1024;
@@ -57,6 +57,9 @@ impl Transport {
             .await
             .map_err(unanswered)?;
         if answer.status().is_success() {
+            if is_parsed {
+                take_turn(answer.body().len()).await;
+            }
             let mut tags = answer.body().iter().filter(|byte| **byte == b'<');
             if is_parsed && tags.nth(TAGS_MAX).is_some() {
                 let reason = format!("its answer has more than {TAGS_MAX} tags");
