@@ -1,6 +1,7 @@
 //! Serves the public ports, with limits for slow callers and a graceful shutdown.
 
 mod answers;
+mod requests;
 
 use std::{
     convert::Infallible,
@@ -33,7 +34,10 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::{Status, TimeoutExpired, body::Body, codegen::Service as _};
 
 pub use self::answers::Answers;
-use self::answers::{Answer, Buffer, Sends};
+use self::{
+    answers::{Answer, Buffer, Sends},
+    requests::{Frames, Received, Requests},
+};
 use crate::{
     calls::{Port, Streams},
     headers,
@@ -49,6 +53,7 @@ const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum time for opening the tunnel of an agent.
 const TUNNEL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of bytes that one stream may send before the receiver has read them. It has room for a few typical messages.
+/// [`Requests`] counts these bytes.
 const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 /// Number of bytes of an answer that may wait for the socket of an HTTP/2 connection. [`Buffer`] limits their sum.
@@ -104,7 +109,7 @@ pub async fn serve_http(
         .header_read_timeout(headers_timeout);
     // Prepares the routes once, and not for each request.
     let router = router.with_state::<()>(());
-    let answer = move |mut request: Request<Incoming>, address: SocketAddr| {
+    let answer = move |mut request: Request<Received>, address: SocketAddr| {
         request.extensions_mut().insert(ConnectInfo(address));
         let answer = router.clone().call(request);
         async move {
@@ -130,7 +135,7 @@ pub async fn serve_grpc(port: PublicPort, calls: Port, close: CancellationToken)
         .max_send_buf_size(SEND_BUFFER_BYTES)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-    let answer = move |request: Request<Incoming>, address: SocketAddr| {
+    let answer = move |request: Request<Received>, address: SocketAddr| {
         let deadline = deadline(request.headers());
         let mut request = request.map(Body::new);
         // `Calls` finds the address here.
@@ -184,7 +189,7 @@ async fn serve<A, F, B>(
     close: CancellationToken,
     is_alone: impl Fn() -> bool,
 ) where
-    A: Fn(Request<Incoming>, SocketAddr) -> F + Clone + Send + 'static,
+    A: Fn(Request<Received>, SocketAddr) -> F + Clone + Send + 'static,
     F: Future<Output = Response<B>> + Send + 'static,
     B: HttpBody<Data = Bytes> + Send + Unpin + 'static,
     B::Error: Into<BoxError>,
@@ -241,11 +246,12 @@ async fn serve<A, F, B>(
                 (connection.address(), Arc::clone(&access), answer.clone());
             let is_unused = Mutex::new(http1.map(|_| unused.token()));
             let buffer = Buffer::new(&answers, address.ip());
-            let for_answers = Arc::clone(&buffer);
+            let requests = Requests::new(Arc::clone(&buffer));
+            let (for_answers, for_bodies) = (Arc::clone(&buffer), Arc::clone(&requests));
             let service = service_fn(move |request: Request<Incoming>| {
                 drop(is_unused.lock().map(|mut token| token.take()));
                 let reader: IpAddr = access.proxies.caller(address.ip(), request.headers());
-                let answer = answer(request, address);
+                let answer = answer(request.map(|body| for_bodies.receive(body)), address);
                 let buffer = Arc::clone(&for_answers);
                 async move {
                     let response = answer.await;
@@ -268,7 +274,7 @@ async fn serve<A, F, B>(
                             }
                             hyper::service::Service::call(&service, request)
                         });
-                        let stream = PrefaceTimeout::new(stream, true);
+                        let stream = Frames::new(PrefaceTimeout::new(stream, true), requests, true);
                         let connection = http2.serve_connection(TokioIo::new(stream), service);
                         // An error means that the caller has disconnected.
                         let _ = buffer.serve(watcher.watch(connection.into_owned())).await;
@@ -277,6 +283,7 @@ async fn serve<A, F, B>(
                 continue;
             }
             let connection = PrefaceTimeout::new(connection, http1.is_none());
+            let connection = Frames::new(connection, requests, http1.is_none());
             let connection = http1
                 .unwrap_or(&http2)
                 .serve_connection(TokioIo::new(connection), service)
@@ -484,7 +491,7 @@ mod tests {
             ..port(listener)
         };
         let http2 = Builder::new(port.answers.clone()).http2_only();
-        let answer = |_: Request<Incoming>, _: SocketAddr| {
+        let answer = |_: Request<Received>, _: SocketAddr| {
             std::future::ready(Response::new(axum::body::Body::from(vec![0_u8; 1_000])))
         };
         let close = CancellationToken::new();
@@ -503,6 +510,38 @@ mod tests {
         let _ = timeout(WAIT, stream.read_to_end(&mut received))
             .await
             .expect("closed in time");
+    }
+
+    #[tokio::test]
+    async fn small_unread_frames_between_large_ones_close_their_connection_over_the_limit() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = listener.local_addr().expect("an address");
+        let port = PublicPort {
+            answers: Answers::with_limit(Arc::default(), 100_000),
+            ..port(listener)
+        };
+        let http2 = Builder::new(port.answers.clone()).http2_only();
+        let answer = |request: Request<Received>, _: SocketAddr| async move {
+            let _unread = request;
+            pending::<Response<axum::body::Body>>().await
+        };
+        let close = CancellationToken::new();
+        tokio::spawn(serve(port, None, http2, answer, close, || false));
+        let mut frames = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+        // SETTINGS, and HEADERS with `POST /`.
+        frames.extend_from_slice(&[0, 0, 0, 4, 0, 0, 0, 0, 0]);
+        frames.extend_from_slice(&[0, 0, 3, 1, 4, 0, 0, 0, 1, 0x83, 0x86, 0x84]);
+        for _ in 0..20 {
+            // DATA with one byte, and 16 KiB of an unknown type.
+            frames.extend_from_slice(&[0, 0, 1, 0, 0, 0, 0, 0, 1, 0]);
+            frames.extend_from_slice(&[0, 64, 0, 200, 0, 0, 0, 0, 0]);
+            frames.resize(frames.len() + 16 * 1024, 0);
+        }
+        let mut stream = TcpStream::connect(address).await.expect("connected");
+        // Errors mean that the connection was reset.
+        let _ = stream.write_all(&frames).await;
+        let ended = timeout(WAIT, stream.read_to_end(&mut Vec::new())).await;
+        assert!(ended.is_ok(), "the connection is still open");
     }
 
     #[tokio::test]

@@ -50,6 +50,8 @@ const LAST_PART_BYTES: usize = 1024;
 const SLOW_AFTER: Duration = Duration::from_secs(1);
 /// While readers lose answers, the log says so once in this time.
 const LOGGED_EVERY: Duration = Duration::from_secs(60);
+/// Maximum memory for the unread parts of requests. About a thousand streams can wait with a full window.
+const RECEIVED_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
 thread_local! {
     /// The result of the last poll of a body on this thread. [`Answers::send`] reads it after each poll of a task.
@@ -91,6 +93,7 @@ pub struct Answers(Arc<Shared>);
 struct Shared {
     metrics: Arc<Metrics>,
     bytes_max: usize,
+    received_bytes_max: usize,
     waiting: Mutex<Waiting>,
 }
 
@@ -98,7 +101,10 @@ struct Shared {
 struct Waiting {
     bytes: usize,
     sites: BTreeMap<IpAddr, Site>,
+    /// The unwritten parts of answers.
     buffers: Buffers,
+    /// The unread parts of requests.
+    received: Buffers,
     next: u64,
     logged_at: Option<Instant>,
 }
@@ -122,13 +128,19 @@ struct Entry {
 
 impl Answers {
     pub fn new(metrics: Arc<Metrics>) -> Self {
-        Self::with_limit(metrics, ANSWERS_WAITING_BYTES_MAX)
+        Self::with_limits(metrics, ANSWERS_WAITING_BYTES_MAX, RECEIVED_BYTES_MAX)
     }
 
+    #[cfg(test)]
     pub(super) fn with_limit(metrics: Arc<Metrics>, bytes_max: usize) -> Self {
+        Self::with_limits(metrics, bytes_max, bytes_max)
+    }
+
+    fn with_limits(metrics: Arc<Metrics>, bytes_max: usize, received_bytes_max: usize) -> Self {
         Self(Arc::new(Shared {
             metrics,
             bytes_max,
+            received_bytes_max,
             waiting: Mutex::default(),
         }))
     }
@@ -196,10 +208,7 @@ impl Answers {
 
     fn note_lost(&self, waiting: &mut Waiting, site: IpAddr, reason: &str) {
         self.0.metrics.answers_lost.with(&[reason]).add(1);
-        let now = Instant::now();
-        let is_logged = waiting.logged_at.is_some_and(|at| now < at + LOGGED_EVERY);
-        if !is_logged {
-            waiting.logged_at = Some(now);
+        if waiting.may_log() {
             tracing::warn!(network = %site, reason, "slow readers lose their answers");
         }
     }
@@ -211,6 +220,16 @@ impl Answers {
 }
 
 impl Waiting {
+    /// Returns true at most once in [`LOGGED_EVERY`].
+    fn may_log(&mut self) -> bool {
+        let now = Instant::now();
+        let is_due = self.logged_at.is_none_or(|at| now >= at + LOGGED_EVERY);
+        if is_due {
+            self.logged_at = Some(now);
+        }
+        is_due
+    }
+
     /// Returns the answer that its reader loses next: the slowest one of the site with the most bytes. Sites whose readers
     /// all take something come last.
     fn slowest(&self, now: Instant) -> Option<(IpAddr, Since)> {

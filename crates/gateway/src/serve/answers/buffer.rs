@@ -3,6 +3,8 @@
 //! HTTP/2 queues up to 64 KiB for each stream. They stay after the task of the stream has ended and, while the socket is
 //! full, even after a reset. Only the end of the connection is certain to free them. So each part counts for its connection
 //! until it is dropped, and the node closes a connection if all of them together have too much.
+//!
+//! The same rule applies to the parts of requests that no handler has read yet, with a limit of their own.
 
 use std::{
     collections::BTreeMap,
@@ -25,13 +27,20 @@ const UNIT_BYTES: usize = 64 * 1024;
 /// Approximate memory of a part apart from its content: its frame, and the headers and the state of its stream.
 const FRAME_BYTES: usize = 1024;
 
-/// The parts that one connection has not written yet.
+/// The parts that wait in one connection.
 pub struct Buffer {
     answers: Answers,
     number: u64,
     site: IpAddr,
-    bytes: AtomicUsize,
+    unwritten: AtomicUsize,
+    unread: AtomicUsize,
     close: CancellationToken,
+}
+
+#[derive(Clone, Copy)]
+enum Direction {
+    Answers,
+    Requests,
 }
 
 /// The buffers of a node that have at least one unit, by their numbers.
@@ -65,7 +74,8 @@ impl Buffer {
             answers: answers.clone(),
             number: waiting.next,
             site: site(address),
-            bytes: AtomicUsize::new(0),
+            unwritten: AtomicUsize::new(0),
+            unread: AtomicUsize::new(0),
             close: CancellationToken::new(),
         })
     }
@@ -81,24 +91,42 @@ impl Buffer {
     /// Returns a copy of `content` that counts until it is dropped. A slice would keep all the memory around it.
     pub(super) fn part(self: &Arc<Self>, content: &[u8]) -> Bytes {
         let bytes = content.len() + FRAME_BYTES;
-        let before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.changed(before, before + bytes);
+        let before = self.unwritten.fetch_add(bytes, Ordering::Relaxed);
+        self.changed(Direction::Answers, before, before + bytes);
         Bytes::from_owner(Part {
             content: content.into(),
             buffer: Arc::clone(self),
         })
     }
 
+    /// Sets the memory of the parts of requests that no handler has read yet.
+    pub fn set_unread(&self, bytes: usize) {
+        let before = self.unread.swap(bytes, Ordering::Relaxed);
+        self.changed(Direction::Requests, before, bytes);
+    }
+
     /// Counts the buffer again if its number of units has changed. Closes connections if there are too many bytes then.
-    fn changed(&self, before: usize, after: usize) {
+    fn changed(&self, direction: Direction, before: usize, after: usize) {
         if before / UNIT_BYTES == after / UNIT_BYTES {
             return;
         }
         let now = Instant::now();
         let mut waiting = self.answers.lock();
-        let earlier = waiting.buffers.remove(self.number);
+        let (buffers, bytes, bytes_max) = match direction {
+            Direction::Answers => (
+                &mut waiting.buffers,
+                &self.unwritten,
+                self.answers.0.bytes_max,
+            ),
+            Direction::Requests => (
+                &mut waiting.received,
+                &self.unread,
+                self.answers.0.received_bytes_max,
+            ),
+        };
+        let earlier = buffers.remove(self.number);
         // Another thread may have changed it since `after`.
-        let bytes = self.bytes.load(Ordering::Relaxed) / UNIT_BYTES * UNIT_BYTES;
+        let bytes = bytes.load(Ordering::Relaxed) / UNIT_BYTES * UNIT_BYTES;
         if bytes == 0 || self.close.is_cancelled() {
             return;
         }
@@ -108,19 +136,34 @@ impl Buffer {
             since: earlier.map_or(now, |earlier| earlier.since),
             close: self.close.clone(),
         };
-        waiting.buffers.bytes += bytes;
-        waiting.buffers.counted.insert(self.number, counted);
-        while waiting.buffers.bytes > self.answers.0.bytes_max
-            && let Some(number) = waiting.buffers.heaviest(now)
-            && let Some(lost) = waiting.buffers.remove(number)
-        {
-            lost.close.cancel();
-            self.answers.note_lost(&mut waiting, lost.site, "memory");
+        buffers.bytes += bytes;
+        buffers.counted.insert(self.number, counted);
+        for site in buffers.close_over(bytes_max, now) {
+            match direction {
+                Direction::Answers => self.answers.note_lost(&mut waiting, site, "memory"),
+                Direction::Requests if waiting.may_log() => {
+                    tracing::warn!(network = %site, "connections with unread requests are closed");
+                }
+                Direction::Requests => {}
+            }
         }
     }
 }
 
 impl Buffers {
+    /// Closes connections until the others have at most `bytes_max` bytes. Returns their sites.
+    fn close_over(&mut self, bytes_max: usize, now: Instant) -> Vec<IpAddr> {
+        let mut sites = Vec::new();
+        while self.bytes > bytes_max
+            && let Some(number) = self.heaviest(now)
+            && let Some(lost) = self.remove(number)
+        {
+            lost.close.cancel();
+            sites.push(lost.site);
+        }
+        sites
+    }
+
     /// Returns the buffer whose connection is closed next: the heaviest one of the heaviest site.
     fn heaviest(&self, now: Instant) -> Option<u64> {
         let mut sites = BTreeMap::<IpAddr, u128>::new();
@@ -157,8 +200,9 @@ impl AsRef<[u8]> for Part {
 impl Drop for Part {
     fn drop(&mut self) {
         let bytes = self.content.len() + FRAME_BYTES;
-        let before = self.buffer.bytes.fetch_sub(bytes, Ordering::Relaxed);
-        self.buffer.changed(before, before - bytes);
+        let before = self.buffer.unwritten.fetch_sub(bytes, Ordering::Relaxed);
+        self.buffer
+            .changed(Direction::Answers, before, before - bytes);
     }
 }
 
@@ -188,6 +232,22 @@ mod tests {
         drop(connections);
         let waiting = answers.lock();
         assert!(waiting.buffers.bytes == 0 && waiting.buffers.counted.is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn site_with_most_unread_requests_loses_its_fullest_connection() {
+        let answers = Answers::with_limit(Arc::default(), 10 * UNIT_BYTES);
+        let connections = [(1, 4), (2, 0), (2, 3), (2, 2), (2, 2)].map(|(site, units)| {
+            // Answers have a limit of their own.
+            let (buffer, part) = unwritten(&answers, site, 1);
+            buffer.set_unread(units * UNIT_BYTES);
+            (buffer, part)
+        });
+        assert_eq!(closed(&connections), [false, false, true, false, false]);
+        for (buffer, _) in &connections {
+            buffer.set_unread(0);
+        }
+        assert_eq!(answers.lock().received.bytes, 0);
     }
 
     #[tokio::test(start_paused = true)]
