@@ -281,6 +281,7 @@ fn table_of_what_callers_share_is_complete() {
         "Shares::grouped(",
         "Shares::tiered(",
         "Shares::of_tiers(",
+        "Shares::of_flows(",
         "Addresses::new(",
         "Queue::new(",
         " places(",

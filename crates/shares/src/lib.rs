@@ -22,7 +22,10 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use tidemill_types::sharing::{HELD_BY_FLOW_PER_FREE, HELD_PER_FREE, Tier, room};
+use tidemill_types::{
+    FlowId,
+    sharing::{HELD_BY_FLOW_PER_FREE, HELD_PER_FREE, Tier, room},
+};
 use tokio::sync::oneshot;
 
 use self::subsets::Subsets;
@@ -91,6 +94,18 @@ impl Shares<Tier> {
         );
         shares.lock().limits_parties = false;
         shares
+    }
+}
+
+impl Shares<(Tier, FlowId)> {
+    /// Creates a number of free places that tenants share, then their tiers, and then the flows of each tier.
+    #[must_use]
+    pub fn of_flows(places: usize) -> Self {
+        Self::tiered(
+            places,
+            |(tier, _)| (Tier::production(tier.tenant), FlowId::default()),
+            |(tier, _)| tier.is_test,
+        )
     }
 }
 

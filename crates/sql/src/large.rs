@@ -43,9 +43,8 @@ struct Turn {
 
 impl Default for Places {
     fn default() -> Self {
-        let tenant_of = |(tier, _): &Party| (Tier::production(tier.tenant), FlowId::default());
         Self {
-            results: Shares::tiered(PLACES, tenant_of, |(tier, _)| tier.is_test),
+            results: Shares::of_flows(PLACES),
             statements: Shares::of_tiers(READERS),
         }
     }

@@ -22,6 +22,7 @@ use sha2::{Digest as _, Sha256};
 use tidemill_connector::{Call, Endpoint, Fault, Pieces, Reply};
 use tidemill_shares::{Share, Shares};
 use tidemill_types::{
+    FlowId,
     limits::{TABLE_UNPACKED_BYTES_MAX, TABLE_UNPACKING_MAX},
     sharing::Tier,
 };
@@ -75,8 +76,9 @@ impl Overlap {
 
 pub struct Files<P> {
     pieces: Arc<P>,
-    /// Held from the download of a large file until it is unpacked.
-    fetching: Shares<Tier>,
+    /// Held from the download of a large file until it is unpacked. Flows have shares, because a slow server keeps a place
+    /// until the timeout.
+    fetching: Shares<(Tier, FlowId)>,
     /// Taken only after the download, so that nobody holds a place while a server is slow.
     unpacking: Shares<Tier>,
     /// Held while a page of a large unpacked table is read. The memory of its step has no room for the table.
@@ -88,7 +90,7 @@ impl<P: Pieces> Files<P> {
     pub fn new(pieces: Arc<P>) -> Self {
         Self {
             pieces,
-            fetching: Shares::of_tiers(TABLE_UNPACKING_MAX),
+            fetching: Shares::of_flows(TABLE_UNPACKING_MAX),
             unpacking: Shares::of_tiers(TABLE_UNPACKING_MAX),
             reading: Shares::of_tiers(TABLE_UNPACKING_MAX),
             kept: Kept::default(),
@@ -226,7 +228,7 @@ impl<P: Pieces> Files<P> {
         let tier = source.call.tier;
         // The memory of each step has room for one piece.
         let memory = if source.size() > WHOLE_PIECE_BYTES as u64 {
-            Some(self.fetching.take(tier).await)
+            Some(self.fetching.take((tier, source.call.flow)).await)
         } else {
             None
         };

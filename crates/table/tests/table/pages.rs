@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tidemill_connector::{Call, Connector, Verdict};
 use tidemill_table::Table;
 use tidemill_types::{
-    TenantId,
+    FlowId, PartitionId, TenantId,
     limits::{CONNECTOR_PAGE_ITEMS_MAX, TABLE_UNPACKING_MAX},
     sharing::Tier,
 };
@@ -152,14 +152,16 @@ async fn slow_servers_leave_room_for_the_packed_files_of_others() {
     large.resize(10_000_000, 0);
     let store = Store::new(large, 8);
     let table = Arc::new(Table::new(Arc::clone(&store)));
-    let call_of = async |tenant, path| Call {
+    let call_of = async |tenant, flow, path| Call {
         tier: Tier::production(TenantId(tenant)),
+        flow: FlowId::new(0, PartitionId(1), flow),
         ..file_call(path, json!({})).await
     };
-    // The first tenant leaves one place for large files, and the second takes it.
-    for (tenant, fetched) in [(5, TABLE_UNPACKING_MAX - 1), (6, TABLE_UNPACKING_MAX)] {
+    // The first flow leaves a place for large files to another flow, and their tenant leaves one to another tenant.
+    for (tenant, flow, free) in [(5, 1, 2), (5, 2, 1), (6, 3, 0)] {
+        let fetched = TABLE_UNPACKING_MAX - free;
         for _ in 0..3 * TABLE_UNPACKING_MAX {
-            let (table, call) = (Arc::clone(&table), call_of(tenant, "stuck").await);
+            let (table, call) = (Arc::clone(&table), call_of(tenant, flow, "stuck").await);
             tokio::spawn(async move { table.run(&call).await });
         }
         while store.stuck.load(Relaxed) < fetched {
@@ -168,7 +170,7 @@ async fn slow_servers_leave_room_for_the_packed_files_of_others() {
         assert_eq!(store.stuck.load(Relaxed), fetched);
     }
     *store.file.lock().unwrap() = (small.into(), 1);
-    let other = call_of(7, "a").await;
+    let other = call_of(7, 4, "a").await;
     let read = timeout(Duration::from_secs(60), table.run(&other)).await;
     assert!(read.unwrap().is_ok());
 }
