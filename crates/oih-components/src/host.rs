@@ -197,16 +197,10 @@ impl Host {
     }
 
     async fn run_step(self: &Arc<Self>, task: &TaskContext) -> Result<Outcome, TaskError> {
-        let settings: Option<Map<String, Value>> = task.node_settings()?;
-        let settings = settings.unwrap_or_default();
-        let Some(ready) = self
-            .leaving
-            .run_until_cancelled(self.prepare(task, &settings))
-            .await
-        else {
+        let Some(ready) = self.leaving.run_until_cancelled(self.prepare(task)).await else {
             return Ok(Outcome::rebound(GIVE_BACK));
         };
-        let (purpose, place) = ready?;
+        let (purpose, settings, place) = ready?;
         let mut process = self.process(&purpose).await?;
         let (answer, log) = process.ask(&request(task, settings), &self.options).await;
         let (task, secrets) = (task.clone(), purpose.secrets.clone());
@@ -222,19 +216,31 @@ impl Host {
         result
     }
 
-    /// Waits for the packages, and then for a place. So an installation keeps no other component waiting.
+    /// Waits for the packages, and then for a place. So an installation keeps no other component waiting. Also returns
+    /// the node's settings.
     async fn prepare(
         &self,
         task: &TaskContext,
-        settings: &Map<String, Value>,
-    ) -> Result<(Purpose, Place<'_>), TaskError> {
+    ) -> Result<(Purpose, Map<String, Value>, Place<'_>), TaskError> {
         let Some((component, last)) = self.components.get(task.component()) else {
             let message = format!("this worker has no component {:?}", task.component());
             return Err(TaskError::fatal("NO_SUCH_FUNCTION", message));
         };
+        let packages = self.packages.provide(component, last).await?;
+        let is_production = task.task().environment.is_empty();
+        let group = is_production.then(|| component.name.clone());
+        let share = self.places.take((group, task.task().flow_id.clone())).await;
+        self.pool().busy += 1;
+        let place = Place {
+            host: self,
+            _share: share,
+        };
+        // Parsed fields and settings can need 80 times the memory of their text, so a step that waits must not keep them.
+        let settings: Option<Map<String, Value>> = task.node_settings()?;
+        let settings = settings.unwrap_or_default();
         let purpose = Purpose {
             component: component.folder.clone(),
-            packages: self.packages.provide(component, last).await?,
+            packages,
             flow_id: task.task().flow_id.clone(),
             flow_version: task.task().flow_version,
             draft: (task.task().flow_version == 0)
@@ -244,20 +250,10 @@ impl Host {
                 .credentials()
                 .map(|all| all.connection.clone())
                 .unwrap_or_default(),
-            secrets: secrets(task, settings),
+            secrets: secrets(task, &settings),
             has_legacy_tls: settings.get("legacyTls") == Some(&Value::Bool(true)),
         };
-        let is_production = task.task().environment.is_empty();
-        let group = is_production.then(|| component.name.clone());
-        let share = self.places.take((group, purpose.flow_id.clone())).await;
-        self.pool().busy += 1;
-        Ok((
-            purpose,
-            Place {
-                host: self,
-                _share: share,
-            },
-        ))
+        Ok((purpose, settings, place))
     }
 
     /// Returns an idle process, or starts one. The caller has a place.

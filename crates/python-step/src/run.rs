@@ -117,8 +117,10 @@ impl Runner {
             Ok(source) => source,
             Err(error) => return without_code(task, &error),
         };
+        let environment = self.environment(task, &fields, &source).await;
+        // Parsed settings can need megabytes, so a step that waits for packages must not keep them.
         let settings = Settings::of(task.task())?;
-        let environment = match self.environment(task, &fields, &source).await {
+        let environment = match environment {
             Ok(environment) => environment,
             Err(failure) => return Err(give_up(task, &fields.file, &settings.mask, &failure)),
         };

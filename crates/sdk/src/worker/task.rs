@@ -1,6 +1,6 @@
 //! The input of a handler.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -19,6 +19,9 @@ use crate::{
     limits::{LOG_BYTES_MAX, PROGRESS_BYTES_MAX},
     message::{MessageJson as _, parse},
 };
+
+/// Longer fields stay text until the handler asks for them. Parsed, they can need 80 times as much memory.
+const SHORT_FIELDS_BYTES: usize = 4 * 1024;
 
 /// The latest progress text of a task that was not sent yet. Only the latest one counts.
 #[derive(Clone, Debug, Default)]
@@ -80,7 +83,7 @@ impl Log {
 #[derive(Clone, Debug)]
 pub struct TaskContext {
     task: Arc<Task>,
-    fields: Arc<Value>,
+    fields: Arc<OnceLock<Value>>,
     progress: Progress,
     log: Log,
     pub(super) lease: Lease,
@@ -108,7 +111,7 @@ where
 }
 
 impl TaskContext {
-    /// Parses the node's fields.
+    /// Fails if the node's fields are not JSON.
     pub(super) fn new(
         task: Task,
         progress: Progress,
@@ -116,17 +119,12 @@ impl TaskContext {
         lease: Lease,
         client: Option<Client>,
     ) -> Result<Self, TaskError> {
-        let fields = parse::<Value>(&task.fields).map_err(|error| {
-            TaskError::fatal(
-                "INVALID_TASK",
-                format!("the node's fields are not JSON: {error}"),
-            )
-        })?;
+        let fields = parse_fields(&task)?;
         Ok(Self {
-            fields: Arc::new(if fields.is_null() {
-                Value::Object(serde_json::Map::new())
+            fields: Arc::new(if task.fields.len() <= SHORT_FIELDS_BYTES {
+                OnceLock::from(fields)
             } else {
-                fields
+                OnceLock::new()
             }),
             task: Arc::new(task),
             progress,
@@ -203,7 +201,9 @@ impl TaskContext {
     /// Returns the node's `fields`, which are an object.
     #[must_use]
     pub fn fields(&self) -> &Value {
-        &self.fields
+        // `new` has checked them.
+        self.fields
+            .get_or_init(|| parse_fields(&self.task).unwrap_or_default())
     }
 
     /// Returns the node's `fields` as a type.
@@ -211,7 +211,7 @@ impl TaskContext {
     /// # Errors
     /// A fatal `INVALID_FIELDS` that describes the problem.
     pub fn fields_as<T: DeserializeOwned>(&self) -> Result<T, TaskError> {
-        serde_json::from_value(Value::clone(&self.fields)).map_err(|error| {
+        serde_json::from_value(parse_fields(&self.task)?).map_err(|error| {
             TaskError::fatal("INVALID_FIELDS", format!("the node's fields: {error}"))
         })
     }
@@ -317,6 +317,17 @@ impl TaskContext {
     }
 }
 
+fn parse_fields(task: &Task) -> Result<Value, TaskError> {
+    match parse::<Value>(&task.fields) {
+        Ok(Value::Null) => Ok(Value::Object(serde_json::Map::new())),
+        Ok(fields) => Ok(fields),
+        Err(error) => Err(TaskError::fatal(
+            "INVALID_TASK",
+            format!("the node's fields are not JSON: {error}"),
+        )),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -332,5 +343,25 @@ mod tests {
         log.add("more");
         assert_eq!(log.take().len(), LOG_BYTES_MAX);
         assert_eq!(log.take(), "");
+    }
+
+    #[test]
+    fn long_fields_stay_text_until_the_handler_asks_for_them() {
+        let fields = serde_json::json!({"rows": vec![0; SHORT_FIELDS_BYTES]});
+        let task = Task {
+            fields: fields.to_string().into(),
+            ..Task::default()
+        };
+        let context = TaskContext::new(
+            task,
+            Progress::default(),
+            Log::default(),
+            Lease::default(),
+            None,
+        );
+        let context = context.expect("valid fields");
+        assert_eq!(context.fields_as::<Value>().expect("any JSON"), fields);
+        assert!(context.fields.get().is_none());
+        assert_eq!(context.fields(), &fields);
     }
 }
