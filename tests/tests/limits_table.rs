@@ -282,6 +282,7 @@ fn table_of_what_callers_share_is_complete() {
         "Shares::tiered(",
         "Shares::of_tiers(",
         "Shares::of_flows(",
+        "Shares::of_processors(",
         "Addresses::new(",
         "Queue::new(",
         " places(",

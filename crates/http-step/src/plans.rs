@@ -6,7 +6,6 @@ use std::{
         Arc, Mutex, PoisonError,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
-    thread::available_parallelism,
     time::Duration,
 };
 
@@ -18,7 +17,7 @@ use tidemill_types::{
     limits::{HTTP_PLAN_BYTES_MAX, HTTP_PLANS_KEPT_MAX, PLANS_CACHED_BYTES_MAX},
     sharing::Tier,
 };
-use tokio::{task::spawn_blocking, time::Instant};
+use tokio::time::Instant;
 
 /// Messages up to this size are evaluated at once. Moving the work to another thread would take longer than most
 /// expressions.
@@ -69,12 +68,10 @@ pub(super) struct Plans {
 
 impl Plans {
     pub fn new() -> Self {
-        // A single tenant always leaves one free, and may use all processors.
-        let threads = available_parallelism().map_or(1, usize::from) + 1;
         Self {
             kept: Mutex::default(),
-            requests: Shares::of_tiers(threads),
-            answers: Shares::of_tiers(threads),
+            requests: Shares::of_processors(),
+            answers: Shares::of_processors(),
         }
     }
 
@@ -136,8 +133,7 @@ impl Plans {
             Purpose::Request => &self.requests,
             Purpose::Answer => &self.answers,
         };
-        let _thread = threads.take(tier).await;
-        match spawn_blocking(work).await {
+        match threads.on_thread(tier, work).await {
             Ok(result) => result,
             Err(error) => std::panic::resume_unwind(error.into_panic()),
         }

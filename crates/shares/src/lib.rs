@@ -16,6 +16,7 @@ mod addresses;
 mod queue;
 mod rates;
 mod subsets;
+mod threads;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

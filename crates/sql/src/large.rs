@@ -73,12 +73,10 @@ impl Places {
             tokio::task::yield_now().await;
             return Statement::read(sql, dialect, access);
         }
-        let place = self.statements.take(tier).await;
         let sql = sql.to_owned();
-        let read = spawn_blocking(move || {
-            let _place = place;
-            Statement::read(&sql, dialect, access)
-        });
+        let read = self
+            .statements
+            .on_thread(tier, move || Statement::read(&sql, dialect, access));
         read.await
             .map_err(|_| Fault::field("sql", "cannot be read"))?
     }

@@ -1,11 +1,8 @@
 //! Runs parsers and writers outside of the async threads.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
-    thread::available_parallelism,
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering::Relaxed},
 };
 
 use tidemill_connector::Fault;
@@ -20,10 +17,7 @@ pub struct Threads(Shares<Tier>);
 
 impl Threads {
     pub fn new() -> Self {
-        // A single tenant always leaves one free.
-        Self(Shares::of_tiers(
-            available_parallelism().map_or(1, usize::from) + 1,
-        ))
+        Self(Shares::of_processors())
     }
 
     pub async fn run<T: Send + 'static>(

@@ -7,7 +7,6 @@ use std::{
     future::poll_fn,
     pin::pin,
     sync::{Arc, Mutex, PoisonError},
-    thread::available_parallelism,
 };
 
 use tidemill_shares::{Share, Shares};
@@ -34,10 +33,7 @@ struct Attempt {
 
 impl Default for Parsers {
     fn default() -> Self {
-        // One more than processors, because a single tenant always leaves one place free.
-        Self(Shares::of_tiers(
-            available_parallelism().map_or(1, usize::from) + 1,
-        ))
+        Self(Shares::of_processors())
     }
 }
 

@@ -3,7 +3,6 @@
 use std::{
     collections::HashMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    thread::available_parallelism,
     time::Duration,
 };
 
@@ -80,8 +79,7 @@ impl Default for Renewals {
             permits: Shares::new(CONNECTION_RENEWALS_MAX),
             of_tenants: Mutex::default(),
             failures: Notes::default(),
-            // One more than processors, because a single tenant always leaves one place free.
-            threads: Shares::of_tiers(available_parallelism().map_or(1, usize::from) + 1),
+            threads: Shares::of_processors(),
         }
     }
 }

@@ -15,7 +15,6 @@ use tidemill_proto::v1::{ConnectionAuth, ConnectionLogin};
 use tidemill_rows::table::Message;
 use tidemill_shares::Shares;
 use tidemill_types::{Timestamp, sharing::Tier};
-use tokio::task::spawn_blocking;
 
 use super::{Asked, Provider, answer::pause, form_body, request, without_answer};
 use crate::oauth::held::Held;
@@ -112,8 +111,9 @@ async fn session(
     }
     let expression = login.token.clone();
     // An expression may take a while.
-    let _thread = threads.take(tier).await;
-    let token = spawn_blocking(move || token(&expression, &answer)).await;
+    let token = threads
+        .on_thread(tier, move || token(&expression, &answer))
+        .await;
     let access = token.map_err(|_| "`login.token` panicked".to_owned())??;
     Ok(Held {
         access,
