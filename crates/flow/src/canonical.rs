@@ -8,6 +8,11 @@ use tidemill_types::flow::FlowDocument;
 
 use super::Builtin;
 
+/// Approximate memory of a parsed value, besides its text.
+const VALUE_BYTES: usize = 100;
+/// Approximate memory of the table of an object that has members.
+const OBJECT_BYTES: usize = 300;
+
 /// Returns the document as JSON with sorted keys and without unnecessary white space. Omits default values and the keys
 /// that a server manages. The format is that of RFC 8785, except that whole numbers above 2^53 stay exact, and that the
 /// bodies in `ORDERED` and forms keep the order of their keys.
@@ -25,14 +30,31 @@ pub fn content_hash(doc: &FlowDocument) -> [u8; 32] {
 
 /// Estimates the memory of canonical JSON after it is parsed. It can be 80 times as large as its text.
 pub fn parsed_json_bytes(json: &[u8]) -> usize {
-    /// Approximate memory of a value, besides its text.
-    const VALUE_BYTES: usize = 100;
-    /// Approximate memory of the table of an object that has members.
-    const OBJECT_BYTES: usize = 300;
     // To count commas in texts too does no harm.
     let values = json.iter().filter(|byte| b",[{".contains(byte)).count();
     let objects = json.windows(2).filter(|pair| matches!(pair, [b'{', b'"']));
     json.len() + values * VALUE_BYTES + objects.count() * OBJECT_BYTES
+}
+
+/// Estimates the memory of a parsed value, as [`parsed_json_bytes`] does for its text.
+pub fn size_of_value(value: &Value) -> usize {
+    let (mut size, mut rest) = (0, vec![value]);
+    while let Some(value) = rest.pop() {
+        size += VALUE_BYTES;
+        match value {
+            Value::String(text) => size += text.len(),
+            Value::Array(items) => {
+                size += (items.capacity() - items.len()) * size_of::<Value>();
+                rest.extend(items);
+            }
+            Value::Object(members) if !members.is_empty() => {
+                size += OBJECT_BYTES + members.keys().map(String::len).sum::<usize>();
+                rest.extend(members.values());
+            }
+            _ => {}
+        }
+    }
+    size
 }
 
 /// Returns any JSON value in canonical form.
@@ -183,7 +205,15 @@ fn write_string(out: &mut String, text: &str) {
 mod tests {
     use serde_json::{Value, json};
 
-    use super::{canonical_fields, canonical_value};
+    use super::{canonical_fields, canonical_value, parsed_json_bytes, size_of_value};
+
+    #[test]
+    fn estimates_for_a_value_and_for_its_text_differ_by_less_than_the_text() {
+        let value = Value::Array(vec![json!({"a": 0}); 1_000]);
+        let text = value.to_string();
+        let of_text = parsed_json_bytes(text.as_bytes());
+        assert!(size_of_value(&value).abs_diff(of_text) < text.len());
+    }
 
     #[test]
     fn only_bodies_whose_order_matters_keep_it() {

@@ -42,7 +42,7 @@ pub use self::http::{
     HttpPlan, HttpResult, Mapping, Response,
 };
 pub use builtin::Builtin;
-pub use canonical::{canonical_json, content_hash, parsed_json_bytes};
+pub use canonical::{canonical_json, content_hash, parsed_json_bytes, size_of_value};
 pub use compile::compile;
 pub use concurrency::ConcurrencyPlan;
 pub use form::{FieldType, Form, FormError, FormField, OtherMembers};

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use serde_json::Value;
-use tidemill_flow::Builtin;
+use tidemill_flow::{Builtin, size_of_value};
 use tidemill_rows::table::Message;
 use tidemill_shares::{Share, Shares};
 use tidemill_types::{
@@ -23,10 +23,6 @@ const PLACE_BYTES: usize = 64 * 1024;
 const SMALL_PLAN_BYTES: usize = 512 * 1024;
 /// A connector may hold its data as it got it, encoded, and in the buffer of its socket.
 const COPIES: usize = 3;
-/// Approximate memory of an object's hash table, and of its room for further members.
-const TABLE_BYTES: usize = 256;
-/// Memory of a member of an object besides its value and the text of its key.
-const MEMBER_BYTES: usize = size_of::<String>() + 2 * size_of::<usize>();
 
 /// A tier, a flow, and the name of a connection.
 type Party = (Tier, FlowId, String);
@@ -99,28 +95,6 @@ pub(crate) fn of_connector(component: Builtin, fields: &Value, message: &Message
         _ => 2 * FILE_PART_BYTES_MAX,
     };
     COPIES * size_of_value(fields) + more
-}
-
-/// Estimates the memory of a parsed value. Small objects and arrays need many times the size of their text.
-fn size_of_value(value: &Value) -> usize {
-    let (mut size, mut rest) = (0, vec![value]);
-    while let Some(value) = rest.pop() {
-        size += size_of::<Value>();
-        match value {
-            Value::String(text) => size += text.len(),
-            Value::Array(items) => {
-                size += (items.capacity() - items.len()) * size_of::<Value>();
-                rest.extend(items);
-            }
-            Value::Object(members) if !members.is_empty() => {
-                let keys = members.keys().map(|key| MEMBER_BYTES + key.len());
-                size += TABLE_BYTES + keys.sum::<usize>();
-                rest.extend(members.values());
-            }
-            _ => {}
-        }
-    }
-    size
 }
 
 #[cfg(test)]

@@ -111,7 +111,7 @@ fn document(text: &str) -> CheckResult<(FlowDocument, Vec<v1::Problem>)> {
 #[cfg(test)]
 mod tests {
     use tidemill_leader::turns::{no_place, places};
-    use tidemill_types::TenantId;
+    use tidemill_types::{TenantId, sharing::HELD_PER_FREE};
 
     use super::*;
 
@@ -122,16 +122,22 @@ mod tests {
         let node = r#""id":"n","componentId":"c","function":"f""#;
         let graph = format!(r#"{{"nodes":[{{{node},"fields":{{"a":[{list}]}}}}]}}"#);
         let (parsed, _) = document(&format!(r#"{{"name":"a","graph":{graph}}}"#)).expect("valid");
-        let memory = places(32 * 1024 * 1024);
+        let (all, json) = (32 * 1024 * 1024, canonical_json(&parsed));
+        let memory = places(all);
         let apply = |tenant: u32| {
             let scope = Scope {
                 tenant: TenantId(tenant),
                 ..Scope::open()
             };
-            hold(&memory, &scope, &canonical_json(&parsed))
+            hold(&memory, &scope, &json)
         };
         let waiting: Vec<_> = (0..20).map_while(|_| apply(1).ok()).collect();
-        assert!((1..13).contains(&waiting.len()), "{}", waiting.len());
+        // The tenant gets its share of all memory, and the account its share of that.
+        let share = |bytes: usize| bytes * HELD_PER_FREE / (HELD_PER_FREE + 1);
+        assert_eq!(
+            waiting.len(),
+            share(share(all)) / parsed_json_bytes(json.as_bytes())
+        );
         assert_eq!(apply(1).err(), Some(no_place()));
         assert!(apply(2).is_ok());
         drop(waiting);
