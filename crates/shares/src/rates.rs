@@ -43,8 +43,12 @@ impl Bucket {
     /// Returns the time until the next event is allowed. 0 means that it is allowed now.
     #[must_use]
     pub fn wait(self, rate: Rate, now: Instant) -> Duration {
+        self.wait_many(rate, 1, now)
+    }
+
+    fn wait_many(self, rate: Rate, events: u32, now: Instant) -> Duration {
         let until_full = self.full_with(rate).saturating_duration_since(now);
-        (until_full + rate.every).saturating_sub(rate.every * rate.burst)
+        (until_full + rate.every * events).saturating_sub(rate.every * rate.burst)
     }
 
     /// Returns the bucket after an event at this time.
@@ -101,6 +105,15 @@ impl<K: Clone + Eq + Hash> Rates<K> {
     pub fn wait(&self, party: &K, rate: Rate, now: Instant) -> Duration {
         let bucket = self.buckets.get(party);
         bucket.map_or(Duration::ZERO, |bucket| bucket.wait(rate, now))
+    }
+
+    /// Returns the time until several events at once are allowed. It is never 0 for more events than the burst.
+    #[must_use]
+    pub fn wait_many(&self, party: &K, rate: Rate, events: u32, now: Instant) -> Duration {
+        let bucket = self.buckets.get(party).copied();
+        bucket
+            .unwrap_or(Bucket::full(now))
+            .wait_many(rate, events, now)
     }
 
     /// Counts an event. If there are too many parties, the one that has done least is forgotten.
@@ -185,6 +198,15 @@ mod tests {
             assert_eq!(rates.wait(&'a', RATE, now + RATE.every), Duration::ZERO);
             rates.count('a', RATE, now + RATE.every);
         }
+    }
+
+    #[test]
+    fn several_events_wait_until_all_of_them_are_allowed() {
+        let (mut rates, now) = (Rates::new(10), Instant::now());
+        assert_eq!(rates.wait_many(&'a', RATE, 4, now), RATE.every);
+        rates.count_many('a', RATE, 2, now);
+        assert_eq!(rates.wait_many(&'a', RATE, 1, now), Duration::ZERO);
+        assert_eq!(rates.wait_many(&'a', RATE, 3, now), RATE.every * 2);
     }
 
     #[test]

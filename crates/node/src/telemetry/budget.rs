@@ -81,13 +81,10 @@ impl<K: Clone + Eq + Hash> Budgets<K> {
     /// Takes bytes from the budget of a party. Returns false, and takes nothing, if too few are left.
     fn take(&self, party: K, bytes: usize, now: Instant) -> bool {
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        // The last byte must be allowed after all others.
-        let of_last_byte = Rate {
-            burst: self.rate.burst.saturating_sub(bytes.saturating_sub(1)),
-            ..self.rate
-        };
         let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
-        let fits = written.wait(&party, of_last_byte, now.into()).is_zero();
+        let fits = written
+            .wait_many(&party, self.rate, bytes, now.into())
+            .is_zero();
         if fits {
             written.count_many(party, self.rate, bytes, now.into());
         }
