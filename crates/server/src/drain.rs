@@ -22,13 +22,13 @@ use tidemill_replica::Stopping;
 use tidemill_steps::oauth;
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
-    time::{Instant, sleep, timeout, timeout_at},
+    time::{Instant, sleep, sleep_until, timeout, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     boot::{Running, start_unless},
-    exit::exit_at_once,
+    exit::{exit_at_once, kill_after},
     localhost,
 };
 
@@ -38,6 +38,8 @@ const REQUESTS_TIMEOUT: Duration = Duration::from_secs(5);
 const RENEWALS_TIMEOUT: Duration = Duration::from_secs(12);
 /// How long the node waits for other nodes that stop too, while their leaders answer what they have accepted.
 const OTHERS_ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long after the deadline the process kills itself. Sending the last traces and log lines takes up to 6 s.
+const KILL_AFTER_DEADLINE: Duration = Duration::from_secs(8);
 /// `128 + SIGTERM`, the exit code of a killed process. It means that the drain did not finish.
 const EXIT_CUT_SHORT: i32 = 143;
 
@@ -72,13 +74,15 @@ pub async fn run(config: Config, greeting: fn(&Running) -> String) -> anyhow::Re
     let give_up = CancellationToken::new();
     let start = start_unless(config, &give_up);
     tokio::pin!(start);
+    let mut stop_end = None;
     let running = tokio::select! {
         running = &mut start => running?,
         () = signals.next() => {
             tracing::info!("received a stop signal before the node was a member of its cluster");
             give_up.cancel();
+            let end = *stop_end.insert(begin_stop(deadline));
             // The node may have joined its cluster at this very moment. Then the code below drains it.
-            start.await?
+            await_or_exit(start, end, &mut signals, || 0).await?
         }
     };
     let Some(running) = running else {
@@ -96,18 +100,9 @@ pub async fn run(config: Config, greeting: fn(&Running) -> String) -> anyhow::Re
     }
     tracing::info!("draining");
     let unfinished = Arc::clone(&running.unfinished);
-    tokio::select! {
-        drained = timeout(deadline, running.drain()) => if drained.is_err() {
-            let lost_steps = unfinished.report();
-            tracing::error!(lost_steps, "the drain exceeded its deadline");
-            exit_at_once(EXIT_CUT_SHORT);
-        },
-        () = signals.next() => {
-            let lost_steps = unfinished.report();
-            tracing::warn!(lost_steps, "received a second stop signal, exiting at once");
-            exit_at_once(EXIT_CUT_SHORT);
-        }
-    }
+    let end = stop_end.unwrap_or_else(|| begin_stop(deadline));
+    let drain = Box::pin(running.drain());
+    await_or_exit(drain, end, &mut signals, || unfinished.report()).await;
     let lost_steps = unfinished.report();
     if lost_steps == 0 {
         tracing::info!("drained");
@@ -119,6 +114,36 @@ pub async fn run(config: Config, greeting: fn(&Running) -> String) -> anyhow::Re
          The log names them: check their executions. If an API or the cluster was slow, set a longer deadline"
     );
     Ok(())
+}
+
+/// Returns the time by which the node must have stopped. Also limits the phases that no timer can interrupt: closing the
+/// databases, and the exit itself.
+fn begin_stop(deadline: Duration) -> Instant {
+    kill_after(deadline + KILL_AFTER_DEADLINE);
+    Instant::now() + deadline
+}
+
+/// Awaits a phase of the stop. At `end` or on a further signal, calls `report_lost_steps` and ends the process.
+async fn await_or_exit<T>(
+    phase: impl Future<Output = T>,
+    end: Instant,
+    signals: &mut Signals,
+    report_lost_steps: impl Fn() -> usize,
+) -> T {
+    // The phase must outlive `select!`, because dropping it closes the databases, which can block.
+    tokio::pin!(phase);
+    tokio::select! {
+        output = &mut phase => return output,
+        () = sleep_until(end) => {
+            let lost_steps = report_lost_steps();
+            tracing::error!(lost_steps, "the drain exceeded its deadline");
+        }
+        () = signals.next() => {
+            let lost_steps = report_lost_steps();
+            tracing::warn!(lost_steps, "received a second stop signal, exiting at once");
+        }
+    }
+    exit_at_once(EXIT_CUT_SHORT)
 }
 
 struct Signals {
