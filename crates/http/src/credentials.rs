@@ -155,11 +155,15 @@ impl Credentials {
         }
     }
 
-    /// Replaces the secrets in an answer that is no success. The error of the step shows it.
-    pub(crate) fn hide_in_error(&self, headers: &mut HeaderMap, body: &mut Bytes) {
+    /// Replaces the secrets in a body.
+    pub(crate) fn hide_in_body(&self, body: &mut Bytes) {
         if let Some(hidden) = self.hide(body) {
             *body = hidden.into();
         }
+    }
+
+    /// Replaces the secrets in the headers of an answer that is no success. The error of the step shows them.
+    pub(crate) fn hide_in_error_headers(&self, headers: &mut HeaderMap) {
         for header in headers.values_mut() {
             if let Some(hidden) = self.hide(header.as_bytes()) {
                 *header = HeaderValue::from_bytes(&hidden)
@@ -174,9 +178,7 @@ impl Credentials {
         let Some(longest) = self.secrets().iter().map(String::len).max() else {
             return;
         };
-        if let Some(hidden) = self.hide(body) {
-            *body = hidden.into();
-        }
+        self.hide_in_body(body);
         // An encoded byte can take 6 bytes. Rounding conceals the length of the secret.
         let dropped = (6 * longest).next_power_of_two();
         body.truncate(body.len().saturating_sub(dropped));

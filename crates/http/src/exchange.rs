@@ -193,7 +193,7 @@ impl Client {
                 if !answer.is_success()
                     && let Some(credentials) = credentials
                 {
-                    credentials.hide_in_error(&mut answer.headers, &mut answer.body);
+                    credentials.hide_in_error_headers(&mut answer.headers);
                 }
                 return Ok(answer);
             };
@@ -272,7 +272,7 @@ impl Client {
         }
     }
 
-    /// Reads the body of an answer, and checks its size after decompression.
+    /// Reads the body of an answer, and checks its size after decompression. Hides the secrets in the body of an error.
     async fn read(
         &self,
         mut answer: Answer,
@@ -305,6 +305,11 @@ impl Client {
                                 answer._place = self.room.take(api, deadline).await.map(Arc::new);
                             }
                             answer.body = body;
+                            if !answer.is_success()
+                                && let Some(credentials) = sending.credentials
+                            {
+                                credentials.hide_in_body(&mut answer.body);
+                            }
                             return Ok(answer);
                         }
                         Decompressed::Broken => {
