@@ -81,6 +81,8 @@ impl Session {
             session.greet(&hello).await?;
         }
         let logged_in = session.log_in(&endpoint.login).await;
+        // The wire has hidden the texts as they were sent, also short ones, before a quote could cut them. This finds a
+        // secret that the server has encoded in another way.
         logged_in.map_err(|fault| endpoint.login.hide(fault))?;
         session.wire.stop_hiding();
         Ok(session)
