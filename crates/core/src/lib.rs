@@ -35,6 +35,5 @@ pub use owners::Owned;
 pub use partition::Partition;
 pub use quarantine::Culprit;
 pub use rejection::Rejection;
-pub use tidemill_flow::parsed_json_bytes;
 pub use turns::{Owner, TenantTurns, Turns};
 pub use write_buffer::{Damage, Rows, RowsError, WriteBuffer};

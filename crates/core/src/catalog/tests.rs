@@ -115,6 +115,7 @@ impl Bench {
         self.ask(CatalogCommand::Apply(ApplyFlow {
             scope: Scope::open(),
             document,
+            document_bytes: 0,
             source: String::new(),
             flow: None,
             expected_revision: revision,
@@ -468,6 +469,7 @@ fn apply_with_create_only_never_replaces_a_flow() {
         CatalogCommand::Apply(ApplyFlow {
             scope: Scope::open(),
             document: Box::new(flow::parse(DOCUMENT).expect("valid").remove(0)),
+            document_bytes: 0,
             source: String::new(),
             flow: None,
             expected_revision: 0,
@@ -498,6 +500,7 @@ fn flow_names_are_unique_and_can_be_changed() {
     let rename = |flow, name: &str, entropy| {
         CatalogCommand::Apply(ApplyFlow {
             scope: Scope::open(),
+            document_bytes: 0,
             source: String::new(),
             document: Box::new(
                 flow::parse(&DOCUMENT.replace("orders", name))

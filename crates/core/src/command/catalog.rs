@@ -241,6 +241,8 @@ pub struct ApplyFlow {
     pub scope: Scope,
     /// The document. The gateway has parsed and validated it.
     pub document: Box<FlowDocument>,
+    /// The gateway's estimate of the memory of `document`. The command counts with it while it waits for the leader.
+    pub document_bytes: usize,
     /// The document as its author wrote it. Empty if that was JSON, which has no comments.
     pub source: String,
     /// The flow whose draft to replace. `None` means the flow with the document's name, or a new flow.

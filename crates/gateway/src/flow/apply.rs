@@ -35,13 +35,15 @@ impl Call for ApplyFlowRequest {
         let parse = || {
             let (document, warnings) = document(&self.document)?;
             let json = canonical_json(&document);
-            let held = hold(&caller.gateway.waiting_requests, &caller.scope, &json)?;
-            Ok((json, document, warnings, held))
+            let bytes = parsed_json_bytes(json.as_bytes());
+            let held = hold(&caller.gateway.waiting_requests, &caller.scope, bytes)?;
+            Ok((json, document, bytes, warnings, held))
         };
-        let (json, document, warnings, held) = caller.compute(parse).await?;
+        let (json, document, document_bytes, warnings, held) = caller.compute(parse).await?;
         let command = ApplyFlow {
             scope: caller.scope.clone(),
             document: Box::new(document),
+            document_bytes,
             source: source(&self.document),
             flow: Checks::optional_id("flow_id", &self.flow_id)?,
             expected_revision: self.expected_revision,
@@ -75,9 +77,8 @@ impl Call for ApplyFlowRequest {
     }
 }
 
-/// Takes the memory that the document with this canonical JSON needs when it is parsed, or rejects it.
-fn hold(memory: &Shares<Party>, scope: &Scope, json: &str) -> CheckResult<Held> {
-    let bytes = parsed_json_bytes(json.as_bytes());
+/// Takes the memory of a parsed document, or rejects it.
+fn hold(memory: &Shares<Party>, scope: &Scope, bytes: usize) -> CheckResult<Held> {
     unread::hold(memory, scope, bytes.min(PARSED_BYTES_MAX))
 }
 
@@ -122,22 +123,20 @@ mod tests {
         let node = r#""id":"n","componentId":"c","function":"f""#;
         let graph = format!(r#"{{"nodes":[{{{node},"fields":{{"a":[{list}]}}}}]}}"#);
         let (parsed, _) = document(&format!(r#"{{"name":"a","graph":{graph}}}"#)).expect("valid");
-        let (all, json) = (32 * 1024 * 1024, canonical_json(&parsed));
+        let bytes = parsed_json_bytes(canonical_json(&parsed).as_bytes());
+        let all = 32 * 1024 * 1024;
         let memory = places(all);
         let apply = |tenant: u32| {
             let scope = Scope {
                 tenant: TenantId(tenant),
                 ..Scope::open()
             };
-            hold(&memory, &scope, &json)
+            hold(&memory, &scope, bytes)
         };
         let waiting: Vec<_> = (0..20).map_while(|_| apply(1).ok()).collect();
         // The tenant gets its share of all memory, and the account its share of that.
         let share = |bytes: usize| bytes * HELD_PER_FREE / (HELD_PER_FREE + 1);
-        assert_eq!(
-            waiting.len(),
-            share(share(all)) / parsed_json_bytes(json.as_bytes())
-        );
+        assert_eq!(waiting.len(), share(share(all)) / bytes);
         assert_eq!(apply(1).err(), Some(no_place()));
         assert!(apply(2).is_ok());
         drop(waiting);

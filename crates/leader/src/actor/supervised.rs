@@ -425,7 +425,7 @@ impl Supervised for Catalog {
     fn weight(command: &CatalogCommand) -> usize {
         match command {
             CatalogCommand::Apply(apply) => {
-                weight::of_document(&apply.document) + apply.source.len()
+                weight::of_document(apply.document_bytes) + apply.source.len()
             }
             CatalogCommand::Patch(patch) => patch.changes.len(),
             CatalogCommand::PushCode { request, .. } => prost::Message::encoded_len(request),

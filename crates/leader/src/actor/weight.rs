@@ -5,11 +5,8 @@ use tidemill_api::{
     ITEM_BYTES,
     v1::{ApplyResourceRequest, ChangeCodeSettingsRequest, Grant, resource::Spec},
 };
-use tidemill_core::{command::Repair, parsed_json_bytes};
-use tidemill_types::{
-    flow::FlowDocument,
-    limits::{FLOW_DOCUMENT_BYTES_MAX, MESSAGE_BYTES_MAX},
-};
+use tidemill_core::command::Repair;
+use tidemill_types::limits::{FLOW_DOCUMENT_BYTES_MAX, MESSAGE_BYTES_MAX};
 
 /// Maximum estimate for a change of the catalog. A heavier command would leave no room for other tenants, or never find any.
 const CHANGE_BYTES_MAX: usize = MESSAGE_BYTES_MAX;
@@ -22,9 +19,8 @@ pub(super) fn of_repair(repair: &Repair) -> usize {
 }
 
 /// Even a small document counts as large, because the catalog needs time to check it.
-pub(super) fn of_document(document: &FlowDocument) -> usize {
-    let json = serde_json::to_vec(document).expect("a document is JSON");
-    parsed_json_bytes(&json).clamp(FLOW_DOCUMENT_BYTES_MAX / 8, CHANGE_BYTES_MAX)
+pub(super) fn of_document(parsed_bytes: usize) -> usize {
+    parsed_bytes.clamp(FLOW_DOCUMENT_BYTES_MAX / 8, CHANGE_BYTES_MAX)
 }
 
 pub(super) fn of_settings(request: &ChangeCodeSettingsRequest) -> usize {
@@ -79,14 +75,9 @@ mod tests {
 
     #[test]
     fn document_weighs_as_much_as_its_values() {
-        let of_objects = |count: usize| {
-            let list = vec![r#"{"a":0}"#; count].join(",");
-            let node = r#""id":"n","componentId":"c","function":"f""#;
-            let text = format!(r#"{{"graph":{{"nodes":[{{{node},"fields":{{"a":[{list}]}}}}]}}}}"#);
-            of_document(&tidemill_flow::parse(&text).expect("a document")[0])
-        };
-        assert_eq!(of_objects(1), FLOW_DOCUMENT_BYTES_MAX / 8);
-        assert!(of_objects(5_000) > 2 * MIB);
+        assert_eq!(of_document(1), FLOW_DOCUMENT_BYTES_MAX / 8);
+        assert_eq!(of_document(2 * MIB), 2 * MIB);
+        assert_eq!(of_document(usize::MAX), CHANGE_BYTES_MAX);
     }
 
     #[test]

@@ -173,6 +173,7 @@ fn command(request: &Request, partitions: u16) -> Command {
             CatalogCommand::Apply(ApplyFlow {
                 scope,
                 document: Box::new(documents.remove(0)),
+                document_bytes: 0,
                 source: String::new(),
                 flow: None,
                 expected_revision: 0,

@@ -191,6 +191,7 @@ impl Clients {
                 Command::Catalog(CatalogCommand::Apply(ApplyFlow {
                     scope,
                     document,
+                    document_bytes: 0,
                     source: String::new(),
                     flow: None,
                     expected_revision: 0,

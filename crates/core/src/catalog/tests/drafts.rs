@@ -179,6 +179,7 @@ fn text_of_the_author_stays_until_a_program_changes_the_draft() {
         let reply = bench.ask(CatalogCommand::Apply(ApplyFlow {
             scope: Scope::open(),
             document: Box::new(flow::parse(document).expect("valid").remove(0)),
+            document_bytes: 0,
             source: source.to_owned(),
             flow: None,
             expected_revision: 0,

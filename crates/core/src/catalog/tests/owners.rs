@@ -93,6 +93,7 @@ impl Bench {
         self.ask(CatalogCommand::Apply(ApplyFlow {
             scope: scope.clone(),
             document: Box::new(flow::parse(document).expect("valid").remove(0)),
+            document_bytes: 0,
             source: String::new(),
             flow,
             expected_revision: 0,
@@ -418,6 +419,7 @@ fn each_account_has_its_own_request_ids() {
         bench.ask(CatalogCommand::Apply(ApplyFlow {
             scope: scope.clone(),
             document: Box::new(flow::parse(&document).expect("valid").remove(0)),
+            document_bytes: 0,
             source: String::new(),
             flow: None,
             expected_revision: 0,

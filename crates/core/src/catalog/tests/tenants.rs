@@ -19,6 +19,7 @@ fn apply(tenant: u32, flow: Option<FlowId>, request_id: &str) -> CatalogCommand 
     CatalogCommand::Apply(ApplyFlow {
         scope: scope(tenant),
         document: Box::new(flow::parse(DOCUMENT).expect("valid").remove(0)),
+        document_bytes: 0,
         source: String::new(),
         flow,
         expected_revision: 0,

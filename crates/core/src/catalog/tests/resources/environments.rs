@@ -396,6 +396,7 @@ fn creator_with_a_grant_for_staging_cannot_hide_what_runs_in_default() {
     let apply = crate::command::ApplyFlow {
         scope: ada.clone(),
         document: Box::new(document),
+        document_bytes: 0,
         source: String::new(),
         flow: None,
         expected_revision: 0,

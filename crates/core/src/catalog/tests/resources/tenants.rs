@@ -73,6 +73,7 @@ fn tenant_is_deleted_with_its_accounts_but_not_with_anything_else() {
     let flow = CatalogCommand::Apply(ApplyFlow {
         scope: of_acme.clone(),
         document,
+        document_bytes: 0,
         source: String::new(),
         flow: None,
         expected_revision: 0,
