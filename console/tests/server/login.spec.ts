@@ -30,10 +30,7 @@ async function logIn(page: Page, password: string) {
 test('person chooses a password, uses the console, and logs out', async ({ page, server }) => {
   await page.goto(`${server.url}/console/flows`)
   await expect(page).toHaveURL(/\/login\?next=/)
-  await page.goto(await server.command(['admin', 'create', 'ada', '--link', '--data-dir', server.folder]))
-  for (const field of await page.locator('input[type="password"]').all()) await field.fill(PASSWORD)
-  await page.getByRole('button', { name: 'Set the password' }).click()
-  await expect(page).toHaveURL(/\/console\/flows/)
+  await enter(page, server, server.url)
   // The browser would send a cookie to all other ports too.
   expect(await page.context().cookies()).toEqual([])
   // This page redirects to the login, whose script comes back with the stored token.

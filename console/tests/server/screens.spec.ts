@@ -62,8 +62,8 @@ test('journal of a server is verified in the browser', async ({ page }) => {
   await expect(page.getByText(/are whole/)).toBeVisible()
 })
 
-test('first pages need less than 201 KB of code', async ({ page }) => {
-  const CODE_MAX = 201 * 1024
+test('first pages need less than 200 KB of code', async ({ page }) => {
+  const CODE_MAX = 200 * 1024
   await page.goto('flows/greetings')
   await expect(node(page, 'shout')).toHaveAccessibleName('shout, dead')
   const files = await page.evaluate(() => {
