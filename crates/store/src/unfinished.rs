@@ -4,7 +4,8 @@
 //! Without it, no node accepts a directory that has other files. So a node never starts with half of a backup.
 
 use std::{
-    fs, io,
+    fs::{self, File, TryLockError},
+    io,
     path::{Path, PathBuf},
 };
 
@@ -19,6 +20,8 @@ const DATA: &str = "data";
 /// written.
 pub struct UnfinishedDirectory {
     dir: PathBuf,
+    /// Keeps the directory locked. A second attempt would delete the files of this one, or mix its own with them.
+    lock: File,
 }
 
 impl UnfinishedDirectory {
@@ -26,13 +29,21 @@ impl UnfinishedDirectory {
     /// that was interrupted.
     ///
     /// # Errors
-    /// [`OpenError::NotEmpty`] if the directory has other files.
+    /// [`OpenError::NotEmpty`] if the directory has other files, [`OpenError::Locked`] if another attempt still runs.
     pub fn begin(dir: &Path) -> Result<Self, OpenError> {
         let failed = |error| OpenError::Store {
             dir: dir.display().to_string(),
             error,
         };
         file::create_dir(dir).map_err(failed)?;
+        let lock =
+            File::open(dir).map_err(|error| failed(StoreError::path("open", dir, &error)))?;
+        // Other errors do not count, because some file systems cannot lock folders.
+        if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
+            return Err(OpenError::Locked {
+                dir: dir.display().to_string(),
+            });
+        }
         let listed = |error: io::Error| failed(StoreError::path("list", dir, &error));
         for entry in fs::read_dir(dir).map_err(listed)? {
             let name = entry.map_err(listed)?.file_name();
@@ -45,6 +56,7 @@ impl UnfinishedDirectory {
         }
         let unfinished = Self {
             dir: dir.to_owned(),
+            lock,
         };
         clean(dir).map_err(failed)?;
         file::create_dir(&unfinished.folder()).map_err(failed)?;
@@ -107,6 +119,8 @@ impl Drop for UnfinishedDirectory {
         if let Err(error) = clean(&self.dir) {
             tracing::warn!(%error, "could not remove temporary files");
         }
+        // Closing is not enough while a new child process still shares the file.
+        let _ = self.lock.unlock();
     }
 }
 

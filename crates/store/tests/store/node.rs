@@ -268,8 +268,10 @@ fn unfinished_directory_is_rejected_until_it_is_complete() {
     drop(store);
     let error = open_error(&dir, &identity());
     assert!(matches!(error, OpenError::NotOurs { .. }), "{error}");
-    // As if the process had ended here: nothing removes the files.
-    std::mem::forget(unfinished);
+    let folder = unfinished.folder();
+    drop(unfinished);
+    // A process that is killed leaves its files.
+    fs::create_dir_all(folder.join("data")).expect("created");
     let unfinished = begin().expect("the rest of an interrupted attempt");
     assert_eq!(fs::read_dir(unfinished.folder()).expect("list").count(), 0);
     drop(unfinished);
@@ -288,6 +290,18 @@ fn unfinished_directory_is_rejected_until_it_is_complete() {
     drop(store);
     let error = begin().map(drop).expect_err("it has data");
     assert!(matches!(error, OpenError::NotEmpty { .. }), "{error}");
+}
+
+#[test]
+fn second_attempt_to_fill_a_directory_leaves_a_running_one_alone() {
+    let dir = tempfile::tempdir().expect("dir");
+    let first = UnfinishedDirectory::begin(dir.path()).expect("an empty directory");
+    let file = first.folder().join("fetched");
+    fs::write(&file, "rows").expect("written");
+    let second = UnfinishedDirectory::begin(dir.path());
+    let error = second.map(drop).expect_err("the first one runs");
+    assert!(matches!(error, OpenError::Locked { .. }), "{error}");
+    assert!(file.exists());
 }
 
 #[test]
