@@ -9,7 +9,7 @@ use tidemill_node::clock;
 use tidemill_server::{Config, backup::Restoration};
 use tidemill_types::{Timestamp, level::Feature, limits::IDEMPOTENCY_TIME_MS_DEFAULT};
 
-use super::{Chosen, failed, fetch, size};
+use super::{AHEAD_MS_MAX, Chosen, failed, fetch, size};
 use crate::{commands::server::Overrides, context::Context, failure::Failure};
 
 /// Fill the empty data folder of a new node with a backup. The node becomes the first one of a new cluster.
@@ -177,6 +177,12 @@ fn why_keys_may_fail(backup: &Backup, now: Timestamp) -> Option<String> {
             backup.level
         ));
     }
+    if backup.taken_at > now.plus_millis(AHEAD_MS_MAX) {
+        return Some(format!(
+            "the backup is dated {}, which is in the future, so its age is unknown. Check the clock of this machine",
+            backup.taken_at
+        ));
+    }
     (backup.taken_at.plus_millis(IDEMPOTENCY_TIME_MS_DEFAULT) < now).then(|| {
         format!(
             "the backup is from {}, and many APIs forget idempotency keys after 24 hours",
@@ -214,5 +220,20 @@ mod tests {
         assert_eq!(why(stable, day), None);
         assert!(why(stable, day + 1).is_some_and(|why| why.contains("24 hours")));
         assert!(why(stable - 1, 0).is_some_and(|why| why.contains("level 24")));
+    }
+
+    #[test]
+    fn keys_may_not_protect_a_backup_from_the_future() {
+        let now = Backup::default().taken_at;
+        let why = |ahead_ms| {
+            let backup = Backup {
+                level: Feature::SameRequests.level(),
+                taken_at: now.plus_millis(ahead_ms),
+                ..Backup::default()
+            };
+            why_keys_may_fail(&backup, now)
+        };
+        assert_eq!(why(AHEAD_MS_MAX), None);
+        assert!(why(AHEAD_MS_MAX + 1).is_some_and(|why| why.contains("in the future")));
     }
 }
