@@ -520,3 +520,32 @@ async fn node_cannot_write_or_delete_files_outside_its_backup() {
     assert_eq!(backups.discard(new, vec![copy]).await, Ok(()));
     assert!(other.exists());
 }
+
+#[tokio::test]
+async fn links_below_the_location_are_followed_only_for_reading() {
+    for link in ["files", "files/a"] {
+        let folder = tempfile::tempdir().expect("a folder");
+        let [real, root, other] = ["real", "root", "other"].map(|name| folder.path().join(name));
+        for path in [real.join(link).parent().expect("a parent"), other.as_path()] {
+            std::fs::create_dir_all(path).expect("created");
+        }
+        std::fs::write(other.join("old"), "precious").expect("written");
+        std::os::unix::fs::symlink(&other, real.join(link)).expect("linked");
+        std::os::unix::fs::symlink(&real, &root).expect("linked");
+        let storage = Storage::open(root.to_str().expect("UTF-8")).expect("a folder");
+
+        let (old, new) = (format!("{link}/old"), format!("{link}/0/new"));
+        for error in [
+            storage.create(&new).await.err(),
+            storage.delete(&old).await.err(),
+        ] {
+            let error = error.expect("a link").to_string();
+            assert!(error.contains(&format!("{link} is a link")), "{error}");
+        }
+        assert_eq!(std::fs::read_dir(&other).expect("listed").count(), 1);
+        assert!(storage.read(&old).await.expect("read").is_some());
+        let file = storage.create("tables/new").await.expect("created");
+        assert_eq!(file.finish().await, Ok(()));
+        assert!(real.join("tables/new").exists());
+    }
+}

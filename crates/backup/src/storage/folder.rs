@@ -1,9 +1,12 @@
 //! A folder with backups. Only its owner can read new files, because they have the data of all tenants.
 
+mod entry;
+
 use std::{
-    fs::{self, Metadata},
+    fs::{self, DirBuilder, Metadata},
     hash::{BuildHasher as _, RandomState},
     io,
+    os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
     time::UNIX_EPOCH,
 };
@@ -11,11 +14,12 @@ use std::{
 use bytes::BytesMut;
 use futures::{StreamExt as _, stream};
 use tokio::{
-    fs::{DirBuilder, File, OpenOptions},
+    fs::File,
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     task::spawn_blocking,
 };
 
+use self::entry::{Entry, is_missing};
 use super::{Parts, StoredFile};
 use crate::BackupError;
 
@@ -34,38 +38,49 @@ pub struct NewFile {
     path: PathBuf,
 }
 
-/// The path of a file that is not complete yet. Dropping it deletes the file: on a full disk, it would be in the way of
-/// the next backup.
+/// A file that is not complete yet. Dropping it deletes the file: on a full disk, it would be in the way of the next backup.
 struct Partial {
-    path: PathBuf,
-    /// Number of folders between the root and the file.
-    depth: usize,
+    entry: Entry,
+    is_renamed: bool,
+}
+
+impl Partial {
+    /// Creates the file with its folders.
+    fn create(root: &Path, name: &str) -> io::Result<(Self, fs::File)> {
+        DirBuilder::new().recursive(true).mode(0o700).create(root)?;
+        let mut partial = Self {
+            entry: Entry::new(root, name),
+            is_renamed: false,
+        };
+        let mut attempts = 1;
+        loop {
+            match partial.entry.create() {
+                Err(error) if is_missing(&error) && attempts < CREATE_ATTEMPTS => attempts += 1,
+                created => return Ok((partial, created?)),
+            }
+        }
+    }
+
+    fn rename(mut self, to: &Path) -> io::Result<()> {
+        self.entry.rename(to)?;
+        self.is_renamed = true;
+        Ok(())
+    }
 }
 
 impl Drop for Partial {
     fn drop(&mut self) {
-        let _ = fs::remove_file(&self.path);
-        remove_empty_folders(&self.path, self.depth);
+        if !self.is_renamed {
+            let _ = self.entry.delete();
+        }
     }
 }
 
-/// Removes those of the `depth` folders above a file that are empty.
-fn remove_empty_folders(file: &Path, depth: usize) {
-    for folder in file.ancestors().skip(1).take(depth) {
-        // This fails unless the folder is empty.
-        let _ = fs::remove_dir(folder);
-    }
-}
-
-/// Creates a file with its folders.
-async fn create_file(path: &Path) -> io::Result<File> {
-    if let Some(folder) = path.parent() {
-        let mut builder = DirBuilder::new();
-        builder.recursive(true).mode(0o700).create(folder).await?;
-    }
-    let mut options = OpenOptions::new();
-    options.write(true).create(true).truncate(true).mode(0o600);
-    options.open(path).await
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> io::Result<T> {
+    let done = spawn_blocking(work).await;
+    done.unwrap_or_else(|error| Err(error.into()))
 }
 
 fn failed(doing: &str, path: &Path) -> impl Fn(io::Error) -> BackupError + use<> {
@@ -81,13 +96,12 @@ impl Folder {
     pub async fn list(&self, folder: &str) -> Result<Vec<StoredFile>, BackupError> {
         let (root, below) = (self.0.clone(), self.0.join(folder));
         let failed = failed("list", &below);
-        let listed = spawn_blocking(move || {
+        let listed = blocking(move || {
             let mut found = Vec::new();
             collect(&root, &below, &mut found)?;
-            Ok::<_, io::Error>(found)
+            Ok(found)
         });
-        let listed = listed.await.unwrap_or_else(|error| Err(error.into()));
-        listed.map_err(failed)
+        listed.await.map_err(failed)
     }
 
     pub async fn read(&self, name: &str) -> Result<Option<Parts>, BackupError> {
@@ -110,46 +124,24 @@ impl Folder {
         let path = self.0.join(name);
         // Backups that overlap may write the same table file.
         let random = RandomState::new().hash_one(name);
-        let partial = self.0.join(format!("{name}.{random:x}{PARTIAL}"));
+        let partial = format!("{name}.{random:x}{PARTIAL}");
         let root = self.0.clone();
-        let mounted = spawn_blocking(move || tidemill_mounts::check(&root)).await;
-        let mounted = mounted.unwrap_or_else(|error| Err(error.into()));
+        let mounted = blocking(move || tidemill_mounts::check(&root)).await;
         mounted.map_err(failed("write to", &self.0))?;
-        let partial = Partial {
-            path: partial,
-            depth: name.matches('/').count(),
-        };
-        let mut attempts = 1;
-        let file = loop {
-            match create_file(&partial.path).await {
-                Err(error)
-                    if error.kind() == io::ErrorKind::NotFound && attempts < CREATE_ATTEMPTS =>
-                {
-                    attempts += 1
-                }
-                created => break created.map_err(failed("create", &partial.path))?,
-            }
-        };
+        let root = self.0.clone();
+        let created = blocking(move || Partial::create(&root, &partial)).await;
+        let (partial, file) = created.map_err(failed("create", &path))?;
         Ok(NewFile {
-            file,
+            file: File::from_std(file),
             partial,
             path,
         })
     }
 
     pub async fn delete(&self, name: &str) -> Result<(), BackupError> {
-        let path = self.0.join(name);
-        match tokio::fs::remove_file(&path).await {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(failed("delete", &path)(error))
-            }
-            _ => {
-                let depth = name.matches('/').count();
-                // An empty folder does no harm, so it is no reason to fail.
-                let _ = spawn_blocking(move || remove_empty_folders(&path, depth)).await;
-                Ok(())
-            }
-        }
+        let mut entry = Entry::new(&self.0, name);
+        let deleted = blocking(move || entry.delete()).await;
+        deleted.map_err(failed("delete", &self.0.join(name)))
     }
 }
 
@@ -193,30 +185,22 @@ fn modified(metadata: &Metadata) -> i64 {
 impl NewFile {
     pub async fn write(&mut self, part: &[u8]) -> Result<(), BackupError> {
         let written = self.file.write_all(part).await;
-        written.map_err(failed("write", &self.partial.path))
+        written.map_err(failed("write", &self.path))
     }
 
     pub async fn finish(self) -> Result<(), BackupError> {
         let Self {
             mut file,
-            mut partial,
+            partial,
             path,
         } = self;
         let written = file.flush().await;
-        written.map_err(failed("write", &partial.path))?;
+        written.map_err(failed("write", &path))?;
         let synced = file.sync_all().await;
-        synced.map_err(failed("sync", &partial.path))?;
-        let renamed = tokio::fs::rename(&partial.path, &path).await;
-        renamed.map_err(failed("rename to", &path))?;
-        // Nothing is left to delete.
-        partial.path = PathBuf::new();
-        // Otherwise, a power cut could remove the name of the synced file.
-        let folder = path
-            .parent()
-            .filter(|folder| !folder.as_os_str().is_empty());
-        let folder = folder.unwrap_or(Path::new("."));
-        let opened = File::open(folder).await;
-        let synced = opened.map_err(failed("sync", folder))?.sync_all().await;
-        synced.map_err(failed("sync", folder))
+        synced.map_err(failed("sync", &path))?;
+        let failed = failed("rename to", &path);
+        blocking(move || partial.rename(&path))
+            .await
+            .map_err(failed)
     }
 }
