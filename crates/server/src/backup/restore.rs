@@ -1,6 +1,6 @@
 //! Fills the data directory of a new node with the copies of a backup.
 
-use std::path::PathBuf;
+use std::{collections::BTreeMap, path::PathBuf};
 
 use anyhow::{Context as _, bail, ensure};
 use serde_json::json;
@@ -13,11 +13,11 @@ use tidemill_node::{
 };
 use tidemill_proto::v1::resource::Spec;
 use tidemill_replica::{Member, NewCluster, remember_former_members, restore_partition};
-use tidemill_rows::key::Table;
+use tidemill_rows::{key::Table, table::resource_of_key};
 use tidemill_store::{
     FORMAT, NodeStore, StateStore, StoreIdentity, StoreOptions, UnfinishedDirectory,
 };
-use tidemill_types::{PartitionId, duration::FlowDuration, level::Levels};
+use tidemill_types::{PartitionId, TenantId, duration::FlowDuration, level::Levels};
 use tokio::task::spawn_blocking;
 
 use super::quiet;
@@ -263,21 +263,46 @@ fn note_needed_keys(store: &NodeStore) -> anyhow::Result<()> {
 }
 
 /// Checks that the APIs of all connections remember their idempotency keys for this time.
+///
+/// A connection counts even if no flow refers to it, because executions of an earlier version may still use it.
 fn check_idempotency_times(catalog: &StateStore, age_ms: u64) -> anyhow::Result<()> {
-    for (_, value) in quiet::rows(catalog, PartitionId::CATALOG, Table::Resource)? {
+    /// Maximum number of connections that are named for one tenant.
+    const NAMED_MAX: usize = 5;
+    let mut names = BTreeMap::from([(TenantId::DEFAULT, TenantId::DEFAULT_NAME.to_owned())]);
+    let mut expired = BTreeMap::<TenantId, Vec<String>>::new();
+    for (key, value) in quiet::rows(catalog, PartitionId::CATALOG, Table::Resource)? {
         let found = resource::from_row(value)?;
+        if let Some(Spec::Tenant(tenant)) = &found.spec {
+            names
+                .entry(TenantId(tenant.number))
+                .or_insert_with(|| found.name.clone());
+        }
         if let Some(Spec::Connection(connection)) = &found.spec
             && let Ok(time) = connection.idempotency_time.parse::<FlowDuration>()
             && time.ms < age_ms
         {
-            bail!(
-                "APIs may carry out repeated requests twice: the backup is older than the idempotencyTime of the connection \
-                 {:?}, {time}. Add --cancel-running --pause-schedules, and compare with the APIs by hand; or add \
-                 --accept-duplicates",
-                found.name
-            );
+            let (tenant, _) =
+                resource_of_key(&key).context("the key of a connection is damaged")?;
+            let connection = format!("{:?} ({time})", found.name);
+            expired.entry(tenant).or_default().push(connection);
         }
     }
+    let mut lines = Vec::new();
+    for (tenant, mut connections) in expired {
+        if connections.len() > NAMED_MAX {
+            let more = connections.split_off(NAMED_MAX).len();
+            connections.push(format!("and {more} more"));
+        }
+        let name = names.remove(&tenant).unwrap_or_else(|| tenant.to_string());
+        lines.push(format!("- tenant {name:?}: {}", connections.join(", ")));
+    }
+    ensure!(
+        lines.is_empty(),
+        "APIs may carry out repeated requests twice: the backup is older than the idempotencyTime of these connections:\n{}\n\
+         If they were not used since the backup, or duplicates there are acceptable, add --accept-duplicates. Otherwise, add \
+         --cancel-running --pause-schedules, which drops the running work of all tenants, and compare with the APIs by hand",
+        lines.join("\n")
+    );
     Ok(())
 }
 
@@ -299,11 +324,15 @@ fn member(config: &Config) -> Member {
 
 #[cfg(test)]
 mod tests {
+    use tidemill_proto::v1::{Connection, Resource, Tenant};
     use tidemill_rows::{
         Mutation, Stored as _,
-        table::{ConnectionTokenRow, Seal, SealsRow, connection_token_key, seals_key},
+        table::{
+            ConnectionTokenRow, ResourceId, Seal, SealsRow, connection_token_key, resource_key,
+            seals_key,
+        },
     };
-    use tidemill_types::{NodeId, TenantId};
+    use tidemill_types::NodeId;
 
     use super::*;
 
@@ -342,6 +371,52 @@ mod tests {
         note_needed_keys(&store).expect("recorded");
         let ids = StoreIdentity::key(store.dir()).expect("a file");
         assert_eq!(ids.as_deref(), Some("new old"));
+    }
+
+    #[test]
+    fn refusal_names_the_expired_connections_of_all_tenants() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let options = StoreOptions {
+            reserve_bytes: 0,
+            ..StoreOptions::default()
+        };
+        let identity = StoreIdentity::new("c", NodeId(1));
+        let store = NodeStore::open(folder.path(), &identity, options).expect("a new store");
+        let put = |tenant: TenantId, name: &str, spec: Spec| {
+            let id = ResourceId {
+                kind: spec.kind().number,
+                name: name.to_owned(),
+            };
+            let value = resource::to_row(&Resource {
+                name: name.to_owned(),
+                spec: Some(spec),
+                ..Resource::default()
+            });
+            let key = resource_key(tenant, &id);
+            Mutation::Put { key, value }
+        };
+        let connection = |time: &str| {
+            Spec::from(Connection {
+                idempotency_time: time.to_owned(),
+                ..Connection::default()
+            })
+        };
+        let acme = Tenant {
+            number: 7,
+            ..Tenant::default()
+        };
+        let rows = [
+            put(TenantId::DEFAULT, "acme", Spec::from(acme)),
+            put(TenantId::DEFAULT, "bank", connection("2s")),
+            put(TenantId::DEFAULT, "patient", connection("1h")),
+            put(TenantId(7), "shop", connection("1s")),
+        ];
+        let catalog = store.state(PartitionId::CATALOG).expect("an empty state");
+        catalog.write(&rows).expect("written");
+        check_idempotency_times(&catalog, 1_000).expect("a young backup");
+        let error = check_idempotency_times(&catalog, 3_000).expect_err("an old backup");
+        let named = "- tenant \"default\": \"bank\" (2s)\n- tenant \"acme\": \"shop\" (1s)\n";
+        assert!(error.to_string().contains(named), "{error}");
     }
 
     #[test]
