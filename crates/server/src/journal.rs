@@ -71,19 +71,14 @@ pub(crate) fn keep(
         let test = test.and_then(|text| text.parse().ok());
         let mut keeper = Keeper {
             node: &node,
+            faults: &faults,
             file_records_max: test.unwrap_or(JOURNAL_FILE_RECORDS_MAX),
             has_readme: false,
             seen: BTreeMap::new(),
         };
         loop {
             sleep(test.map_or(LOOKED_EVERY, |_| TEST_LOOKED_EVERY)).await;
-            let fault = keeper.look().await;
-            let has_fault = f64::from(u8::from(!fault.is_empty()));
-            node.metrics.journal_fault.set(has_fault);
-            let was = faults.journal.send_replace(fault.clone());
-            if fault != was && !fault.is_empty() {
-                tracing::warn!("the journal needs attention: {fault}");
-            }
+            keeper.look().await;
         }
     };
     spawn_until(stop, keep)
@@ -91,6 +86,7 @@ pub(crate) fn keep(
 
 struct Keeper<'a> {
     node: &'a Arc<Node>,
+    faults: &'a Faults,
     /// Maximum number of records in a file.
     file_records_max: u64,
     /// Whether this node has seen the file that explains the archive.
@@ -100,18 +96,37 @@ struct Keeper<'a> {
 }
 
 impl Keeper<'_> {
-    /// Looks at all partitions. Returns what needs attention, or an empty text.
-    async fn look(&mut self) -> String {
+    /// Looks at all partitions, and reports the first that needs attention.
+    async fn look(&mut self) {
         let node = Arc::clone(self.node);
-        let mut fault = self.partition(&node.catalog).await;
+        let kept = self.partition(&node.catalog).await;
+        let mut is_reported = self.report_failure(PartitionId::CATALOG, kept);
         for partition in &node.partitions {
             let kept = self.partition(partition).await;
-            // If the replica has left meanwhile, its rows could not be read. The next leader continues.
-            if node.replica.group(partition.partition()).is_some() {
-                fault = fault.and(kept);
-            }
+            is_reported = is_reported || self.report_failure(partition.partition(), kept);
         }
-        fault.err().unwrap_or_default()
+        if !is_reported {
+            node.metrics.journal_fault.set(0.0);
+            self.faults.journal.send_replace(String::new());
+        }
+    }
+
+    /// Reports a failure at once, because an archive that hangs takes [`FILE_TIME_MAX`] for each further partition. Returns
+    /// whether it has reported one.
+    fn report_failure(&self, partition: PartitionId, kept: Result<(), String>) -> bool {
+        let Err(fault) = kept else {
+            return false;
+        };
+        // If the replica has left or stopped, its rows could not be read. The archive is fine, and the next leader continues.
+        let group = self.node.replica.group(partition);
+        if group.is_none_or(|group| group.fault().is_some()) {
+            return false;
+        }
+        self.node.metrics.journal_fault.set(1.0);
+        if self.faults.journal.send_replace(fault.clone()) != fault {
+            tracing::warn!("the journal needs attention: {fault}");
+        }
+        true
     }
 
     async fn partition<D: Supervised>(
