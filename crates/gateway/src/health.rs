@@ -501,7 +501,16 @@ fn duration(seconds: f64) -> String {
 fn add_fault(found: &mut Found, id: PartitionId, fault: Option<String>) {
     if let Some(why) = fault {
         let text = format!("partition {id} has stopped on this node: {why}");
-        found.here(Kind::PartitionStopped, text);
+        let mut problem = ClusterProblem {
+            node: found.node,
+            text,
+            ..Kind::PartitionStopped.problem()
+        };
+        // The reasons for old copies have their own advice. A replacement could destroy the only copy of the newest work.
+        if why.contains("Start from copies of disks") || why.contains("`tidemill cluster ") {
+            problem.remedy.clear();
+        }
+        found.problems.push(problem);
     }
 }
 

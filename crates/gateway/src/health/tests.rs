@@ -156,3 +156,17 @@ fn missing_nodes_and_stopped_replicas_are_named_when_no_majority_is_left() {
         Some("node 2 is missing, the replica on node 3 has stopped")
     );
 }
+
+#[test]
+fn stopped_partition_gets_one_advice() {
+    let old = "it is an old copy; see \"Start from copies of disks\" in docs/operations.md";
+    for (why, end) in [(old, old), ("a file is cut", "\"A damaged store\")")] {
+        let mut found = Found {
+            node: 1,
+            problems: Vec::new(),
+        };
+        add_fault(&mut found, PartitionId(1), Some(why.to_owned()));
+        let text = sentence(&found.problems[0]);
+        assert!(text.ends_with(end), "{text}");
+    }
+}
