@@ -230,6 +230,15 @@ async fn cluster_keeps_working_when_a_damaged_node_is_replaced() -> Result<()> {
     let run = cli.run(&transfer).await?;
     ensure!(run.code == 1, "a damaged node must not lead: {run}");
     ensure!(run.stderr.contains("its replica has stopped"), "{run}");
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().display().to_string();
+    let endpoint = cluster.node(victim).endpoint();
+    let backup = ["backup", "create", &place, "--endpoint", &endpoint];
+    until("a backup there fails without a retry", async || {
+        let run = cli.run(&backup).await.ok()?;
+        run.stderr.contains("TM0204").then_some(())
+    })
+    .await?;
     load.goes_on().await?;
 
     // Without a healthy node, the partition would need the damaged one for every commit.

@@ -26,7 +26,7 @@ use tonic::Status;
 
 pub(crate) use self::leased::LeasedCopies;
 use self::{
-    copy::{CopiedPartition, copy_all, require_leaders},
+    copy::{CopiedPartition, copy_all, require_leaders, require_own_replicas},
     own::unknown_file,
 };
 use super::{Caller, parts};
@@ -87,6 +87,7 @@ async fn send(
     let busy = || AskError::Unavailable(why.into());
     let _only = caller.gateway.backup.try_lock().map_err(|_| busy())?;
     require_leaders(node)?;
+    require_own_replicas(node)?;
     // The caller gets the data of all tenants, so an auditor must see that.
     parts::record_backup(caller).await?;
 

@@ -126,6 +126,19 @@ pub fn require_leaders(node: &Node) -> CheckResult<()> {
     leaderless.map_or(Ok(()), |id| Err(no_leader(id)))
 }
 
+/// Fails if a partition that no other node can copy has stopped here. That does not heal, so the caller must not retry.
+pub fn require_own_replicas(node: &Node) -> CheckResult<()> {
+    let has_plan = node.replica.has_plan();
+    let ids = (0..=node.partition_count()).map(PartitionId);
+    for id in ids.filter(|id| id.is_catalog() || !has_plan) {
+        if node.replica.slot(id).fault().is_some() {
+            let why = format!("partition {id} cannot be copied here, so use another --endpoint");
+            return Err(AskError::Corrupt(why));
+        }
+    }
+    Ok(())
+}
+
 fn no_leader(id: PartitionId) -> AskError {
     unavailable(format!(
         "partition {id} has no leader: `tidemill cluster status` shows its nodes"

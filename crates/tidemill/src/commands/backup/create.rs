@@ -26,6 +26,8 @@ use crate::{
 const MIB: f64 = 1_048_576.0;
 /// How long the command waits for the copy to begin if the user sets no limit. A node with a slow disk tries for a minute.
 const BEGIN_WAIT_DEFAULT: Duration = Duration::from_secs(5 * 60);
+/// The code of a node on which a partition has stopped.
+const STOPPED: &str = "TM0204";
 
 /// Store a backup of the whole cluster while it works. Everything acknowledged before the command is in it.
 #[derive(Args, Debug)]
@@ -238,6 +240,7 @@ impl NodeCopy {
         refusal: &OnceLock<String>,
     ) -> Result<(Self, Backup), Failure> {
         let (mut failures, mut late) = (Vec::new(), Vec::new());
+        let mut stopped = 0;
         for (number, endpoint) in (1..).zip(&context.endpoints) {
             // A node that hangs must leave time for the next ones.
             let is_last = number == context.endpoints.len();
@@ -253,6 +256,15 @@ impl NodeCopy {
                     }
                     failures.push(failure);
                 }
+                Ok(Err(failure)) if failure.code() == STOPPED => {
+                    stopped += 1;
+                    if stopped == context.endpoints.len() {
+                        return Err(failure);
+                    }
+                    // Another endpoint may be able later.
+                    let message = refusal.get_or_init(|| failure.message().to_owned());
+                    late.push(unavailable(endpoint, STOPPED, message.clone()));
+                }
                 Ok(outcome) => return outcome,
                 Err(_) => {
                     let message = format!("{endpoint} has made no copy after {}", seconds(share));
@@ -260,13 +272,7 @@ impl NodeCopy {
                         .output
                         .note(format!("{message}; trying the next endpoint"));
                     // It may wait for a leader, so the failure of the next endpoint does not prove that no node runs.
-                    late.push(Failure::from(ClientError {
-                        kind: ErrorKind::Unavailable,
-                        code: "DEADLINE_EXCEEDED".to_owned(),
-                        message,
-                        request_id: String::new(),
-                        endpoint: endpoint.clone(),
-                    }));
+                    late.push(unavailable(endpoint, "DEADLINE_EXCEEDED", message));
                 }
             }
         }
@@ -382,6 +388,17 @@ fn without_outcome(error: ClientError) -> ClientError {
         },
         _ => error,
     }
+}
+
+/// Returns a failure after which the command tries again.
+fn unavailable(endpoint: &str, code: &str, message: String) -> Failure {
+    Failure::from(ClientError {
+        kind: ErrorKind::Unavailable,
+        code: code.to_owned(),
+        message,
+        request_id: String::new(),
+        endpoint: endpoint.to_owned(),
+    })
 }
 
 /// Says what to do after a backup has been interrupted.
