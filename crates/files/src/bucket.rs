@@ -23,7 +23,7 @@ use tidemill_types::{
 use tokio::runtime::Handle;
 
 pub use self::parsers::Parsers;
-use self::transport::{Refusal, Transport};
+use self::transport::{Refusal, Transport, check_token};
 use crate::{
     faults,
     path::{FilePath, join},
@@ -196,6 +196,10 @@ impl Bucket {
         page_token: Option<String>,
         keys: usize,
     ) -> Result<PaginatedListResult, Fault> {
+        check_token(
+            "continuation token",
+            page_token.as_ref().map_or(0, String::len),
+        )?;
         let options = PaginatedListOptions {
             delimiter: Some("/".into()),
             max_keys: Some(keys),

@@ -23,6 +23,9 @@ use crate::faults;
 const TAGS_MAX: usize = 200_000;
 /// The library's time grows with the square of the attributes. Honest stores send a few hundred bytes of them.
 const ATTRIBUTE_BYTES_MAX: usize = 64 * 1024;
+/// Maximum size of a continuation token, and of an answer with the id of an upload. The library puts them into addresses, where
+/// they may grow threefold, and panics above 64 KiB.
+const TOKEN_BYTES_MAX: usize = 16 * 1024;
 
 #[derive(Clone)]
 pub struct Transport {
@@ -50,6 +53,7 @@ impl Transport {
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, Refusal> {
         let query = request.uri().query().unwrap_or_default();
         let is_listing = query.contains("list-type=") || query.contains("comp=list");
+        let begins_upload = matches!(query, "uploads" | "uploads=");
         let is_parsed = is_listing || request.method() != "GET";
         let answer = self
             .client
@@ -57,6 +61,9 @@ impl Transport {
             .await
             .map_err(unanswered)?;
         if answer.status().is_success() {
+            if begins_upload {
+                check_token("id of an upload", answer.body().len())?;
+            }
             if is_parsed {
                 take_turn(answer.body().len()).await;
             }
@@ -105,6 +112,14 @@ impl Transport {
         let fault = fault.with_details(json!({"status": status, "code": code}));
         Err(fault.into())
     }
+}
+
+pub fn check_token(what: &str, bytes: usize) -> Result<(), Fault> {
+    if bytes > TOKEN_BYTES_MAX {
+        let reason = format!("its {what} has more than {TOKEN_BYTES_MAX} bytes");
+        return Err(faults::store(Verdict::Failed, reason));
+    }
+    Ok(())
 }
 
 fn check_attributes(xml: &str) -> Result<(), Fault> {

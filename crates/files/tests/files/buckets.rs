@@ -412,3 +412,23 @@ async fn list_with_too_many_attributes_is_not_parsed() {
     let fault = rig.run("list", json!({})).await.unwrap_err();
     assert!(fault.message.contains("bytes of attributes"), "{fault:?}");
 }
+
+#[tokio::test]
+async fn huge_token_of_a_bucket_is_rejected() {
+    let (token, size) = ("t".repeat(100_000), FILE_PART_BYTES_MAX + 1);
+    let (port, _) = serve(move |request| match request.split(' ').collect::<Vec<_>>()[..2] {
+        ["HEAD", "/files/base/a"] => format!("200 OK\r\ncontent-length: {size}\r\n\r\n"),
+        ["HEAD", _] => "404 No\r\n\r\n".into(),
+        ["POST", _] => format!("200 OK\r\n\r\n<Result><UploadId>{token}</UploadId></Result>"),
+        _ => format!(
+            "200 OK\r\n\r\n<ListBucketResult><NextContinuationToken>{token}</NextContinuationToken></ListBucketResult>"
+        ),
+    })
+    .await;
+    let rig = connect(URLS[0], port).await;
+    let fault = rig.run("list", json!({})).await.unwrap_err();
+    assert!(fault.message.contains("token has more than"), "{fault:?}");
+    let fields = json!({"path": "a", "to": {"path": "b"}});
+    let fault = rig.run("copy", fields).await.unwrap_err();
+    assert!(fault.message.contains("upload has more than"), "{fault:?}");
+}
