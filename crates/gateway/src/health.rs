@@ -284,7 +284,7 @@ impl Health {
                 | Kind::OldCopy
                 | Kind::PartitionDown => found.everywhere(kind, text),
                 // Waiting does not help a node that has no room for the entries.
-                Kind::Behind if self.replica.space().is_some_and(|space| space.low) => {
+                Kind::Behind if disk::is_low(&self.replica) => {
                     found.problems.push(ClusterProblem {
                         node: found.node,
                         text,
@@ -329,6 +329,9 @@ impl Health {
                 )),
                 problem @ (Kind::ElectionsFail, _) => {
                     election::cause(replica, id, missing).or(Some(problem))
+                }
+                (Kind::Stalled, text) => {
+                    Some((Kind::Stalled, text + &disk::of_followers(replica, id)))
                 }
                 problem => Some(problem),
             };
@@ -414,10 +417,7 @@ impl Health {
             let text = "the disk hangs, so the node does not count for a majority";
             found.here(Kind::DiskHangs, text);
         }
-        let (space, silent) = (self.replica.space(), self.silent());
-        if let Some((kind, text)) = space.and_then(|space| disk::check(space, &silent)) {
-            found.here(kind, text);
-        }
+        disk::add(found, &self.replica, &self.silent());
         let (jumped, differs) = (&self.metrics.clock_ahead, &self.metrics.clock_difference);
         let is_wrong = self.replica.is_clock_wrong();
         if is_wrong && self.replica.slot(PartitionId::CATALOG).awaits_clocks() {

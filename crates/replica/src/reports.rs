@@ -68,6 +68,18 @@ impl Replica {
         self.directory.has_stopped(node, id)
     }
 
+    /// Returns whether this node lately had no room for the entries of a leader, again and again.
+    #[must_use]
+    pub fn rejects_entries(&self) -> bool {
+        self.directory.space().keeps_rejecting()
+    }
+
+    /// Returns whether the disk of a node is known to be nearly full.
+    #[must_use]
+    pub fn is_disk_low(&self, node: NodeId) -> bool {
+        self.directory.is_disk_low(node)
+    }
+
     /// Returns the partitions in which the replicas with free disk space are no majority. They must take no new work, or else
     /// they could not even commit a move. Empty without a plan.
     #[must_use]

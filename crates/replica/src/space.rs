@@ -27,6 +27,8 @@ const ALLOWANCE_DIVISOR: u64 = 8;
 const ENTRY_COPIES: u64 = 3;
 /// These copies must leave this part of the reserve. RocksDB allocates up to that much for a new WAL file.
 const KEPT_DIVISOR: u64 = 8;
+/// A check that finds rejected entries is remembered for this many checks, which take 5 s.
+const REJECTION_CHECKS: u32 = 10;
 
 /// The result of the last check of the disk space.
 #[derive(Default)]
@@ -45,6 +47,8 @@ pub(crate) struct SpaceWatch {
     capacity: AtomicU64,
     /// Entries did not fit since the last check.
     has_rejected: AtomicBool,
+    /// Grows by [`REJECTION_CHECKS`] with each check that finds rejected entries, and shrinks by one with each other check.
+    rejections: AtomicU32,
 }
 
 impl SpaceWatch {
@@ -69,6 +73,11 @@ impl SpaceWatch {
     /// Returns whether entries did not fit since the last check. Their leader should not send them again before the next one.
     pub fn has_rejected(&self) -> bool {
         self.has_rejected.load(Relaxed)
+    }
+
+    /// Returns whether entries have lately been rejected again and again. A single rejection is only a burst.
+    pub fn keeps_rejecting(&self) -> bool {
+        self.rejections.load(Relaxed) > REJECTION_CHECKS
     }
 
     /// Returns whether further log entries must wait for the next check.
@@ -98,7 +107,12 @@ impl SpaceWatch {
 
     /// Forgets the entries since the last check, and returns their bytes.
     fn begin_interval(&self) -> u64 {
-        self.has_rejected.store(false, Relaxed);
+        let before = self.rejections.load(Relaxed);
+        let rejections = match self.has_rejected.swap(false, Relaxed) {
+            true => before.min(REJECTION_CHECKS) + REJECTION_CHECKS,
+            false => before.saturating_sub(1),
+        };
+        self.rejections.store(rejections, Relaxed);
         self.written.swap(0, Relaxed)
     }
 
@@ -108,9 +122,9 @@ impl SpaceWatch {
     }
 
     /// Returns whether the disk is nearly full. This node should then lead no partition, because a leader would reject
-    /// new work.
+    /// new work. A disk that has no room for the entries of a leader counts too.
     pub fn is_low(&self) -> bool {
-        self.low.load(Relaxed)
+        self.low.load(Relaxed) || self.keeps_rejecting()
     }
 
     /// Returns whether the disk is so full that no steps may begin.
@@ -155,7 +169,7 @@ impl SpaceWatch {
         let mut had_rejected = false;
         loop {
             tick.tick().await;
-            let has_rejected = self.has_rejected();
+            let has_rejected = self.keeps_rejecting();
             if has_rejected && !had_rejected {
                 tracing::warn!("large log entries do not fit on the disk: make space");
             }
@@ -224,5 +238,21 @@ mod tests {
         assert!(!watch.admit(31));
         assert!(watch.admit(30));
         assert!(!watch.admit(1), "all partitions count together");
+    }
+
+    #[test]
+    fn disk_is_low_while_entries_are_rejected_again_and_again() {
+        let watch = SpaceWatch::default();
+        watch.allow(400, 320);
+        let is_low_after = |bytes| {
+            watch.admit(bytes);
+            watch.allow(400, 320);
+            watch.is_low()
+        };
+        assert!(!is_low_after(200), "once is a burst");
+        assert!(!is_low_after(0));
+        assert!(is_low_after(200));
+        assert!(is_low_after(0), "the leader pauses between two attempts");
+        assert!((0..REJECTION_CHECKS).any(|_| !is_low_after(0)));
     }
 }

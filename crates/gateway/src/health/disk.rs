@@ -1,12 +1,43 @@
 //! Finds out whether a node holds back work for lack of disk space.
 
+use tidemill_replica::Replica;
 use tidemill_store::Space;
-use tidemill_types::NodeId;
+use tidemill_types::{NodeId, PartitionId};
 
-use super::Kind;
+use super::{Found, Kind};
 
-/// Returns what is wrong with the free space. `silent` names the members that do not answer.
-pub(super) fn check(space: Space, silent: &[NodeId]) -> Option<(Kind, String)> {
+/// Adds what is wrong with this node's disk. `silent` names the members that do not answer.
+pub(super) fn add(found: &mut Found, replica: &Replica, silent: &[NodeId]) {
+    let Some(space) = replica.space() else {
+        return;
+    };
+    if let Some((kind, text)) = check(space, replica.rejects_entries(), silent) {
+        found.here(kind, text);
+    }
+}
+
+/// Returns whether this node's disk is nearly full, or has no room for the entries of a leader.
+pub(super) fn is_low(replica: &Replica) -> bool {
+    replica.rejects_entries() || replica.space().is_some_and(|space| space.low)
+}
+
+/// Names the other replicas of a partition whose disks are nearly full. The text continues the reason for a stall.
+pub(super) fn of_followers(replica: &Replica, id: PartitionId) -> String {
+    let mut text = String::new();
+    for node in replica.nodes_of(id) {
+        if node != replica.node() && replica.is_disk_low(node) {
+            text += &format!("; the disk of node {node} is nearly full");
+        }
+    }
+    text
+}
+
+/// Returns what is wrong with the free space.
+pub(super) fn check(
+    space: Space,
+    rejects_entries: bool,
+    silent: &[NodeId],
+) -> Option<(Kind, String)> {
     // Otherwise, the text could call a disk full that has more than the reserve.
     let unflushed = match space.free.saturating_sub(space.usable) {
         bytes if bytes >> 20 == 0 => String::new(),
@@ -17,6 +48,11 @@ pub(super) fn check(space: Space, silent: &[NodeId]) -> Option<(Kind, String)> {
     let (kind, mut text) = if space.low {
         let text = format!(
             "the disk is nearly full ({left}), so the node rejects new work; once the disk is full, the node no longer counts for a majority"
+        );
+        (Kind::DiskLow, text)
+    } else if rejects_entries {
+        let text = format!(
+            "the disk has no room for large log entries ({left}), so the node does not count for the majority of their partitions"
         );
         (Kind::DiskLow, text)
     } else if space.scarce {

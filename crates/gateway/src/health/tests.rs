@@ -95,7 +95,7 @@ fn problem_says_what_to_do_next() {
 
 #[test]
 fn scarce_disk_is_reported_before_it_is_nearly_full() {
-    let kind = |scarce, low| {
+    let kind = |scarce, low, rejects_entries| {
         let space = Space {
             free: 1 << 29,
             usable: 1 << 29,
@@ -106,11 +106,12 @@ fn scarce_disk_is_reported_before_it_is_nearly_full() {
             tight: false,
             critical: false,
         };
-        disk::check(space, &[]).map(|(kind, _)| kind)
+        disk::check(space, rejects_entries, &[]).map(|(kind, _)| kind)
     };
-    assert_eq!(kind(false, false), None);
-    assert_eq!(kind(true, false), Some(Kind::DiskScarce));
-    assert_eq!(kind(true, true), Some(Kind::DiskLow));
+    assert_eq!(kind(false, false, false), None);
+    assert_eq!(kind(true, false, false), Some(Kind::DiskScarce));
+    assert_eq!(kind(true, true, false), Some(Kind::DiskLow));
+    assert_eq!(kind(true, false, true), Some(Kind::DiskLow));
 }
 
 #[test]
@@ -125,7 +126,7 @@ fn full_disk_names_the_space_for_unflushed_data() {
         tight: false,
         critical: false,
     };
-    let (_, text) = disk::check(space, &[]).expect("a problem");
+    let (_, text) = disk::check(space, false, &[]).expect("a problem");
     assert!(text.contains("10 MiB of them are needed"), "{text}");
 }
 
