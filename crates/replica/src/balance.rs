@@ -3,6 +3,8 @@
 //! All nodes compute the same next transfer, and only the leader of its partition carries it out. So two nodes do not give
 //! their partitions to the same third one, and the node that acts knows how much of the log its successor has. The catalog
 //! does not count, because it has little work.
+//!
+//! A leader near its disk's reserve holds large results back. So such a node takes no partitions, and gives its own away.
 
 use std::{
     cmp::Reverse,
@@ -108,7 +110,8 @@ async fn own_transfer(
     };
     // A balanced cluster sends no messages.
     let load = |node| leaders.iter().filter(|led| led.1 == node).count();
-    let could_take = |id, to| has_replica(id, to) && load(own) >= load(to) + 2;
+    let lacks_room = directory.space().is_near_reserve();
+    let could_take = |id, to| has_replica(id, to) && (lacks_room || load(own) >= load(to) + 2);
     let mut led = leaders.iter().filter(|led| led.1 == own);
     led.find(|(id, _)| voters.iter().any(|to| could_take(*id, *to)))?;
     let statuses = join_all(voters.iter().map(|id| status_of(directory, *id)));
@@ -130,7 +133,10 @@ async fn own_transfer(
     };
     let suits =
         |id: PartitionId, node| has_replica(id, node) && !(id.is_catalog() && lacks_key(node));
-    let (partition, to) = choose(own, leaders, &fit, suits)?;
+    let (partition, to) = match lacks_room {
+        true => choose_any(own, leaders, &fit, suits)?,
+        false => choose(own, leaders, &fit, suits)?,
+    };
     // A successor that lacks entries would lose its election, and the partition would have no leader meanwhile.
     let lags = directory.get(partition)?.stats().lags;
     let is_near = |(node, lag): &(NodeId, u64)| *node == to && *lag <= CAUGHT_UP_LAG_MAX;
@@ -158,6 +164,23 @@ fn choose(
     let (partition, from, to) =
         possible.max_by_key(|&(id, from, to)| (count(from), Reverse((from, count(to))), id))?;
     (from == own).then_some((partition, to))
+}
+
+/// Returns a transfer of a partition of `own`, however few it leads, to the `fit` node with a replica that leads fewest.
+fn choose_any(
+    own: NodeId,
+    leaders: &[(PartitionId, NodeId)],
+    fit: &[NodeId],
+    has_replica: impl Fn(PartitionId, NodeId) -> bool,
+) -> Option<(PartitionId, NodeId)> {
+    let count = |node: NodeId| leaders.iter().filter(|led| led.1 == node).count();
+    let mut led = leaders.iter().filter(|led| led.1 == own);
+    led.find_map(|&(partition, _)| {
+        let others = fit.iter().copied().filter(|node| *node != own);
+        let able = others.filter(|node| has_replica(partition, *node));
+        let to = able.min_by_key(|node| (count(*node), *node))?;
+        Some((partition, to))
+    })
 }
 
 #[cfg(test)]
@@ -206,6 +229,16 @@ mod tests {
     fn only_fit_nodes_get_partitions() {
         assert_eq!(settle(&[1; 6], &[1, 3]), ([3, 0, 3, 0], 3));
         assert_eq!(settle(&[1; 6], &[]), ([6, 0, 0, 0], 0));
+    }
+
+    #[test]
+    fn node_near_its_reserve_gives_its_last_partition_to_one_with_room() {
+        let leaders = [(1, 1), (2, 2), (3, 2), (4, 3)];
+        let leaders = leaders.map(|(id, node)| (PartitionId(id), NodeId(node)));
+        let chosen = |fit: &[NodeId]| choose_any(NodeId(1), &leaders, fit, |_, _| true);
+        let to_third = Some((PartitionId(1), NodeId(3)));
+        assert_eq!(chosen(&[1, 2, 3].map(NodeId)), to_third);
+        assert_eq!(chosen(&[]), None);
     }
 
     #[tokio::test(start_paused = true)]

@@ -505,7 +505,8 @@ impl Directory {
         let members = stored.membership();
         let nodes = || members.nodes();
         Ok(peer::StatusResponse {
-            offers_to_lead: self.wishes.offers_to_lead.load(Relaxed),
+            offers_to_lead: self.wishes.offers_to_lead.load(Relaxed)
+                && !self.space.is_near_reserve(),
             leaders_chosen: self.wishes.are_leaders_chosen(),
             stopping: self.wishes.stopping.load(Relaxed),
             node: self.config.node.0,
