@@ -115,6 +115,8 @@ groups:
         expr: |
           tidemill_store_disk_free_bytes / tidemill_store_disk_size_bytes < 0.1
           or
+          tidemill_problem_count{problem="inodes_scarce"} > 0
+          or
           predict_linear(tidemill_store_disk_free_bytes[6h], 24 * 3600) < 0
             and tidemill_store_disk_free_bytes / tidemill_store_disk_size_bytes < 0.5
         for: 10m

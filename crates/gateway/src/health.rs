@@ -102,6 +102,7 @@ kinds! {
     TimeAhead "time_ahead" false false "its schedules run early by that (docs/operations.md, \"Clocks\")";
     DiskLow "disk_low" true false "make space (docs/operations.md, \"If a disk is full\")";
     DiskScarce "disk_scarce" true false "make space (docs/operations.md, \"If a disk is full\")";
+    InodesScarce "inodes_scarce" false false "delete files outside `data_dir`; `df -i` shows the inodes";
     DiskHangs "disk_hangs" true true "repair the disk, or replace the node (docs/operations.md, \"TidemillDiskHangs\")";
     NodeUnreachable "node_unreachable" false false
         "start it, or repair the network; if its data is lost, replace it (docs/operations.md, \"Replace a node\")";

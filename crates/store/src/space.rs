@@ -23,6 +23,10 @@ use crate::StoreError;
 const BALLAST_FILE: &str = "BALLAST";
 /// Below this part of the reserve, the space is [critical](Space::critical).
 pub const CRITICAL_DIVISOR: u64 = 4;
+/// Inodes are scarce below this part of all. Flows and installations leave twice as many, so they cannot be the cause.
+const SCARCE_INODES_DIVISOR: u64 = 20;
+/// With this many free inodes, they are not scarce on a disk of any size.
+const ENOUGH_INODES: u64 = 50_000;
 
 /// Free space on the file system of the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +48,8 @@ pub struct Space {
     /// Usable space is below a quarter of the reserve. Reject replicated entries and snapshots too, because a failed
     /// write to the log would stop the node.
     pub critical: bool,
+    /// The number of free inodes, if few are left. Only report this: some network file systems invent the number.
+    pub scarce_inodes: Option<u64>,
 }
 
 pub struct SpaceMonitor {
@@ -98,6 +104,7 @@ impl SpaceMonitor {
             low: usable < self.reserve,
             tight: usable < self.reserve / 2,
             critical: usable < self.critical(),
+            scarce_inodes: scarce_inodes(stat.f_ffree, stat.f_files),
         })
     }
 
@@ -145,5 +152,23 @@ impl SpaceMonitor {
                 Ballast::Unsupported
             }
         }
+    }
+}
+
+/// Returns `free` if these are few of `all` inodes. Both numbers are 0 if the disk does not count them, as with Btrfs.
+fn scarce_inodes(free: u64, all: u64) -> Option<u64> {
+    (free < (all / SCARCE_INODES_DIVISOR).min(ENOUGH_INODES)).then_some(free)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn inodes_are_scarce_only_on_a_disk_that_counts_them() {
+        assert_eq!(scarce_inodes(99, 2_000), Some(99));
+        assert_eq!(scarce_inodes(100, 2_000), None);
+        assert_eq!(scarce_inodes(50_000, 50_000_000), None);
+        assert_eq!(scarce_inodes(0, 0), None);
     }
 }

@@ -14,6 +14,11 @@ pub(super) fn add(found: &mut Found, replica: &Replica, silent: &[NodeId]) {
     if let Some((kind, text)) = check(space, replica.rejects_entries(), silent) {
         found.here(kind, text);
     }
+    if let Some(free) = space.scarce_inodes {
+        let text =
+            format!("the disk has only {free} free inodes, and the node ends when none is left");
+        found.here(Kind::InodesScarce, text);
+    }
 }
 
 /// Returns whether this node's disk is nearly full, or has no room for the entries of a leader.

@@ -105,6 +105,7 @@ fn scarce_disk_is_reported_before_it_is_nearly_full() {
             low,
             tight: false,
             critical: false,
+            scarce_inodes: None,
         };
         disk::check(space, rejects_entries, &[]).map(|(kind, _)| kind)
     };
@@ -125,6 +126,7 @@ fn full_disk_names_the_space_for_unflushed_data() {
         low: true,
         tight: false,
         critical: false,
+        scarce_inodes: None,
     };
     let (_, text) = disk::check(space, false, &[]).expect("a problem");
     assert!(text.contains("10 MiB of them are needed"), "{text}");

@@ -246,6 +246,7 @@ mod tests {
                 low: false,
                 tight: false,
                 critical: false,
+                scarce_inodes: None,
             })
         };
         assert_eq!([0, 19].map(waits), [Waits::Steps; 2]);
