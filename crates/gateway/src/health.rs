@@ -96,6 +96,8 @@ kinds! {
         "the way between two nodes is cut, a machine is overloaded, or the times in `[raft]` are too short for it (docs/operations.md, \"If elections fail\")";
     Stalled "stalled" true true "remove the reason; if it names none, transfer the leaders with `tidemill cluster transfer`";
     Behind "behind" false true "wait; if the distance grows, check the disk and the network of the node";
+    SnapshotFails "snapshot_fails" true false
+        "if the leader is the cause, move it with `tidemill cluster transfer` and repair that node; otherwise, repair the receiver or the network";
     ClockWrong "clock_wrong" false true "correct the clock (docs/operations.md, \"Clocks\")";
     ClockDiffers "clock_differs" false false "check the clocks of all nodes (docs/operations.md, \"Clocks\")";
     ClockJumped "clock_jumped" false false "the node will follow it soon, so correct the clock if its new time is wrong";
@@ -297,6 +299,7 @@ impl Health {
             }
         }
         for group in groups {
+            disk::add_snapshots(found, &group.stats());
             let ahead = self.metrics.time_ahead.with(&[&group.id().to_string()]);
             if ahead.get() >= TIME_AHEAD_MAX.as_secs_f64() {
                 let (id, ahead) = (group.id(), duration(ahead.get()));

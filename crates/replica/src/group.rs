@@ -244,6 +244,13 @@ impl Group {
                 (node_of(*id), last_log.saturating_sub(confirmed))
             })
             .collect();
+        let members = metrics.replication.iter().flatten();
+        let snapshot_faults = members
+            .filter_map(|(id, _)| {
+                let why = shared.snapshot_fault(*id, metrics.current_term)?;
+                Some((node_of(*id), why))
+            })
+            .collect();
         GroupStats {
             id: self.inner.id,
             term: metrics.current_term,
@@ -261,6 +268,7 @@ impl Group {
             snapshots_installed: shared.snapshots_installed.load(Relaxed),
             fault: self.fault(),
             lags,
+            snapshot_faults,
             stall: shared.work.stall().filter(|_| leadership.is_self),
             acknowledged: shared
                 .acknowledged

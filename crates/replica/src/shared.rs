@@ -119,6 +119,8 @@ pub(crate) struct Shared {
     pub snapshots_sent: AtomicU64,
     /// Number of snapshots that did not reach a member since the last one that did.
     pub snapshots_failed: Mutex<BTreeMap<u64, u32>>,
+    /// For each member that answers but keeps missing its snapshot: the term of the last attempt, and why it has failed.
+    snapshot_faults: Mutex<BTreeMap<u64, (u64, String)>>,
     pub snapshots_installed: AtomicU64,
 }
 
@@ -166,6 +168,7 @@ impl Shared {
             fenced: AtomicU64::new(0),
             snapshots_sent: AtomicU64::new(0),
             snapshots_failed: Mutex::default(),
+            snapshot_faults: Mutex::default(),
             snapshots_installed: AtomicU64::new(0),
         }
     }
@@ -184,6 +187,21 @@ impl Shared {
 
     pub fn fault(&self) -> Option<&String> {
         self.fault.get()
+    }
+
+    /// Records why the snapshots of this term do not reach a member. `None` forgets the reason.
+    pub fn set_snapshot_fault(&self, member: u64, term: u64, why: Option<&str>) {
+        let mut faults = lock(&self.snapshot_faults);
+        match why {
+            Some(why) => faults.insert(member, (term, why.to_owned())),
+            None => faults.remove(&member),
+        };
+    }
+
+    pub fn snapshot_fault(&self, member: u64, term: u64) -> Option<String> {
+        let faults = lock(&self.snapshot_faults);
+        let (failed_in, why) = faults.get(&member)?;
+        (*failed_in == term).then(|| why.clone())
     }
 
     pub fn set_applied(&self, id: Option<LogId>, journal: JournalHead) {

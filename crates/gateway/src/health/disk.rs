@@ -1,6 +1,6 @@
-//! Finds out whether a node holds back work for lack of disk space.
+//! Finds out whether a node holds back work for lack of disk space, or cannot use its files.
 
-use tidemill_replica::Replica;
+use tidemill_replica::{GroupStats, Replica};
 use tidemill_store::Space;
 use tidemill_types::{NodeId, PartitionId};
 
@@ -18,6 +18,17 @@ pub(super) fn add(found: &mut Found, replica: &Replica, silent: &[NodeId]) {
         let text =
             format!("the disk has only {free} free inodes, and the node ends when none is left");
         found.here(Kind::InodesScarce, text);
+    }
+}
+
+/// Adds the snapshots that this leader cannot deliver. Their receivers only know that they are behind.
+pub(super) fn add_snapshots(found: &mut Found, stats: &GroupStats) {
+    let id = stats.id;
+    for (node, why) in &stats.snapshot_faults {
+        let text = format!(
+            "it leads partition {id}, and its snapshots for node {node} keep failing ({why})"
+        );
+        found.here(Kind::SnapshotFails, text);
     }
 }
 

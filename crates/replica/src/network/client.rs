@@ -256,12 +256,18 @@ impl RaftNetworkV2<Types> for Client {
         let failed = self.snapshots_failed(|failed| *failed);
         let factor = patience(failed);
         let (all, part) = (SNAPSHOT_TIMEOUT * factor, SNAPSHOT_PART_TIMEOUT * factor);
+        let (shared, target, term) = (Arc::clone(&self.shared), self.target, vote.leader_id.term);
         let send = async {
             // openraft repeats its attempt for as long as a member is down. Each one would read all files, and keep the log.
-            within(APPEND_TIMEOUT, self.link.client().status(StatusRequest {})).await?;
+            within(APPEND_TIMEOUT, self.link.client().status(StatusRequest {}))
+                .await
+                .inspect_err(|_| shared.set_snapshot_fault(target, term, None))?;
             let installing = self.shared.catching_up.install(self.target);
             let sent =
                 snapshot::send(&self.link, self.receiver(), vote, snapshot, &self.dir, part).await;
+            // One failure may be a restart of the other node.
+            let lasting = sent.as_ref().err().filter(|_| failed > 0);
+            shared.set_snapshot_fault(target, term, lasting.map(Status::message));
             if let Err(status) = &sent {
                 installing.fail();
                 if failed > 0 || status.code() == Code::ResourceExhausted {
@@ -291,6 +297,7 @@ impl RaftNetworkV2<Types> for Client {
             Err(_) => {
                 self.snapshots_failed(|failed| *failed += 1);
                 let reason = format!("it took more than {} s", all.as_secs());
+                shared.set_snapshot_fault(target, term, Some(reason.as_str()));
                 self.report_snapshot(failed, &reason);
                 Err(failure.timeout(all).into())
             }

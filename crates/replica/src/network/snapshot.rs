@@ -41,7 +41,7 @@ use crate::{
 const PARTS_AHEAD: usize = 2;
 
 fn io_status(error: &io::Error) -> Status {
-    Status::unavailable(format!("snapshot files: {error}"))
+    Status::unavailable(format!("the receiver cannot store the files: {error}"))
 }
 
 fn refused(why: &str) -> Status {
@@ -64,7 +64,9 @@ pub(super) async fn send(
     let (made, files) = run_blocking(move || SnapshotSource::checkpoint(&state, &dir))
         .await
         .and_then(|made| made)
-        .map_err(|error| io_status(&error))?;
+        .map_err(|error| {
+            Status::unavailable(format!("the leader cannot copy its files: {error}"))
+        })?;
     tracing::info!(peer = link.target, partition = %group, bytes = files.bytes(), "sending snapshot");
     let header = peer::SnapshotHeader {
         group: group.0.into(),
@@ -92,7 +94,7 @@ pub(super) async fn send(
     );
     // If the other node rejects the snapshot, sending fails too. Check the answer first, because it gives the reason.
     let answer = answer?.into_inner();
-    fed.map_err(|error| io_status(&error))?;
+    fed.map_err(|error| Status::unavailable(format!("the files were not sent: {error}")))?;
     let vote = vote_from_wire(answer.vote).map_err(|e| Status::internal(e.to_string()))?;
     Ok(SnapshotResponse::new(vote))
 }

@@ -1,6 +1,6 @@
 //! New members, snapshots, and calls from outside the cluster.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Duration};
 
 use tidemill_proto::peer::v1::{StatusRequest, peer_service_client::PeerServiceClient};
 use tidemill_replica::{ChangeError, Member, ReplicaConfig, SnapshotPolicy, StartError};
@@ -127,6 +127,55 @@ async fn flood(nodes: &[Node]) {
             return;
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_reports_that_it_cannot_make_a_snapshot_until_it_can() {
+    let mut nodes = cluster(1, SOON).await;
+    let stats = |node: &Node| node.group(GROUP).stats();
+    while nodes.iter().any(|node| stats(node).purged == 0) {
+        write(&nodes, 50).await;
+    }
+    let folders: Vec<_> = nodes
+        .iter()
+        .map(|node| node.dir().join("snapshots"))
+        .collect();
+    for folder in &folders {
+        std::fs::remove_dir_all(folder).expect("removed");
+        std::fs::write(folder, "").expect("a file in its place");
+    }
+    let fault = || {
+        nodes
+            .iter()
+            .find_map(|node| stats(node).snapshot_faults.pop())
+    };
+    let new = Node::new(4, SOON).await;
+    let member = new.member();
+    let repair = async {
+        let mut tick = tokio::time::interval(Duration::from_millis(20));
+        let (receiver, why) = loop {
+            tick.tick().await;
+            if let Some(found) = fault() {
+                break found;
+            }
+        };
+        assert_eq!(receiver, NodeId(4));
+        assert!(why.starts_with("the leader cannot copy"), "{why}");
+        for folder in &folders {
+            std::fs::remove_file(folder).expect("removed");
+        }
+        while fault().is_some() {
+            tick.tick().await;
+        }
+    };
+    let (added, repaired) = tokio::join!(
+        nodes[0].replica().add_member(&member),
+        timeout(PATIENCE * 2, repair)
+    );
+    repaired.expect("reported and forgotten in time");
+    added.expect("added");
+    nodes.push(new);
+    stop(&mut nodes).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -131,6 +131,10 @@ impl Node {
         copy_folder(&copy.path().join(&state), &self.dir.path().join(&state));
     }
 
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
+    }
+
     pub fn is_running(&self) -> bool {
         self.running.is_some()
     }
