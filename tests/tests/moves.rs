@@ -264,3 +264,22 @@ async fn mounted_disk_keeps_its_reserve_from_a_move() -> Result<()> {
     disk.free()?;
     settles_on(&cluster, &[1, 2, 4]).await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_reports_that_it_cannot_create_its_replica() -> Result<()> {
+    let mut cluster = Cluster::builder(3).partitions(1).start().await?;
+    run(&cluster, "replicas 3").await?;
+    add_node(&mut cluster).await?;
+    settles_on(&cluster, &[1, 2, 3]).await?;
+    // The node records its replica through a temporary file of this name.
+    let obstacle = cluster.node(4).data_dir.join("replicas/1.tmp");
+    fs::create_dir_all(&obstacle)?;
+    run(&cluster, "move 1 --from 3 --to 4 --no-wait").await?;
+    until("the node names the file", async || {
+        let mut problems = cluster.status_of(4).await.ok()?.problems.into_iter();
+        problems.find(|problem| problem.name == "replica_stuck" && problem.text.contains("1.tmp"))
+    })
+    .await?;
+    fs::remove_dir(&obstacle)?;
+    settles_on(&cluster, &[1, 2, 4]).await
+}

@@ -113,6 +113,7 @@ kinds! {
     NodeRejects "node_rejects" false false "";
     CloneRejected "clone_rejected" false false "stop the clone, and do not remove the node";
     ChangeUnfinished "change_unfinished" false false "";
+    ReplicaStuck "replica_stuck" false false "wait for a running backup, or repair these files: the node keeps trying";
     TwoVoters "two_voters" false false "add a third node (`tidemill cluster add`), and keep at least 3 replicas";
     AcceptsOldCopies "accepts_old_copies" false false "when all nodes are ready, set it to `false`, and restart one node at a time";
     NoVote "no_vote" true true "if `tidemill cluster remove` or `add` has ended, run it again at another node";

@@ -57,6 +57,8 @@ pub(crate) struct Directory {
     groups: RwLock<BTreeMap<PartitionId, Group>>,
     /// Partitions that could not be opened.
     stopped: RwLock<BTreeMap<PartitionId, StoppedGroup>>,
+    /// Why replicas cannot be created or deleted.
+    hosting_faults: RwLock<BTreeMap<PartitionId, String>>,
     store: RwLock<Option<Arc<NodeStore>>>,
     clock_wrong: AtomicBool,
     /// See [`Replica::set_lacks_key`](crate::Replica::set_lacks_key).
@@ -115,6 +117,7 @@ impl Directory {
             tasks,
             groups: RwLock::new(BTreeMap::new()),
             stopped: RwLock::new(BTreeMap::new()),
+            hosting_faults: RwLock::default(),
             store: RwLock::new(Some(store)),
             clock_wrong: AtomicBool::new(false),
             lacks_key: AtomicBool::new(false),

@@ -18,7 +18,7 @@ use crate::{
     space::INTERVAL,
 };
 
-/// A problem is logged when it has lasted for this many attempts, which take 10 s.
+/// A problem is logged and reported when it has lasted for this many attempts, which take 10 s.
 const LOGGED_AFTER_ATTEMPTS: u64 = 20;
 
 /// Runs until it is dropped.
@@ -39,10 +39,14 @@ pub(crate) async fn run(directory: Arc<Directory>) {
             let Err(error) = follow(&directory, partition, placement, &mut erased).await else {
                 followed.insert(partition, placement.clone());
                 failures.remove(&partition);
+                directory.set_hosting_fault(partition, None);
                 continue;
             };
             let failures = failures.entry(partition).or_default();
             *failures += 1;
+            if *failures >= LOGGED_AFTER_ATTEMPTS {
+                directory.set_hosting_fault(partition, Some(error.to_string()));
+            }
             if *failures == LOGGED_AFTER_ATTEMPTS {
                 tracing::warn!(%partition, %error, "this node cannot create or delete its replica yet");
             }

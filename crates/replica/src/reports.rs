@@ -68,6 +68,12 @@ impl Replica {
         self.directory.has_stopped(node, id)
     }
 
+    /// Returns the partitions whose replicas this node keeps failing to create or delete, with the last error.
+    #[must_use]
+    pub fn hosting_faults(&self) -> Vec<(PartitionId, String)> {
+        self.directory.hosting_faults()
+    }
+
     /// Returns whether this node lately had no room for the entries of a leader, again and again.
     #[must_use]
     pub fn rejects_entries(&self) -> bool {

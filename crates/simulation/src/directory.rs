@@ -104,6 +104,10 @@ impl Directory {
         node == self.node() && self.space.is_low()
     }
 
+    /// No operator reads a status here.
+    #[allow(clippy::unused_self)] // same signature as in production
+    pub fn set_hosting_fault(&self, _: PartitionId, _: Option<String>) {}
+
     /// Simulated snapshots always fit.
     #[allow(clippy::unused_self)] // same signature as in production
     pub fn shortage(&self, _: NodeId, _: PartitionId) -> Option<String> {

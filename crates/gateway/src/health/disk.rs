@@ -8,6 +8,10 @@ use super::{Found, Kind};
 
 /// Adds what is wrong with this node's disk. `silent` names the members that do not answer.
 pub(super) fn add(found: &mut Found, replica: &Replica, silent: &[NodeId]) {
+    for (id, why) in replica.hosting_faults() {
+        let text = format!("it cannot create or delete its replica of partition {id} ({why})");
+        found.here(Kind::ReplicaStuck, text);
+    }
     let Some(space) = replica.space() else {
         return;
     };

@@ -106,6 +106,22 @@ impl Directory {
         Ok(())
     }
 
+    /// Records why this node cannot create or delete its replica of a partition. `None` forgets the reason.
+    pub fn set_hosting_fault(&self, id: PartitionId, why: Option<String>) {
+        let mut faults = write(&self.hosting_faults);
+        match why {
+            Some(why) => faults.insert(id, why),
+            None => faults.remove(&id),
+        };
+    }
+
+    /// Returns these reasons, except for partitions that have stopped: they have a report of their own.
+    pub fn hosting_faults(&self) -> Vec<(PartitionId, String)> {
+        let mut faults = read(&self.hosting_faults).clone();
+        faults.retain(|id, _| self.fault(*id).is_none());
+        faults.into_iter().collect()
+    }
+
     /// Stops a replica that leaves this node. Returns whether it was open.
     pub async fn remove(&self, id: PartitionId) -> bool {
         let guard = self.opening.lock().await;
