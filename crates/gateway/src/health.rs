@@ -126,6 +126,7 @@ kinds! {
     KeyExposed "key_exposed" false false "";
     SecretsUnreadable "secrets_unreadable" false false "";
     JournalArchive "journal_archive" false false "see docs/operations.md, \"Archive the journal\"";
+    WorkerEnds "worker_ends" false false "remove the cause, which the server log shows; its steps wait for other workers";
     WorkSetAside "work_set_aside" false false
         "report a bug with the server log, then cancel or restart it (docs/operations.md, \"Work that is set aside\")";
     SchedulesPaused "schedules_paused" false false
@@ -462,9 +463,15 @@ impl Health {
             let text = format!("the node cannot read secrets: {secrets}");
             found.here(Kind::SecretsUnreadable, text);
         }
-        let journal = self.faults.journal.borrow().clone();
-        if !journal.is_empty() {
-            found.here(Kind::JournalArchive, journal);
+        for (kind, fault) in [
+            (Kind::JournalArchive, &self.faults.journal),
+            (Kind::WorkerEnds, &self.faults.python),
+            (Kind::WorkerEnds, &self.faults.components),
+        ] {
+            let text = fault.borrow().clone();
+            if !text.is_empty() {
+                found.here(kind, text);
+            }
         }
     }
 

@@ -37,6 +37,10 @@ pub struct Faults {
     pub secrets: watch::Sender<String>,
     /// Why old records of the journal cannot be archived or will be lost.
     pub journal: watch::Sender<String>,
+    /// Why the node's worker for Python code keeps ending.
+    pub python: watch::Sender<String>,
+    /// The same for its worker for components.
+    pub components: watch::Sender<String>,
 }
 
 impl Node {

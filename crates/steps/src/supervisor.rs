@@ -16,6 +16,7 @@ use std::{
 
 use anyhow::Context as _;
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use tidemill_leader::Faults;
 use tidemill_node::config::{ComponentOptions, Config, PythonOptions};
 use tidemill_types::{
     Permissions, Scope, environment,
@@ -25,6 +26,7 @@ use tokio::{
     fs::{self, DirBuilder, OpenOptions},
     io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     process::{Child, ChildStderr, Command},
+    sync::watch,
     task::JoinHandle,
     time::{Instant, sleep, timeout},
 };
@@ -38,6 +40,8 @@ const TOKEN: &str = "token";
 /// First pause before the worker starts again. The pause doubles while the worker keeps ending soon.
 const RESTART_MIN: Duration = Duration::from_secs(1);
 const RESTART_MAX: Duration = Duration::from_secs(60);
+/// A worker counts as a problem when the pause has grown to this, after its fourth early end in a row.
+const REPORTED_PAUSE: Duration = Duration::from_secs(8);
 /// The part of the time for steps in which a stopping worker gives back those that it could not finish.
 const GIVE_BACK: Duration = Duration::from_secs(3);
 /// How long to wait for the last lines of a worker that has ended.
@@ -66,14 +70,14 @@ pub struct Supervisor {
 
 impl Supervisor {
     /// Starts the workers that the configuration asks for. `grpc` is the address of the gRPC port.
-    pub fn start(node: &Arc<Node>, grpc: SocketAddr) -> Self {
+    pub fn start(node: &Arc<Node>, faults: &Arc<Faults>, grpc: SocketAddr) -> Self {
         let stop = node.shutdown.child_token();
         let python = node.config.python.clone().map(Kind::Python);
         let components = node.config.components.clone().map(Kind::Components);
         let tasks = python.into_iter().chain(components).map(|kind| {
             let start = Start::new(node, grpc, kind);
-            let stop = stop.clone();
-            tokio::spawn(async move { start.repeat(&stop).await })
+            let (faults, stop) = (Arc::clone(faults), stop.clone());
+            tokio::spawn(async move { start.repeat(start.kind.fault(&faults), &stop).await })
         });
         let tasks = tasks.collect();
         Self { stop, tasks }
@@ -102,6 +106,14 @@ impl Kind {
         match self {
             Self::Python(_) => "python",
             Self::Components(_) => "components",
+        }
+    }
+
+    /// Returns the text that tells operators why the worker keeps ending.
+    fn fault<'a>(&self, faults: &'a Faults) -> &'a watch::Sender<String> {
+        match self {
+            Self::Python(_) => &faults.python,
+            Self::Components(_) => &faults.components,
         }
     }
 
@@ -159,13 +171,13 @@ impl Start {
     }
 
     /// Runs the worker, again and again, until the node stops.
-    async fn repeat(&self, stop: &CancellationToken) {
+    async fn repeat(&self, fault: &watch::Sender<String>, stop: &CancellationToken) {
         let mut pause = RESTART_MIN;
         for start in 0_u32.. {
             let started_at = Instant::now();
             let running = &self.node.pause.supervised;
             running.send_modify(|count| *count += 1);
-            let ended = self.run(start, stop).await;
+            let ended = clearing(fault, self.run(start, stop)).await;
             running.send_modify(|count| *count -= 1);
             if stop.is_cancelled() {
                 return;
@@ -185,6 +197,10 @@ impl Start {
                 Ok(status) => status.to_string(),
                 Err(error) => format!("{error:#}"),
             };
+            if pause >= REPORTED_PAUSE {
+                let title = self.kind.title();
+                fault.send_replace(format!("its {title} keeps ending ({reason})"));
+            }
             tracing::warn!(
                 reason,
                 ?pause,
@@ -395,9 +411,28 @@ fn write(line: &str, title: &str) {
     }
 }
 
+/// Awaits one run of a worker. Clears its fault as soon as the run has lasted long enough to count as a success.
+async fn clearing<T>(fault: &watch::Sender<String>, run: impl Future<Output = T>) -> T {
+    let mut run = std::pin::pin!(run);
+    if let Ok(ended) = timeout(RESTART_MAX, &mut run).await {
+        return ended;
+    }
+    fault.send_replace(String::new());
+    run.await
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn fault_of_a_worker_stays_until_it_runs_for_long() {
+        let fault = watch::Sender::new("it keeps ending".to_owned());
+        clearing(&fault, sleep(RESTART_MIN)).await;
+        assert!(!fault.borrow().is_empty());
+        clearing(&fault, sleep(RESTART_MAX * 2)).await;
+        assert!(fault.borrow().is_empty());
+    }
 
     #[test]
     fn worker_uses_an_address_that_the_certificate_contains() {
