@@ -30,7 +30,7 @@ pub(crate) fn levels_of(status: &StatusResponse) -> Levels {
 pub(crate) async fn check(directory: &Directory) -> Result<(), StartError> {
     let stored = directory.stored_membership().await?;
     let level = standing::level(stored.membership());
-    directory.peers().set_level(level.unwrap_or_default());
+    directory.peers().set_level(level);
     directory.peers().set_origin(directory.origin());
     let Some(level) = level else {
         return Ok(());
@@ -44,7 +44,7 @@ pub(crate) async fn follow(directory: Arc<Directory>) {
     let mut last_reason = String::new();
     let mut early_attempts = 0..EARLY_ATTEMPTS;
     loop {
-        // Until a new cluster has its level, its nodes accept connections of older releases, which prove nothing.
+        // The calls of a new cluster should name its origin soon, and `check` sets it.
         let is_early = directory.level() == 0 && early_attempts.next().is_some();
         let pause = if is_early { EARLY_PAUSE } else { INTERVAL };
         tokio::time::sleep(pause).await;

@@ -70,10 +70,9 @@ async fn claims_about_a_caller_are_believed_on_no_port() -> Result<()> {
             message: create.encode_to_vec(),
             permission: "access.write",
         };
-        // A new cluster accepts nodes of older releases until its leader has set its level.
-        let refused = async { while claim(&node.peer, &create).await.is_ok() {} };
-        let refused = tokio::time::timeout(Duration::from_secs(20), refused).await;
-        refused.context("the peer port answers")?;
+        let refused = claim(&node.peer, &create);
+        let refused = tokio::time::timeout(Duration::from_secs(20), refused).await?;
+        ensure!(refused.is_err(), "the peer port answers: {refused:?}");
         for (line, permission) in ROUTES {
             let mut headers = vec![("content-type", "application/json")];
             headers.extend(CLAIMS);

@@ -344,10 +344,13 @@ impl Peers {
         tls.is_new.then(|| self.plain.subscribe())
     }
 
-    /// Sets the level of the cluster. From `Feature::ProvenPeers` on, all nodes use TLS if one does.
-    pub fn set_level(&self, level: u32) {
-        let may_be_plain = Some(level < Feature::ProvenPeers.level());
+    /// Sets the level of the cluster, or `None` if this node has no data. From `Feature::ProvenPeers` on, all nodes use TLS if
+    /// one does. So does a node that has started without data, even while it receives old entries: a stranger could
+    /// otherwise give it a catalog, or create the first administrator.
+    pub fn set_level(&self, level: Option<u32>) {
+        let is_old = level.is_some_and(|level| level < Feature::ProvenPeers.level());
         self.plain.send_if_modified(|known| {
+            let may_be_plain = Some(is_old && *known != Some(false));
             let is_changed = *known != may_be_plain;
             *known = may_be_plain;
             is_changed
@@ -528,6 +531,32 @@ mod tests {
             peers.link(2, &peer)
         });
         assert_eq!(links[0].newest().address, "127.0.0.1:3");
+    }
+
+    #[tokio::test]
+    async fn only_a_node_that_starts_with_an_old_level_speaks_without_tls() {
+        let new = Some(Feature::ProvenPeers.level());
+        for (levels, may_be_plain) in [
+            ([Some(0), Some(1)], true),
+            ([Some(0), new], false),
+            ([None, None], false),
+            ([None, Some(0)], false),
+        ] {
+            let identity = PeerIdentity::new("test", NodeId(1), DirectoryId(1)).expect("ASCII");
+            let (heartbeat, tasks) = (Duration::from_millis(10), Tasks::default());
+            let peers = Peers::new(
+                NodeId(1),
+                identity,
+                None,
+                heartbeat,
+                tasks,
+                Handle::current(),
+            );
+            for level in levels {
+                peers.set_level(level);
+            }
+            assert_eq!(*peers.plain.borrow(), Some(may_be_plain), "{levels:?}");
+        }
     }
 
     #[test]

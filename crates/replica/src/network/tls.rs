@@ -50,8 +50,8 @@ pub struct PeerTls {
     pub calls: watch::Receiver<Arc<ClientConfig>>,
     /// Whether an authority signs the certificates. Otherwise, the nodes prove that they have a common key.
     pub has_authority: bool,
-    /// Nodes with the same configuration but an older release do not use TLS. They are tolerated until the cluster has
-    /// the level of `Feature::ProvenPeers`.
+    /// Nodes with the same configuration but an older release do not use TLS. They are tolerated if this node has started
+    /// with data from before the level of `Feature::ProvenPeers`, until the cluster has that level.
     pub is_new: bool,
     /// With these keys, a restored cluster and the old one recognise each other although their certificates differ.
     pub notice_keys: Vec<NoticeKey>,
@@ -92,7 +92,7 @@ impl Service<Uri> for Connector {
             let name = ServerName::try_from(name).map_err(io::Error::other)?;
             let address = uri.authority().map_or("", |authority| authority.as_str());
             let connected = connector.connect(name, connect(address).await?).await;
-            let may_be_plain = plain.is_some_and(|plain| *plain.borrow() != Some(false));
+            let may_be_plain = plain.is_some_and(|plain| *plain.borrow() == Some(true));
             let stream: Box<dyn Duplex> = match connected {
                 // An older release has answered the greeting of TLS with an error.
                 Err(_) if may_be_plain => Box::new(connect(address).await?),
