@@ -3,7 +3,8 @@
 //! Raft has a thread of its own, because heartbeats must not wait for gateways. Measurements also showed that a small
 //! runtime for Raft costs less than a shared one. Nothing else may take long on this thread. So calls that other nodes
 //! have forwarded run on the gateways' runtime (`late.rs`), and tasks that wait for the disk run on blocking threads
-//! (`run_blocking` in `crates/replica`; the log has a writer thread).
+//! (`run_blocking` in `crates/replica`; the log has a writer thread). The TLS handshakes of the peer port have a
+//! thread too: strangers can cause them, and those of nodes must not wait for busy gateways.
 //!
 //! Actors have runtimes of their own, because one decision can take seconds: an expression may use all of its fuel.
 //! Neither Raft nor the other partitions may wait for that.
@@ -25,6 +26,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The runtimes. Dropping them ends their tasks without waiting.
 pub struct Engine {
     raft: Option<Runtime>,
+    handshakes: Option<Runtime>,
     actors: Vec<Runtime>,
 }
 
@@ -38,6 +40,8 @@ impl Engine {
         let actors = available_parallelism().map_or(2, usize::from) * 2;
         Ok(Self {
             raft: Some(builder("raft".into()).enable_io().build()?),
+            // Their sockets belong to the runtime of Raft.
+            handshakes: Some(builder("handshakes".into()).build()?),
             actors: (0..actors.clamp(2, ACTOR_THREADS_MAX))
                 // These runtimes have no sockets. A thread that waits on a condition variable wakes up faster than one
                 // that polls sockets.
@@ -54,6 +58,14 @@ impl Engine {
             .handle()
     }
 
+    /// Returns the runtime for the TLS handshakes of the peer port.
+    pub fn handshakes(&self) -> &Handle {
+        self.handshakes
+            .as_ref()
+            .expect("taken only when the engine stops")
+            .handle()
+    }
+
     /// Returns the runtime for the actor of partition `n`.
     pub fn actor(&self, n: usize) -> &Handle {
         self.actors[n % self.actors.len()].handle()
@@ -63,12 +75,7 @@ impl Engine {
 impl Engine {
     /// Ends all tasks and waits for the threads, at most [`STOP_TIMEOUT`] for each runtime.
     pub async fn stop(mut self) {
-        let runtimes: Vec<_> = self
-            .raft
-            .take()
-            .into_iter()
-            .chain(self.actors.drain(..))
-            .collect();
+        let runtimes = self.take_runtimes();
         let stopped = tokio::task::spawn_blocking(move || {
             for runtime in runtimes {
                 runtime.shutdown_timeout(STOP_TIMEOUT);
@@ -78,12 +85,18 @@ impl Engine {
             tracing::error!("stopping the threads panicked");
         }
     }
+
+    fn take_runtimes(&mut self) -> Vec<Runtime> {
+        let single = [self.raft.take(), self.handshakes.take()];
+        let single = single.into_iter().flatten();
+        single.chain(self.actors.drain(..)).collect()
+    }
 }
 
 impl Drop for Engine {
     fn drop(&mut self) {
         // A runtime that is dropped within another runtime may only shut down in the background.
-        for runtime in self.raft.take().into_iter().chain(self.actors.drain(..)) {
+        for runtime in self.take_runtimes() {
             runtime.shutdown_background();
         }
     }

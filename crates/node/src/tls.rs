@@ -133,6 +133,7 @@ impl Certificates {
             has_authority: true,
             is_new: false,
             notice_keys: Vec::new(),
+            handshakes: None,
         }
     }
 

@@ -164,6 +164,7 @@ impl Replica {
             listener,
             PEER_CONNECTIONS_MAX,
             tls.map(|tls| tls.port.clone()),
+            tls.and_then(|tls| tls.handshakes.clone()),
             self.directory.peers().plain(),
             Arc::new(on_notice),
             move |from, certificate| {

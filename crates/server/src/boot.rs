@@ -184,6 +184,7 @@ pub async fn start_unless(
     let replica_config = ReplicaConfig {
         tls: peers.map(|peers| PeerTls {
             notice_keys: root_keys.notice_keys(),
+            handshakes: Some(engine.handshakes().clone()),
             ..peers
         }),
         levels: levels(),

@@ -66,6 +66,7 @@ pub fn peers(keys: Vec<hmac::Key>, cluster: &str, node: NodeId) -> anyhow::Resul
         has_authority: false,
         is_new: true,
         notice_keys: Vec::new(),
+        handshakes: None,
     })
 }
 

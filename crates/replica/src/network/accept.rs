@@ -24,6 +24,7 @@ use tidemill_types::limits::ANSWER_STALLED_MS_MAX;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpStream},
+    runtime::Handle,
     sync::{OwnedSemaphorePermit, Semaphore, watch},
     task::JoinSet,
     time::{Sleep, sleep, timeout},
@@ -100,11 +101,12 @@ where
 }
 
 /// Accepts the connections of nodes: also accepts connections without TLS while `plain` allows it. With TLS, a
-/// connection may have a notice instead of calls.
+/// connection may have a notice instead of calls. The handshakes run on `runtime`, or else on the current one.
 pub(crate) fn accept_nodes<I, D>(
     listener: TcpListener,
     connections_max: usize,
     tls: Option<PortTls>,
+    runtime: Option<Handle>,
     plain: Option<Plain>,
     on_notice: OnNotice,
     describe: D,
@@ -117,6 +119,7 @@ where
     let port = Port {
         plain,
         on_notice: Some(on_notice),
+        runtime,
         ..port
     };
     connections(port, describe).map_ok(|mut connection| {
@@ -159,6 +162,8 @@ struct Port {
     proxies: Option<SendsProxyHeader>,
     /// The handshakes in progress. They end when the port closes. `None` means that a handshake has failed.
     handshakes: JoinSet<Option<Accepted>>,
+    /// The runtime of the handshakes, if it is not that of the port.
+    runtime: Option<Handle>,
 }
 
 struct Accepted {
@@ -195,6 +200,7 @@ impl Port {
             on_notice: None,
             proxies: None,
             handshakes: JoinSet::new(),
+            runtime: None,
         }
     }
 
@@ -224,7 +230,7 @@ impl Port {
             }
             let (plain, shares) = (self.plain.clone(), self.shares.clone());
             let on_notice = self.on_notice.clone();
-            self.handshakes.spawn(async move {
+            let handshake = async move {
                 let greet = async move {
                     let (mut stream, mut address, mut place) = (stream, address, place);
                     if is_proxy && let Some(client) = proxy::read_client(&mut stream).await? {
@@ -248,7 +254,9 @@ impl Port {
                 greeted
                     .inspect_err(|error| tracing::debug!(%error, "handshake failed"))
                     .ok()
-            });
+            };
+            let runtime = self.runtime.clone().unwrap_or_else(Handle::current);
+            self.handshakes.spawn_on(handshake, &runtime);
         }
     }
 }
@@ -437,7 +445,9 @@ impl<I: Unpin> AsyncWrite for Connection<I> {
 
 #[cfg(test)]
 mod tests {
-    use tokio::{io::AsyncReadExt as _, net::TcpSocket};
+    use rustls::{crypto::aws_lc_rs, server::ResolvesServerCertUsingSni};
+    use tidemill_types::{DirectoryId, NodeId};
+    use tokio::{io::AsyncReadExt as _, net::TcpSocket, runtime::Builder, sync::mpsc};
 
     use super::*;
 
@@ -472,13 +482,52 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let to = listener.local_addr().expect("its address");
         let on_notice: OnNotice = Arc::new(|_: Notice, _: IpAddr| ());
-        let mut port = Box::pin(accept_nodes(listener, 8, None, None, on_notice, |_, _| ()));
+        let mut port = Box::pin(accept_nodes(
+            listener,
+            8,
+            None,
+            None,
+            None,
+            on_notice,
+            |_, _| (),
+        ));
         let _silent = TcpStream::connect(to).await.expect("a connection");
         let next = port.try_next().await.expect("no error");
         let mut connection = next.expect("a connection");
         let read = timeout(Duration::from_secs(60), connection.read_u8()).await;
         let error = read.expect("an end").expect_err("no preface");
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+    }
+
+    #[tokio::test]
+    async fn handshakes_of_the_peer_port_run_on_their_own_runtime() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let to = listener.local_addr().expect("its address").to_string();
+        let config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+            .with_safe_default_protocol_versions()
+            .expect("versions")
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new()));
+        let tls = Some(watch::Sender::new(Arc::new(config)).subscribe());
+        // The task of a handshake also reads notices.
+        let (sender, mut threads) = mpsc::channel(1);
+        let on_notice: OnNotice = Arc::new(move |_: Notice, _: IpAddr| {
+            sender.try_send(std::thread::current().id()).expect("room");
+        });
+        let mut builder = Builder::new_multi_thread();
+        let other = builder.worker_threads(1).enable_time().build();
+        let other = other.expect("a thread");
+        let runtime = Some(other.handle().clone());
+        let port = accept_nodes(listener, 8, tls, runtime, None, on_notice, |_, _| ());
+        let mut port = Box::pin(port);
+        let notice = Notice::new(&[0; 32], "test", NodeId(1), DirectoryId(1));
+        notice.send(&to).await.expect("sent");
+        let thread = tokio::select! {
+            thread = threads.recv() => thread,
+            _ = port.try_next() => None,
+        };
+        other.shutdown_background();
+        assert_ne!(thread.expect("a notice"), std::thread::current().id());
     }
 
     #[tokio::test]

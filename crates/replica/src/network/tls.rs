@@ -19,7 +19,7 @@ use rustls::{
     server::ParsedCertificate,
 };
 use tidemill_types::NodeId;
-use tokio::{net::TcpStream, sync::watch};
+use tokio::{net::TcpStream, runtime::Handle, sync::watch};
 use tokio_rustls::TlsConnector;
 use tonic::{codegen::Service, transport::Uri};
 
@@ -55,6 +55,8 @@ pub struct PeerTls {
     pub is_new: bool,
     /// With these keys, a restored cluster and the old one recognise each other although their certificates differ.
     pub notice_keys: Vec<NoticeKey>,
+    /// The runtime for the handshakes of the peer port, which any stranger can cause. With `None`, they delay Raft.
+    pub handshakes: Option<Handle>,
 }
 
 /// Whether this node still speaks to others without TLS, because they may have an older release. `None` until the node
