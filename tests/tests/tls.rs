@@ -211,14 +211,15 @@ async fn peer_port_accepts_a_node_only_with_its_own_certificate() -> Result<()> 
         // The certificate is right, but this is not the data directory of node 1.
         (Some("node-1"), 1, Code::FailedPrecondition),
         (Some("node-2"), 1, Code::PermissionDenied),
-        (Some("client-billing"), 1, Code::PermissionDenied),
     ] {
         let status = secured.ask_peer_port(certificate, claimed).await?;
         ensure!(status.code() == code, "{certificate:?}: {status:?}");
     }
-    let without = secured.ask_peer_port(None, 1).await?;
-    let is_answer = [Code::FailedPrecondition, Code::PermissionDenied].contains(&without.code());
-    ensure!(!is_answer, "the connection must fail: {without:?}");
+    for certificate in [None, Some("client-billing")] {
+        let status = secured.ask_peer_port(certificate, 1).await?;
+        let is_answer = [Code::FailedPrecondition, Code::PermissionDenied].contains(&status.code());
+        ensure!(!is_answer, "the connection must fail: {status:?}");
+    }
     Ok(())
 }
 

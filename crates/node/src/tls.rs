@@ -5,6 +5,7 @@
 //! ones.
 
 mod authority;
+mod callers;
 pub mod proof;
 #[cfg(test)]
 mod tests;
@@ -240,10 +241,14 @@ impl Contents {
             roots.add(certificate.clone()).map_err(in_file(&files.ca))?;
         }
         let roots = Arc::new(roots);
-        let callers =
+        let signed =
             WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
                 .build()
                 .map_err(in_file(&files.ca))?;
+        let callers: Arc<dyn ClientCertVerifier> = Arc::new(callers::OnlyNodes {
+            signed,
+            name: any_node_name(cluster),
+        });
         let nodes = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider))
             .build()
             .map_err(in_file(&files.ca))?;
@@ -322,6 +327,7 @@ fn explain(error: rustls::Error) -> String {
         rustls::Error::InvalidCertificate(
             CertificateError::UnknownIssuer | CertificateError::BadSignature,
         ) => "was not issued by an authority in the file `ca`".into(),
+        rustls::Error::General(reason) => reason,
         error => error.to_string(),
     }
 }

@@ -108,7 +108,7 @@ impl Authority {
         self.issue(names)
     }
 
-    /// Creates the certificate of a client. It names no node, so the peer port rejects all calls from this client.
+    /// Creates the certificate of a client. It names no node, so the peer port rejects it.
     ///
     /// # Errors
     /// No certificate can contain the name.

@@ -167,12 +167,21 @@ async fn public_port_is_trusted_only_with_the_clusters_authority() {
 }
 
 #[tokio::test]
-async fn peer_port_requires_a_certificate_of_the_same_authority() {
+async fn peer_port_requires_a_short_chain_from_a_node_to_the_same_authority() {
     let (fixture, stranger) = (Fixture::new(), Fixture::new());
     let port = echo(fixture.load().await.expect("valid files").peers().port).await;
     let name = node_name("dev", NodeId(1));
+    let with_issuers = |count: usize| {
+        let mut own = fixture.issue(2);
+        own.certificate += &fixture.authority.own().certificate.repeat(count);
+        own
+    };
+    let client = fixture.authority.client("ada").expect("a certificate");
     for (own, is_accepted) in [
         (Some(fixture.issue(2)), true),
+        (Some(with_issuers(callers::ISSUERS_MAX)), true),
+        (Some(with_issuers(callers::ISSUERS_MAX + 1)), false),
+        (Some(client), false),
         (Some(stranger.issue(2)), false),
         (None, false),
     ] {
