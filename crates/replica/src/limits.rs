@@ -33,6 +33,9 @@ pub(crate) const HEARTBEATS_WAITING_MAX: usize = 1_024;
 /// Maximum number of requests at the same time on one connection to the peer port. Tenants have no shares of them, so it is far
 /// above the limits that they do share, such as that of waiting calls.
 pub(crate) const PEER_STREAMS_MAX: u32 = 1024 * 1024;
+/// The HTTP/2 window of a connection to the peer port, in bytes. A request that waits keeps up to 1 MiB of it, for example while
+/// its tenant has no turn. So it must exceed the memory in which the other node keeps all requests of its clients.
+pub(crate) const PEER_WINDOW_BYTES: u32 = i32::MAX.unsigned_abs();
 /// Maximum time to connect to another node.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum time for a TLS handshake and the first byte of the first request.

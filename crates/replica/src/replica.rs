@@ -28,7 +28,8 @@ use crate::{
     directory::Directory,
     elsewhere, exclusion, handover, hosting, leaders, level,
     limits::{
-        KEEP_ALIVE, PEER_CONNECTIONS_MAX, PEER_MESSAGE_BYTES_MAX, PEER_STREAMS_MAX, STOP_TIMEOUT,
+        KEEP_ALIVE, PEER_CONNECTIONS_MAX, PEER_MESSAGE_BYTES_MAX, PEER_STREAMS_MAX,
+        PEER_WINDOW_BYTES, STOP_TIMEOUT,
     },
     network::{
         CallerCertificate, Notice, PeerChannel, PeerConnection, PeerIdentity, PeerServer, Peers,
@@ -182,6 +183,7 @@ impl Replica {
         let serve = Server::builder()
             .layer(InterceptorLayer::new(guard))
             .max_concurrent_streams(PEER_STREAMS_MAX)
+            .initial_connection_window_size(PEER_WINDOW_BYTES)
             // On a busy machine, many calls time out at once. The default of 20 closes the connection then.
             .http2_max_pending_accept_reset_streams(Some(PEER_STREAMS_MAX as usize))
             .http2_keepalive_interval(Some(KEEP_ALIVE))

@@ -131,8 +131,7 @@ impl PeerServer {
 
 /// Keeps requests back until the next check of the disk, if the logs have taken their part of the space.
 ///
-/// It reads all that the leader has in flight meanwhile. Unread requests would fill the HTTP/2 window of the connection, and
-/// block the heartbeats and votes of all partitions.
+/// It reads all that the leader has in flight meanwhile, so that nothing waits in the connection, which all partitions share.
 fn paced<S: Stream>(requests: S, space: Arc<SpaceWatch>) -> impl Stream<Item = S::Item> {
     // Only the oldest request looks at the space. Later ones would pass before it is counted, and be written together with it.
     let turn = Arc::new(tokio::sync::Mutex::new(()));

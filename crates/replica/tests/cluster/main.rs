@@ -8,6 +8,7 @@ mod interrupted;
 mod measure;
 mod members;
 mod node;
+mod port;
 
 use node::{GROUP, Node, cluster, leader, leadership, propose, replicas_are_equal};
 use tidemill_replica::{ProposeError, ReadError, SnapshotPolicy};
