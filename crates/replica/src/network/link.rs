@@ -439,6 +439,8 @@ impl Peers {
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE)
             .keep_alive_while_idle(true)
+            // Late answers to cancelled calls count as errors, so one client could close the connection for all.
+            .http2_max_local_error_reset_streams(None::<usize>)
             .initial_stream_window_size(windows.stream)
             .initial_connection_window_size(windows.connection);
         let Some(tls) = &self.tls else {
