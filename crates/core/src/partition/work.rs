@@ -10,7 +10,7 @@
 //! sessions again.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque, btree_map::Entry, hash_map},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry, hash_map},
     sync::Arc,
 };
 
@@ -29,6 +29,7 @@ use self::{
     instance::Instances,
     open::OpenQueues,
     pace::Paces,
+    servers::Servers,
     shares::{SharedPlaces, is_shared},
     tokens::LeaseTokens,
     waits::Waits,
@@ -53,6 +54,7 @@ mod last_served;
 mod late;
 mod open;
 mod pace;
+mod servers;
 mod shares;
 mod tenant_places;
 mod tokens;
@@ -136,7 +138,7 @@ pub(super) struct Work {
     free: BTreeSet<SessionKey>,
     /// Sessions that serve a function, in the order of their turns.
     /// An empty function name stands for all functions of the component.
-    served_by: BTreeMap<Function, VecDeque<SessionKey>>,
+    served_by: BTreeMap<Function, Servers>,
     /// When a function lost its last session.
     last_served: last_served::LastServed,
     gates: BTreeMap<(ExecutionId, u32), Gate>,
@@ -504,13 +506,16 @@ impl Work {
             })
             .collect();
         let serves_all = of_machine.is_none() && (of_nodes || serves.iter().any(is_shared));
-        let serves = of_machine.unwrap_or(serves);
+        let mut serves = of_machine.unwrap_or(serves);
+        // A worker may name a function several times.
+        let mut named = BTreeSet::new();
+        serves.retain(|function| named.insert(function.clone()));
         for function in &serves {
             self.agents.note_change(function, now);
             self.served_by
                 .entry(function.clone())
                 .or_default()
-                .push_back(update.key);
+                .add(update.key);
         }
         let session = Session {
             tenant: update.tenant,
@@ -534,31 +539,26 @@ impl Work {
     }
 
     fn forget_session(&mut self, key: SessionKey) {
-        self.forget_sessions(&BTreeSet::from([key]));
-    }
-
-    /// Removes sessions. A gateway may have thousands of sessions that serve the
-    /// same functions, so this updates each function only once for all of them.
-    fn forget_sessions(&mut self, keys: &BTreeSet<SessionKey>) {
-        let mut functions = BTreeSet::new();
-        for key in keys {
-            let Some(session) = self.sessions.remove(key) else {
-                continue;
-            };
-            self.free.remove(key);
-            self.instances
-                .session_gone(session.instance, *key, self.now);
-            functions.extend(session.serves);
-        }
-        for function in functions {
+        let Some(session) = self.sessions.remove(&key) else {
+            return;
+        };
+        self.free.remove(&key);
+        self.instances.session_gone(session.instance, key, self.now);
+        for function in session.serves {
             self.agents.note_change(&function, self.now);
-            if let Some(sessions) = self.served_by.get_mut(&function) {
-                sessions.retain(|session| !keys.contains(session));
-                if sessions.is_empty() {
+            if let Some(servers) = self.served_by.get_mut(&function) {
+                servers.remove(key);
+                if servers.is_empty() {
                     self.served_by.remove(&function);
                     self.last_served.note(function, self.now);
                 }
             }
+        }
+    }
+
+    fn forget_sessions(&mut self, keys: &BTreeSet<SessionKey>) {
+        for key in keys {
+            self.forget_session(*key);
         }
     }
 }

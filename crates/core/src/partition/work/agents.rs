@@ -256,8 +256,9 @@ impl Work {
     pub fn presence(&self, tenant: TenantId, name: &str) -> AgentPresence {
         let keys = machines_of(tenant, name);
         let [connected, with_code] = keys.each_ref().map(|served| {
-            let sessions = self.served_by.get(served).into_iter().flatten();
+            let sessions = self.served_by.get(served).into_iter();
             sessions
+                .flat_map(super::Servers::iter)
                 .filter_map(|key| Some(self.sessions.get(key)?.token))
                 .collect()
         });

@@ -16,7 +16,7 @@ use tidemill_types::{
 };
 
 use super::{
-    Function, Work,
+    Function, Servers, Work,
     idempotency::{idempotency_key, key_without_input},
     lease_deadline, minus_millis, owner,
     shares::is_shared,
@@ -54,14 +54,8 @@ impl Work {
             let Some(turns) = self.served_by.get_mut(&served) else {
                 continue;
             };
-            for _ in 0..turns.len() {
-                let Some(session) = turns.pop_front() else {
-                    break;
-                };
-                turns.push_back(session);
-                if self.free.contains(&session) {
-                    return Some(session);
-                }
+            if let Some(session) = turns.offer(|key| self.free.contains(&key).then_some(key)) {
+                return Some(session);
             }
         }
         None
@@ -73,11 +67,8 @@ impl Work {
             return;
         };
         for function in &session.serves {
-            if let Some(turns) = self.served_by.get_mut(function)
-                && turns.back() != Some(&key)
-            {
-                turns.retain(|other| *other != key);
-                turns.push_back(key);
+            if let Some(turns) = self.served_by.get_mut(function) {
+                turns.move_to_end(key);
             }
         }
     }
@@ -86,7 +77,7 @@ impl Work {
     fn sessions_for<'a>(&'a self, function: &'a Function) -> impl Iterator<Item = &'a SessionKey> {
         self.servers_of(function)
             .filter_map(|served| self.served_by.get(&served))
-            .flatten()
+            .flat_map(Servers::iter)
     }
 
     /// Returns true if a session that serves the function can accept a task.
@@ -128,7 +119,7 @@ impl Work {
             .served_by
             .get(&queue.whole_component())
             .into_iter()
-            .flatten();
+            .flat_map(Servers::iter);
         let (mut places, mut bytes) = (0, 0);
         for session in keys.filter_map(|key| self.sessions.get(key)) {
             places += session.limit.saturating_sub(session.held) as usize;

@@ -168,7 +168,7 @@ impl Work {
         // This is the highest tenant, so all later entries belong to workers inside nodes.
         let first = Function::first_of(TenantId::ALL);
         let inside_nodes = self.served_by.range::<Function, _>(&first..);
-        let mut sessions = inside_nodes.flat_map(|(_, sessions)| sessions);
+        let mut sessions = inside_nodes.flat_map(|(_, sessions)| sessions.iter());
         sessions.any(|session| self.free.contains(session))
     }
 

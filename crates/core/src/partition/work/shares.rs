@@ -118,18 +118,15 @@ impl Work {
             let Some(turns) = self.served_by.get_mut(&served) else {
                 continue;
             };
-            for _ in 0..turns.len() {
-                turns.rotate_left(1);
-                let session = turns.back().filter(|key| self.free.contains(key));
-                let Some((key, session)) = session.and_then(|key| self.sessions.get_key_value(key))
-                else {
-                    continue;
-                };
+            let next = turns.offer(|key| {
+                let session = self.free.get(&key).and_then(|key| self.sessions.get(key))?;
                 let may_run =
                     |row: &QueueRow| session.has_place_for(row) && !held.contains(owner(row));
-                if let Some((_, next)) = queue.pop_if(|(_, row)| may_run(row)) {
-                    return Some((next, *key));
-                }
+                let (_, next) = queue.pop_if(|(_, row)| may_run(row))?;
+                Some((next, key))
+            });
+            if next.is_some() {
+                return next;
             }
         }
         self.open.close(function);
