@@ -153,6 +153,17 @@ impl Checks {
     /// Checks a message from a client or a worker. `bytes_max` is the limit for its payload.
     pub fn message(
         field: impl Display,
+        message: Message,
+        bytes_max: usize,
+    ) -> CheckResult<Message> {
+        let message = Self::message_size(&field, message, bytes_max)?;
+        Self::message_json(field, &message)?;
+        Ok(message)
+    }
+
+    /// Checks only the size of a message, and gives it the default data if it has none.
+    pub fn message_size(
+        field: impl Display,
         mut message: Message,
         bytes_max: usize,
     ) -> CheckResult<Message> {
@@ -161,9 +172,13 @@ impl Checks {
         }
         if message.data.is_empty() {
             message.data = Bytes::from_static(NO_DATA);
-        } else {
-            Self::json(format_args!("{field}.data"), &message.data)?;
         }
+        Ok(message)
+    }
+
+    /// Checks the JSON of a message that has passed [`message_size`](Self::message_size).
+    pub fn message_json(field: impl Display, message: &Message) -> CheckResult<()> {
+        Self::json(format_args!("{field}.data"), &message.data)?;
         if !message.metadata.is_empty() {
             let field = format!("{field}.metadata");
             Self::json(&field, &message.metadata)?;
@@ -171,7 +186,7 @@ impl Checks {
                 return Err(invalid(field, "must be a JSON object"));
             }
         }
-        Ok(message)
+        Ok(())
     }
 
     /// Checks a W3C trace context. Returns empty texts instead of invalid ones, as the standard requires.

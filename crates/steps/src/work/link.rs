@@ -219,7 +219,8 @@ impl Link {
         truncate(&mut completion.log, STEP_LOG_BYTES_MAX);
         let mut invalid = None;
         // The check is made here and not on the leader, because the leader's processor is busier.
-        if let Err(reason) = translate::outcome(completion.outcome.clone(), self.message_bytes_max)
+        if let Err(reason) =
+            translate::check_outcome(completion.outcome.clone(), self.message_bytes_max)
         {
             completion.outcome = Some(completion::Outcome::Error(StepError {
                 code: translate::INVALID_COMPLETION.into(),

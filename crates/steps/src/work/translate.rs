@@ -164,7 +164,32 @@ pub(super) fn state_revision(outcome: Option<&completion::Outcome>) -> Option<Ha
     }
 }
 
+/// Checks the outcome of an attempt completely, at the worker's gateway. If it is invalid, the step fails with the returned reason.
+pub(super) fn check_outcome(
+    sent: Option<completion::Outcome>,
+    message_bytes_max: usize,
+) -> Result<(), String> {
+    match outcome(sent, message_bytes_max)? {
+        Outcome::Success {
+            messages,
+            node_state,
+        } => check_json(&messages, node_state).map_err(|error| error.to_string()),
+        _ => Ok(()),
+    }
+}
+
+fn check_json(messages: &[OutputMessage], node_state: Option<Bytes>) -> CheckResult<()> {
+    for (at, output) in messages.iter().enumerate() {
+        Checks::message_json(format_args!("messages[{at}]"), &output.message)?;
+    }
+    // The decider rejects a state that is too large, so it would be a waste to parse it here.
+    let state = node_state.filter(|state| state.len() <= NODE_STATE_BYTES_MAX);
+    state.map_or(Ok(()), |state| Checks::json("node_state", &state))
+}
+
 /// Converts the outcome of an attempt. If it is invalid, the step fails with the returned reason.
+///
+/// It must not parse JSON, as [`check_outcome`] does. A leader calls it while all other workers of the gateway wait.
 pub(super) fn outcome(
     outcome: Option<completion::Outcome>,
     message_bytes_max: usize,
@@ -197,7 +222,7 @@ fn success_of(success: v1::Success, message_bytes_max: usize) -> CheckResult<Out
         let field = format_args!("messages[{at}]");
         let message = output.message.unwrap_or_default();
         messages.push(OutputMessage {
-            message: Checks::message(field, message, message_bytes_max)?,
+            message: Checks::message_size(field, message, message_bytes_max)?,
             targets: if output.no_target {
                 Targets::None
             } else if output.targets.is_empty() {
@@ -215,12 +240,6 @@ fn success_of(success: v1::Success, message_bytes_max: usize) -> CheckResult<Out
     if !revision.is_empty() && revision.len() != size_of::<Hash>() {
         let reason = format!("has {} bytes, a SHA-256 hash has 32", revision.len());
         return Err(invalid("node_state_revision", reason));
-    }
-    // The decider rejects a state that is too large, so it would be a waste to parse it here.
-    if let Some(state) = &success.node_state
-        && state.len() <= NODE_STATE_BYTES_MAX
-    {
-        Checks::json("node_state", state)?;
     }
     Ok(Outcome::Success {
         messages,
@@ -315,8 +334,15 @@ mod tests {
     }
 
     #[test]
+    fn only_the_gateway_parses_the_messages_of_a_completion() {
+        let broken = || Some(success("{", &[], false));
+        assert!(check_outcome(broken(), 9).is_err());
+        assert!(outcome(broken(), 9).is_ok());
+    }
+
+    #[test]
     fn invalid_outcome_is_rejected_with_a_reason() {
-        let reason = |wire, max| outcome(wire, max).expect_err("a reason");
+        let reason = |wire, max| check_outcome(wire, max).expect_err("a reason");
         assert!(reason(None, 1).starts_with("outcome: "));
         assert!(reason(Some(success("{", &[], false)), 9).starts_with("messages[0].data: "));
         assert!(reason(Some(success("12345", &[], false)), 4).contains("at most 4"));
