@@ -15,10 +15,14 @@ mod sftp;
 mod store;
 mod write;
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::LazyLock,
+    time::{Duration, Instant},
+};
 
 use serde::{Deserialize, Deserializer};
 use tidemill_connector::{Call, Connector, Endpoint, Fault, Piece, Pieces, Reply, Verdict};
+use tidemill_types::sharing::Tier;
 
 use crate::{bucket::Parsers, path::FilePath, pool::Pool};
 
@@ -30,6 +34,15 @@ pub struct Files {
 }
 
 impl Files {
+    async fn test_store(&self, endpoint: &Endpoint) -> Result<String, Fault> {
+        let testing = async {
+            let lease = self.pool.lease(endpoint).await?;
+            let result = lease.store.test().await;
+            lease.end(result)
+        };
+        within(Duration::from_secs(30), Box::pin(testing)).await
+    }
+
     /// Makes a change that must not be repeated, because somebody else collects or replaces the files.
     async fn at_most_once(
         &self,
@@ -50,7 +63,10 @@ impl Files {
         let removes = ["move", "delete"].contains(&&*call.function);
         for (endpoint, needs_base) in [(&call.endpoint, removes), (&call.second, false)] {
             if let Some(endpoint) = endpoint {
-                check_base(within(time_left(), self.test(endpoint)).await, needs_base)?;
+                check_base(
+                    within(time_left(), self.test_store(endpoint)).await,
+                    needs_base,
+                )?;
             }
         }
         within(time_left(), change)
@@ -90,12 +106,10 @@ impl Connector for Files {
     }
 
     async fn test(&self, endpoint: &Endpoint) -> Result<String, Fault> {
-        let testing = async {
-            let lease = self.pool.lease(endpoint).await?;
-            let result = lease.store.test().await;
-            lease.end(result)
-        };
-        within(Duration::from_secs(30), Box::pin(testing)).await
+        // Each test has a connector of its own, so the turns must belong to the process.
+        static PARSERS: LazyLock<Parsers> = LazyLock::new(Parsers::default);
+        let testing = Box::pin(self.test_store(endpoint));
+        PARSERS.attempt(Tier::default(), testing).await
     }
 }
 

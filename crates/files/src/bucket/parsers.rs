@@ -9,12 +9,15 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
+use tidemill_connector::{Fault, Verdict};
 use tidemill_shares::{Share, Shares};
 use tidemill_types::sharing::Tier;
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
     task::{block_in_place, yield_now},
 };
+
+use crate::faults;
 
 /// A longer answer needs a turn.
 const SHORT_ANSWER_BYTES: usize = 64 * 1024;
@@ -66,14 +69,18 @@ impl Attempt {
 }
 
 /// Waits until the present attempt may parse an answer of this size. The turn ends when the attempt waits again.
-pub(super) async fn take_turn(bytes: usize) {
-    if bytes > SHORT_ANSWER_BYTES
-        && let Ok(attempt) = ATTEMPT.try_with(Arc::clone)
-    {
+/// Outside of an attempt, a long answer is rejected.
+pub(super) async fn take_turn(bytes: usize) -> Result<(), Fault> {
+    if bytes > SHORT_ANSWER_BYTES {
+        let attempt = ATTEMPT.try_with(Arc::clone).map_err(|_| {
+            let reason = format!("its answer has more than {SHORT_ANSWER_BYTES} bytes");
+            faults::store(Verdict::Failed, reason)
+        })?;
         let turn = attempt.turns.take(attempt.tier).await;
         attempt.replace_turn(Some(turn));
         yield_now().await;
     }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -84,13 +91,19 @@ mod tests {
 
     use super::*;
 
+    #[tokio::test]
+    async fn long_answer_is_never_parsed_without_a_turn() {
+        assert!(take_turn(SHORT_ANSWER_BYTES).await.is_ok());
+        assert!(take_turn(SHORT_ANSWER_BYTES + 1).await.is_err());
+    }
+
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn slow_parser_stalls_neither_the_runtime_nor_other_tenants() {
         let [eve, ada] = [1, 2].map(|tenant| Tier::production(TenantId(tenant)));
         let parsers = Arc::new(Parsers(Shares::of_tiers(2)));
         let (finish, finished) = sync_channel(1);
         let slow = async move {
-            take_turn(usize::MAX).await;
+            take_turn(usize::MAX).await.unwrap();
             let turns = ATTEMPT.get().turns.clone();
             assert!(turns.try_take(eve).is_none());
             // This task runs only if the parser has left the one thread of the runtime.

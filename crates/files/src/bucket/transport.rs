@@ -65,7 +65,7 @@ impl Transport {
                 check_token("id of an upload", answer.body().len())?;
             }
             if is_parsed {
-                take_turn(answer.body().len()).await;
+                take_turn(answer.body().len()).await?;
             }
             let mut tags = answer.body().iter().filter(|byte| **byte == b'<');
             if is_parsed && tags.nth(TAGS_MAX).is_some() {

@@ -432,3 +432,11 @@ async fn huge_token_of_a_bucket_is_rejected() {
     let fault = rig.run("copy", fields).await.unwrap_err();
     assert!(fault.message.contains("upload has more than"), "{fault:?}");
 }
+
+#[tokio::test]
+async fn test_of_a_bucket_gets_a_turn_for_a_long_answer() {
+    let padding = " ".repeat(100_000);
+    let (port, _) = serve(move |_| format!("200 OK\r\n\r\n<ListBucketResult/>{padding}")).await;
+    let rig = connect(URLS[0], port).await;
+    rig.files.test(&rig.endpoint).await.unwrap();
+}
