@@ -26,6 +26,9 @@ const ATTRIBUTE_BYTES_MAX: usize = 64 * 1024;
 /// Maximum size of a continuation token, and of an answer with the id of an upload. The library puts them into addresses, where
 /// they may grow threefold, and panics above 64 KiB.
 const TOKEN_BYTES_MAX: usize = 16 * 1024;
+/// Maximum size of Azure's answer to a deletion, which has under 1 KiB. The library's time grows with the length of the answer
+/// times that of its boundary.
+const BATCH_ANSWER_BYTES_MAX: usize = 16 * 1024;
 
 #[derive(Clone)]
 pub struct Transport {
@@ -55,6 +58,7 @@ impl Transport {
         let is_listing = query.contains("list-type=") || query.contains("comp=list");
         let begins_upload = matches!(query, "uploads" | "uploads=");
         let is_parsed = is_listing || request.method() != "GET";
+        let is_batch = query.split('&').any(|pair| pair == "comp=batch");
         let answer = self
             .client
             .send_signed(request, FILE_PART_BYTES_MAX)
@@ -63,6 +67,10 @@ impl Transport {
         if answer.status().is_success() {
             if begins_upload {
                 check_token("id of an upload", answer.body().len())?;
+            }
+            if is_batch && answer.body().len() > BATCH_ANSWER_BYTES_MAX {
+                let reason = format!("its answer has more than {BATCH_ANSWER_BYTES_MAX} bytes");
+                return Err(faults::store(Verdict::Failed, reason).into());
             }
             if is_parsed {
                 take_turn(answer.body().len()).await?;

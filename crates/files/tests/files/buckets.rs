@@ -440,3 +440,20 @@ async fn test_of_a_bucket_gets_a_turn_for_a_long_answer() {
     let rig = connect(URLS[0], port).await;
     rig.files.test(&rig.endpoint).await.unwrap();
 }
+
+#[tokio::test]
+async fn long_answer_of_azure_to_a_deletion_is_not_parsed() {
+    let (port, _) = serve(|request| match request.starts_with("POST") {
+        true => format!(
+            "202 OK\r\ncontent-type: multipart/mixed; boundary=b\r\n\r\n--b\r\n\r\n{}",
+            "-".repeat(20_000)
+        ),
+        false => "200 OK\r\ncontent-length: 0\r\netag: a\r\n\
+                  last-modified: Thu, 01 Jan 2026 10:00:00 GMT\r\n\r\n"
+            .into(),
+    })
+    .await;
+    let rig = connect(URLS[1], port).await;
+    let fault = rig.run("delete", json!({"path": "a"})).await.unwrap_err();
+    assert!(fault.message.contains("more than 16384 bytes"), "{fault:?}");
+}
