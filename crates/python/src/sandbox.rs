@@ -207,6 +207,10 @@ impl Sandbox {
                 };
                 let mut command = Command::new(launcher);
                 command.arg(role).args(start.write());
+                if is_kept {
+                    // A worker kills its own group when its node ends. The keeper must survive that.
+                    command.process_group(0);
+                }
                 command
             }
             None => {
@@ -365,6 +369,23 @@ mod tests {
         assert!(program.reads.contains(&"/runner.py".into()));
         assert_eq!(program.path, Path::new("/e/bin/python"));
         assert_eq!(program.arguments, arguments);
+    }
+
+    #[test]
+    fn keeper_of_an_installation_has_its_own_process_group() {
+        let program = Program {
+            is_kept: true,
+            installs: true,
+            ..Program::default()
+        };
+        let mut command = sandbox(Some("/bin/true")).command(program);
+        let mut keeper = command.edit().spawn().expect("started");
+        let id = rustix::process::Pid::from_child(&keeper);
+        // A process that has ended keeps its group until its parent waits for it.
+        let id = nix::unistd::Pid::from_raw(id.as_raw_pid());
+        let group = nix::unistd::getpgid(Some(id));
+        keeper.wait().expect("ended");
+        assert_eq!(group, Ok(id));
     }
 
     #[test]
