@@ -2,7 +2,7 @@
 
 use std::{
     io::{Read as _, Write as _},
-    net::Shutdown,
+    net::{Shutdown, SocketAddrV4},
     os::unix::{fs::PermissionsExt as _, net::UnixStream},
     time::Duration,
 };
@@ -163,6 +163,49 @@ async fn code_runs_until_its_node_ends() -> Result<()> {
     cluster.node_mut(1).kill()?;
     busy.abort();
     await_end_of_processes(cluster.node(1)).await
+}
+
+/// Returns the name that `/proc` has for the socket that listens on this address.
+fn listener(address: SocketAddrV4) -> Option<String> {
+    let ip = u32::from_ne_bytes(address.ip().octets());
+    let local = format!("{ip:08X}:{:04X}", address.port());
+    let sockets = std::fs::read_to_string("/proc/net/tcp").ok()?;
+    sockets.lines().find_map(|line| {
+        let columns: Vec<&str> = line.split_whitespace().collect();
+        (columns[1] == local && columns[3] == "0A").then(|| format!("socket:[{}]", columns[9]))
+    })
+}
+
+fn has_open(process: Pid, name: &str) -> bool {
+    let files = std::fs::read_dir(format!("/proc/{}/fd", process.as_raw_nonzero()));
+    let mut files = files.into_iter().flatten().flatten();
+    files.any(|file| std::fs::read_link(file.path()).is_ok_and(|link| link.as_os_str() == name))
+}
+
+/// An attacker had taken the port of a killed node, and got the tokens of its workers. A keeper ends only after its code.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keepers_hold_the_ports_of_the_node_but_code_does_not() -> Result<()> {
+    let settings = "[python]\nenabled = true";
+    let mut cluster = Cluster::builder(1).settings(settings).start().await?;
+    let client = cluster.client().await?;
+    client.apply_and_start(&document()).await?;
+    let node = cluster.node(1);
+    ensure!(run(&Http::default(), node, "{}").await? == 1);
+    let address: SocketAddrV4 = node.http.parse()?;
+    until("only the keepers have the port", async || {
+        let socket = listener(address)?;
+        let mut sandboxed = processes(node);
+        sandboxed.retain(|(_, line)| line.contains("runner.py"));
+        let is_right =
+            |(id, line): &(Pid, String)| has_open(*id, &socket) == line.contains("keep-sandbox");
+        (sandboxed.len() > 1 && sandboxed.iter().all(is_right)).then_some(())
+    })
+    .await?;
+
+    // The next start waits until the keepers have released the ports.
+    cluster.node_mut(1).kill()?;
+    cluster.restart(1).await?;
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

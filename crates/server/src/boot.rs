@@ -73,7 +73,7 @@ use tidemill_steps::{
 };
 use tidemill_store::{NodeStore, OpenError, StoreIdentity, StoreOptions};
 use tidemill_types::{ErrorClass, NodeId, PartitionId};
-use tokio::{net::TcpListener, runtime::Handle, task::JoinHandle, time::Instant};
+use tokio::{runtime::Handle, task::JoinHandle, time::Instant};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic_health::{pb::health_server::HealthServer, server::HealthReporter};
@@ -82,7 +82,7 @@ use self::{
     copied::Copied, levels::levels, needed_key::record_needed_key, space::watch_space,
     syncs::watch_syncs,
 };
-use crate::journal;
+use crate::{journal, ports::Ports};
 
 /// Delay between two attempts to join the cluster.
 const CLUSTER_RETRY: Duration = Duration::from_millis(200);
@@ -152,8 +152,7 @@ pub async fn start_unless(
     let provider = gateway::oidc::prepare(&config).await?;
     let tls = |port: fn(&Certificates) -> PortTls| certificates.as_ref().map(port);
     let (grpc_tls, http_tls) = (tls(Certificates::grpc), tls(Certificates::http));
-    let grpc = bind(config.grpc, "gRPC").await?;
-    let http = bind(config.http, "HTTP").await?;
+    let Ports { grpc, http, held } = Ports::open(&config, give_up).await?;
     let (grpc_address, http_address) = (grpc.local_addr()?, http.local_addr()?);
     let engine = Engine::start().context("cannot start threads")?;
     // Before the store, for which `cluster create` waits.
@@ -392,7 +391,7 @@ pub async fn start_unless(
     ports.push(oauth::start(&node));
     let unfinished = Arc::new(http_steps::Unfinished::default());
     let http_worker = http_steps::start(&workers, Arc::clone(&unfinished));
-    let supervisor = Supervisor::start(&node, &faults, grpc_address);
+    let supervisor = Supervisor::start(&node, &faults, grpc_address, held);
     // Cannot fail: the calls are set only here.
     let _ = public_calls.set(gateway::public_calls(&gateway, &workers, access));
     health
@@ -441,12 +440,6 @@ fn proven_peers(config: &Config, root_keys: &RootKeys) -> anyhow::Result<PeerTls
         is_new: config.cluster != ClusterStart::Alone,
         ..peers
     })
-}
-
-async fn bind(address: SocketAddr, what: &str) -> anyhow::Result<TcpListener> {
-    TcpListener::bind(address)
-        .await
-        .with_context(|| format!("cannot listen for {what} on {address}"))
 }
 
 async fn open_store(config: &Config) -> anyhow::Result<NodeStore> {

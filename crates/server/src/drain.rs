@@ -29,7 +29,6 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     boot::{Running, start_unless},
     exit::{exit_at_once, kill_after},
-    localhost,
 };
 
 /// How long pending requests may take after the streams have been asked to end.
@@ -69,7 +68,6 @@ pub async fn run(config: Config, greeting: fn(&Running) -> String) -> anyhow::Re
     } else {
         tracing::warn!(grpc = %config.grpc, http = %config.http, peer = %config.peer, "insecure_no_auth is set: anyone who can reach these ports has full access");
     }
-    let _occupied = localhost::occupy(&config);
     let deadline = config.drain_deadline;
     let give_up = CancellationToken::new();
     let start = start_unless(config, &give_up);

@@ -6,7 +6,7 @@ mod check;
 pub mod drain;
 mod exit;
 mod journal;
-mod localhost;
+mod ports;
 
 pub use boot::Running;
 pub use check::{check_files, check_secrets_key};

@@ -3,11 +3,19 @@
 //! The workers are `tidemill worker python` and `tidemill worker node`. Each is a process of its own, so that the code
 //! cannot stop the node. It gets its steps through the gRPC port, like the workers of users. It ends with the node,
 //! however the node ends.
+//!
+//! Code outlives a killed node by a moment. So the workers get the sockets of the public ports, which then stay in use until
+//! all code has ended (`keeper.rs` in the crate `python`).
 
 use std::{
     ffi::OsStr,
-    io,
+    io::{self, IoSlice},
+    mem::MaybeUninit,
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    os::{
+        fd::{AsFd, OwnedFd},
+        unix::net::UnixStream,
+    },
     path::PathBuf,
     process::{ExitStatus, Stdio},
     sync::Arc,
@@ -15,7 +23,10 @@ use std::{
 };
 
 use anyhow::Context as _;
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
+use rustix::{
+    net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg},
+    process::{Pid, Signal, kill_process, kill_process_group},
+};
 use tidemill_leader::Faults;
 use tidemill_node::config::{ComponentOptions, Config, PythonOptions};
 use tidemill_types::{
@@ -69,13 +80,20 @@ pub struct Supervisor {
 }
 
 impl Supervisor {
-    /// Starts the workers that the configuration asks for. `grpc` is the address of the gRPC port.
-    pub fn start(node: &Arc<Node>, faults: &Arc<Faults>, grpc: SocketAddr) -> Self {
+    /// Starts the workers that the configuration asks for. `grpc` is the address of the gRPC port. `ports` are at most
+    /// 4 sockets, which stay open until the workers and their code have ended.
+    pub fn start(
+        node: &Arc<Node>,
+        faults: &Arc<Faults>,
+        grpc: SocketAddr,
+        ports: Vec<OwnedFd>,
+    ) -> Self {
+        let ports: Arc<[OwnedFd]> = ports.into();
         let stop = node.shutdown.child_token();
         let python = node.config.python.clone().map(Kind::Python);
         let components = node.config.components.clone().map(Kind::Components);
         let tasks = python.into_iter().chain(components).map(|kind| {
-            let start = Start::new(node, grpc, kind);
+            let start = Start::new(node, grpc, Arc::clone(&ports), kind);
             let (faults, stop) = (Arc::clone(faults), stop.clone());
             tokio::spawn(async move { start.repeat(start.kind.fault(&faults), &stop).await })
         });
@@ -131,6 +149,7 @@ struct Start {
     node: Arc<Node>,
     kind: Kind,
     endpoint: String,
+    ports: Arc<[OwnedFd]>,
     folder: PathBuf,
     /// `None` if the node needs no tokens.
     token: Option<TokenText>,
@@ -139,7 +158,7 @@ struct Start {
 }
 
 impl Start {
-    fn new(node: &Arc<Node>, grpc: SocketAddr, kind: Kind) -> Self {
+    fn new(node: &Arc<Node>, grpc: SocketAddr, ports: Arc<[OwnedFd]>, kind: Kind) -> Self {
         let config = &node.config;
         let own = node.replica.member(node.replica.node());
         let address = address(grpc, own.map(|own| own.grpc));
@@ -164,6 +183,7 @@ impl Start {
             node: Arc::clone(node),
             kind,
             endpoint: format!("{scheme}://{address}"),
+            ports,
             folder: std::path::absolute(&folder).unwrap_or(folder),
             token,
             instance: format!("{:032x}", rand::random::<u128>()),
@@ -218,9 +238,10 @@ impl Start {
     async fn run(&self, start: u32, stop: &CancellationToken) -> anyhow::Result<ExitStatus> {
         let prepared = self.prepare().await;
         prepared.with_context(|| self.folder.display().to_string())?;
-        let mut child = self.command(start).spawn()?;
-        // The worker ends when this pipe is closed. `wait` would close it at once.
-        let _open = child.stdin.take();
+        // The worker ends when this socket is closed.
+        let (open, input) = UnixStream::pair()?;
+        send_ports(&open, &self.ports).context("cannot pass the ports of the node")?;
+        let mut child = self.command(start).stdin(OwnedFd::from(input)).spawn()?;
         let title = self.kind.title();
         let log = child
             .stderr
@@ -296,7 +317,6 @@ impl Start {
             .env_clear()
             .envs(variables)
             .env("TIDEMILL_LOG_LEVEL", &config.log_level)
-            .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
             // Ctrl-C in a terminal reaches only the node, which then stops the worker in time.
@@ -304,6 +324,22 @@ impl Start {
             .kill_on_drop(true);
         command
     }
+}
+
+/// Sends one byte with these descriptors. It does not block, because the socket is new.
+fn send_ports(socket: &UnixStream, ports: &[OwnedFd]) -> io::Result<()> {
+    let ports: Vec<_> = ports.iter().map(AsFd::as_fd).collect();
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(4))];
+    let mut rights = SendAncillaryBuffer::new(&mut space);
+    let fits = rights.push(SendAncillaryMessage::ScmRights(&ports));
+    assert!(fits, "each of the two ports has at most two sockets");
+    sendmsg(
+        socket,
+        &[IoSlice::new(&[0])],
+        &mut rights,
+        SendFlags::empty(),
+    )?;
+    Ok(())
 }
 
 fn add_python(command: &mut Command, config: &Config, options: &PythonOptions) {

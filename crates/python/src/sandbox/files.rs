@@ -55,8 +55,8 @@ const ETC: [&str; 23] = [
 ];
 /// The newest version of Landlock that this code knows. Older kernels enforce a part of it.
 const NEWEST: ABI = ABI::V9;
-/// With this number, the kernel chooses a free port. Code that could choose would take the ports of a crashed node, and get the
-/// tokens of its clients.
+/// With this number, the kernel chooses a free port. Code that could choose would take the ports of other servers while these
+/// restart, and get the tokens of their clients.
 const ANY_PORT: u16 = 0;
 
 /// Returns the files and folders that a program may read, besides those that it may change.

@@ -3,6 +3,9 @@
 //! This process runs no code of users, and the sandbox lets nobody signal it. All orphans become its children, so none can
 //! hide. It ends them when the program has ended, and when the host has closed its socket, also because it was killed. Then
 //! nobody else deletes their files, so this process does.
+//!
+//! It inherits the ports of the node from its worker, and keeps them open until all its code has ended. Otherwise, code could
+//! take them after a crash of the node, and get the tokens of clients.
 
 #![allow(
     clippy::disallowed_methods,
@@ -12,7 +15,7 @@
 use std::{
     convert::Infallible,
     io::{self, Write as _, stderr, stdin, stdout},
-    os::fd::AsFd as _,
+    os::fd::{AsFd as _, RawFd},
     process::{Command, exit},
     thread,
     time::Duration,
@@ -28,7 +31,10 @@ use rustix::{
     thread::set_name,
 };
 
-use super::{NAME, start::Start};
+use super::{
+    NAME,
+    start::{Start, close},
+};
 use crate::{
     remove::remove,
     watch::{cpu_ms_of_children, end_all_children},
@@ -40,7 +46,7 @@ const PROGRAM: &str = "/proc/self/exe";
 const PAUSE: Duration = Duration::from_millis(1);
 
 /// Starts the program, and ends with its exit status. Returns only after an error.
-pub(super) fn keep(mut start: Start) -> io::Result<Infallible> {
+pub(super) fn keep(mut start: Start, inherited: &[RawFd]) -> io::Result<Infallible> {
     // Service managers may signal all processes, but only the host decides when to end.
     SigSet::all().thread_block()?;
     set_child_subreaper(Some(getpid()))?;
@@ -65,6 +71,8 @@ pub(super) fn keep(mut start: Start) -> io::Result<Infallible> {
         end_all_children();
         thread::sleep(PAUSE);
     }
+    // Deleting files can take seconds, and the next node may be waiting for the ports.
+    close(inherited);
     if is_run {
         // An error means that the host is no longer interested.
         let _ = report(status);

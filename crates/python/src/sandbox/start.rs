@@ -5,7 +5,10 @@ use std::{
     env,
     ffi::OsString,
     fs, io,
-    os::{fd::AsRawFd as _, unix::process::CommandExt as _},
+    os::{
+        fd::{AsRawFd as _, RawFd},
+        unix::process::CommandExt as _,
+    },
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
@@ -56,27 +59,38 @@ fn enter_as(confines: bool) -> Option<io::Error> {
         let by_hand = "only Tidemill itself uses this";
         return Some(io::Error::new(io::ErrorKind::InvalidInput, by_hand));
     };
-    let Err(error) = close_inherited().and_then(|()| {
+    let Err(error) = inherited().and_then(|inherited| {
         if role == KEEPER {
-            keeper::keep(start)
+            keeper::keep(start, &inherited)
         } else {
+            // Code must get neither the ports of the node nor the files that were open when the node was started.
+            close(&inherited);
             start.run(confines)
         }
     });
     Some(error)
 }
 
-/// Closes everything that this process has inherited besides its standard streams. Whoever has started the node may have
-/// left files open, and code could write there.
-fn close_inherited() -> io::Result<()> {
-    let names = fs::read_dir("/proc/self/fd")?.map(|entry| Ok(entry?.file_name()));
-    let names: Vec<OsString> = names.collect::<io::Result<_>>()?;
+/// Returns the descriptors that this process has inherited besides its standard streams.
+fn inherited() -> io::Result<Vec<RawFd>> {
+    let folder = Path::new("/proc/self/fd");
+    let names = fs::read_dir(folder)?.map(|entry| Ok(entry?.file_name()));
+    let mut names: Vec<OsString> = names.collect::<io::Result<_>>()?;
+    // The list itself was open too, and is closed now. Another file may get its number.
+    names.retain(|name| {
+        let found = fs::symlink_metadata(folder.join(name));
+        !found.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+    });
     let open = names.iter().filter_map(|name| name.to_str()?.parse().ok());
-    for descriptor in open.filter(|descriptor: &i32| *descriptor > 2) {
-        // The list itself was open too, and is closed now.
+    Ok(open.filter(|descriptor: &RawFd| *descriptor > 2).collect())
+}
+
+/// Closes descriptors that nothing in this process owns.
+pub(super) fn close(descriptors: &[RawFd]) {
+    for &descriptor in descriptors {
+        // Linux closes it even if it reports an error.
         let _ = nix::unistd::close(descriptor);
     }
-    Ok(())
 }
 
 /// The data that a process needs to become a confined program.

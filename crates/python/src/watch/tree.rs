@@ -1,6 +1,6 @@
 //! Kills all generations below a process in one pass.
 //!
-//! The ports of a killed node are free at once, so its code must end before it can answer there. It takes too long to wait
+//! The ports of a killed node stay in use until its code has ended, and the next node waits for them. It takes too long to wait
 //! until each generation has ended and left orphans, or to look at all processes of the machine.
 
 use std::collections::VecDeque;

@@ -1,10 +1,15 @@
 //! `tidemill worker python`
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    io::IoSliceMut, mem::MaybeUninit, os::fd::OwnedFd, path::PathBuf, sync::Arc, time::Duration,
+};
 
 use bytes::Bytes;
 use clap::Args;
-use rustix::process::{Signal, getpgrp, getpid, kill_current_process_group};
+use rustix::{
+    net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg},
+    process::{Signal, getpgrp, getpid, kill_current_process_group},
+};
 use tidemill_flow::python::{COMPONENT, FUNCTION};
 use tidemill_python::{EnvironmentOptions, Sandbox, allow_files};
 use tidemill_python_step::{NoCode, Runner};
@@ -150,12 +155,14 @@ impl Python {
     }
 }
 
-/// Ends this process as soon as its standard input ends. Only the server has the other end of this pipe, so it closes
+/// Ends this process as soon as its standard input ends. Only the server has the other end of this socket, so it closes
 /// however the server ends. A thread of its own notices it even if the runtime is busy.
 pub(super) fn end_with_server() {
     // Ignore errors: the order in which processes end is only a preference.
     let _ = std::fs::write("/proc/self/oom_score_adj", FIRST_TO_END);
-    std::thread::spawn(|| {
+    let ports = receive_ports();
+    std::thread::spawn(move || {
+        let _open = ports;
         let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
         // Programs that install packages are in the same process group. Processes with users' code end by themselves.
         if getpgrp() == getpid() {
@@ -163,6 +170,31 @@ pub(super) fn end_with_server() {
         }
         std::process::exit(1);
     });
+}
+
+/// Returns the ports of the server, which it has sent to the standard input before it started this process.
+///
+/// Child processes inherit them on purpose: the keepers of the sandbox hold them until all code has ended. The sandbox closes
+/// them before code runs.
+fn receive_ports() -> Vec<OwnedFd> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(4))];
+    let mut control = RecvAncillaryBuffer::new(&mut space);
+    let mut byte = [0];
+    let mut parts = [IoSliceMut::new(&mut byte)];
+    // An error means that no server has started this process.
+    let _ = recvmsg(
+        std::io::stdin(),
+        &mut parts,
+        &mut control,
+        RecvFlags::DONTWAIT,
+    );
+    let mut ports = Vec::new();
+    for part in control.drain() {
+        if let RecvAncillaryMessage::ScmRights(descriptors) = part {
+            ports.extend(descriptors);
+        }
+    }
+    ports
 }
 
 /// Asks the server for the code of a task.
