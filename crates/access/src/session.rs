@@ -98,14 +98,20 @@ impl Cookies {
 
     /// Returns the value of a cookie in the headers of a request.
     pub fn find(self, cookie: Cookie, headers: &HeaderMap) -> Option<&str> {
-        let cookies = headers.get_all(COOKIE).iter();
+        self.find_all(cookie, headers).next()
+    }
+
+    /// Returns the values of all cookies with this name. Without HTTPS, another port of the host can set one for a longer
+    /// path. Browsers send that one first, and our own cookie does not replace it.
+    pub fn find_all(self, cookie: Cookie, headers: &HeaderMap) -> impl Iterator<Item = &str> {
+        let wanted = self.name(cookie);
+        let cookies = headers.get_all(COOKIE).into_iter();
         // Cookies of other applications share the header, and may contain any bytes.
-        let mut cookies = cookies
+        cookies
             .flat_map(|cookies| cookies.as_bytes().split(|byte| *byte == b';'))
             .filter(|cookie| cookie.is_ascii())
-            .filter_map(|cookie| std::str::from_utf8(cookie).ok()?.trim().split_once('='));
-        let (_, value) = cookies.find(|(name, _)| *name == self.name(cookie))?;
-        Some(value)
+            .filter_map(|cookie| std::str::from_utf8(cookie).ok()?.trim().split_once('='))
+            .filter_map(move |(name, value)| (name == wanted).then_some(value))
     }
 
     /// Returns the token in a browser's cookie, as a value of the header `authorization`.

@@ -296,10 +296,9 @@ impl SignOn {
     ) -> Result<Response, Failure> {
         let caller = self.caller(address, headers);
         let _permit = self.permit(&caller)?;
-        let pending = self
-            .pending(headers)
-            .filter(|pending| answer.state.as_ref() == Some(&pending.state))
-            .ok_or(Failure::Expired)?;
+        let state = answer.state.as_deref();
+        let pending = state.and_then(|state| self.pending(headers, state));
+        let pending = pending.ok_or(Failure::Expired)?;
         self.attempts.begin(&caller, &pending, clock::now())?;
         let finished = self.log_in(answer, pending).await;
         // The cluster is asked only about people whom the provider has confirmed.
@@ -414,10 +413,11 @@ impl SignOn {
         permit.ok_or(Failure::Busy)
     }
 
-    /// Returns the login that this browser has begun.
-    fn pending(&self, headers: &HeaderMap) -> Option<Pending> {
-        let cookie = self.callers.cookies.find(PENDING, headers)?;
-        self.seal.open(cookie, clock::now())
+    /// Returns the login with this `state`, if this browser has begun it.
+    fn pending(&self, headers: &HeaderMap, state: &str) -> Option<Pending> {
+        let cookies = self.callers.cookies.find_all(PENDING, headers);
+        let mut logins = cookies.filter_map(|cookie| self.seal.open(cookie, clock::now()));
+        logins.find(|pending| pending.state == state)
     }
 
     /// Returns a page that says why nobody has been logged in.

@@ -113,7 +113,8 @@ pub(super) fn log_in_first(state: &str) -> Response {
 
 /// Returns whether a request comes from the browser that has begun the authorization.
 pub(super) fn has_begun(cookies: Cookies, headers: &HeaderMap, hash: Hash) -> bool {
-    cookies.find(BEGUN, headers) == Some(&hash.to_string())
+    let hash = hash.to_string();
+    cookies.find_all(BEGUN, headers).any(|value| value == hash)
 }
 
 /// Returns whether a person may continue an authorization that `by` has begun. Programs cannot log in with a browser, so
@@ -165,6 +166,7 @@ mod tests {
         let cookie = cookies.header(BEGUN, &hash.to_string(), 600);
         let cookie = cookie.to_str().expect("ASCII");
         let (cookie, _) = cookie.split_once(';').expect("attributes");
+        let cookie = format!("tidemill-authorize=planted; {cookie}");
         let headers = HeaderMap::from_iter([(COOKIE, cookie.parse().expect("ASCII"))]);
         assert!(has_begun(cookies, &headers, hash));
         assert!(!has_begun(cookies, &headers, Hash([8; 32])));

@@ -102,6 +102,22 @@ async fn logins_that_wait_for_the_provider_are_limited() {
 }
 
 #[tokio::test]
+async fn planted_cookies_do_not_hide_the_own_login() {
+    let sign_on = sign_on();
+    let [planted, own] = [(); 2].map(|()| Pending::new("/".into(), None, clock::now()));
+    let cookies = [
+        "x".to_owned(),
+        sign_on.seal.close(&planted),
+        sign_on.seal.close(&own),
+    ];
+    let cookies = cookies
+        .map(|value| format!("tidemill-sign-on={value}"))
+        .join("; ");
+    let headers = HeaderMap::from_iter([(COOKIE, cookies.parse().expect("ASCII"))]);
+    assert_eq!(sign_on.pending(&headers, &own.state), Some(own.clone()));
+}
+
+#[tokio::test]
 async fn answer_needs_the_cookie_of_its_own_login() {
     let sign_on = sign_on();
     let pending = Pending::new("/".into(), None, clock::now());
@@ -118,7 +134,10 @@ async fn answer_needs_the_cookie_of_its_own_login() {
         HeaderMap::from_iter([(COOKIE, cookie)])
     };
     let with_others = headers(&format!("a=b; {cookie}; c"));
-    assert_eq!(sign_on.pending(&with_others), Some(pending.clone()));
+    assert_eq!(
+        sign_on.pending(&with_others, &pending.state),
+        Some(pending.clone())
+    );
     for (headers, state) in [
         (HeaderMap::new(), Some(pending.state.clone())),
         (headers(cookie), Some("another".to_owned())),
