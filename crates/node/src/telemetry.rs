@@ -40,6 +40,7 @@ const TRACE_STATE_BYTES_MAX: usize = 512;
 pub fn init(config: &Config) -> anyhow::Result<Telemetry> {
     let filter =
         EnvFilter::try_new(with_quiet_libraries(&config.log_level)).context("log.level")?;
+    let has_flow_log = has_flow_log(&config.log_level);
     // Logs go to standard error, because callers read the results on standard output.
     let text = tracing_subscriber::fmt::layer()
         .with_writer(budget::Budgeted::new(lines::writer()))
@@ -66,10 +67,20 @@ pub fn init(config: &Config) -> anyhow::Result<Telemetry> {
         .with(otlp)
         .with(logs.with_filter(filter))
         .try_init();
-    if set.is_err() {
-        tracing::debug!("logging is already set up");
+    match set {
+        Ok(()) => budget::set_flow_log(has_flow_log),
+        Err(_) => tracing::debug!("logging is already set up"),
     }
     Ok(Telemetry { traces })
+}
+
+/// Returns whether the lines of `log` steps can pass this filter. `enabled!` cannot tell that later, because it ignores the
+/// filters of single layers.
+fn has_flow_log(level: &str) -> bool {
+    let alone = tracing_subscriber::registry().with(EnvFilter::new(level));
+    let is_enabled = || tracing::enabled!(target: budget::FLOW_LOG, tracing::Level::INFO);
+    // A directive with spans or fields decides for each line.
+    level.contains('[') || tracing::subscriber::with_default(alone, is_enabled)
 }
 
 /// Limits the log lines of libraries, unless `level` names them.
@@ -248,6 +259,18 @@ mod tests {
             assert!(!tracing::enabled!(target: "russh::client::encrypted", tracing::Level::WARN));
             assert!(tracing::enabled!(target: "tidemill", tracing::Level::INFO));
         });
+    }
+
+    #[test]
+    fn log_steps_need_no_budget_if_their_lines_are_off() {
+        for (level, expected) in [
+            ("info", true),
+            ("warn,tidemill::flow=info", true),
+            ("warn", false),
+            ("info,tidemill::flow=off", false),
+        ] {
+            assert_eq!(has_flow_log(level), expected, "{level}");
+        }
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::{
     io::{self, Write},
     sync::{
         LazyLock, Mutex, PoisonError,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     time::{Duration, Instant},
 };
@@ -23,7 +23,7 @@ use tracing::{Level, Metadata, callsite::Identifier};
 use tracing_subscriber::fmt::MakeWriter;
 
 /// The target of the texts of `log` steps. All flows share one statement, so its budget would let one flow silence the others.
-const FLOW_LOG: &str = "tidemill::flow";
+pub(super) const FLOW_LOG: &str = "tidemill::flow";
 /// Maximum number of bytes that the `log` steps of a tier write in a burst.
 const TIER_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Number of bytes that they may write each second after a burst.
@@ -34,6 +34,8 @@ const FLOW_LINE_BYTES: usize = 200;
 const PARTIES_MAX: usize = 10_000;
 
 static DROPPED: AtomicUsize = AtomicUsize::new(0);
+/// Whether the log level lets the lines of `log` steps pass.
+static HAS_FLOW_LOG: AtomicBool = AtomicBool::new(true);
 /// All partitions of the process write to the same log.
 static TIERS: LazyLock<Budgets<(TenantId, bool)>> =
     LazyLock::new(|| Budgets::new(TIER_BYTES_MAX, TIER_BYTES_PER_SECOND));
@@ -130,9 +132,17 @@ impl<W: Write + Clone> Write for Line<'_, W> {
     }
 }
 
-/// Returns whether a `log` step may write its text. Counts its line as written or as dropped.
+/// Notes whether the log level lets the lines of `log` steps pass.
+pub(super) fn set_flow_log(is_on: bool) {
+    HAS_FLOW_LOG.store(is_on, Relaxed);
+}
+
+/// Returns whether a `log` step may write its text. Counts its line as written or as dropped, unless such lines are off.
 #[must_use]
 pub fn admit_flow_log(tier: Tier, text: &str) -> bool {
+    if !HAS_FLOW_LOG.load(Relaxed) {
+        return false;
+    }
     let fits = take_flow_line(tier, text, Instant::now());
     if !fits {
         DROPPED.fetch_add(1, Relaxed);
