@@ -395,3 +395,24 @@ async fn namespaces_code_leaves_a_quarter_of_the_memory_of_its_container() -> Re
     );
     Ok(())
 }
+
+#[tokio::test]
+async fn namespaces_code_leaves_two_thirds_of_the_ports() -> Result<()> {
+    let user = User::new()?;
+    let source = "import socket, time\ndef workflow(settings):\n    \
+                  held = [socket.socket(type=kind) for kind in [socket.SOCK_STREAM, socket.SOCK_DGRAM] * 60]\n    \
+                  time.sleep(20)\n";
+    let file = user.write("greedy.py", source)?;
+    let script =
+        "echo 40000 40299 > /proc/sys/net/ipv4/ip_local_port_range; exec \"$0\" run \"$1\"";
+    let mut command = tokio::process::Command::new("unshare");
+    command.args(["--net", "sh", "-ec", script]);
+    command.arg(tidemill_binary()?).arg(file);
+    command.env("XDG_CACHE_HOME", user.home.path());
+    let error = String::from_utf8(command.output().await?.stderr)?;
+    ensure!(
+        error.contains("all code on this machine had more than 100"),
+        "{error}"
+    );
+    Ok(())
+}

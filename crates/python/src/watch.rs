@@ -15,8 +15,8 @@
 //!   a [`Watched`] kills its process.
 //! - What the top of a file has started before may live on, but nobody pays for its work (`watch/rest.rs`).
 //!
-//! Runs with many busy processes get a lower priority (`watch/priority.rs`). All code together has a limit of memory too
-//! (`watch/total.rs`).
+//! Runs with many busy processes get a lower priority (`watch/priority.rs`). All code together has limits of memory and
+//! sockets too (`watch/total.rs`).
 
 #![allow(
     clippy::disallowed_methods,
@@ -273,12 +273,12 @@ fn watch() {
             );
             machine::end(Machine::look, |machine| machine.leftovers.clone());
         }
-        let largest = total.too_much(&machine);
+        let mut largest = total.too_much(&machine);
         for (index, entry) in machine.entries.iter().enumerate() {
             if !entry.is_idle() {
                 entry.share_processor(index, &machine);
             }
-            let of_total = || largest.contains(&index).then(|| total.excess());
+            let of_total = || largest.remove(&index);
             if let Some(excess) = entry.check(index, &machine).or_else(of_total) {
                 tracing::warn!(
                     process = entry.process.get(),

@@ -13,6 +13,7 @@ use std::{
 };
 
 use rustix::{
+    fs::getxattr,
     io::Errno,
     process::{
         Pid, PidfdFlags, Signal, kill_process_group, pidfd_open, pidfd_send_signal,
@@ -388,6 +389,16 @@ pub(super) fn open_files(id: u32) -> u64 {
 fn descriptors(id: u32) -> impl Iterator<Item = (u32, fs::DirEntry)> {
     let links = fs::read_dir(format!("/proc/{id}/fd")).into_iter().flatten();
     links.flatten().map(move |link| (id, link))
+}
+
+/// Returns the number of TCP and UDP sockets of a process. Unix sockets, such as those of each run, need no port.
+pub(super) fn network_sockets(id: u32) -> u64 {
+    let needs_port = |link: &fs::DirEntry| {
+        let mut name = [0_u8; 32];
+        let found = getxattr(link.path(), "system.sockprotoname", &mut name[..]);
+        found.is_ok() && (name.starts_with(b"TCP") || name.starts_with(b"UDP"))
+    };
+    descriptors(id).filter(|(_, link)| needs_port(link)).count() as u64
 }
 
 /// Returns whether these processes wait for more events with epoll than this. The kernel has one limit for all processes of a

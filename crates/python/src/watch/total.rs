@@ -1,22 +1,28 @@
-//! Limits the memory of all code together.
+//! Limits the memory and the sockets of all code together.
 //!
 //! Each file chooses its own limit. Without this one, the kernel would end processes when the machine runs out of memory: a
 //! single large one instead of the many small ones of a run, and in a container of Kubernetes all of them, also the node.
+//!
+//! Each socket can occupy one of the ports that the kernel hands out. The node needs them too, for connections and to look up names.
 
 use std::{collections::BTreeMap, fs, path::Path, time::Instant};
 
 use super::{
     Excess, MIB, PAUSE_PER_LOOK,
-    machine::{Machine, memory, page_tables, shown_by},
+    machine::{Machine, memory, network_sockets, open_files, page_tables, shown_by},
 };
 
 /// Code gets this many quarters of the memory. The rest is for the node and the system.
 const QUARTERS: u64 = 3;
+/// Code gets one in this number of ports. A node has up to two workers, and about 4,000 more sockets can be on their way through
+/// Unix sockets (`limit_resources` in `sandbox/start.rs`).
+const PORTS_PER_SOCKET: u64 = 3;
+/// The default of Linux. Our systemd unit hides the setting.
+const USUAL_PORTS: u64 = 28_232;
 
 pub(super) struct Total {
-    bytes_max: u64,
-    /// The exact sum is expensive, so it is not computed again before this time.
-    next: Instant,
+    bytes: Limit,
+    sockets: Limit,
 }
 
 impl Total {
@@ -26,13 +32,72 @@ impl Total {
         let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let of_container = limit_of_groups(Path::new("/sys/fs/cgroup"), &groups);
         Self {
-            bytes_max: of_machine.min(of_container.unwrap_or(u64::MAX)) / 4 * QUARTERS,
-            next: Instant::now(),
+            bytes: Limit::new(of_machine.min(of_container.unwrap_or(u64::MAX)) / 4 * QUARTERS),
+            sockets: Limit::new(ports().unwrap_or(USUAL_PORTS) / PORTS_PER_SOCKET),
         }
     }
 
-    /// Returns the indexes of the entries that must end.
-    pub(super) fn too_much(&mut self, machine: &Machine) -> Vec<usize> {
+    /// Returns the indexes of the entries that must end, each with its reason.
+    pub(super) fn too_much(&mut self, machine: &Machine) -> BTreeMap<usize, Excess> {
+        let mut ended = BTreeMap::new();
+        let sockets = self.sockets.most;
+        let rough = |id: u32, _: u64| open_files(id);
+        let exact = |id: u32, _: u64| network_sockets(id);
+        for index in self.sockets.too_much(machine, &rough, &exact) {
+            let message = format!(
+                "had the most sockets of the account with the most, when all code on this machine had more than {sockets}"
+            );
+            ended.insert(
+                index,
+                Excess {
+                    is_memory: false,
+                    message,
+                },
+            );
+        }
+        let mib = self.bytes.most / MIB;
+        // Forks share most of their memory, so the resident bytes are too many.
+        let exact = |id: u32, resident: u64| memory(id).unwrap_or(resident) + page_tables(id);
+        for index in self
+            .bytes
+            .too_much(machine, &|_, resident| resident, &exact)
+        {
+            let message = format!(
+                "had the most memory of the account with the most, when all code on this machine needed more than {mib} MiB"
+            );
+            ended.insert(
+                index,
+                Excess {
+                    is_memory: true,
+                    message,
+                },
+            );
+        }
+        ended
+    }
+}
+
+/// The maximum of a sum over all processes of code.
+struct Limit {
+    most: u64,
+    /// The exact sum is expensive, so it is not computed again before this time.
+    next: Instant,
+}
+
+impl Limit {
+    fn new(most: u64) -> Self {
+        let next = Instant::now();
+        Self { most, next }
+    }
+
+    /// Returns the indexes of the entries that must end. Both functions get the id of a process and its bytes in memory. `exact` is
+    /// called only if the sum of `rough` exceeds the limit.
+    fn too_much(
+        &mut self,
+        machine: &Machine,
+        rough: &dyn Fn(u32, u64) -> u64,
+        exact: &dyn Fn(u32, u64) -> u64,
+    ) -> Vec<usize> {
         let begun = Instant::now();
         let sums = |of: &dyn Fn(u32, u64) -> u64| -> Vec<u64> {
             let of_process = |id: &u32| {
@@ -44,50 +109,46 @@ impl Total {
                 .map(|ids| ids.iter().map(of_process).sum())
                 .collect()
         };
-        // Forks share most of their memory, so the cheap sum is too large.
-        if begun < self.next || sums(&|_, resident| resident).iter().sum::<u64>() <= self.bytes_max
-        {
+        if begun < self.next || sums(rough).iter().sum::<u64>() <= self.most {
             return Vec::new();
         }
-        let exact = sums(&|id, resident| memory(id).unwrap_or(resident) + page_tables(id));
+        let sizes = sums(exact);
         self.next = begun + begun.elapsed() * PAUSE_PER_LOOK;
         let groups = machine.entries.iter().map(|entry| entry.allowance.group);
-        largest(groups.zip(exact), self.bytes_max)
+        largest(groups.zip(sizes), self.most)
     }
+}
 
-    pub(super) fn excess(&self) -> Excess {
-        let mib = self.bytes_max / MIB;
-        Excess {
-            is_memory: true,
-            message: format!(
-                "had the most memory of the account with the most, when all code on this machine needed more than {mib} MiB"
-            ),
-        }
-    }
+/// Returns the number of ports that the kernel hands out.
+fn ports() -> Option<u64> {
+    let range = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").ok()?;
+    let mut ends = range.split_whitespace().map(|end| end.parse::<u64>().ok());
+    let (first, last) = (ends.next()??, ends.next()??);
+    (last + 1).checked_sub(first)
 }
 
 /// Returns the indexes of the sizes without which the others fit. Each is the largest one of the group that has the most then,
 /// so that many small runs of one account cannot end the large run of another.
-fn largest(sizes: impl Iterator<Item = (u64, u64)>, bytes_max: u64) -> Vec<usize> {
+fn largest(sizes: impl Iterator<Item = (u64, u64)>, most: u64) -> Vec<usize> {
     let mut groups: BTreeMap<u64, Vec<(u64, usize)>> = BTreeMap::new();
-    for (index, (group, bytes)) in sizes.enumerate() {
-        groups.entry(group).or_default().push((bytes, index));
+    for (index, (group, size)) in sizes.enumerate() {
+        groups.entry(group).or_default().push((size, index));
     }
     // Each size, after what its group has without the larger ones.
     let mut order = Vec::new();
     for mut sizes in groups.into_values() {
         sizes.sort_unstable();
         let mut held = 0;
-        for (bytes, index) in sizes {
-            held += bytes;
-            order.push((held, bytes, index));
+        for (size, index) in sizes {
+            held += size;
+            order.push((held, size, index));
         }
     }
     order.sort_unstable();
     let mut sum = 0;
-    order.retain(|(_, bytes, _)| {
-        sum += bytes;
-        sum > bytes_max
+    order.retain(|(_, size, _)| {
+        sum += size;
+        sum > most
     });
     order.into_iter().map(|(_, _, index)| index).collect()
 }
