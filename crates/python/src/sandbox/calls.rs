@@ -118,6 +118,7 @@ const CLONE_FLAGS: [i32; 8] = [
 ];
 const CLOSE_RANGE_UNSHARE: u32 = 2;
 const SO_ZEROCOPY: u32 = 60;
+const IP_LOCAL_PORT_RANGE: u32 = 51;
 /// The only addresses to which code can connect: those of the internet, and those of the kernel's list of networks.
 const FAMILIES: [i32; 3] = [libc::AF_INET, libc::AF_INET6, libc::AF_NETLINK];
 /// The protocols that code may use. 0 is the usual one of a type. For others, the kernel would load rarely used modules.
@@ -290,6 +291,12 @@ fn forbidden(and_signals: bool) -> Result<Rules, BackendError> {
         is(2, SeccompCmpOp::Eq, SO_ZEROCOPY)?,
     ];
     forbid(libc::SYS_setsockopt, SeccompRule::new(without_copies)?);
+    // With a range of one port, code could choose it despite Landlock, and occupy all ports within seconds.
+    let own_ports = vec![
+        is(1, SeccompCmpOp::Eq, libc::IPPROTO_IP.cast_unsigned())?,
+        is(2, SeccompCmpOp::Eq, IP_LOCAL_PORT_RANGE)?,
+    ];
+    forbid(libc::SYS_setsockopt, SeccompRule::new(own_ports)?);
     let families = FAMILIES.map(i32::cast_unsigned);
     forbid(libc::SYS_socket, others(0, &families)?);
     let protocols = PROTOCOLS.map(i32::cast_unsigned);

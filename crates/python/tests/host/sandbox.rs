@@ -101,6 +101,21 @@ def workflow(numbers, settings):
     assert_eq!(result, json!(["ENOSYS", "EPERM", "EPERM", "EPERM"]));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn code_cannot_narrow_the_range_of_its_ports() {
+    let file = r#"
+import socket
+
+def workflow(option, settings):
+    try:
+        socket.socket().setsockopt(socket.IPPROTO_IP, option["number"], 0)
+    except PermissionError:
+        return "refused"
+"#;
+    let result = result(&Workshop::confined(), file, json!({"number": 51})).await;
+    assert_eq!(result, "refused");
+}
+
 /// A run with hundreds of busy processes had taken the processor from the node.
 #[tokio::test(flavor = "multi_thread")]
 async fn run_with_many_busy_processes_gets_the_lowest_priority() {
