@@ -9,6 +9,7 @@ mod accept;
 mod admission;
 mod append;
 mod client;
+mod dial;
 pub mod fuzz;
 mod heartbeat;
 mod link;

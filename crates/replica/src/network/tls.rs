@@ -19,12 +19,13 @@ use rustls::{
     server::ParsedCertificate,
 };
 use tidemill_types::NodeId;
-use tokio::{net::TcpStream, runtime::Handle, sync::watch};
+use tokio::{runtime::Handle, sync::watch};
 use tokio_rustls::TlsConnector;
 use tonic::{codegen::Service, transport::Uri};
 
 use super::{
     accept::{Duplex, PortTls},
+    dial::connect,
     notice::NoticeKey,
 };
 
@@ -103,12 +104,6 @@ impl Service<Uri> for Connector {
             Ok(TokioIo::new(stream))
         })
     }
-}
-
-async fn connect(address: &str) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect(address).await?;
-    stream.set_nodelay(true)?;
-    Ok(stream)
 }
 
 /// The certificate with which another node has connected to the peer port. Empty without TLS.
