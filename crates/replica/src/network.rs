@@ -21,6 +21,7 @@ mod serve;
 mod session;
 mod snapshot;
 mod tls;
+mod unfinished;
 mod wire;
 
 use std::{path::Path, sync::Arc};

@@ -37,6 +37,7 @@ use super::{
     preface::PrefaceTimeout,
     proxy,
     tls::Plain,
+    unfinished::Unfinished,
 };
 use crate::limits::HANDSHAKE_TIMEOUT;
 
@@ -77,7 +78,8 @@ pub struct Connection<I> {
 /// A connection counts for its port and for its address until this is dropped.
 struct Place {
     _permit: OwnedSemaphorePermit,
-    _share: Share<IpAddr>,
+    /// Shared only while it passes from a displaced handshake to a new one.
+    _share: Arc<Share<IpAddr>>,
 }
 
 /// Accepts connections. While `connections_max` of them are open, new ones wait in the operating system's queue. If an
@@ -116,7 +118,10 @@ where
     D: Fn(SocketAddr, Option<CertificateDer<'static>>) -> I + Send + 'static,
 {
     let port = Port::new(listener, connections_max, tls);
+    // A full port must still accept the connection that displaces a handshake.
+    port.permits.add_permits(usize::from(port.tls.is_some()));
     let port = Port {
+        unfinished: Some(Unfinished::default()),
         plain,
         on_notice: Some(on_notice),
         runtime,
@@ -162,6 +167,8 @@ struct Port {
     proxies: Option<SendsProxyHeader>,
     /// The handshakes in progress. They end when the port closes. `None` means that a handshake has failed.
     handshakes: JoinSet<Option<Accepted>>,
+    /// The handshakes that new connections may displace. `None` at the public ports.
+    unfinished: Option<Unfinished>,
     /// The runtime of the handshakes, if it is not that of the port.
     runtime: Option<Handle>,
 }
@@ -200,6 +207,7 @@ impl Port {
             on_notice: None,
             proxies: None,
             handshakes: JoinSet::new(),
+            unfinished: None,
             runtime: None,
         }
     }
@@ -213,10 +221,12 @@ impl Port {
                     _ => continue,
                 },
             };
-            let Some(share) = self.shares.try_take(address.ip()) else {
+            let share = self.shares.try_take(address.ip()).map(Arc::new);
+            let Some(share) = share.or_else(|| self.unfinished.as_mut()?.displace()) else {
                 tracing::debug!(%address, "connection closed: its address has too many");
                 continue;
             };
+            let held = Arc::downgrade(&share);
             let place = Place {
                 _permit: permit,
                 _share: share,
@@ -236,7 +246,7 @@ impl Port {
                     if is_proxy && let Some(client) = proxy::read_client(&mut stream).await? {
                         address = client;
                         let share = shares.try_take(client.ip());
-                        place._share = share.ok_or(io::ErrorKind::QuotaExceeded)?;
+                        place._share = Arc::new(share.ok_or(io::ErrorKind::QuotaExceeded)?);
                     }
                     if let Some(on_notice) = on_notice
                         && let Some(notice) = Notice::receive(&mut stream).await?
@@ -256,7 +266,10 @@ impl Port {
                     .ok()
             };
             let runtime = self.runtime.clone().unwrap_or_else(Handle::current);
-            self.handshakes.spawn_on(handshake, &runtime);
+            let task = self.handshakes.spawn_on(handshake, &runtime);
+            if let Some(unfinished) = &mut self.unfinished {
+                unfinished.add(address.ip(), task, held);
+            }
         }
     }
 }
@@ -499,16 +512,43 @@ mod tests {
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }
 
-    #[tokio::test]
-    async fn handshakes_of_the_peer_port_run_on_their_own_runtime() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let to = listener.local_addr().expect("its address").to_string();
+    fn tls_without_certificate() -> PortTls {
         let config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
             .with_safe_default_protocol_versions()
             .expect("versions")
             .with_no_client_auth()
             .with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new()));
-        let tls = Some(watch::Sender::new(Arc::new(config)).subscribe());
+        watch::Sender::new(Arc::new(config)).subscribe()
+    }
+
+    #[tokio::test]
+    async fn node_displaces_unfinished_handshakes_of_its_address() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let to = listener.local_addr().expect("its address").to_string();
+        let (sender, mut notices) = mpsc::channel(1);
+        let on_notice: OnNotice = Arc::new(move |_: Notice, _: IpAddr| {
+            sender.try_send(()).expect("room");
+        });
+        let tls = Some(tls_without_certificate());
+        let port = accept_nodes(listener, 8, tls, None, None, on_notice, |_, _| ());
+        let mut port = Box::pin(port);
+        let silent = (0..10).map(|_| TcpStream::connect(to.as_str()));
+        let silent = futures::future::try_join_all(silent).await;
+        let _silent = silent.expect("connections");
+        let notice = Notice::new(&[0; 32], "test", NodeId(1), DirectoryId(1));
+        notice.send(&to).await.expect("sent");
+        let received = tokio::select! {
+            received = notices.recv() => received,
+            _ = timeout(Duration::from_secs(20), port.try_next()) => None,
+        };
+        assert!(received.is_some());
+    }
+
+    #[tokio::test]
+    async fn handshakes_of_the_peer_port_run_on_their_own_runtime() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let to = listener.local_addr().expect("its address").to_string();
+        let tls = Some(tls_without_certificate());
         // The task of a handshake also reads notices.
         let (sender, mut threads) = mpsc::channel(1);
         let on_notice: OnNotice = Arc::new(move |_: Notice, _: IpAddr| {
