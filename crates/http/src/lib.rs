@@ -7,6 +7,7 @@
 //! contain credentials.
 
 mod address;
+mod chain;
 mod client;
 mod credentials;
 mod decompression;

@@ -10,6 +10,8 @@ use rustls::{
 use rustls_platform_verifier::Verifier;
 use secrecy::{ExposeSecret as _, SecretString};
 
+use crate::chain::ShortSearch;
+
 /// The TLS settings of a connection. All texts are in PEM format.
 #[derive(Clone, Default)]
 pub struct Tls {
@@ -25,7 +27,7 @@ pub struct Tls {
 /// authorities, because reading it takes 2 ms and 120 KB.
 pub(crate) struct Trust {
     provider: Arc<CryptoProvider>,
-    machine: OnceLock<Option<Arc<Verifier>>>,
+    machine: OnceLock<Option<Arc<ShortSearch>>>,
 }
 
 impl Trust {
@@ -55,7 +57,7 @@ impl Trust {
                 .map_err(|error| format!("`tls.ca` cannot be used: {error}"))?;
             builder
                 .dangerous()
-                .with_custom_certificate_verifier(Arc::new(verifier))
+                .with_custom_certificate_verifier(Arc::new(ShortSearch(verifier)))
         };
         let mut config = match &tls.key {
             None if tls.certificate.is_empty() => builder.with_no_client_auth(),
@@ -74,7 +76,7 @@ impl Trust {
         Ok(config)
     }
 
-    fn machine(&self) -> Option<Arc<Verifier>> {
+    fn machine(&self) -> Option<Arc<ShortSearch>> {
         let verifier = self.machine.get_or_init(|| {
             let verifier = Verifier::new(Arc::clone(&self.provider));
             let logged = verifier.inspect_err(|error| {
@@ -83,7 +85,7 @@ impl Trust {
                     "this machine has no certificate authorities, so only connections with `tls.ca` can use https"
                 );
             });
-            logged.ok().map(Arc::new)
+            logged.ok().map(ShortSearch).map(Arc::new)
         });
         verifier.clone()
     }
