@@ -110,7 +110,7 @@ async fn own_transfer(
     };
     // A balanced cluster sends no messages.
     let load = |node| leaders.iter().filter(|led| led.1 == node).count();
-    let lacks_room = directory.space().is_near_reserve();
+    let lacks_room = directory.space().lacks_room();
     let could_take = |id, to| has_replica(id, to) && (lacks_room || load(own) >= load(to) + 2);
     let mut led = leaders.iter().filter(|led| led.1 == own);
     led.find(|(id, _)| voters.iter().any(|to| could_take(*id, *to)))?;

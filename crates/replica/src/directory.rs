@@ -508,8 +508,7 @@ impl Directory {
         let members = stored.membership();
         let nodes = || members.nodes();
         Ok(peer::StatusResponse {
-            offers_to_lead: self.wishes.offers_to_lead.load(Relaxed)
-                && !self.space.is_near_reserve(),
+            offers_to_lead: self.wishes.offers_to_lead.load(Relaxed) && !self.space.lacks_room(),
             leaders_chosen: self.wishes.are_leaders_chosen(),
             stopping: self.wishes.stopping.load(Relaxed),
             node: self.config.node.0,

@@ -38,6 +38,7 @@ pub(crate) struct SpaceWatch {
     tight: AtomicBool,
     critical: AtomicBool,
     near_reserve: AtomicBool,
+    lacks_room: AtomicBool,
     used_percent: AtomicU32,
     /// The bytes of log entries since the last check.
     written: AtomicU64,
@@ -91,11 +92,19 @@ impl SpaceWatch {
         self.near_reserve.load(Relaxed)
     }
 
+    /// Returns whether this node should leave partitions to others: from when it is near the reserve, until half more than the
+    /// reserve is free. With a single threshold, each flush could move the leaders away and back.
+    pub fn lacks_room(&self) -> bool {
+        self.lacks_room.load(Relaxed)
+    }
+
     /// Sets how much the logs may take until the next check.
     pub fn allow(&self, free: u64, reserve: u64) {
         let quarter = reserve / 4;
         let is_near = free < reserve.saturating_add(quarter);
         self.near_reserve.store(is_near, Relaxed);
+        let still_lacks = self.lacks_room() && free < reserve.saturating_add(2 * quarter);
+        self.lacks_room.store(is_near || still_lacks, Relaxed);
         // Below the last quarter, entries are rejected instead.
         let room = free.saturating_sub(if is_near { quarter } else { reserve });
         // The latest entries may not be applied yet, so no state counts them.
@@ -238,6 +247,16 @@ mod tests {
         assert!(!watch.admit(31));
         assert!(watch.admit(30));
         assert!(!watch.admit(1), "all partitions count together");
+    }
+
+    #[test]
+    fn node_needs_more_room_to_lead_again_than_to_stay() {
+        let watch = SpaceWatch::default();
+        let lacks = [400, 399, 400, 479, 480].map(|free| {
+            watch.allow(free, 320);
+            watch.lacks_room()
+        });
+        assert_eq!(lacks, [false, true, true, true, false]);
     }
 
     #[test]
