@@ -62,7 +62,8 @@ impl Memory {
         connection: &str,
         bytes: usize,
     ) -> Option<Reserved> {
-        let share = match bytes / PLACE_BYTES {
+        // A party that holds nothing may take all that is free, so one huge attempt could stop all others until its timeout.
+        let share = match bytes.min(ATTEMPTS_BYTES_MAX / 2) / PLACE_BYTES {
             0 => None,
             places => Some(
                 self.0

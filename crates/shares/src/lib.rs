@@ -171,8 +171,8 @@ impl<K: Ord + Clone> Shares<K> {
         self.take_many(party, 1).await
     }
 
-    /// Waits for several places at once, for example for the bytes of a message. A party without places gets at most
-    /// half of all, however many it asks for. So a huge request can be served, and does not stop all others while it runs.
+    /// Waits for several places at once, for example for the bytes of a message. A request for more places than there
+    /// are gets all of them.
     pub async fn take_many(&self, party: K, places: usize) -> Share<K> {
         if let Some(share) = self.take_uncontended(&party, places) {
             return share;
@@ -211,7 +211,6 @@ impl<K: Ord + Clone> Shares<K> {
     /// Takes places without the cost of a request, if nobody waits and the party may have them.
     fn take_uncontended(&self, party: &K, places: usize) -> Option<Share<K>> {
         let mut state = self.lock();
-        let places = state.counted(party, places);
         if !state.waiting.is_empty() || !state.may_have(party, places) {
             return None;
         }
@@ -227,7 +226,10 @@ impl<K: Ord + Clone> Shares<K> {
         let (caller, answer) = oneshot::channel();
         let mut state = self.lock();
         let turn = state.next_turn();
-        let request = Request { places, caller };
+        let request = Request {
+            places: places.min(state.all),
+            caller,
+        };
         let entry = state.party(&party);
         if entry.waiting.is_empty() {
             entry.turn = turn;
@@ -285,7 +287,7 @@ impl<K: Ord + Clone> State<K> {
 
     /// Removes the next request that gets its places, and counts them as held.
     fn next_request(&mut self) -> Option<(K, Request<K>)> {
-        let mut best: Option<(_, &K, usize)> = None;
+        let mut best: Option<(_, &K)> = None;
         for key in &self.waiting {
             let party = &self.parties[key];
             let first = party.waiting.front()?;
@@ -300,18 +302,16 @@ impl<K: Ord + Clone> State<K> {
                 party.turn,
             );
             // A party without places is next even if it has to wait until enough are free.
-            let places = self.counted(key, first.places);
-            let is_next = (by_group, party.held) == (0, 0) || self.may_have(key, places);
-            if is_next && best.is_none_or(|(first, ..)| rank < first) {
-                best = Some((rank, key, places));
+            let is_next = (by_group, party.held) == (0, 0) || self.may_have(key, first.places);
+            if is_next && best.is_none_or(|(first, _)| rank < first) {
+                best = Some((rank, key));
             }
         }
-        let (_, key, places) = best?;
-        let key = key.clone();
+        let key = best?.1.clone();
         let turn = self.next_turn();
         let party = self.parties.get_mut(&key)?;
         // A large request of a party without places waits until enough are free. Nobody else gets them meanwhile.
-        if places > self.free {
+        if party.waiting.front()?.places > self.free {
             return None;
         }
         let request = party.waiting.pop_front()?;
@@ -319,18 +319,8 @@ impl<K: Ord + Clone> State<K> {
             self.waiting.remove(&key);
         }
         party.turn = turn;
-        self.hold(&key, places);
-        Some((key, Request { places, ..request }))
-    }
-
-    /// Returns the number of places that a request counts as. The rule of sharing does not limit a party without places, so its
-    /// first request could otherwise take all of them.
-    fn counted(&self, key: &K, places: usize) -> usize {
-        let half = self.all.div_ceil(2);
-        if places > half && self.parties.get(key).is_none_or(|party| party.held == 0) {
-            return half;
-        }
-        places
+        self.hold(&key, request.places);
+        Some((key, request))
     }
 
     /// Returns true if these places are free, and within the shares of the party, its subsets, its tier and its group.

@@ -120,25 +120,11 @@ async fn withdrawn_request_keeps_nothing() {
 async fn large_request_is_not_overtaken_for_ever() {
     let shares = Shares::new(10);
     let small = shares.take_many("small", 1).await;
-    let _half = shares.take_many("half", 5).await;
     let mut large = pin!(shares.take_many("large", 100));
     poll_once(&mut large).await;
     assert!(shares.try_take("newcomer").is_none());
     drop(small);
-    assert_eq!(large.await.places, 5);
-}
-
-#[tokio::test]
-async fn huge_request_leaves_half_of_the_places_for_others() {
-    let shares = grouped(16);
-    let first = shares.take_many("a/1", usize::MAX).await;
-    assert_eq!(first.places, 8);
-    let mut second = pin!(shares.take_many("a/1", usize::MAX));
-    assert!(poll_once(&mut second).await.is_none());
-    let _other = shares.try_take("b/1").expect("a free place");
-    drop(first);
-    let second = poll_once(&mut second).await.expect("its turn");
-    assert_eq!(second.places, 8);
+    assert_eq!(large.await.places, 10);
 }
 
 async fn poll_once<F: Future + Unpin>(future: &mut F) -> Option<F::Output> {

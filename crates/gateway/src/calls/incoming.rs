@@ -327,19 +327,10 @@ mod tests {
         assert!(wait("service:other").is_some());
     }
 
-    /// Lets two other tenants take half of the memory each. Returns `None` if some of it is in use.
-    fn take_all(incoming: &Incoming) -> Option<[Share<Party>; 2]> {
-        let half = |tenant| {
-            let party = (tidemill_types::TenantId(tenant), "other".into());
-            incoming.memory.try_take_many(party, usize::MAX)
-        };
-        Some([half(8)?, half(9)?])
-    }
-
     #[tokio::test(start_paused = true)]
     async fn call_without_memory_is_rejected_so_that_its_connection_goes_on() {
         let (incoming, eve) = (Incoming::default(), caller("service:eve"));
-        let _all = take_all(&incoming).expect("free");
+        let _all = incoming.memory.try_take_many(party(&eve.scope), usize::MAX);
         let mut body = limited(&incoming, &eve, vec![beginning(MIB)], false);
         assert!(arrives(&mut body));
         let next = std::future::poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
@@ -369,7 +360,11 @@ mod tests {
         let (length, eve) = (MIB, caller("service:eve"));
         let rest = vec![0; length - b"content".len()];
         let parts = || vec![beginning(length), rest.clone(), beginning(10)];
-        let is_free = || take_all(&incoming).is_some();
+        let is_free = || {
+            let all = GRPC_LARGE_MESSAGES_BYTES_MAX / UNIT_BYTES;
+            let other = party(&caller("service:other").scope);
+            incoming.memory.try_take_many(other, all).is_some()
+        };
         for is_stream in [true, false] {
             let mut body = limited(&incoming, &eve, parts(), is_stream);
             assert!(arrives(&mut body) && is_free());

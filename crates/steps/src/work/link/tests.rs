@@ -144,10 +144,10 @@ async fn renewals_wait_for_room_in_the_queue() {
 async fn nobody_waits_for_room_while_the_partition_is_down() {
     let (link, session) = (link(), Arc::new(session(1)));
     link.open(&session);
-    let _halves = [8, 9].map(|tenant| {
-        let other = (TenantId(tenant), "other".into());
-        link.room.try_take_many(other, usize::MAX).expect("free")
-    });
+    let _all = link
+        .room
+        .take_many((TenantId(9), "other".into()), usize::MAX)
+        .await;
     let (elect, mut leadership) = watch::channel(Leadership::default());
     let worker = async {
         link.renew(TENANT, &session, renewal(1, "")).await;
