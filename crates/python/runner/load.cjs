@@ -18,6 +18,15 @@ const TAKES_SETTINGS = /^(?:[^(=]*\(|async\b)?\s*_?settings\s*[,)=]/
 const IS_UNCLEAR = /^(?:[^(=]*\(|async\b)?\s*(?:\.\.\.|_?ctx\s*[,)=]|_?settings\s*,\s*_?request\b|(?!_?settings\b)\w+\s*,\s*_?ctx\b)/
 const TAKES_NOTHING = /^[^(=]*\(\s*\)/
 
+/** Creates a file or folder of the runner. A full disk is no mistake in the file, so the step is tried again. */
+function prepare(create) {
+  try {
+    create()
+  } catch (error) {
+    throw new Refused(`the code has not run, because the disk cannot be written: ${error.code}`, 'PYTHON_EXCEPTION')
+  }
+}
+
 /** The file of a workflow. */
 class File {
   constructor(name, source) {
@@ -32,8 +41,8 @@ class File {
     const text = this.name.endsWith('.ts') ? this.withoutTypes() : this.source
     const isCommon = this.name.endsWith('.cjs') || (!this.name.endsWith('.mjs') && isCommonJs(text))
     this.path = path.join(folder, isCommon ? 'workflow.cjs' : 'workflow.mjs')
-    fs.symlinkSync(modules, path.join(folder, 'node_modules'))
-    fs.writeFileSync(this.path, `${text}\n//# sourceURL=${this.shown}`)
+    prepare(() => fs.symlinkSync(modules, path.join(folder, 'node_modules')))
+    prepare(() => fs.writeFileSync(this.path, `${text}\n//# sourceURL=${this.shown}`))
     process.argv = [process.execPath, this.path]
     let exported
     try {

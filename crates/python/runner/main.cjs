@@ -15,7 +15,6 @@ let steps
 
 async function main() {
   const [modules, enforced] = process.argv.slice(2)
-  const code = enter()
   const [{ file: name, limits, is_strict: isStrict }, source] = receive()
   const file = new File(name, source.toString())
   let failure = 'PYTHON_LOAD'
@@ -34,7 +33,7 @@ async function main() {
     fail(new Refused(`the code has called process.exit(${status})`, kind))
   })
   try {
-    await file.load(code, modules, isStrict)
+    await file.load(enter(), modules, isStrict)
     // Where the kernel cannot limit signals, the sandbox refuses all of them.
     const sandbox = enforced === 'files' ? 'files, signals' : enforced
     send({ error: null, takes_request: file.takesRequest, version: process.versions.node, sandbox })
@@ -48,7 +47,7 @@ async function main() {
 /** Prepares this process for the code. Returns a folder for the file, beside the empty one in which the code works. */
 function enter() {
   const [code, files] = ['code', 'files'].map((name) => path.resolve(name))
-  for (const folder of [code, files]) fs.mkdirSync(folder, 0o700)
+  for (const folder of [code, files]) prepare(() => fs.mkdirSync(folder, 0o700))
   process.chdir(files)
   Object.assign(process.env, { HOME: files, TMPDIR: files })
   // A run that is killed has printed everything until then.

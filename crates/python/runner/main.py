@@ -84,7 +84,7 @@ def main():
         provide_multiprocessing()
     send(control, {"is_clean": preload(modules), "process": os.getpid()})
     share_memory()
-    serve(control, os.getcwd(), lambda *place: serve_workflow(*place, sandbox, readable if confines else None))
+    serve(control, os.getcwd(), lambda *place: serve_workflow(*place, sandbox, readable if confines else None), OWN)
 
 
 def preload(modules):
@@ -115,7 +115,6 @@ def serve_workflow(connection, folder, sandbox, readable):
     # Other files may belong to other people. Their runs have files with secrets, and trust what is in their folders.
     isolate(folder if confines else None, readable)
     own = os.path.join(folder, OWN)
-    os.mkdir(own, 0o700)
     enter(own)
     shared = around(folder, readable) + [own] if confines else None
     head, source = receive(connection)
@@ -299,7 +298,7 @@ def run(connection, workflow, head, body, limits):
     return done, [data, *attachments.values()]
 
 
-def serve(control, work, begin):
+def serve(control, work, begin, inner=None):
     """Forks a process whenever the host asks for one, with a folder in `work`, and reports its end. Returns when the host
     closes the socket."""
     leashes = {}
@@ -333,7 +332,7 @@ def serve(control, work, begin):
             connection, output, leash = descriptors
             connection, leash = Socket(fileno=connection), Socket(fileno=leash)
             folder = os.path.join(work, name.decode())
-            process = start(folder)
+            process = start(folder, inner)
             if process == 0:
                 signal.set_wakeup_fd(-1)
                 for number, handler in handlers.items():
@@ -353,10 +352,13 @@ def serve(control, work, begin):
         reap(leashes)
 
 
-def start(folder):
-    """Forks a process with a new folder. Returns its id, and 0 in the new process. Returns `None` if that fails."""
+def start(folder, inner):
+    """Forks a process with a new folder, which contains the folder `inner` if that is given. Returns its id, and 0 in
+    the new process. Returns `None` if that fails, and the host then does not blame the code."""
     try:
         os.mkdir(folder, 0o700)
+        if inner:
+            os.mkdir(os.path.join(folder, inner), 0o700)
         with warnings.catch_warnings():
             # Python 3.12 and later warn if the workflow has started threads.
             warnings.simplefilter("ignore")

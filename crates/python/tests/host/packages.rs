@@ -61,3 +61,24 @@ async fn error_of_a_package_is_reported_with_its_line() {
     let expected = ("PYTHON_LOAD", "signup.py:2: ValueError: no licence");
     assert_eq!(failure(&report), expected);
 }
+
+#[tokio::test]
+async fn full_disk_before_the_file_is_loaded_is_not_the_fault_of_the_code() {
+    // The runner imports this package. Then the disk has room for the folder of a process, but for nothing in it.
+    let full = r#"
+import errno, os
+
+def mkdir(path, mode, create=os.mkdir):
+    if os.path.basename(path) == "files":
+        raise OSError(errno.ENOSPC, "No space left on device")
+    create(path, mode)
+
+os.mkdir = mkdir
+"#;
+    let mut workshop = Workshop::new();
+    workshop.install(&[("full.py", full)]);
+    let code = code("import full\ndef workflow(settings): return 1");
+    let report = workshop.run(&code, Value::Null).await;
+    let (kind, message) = failure(&report);
+    assert_eq!(kind, "PYTHON_LOST", "{message}");
+}
