@@ -110,6 +110,9 @@ impl Partition {
         if data.len() > SMALL_BYTES || wait_for.output.is_some() {
             self.check_disk(execution)?;
         }
+        if self.error_edge_waits(id, false, rows)? {
+            return Err(Rejection::DiskFull(self.executions[execution].row.flow).into());
+        }
         // Names of accounts mean something only in their own tenant.
         let is_known = command.scope.tenant == tenant;
         let by = if is_known {

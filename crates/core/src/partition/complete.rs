@@ -57,7 +57,7 @@ impl Partition {
             // The execution is ending. Its messages must not create new steps, and this step will be cancelled too.
             return Ok(CompletionStatus::LeaseLost);
         }
-        if self.postpones(&command) {
+        if self.postpones(&command, rows)? {
             return Ok(CompletionStatus::NoSpace);
         }
         let (execution, step) = self.executions.step(id);

@@ -9,12 +9,12 @@ use tidemill_rows::{
     Stored as _,
     table::{DiskUseRow, ExecutionRow, disk_use_key},
 };
-use tidemill_types::{ExecutionId, FlowId, PartitionId, agent::agent_of_account};
+use tidemill_types::{ExecutionId, FlowId, PartitionId, StepId, agent::agent_of_account};
 
 use super::Partition;
 use crate::{
     NEAR_RESERVE_BYTES_MAX, Owner, Rejection,
-    command::{CompleteTask, RenewLease},
+    command::{CompleteTask, Outcome, RenewLease},
     disk_shares::visit_sizes,
     write_buffer::{Damage, Rows, WriteBuffer},
 };
@@ -22,7 +22,7 @@ use crate::{
 /// While the steps of a tenant are held, those that have begun may still store this much in a partition. Their work is done,
 /// and they may time out if they have to wait.
 const HELD_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// A result up to this size is always stored. Each attempt has only one, and its lease and records are about as large.
+/// A result up to this size needs no ration. Each attempt has only one, and its lease and records are about as large.
 const SMALL_RESULT_BYTES: usize = 1024;
 /// The approximate size of what a checkpoint or a message stores besides its content.
 pub(super) const ITEM_BYTES: usize = 256;
@@ -52,6 +52,15 @@ impl LargeResults {
             self.is_changed = true;
         }
     }
+
+    /// Returns true if these bytes are too many for the space that is left. Their flow then begins no steps.
+    fn hold_flow_if_large(&mut self, flow: FlowId, bytes: usize) -> bool {
+        let is_large = self.are_held && bytes > NEAR_RESERVE_BYTES_MAX;
+        if is_large {
+            self.is_changed |= self.flows.insert(flow);
+        }
+        is_large
+    }
 }
 
 /// Returns the flow of an execution, with its tenant.
@@ -80,24 +89,68 @@ impl Partition {
         bytes: usize,
     ) -> Result<(), Rejection> {
         let owner = owner_of(&self.executions[execution].row);
-        if self.large_results.are_held && bytes > NEAR_RESERVE_BYTES_MAX {
-            self.large_results.is_changed |= self.large_results.flows.insert(owner.flow);
+        if self.large_results.hold_flow_if_large(owner.flow, bytes) {
             return Err(Rejection::DiskFull(owner.flow));
         }
         if !self.held.contains(owner) {
             return Ok(());
         }
-        let flows = self.stored_while_held.iter();
-        let of_tenant = flows.filter(|(other, _)| other.tenant == owner.tenant);
-        if of_tenant.map(|(_, stored)| *stored).sum::<usize>() >= HELD_BYTES_MAX {
+        if self.has_used_ration(owner) {
             return Err(Rejection::DiskFull(owner.flow));
         }
         *self.stored_while_held.entry(owner).or_default() += bytes;
         Ok(())
     }
 
+    /// Returns true if the tenant has stored [`HELD_BYTES_MAX`] while its steps were held.
+    fn has_used_ration(&self, owner: Owner) -> bool {
+        let flows = self.stored_while_held.iter();
+        let of_tenant = flows.filter(|(other, _)| other.tenant == owner.tenant);
+        of_tenant.map(|(_, stored)| *stored).sum::<usize>() >= HELD_BYTES_MAX
+    }
+
+    /// Counts the message of an error edge like a result. Its step has failed, so it is too late to reject it.
+    pub(super) fn count_error_message(&mut self, execution: ExecutionId, bytes: usize) {
+        let owner = owner_of(&self.executions[execution].row);
+        self.large_results.hold_flow_if_large(owner.flow, bytes);
+        if bytes > SMALL_RESULT_BYTES && self.held.contains(owner) {
+            *self.stored_while_held.entry(owner).or_default() += bytes;
+        }
+    }
+
+    /// Returns true if a step must not end now, because the disk has no space for the copy of its input on an error edge.
+    ///
+    /// Nearly every end can turn into a failure, for example through the condition of an edge. Unless the failure `is_certain`,
+    /// the step waits only after [`count_error_message`](Self::count_error_message) or a result has used up the space of its flow.
+    pub(super) fn error_edge_waits(
+        &mut self,
+        id: StepId,
+        is_certain: bool,
+        rows: &dyn Rows,
+    ) -> Result<bool, Damage> {
+        let owner = owner_of(&self.executions[id.execution].row);
+        let large = &self.large_results;
+        let bytes_max = if self.held.contains(owner) && self.has_used_ration(owner) {
+            SMALL_RESULT_BYTES
+        } else if large.are_held && (is_certain || large.flows.contains(&owner.flow)) {
+            NEAR_RESERVE_BYTES_MAX
+        } else {
+            return Ok(false);
+        };
+        if !self.has_error_edge(id) || self.is_ending(id.execution) {
+            return Ok(false);
+        }
+        let bytes = self.input_bytes(id, bytes_max, rows)?;
+        self.large_results.hold_flow_if_large(owner.flow, bytes);
+        Ok(bytes > bytes_max)
+    }
+
     /// Returns true if a result must wait for disk space. Then this renews its lease, because workers renew only running tasks.
-    pub(super) fn postpones(&mut self, command: &CompleteTask) -> bool {
+    pub(super) fn postpones(
+        &mut self,
+        command: &CompleteTask,
+        rows: &dyn Rows,
+    ) -> Result<bool, Damage> {
         let id = command.task.step;
         let is_inside = command.request.is_some() && agent_of_account(&command.account).is_none();
         let may_wait = match is_inside {
@@ -106,18 +159,23 @@ impl Partition {
             false => self.large_results.are_held || self.check_disk(id.execution).is_err(),
         };
         if !may_wait {
-            return false;
+            return Ok(false);
         }
         let lease = self
             .work
             .lease_of(id)
             .filter(|lease| lease.account == command.account);
         let Some(token) = lease.map(|lease| lease.token) else {
-            return false;
+            return Ok(false);
         };
+        let (execution, step) = self.executions.step(id);
+        let is_last = step.failures + 1 >= execution.node(step.node).retry.max_attempts;
+        let fails = matches!(&command.outcome, Outcome::Failure(error) if error.fatal || is_last);
         let bytes = result_bytes(command);
-        if bytes <= SMALL_RESULT_BYTES || self.claim_disk(id.execution, bytes).is_ok() {
-            return false;
+        if !self.error_edge_waits(id, fails, rows)?
+            && (bytes <= SMALL_RESULT_BYTES || self.claim_disk(id.execution, bytes).is_ok())
+        {
+            return Ok(false);
         }
         let renewal = RenewLease {
             tenant: command.tenant,
@@ -127,7 +185,7 @@ impl Partition {
             progress: String::new(),
         };
         self.work.renew(&renewal, self.writes.now());
-        true
+        Ok(true)
     }
 
     /// Returns true if a completion would store large messages. Errors do not count: they say what has become of a request.

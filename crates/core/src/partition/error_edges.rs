@@ -12,7 +12,11 @@ use tidemill_rows::{
 };
 use tidemill_types::{StepId, limits::ERROR_MESSAGE_BYTES_MAX};
 
-use super::{Partition, budget::fuel_of_bytes, cut};
+use super::{
+    Partition,
+    budget::{fuel_of_bytes, fuel_of_rows},
+    cut,
+};
 use crate::{
     Culprit,
     command::Targets,
@@ -84,6 +88,7 @@ impl Partition {
             Ok(routes) => {
                 let [(message, _)] = messages;
                 let first = self.add_message(id.execution, &message);
+                self.count_error_message(id.execution, message.data.len());
                 let code = error.code.clone();
                 self.change_step(id, |step| {
                     step.state = StepState::Failed;
@@ -138,6 +143,30 @@ impl Partition {
             data: data.into(),
             ..Message::default()
         })
+    }
+
+    /// Returns the size of the data that a step has received. Stops counting above `bytes_max`.
+    pub(super) fn input_bytes(
+        &mut self,
+        id: StepId,
+        bytes_max: usize,
+        rows: &dyn Rows,
+    ) -> Result<usize, Damage> {
+        let (_, step) = self.executions.step(id);
+        let (mut bytes, mut read) = (0, 0);
+        for input in &step.inputs {
+            read += 1;
+            match self.message(id.execution, step.message_of(input), rows) {
+                Ok(message) => bytes += message.data.len(),
+                Err(Damage::Missing(_) | Damage::Row(_)) => {}
+                Err(damage) => return Err(damage),
+            }
+            if bytes > bytes_max {
+                break;
+            }
+        }
+        self.spend(fuel_of_rows(read) + fuel_of_bytes(bytes));
+        Ok(bytes)
     }
 
     /// Returns the data that a step has received, if it is JSON of at most `room` bytes. Otherwise returns the reason.

@@ -128,3 +128,78 @@ fn new_leader_reads_the_inputs_of_many_failed_steps_in_bounded_batches() {
         );
     }
 }
+
+/// Lets `b` run `steps` times, each with an input of this size. Returns its tasks.
+fn tasks_with_input(bench: &mut Bench, steps: usize, bytes: usize) -> Vec<TaskId> {
+    let flow = bench.arm(FLOW);
+    let data = json!("x".repeat(bytes)).to_string();
+    let mut tasks = Vec::new();
+    for _ in 0..steps {
+        send_to_b(bench, flow, &[data.as_str()]);
+        tasks.push(bench.take().task);
+    }
+    tasks
+}
+
+fn tiny_error() -> Outcome {
+    Outcome::Failure(ErrorRow::default())
+}
+
+#[test]
+fn tiny_error_with_a_large_input_waits_near_the_reserve() {
+    let mut bench = Bench::with_worker(9);
+    let large = tasks_with_input(&mut bench, 1, 100_000)[0];
+    let fine = tasks_with_input(&mut bench, 1, 100_000)[0];
+    let small = tasks_with_input(&mut bench, 1, 5_000)[0];
+    bench.partition.hold_large_results(true);
+    assert_eq!(
+        bench.complete(large, tiny_error()),
+        CompletionStatus::NoSpace
+    );
+    assert!(bench.grants.is_empty());
+    bench.succeed(fine, &[]);
+    bench.fail(small, true);
+    bench.grants.clear();
+    bench.partition.hold_large_results(false);
+    bench.fail(large, true);
+    assert_eq!(
+        bench.complete(large, tiny_error()),
+        CompletionStatus::Already
+    );
+    assert_eq!(bench.grants.len(), 1);
+}
+
+#[test]
+fn inputs_on_error_edges_count_for_the_ration_of_their_tenant() {
+    let mut bench = Bench::with_worker(99);
+    let tasks = tasks_with_input(&mut bench, 18, 1 << 20);
+    bench.partition.hold_steps(crate::HeldSteps::All);
+    for task in &tasks[..16] {
+        bench.fail(*task, true);
+    }
+    let invalid = Outcome::Rebound { after_ms: u64::MAX };
+    for (task, outcome) in [(tasks[16], tiny_error()), (tasks[17], invalid)] {
+        assert_eq!(bench.complete(task, outcome), CompletionStatus::NoSpace);
+    }
+    bench.partition.hold_steps(crate::HeldSteps::None);
+    bench.fail(tasks[16], true);
+}
+
+#[test]
+fn timeouts_with_large_inputs_wait_near_the_reserve_after_the_first() {
+    let mut bench = Bench::with_worker(9);
+    let tasks = tasks_with_input(&mut bench, 3, 100_000);
+    let failed = |bench: &Bench| {
+        let states = tasks
+            .iter()
+            .map(|task| bench.step_states(task.step.execution)[1]);
+        states.filter(|state| *state == StepState::Failed).count()
+    };
+    bench.partition.hold_large_results(true);
+    bench.advance(5_000);
+    bench.advance(60_000);
+    assert_eq!(failed(&bench), 1);
+    bench.partition.hold_large_results(false);
+    bench.advance(60_000);
+    assert_eq!(failed(&bench), 3);
+}

@@ -22,7 +22,7 @@ use tidemill_types::{
 
 use super::{Function, Name, Work, shares::is_shared};
 use crate::{
-    Culprit,
+    Culprit, HeldSteps,
     command::{AgentPresence, AgentRoutes, SessionUpdate},
     partition::{Partition, SYSTEM, steps::error},
     write_buffer::{Damage, Rows},
@@ -281,8 +281,15 @@ impl Work {
         }
     }
 
-    /// Removes a step from a queue of this absent agent, if one has waited for `limit_ms`.
-    fn pop_overdue(&mut self, served: &Function, limit_ms: u64, now: Timestamp) -> Option<Overdue> {
+    /// Removes a step from a queue of this absent agent, if one has waited for `limit_ms`. Held steps stay, because an error edge
+    /// would copy their inputs.
+    fn pop_overdue(
+        &mut self,
+        served: &Function,
+        limit_ms: u64,
+        now: Timestamp,
+        held: &HeldSteps,
+    ) -> Option<Overdue> {
         let absent_since = *self.agents.changed_at.get(served)?;
         if now.millis_since(absent_since) < limit_ms {
             return None;
@@ -296,10 +303,11 @@ impl Work {
             }
             while let Some(queue) = self.queues.get_mut(&key) {
                 // The entry of a step that was removed must not hide those behind it.
-                let is_due = |(step, _): &(StepId, QueueRow)| {
-                    self.queued
-                        .get(step)
-                        .is_none_or(|queued| now.millis_since(queued.since) >= limit_ms)
+                let is_due = |(step, row): &(StepId, QueueRow)| {
+                    self.queued.get(step).is_none_or(|queued| {
+                        now.millis_since(queued.since) >= limit_ms
+                            && !held.contains(super::owner(row))
+                    })
                 };
                 let Some((_, (step, row))) = queue.pop_if(is_due) else {
                     break;
@@ -343,7 +351,8 @@ impl Partition {
                         // The next batch continues.
                         return Ok(());
                     }
-                    let Some(overdue) = self.work.pop_overdue(&served, limit_ms, now) else {
+                    let Some(overdue) = self.work.pop_overdue(&served, limit_ms, now, &self.held)
+                    else {
                         break;
                     };
                     let culprit = Culprit::Execution(overdue.step.execution);

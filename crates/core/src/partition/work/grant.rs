@@ -442,7 +442,7 @@ impl Partition {
         session: Option<SessionKey>,
         rows: &dyn Rows,
     ) -> Result<(), Damage> {
-        if !self.is_readable(id.execution, rows)? {
+        if !self.is_readable(id.execution, rows)? || self.lease_stays(id, rows)? {
             return Ok(());
         }
         let task = TaskId {
@@ -474,6 +474,13 @@ impl Partition {
             }
         }
         Ok(())
+    }
+
+    /// Returns true if a lease must not end now, because its step could fail, and its error edge waits for disk space. The lease
+    /// expires later.
+    pub(super) fn lease_stays(&mut self, id: StepId, rows: &dyn Rows) -> Result<bool, Damage> {
+        Ok(self.read_step(id, rows)? == Some(StepState::Running)
+            && self.error_edge_waits(id, false, rows)?)
     }
 
     /// Returns true if the step of a lease that has ended is still running. It must be, so otherwise this reports it.

@@ -226,6 +226,13 @@ impl Partition {
         if !self.is_readable(task.step.execution, rows)? {
             return Ok(());
         }
+        // Only the last loss fails a step. An expiry would forget that the task has not arrived.
+        if self.read_step(task.step, rows)?.is_some()
+            && self.executions.step(task.step).1.lost + 1 >= LEASES_LOST_MAX
+            && self.lease_stays(task.step, rows)?
+        {
+            return Ok(());
+        }
         self.work.remove(task.step, &mut self.writes);
         self.effects.push(PartitionEffect::LeaseFreed { task });
         if self.is_running(task.step, rows)? {
