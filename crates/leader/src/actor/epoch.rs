@@ -327,6 +327,10 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
             EpochEnd::LostLeadership => AskError::NotLeader { leader },
             EpochEnd::Damaged(damage) => AskError::Corrupt(damage.to_string()),
             EpochEnd::Stopping | EpochEnd::SteppedAside(_) => stopped(),
+            // A restart of the leader does not help these callers.
+            EpochEnd::Failed(error @ ProposeError::NoSpace) => {
+                AskError::Unavailable(error.to_string())
+            }
             EpochEnd::NotBegun(_)
             | EpochEnd::Failed(_)
             | EpochEnd::Panicked(_)

@@ -146,14 +146,21 @@ async fn unknown_outcome_discards_all_later_decisions() {
 }
 
 #[tokio::test]
-async fn command_is_unavailable_when_the_log_rejects_its_batch() {
+async fn all_commands_learn_why_the_log_rejects_a_batch() {
     let fixture = Fixture::leader();
     fixture.log.hold();
-    let ask = fixture.ask("a");
-    fixture.log.proposals(1).await;
+    let mut asks = Vec::new();
+    for n in 0..BATCHES_IN_FLIGHT_MAX {
+        asks.push(fixture.ask("a"));
+        fixture.log.proposals(n + 1).await;
+    }
+    asks.push(fixture.ask("a"));
+    settled(|| fixture.decided() == BATCHES_IN_FLIGHT_MAX + 1).await;
     fixture.log.fail(ProposeError::NoSpace);
-    let error = ask.await.expect("no panic").expect_err("a rejection");
-    assert_eq!(error.class(), ErrorClass::Unavailable);
+    let reason = AskError::Unavailable("the disk is nearly full".into());
+    for ask in asks {
+        assert_eq!(ask.await.expect("no panic"), Err(reason.clone()));
+    }
 }
 
 #[tokio::test]
