@@ -12,7 +12,7 @@ use tidemill_proto::{
 };
 use tidemill_sdk::{
     CaFile, Client, Outcome, TaskContext, Worker,
-    api::{ExecutionState, GetStatusRequest, ListFlowsRequest},
+    api::{ExecutionState, GetStatusRequest, ListComponentsRequest, ListFlowsRequest},
 };
 use tidemill_tests::{Cli, Cluster, Node, http::Http, tidemill_binary, until, within};
 use tidemill_types::limits::ANSWER_STALLED_MS_MAX;
@@ -264,6 +264,33 @@ async fn each_connection_trusts_the_last_valid_content_of_the_ca_file() -> Resul
         builder.connect().await.is_err(),
         "the authority was removed"
     );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn own_worker_connects_although_the_certificate_lacks_the_address() -> Result<()> {
+    let mut secured = Secured::prepare(1).await?;
+    let ca = CaFile::open(secured.file("ca.pem"))?;
+    let node = secured.cluster.node_mut(1);
+    let (_, port) = node.grpc.rsplit_once(':').context("no port")?;
+    let moved = format!("127.0.42.42:{port}");
+    let text = std::fs::read_to_string(&node.config)?.replace(&node.grpc, &moved);
+    std::fs::write(&node.config, text + "\n[python]\nenabled = true\n")?;
+    node.launch()?;
+    let expecting = |name: &str| {
+        let ca = ca.clone().server_name(Some(name.to_owned()));
+        let builder = Client::builder([format!("https://{moved}")]);
+        builder.discover(false).ca_file(ca)
+    };
+    let client = expecting("node-1.test.tidemill.internal").lazy()?;
+    within(WAIT * 2, "the worker is connected", async || {
+        let answer = client.send(ListComponentsRequest::default()).await.ok()?;
+        let mut names = answer.workers.iter().map(|worker| &worker.name);
+        names.any(|name| name.starts_with("python-")).then_some(())
+    })
+    .await?;
+    let other = expecting("node-2.test.tidemill.internal").connect().await;
+    ensure!(other.is_err(), "the certificate is that of node 1");
     Ok(())
 }
 

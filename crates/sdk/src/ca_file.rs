@@ -19,7 +19,10 @@ use rustls::{
 /// A file such as `ca.pem`. The client reads it again for each new connection, so a running program follows a change of the
 /// authority. While the file is missing or invalid, its last valid content counts.
 #[derive(Clone, Debug)]
-pub struct CaFile(pub(crate) Arc<dyn ServerCertVerifier>);
+pub struct CaFile {
+    pub(crate) verifier: Arc<dyn ServerCertVerifier>,
+    pub(crate) server_name: Option<String>,
+}
 
 impl CaFile {
     /// Reads the file for the first time.
@@ -29,7 +32,17 @@ impl CaFile {
     pub fn open(path: impl AsRef<Path>) -> io::Result<Self> {
         let path = std::path::absolute(path)?;
         let last = Mutex::new(read(&path)?);
-        Ok(Self(Arc::new(Verifier { path, last })))
+        Ok(Self {
+            verifier: Arc::new(Verifier { path, last }),
+            server_name: None,
+        })
+    }
+
+    /// Requires this name in the certificate of the server, instead of the host of the endpoint. `None` requires the host.
+    #[must_use]
+    pub fn server_name(mut self, name: Option<String>) -> Self {
+        self.server_name = name;
+        self
     }
 }
 

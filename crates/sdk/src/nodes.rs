@@ -237,7 +237,13 @@ impl Connector {
                 Trust::Pem(pem) => {
                     endpoint.tls_config(tls.ca_certificate(Certificate::from_pem(pem)))
                 }
-                Trust::File(file) => endpoint.tls_config_with_verifier(tls, Arc::clone(&file.0)),
+                Trust::File(file) => {
+                    let tls = match &file.server_name {
+                        Some(name) => tls.domain_name(name.clone()),
+                        None => tls,
+                    };
+                    endpoint.tls_config_with_verifier(tls, Arc::clone(&file.verifier))
+                }
             };
             // The error itself only says that it is one of the transport.
             endpoint = secured.map_err(|error| {

@@ -29,6 +29,7 @@ use rustix::{
 };
 use tidemill_leader::Faults;
 use tidemill_node::config::{ComponentOptions, Config, PythonOptions};
+use tidemill_replica::node_name;
 use tidemill_types::{
     Permissions, Scope, environment,
     token::{TokenKind, TokenText},
@@ -160,8 +161,7 @@ struct Start {
 impl Start {
     fn new(node: &Arc<Node>, grpc: SocketAddr, ports: Arc<[OwnedFd]>, kind: Kind) -> Self {
         let config = &node.config;
-        let own = node.replica.member(node.replica.node());
-        let address = address(grpc, own.map(|own| own.grpc));
+        let address = address(grpc);
         let scheme = if config.tls.is_some() {
             "https"
         } else {
@@ -308,6 +308,9 @@ impl Start {
             .args(["--drain", &time_for_runs(config).as_secs().to_string()]);
         if let Some(tls) = &config.tls {
             command.arg("--ca").arg(&tls.ca);
+            // The node loads no certificate without this name. It cannot rely on any address in it.
+            let name = node_name(&config.cluster_name, config.node_id);
+            command.arg("--server-name").arg(name);
         }
         if self.token.is_some() {
             command.arg("--token-file").arg(self.folder.join(TOKEN));
@@ -377,16 +380,14 @@ fn add_components(command: &mut Command, config: &Config, options: &ComponentOpt
     }
 }
 
-/// Returns the address at which the worker reaches the gRPC port. The certificate of the node contains the address that
-/// clients use, and those of the machine itself.
-fn address(grpc: SocketAddr, for_clients: Option<String>) -> String {
-    let own: IpAddr = match grpc.ip() {
-        IpAddr::V4(ip) if ip.is_unspecified() => Ipv4Addr::LOCALHOST.into(),
-        IpAddr::V6(ip) if ip.is_unspecified() => Ipv6Addr::LOCALHOST.into(),
-        ip if ip.is_loopback() => ip,
-        _ => return for_clients.unwrap_or_else(|| grpc.to_string()),
-    };
-    SocketAddr::new(own, grpc.port()).to_string()
+/// Returns the address at which the worker reaches the gRPC port.
+fn address(mut grpc: SocketAddr) -> SocketAddr {
+    match grpc.ip() {
+        IpAddr::V4(ip) if ip.is_unspecified() => grpc.set_ip(Ipv4Addr::LOCALHOST.into()),
+        IpAddr::V6(ip) if ip.is_unspecified() => grpc.set_ip(Ipv6Addr::LOCALHOST.into()),
+        _ => {}
+    }
+    grpc
 }
 
 fn is_for_worker(name: &OsStr) -> bool {
@@ -471,19 +472,16 @@ mod tests {
     }
 
     #[test]
-    fn worker_uses_an_address_that_the_certificate_contains() {
-        let named = || Some("node1.example.com:7450".to_owned());
+    fn worker_uses_an_address_on_which_its_node_listens() {
         for (grpc, expected) in [
             ("127.0.0.1:1", "127.0.0.1:1"),
             ("0.0.0.0:2", "127.0.0.1:2"),
             ("[::]:3", "[::1]:3"),
-            ("10.0.0.1:7450", "node1.example.com:7450"),
+            ("10.0.0.1:7450", "10.0.0.1:7450"),
         ] {
             let grpc = grpc.parse().expect("an address");
-            assert_eq!(address(grpc, named()), expected);
+            assert_eq!(address(grpc).to_string(), expected);
         }
-        let grpc = "10.0.0.1:7450".parse().expect("an address");
-        assert_eq!(address(grpc, None), "10.0.0.1:7450");
     }
 
     #[test]

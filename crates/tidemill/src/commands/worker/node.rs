@@ -68,6 +68,9 @@ pub struct Node {
     /// End when standard input ends. Servers start the worker like this, so that it ends with them.
     #[arg(long, hide = true)]
     stop_at_eof: bool,
+    /// The name that the certificate of the server must contain, instead of the host of the endpoint.
+    #[arg(long, hide = true)]
+    server_name: Option<String>,
     /// Identifies all workers that a server starts one after the other.
     #[arg(long, hide = true)]
     instance: Option<String>,
@@ -117,6 +120,7 @@ impl Node {
         allow_files(self.processes);
         let host = self.host(components.clone()).await?;
         let (token, ca) = (context.token()?, context.ca()?);
+        let ca = ca.map(|ca| ca.server_name(self.server_name.clone()));
         let system = rustix::system::uname();
         let machine = system.nodename().to_string_lossy();
         let version = host.node_version();

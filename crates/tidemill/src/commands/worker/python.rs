@@ -70,6 +70,9 @@ pub struct Python {
     /// End when standard input ends. Servers start the worker like this, so that it ends with them.
     #[arg(long, hide = true)]
     stop_at_eof: bool,
+    /// The name that the certificate of the server must contain, instead of the host of the endpoint.
+    #[arg(long, hide = true)]
+    server_name: Option<String>,
     /// Identifies all workers that a server starts one after the other.
     #[arg(long, hide = true)]
     instance: Option<String>,
@@ -116,6 +119,7 @@ impl Python {
         let (runner, about) =
             started.map_err(|failure| Failure::failed(failure.code, failure.message))?;
         let (token, ca) = (context.token()?, context.ca()?);
+        let ca = ca.map(|ca| ca.server_name(self.server_name.clone()));
         let client = Client::builder(&context.endpoints)
             .token(token.clone())
             .ca_file(ca.clone())
