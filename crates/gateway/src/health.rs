@@ -379,8 +379,8 @@ impl Health {
         }
         for (kind, fault) in [
             (Kind::JournalArchive, &self.faults.journal),
-            (Kind::WorkerEnds, &self.faults.python),
-            (Kind::WorkerEnds, &self.faults.components),
+            (Kind::WorkerDown, &self.faults.python),
+            (Kind::WorkerDown, &self.faults.components),
         ] {
             let text = fault.borrow().clone();
             if !text.is_empty() {

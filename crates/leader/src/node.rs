@@ -37,7 +37,7 @@ pub struct Faults {
     pub secrets: watch::Sender<String>,
     /// Why old records of the journal cannot be archived or will be lost.
     pub journal: watch::Sender<String>,
-    /// Why the node's worker for Python code keeps ending.
+    /// Why the node's worker for Python code keeps ending, or is not connected.
     pub python: watch::Sender<String>,
     /// The same for its worker for components.
     pub components: watch::Sender<String>,

@@ -391,7 +391,7 @@ pub async fn start_unless(
     ports.push(oauth::start(&node));
     let unfinished = Arc::new(http_steps::Unfinished::default());
     let http_worker = http_steps::start(&workers, Arc::clone(&unfinished));
-    let supervisor = Supervisor::start(&node, &faults, grpc_address, held);
+    let supervisor = Supervisor::start(&workers, &faults, grpc_address, held);
     // Cannot fail: the calls are set only here.
     let _ = public_calls.set(gateway::public_calls(&gateway, &workers, access));
     health

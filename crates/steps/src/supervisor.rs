@@ -8,6 +8,7 @@
 //! all code has ended (`keeper.rs` in the crate `python`).
 
 use std::{
+    convert::Infallible,
     ffi::OsStr,
     io::{self, IoSlice},
     mem::MaybeUninit,
@@ -44,7 +45,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::Node;
+use crate::{Node, work::WorkerGateway};
 
 /// This program. The link is right even after an upgrade has replaced the file.
 const PROGRAM: &str = "/proc/self/exe";
@@ -54,6 +55,10 @@ const RESTART_MIN: Duration = Duration::from_secs(1);
 const RESTART_MAX: Duration = Duration::from_secs(60);
 /// A worker counts as a problem when the pause has grown to this, after its fourth early end in a row.
 const REPORTED_PAUSE: Duration = Duration::from_secs(8);
+/// A running worker counts as a problem after this time without a connection to its node.
+const REPORTED_ABSENCE: Duration = Duration::from_secs(30);
+/// Time between two checks of that connection.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The part of the time for steps in which a stopping worker gives back those that it could not finish.
 const GIVE_BACK: Duration = Duration::from_secs(3);
 /// How long to wait for the last lines of a worker that has ended.
@@ -84,17 +89,18 @@ impl Supervisor {
     /// Starts the workers that the configuration asks for. `grpc` is the address of the gRPC port. `ports` are at most
     /// 4 sockets, which stay open until the workers and their code have ended.
     pub fn start(
-        node: &Arc<Node>,
+        workers: &Arc<WorkerGateway>,
         faults: &Arc<Faults>,
         grpc: SocketAddr,
         ports: Vec<OwnedFd>,
     ) -> Self {
+        let node = workers.node();
         let ports: Arc<[OwnedFd]> = ports.into();
         let stop = node.shutdown.child_token();
         let python = node.config.python.clone().map(Kind::Python);
         let components = node.config.components.clone().map(Kind::Components);
         let tasks = python.into_iter().chain(components).map(|kind| {
-            let start = Start::new(node, grpc, Arc::clone(&ports), kind);
+            let start = Start::new(workers, grpc, Arc::clone(&ports), kind);
             let (faults, stop) = (Arc::clone(faults), stop.clone());
             tokio::spawn(async move { start.repeat(start.kind.fault(&faults), &stop).await })
         });
@@ -128,7 +134,7 @@ impl Kind {
         }
     }
 
-    /// Returns the text that tells operators why the worker keeps ending.
+    /// Returns the text that tells operators why the worker runs no steps.
     fn fault<'a>(&self, faults: &'a Faults) -> &'a watch::Sender<String> {
         match self {
             Self::Python(_) => &faults.python,
@@ -148,6 +154,7 @@ impl Kind {
 /// How to start the worker.
 struct Start {
     node: Arc<Node>,
+    workers: Arc<WorkerGateway>,
     kind: Kind,
     endpoint: String,
     ports: Arc<[OwnedFd]>,
@@ -159,7 +166,13 @@ struct Start {
 }
 
 impl Start {
-    fn new(node: &Arc<Node>, grpc: SocketAddr, ports: Arc<[OwnedFd]>, kind: Kind) -> Self {
+    fn new(
+        workers: &Arc<WorkerGateway>,
+        grpc: SocketAddr,
+        ports: Arc<[OwnedFd]>,
+        kind: Kind,
+    ) -> Self {
+        let node = workers.node();
         let config = &node.config;
         let address = address(grpc);
         let scheme = if config.tls.is_some() {
@@ -181,6 +194,7 @@ impl Start {
         let folder = config.data_dir.join(kind.name());
         Self {
             node: Arc::clone(node),
+            workers: Arc::clone(workers),
             kind,
             endpoint: format!("{scheme}://{address}"),
             ports,
@@ -197,7 +211,12 @@ impl Start {
             let started_at = Instant::now();
             let running = &self.node.pause.supervised;
             running.send_modify(|count| *count += 1);
-            let ended = clearing(fault, self.run(start, stop)).await;
+            let error = watch::Sender::new(String::new());
+            let is_connected = || self.workers.is_connected(&self.instance);
+            let ended = tokio::select! {
+                ended = self.run(start, &error, stop) => ended,
+                never = watch_run(self.kind.title(), fault, &error, is_connected) => match never {},
+            };
             running.send_modify(|count| *count -= 1);
             if stop.is_cancelled() {
                 return;
@@ -234,8 +253,13 @@ impl Start {
         }
     }
 
-    /// Runs the worker once.
-    async fn run(&self, start: u32, stop: &CancellationToken) -> anyhow::Result<ExitStatus> {
+    /// Runs the worker once. `error` gets the reasons that it logs for a missing connection.
+    async fn run(
+        &self,
+        start: u32,
+        error: &watch::Sender<String>,
+        stop: &CancellationToken,
+    ) -> anyhow::Result<ExitStatus> {
         let prepared = self.prepare().await;
         prepared.with_context(|| self.folder.display().to_string())?;
         // The worker ends when this socket is closed.
@@ -246,7 +270,7 @@ impl Start {
         let log = child
             .stderr
             .take()
-            .map(|log| tokio::spawn(copy_log(log, title)));
+            .map(|log| tokio::spawn(copy_log(log, title, error.clone())));
         let status = tokio::select! {
             status = child.wait() => status?,
             () = self.asked_to_end(stop) => end(&mut child, title, self.node.config.time_for_steps()).await?,
@@ -421,16 +445,20 @@ async fn end(child: &mut Child, title: &str, time: Duration) -> io::Result<ExitS
     child.wait().await
 }
 
-/// Copies what the worker writes into the log of this node.
-async fn copy_log(log: ChildStderr, title: &str) {
+/// Copies what the worker writes into the log of this node, and its errors about the connection also into `error`.
+async fn copy_log(log: ChildStderr, title: &str, error: watch::Sender<String>) {
     let mut log = BufReader::new(log);
     let mut line = Vec::new();
     loop {
         line.clear();
         let mut rest = (&mut log).take(LINE_BYTES_MAX);
-        match rest.read_until(b'\n', &mut line).await {
-            Ok(0) | Err(_) => return,
-            Ok(_) => write(String::from_utf8_lossy(&line).trim(), title),
+        if matches!(rest.read_until(b'\n', &mut line).await, Ok(0) | Err(_)) {
+            return;
+        }
+        let text = String::from_utf8_lossy(&line);
+        write(text.trim(), title);
+        if let Some(reason) = connection_error(text.trim()) {
+            error.send_replace(reason.to_owned());
         }
     }
 }
@@ -448,27 +476,80 @@ fn write(line: &str, title: &str) {
     }
 }
 
-/// Awaits one run of a worker. Clears its fault as soon as the run has lasted long enough to count as a success.
-async fn clearing<T>(fault: &watch::Sender<String>, run: impl Future<Output = T>) -> T {
-    let mut run = std::pin::pin!(run);
-    if let Ok(ended) = timeout(RESTART_MAX, &mut run).await {
-        return ended;
+/// Returns the error from a line in which the SDK logs that the worker cannot connect.
+fn connection_error(line: &str) -> Option<&str> {
+    let (_level, text) = line.split_once(' ')?;
+    let (message, error) = text.split_once(" error=")?;
+    message.starts_with("worker ").then_some(error)
+}
+
+/// Keeps the fault of a worker up to date during one run. `error` is the reason that the worker has logged for its
+/// missing connection, or empty.
+async fn watch_run(
+    title: &str,
+    fault: &watch::Sender<String>,
+    error: &watch::Sender<String>,
+    is_connected: impl Fn() -> bool,
+) -> Infallible {
+    let unconnected = format!("its {title} is not connected");
+    let started_at = Instant::now();
+    let mut connected_at = started_at;
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        if is_connected() {
+            connected_at = Instant::now();
+            error.send_replace(String::new());
+            // A worker that keeps ending may connect each time, so only a long run clears that fault.
+            let was_unconnected = fault.borrow().starts_with(&unconnected);
+            if was_unconnected || started_at.elapsed() > RESTART_MAX {
+                fault.send_replace(String::new());
+            }
+        } else if connected_at.elapsed() >= REPORTED_ABSENCE {
+            let text = match error.borrow().as_str() {
+                "" => unconnected.clone(),
+                reason => format!("{unconnected}: {reason}"),
+            };
+            fault.send_replace(text);
+        }
     }
-    fault.send_replace(String::new());
-    run.await
 }
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
     async fn fault_of_a_worker_stays_until_it_runs_for_long() {
         let fault = watch::Sender::new("it keeps ending".to_owned());
-        clearing(&fault, sleep(RESTART_MIN)).await;
+        let error = watch::Sender::default();
+        let run = || watch_run("worker", &fault, &error, || true);
+        let _ = timeout(RESTART_MAX / 2, run()).await;
         assert!(!fault.borrow().is_empty());
-        clearing(&fault, sleep(RESTART_MAX * 2)).await;
+        let _ = timeout(RESTART_MAX * 2, run()).await;
         assert!(fault.borrow().is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn worker_without_a_connection_is_reported_until_it_connects() {
+        let (fault, error) = (watch::Sender::default(), watch::Sender::default());
+        let connected = Cell::new(false);
+        let mut run = std::pin::pin!(watch_run("worker", &fault, &error, || connected.get()));
+        let line = "WARN worker has no connection and tries again worker=\"a\" error=not valid yet";
+        error.send_replace(connection_error(line).expect("an error").to_owned());
+        let (short, long) = (CHECK_INTERVAL * 2, REPORTED_ABSENCE);
+        for (is_connected, time, expected) in [
+            (false, short, ""),
+            (false, long, "its worker is not connected: not valid yet"),
+            (true, short, ""),
+            (false, short, ""),
+            (false, long, "its worker is not connected"),
+        ] {
+            connected.set(is_connected);
+            let _ = timeout(time, &mut run).await;
+            assert_eq!(fault.borrow().as_str(), expected);
+        }
     }
 
     #[test]

@@ -81,7 +81,7 @@ kinds! {
     KeyExposed "key_exposed" false false "";
     SecretsUnreadable "secrets_unreadable" false false "";
     JournalArchive "journal_archive" false false "see docs/operations.md, \"Archive the journal\"";
-    WorkerEnds "worker_ends" false false "remove the cause, which the server log shows; its steps wait for other workers";
+    WorkerDown "worker_down" false false "remove the cause, which the server log shows; its steps wait for other workers";
     WorkSetAside "work_set_aside" false false
         "report a bug with the server log, then cancel or restart it (docs/operations.md, \"Work that is set aside\")";
     SchedulesPaused "schedules_paused" false false

@@ -37,14 +37,17 @@ const FUNCTIONS_OF_SESSION: usize = 16;
 /// The same for the tasks that a worker brings from an earlier session, for its waiting reports and for its unread answers.
 pub(super) const ITEMS_OF_SESSION: usize = 256;
 
+/// The places of an open session, and the instance of its worker.
+type Taken = (Share<Party>, String);
+
 /// The part of this node that serves workers.
 pub struct Hub {
     links: Vec<Arc<Link>>,
     last_session: AtomicU64,
     sessions: watch::Sender<u64>,
     places: Shares<Party>,
-    /// The places of the open sessions, by their ids.
-    taken: Mutex<BTreeMap<u64, Share<Party>>>,
+    /// The open sessions, by their ids.
+    taken: Mutex<BTreeMap<u64, Taken>>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) cut_off: CutOff,
     pub(super) added: AddedMemory,
@@ -128,7 +131,7 @@ impl Hub {
         let place = self.places.try_take_many(party(scope), places);
         let place = place.ok_or_else(no_place)?;
         let id = self.last_session.fetch_add(1, Relaxed) + 1;
-        self.taken().insert(id, place);
+        self.taken().insert(id, (place, hello.instance.clone()));
         self.sessions.send_modify(|sessions| *sessions += 1);
         let is_inside = scope.tenant == TenantId::ALL;
         let in_hand = Arc::clone(if is_inside {
@@ -231,7 +234,12 @@ impl Hub {
         }
     }
 
-    fn taken(&self) -> MutexGuard<'_, BTreeMap<u64, Share<Party>>> {
+    /// Returns true if a worker with this instance has an open session.
+    pub fn is_connected(&self, instance: &str) -> bool {
+        self.taken().values().any(|(_, open)| open == instance)
+    }
+
+    fn taken(&self) -> MutexGuard<'_, BTreeMap<u64, Taken>> {
         self.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -338,6 +346,19 @@ mod tests {
         drop(of_others);
         answer(16);
         assert!(futures::poll!(&mut holding).is_ready());
+    }
+
+    #[test]
+    fn instance_is_connected_while_its_session_is_open() {
+        let hub = hub(16);
+        let hello = Hello {
+            instance: "own".to_owned(),
+            ..Hello::default()
+        };
+        let session = hub.open((&Scope::open(), 0), hello, 0).expect("a place");
+        assert!(hub.is_connected("own") && !hub.is_connected("other"));
+        hub.close(&session);
+        assert!(!hub.is_connected("own"));
     }
 
     #[test]

@@ -76,6 +76,11 @@ impl WorkerGateway {
     pub fn node(&self) -> &Arc<Node> {
         &self.node
     }
+
+    /// Returns true if a worker with this instance is connected to this node.
+    pub(crate) fn is_connected(&self, instance: &str) -> bool {
+        self.hub.is_connected(instance)
+    }
 }
 
 /// The messages to a worker.
