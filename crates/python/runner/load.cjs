@@ -18,12 +18,12 @@ const TAKES_SETTINGS = /^(?:[^(=]*\(|async\b)?\s*_?settings\s*[,)=]/
 const IS_UNCLEAR = /^(?:[^(=]*\(|async\b)?\s*(?:\.\.\.|_?ctx\s*[,)=]|_?settings\s*,\s*_?request\b|(?!_?settings\b)\w+\s*,\s*_?ctx\b)/
 const TAKES_NOTHING = /^[^(=]*\(\s*\)/
 
-/** Creates a file or folder of the runner. A full disk is no mistake in the file, so the step is tried again. */
+/** Creates a file or folder of the runner. A full disk is no mistake in the file, so the step runs again without using an attempt. */
 function prepare(create) {
   try {
     create()
   } catch (error) {
-    throw new Refused(`the code has not run, because the disk cannot be written: ${error.code}`, 'PYTHON_EXCEPTION')
+    throw new Refused(`the code has not run, because the disk cannot be written: ${error.code}`, 'PYTHON_LOST')
   }
 }
 

@@ -119,12 +119,14 @@ pub(super) struct Reported {
 
 impl From<Reported> for Failure {
     fn from(reported: Reported) -> Self {
-        const CODES: [&str; 8] = [
+        const CODES: [&str; 9] = [
             "CHECKPOINT_NESTED",
             "CHECKPOINT_REJECTED",
             "PYTHON_EXCEPTION",
             "PYTHON_EXIT",
             "PYTHON_LOAD",
+            // Code gains nothing if it forges this: it gets the same by sending SIGTERM to itself.
+            "PYTHON_LOST",
             "PYTHON_MEMORY",
             "PYTHON_RESULT",
             "PYTHON_SETTINGS",
@@ -137,5 +139,17 @@ impl From<Reported> for Failure {
             line: reported.line,
             module: reported.module,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn runner_can_report_that_the_code_is_not_at_fault() {
+        let json = r#"{"code": "PYTHON_LOST", "message": "ENOSPC", "traceback": ""}"#;
+        let reported: Reported = serde_json::from_str(json).expect("a failure");
+        assert!(Failure::from(reported).is_lost());
     }
 }
