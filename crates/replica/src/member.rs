@@ -1,5 +1,7 @@
 //! A node of the cluster, as all nodes know it.
 
+use std::net::SocketAddr;
+
 use serde::{Deserialize, Serialize};
 use tidemill_types::{DirectoryId, NodeId};
 
@@ -44,6 +46,26 @@ impl Member {
             && (self.http.is_empty() || has_port(&self.http, grpc_port))
     }
 
+    /// Checks that this node, if it is new, could call the members. A node that began alone has stored the address on which
+    /// it listened. Adding would succeed, because the leader makes the calls, but the new node could never lead.
+    pub(crate) fn check_reaches(&self, members: &[Self]) -> Result<(), String> {
+        if members.iter().any(|member| member.id == self.id) {
+            return Ok(());
+        }
+        let ip = |member: &Self| member.peer.parse::<SocketAddr>().ok().map(|peer| peer.ip());
+        let is_remote = ip(self).is_some_and(|ip| !ip.is_loopback());
+        let unreachable = members.iter().find(|member| {
+            ip(member).is_some_and(|ip| ip.is_unspecified() || (is_remote && ip.is_loopback()))
+        });
+        let Some(Self { id, peer, .. }) = unreachable else {
+            return Ok(());
+        };
+        Err(format!(
+            "node {id} has the peer address {peer}, which other machines cannot call: first store its real addresses with \
+             `tidemill cluster add {id} --peer HOST:PORT --grpc HOST:PORT --http HOST:PORT`, and then repeat this command"
+        ))
+    }
+
     /// Checks the id and the addresses. The error names the invalid field and the allowed values.
     pub(crate) fn check(&self) -> Result<(), String> {
         if self.id.0 == 0 {
@@ -71,5 +93,31 @@ impl Member {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_node_is_rejected_while_it_could_not_call_a_member() {
+        let member = |id, peer: &str| Member {
+            id: NodeId(id),
+            peer: peer.to_owned(),
+            ..Member::default()
+        };
+        for (stored, id, peer, is_accepted) in [
+            ("0.0.0.0:7470", 2, "10.0.0.2:7470", false),
+            ("[::]:7470", 2, "node2:7470", false),
+            ("127.0.0.1:7470", 2, "10.0.0.2:7470", false),
+            ("127.0.0.1:7470", 2, "127.0.0.1:7471", true),
+            ("127.0.0.1:7470", 2, "localhost:7471", true),
+            ("node1:7470", 2, "10.0.0.2:7470", true),
+            ("0.0.0.0:7470", 1, "10.0.0.1:7470", true),
+        ] {
+            let checked = member(id, peer).check_reaches(&[member(1, stored)]);
+            assert_eq!(checked.is_ok(), is_accepted, "{stored}, {peer}");
+        }
     }
 }

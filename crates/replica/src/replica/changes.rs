@@ -24,6 +24,9 @@ impl Replica {
     /// [`ChangeError`]. The node is then not a member, unless it is still catching up.
     pub async fn add_member(&self, member: &Member) -> Result<(), ChangeError> {
         member.check().map_err(ChangeError::Invalid)?;
+        member
+            .check_reaches(&self.members())
+            .map_err(ChangeError::Invalid)?;
         // Only this node knows of these two duties. Another leader would begin to work.
         let refusal = if self.is_held() {
             Some("this node was restored from a backup, and waits for the end of the old cluster")
