@@ -215,7 +215,7 @@ impl Health {
             }
         }
         for group in groups {
-            disk::add_snapshots(found, &group.stats());
+            disk::add_snapshots(found, &group);
             let ahead = self.metrics.time_ahead.with(&[&group.id().to_string()]);
             if ahead.get() >= TIME_AHEAD_MAX.as_secs_f64() {
                 let (id, ahead) = (group.id(), duration(ahead.get()));

@@ -228,6 +228,21 @@ impl Group {
         self.inner.shared.fault().cloned()
     }
 
+    /// On the leader: returns the nodes that answer but keep missing their snapshot, with the last error.
+    #[must_use]
+    pub fn snapshot_faults(&self) -> Vec<(NodeId, String)> {
+        let metrics = self.inner.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let shared = &self.inner.shared;
+        let members = metrics.replication.iter().flatten();
+        members
+            .filter_map(|(id, _)| {
+                let (term, why) = shared.missed_snapshots(*id, |missed| missed.fault.clone())?;
+                (term == metrics.current_term).then_some((node_of(*id), why))
+            })
+            .collect()
+    }
+
     /// Returns the statistics of the partition.
     #[must_use]
     pub fn stats(&self) -> GroupStats {
@@ -242,13 +257,6 @@ impl Group {
             .map(|(id, confirmed)| {
                 let confirmed = confirmed.as_ref().map_or(0, |id| id.index());
                 (node_of(*id), last_log.saturating_sub(confirmed))
-            })
-            .collect();
-        let members = metrics.replication.iter().flatten();
-        let snapshot_faults = members
-            .filter_map(|(id, _)| {
-                let why = shared.snapshot_fault(*id, metrics.current_term)?;
-                Some((node_of(*id), why))
             })
             .collect();
         GroupStats {
@@ -268,7 +276,6 @@ impl Group {
             snapshots_installed: shared.snapshots_installed.load(Relaxed),
             fault: self.fault(),
             lags,
-            snapshot_faults,
             stall: shared.work.stall().filter(|_| leadership.is_self),
             acknowledged: shared
                 .acknowledged

@@ -117,11 +117,16 @@ pub(crate) struct Shared {
     pub committed: AtomicU64,
     pub fenced: AtomicU64,
     pub snapshots_sent: AtomicU64,
-    /// Number of snapshots that did not reach a member since the last one that did.
-    pub snapshots_failed: Mutex<BTreeMap<u64, u32>>,
-    /// For each member that answers but keeps missing its snapshot: the term of the last attempt, and why it has failed.
-    snapshot_faults: Mutex<BTreeMap<u64, (u64, String)>>,
+    missed_snapshots: Mutex<BTreeMap<u64, MissedSnapshots>>,
     pub snapshots_installed: AtomicU64,
+}
+
+/// The snapshots that did not reach one member since the last one that did.
+#[derive(Debug, Default)]
+pub(crate) struct MissedSnapshots {
+    pub count: u32,
+    /// Set if the member answers but keeps missing them: the term of the last attempt, and why it has failed.
+    pub fault: Option<(u64, String)>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -167,8 +172,7 @@ impl Shared {
             committed: AtomicU64::new(0),
             fenced: AtomicU64::new(0),
             snapshots_sent: AtomicU64::new(0),
-            snapshots_failed: Mutex::default(),
-            snapshot_faults: Mutex::default(),
+            missed_snapshots: Mutex::default(),
             snapshots_installed: AtomicU64::new(0),
         }
     }
@@ -189,19 +193,13 @@ impl Shared {
         self.fault.get()
     }
 
-    /// Records why the snapshots of this term do not reach a member. `None` forgets the reason.
-    pub fn set_snapshot_fault(&self, member: u64, term: u64, why: Option<&str>) {
-        let mut faults = lock(&self.snapshot_faults);
-        match why {
-            Some(why) => faults.insert(member, (term, why.to_owned())),
-            None => faults.remove(&member),
-        };
-    }
-
-    pub fn snapshot_fault(&self, member: u64, term: u64) -> Option<String> {
-        let faults = lock(&self.snapshot_faults);
-        let (failed_in, why) = faults.get(&member)?;
-        (*failed_in == term).then(|| why.clone())
+    /// Reads or changes the record of the snapshots that a member has missed.
+    pub fn missed_snapshots<T>(
+        &self,
+        member: u64,
+        change: impl FnOnce(&mut MissedSnapshots) -> T,
+    ) -> T {
+        change(lock(&self.missed_snapshots).entry(member).or_default())
     }
 
     pub fn set_applied(&self, id: Option<LogId>, journal: JournalHead) {

@@ -48,8 +48,6 @@ pub struct GroupStats {
     pub fault: Option<String>,
     /// On the leader: how many entries of its log each other node has not confirmed yet.
     pub lags: Vec<(NodeId, u64)>,
-    /// On the leader: the nodes that answer but keep missing their snapshot, with the last error.
-    pub snapshot_faults: Vec<(NodeId, String)>,
     /// Set if this node is the leader and commits nothing although it has work.
     pub stall: Option<Stall>,
     /// Index of the last committed entry that each member has acknowledged, as this node has stored it. It protects the

@@ -1,6 +1,6 @@
 //! Finds out whether a node holds back work for lack of disk space, or cannot use its files.
 
-use tidemill_replica::{GroupStats, Replica};
+use tidemill_replica::{Group, Replica};
 use tidemill_store::Space;
 use tidemill_types::{NodeId, PartitionId};
 
@@ -26,9 +26,9 @@ pub(super) fn add(found: &mut Found, replica: &Replica, silent: &[NodeId]) {
 }
 
 /// Adds the snapshots that this leader cannot deliver. Their receivers only know that they are behind.
-pub(super) fn add_snapshots(found: &mut Found, stats: &GroupStats) {
-    let id = stats.id;
-    for (node, why) in &stats.snapshot_faults {
+pub(super) fn add_snapshots(found: &mut Found, group: &Group) {
+    let id = group.id();
+    for (node, why) in group.snapshot_faults() {
         let text = format!(
             "it leads partition {id}, and its snapshots for node {node} keep failing ({why})"
         );

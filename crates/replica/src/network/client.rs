@@ -2,7 +2,7 @@
 
 use std::{
     path::Path,
-    sync::{Arc, PoisonError, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -116,13 +116,6 @@ impl Client {
             link: Arc::clone(&self.link),
             action,
         }
-    }
-
-    /// Reads or changes how many snapshots in a row have not reached the other node.
-    fn snapshots_failed<T>(&self, change: impl FnOnce(&mut u32) -> T) -> T {
-        let failed = self.shared.snapshots_failed.lock();
-        let mut failed = failed.unwrap_or_else(PoisonError::into_inner);
-        change(failed.entry(self.target).or_default())
     }
 
     fn report_snapshot(&self, failed: u32, reason: &str) {
@@ -253,21 +246,25 @@ impl RaftNetworkV2<Types> for Client {
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
         self.follow_move();
         let failure = self.failure(RPCTypes::InstallSnapshot);
-        let failed = self.snapshots_failed(|failed| *failed);
+        let (shared, target, term) = (Arc::clone(&self.shared), self.target, vote.leader_id.term);
+        let failed = shared.missed_snapshots(target, |missed| missed.count);
         let factor = patience(failed);
         let (all, part) = (SNAPSHOT_TIMEOUT * factor, SNAPSHOT_PART_TIMEOUT * factor);
-        let (shared, target, term) = (Arc::clone(&self.shared), self.target, vote.leader_id.term);
+        let set_fault = |why: Option<&str>| {
+            let fault = why.map(|why| (term, why.to_owned()));
+            shared.missed_snapshots(target, |missed| missed.fault = fault);
+        };
         let send = async {
             // openraft repeats its attempt for as long as a member is down. Each one would read all files, and keep the log.
             within(APPEND_TIMEOUT, self.link.client().status(StatusRequest {}))
                 .await
-                .inspect_err(|_| shared.set_snapshot_fault(target, term, None))?;
+                .inspect_err(|_| set_fault(None))?;
             let installing = self.shared.catching_up.install(self.target);
             let sent =
                 snapshot::send(&self.link, self.receiver(), vote, snapshot, &self.dir, part).await;
             // One failure may be a restart of the other node.
             let lasting = sent.as_ref().err().filter(|_| failed > 0);
-            shared.set_snapshot_fault(target, term, lasting.map(Status::message));
+            set_fault(lasting.map(Status::message));
             if let Err(status) = &sent {
                 installing.fail();
                 if failed > 0 || status.code() == Code::ResourceExhausted {
@@ -285,19 +282,19 @@ impl RaftNetworkV2<Types> for Client {
         };
         match sent {
             Ok(Ok(response)) => {
-                self.snapshots_failed(|failed| *failed = 0);
+                shared.missed_snapshots(target, |missed| missed.count = 0);
                 self.shared.snapshots_sent.fetch_add(1, Relaxed);
                 Ok(response)
             }
             Ok(Err(status)) => {
-                self.snapshots_failed(|failed| *failed += 1);
+                shared.missed_snapshots(target, |missed| missed.count += 1);
                 self.report_snapshot(failed, status.message());
                 Err(failure.of(&status).into())
             }
             Err(_) => {
-                self.snapshots_failed(|failed| *failed += 1);
+                shared.missed_snapshots(target, |missed| missed.count += 1);
                 let reason = format!("it took more than {} s", all.as_secs());
-                shared.set_snapshot_fault(target, term, Some(reason.as_str()));
+                set_fault(Some(reason.as_str()));
                 self.report_snapshot(failed, &reason);
                 Err(failure.timeout(all).into())
             }

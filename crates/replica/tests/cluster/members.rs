@@ -147,7 +147,7 @@ async fn leader_reports_that_it_cannot_make_a_snapshot_until_it_can() {
     let fault = || {
         nodes
             .iter()
-            .find_map(|node| stats(node).snapshot_faults.pop())
+            .find_map(|node| node.group(GROUP).snapshot_faults().pop())
     };
     let new = Node::new(4, SOON).await;
     let member = new.member();
