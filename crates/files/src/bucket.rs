@@ -23,7 +23,7 @@ use tidemill_types::{
 use tokio::runtime::Handle;
 
 pub use self::parsers::Parsers;
-use self::transport::{Refusal, Transport, check_token};
+use self::transport::{Refusal, TOKEN_BYTES_MAX, Transport, check_size};
 use crate::{
     faults,
     path::{FilePath, join},
@@ -196,10 +196,8 @@ impl Bucket {
         page_token: Option<String>,
         keys: usize,
     ) -> Result<PaginatedListResult, Fault> {
-        check_token(
-            "continuation token",
-            page_token.as_ref().map_or(0, String::len),
-        )?;
+        let token_bytes = page_token.as_ref().map_or(0, String::len);
+        check_size("continuation token", token_bytes, TOKEN_BYTES_MAX)?;
         let options = PaginatedListOptions {
             delimiter: Some("/".into()),
             max_keys: Some(keys),

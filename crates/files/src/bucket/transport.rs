@@ -25,7 +25,7 @@ const TAGS_MAX: usize = 200_000;
 const ATTRIBUTE_BYTES_MAX: usize = 64 * 1024;
 /// Maximum size of a continuation token, and of an answer with the id of an upload. The library puts them into addresses, where
 /// they may grow threefold, and panics above 64 KiB.
-const TOKEN_BYTES_MAX: usize = 16 * 1024;
+pub const TOKEN_BYTES_MAX: usize = 16 * 1024;
 /// Maximum size of Azure's answer to a deletion, which has under 1 KiB. The library's time grows with the length of the answer
 /// times that of its boundary.
 const BATCH_ANSWER_BYTES_MAX: usize = 16 * 1024;
@@ -66,11 +66,10 @@ impl Transport {
             .map_err(unanswered)?;
         if answer.status().is_success() {
             if begins_upload {
-                check_token("id of an upload", answer.body().len())?;
+                check_size("id of an upload", answer.body().len(), TOKEN_BYTES_MAX)?;
             }
-            if is_batch && answer.body().len() > BATCH_ANSWER_BYTES_MAX {
-                let reason = format!("its answer has more than {BATCH_ANSWER_BYTES_MAX} bytes");
-                return Err(faults::store(Verdict::Failed, reason).into());
+            if is_batch {
+                check_size("answer", answer.body().len(), BATCH_ANSWER_BYTES_MAX)?;
             }
             if is_parsed {
                 take_turn(answer.body().len()).await?;
@@ -122,9 +121,9 @@ impl Transport {
     }
 }
 
-pub fn check_token(what: &str, bytes: usize) -> Result<(), Fault> {
-    if bytes > TOKEN_BYTES_MAX {
-        let reason = format!("its {what} has more than {TOKEN_BYTES_MAX} bytes");
+pub fn check_size(what: &str, bytes: usize, bytes_max: usize) -> Result<(), Fault> {
+    if bytes > bytes_max {
+        let reason = format!("its {what} has more than {bytes_max} bytes");
         return Err(faults::store(Verdict::Failed, reason));
     }
     Ok(())
