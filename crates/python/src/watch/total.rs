@@ -39,40 +39,29 @@ impl Total {
 
     /// Returns the indexes of the entries that must end, each with its reason.
     pub(super) fn too_much(&mut self, machine: &Machine) -> BTreeMap<usize, Excess> {
+        let (sockets, mib) = (self.sockets.most, self.bytes.most / MIB);
         let mut ended = BTreeMap::new();
-        let sockets = self.sockets.most;
+        let mut end = |indexes: Vec<usize>, is_memory: bool| {
+            for index in indexes {
+                let message = if is_memory {
+                    format!(
+                        "had the most memory of the account with the most, when all code on this machine needed more than {mib} MiB"
+                    )
+                } else {
+                    format!(
+                        "had the most sockets of the account with the most, when all code on this machine had more than {sockets}"
+                    )
+                };
+                ended.insert(index, Excess { is_memory, message });
+            }
+        };
         let rough = |id: u32, _: u64| open_files(id);
         let exact = |id: u32, _: u64| network_sockets(id);
-        for index in self.sockets.too_much(machine, &rough, &exact) {
-            let message = format!(
-                "had the most sockets of the account with the most, when all code on this machine had more than {sockets}"
-            );
-            ended.insert(
-                index,
-                Excess {
-                    is_memory: false,
-                    message,
-                },
-            );
-        }
-        let mib = self.bytes.most / MIB;
+        end(self.sockets.too_much(machine, &rough, &exact), false);
         // Forks share most of their memory, so the resident bytes are too many.
+        let rough = |_: u32, resident: u64| resident;
         let exact = |id: u32, resident: u64| memory(id).unwrap_or(resident) + page_tables(id);
-        for index in self
-            .bytes
-            .too_much(machine, &|_, resident| resident, &exact)
-        {
-            let message = format!(
-                "had the most memory of the account with the most, when all code on this machine needed more than {mib} MiB"
-            );
-            ended.insert(
-                index,
-                Excess {
-                    is_memory: true,
-                    message,
-                },
-            );
-        }
+        end(self.bytes.too_much(machine, &rough, &exact), true);
         ended
     }
 }
