@@ -211,7 +211,11 @@ impl TaskContext {
     /// # Errors
     /// A fatal `INVALID_FIELDS` that describes the problem.
     pub fn fields_as<T: DeserializeOwned>(&self) -> Result<T, TaskError> {
-        serde_json::from_value(parse_fields(&self.task)?).map_err(|error| {
+        let fields = match self.fields.get() {
+            Some(parsed) => T::deserialize(parsed),
+            None => serde_json::from_value(parse_fields(&self.task)?),
+        };
+        fields.map_err(|error| {
             TaskError::fatal("INVALID_FIELDS", format!("the node's fields: {error}"))
         })
     }
