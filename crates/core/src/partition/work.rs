@@ -555,12 +555,6 @@ impl Work {
             }
         }
     }
-
-    fn forget_sessions(&mut self, keys: &BTreeSet<SessionKey>) {
-        for key in keys {
-            self.forget_session(*key);
-        }
-    }
 }
 
 impl Lease {

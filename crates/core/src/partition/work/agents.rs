@@ -183,8 +183,10 @@ impl Work {
                 .sessions
                 .iter()
                 .filter(|(_, session)| removed.contains(&session.token));
-            let ended = ended.map(|(key, _)| *key).collect();
-            self.forget_sessions(&ended);
+            let ended: Vec<_> = ended.map(|(key, _)| *key).collect();
+            for key in ended {
+                self.forget_session(key);
+            }
             self.end_tokens(&removed, &[]);
         }
         // A machine may have invented a pause. It must not last when the machine or its agent no longer sends the requests.

@@ -72,8 +72,10 @@ impl Session {
 impl Work {
     /// Removes all sessions of a gateway's stream.
     pub fn forget_gateway(&mut self, gateway: u64) {
-        let keys = self.sessions_of(gateway).collect();
-        self.forget_sessions(&keys);
+        let keys: Vec<_> = self.sessions_of(gateway).collect();
+        for key in keys {
+            self.forget_session(key);
+        }
         self.windows.remove(&gateway);
     }
 
