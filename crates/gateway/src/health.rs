@@ -203,7 +203,7 @@ impl Health {
                 | Kind::OldCopy
                 | Kind::PartitionDown => found.everywhere(kind, text),
                 // Waiting does not help a node that has no room for the entries.
-                Kind::Behind if disk::is_low(&self.replica) => {
+                Kind::Behind if self.replica.is_disk_low(self.replica.node()) => {
                     found.problems.push(ClusterProblem {
                         node: found.node,
                         text,

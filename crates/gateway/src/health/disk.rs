@@ -36,11 +36,6 @@ pub(super) fn add_snapshots(found: &mut Found, group: &Group) {
     }
 }
 
-/// Returns whether this node's disk is nearly full, or has no room for the entries of a leader.
-pub(super) fn is_low(replica: &Replica) -> bool {
-    replica.rejects_entries() || replica.space().is_some_and(|space| space.low)
-}
-
 /// Names the other replicas of a partition whose disks are nearly full. The text continues the reason for a stall.
 pub(super) fn of_followers(replica: &Replica, id: PartitionId) -> String {
     let mut text = String::new();
