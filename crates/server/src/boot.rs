@@ -148,6 +148,8 @@ pub async fn start_unless(
     config: Config,
     give_up: &CancellationToken,
 ) -> anyhow::Result<Option<Running>> {
+    // The store needs the higher limit of open files too.
+    let connections = files::allow_connections();
     let certificates = Certificates::load(&config).await?;
     let provider = gateway::oidc::prepare(&config).await?;
     let tls = |port: fn(&Certificates) -> PortTls| certificates.as_ref().map(port);
@@ -238,7 +240,6 @@ pub async fn start_unless(
     });
     let access = &monitor.callers.access;
     let public_calls = Arc::new(OnceLock::new());
-    let connections = files::allow_connections();
     let hosts = Hosts::new(&config, &replica);
     let single_sign_on = gateway::oidc::router(&config, provider, &monitor.callers);
     let cluster = Cluster {

@@ -56,6 +56,25 @@ impl StoreError {
         }
     }
 
+    /// Returns whether the process lacked space, open files or memory. Such an error says nothing about the stored data.
+    #[must_use]
+    pub fn is_shortage(&self) -> bool {
+        // RocksDB returns only a text. These are the texts of glibc and musl.
+        const TEXTS: [&str; 6] = [
+            "Too many open files",
+            "No file descriptors available",
+            "Disk quota exceeded",
+            "Quota exceeded",
+            "Cannot allocate memory",
+            "Out of memory",
+        ];
+        match self {
+            Self::NoSpace { .. } => true,
+            Self::Io { error, .. } => TEXTS.iter().any(|text| error.contains(text)),
+            Self::Stopped | Self::Corrupt { .. } | Self::Purged { .. } => false,
+        }
+    }
+
     pub(crate) fn corrupt(what: impl Into<String>) -> Self {
         Self::Corrupt { what: what.into() }
     }

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use openraft::Config;
 use tidemill_store::{NodeStore, StoreError};
-use tidemill_types::{ErrorClass, PartitionId};
+use tidemill_types::PartitionId;
 use tokio::{
     sync::{mpsc, watch},
     time::Instant,
@@ -67,11 +67,11 @@ impl Group {
     /// Returns the error for a state that cannot be opened.
     pub(crate) fn not_opened(group: PartitionId, error: &StoreError) -> StartError {
         let reason = error.to_string();
-        match error.class() {
-            // A full disk is not damage: there may be space at the next start.
-            ErrorClass::Unavailable => StartError::Store { group, reason },
-            _ => StartError::Damaged { group, reason },
+        if error.is_shortage() {
+            let reason = format!("{reason}; this is no damage: free space or raise the limit");
+            return StartError::Store { group, reason };
         }
+        StartError::Damaged { group, reason }
     }
 
     pub(crate) async fn open(
@@ -103,7 +103,10 @@ impl Group {
             Arc::clone(&shared),
             Arc::from(store.dir()),
         )
-        .map_err(|error| damaged(error.to_string()))?;
+        .map_err(|error| match error.downcast::<StoreError>() {
+            Ok(error) => Self::not_opened(id, &error),
+            Err(error) => damaged(error.to_string()),
+        })?;
         let log = store.log(id);
         // A node that has never voted cannot have forgotten a promise.
         let restarted = log
@@ -167,5 +170,29 @@ impl Group {
                 barriers: Barriers::default(),
             }),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lack_of_files_or_quota_is_no_damage() {
+        for (text, is_damage) in [
+            ("Too many open files", false),
+            ("Too many open files in system", false),
+            ("Disk quota exceeded", false),
+            ("No such file or directory", true),
+            ("Input/output error", true),
+        ] {
+            let error = StoreError::Io {
+                what: "state: open".to_owned(),
+                error: format!("IO error: While opening MANIFEST-000005: {text}"),
+            };
+            let error = Group::not_opened(PartitionId(1), &error);
+            let found = matches!(error, StartError::Damaged { .. });
+            assert_eq!(found, is_damage, "{error}");
+        }
     }
 }
