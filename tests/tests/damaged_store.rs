@@ -245,6 +245,7 @@ async fn cluster_keeps_working_when_a_damaged_node_is_replaced() -> Result<()> {
     let healthy = (victim % 3 + 1).to_string();
     let run = cli.run(&["cluster", "remove", &healthy]).await?;
     ensure!(run.code == 1 && run.stderr.contains("no majority"), "{run}");
+    ensure!(run.stderr.contains("first add a node"), "{run}");
 
     // Replace the damaged node. This order works too, but needs the new node for a majority.
     let new = cluster.launch_joining()?;

@@ -99,7 +99,8 @@ pub(crate) async fn check_rest(
                 )));
             }
             return Err(Status::failed_precondition(format!(
-                "partition {group} would be left with {} voters, and works on {working} of them: no majority; see `tidemill cluster status`",
+                "partition {group} would be left with {} voters, and works on {working} of them: no majority; \
+                 start or repair the nodes that `tidemill cluster status` names, or first add a node with `tidemill cluster add`",
                 others.len()
             )));
         }
