@@ -12,7 +12,10 @@ use std::{
 use futures::future::join_all;
 use tidemill_proto::peer::v1::StatusResponse;
 use tidemill_types::{DirectoryId, NodeId, PartitionId};
-use tokio::{net::TcpStream, time::timeout};
+use tokio::{
+    net::TcpStream,
+    time::{Instant, timeout},
+};
 use tonic::{Code, Status};
 
 use crate::{
@@ -28,6 +31,8 @@ use crate::{
 
 /// Interval between two searches.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(5);
+/// How long a program at an old address may fail to identify itself. A new node does that while it starts.
+const START_GRACE: Duration = Duration::from_secs(8);
 
 /// What this node has found out about the others.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,6 +53,8 @@ pub struct Others {
     pub displaced: Vec<NodeId>,
     /// The members whose release knows fewer levels than that of this node.
     pub older: Vec<NodeId>,
+    /// The old addresses at which an unknown program listens, and since when.
+    unknown_since: BTreeMap<String, Instant>,
 }
 
 /// Asks again and again. Runs until it is dropped.
@@ -80,24 +87,29 @@ pub(crate) async fn ask_all(directory: &Directory) {
     // The nodes of its own cluster reject a removed node, and may have the addresses of the old ones.
     let is_member =
         members.iter().any(|member| member.id == own) && directory.excluded().borrow().is_none();
+    let before = &directory.others().unknown_since;
     let former = &former;
     let of_further = further.into_iter().map(|address| async move {
         let answer = ask_address(directory, address, None).await;
         let mut found = stranger(directory, address, &answer);
         // With new certificates, this node cannot talk to the old ones. But it can see that something is there.
         let is_unclear = is_member && answer.is_err() && former.addresses.contains(address);
+        let mut unknown = None;
         if found.is_none() && is_unclear && is_open(address).await {
             notify(directory, address).await;
+            let since = before.get(address).copied().unwrap_or_else(Instant::now);
+            unknown = Some((address.clone(), since));
             let text = format!(
                 "a program still answers at {address}, the address of a node of the old cluster"
             );
-            found = Some((text, None));
+            found = counts_as_old(since, former.is_new).then_some((text, None));
         }
         let empty = answer.ok().filter(|status| status.nodes.is_empty());
-        (found, empty.map(|status| NodeId(status.node)))
+        (found, (empty.map(|status| NodeId(status.node)), unknown))
     });
     let (of_members, of_further) = tokio::join!(join_all(of_members), join_all(of_further));
-    let (strangers, waiting): (Vec<_>, Vec<_>) = of_further.into_iter().unzip();
+    let (strangers, (waiting, unknown)): (Vec<_>, (Vec<_>, Vec<_>)) =
+        of_further.into_iter().unzip();
     let mut strangers: Vec<_> = strangers.into_iter().flatten().collect();
     let (mut rejections, mut older, mut displaced) = (BTreeMap::new(), Vec::new(), Vec::new());
     let mut settings = BTreeMap::from([(own, directory.settings())]);
@@ -143,7 +155,13 @@ pub(crate) async fn ask_all(directory: &Directory) {
         rejections,
         displaced,
         older,
+        unknown_since: unknown.into_iter().flatten().collect(),
     });
+}
+
+/// Returns whether an unknown program counts as an old node. A node that still waits after its restore takes no risk.
+fn counts_as_old(since: Instant, is_held: bool) -> bool {
+    is_held || since.elapsed() >= START_GRACE
 }
 
 /// Tells the program at the address of an old node that this cluster runs. The old node may have any of the keys.
@@ -190,4 +208,19 @@ fn stranger(
     let cluster = &directory.config().cluster;
     let text = standing::of_another_cluster(&format!("{node} at {address}"), cluster);
     Some((text, Some(NodeId(node))))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn program_at_an_old_address_has_time_to_start() {
+        let since = Instant::now();
+        assert!(counts_as_old(since, true));
+        tokio::time::advance(INTERVAL).await;
+        assert!(!counts_as_old(since, false));
+        tokio::time::advance(INTERVAL).await;
+        assert!(counts_as_old(since, false));
+    }
 }
