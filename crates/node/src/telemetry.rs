@@ -2,6 +2,7 @@
 
 mod budget;
 mod lines;
+mod panics;
 
 use std::{collections::HashMap, io::IsTerminal as _};
 
@@ -68,7 +69,12 @@ pub fn init(config: &Config) -> anyhow::Result<Telemetry> {
         .with(logs.with_filter(filter))
         .try_init();
     match set {
-        Ok(()) => budget::set_flow_log(has_flow_log),
+        Ok(()) => {
+            budget::set_flow_log(has_flow_log);
+            if matches!(config.log_format, LogFormat::Json) {
+                panics::send_to_log(&config.log_level);
+            }
+        }
         Err(_) => tracing::debug!("logging is already set up"),
     }
     Ok(Telemetry { traces })
