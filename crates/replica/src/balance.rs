@@ -133,14 +133,17 @@ async fn own_transfer(
     };
     let suits =
         |id: PartitionId, node| has_replica(id, node) && !(id.is_catalog() && lacks_key(node));
-    let (partition, to) = match lacks_room {
-        true => choose_any(own, leaders, &fit, suits)?,
-        false => choose(own, leaders, &fit, suits)?,
-    };
     // A successor that lacks entries would lose its election, and the partition would have no leader meanwhile.
-    let lags = directory.get(partition)?.stats().lags;
-    let is_near = |(node, lag): &(NodeId, u64)| *node == to && *lag <= CAUGHT_UP_LAG_MAX;
-    lags.iter().any(is_near).then_some((partition, to))
+    let is_near = |id: PartitionId, to: NodeId| {
+        let lags = directory.get(id).map(|group| group.stats().lags);
+        let mut lags = lags.into_iter().flatten();
+        lags.any(|(node, lag)| node == to && lag <= CAUGHT_UP_LAG_MAX)
+    };
+    match lacks_room {
+        true => choose_any(own, leaders, &fit, suits, is_near),
+        // All nodes must compute the same transfer, and only the leader knows the lags.
+        false => choose(own, leaders, &fit, suits).filter(|&(id, to)| is_near(id, to)),
+    }
 }
 
 /// Returns a transfer to one of the `fit` nodes, which has a replica and leads at least two fewer. Of all nodes that could
@@ -167,17 +170,19 @@ fn choose(
 }
 
 /// Returns a transfer of a partition of `own`, however few it leads, to the `fit` node with a replica that leads fewest.
+/// Skips replicas that are not near the end of the log.
 fn choose_any(
     own: NodeId,
     leaders: &[(PartitionId, NodeId)],
     fit: &[NodeId],
     has_replica: impl Fn(PartitionId, NodeId) -> bool,
+    is_near: impl Fn(PartitionId, NodeId) -> bool,
 ) -> Option<(PartitionId, NodeId)> {
     let count = |node: NodeId| leaders.iter().filter(|led| led.1 == node).count();
     let mut led = leaders.iter().filter(|led| led.1 == own);
     led.find_map(|&(partition, _)| {
         let others = fit.iter().copied().filter(|node| *node != own);
-        let able = others.filter(|node| has_replica(partition, *node));
+        let able = others.filter(|node| has_replica(partition, *node) && is_near(partition, *node));
         let to = able.min_by_key(|node| (count(*node), *node))?;
         Some((partition, to))
     })
@@ -235,10 +240,29 @@ mod tests {
     fn node_near_its_reserve_gives_its_last_partition_to_one_with_room() {
         let leaders = [(1, 1), (2, 2), (3, 2), (4, 3)];
         let leaders = leaders.map(|(id, node)| (PartitionId(id), NodeId(node)));
-        let chosen = |fit: &[NodeId]| choose_any(NodeId(1), &leaders, fit, |_, _| true);
+        let chosen =
+            |fit: &[NodeId]| choose_any(NodeId(1), &leaders, fit, |_, _| true, |_, _| true);
         let to_third = Some((PartitionId(1), NodeId(3)));
         assert_eq!(chosen(&[1, 2, 3].map(NodeId)), to_third);
         assert_eq!(chosen(&[]), None);
+    }
+
+    #[test]
+    fn lagging_successor_holds_up_no_other_transfer() {
+        let leaders = [1, 2].map(|id| (PartitionId(id), NodeId(1)));
+        let chosen = |near: (PartitionId, NodeId)| {
+            let is_near = |id: PartitionId, to: NodeId| (id, to) == near;
+            choose_any(
+                NodeId(1),
+                &leaders,
+                &[2, 3].map(NodeId),
+                |_, _| true,
+                is_near,
+            )
+        };
+        for near in [(PartitionId(1), NodeId(3)), (PartitionId(2), NodeId(2))] {
+            assert_eq!(chosen(near), Some(near));
+        }
     }
 
     #[tokio::test(start_paused = true)]
