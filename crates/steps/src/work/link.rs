@@ -5,6 +5,7 @@
 //! because their outcome is not known. Then all sessions are sent to the new leader.
 
 mod give_back;
+mod in_flight;
 mod outage;
 mod round;
 
@@ -43,7 +44,7 @@ use tokio::{
 use tokio_stream::{Stream, StreamExt as _, wrappers::ReceiverStream};
 use tonic::Status;
 
-use self::{give_back::gone, round::Round};
+use self::{give_back::gone, in_flight::InFlight, round::Round};
 use super::{
     attach,
     batch::Batch,
@@ -66,7 +67,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 struct Queued {
     completion: SessionCompletion,
     invalid: Option<String>,
-    _room: Share<Party>,
+    room: Share<Party>,
 }
 
 struct Renewing {
@@ -104,11 +105,27 @@ struct State {
     /// The keys of `renewals`, oldest first.
     renewals_order: VecDeque<(u64, String)>,
     unanswered: HashMap<String, Unanswered>,
+    in_flight: InFlight,
     /// The tasks whose completions had no room while the partition was down, by session.
     dropped: HashMap<u64, HashSet<String>>,
     last_marker: u64,
     /// Limits the bytes in flight on the present stream.
     window: Arc<Window>,
+}
+
+impl State {
+    /// Forgets and returns a completion that the leader has answered, and frees its room.
+    fn note_answer(&mut self, session: u64, task_id: &str) -> Option<Unanswered> {
+        let unanswered = self.unanswered.remove(task_id);
+        // The marker behind the description of an ended session has no room.
+        let is_marker = unanswered
+            .as_ref()
+            .is_some_and(|sent| sent.given_back.is_some());
+        if !is_marker {
+            self.in_flight.answered(session);
+        }
+        unanswered
+    }
 }
 
 /// The link to the leader of one partition.
@@ -142,6 +159,7 @@ impl Link {
             renewals: HashMap::new(),
             renewals_order: VecDeque::new(),
             unanswered: HashMap::new(),
+            in_flight: InFlight::default(),
             dropped: HashMap::new(),
             last_marker: 0,
             window: Window::new(window_bytes, Arc::clone(&news)),
@@ -234,6 +252,8 @@ impl Link {
         }
         let of_items = reported::items(&completion) * tidemill_api::ITEM_BYTES;
         let bytes = completion.encoded_len() + sent.encoded_len() + of_items;
+        // With all of the room, one completion would stop all others until it is answered.
+        let bytes = bytes.min(COMPLETION_QUEUE_BYTES_MAX / 2);
         let party = (TenantId(sent.tenant), sent.account.as_str().into());
         let Some(room) = self.room_for(party, bytes).await else {
             return self.drop_completion(sent.session, completion.task_id);
@@ -242,7 +262,7 @@ impl Link {
         self.lock().completions.push_back(Queued {
             completion: sent,
             invalid,
-            _room: room,
+            room,
         });
         self.news.notify_one();
     }
@@ -317,6 +337,7 @@ impl Link {
                 Ok((requests, responses)) => tokio::select! {
                     ended = self.write(requests) => ended,
                     ended = self.read(&hub, responses, &mut pause) => ended,
+                    never = self.expire_in_flight() => match never {},
                     _ = leadership.wait_for(|news| {
                         news.leader != now.leader || news.is_self != now.is_self
                     }) => {
@@ -463,7 +484,7 @@ impl Link {
             let (session, Some(mut result)) = (result.session, result.result) else {
                 continue;
             };
-            let unanswered = self.lock().unanswered.remove(&result.task_id);
+            let unanswered = self.lock().note_answer(session, &result.task_id);
             if let Some(reason) = unanswered.and_then(|unanswered| unanswered.invalid)
                 && result.status() == CompletionStatus::Accepted
             {

@@ -10,7 +10,7 @@ use prost::Message as _;
 use tidemill_proto::peer::v1::{AttachRequest, Session as PeerSession, SessionCompletion};
 use tidemill_types::limits::WORKER_SESSIONS_MAX;
 
-use super::{Batch, Link, Session, State, Unanswered};
+use super::{Batch, InFlight, Link, Session, State, Unanswered};
 
 impl Link {
     /// Ends a session, and lets the leader free all of its leases as not begun, except those of the tasks in `holds`.
@@ -65,6 +65,7 @@ impl State {
     pub(super) fn end_stream(&mut self) -> HashMap<String, Unanswered> {
         self.known_before.extend(self.known.drain());
         self.gone.clear();
+        self.in_flight = InFlight::default();
         let mut unanswered = std::mem::take(&mut self.unanswered);
         let unconfirmed = unanswered
             .values_mut()

@@ -82,6 +82,7 @@ impl State {
                 self.unanswered
                     .insert(completion.task_id.clone(), unanswered);
             }
+            self.in_flight.sent(next.completion.session, next.room);
             request.completions.push(next.completion);
         }
         true

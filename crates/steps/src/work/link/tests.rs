@@ -58,9 +58,10 @@ async fn waiting_completions_are_limited_by_their_total_size() {
     }
     let mut late = pin!(complete(most));
     assert!(poll!(&mut late).is_pending());
-    // A completion that is on its way to the leader does not use room here any more.
     let request = link.next_request().expect("a request");
     assert_eq!(request.completions.len(), 1);
+    assert!(poll!(&mut late).is_pending(), "it is not answered yet");
+    link.lock().note_answer(1, &task(0));
     assert!(poll!(&mut late).is_ready());
     assert!(poll!(pin!(complete(most + 1))).is_pending());
 }
@@ -301,5 +302,38 @@ async fn empty_messages_count_for_the_size_of_waiting_completions() {
     while poll!(pin!(link.complete(TENANT, 1, completion.clone()))).is_ready() {
         queued += 1;
         assert!(queued < COMPLETION_QUEUE_BYTES_MAX / (4 * MIB));
+    }
+}
+
+#[tokio::test]
+async fn completion_with_many_items_keeps_its_room_while_the_leader_works_on_it() {
+    use tidemill_proto::v1::{OutputMessage, Success};
+    let output = OutputMessage {
+        targets: vec![String::new(); COMPLETION_QUEUE_BYTES_MAX / tidemill_api::ITEM_BYTES],
+        ..OutputMessage::default()
+    };
+    let completion = Completion {
+        task_id: task(1),
+        outcome: Some(completion::Outcome::Success(Success {
+            messages: vec![output],
+            ..Success::default()
+        })),
+        ..Completion::default()
+    };
+    let ends: [fn(&mut State); 3] = [
+        |state| drop(state.note_answer(1, &task(1))),
+        |state| drop(state.end_stream()),
+        |state| (0..in_flight::TICKS_MAX).for_each(|_| state.in_flight.tick()),
+    ];
+    let link = link();
+    link.complete(TENANT, 1, completion.clone()).await;
+    for end in ends {
+        while link.next_request().is_some() {}
+        let mut next = pin!(link.complete(TENANT, 1, completion.clone()));
+        assert!(poll!(&mut next).is_pending());
+        let of_other = link.complete(TenantId(9), 2, Completion::default());
+        assert!(poll!(pin!(of_other)).is_ready());
+        end(&mut link.lock());
+        assert!(poll!(&mut next).is_ready());
     }
 }
