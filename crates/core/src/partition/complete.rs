@@ -62,7 +62,8 @@ impl Partition {
         }
         let (execution, step) = self.executions.step(id);
         let node = execution.node(step.node);
-        if node.builtin.is_some() && agent_of_account(&command.account).is_some() {
+        let is_machine = agent_of_account(&command.account).is_some();
+        if node.builtin.is_some() && is_machine {
             // Only code has a log, and only code and `new` have a state. A gateway cannot tell what a machine has run.
             command.log = String::new();
             if !node.keeps_place {
@@ -130,7 +131,7 @@ impl Partition {
             }
             Outcome::Rebound { after_ms } => self.rebound(id, after_ms, "", &actor),
             Outcome::Sleep { name, after_ms } => self.sleep(id, name, after_ms, &actor, rows)?,
-            Outcome::Served(outcome) => self.complete_served(id, outcome, &actor),
+            Outcome::Served(outcome) => self.complete_served(id, outcome, is_machine, &actor),
         })
     }
 

@@ -28,12 +28,17 @@ use crate::{
 
 /// This many `subflow` steps hold a page back like one other step: the called flows may work, but also wait for a person.
 const CALLS_PER_STEP: u32 = 100;
+/// After this number of attempts, a step that a machine returns waits: one second longer each time. A machine could otherwise
+/// fill the log with one step. The step does not fail, because its connection may only be busy.
+const ATTEMPTS_WITHOUT_DELAY: u32 = 100;
+const RETURN_DELAY_SECONDS_MAX: u32 = 60;
 
 impl Partition {
     pub(super) fn complete_served(
         &mut self,
         id: StepId,
         outcome: ServedOutcome,
+        is_machine: bool,
         actor: &str,
     ) -> CompletionStatus {
         match outcome {
@@ -47,7 +52,15 @@ impl Partition {
             }
             ServedOutcome::NotBegun { pause_ms } => {
                 self.pause_connection(id, pause_ms);
-                self.take_back(id, actor);
+                let (_, step) = self.executions.step(id);
+                let excess = step.attempt.saturating_sub(ATTEMPTS_WITHOUT_DELAY);
+                if is_machine && excess > 0 {
+                    let after_ms = 1_000 * u64::from(excess.min(RETURN_DELAY_SECONDS_MAX));
+                    let reason = "the agent keeps returning the step without beginning it";
+                    self.run_later(id, after_ms, reason, actor);
+                } else {
+                    self.take_back(id, actor);
+                }
                 CompletionStatus::Accepted
             }
             // Nobody waits for the result of a detached step, so it needs no further pages.

@@ -468,3 +468,26 @@ fn step_of_a_lost_machine_does_not_stop_a_connection_that_was_busy() {
     bench.advance(5_000);
     assert_eq!(bench.take().session.gateway, 2);
 }
+
+#[test]
+fn step_that_a_machine_keeps_returning_waits_longer_each_time() {
+    let (mut bench, flow) = connected(None);
+    let id = bench.start(flow, json!(1));
+    let give_back = |bench: &mut Bench| {
+        let task = bench.take().task;
+        let outcome = crate::command::ServedOutcome::NotBegun { pause_ms: 0 };
+        assert_eq!(bench.report_as(1, task, Outcome::Served(outcome)), ACCEPTED);
+    };
+    for _ in 0..100 {
+        give_back(&mut bench);
+    }
+    for seconds in 1..=3 {
+        give_back(&mut bench);
+        bench.advance(seconds * 1_000 - 100);
+        assert!(bench.grants.is_empty());
+        bench.advance(100);
+    }
+    assert!(!bench.take().may_have_run);
+    let step = &bench.steps(id)[&0];
+    assert_eq!((step.failures, step.lost, step.rebounds), (0, 0, 0));
+}
