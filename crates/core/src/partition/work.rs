@@ -349,6 +349,7 @@ impl Work {
         let session = session.filter(|session| session.can_accept());
         if session.is_some_and(|session| self.gateway_has_room(key.gateway, session.tenant)) {
             if self.free.insert(key) {
+                self.unpark(key);
                 self.open_queues_of(key);
             }
         } else {

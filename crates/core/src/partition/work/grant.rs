@@ -81,13 +81,27 @@ impl Work {
     }
 
     /// Returns true if a session that serves the function can accept a task.
-    fn has_free_session(&self, function: &Function) -> bool {
-        self.sessions_for(function)
-            .any(|session| self.free.contains(session))
+    fn has_free_session(&mut self, function: &Function) -> bool {
+        self.servers_of(function).any(|served| {
+            let turns = self.served_by.get_mut(&served);
+            turns.is_some_and(|turns| turns.has_free(&self.free))
+        })
+    }
+
+    /// Gives a session its turns again, because it can accept a task.
+    pub(super) fn unpark(&mut self, key: SessionKey) {
+        let Some(session) = self.sessions.get(&key) else {
+            return;
+        };
+        for function in &session.serves {
+            if let Some(turns) = self.served_by.get_mut(function) {
+                turns.unpark(key);
+            }
+        }
     }
 
     /// Returns true if a step of this queue can be leased now.
-    pub(super) fn can_lease(&self, queue: &Function, tier: Tier, now: Timestamp) -> bool {
+    pub(super) fn can_lease(&mut self, queue: &Function, tier: Tier, now: Timestamp) -> bool {
         self.has_free_session(queue)
             && (!queue.is_built_in() || self.is_within_share(queue, tier, now))
     }

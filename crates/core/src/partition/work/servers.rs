@@ -4,6 +4,9 @@ use std::collections::{BTreeSet, VecDeque};
 
 use crate::command::SessionKey;
 
+/// A search looks at this number of turns without parking any session.
+const SEARCHED_MAX: usize = 64;
+
 /// The sessions that serve one function.
 ///
 /// Thousands of them may end at once, and all tenants wait while the leader removes them. So a session that has ended keeps its
@@ -13,6 +16,8 @@ pub(super) struct Servers {
     turns: VecDeque<SessionKey>,
     /// The entries of `turns` whose session has ended.
     gone: BTreeSet<SessionKey>,
+    /// Sessions that have no entry in `turns` until they can accept a task. Each search would otherwise pass thousands of them.
+    parked: BTreeSet<SessionKey>,
 }
 
 impl Servers {
@@ -25,6 +30,9 @@ impl Servers {
 
     /// Removes a session that is among them.
     pub fn remove(&mut self, key: SessionKey) {
+        if self.parked.remove(&key) {
+            return;
+        }
         self.gone.insert(key);
         if 2 * self.gone.len() > self.turns.len() {
             let gone = std::mem::take(&mut self.gone);
@@ -33,7 +41,7 @@ impl Servers {
     }
 
     pub fn len(&self) -> usize {
-        self.turns.len() - self.gone.len()
+        self.turns.len() - self.gone.len() + self.parked.len()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -41,7 +49,30 @@ impl Servers {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &SessionKey> {
-        self.turns.iter().filter(|key| !self.gone.contains(*key))
+        let turns = self.turns.iter().filter(|key| !self.gone.contains(*key));
+        turns.chain(&self.parked)
+    }
+
+    /// Returns true if one of the sessions is in `free`. May park others, which then need [`unpark`](Self::unpark).
+    pub fn has_free(&mut self, free: &BTreeSet<SessionKey>) -> bool {
+        while self.turns.len() > SEARCHED_MAX
+            && let Some(&key) = self.turns.front()
+            && (self.gone.contains(&key) || !free.contains(&key))
+        {
+            self.turns.pop_front();
+            if !self.gone.remove(&key) {
+                self.parked.insert(key);
+            }
+        }
+        let mut turns = self.turns.iter();
+        turns.any(|key| free.contains(key) && !self.gone.contains(key))
+    }
+
+    /// Gives a session turns again, because it can accept a task.
+    pub fn unpark(&mut self, key: SessionKey) {
+        if self.parked.remove(&key) {
+            self.turns.push_back(key);
+        }
     }
 
     /// Offers the turn to each session until `take` returns a value. These sessions move to the end of the turns.
@@ -58,10 +89,11 @@ impl Servers {
         None
     }
 
-    /// Moves a session that is among them to the end of the turns.
+    /// Moves a session to the end of the turns, if its turn would come soon.
     pub fn move_to_end(&mut self, key: SessionKey) {
-        if self.turns.back() != Some(&key) {
-            self.turns.retain(|other| *other != key);
+        let mut next = self.turns.iter().take(SEARCHED_MAX);
+        if let Some(at) = next.position(|other| *other == key) {
+            self.turns.remove(at);
             self.turns.push_back(key);
         }
     }
@@ -92,6 +124,22 @@ mod tests {
         }
         assert!(searched < 20_000, "{searched}");
         assert!(servers.turns.is_empty() && servers.gone.is_empty());
+    }
+
+    #[test]
+    fn busy_sessions_are_not_searched_again_until_they_are_free() {
+        let mut servers = Servers::default();
+        (0..10_000).for_each(|session| servers.add(key(session)));
+        servers.remove(key(1));
+        assert!(!servers.has_free(&BTreeSet::new()));
+        assert_eq!(servers.turns.len(), SEARCHED_MAX);
+        servers.remove(key(2));
+        assert_eq!((servers.len(), servers.iter().count()), (9_998, 9_998));
+        let free = BTreeSet::from([key(3)]);
+        servers.unpark(key(3));
+        assert!(servers.has_free(&free));
+        let next = servers.offer(|key| free.contains(&key).then_some(key.session));
+        assert_eq!(next, Some(3));
     }
 
     #[test]
