@@ -140,7 +140,7 @@ impl Partition {
         if !self.has_error_edge(id) || self.is_ending(id.execution) {
             return Ok(false);
         }
-        let bytes = self.input_bytes(id, bytes_max, rows)?;
+        let bytes = self.input_bytes(id, rows)?;
         self.large_results.hold_flow_if_large(owner.flow, bytes);
         Ok(bytes > bytes_max)
     }
@@ -168,8 +168,7 @@ impl Partition {
         let Some(token) = lease.map(|lease| lease.token) else {
             return Ok(false);
         };
-        let (execution, step) = self.executions.step(id);
-        let is_last = step.failures + 1 >= execution.node(step.node).retry.max_attempts;
+        let is_last = self.is_last_attempt(id);
         let fails = matches!(&command.outcome, Outcome::Failure(error) if error.fatal || is_last);
         let bytes = result_bytes(command);
         if !self.error_edge_waits(id, fails, rows)?

@@ -2,6 +2,9 @@
 //!
 //! The input may have to be read from rows, and most code that fails a step cannot read. So `fail` only notes the step,
 //! and the batch accepts no further item until the step has ended. That happens in the same batch.
+//!
+//! No row says that a step has failed and still owes its message, so the copy cannot wait here for disk space. Each cause of a
+//! failure must wait instead, before it changes anything.
 
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -12,11 +15,7 @@ use tidemill_rows::{
 };
 use tidemill_types::{StepId, limits::ERROR_MESSAGE_BYTES_MAX};
 
-use super::{
-    Partition,
-    budget::{fuel_of_bytes, fuel_of_rows},
-    cut,
-};
+use super::{Partition, budget::fuel_of_bytes, cut};
 use crate::{
     Culprit,
     command::Targets,
@@ -131,7 +130,7 @@ impl Partition {
         const NAME: &[u8] = br#","data":"#;
         let used = data.len() + NAME.len() + 1;
         let room = self.config.message_bytes_max.saturating_sub(used);
-        match self.input_data(id, room, rows)? {
+        match self.input_data(id, room, rows)?.and_then(check_json) {
             Ok(input) => {
                 data.extend_from_slice(NAME);
                 data.extend_from_slice(&input);
@@ -145,31 +144,13 @@ impl Partition {
         })
     }
 
-    /// Returns the size of the data that a step has received. Stops counting above `bytes_max`.
-    pub(super) fn input_bytes(
-        &mut self,
-        id: StepId,
-        bytes_max: usize,
-        rows: &dyn Rows,
-    ) -> Result<usize, Damage> {
-        let (_, step) = self.executions.step(id);
-        let (mut bytes, mut read) = (0, 0);
-        for input in &step.inputs {
-            read += 1;
-            match self.message(id.execution, step.message_of(input), rows) {
-                Ok(message) => bytes += message.data.len(),
-                Err(Damage::Missing(_) | Damage::Row(_)) => {}
-                Err(damage) => return Err(damage),
-            }
-            if bytes > bytes_max {
-                break;
-            }
-        }
-        self.spend(fuel_of_rows(read) + fuel_of_bytes(bytes));
-        Ok(bytes)
+    /// Returns the size of a copy of a step's data. That is 0 if it cannot be copied.
+    pub(super) fn input_bytes(&mut self, id: StepId, rows: &dyn Rows) -> Result<usize, Damage> {
+        let data = self.input_data(id, self.config.message_bytes_max, rows)?;
+        Ok(data.map_or(0, |data| data.len()))
     }
 
-    /// Returns the data that a step has received, if it is JSON of at most `room` bytes. Otherwise returns the reason.
+    /// Returns the data that a step has received, if it has at most `room` bytes. Otherwise returns the reason.
     fn input_data(
         &mut self,
         id: StepId,
@@ -188,11 +169,16 @@ impl Partition {
         if data.len() > room {
             return Ok(Err(TOO_LARGE));
         }
-        // The parser limits the depth, and the data will be one level deeper than before.
-        let nested = [b"[", &data[..], b"]"].concat();
-        Ok(match serde_json::from_slice::<[Value; 1]>(&nested) {
-            Ok(_) => Ok(data),
-            Err(_) => Err(NOT_JSON),
-        })
+        Ok(Ok(data))
+    }
+}
+
+/// Returns the data if it can be a member of a JSON object. Otherwise returns the reason.
+fn check_json(data: Bytes) -> Result<Bytes, &'static str> {
+    // The parser limits the depth, and the data will be one level deeper than before.
+    let nested = [b"[", &data[..], b"]"].concat();
+    match serde_json::from_slice::<[Value; 1]>(&nested) {
+        Ok(_) => Ok(data),
+        Err(_) => Err(NOT_JSON),
     }
 }

@@ -48,7 +48,7 @@ impl Partition {
         } else {
             step.attempt
         };
-        if !error.fatal && failures < retry.max_attempts {
+        if !error.fatal && !self.is_last_attempt(id) {
             let delay_ms = backoff_ms(&retry, failures, id);
             let due = now.plus_millis(delay_ms);
             self.change_step(id, |step| {
@@ -87,6 +87,12 @@ impl Partition {
             self.mark_dead_by(id, error, actor);
             self.settle(id.execution);
         }
+    }
+
+    /// Returns true if a step gets no retry after its present attempt.
+    pub(super) fn is_last_attempt(&self, id: StepId) -> bool {
+        let (execution, step) = self.executions.step(id);
+        step.failures + 1 >= execution.node(step.node).retry.max_attempts
     }
 
     /// Marks a step as dead because of an error that the server has found.

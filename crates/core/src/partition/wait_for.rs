@@ -38,10 +38,7 @@ impl Partition {
         let Outcome::Failure(error) = outcome else {
             return outcome;
         };
-        let (execution, step) = self.executions.step(id);
-        let node = execution.node(step.node);
-        let is_last = step.failures + 1 >= node.retry.max_attempts;
-        Outcome::Failure(match is_last && node.wait_for.is_some() {
+        Outcome::Failure(match self.is_last_attempt(id) && self.has_wait_for(id) {
             true => self.with_doubt(id, error),
             false => error,
         })
