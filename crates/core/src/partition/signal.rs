@@ -95,6 +95,9 @@ impl Partition {
         let is_delivered = self.next_waiter(owner, from, &place, rows)?.is_some();
         if !is_delivered {
             self.check_signal((owner, version), [&name, &key], keep_ms, rows)?;
+        } else if self.held.contains(owner) {
+            // However small the signal is, `output` or an error edge can copy the input of its step.
+            return Err(Rejection::DiskFull(flow).into());
         }
         self.writes.record(&NewRecord {
             tenant: scope.tenant,

@@ -276,3 +276,28 @@ fn signal_that_no_expression_can_read_is_rejected() {
         assert!(matches!(reply, Err(Rejection::Invalid { field, .. }) if field == "data"));
     }
 }
+
+#[test]
+fn tiny_signals_wait_near_the_reserve_after_one_has_copied_a_large_input() {
+    let mut bench = Bench::new();
+    let nodes = "{id: paid, componentId: wait, function: message, waitFor: {signal: paid, key: '{% order %}', within: 2d, \
+                 output: '{% missing %}'}}, {id: bad, componentId: w, function: f}";
+    let edges = "{source: paid, target: bad, on: error}";
+    let flow = bench.arm(&format!(
+        "{{name: orders, graph: {{nodes: [{nodes}], edges: [{edges}]}}}}"
+    ));
+    let [_, second] =
+        [7, 8].map(|order| bench.start(flow, json!({"order": order, "text": "x".repeat(100_000)})));
+    bench.partition.hold_large_results(true);
+    assert_eq!(bench.signal(flow, ["paid", "7"], json!(1), "a"), Ok(true));
+    bench.partition.hold_steps(crate::HeldSteps::None);
+    assert_eq!(bench.signal(flow, ["paid", "7"], json!(1), "a"), Ok(true));
+    assert_eq!(
+        bench.signal(flow, ["paid", "8"], json!(1), "b"),
+        Err(Rejection::DiskFull(flow))
+    );
+    bench.partition.hold_large_results(false);
+    bench.partition.hold_steps(crate::HeldSteps::None);
+    assert_eq!(bench.signal(flow, ["paid", "8"], json!(1), "b"), Ok(true));
+    assert_eq!(bench.step_states(second)[0], StepState::Failed);
+}
