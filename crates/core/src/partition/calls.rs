@@ -14,7 +14,7 @@ mod outbox;
 use tidemill_rows::{
     Stored as _,
     key::{self, Table, after, after_prefix},
-    table::{CallId, CallKind, CallMessage, CallRow, call_of_key, execution_of_key},
+    table::{CallId, CallKind, CallMessage, CallRow, call_key, call_of_key, execution_of_key},
 };
 use tidemill_types::{ExecutionId, FlowId, PartitionId};
 
@@ -80,7 +80,14 @@ impl Partition {
             }
             _ => {
                 let culprit = Culprit::Execution(message.parent.call.execution);
-                self.work_on(culprit, |partition| partition.hear_answer(message, rows))
+                self.work_on(culprit, |partition| {
+                    if partition.answer_waits(message, rows)? {
+                        let item = Item::Call(message.parent.call);
+                        partition.outbox.pause(item, partition.writes.now());
+                        return Ok(());
+                    }
+                    partition.hear_answer(message, rows)
+                })
             }
         }
     }
@@ -91,6 +98,35 @@ impl Partition {
             && self.read_outline(id, rows)?
             && !self.executions[id].row.state.is_ended()
             && self.check_disk(id).is_err())
+    }
+
+    /// Returns true if a step needs the answer to this call, but waits for space on the disk.
+    fn is_call_held(&mut self, call: CallId, rows: &dyn Rows) -> Result<bool, Damage> {
+        if !self.lacks_space(call.execution, rows)? {
+            return Ok(false);
+        }
+        self.spend(fuel_of_rows(1));
+        match self.writes.read::<CallRow>(rows, &call_key(call))? {
+            Some(row) => self.waits_for(call, &row, rows),
+            None => Ok(false),
+        }
+    }
+
+    /// Returns true if an answer could end a held step, which would copy its input. The call is then repeated when there is space.
+    fn answer_waits(&mut self, answer: &CallMessage, rows: &dyn Rows) -> Result<bool, Damage> {
+        let call = answer.parent.call;
+        if !self.is_call_held(call, rows)? {
+            return Ok(false);
+        }
+        Ok(match answer.kind {
+            CallKind::Found | CallKind::NotActive | CallKind::Refused => true,
+            // The work is done, and the called flow does not remember the call for ever. So this counts like a result.
+            CallKind::Started if !answer.parent.waits => {
+                let bytes = self.input_bytes(call.step_id(), rows)?;
+                self.result_waits(call.execution, bytes)
+            }
+            _ => false,
+        })
     }
 
     /// Sends the messages that are due, until the batch is full.
@@ -107,7 +143,13 @@ impl Partition {
             }
             self.work_on(Culprit::Execution(item.execution()), |partition| {
                 let message = match item {
-                    Item::Call(call) => partition.message_of_call(call, rows)?,
+                    Item::Call(call) => {
+                        if partition.is_call_held(call, rows)? {
+                            partition.outbox.pause(item, now);
+                            return Ok(());
+                        }
+                        partition.message_of_call(call, rows)?
+                    }
                     Item::Result(id) => partition.message_of_result(id, rows)?,
                 };
                 match message {

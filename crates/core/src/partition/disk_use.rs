@@ -102,6 +102,11 @@ impl Partition {
         Ok(())
     }
 
+    /// Returns true if a result of this size must wait. Otherwise counts it.
+    pub(super) fn result_waits(&mut self, execution: ExecutionId, bytes: usize) -> bool {
+        bytes > SMALL_RESULT_BYTES && self.claim_disk(execution, bytes).is_err()
+    }
+
     /// Returns true if the tenant has stored [`HELD_BYTES_MAX`] while its steps were held.
     fn has_used_ration(&self, owner: Owner) -> bool {
         let flows = self.stored_while_held.iter();
@@ -171,9 +176,7 @@ impl Partition {
         let is_last = self.is_last_attempt(id);
         let fails = matches!(&command.outcome, Outcome::Failure(error) if error.fatal || is_last);
         let bytes = result_bytes(command);
-        if !self.error_edge_waits(id, fails, rows)?
-            && (bytes <= SMALL_RESULT_BYTES || self.claim_disk(id.execution, bytes).is_ok())
-        {
+        if !self.error_edge_waits(id, fails, rows)? && !self.result_waits(id.execution, bytes) {
             return Ok(false);
         }
         let renewal = RenewLease {

@@ -2,6 +2,7 @@
 
 mod accounts;
 mod damaged;
+mod disk_use;
 mod each;
 mod new_items;
 mod seeds;
