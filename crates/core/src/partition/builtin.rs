@@ -97,6 +97,9 @@ impl Partition {
         })?;
         self.follow_error_edges(rows)?;
         let used = self.batch_used();
+        // A list can become many small messages, and one message many steps.
+        let bytes = used.bytes.saturating_sub(before.bytes);
+        self.large_results.hold_flow_if_large(flow, bytes);
         let written = used.rows.saturating_sub(before.rows);
         self.builtins
             .charge(tier, flow, used.fuel - before.fuel, written);

@@ -54,7 +54,7 @@ impl LargeResults {
     }
 
     /// Returns true if these bytes are too many for the space that is left. Their flow then begins no steps.
-    fn hold_flow_if_large(&mut self, flow: FlowId, bytes: usize) -> bool {
+    pub fn hold_flow_if_large(&mut self, flow: FlowId, bytes: usize) -> bool {
         let is_large = self.are_held && bytes > NEAR_RESERVE_BYTES_MAX;
         if is_large {
             self.is_changed |= self.flows.insert(flow);
@@ -117,7 +117,6 @@ impl Partition {
     /// Counts the message of an error edge like a result. Its step has failed, so it is too late to reject it.
     pub(super) fn count_error_message(&mut self, execution: ExecutionId, bytes: usize) {
         let owner = owner_of(&self.executions[execution].row);
-        self.large_results.hold_flow_if_large(owner.flow, bytes);
         if bytes > SMALL_RESULT_BYTES && self.held.contains(owner) {
             *self.stored_while_held.entry(owner).or_default() += bytes;
         }
@@ -126,7 +125,7 @@ impl Partition {
     /// Returns true if a step must not end now, because the disk has no space for the copy of its input on an error edge.
     ///
     /// Nearly every end can turn into a failure, for example through the condition of an edge. Unless the failure `is_certain`,
-    /// the step waits only after [`count_error_message`](Self::count_error_message) or a result has used up the space of its flow.
+    /// the step waits only after such a copy or a result has used up the space of its flow.
     pub(super) fn error_edge_waits(
         &mut self,
         id: StepId,

@@ -488,9 +488,11 @@ impl Partition {
             .ok_or_else(|| Damage::Missing(format!("message {number} of {id}")))
     }
 
-    /// Stores a message and returns its number.
+    /// Stores a message and returns its number. Near the reserve, a large one holds the further steps of its flow.
     pub(super) fn add_message(&mut self, id: ExecutionId, message: &Message) -> u32 {
-        self.add_encoded_message(id, message.to_bytes())
+        let (flow, bytes) = (self.executions[id].row.flow, message.to_bytes());
+        self.large_results.hold_flow_if_large(flow, bytes.len());
+        self.add_encoded_message(id, bytes)
     }
 
     /// Like [`add_message`](Self::add_message), for a message whose row is already encoded.

@@ -202,3 +202,22 @@ fn large_answer_to_a_node_waits_near_the_reserve_but_an_error_does_not() {
     bench.partition.hold_large_results(false);
     assert!(is_stored(&mut bench, kept, answer(100_000)));
 }
+
+#[test]
+fn large_result_of_a_built_in_step_holds_its_flow_near_the_reserve() {
+    let mut bench = Bench::new();
+    let flow = bench.arm(&TRANSFORM.replace("'1'", "'[$, $, $]'"));
+    bench.partition.hold_large_results(true);
+    let ids = [100, 30_000, 100].map(|bytes| {
+        let id = bench.start(flow, json!("x".repeat(bytes)));
+        bench.advance(1);
+        bench.partition.hold_steps(HeldSteps::None);
+        id
+    });
+    assert_eq!(bench.state(ids[1]), ExecutionState::Succeeded);
+    assert_eq!(bench.step_states(ids[2]), [StepState::Pending]);
+    bench.partition.hold_large_results(false);
+    bench.partition.hold_steps(HeldSteps::None);
+    bench.advance(HOLD_MS);
+    assert_eq!(bench.state(ids[2]), ExecutionState::Succeeded);
+}
