@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidemill_flow::On;
 use tidemill_rows::{
     Stored as _,
     table::{DiskUseRow, ExecutionRow, disk_use_key},
@@ -174,7 +175,7 @@ impl Partition {
         };
         let is_last = self.is_last_attempt(id);
         let fails = matches!(&command.outcome, Outcome::Failure(error) if error.fatal || is_last);
-        let bytes = result_bytes(command);
+        let bytes = result_bytes(command) + self.fan_out_bytes(command);
         if !self.error_edge_waits(id, fails, rows)? && !self.result_waits(id.execution, bytes) {
             return Ok(false);
         }
@@ -187,6 +188,18 @@ impl Partition {
         };
         self.work.renew(&renewal, self.writes.now());
         Ok(true)
+    }
+
+    /// Returns approximately how much the steps store that a completion may create. [`result_bytes`] includes one for each message.
+    fn fan_out_bytes(&self, command: &CompleteTask) -> usize {
+        let (execution, step) = self.executions.step(command.task.step);
+        let (on, messages) = match &command.outcome {
+            Outcome::Failure(_) => (On::Error, 1),
+            outcome => (On::Success, outcome.content().0.len()),
+        };
+        let edges = execution.node(step.node).outgoing.iter();
+        let edges = edges.filter(|edge| execution.plan.edges[edge.index()].on == on);
+        messages * edges.count().saturating_sub(1) * ITEM_BYTES
     }
 
     /// Returns true if a completion would store large messages. Errors do not count: they say what has become of a request.

@@ -221,3 +221,25 @@ fn large_result_of_a_built_in_step_holds_its_flow_near_the_reserve() {
     bench.advance(HOLD_MS);
     assert_eq!(bench.state(ids[2]), ExecutionState::Succeeded);
 }
+
+#[test]
+fn small_result_that_creates_many_steps_waits_near_the_reserve() {
+    let mut bench = Bench::with_worker(1);
+    let nodes =
+        ["a", "b", "c", "d", "e"].map(|id| format!("{{id: {id}, componentId: w, function: f}}"));
+    let edges = ["b", "c", "d", "e"].map(|id| format!("{{source: a, target: {id}}}"));
+    let (nodes, edges) = (nodes.join(", "), edges.join(", "));
+    let flow = bench.arm(&format!(
+        "{{name: x, graph: {{nodes: [{nodes}], edges: [{edges}]}}}}"
+    ));
+    bench.start(flow, json!(0));
+    let task = bench.take().task;
+    let outcome = || Outcome::Success {
+        messages: (0..100).map(|item| output(json!(item))).collect(),
+        node_state: None,
+    };
+    bench.partition.hold_large_results(true);
+    assert_eq!(bench.complete(task, outcome()), CompletionStatus::NoSpace);
+    bench.partition.hold_large_results(false);
+    assert_eq!(bench.complete(task, outcome()), CompletionStatus::Accepted);
+}
