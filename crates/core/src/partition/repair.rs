@@ -138,6 +138,10 @@ impl Partition {
         if let Some(excess) = message.as_ref().and_then(|message| message.excess(limit)) {
             return Err(invalid(&format!("makes a message with {excess}")));
         }
+        if message.is_some() {
+            // The command names no flow, so the actor has checked only its tenant. New data copies the old attachments.
+            self.check_disk(id.execution)?;
+        }
         let mut edges = Vec::new();
         if let Some(result) = message.as_ref().filter(|_| skips) {
             let routes = self.find_routes(id, On::Success, &[(result.clone(), Targets::All)]);
