@@ -32,28 +32,9 @@ impl Call for ApplyFlowRequest {
     async fn check<'a>(&mut self, caller: &'a Caller) -> Found<'a, Self> {
         Checks::short_list("owners", &self.owners)?;
         let node = &caller.gateway.node;
-        let parse = || {
-            let (document, warnings) = document(&self.document)?;
-            let json = canonical_json(&document);
-            let bytes = parsed_json_bytes(json.as_bytes());
-            let held = hold(&caller.gateway.waiting_requests, &caller.scope, bytes)?;
-            Ok((json, document, bytes, warnings, held))
-        };
-        let (json, document, document_bytes, warnings, held) = caller.compute(parse).await?;
-        let command = ApplyFlow {
-            scope: caller.scope.clone(),
-            document: Box::new(document),
-            document_bytes,
-            source: source(&self.document),
-            flow: Checks::optional_id("flow_id", &self.flow_id)?,
-            expected_revision: self.expected_revision,
-            create_only: self.create_only,
-            request_id: self.request_id.clone(),
-            entropy: rand::random(),
-            partitions: node.partition_count(),
-            owners: self.owners.clone(),
-        };
-        Ok((&node.catalog, (command, json, warnings, held)))
+        let (memory, partitions) = (&caller.gateway.waiting_requests, node.partition_count());
+        let parse = || checked(self, &caller.scope, memory, partitions);
+        Ok((&node.catalog, caller.compute(parse).await?))
     }
 
     async fn serve(
@@ -75,6 +56,33 @@ impl Call for ApplyFlowRequest {
             problems: problems.clone(),
         })
     }
+}
+
+/// Parses the document of a request, and creates its command.
+fn checked(
+    request: &ApplyFlowRequest,
+    scope: &Scope,
+    memory: &Shares<Party>,
+    partitions: u16,
+) -> CheckResult<(ApplyFlow, String, Vec<v1::Problem>, Held)> {
+    let (document, warnings) = document(&request.document)?;
+    let json = canonical_json(&document);
+    let document_bytes = parsed_json_bytes(json.as_bytes());
+    let held = hold(memory, scope, document_bytes)?;
+    let command = ApplyFlow {
+        scope: scope.clone(),
+        document: Box::new(document),
+        document_bytes,
+        source: source(&request.document),
+        flow: Checks::optional_id("flow_id", &request.flow_id)?,
+        expected_revision: request.expected_revision,
+        create_only: request.create_only,
+        request_id: request.request_id.clone(),
+        entropy: rand::random(),
+        partitions,
+        owners: request.owners.clone(),
+    };
+    Ok((command, json, warnings, held))
 }
 
 /// Takes the memory of a parsed document, or rejects it.
@@ -111,18 +119,38 @@ fn document(text: &str) -> CheckResult<(FlowDocument, Vec<v1::Problem>)> {
 
 #[cfg(test)]
 mod tests {
-    use tidemill_leader::turns::{no_place, places};
+    use tidemill_leader::{
+        actor::Supervised,
+        turns::{no_place, places},
+    };
     use tidemill_types::{TenantId, sharing::HELD_PER_FREE};
 
     use super::*;
 
-    #[test]
-    fn parsed_documents_of_one_tenant_leave_memory_for_others() {
-        // The text has 40 KB, and about 2.5 MB when it is parsed.
+    /// Returns a document that has 40 KB, and about 2.5 MB when it is parsed.
+    fn many_values() -> String {
         let list = vec![r#"{"a":0}"#; 5_000].join(",");
         let node = r#""id":"n","componentId":"c","function":"f""#;
         let graph = format!(r#"{{"nodes":[{{{node},"fields":{{"a":[{list}]}}}}]}}"#);
-        let (parsed, _) = document(&format!(r#"{{"name":"a","graph":{graph}}}"#)).expect("valid");
+        format!(r#"{{"name":"a","graph":{graph}}}"#)
+    }
+
+    #[test]
+    fn document_weighs_as_much_as_its_values_at_the_leader() {
+        let request = ApplyFlowRequest {
+            document: many_values(),
+            ..ApplyFlowRequest::default()
+        };
+        let memory = places(unread::BYTES_MAX);
+        let (command, json, ..) = checked(&request, &Scope::open(), &memory, 1).expect("valid");
+        let weight = <Catalog as Supervised>::weight(&CatalogCommand::Apply(command));
+        assert_eq!(weight, parsed_json_bytes(json.as_bytes()));
+        assert!(weight > 20 * request.document.len(), "{weight}");
+    }
+
+    #[test]
+    fn parsed_documents_of_one_tenant_leave_memory_for_others() {
+        let (parsed, _) = document(&many_values()).expect("valid");
         let bytes = parsed_json_bytes(canonical_json(&parsed).as_bytes());
         let all = 32 * 1024 * 1024;
         let memory = places(all);

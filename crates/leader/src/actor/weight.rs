@@ -74,7 +74,7 @@ mod tests {
     const MIB: usize = 1024 * 1024;
 
     #[test]
-    fn document_weighs_as_much_as_its_values() {
+    fn weight_of_a_document_has_a_minimum_and_a_maximum() {
         assert_eq!(of_document(1), FLOW_DOCUMENT_BYTES_MAX / 8);
         assert_eq!(of_document(2 * MIB), 2 * MIB);
         assert_eq!(of_document(usize::MAX), CHANGE_BYTES_MAX);
