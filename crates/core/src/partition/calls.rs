@@ -113,20 +113,14 @@ impl Partition {
     }
 
     /// Returns true if an answer could end a held step, which would copy its input. The call is then repeated when there is space.
+    ///
+    /// A confirmation never waits: the called flow remembers a call only for 24 hours, and would then do its work again.
     fn answer_waits(&mut self, answer: &CallMessage, rows: &dyn Rows) -> Result<bool, Damage> {
-        let call = answer.parent.call;
-        if !self.is_call_held(call, rows)? {
-            return Ok(false);
-        }
-        Ok(match answer.kind {
-            CallKind::Found | CallKind::NotActive | CallKind::Refused => true,
-            // The work is done, and the called flow does not remember the call for ever. So this counts like a result.
-            CallKind::Started if !answer.parent.waits => {
-                let bytes = self.input_bytes(call.step_id(), rows)?;
-                self.result_waits(call.execution, bytes)
-            }
-            _ => false,
-        })
+        let had_no_effect = matches!(
+            answer.kind,
+            CallKind::Found | CallKind::NotActive | CallKind::Refused
+        );
+        Ok(had_no_effect && self.is_call_held(answer.parent.call, rows)?)
     }
 
     /// Sends the messages that are due, until the batch is full.

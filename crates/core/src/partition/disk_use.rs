@@ -104,7 +104,7 @@ impl Partition {
     }
 
     /// Returns true if a result of this size must wait. Otherwise counts it.
-    pub(super) fn result_waits(&mut self, execution: ExecutionId, bytes: usize) -> bool {
+    fn result_waits(&mut self, execution: ExecutionId, bytes: usize) -> bool {
         bytes > SMALL_RESULT_BYTES && self.claim_disk(execution, bytes).is_err()
     }
 

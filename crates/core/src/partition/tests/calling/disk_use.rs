@@ -36,9 +36,14 @@ fn unknown_flow_fails_its_step_only_when_there_is_space() {
 }
 
 #[test]
-fn step_that_only_starts_a_flow_copies_its_input_when_there_is_space() {
+fn confirmation_of_a_start_does_not_wait_for_space() {
     let mut pair = Pair::new(&calling("flow: child, wait: false", ""), CHILD);
-    let id = hold_during(&mut pair, CallKind::Start);
-    assert_eq!(pair.caller.state(id), ExecutionState::Succeeded);
+    let id = pair.caller.start(pair.parent, json!("x".repeat(100_000)));
+    let on_way = pair.exchange_except(Some(CallKind::Start)).pop();
+    pair.caller.partition.hold_large_results(true);
+    pair.caller.partition.hold_steps(HeldSteps::All);
+    pair.deliver(on_way.expect("a call"));
+    pair.exchange();
+    assert_eq!(pair.caller.step_states(id), [StepState::Succeeded]);
     assert_eq!(pair.children().len(), 1);
 }
