@@ -123,6 +123,14 @@ impl Partition {
         }
     }
 
+    /// Returns true if the message of an error edge must not be stored: it is large, the disk is near its reserve, and the tenant
+    /// has used its ration. This stops the failures that cannot wait, such as those of the nodes' own requests.
+    pub(super) fn error_message_lacks_space(&self, execution: ExecutionId, bytes: usize) -> bool {
+        let owner = owner_of(&self.executions[execution].row);
+        let is_large = self.large_results.are_held && bytes > NEAR_RESERVE_BYTES_MAX;
+        is_large && self.held.contains(owner) && self.has_used_ration(owner)
+    }
+
     /// Returns true if a step must not end now, because the disk has no space for the copy of its input on an error edge.
     ///
     /// Nearly every end can turn into a failure, for example through the condition of an edge. Unless the failure `is_certain`,

@@ -4,7 +4,7 @@
 //! and the batch accepts no further item until the step has ended. That happens in the same batch.
 //!
 //! No row says that a step has failed and still owes its message, so the copy cannot wait here for disk space. Each cause of a
-//! failure must wait instead, before it changes anything.
+//! failure must wait instead, before it changes anything. If a cause cannot wait, its step may become dead.
 
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -67,23 +67,14 @@ impl Partition {
     fn send_error(&mut self, failed: FailedStep, message: Message) {
         let FailedStep { id, error, actor } = failed;
         let now = self.writes.now();
+        let lacks_space = self.error_message_lacks_space(id.execution, message.data.len());
         let messages = [(message, Targets::All)];
         match self.find_routes(id, On::Error, &messages) {
-            // If the condition of an error edge fails too, report both errors.
-            Err(second) => {
-                let both = ErrorRow {
-                    message: cut(
-                        format!(
-                            "{}; its error edge failed too: {}",
-                            error.message, second.message
-                        ),
-                        ERROR_MESSAGE_BYTES_MAX,
-                    ),
-                    ..error
-                };
-                self.mark_dead_by(id, both, &actor);
-            }
+            Err(second) => self.mark_dead_by(id, with_second(error, &second.message), &actor),
             Ok(routes) if routes.iter().all(Vec::is_empty) => self.mark_dead_by(id, error, &actor),
+            Ok(_) if lacks_space => {
+                self.mark_dead_by(id, with_second(error, "the disk is nearly full"), &actor);
+            }
             Ok(routes) => {
                 let [(message, _)] = messages;
                 let first = self.add_message(id.execution, &message);
@@ -170,6 +161,15 @@ impl Partition {
             return Ok(Err(TOO_LARGE));
         }
         Ok(Ok(data))
+    }
+}
+
+/// Adds to the error of a step why its error edge has failed too.
+fn with_second(error: ErrorRow, second: &str) -> ErrorRow {
+    let both = format!("{}; its error edge failed too: {second}", error.message);
+    ErrorRow {
+        message: cut(both, ERROR_MESSAGE_BYTES_MAX),
+        ..error
     }
 }
 

@@ -203,3 +203,35 @@ fn timeouts_with_large_inputs_wait_near_the_reserve_after_the_first() {
     bench.advance(60_000);
     assert_eq!(failed(&bench), 3);
 }
+
+#[test]
+fn errors_of_own_requests_near_the_reserve_leave_dead_steps_after_the_ration() {
+    let mut bench = Bench::with_worker(99);
+    let tasks = tasks_with_input(&mut bench, 17, 1 << 20);
+    bench.partition.hold_large_results(true);
+    bench.partition.hold_steps(crate::HeldSteps::All);
+    for task in &tasks {
+        let reply = bench.ask(PartitionCommand::Complete(CompleteTask {
+            tenant: TenantId::DEFAULT,
+            account: "".into(),
+            task: *task,
+            outcome: tiny_error(),
+            request: Some(crate::command::SentRequest {
+                shown: message(json!("GET")),
+                protection: 0,
+            }),
+            session: SessionKey {
+                gateway: 1,
+                session: 1,
+            },
+            log: String::new(),
+            state_revision: None,
+        }));
+        assert!(reply.is_ok());
+    }
+    let [handled, dead] = [15, 16].map(|at| bench.steps(tasks[at].step.execution)[&1].clone());
+    assert_eq!(handled.state, StepState::Failed);
+    assert_eq!(dead.state, StepState::Dead);
+    let message = dead.error.expect("an error").message;
+    assert!(message.ends_with("the disk is nearly full"), "{message}");
+}
