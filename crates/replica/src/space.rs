@@ -29,6 +29,9 @@ const ENTRY_COPIES: u64 = 3;
 const KEPT_DIVISOR: u64 = 8;
 /// A check that finds rejected entries is remembered for this many checks, which take 5 s.
 const REJECTION_CHECKS: u32 = 10;
+/// The log shrinks after entries were rejected for this many intervals, which take 5 s. By then, the flushes and compactions of
+/// a burst have usually ended, and a program that fills the disk quickly has filled it.
+const SHRINK_AFTER_INTERVALS: u32 = 10;
 
 /// The result of the last check of the disk space.
 #[derive(Default)]
@@ -151,18 +154,29 @@ impl SpaceWatch {
         self.critical.load(Relaxed)
     }
 
-    /// Checks the disk space at intervals, and flushes states while it is scarce. Runs until it is dropped.
+    /// Checks the disk space at intervals, and frees some while it is scarce. Runs until it is dropped.
     pub async fn run(self: Arc<Self>, store: Arc<NodeStore>, tasks: Tasks) {
         // A flush may take long, and the checks must continue meanwhile.
         tokio::join!(self.check(&store, &tasks), self.flush(&store, &tasks));
     }
 
-    async fn flush(&self, store: &NodeStore, tasks: &Tasks) {
+    async fn flush(&self, store: &Arc<NodeStore>, tasks: &Tasks) {
         let mut tick = tasks.interval(INTERVAL);
+        let mut rejected_for = 0;
         loop {
             tick.tick().await;
+            let rejects = self.is_critical() || self.keeps_rejecting();
+            rejected_for = if rejects { rejected_for + 1 } else { 0 };
             if !self.is_scarce() {
                 continue;
+            }
+            // Without entries, nobody can delete anything. So the node must find the space for them itself.
+            if rejected_for >= SHRINK_AFTER_INTERVALS {
+                rejected_for = 0;
+                let store = Arc::clone(store);
+                if let Ok(Err(error)) = run_blocking(move || store.shrink_log()).await {
+                    tracing::debug!(%error, "cannot shrink the log while the disk is full");
+                }
             }
             for state in store.states_to_flush() {
                 // The store reports damage and failed writes itself.

@@ -181,6 +181,12 @@ impl NodeStore {
         Vec::new()
     }
 
+    /// Frees nothing, because the simulated log has no files.
+    #[allow(clippy::unnecessary_wraps, clippy::unused_self)] // the production store needs both
+    pub fn shrink_log(&self) -> Result<(), StoreError> {
+        Ok(())
+    }
+
     /// Returns whether the process must end.
     pub fn has_stopped(&self) -> bool {
         self.stop.has_stopped()

@@ -25,10 +25,9 @@ use std::{
 use bytes::Bytes;
 use tidemill_types::PartitionId;
 
-pub(crate) use self::database::{FOLDER, IN_USE};
+pub(crate) use self::database::{FOLDER, IN_USE, LogDatabase};
 use self::{
     committed::WaitingPositions,
-    database::LogDatabase,
     mark::SyncMark,
     tail::{Group, Reading},
     writer::{Command, Writer},
@@ -164,6 +163,21 @@ impl LogShared {
         self.send(Command::Erase { group, done });
         erased.recv().unwrap_or(Err(StoreError::Stopped))?;
         Ok(true)
+    }
+
+    /// Runs `work` on the writer thread, so that nothing is written meanwhile, and waits for it. An error stops the store.
+    pub fn between_writes(
+        &self,
+        work: fn(&LogDatabase) -> Result<(), StoreError>,
+    ) -> Result<(), StoreError> {
+        let (database, stop) = (Arc::clone(&self.database), Arc::clone(&self.stop));
+        let (sender, ended) = sync_channel(1);
+        let done = Box::new(move |written: Result<(), StoreError>| {
+            let result = written.and_then(|()| work(&database).map_err(|error| stop.failed(error)));
+            drop(sender.send(result));
+        });
+        self.send(Command::Barrier { done });
+        ended.recv().unwrap_or(Err(StoreError::Stopped))
     }
 
     pub fn tail_bytes(&self) -> usize {

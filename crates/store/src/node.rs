@@ -27,7 +27,7 @@ use crate::{
     LocalReplica, LogStore, OpenError, Space, StateStore, StoreError, StoreIdentity, StoreOptions,
     StoreStats, file,
     identity::{self, STATES},
-    log::{self, LogShared},
+    log::{self, LogDatabase, LogShared},
     memory::SharedMemory,
     space::SpaceMonitor,
     stats::Counters,
@@ -37,6 +37,8 @@ use crate::{
 
 /// While space is scarce, the states may keep this part of the reserve in memory. An early flush must leave the same part free.
 const UNFLUSHED_DIVISOR: u64 = 8;
+/// The log shrinks only while this part of the reserve is left, because that writes a little too.
+const SHRINK_ROOM_DIVISOR: u64 = 32;
 
 /// The store of a node. It locks its data directory until the store and all handles from it are dropped.
 pub struct NodeStore {
@@ -280,6 +282,26 @@ impl NodeStore {
             }
         }
         due
+    }
+
+    /// Frees the space of the log that a restart would free: its WAL files, and files with only purged entries. Call this when
+    /// the node cannot accept entries otherwise. It delays all writes to the log, and later ones are slower for a while.
+    /// Waits for the disk.
+    ///
+    /// Frees nothing on a disk that is full to the last byte. The program that has filled it would take this space too.
+    ///
+    /// # Errors
+    /// [`StoreError::Io`] if the free space is unknown. Any other error has stopped the store.
+    pub fn shrink_log(&self) -> Result<(), StoreError> {
+        let room = self.options.reserve_bytes / SHRINK_ROOM_DIVISOR;
+        if self.space()?.free >= room {
+            self.log.between_writes(LogDatabase::free_unused)?;
+        }
+        // The flush of the log must fit, even if all states are flushed at the same time.
+        if self.space()?.usable >= room {
+            self.log.between_writes(LogDatabase::free_wal)?;
+        }
+        Ok(())
     }
 
     /// Reads the whole log and verifies all checksums. Waits for the disk. To verify state, use [`StateStore::verify`].

@@ -6,8 +6,8 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs::{File, TryLockError},
-    path::Path,
+    fs::{self, File, TryLockError},
+    path::{Path, PathBuf},
     sync::{Arc, Mutex},
 };
 
@@ -375,6 +375,55 @@ impl LogDatabase {
         self.db
             .delete_file_in_range_cf(&family, from, to)
             .map_err(failed("delete purged files"))
+    }
+
+    /// Frees the space of purged entries, and of the WAL files that RocksDB keeps only for reuse. It has no call for the latter,
+    /// so they are emptied here. Only the writer thread may call this: a write on another thread could reuse such a file meanwhile.
+    pub fn free_unused(&self) -> Result<(), StoreError> {
+        let first_needed = self.property(properties::MIN_LOG_NUMBER_TO_KEEP);
+        for (_, path) in self.wal_files().range(..first_needed) {
+            // The file must stay, because RocksDB renames it for the reuse. RocksDB itself deletes those that it does not keep.
+            if let Err(error) = File::options().write(true).truncate(true).open(path) {
+                tracing::debug!(path = %path.display(), %error, "cannot empty an unused WAL file");
+            }
+        }
+        // A purge leaves the files that were still in level 0.
+        for group in self.groups() {
+            let key = format::position_key(group, Position::Purged);
+            if let Some(value) = self.db.get(key).map_err(failed("read positions"))? {
+                let (index, _) = format::parse_purged(format::unseal(&key, &value)?)?;
+                self.delete_purged_files(group, index)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Flushes all partitions and frees the WAL files, unless only one is in use. A single unflushed vote keeps all later files.
+    /// Only the writer thread may call this.
+    pub fn free_wal(&self) -> Result<(), StoreError> {
+        let first_needed = self.property(properties::MIN_LOG_NUMBER_TO_KEEP);
+        if self.wal_files().range(first_needed..).count() <= 1 {
+            return Ok(());
+        }
+        let groups = self.groups();
+        for family in groups.into_iter().filter_map(|group| self.family(group)) {
+            self.db.flush_cf(&family).map_err(failed("flush"))?;
+        }
+        self.db.flush().map_err(failed("flush"))?;
+        self.free_unused()?;
+        // The first write allocates the new WAL file. Votes need that space if the disk fills up.
+        self.write(WriteBatch::default(), true)
+    }
+
+    /// Returns the WAL files by their numbers. Returns none if the folder cannot be read.
+    fn wal_files(&self) -> BTreeMap<u64, PathBuf> {
+        let files = fs::read_dir(self.db.path()).into_iter().flatten().flatten();
+        let numbered = files.filter_map(|file| {
+            let name = file.file_name();
+            let number: u64 = name.to_str()?.strip_suffix(".log")?.parse().ok()?;
+            Some((number, file.path()))
+        });
+        numbered.collect()
     }
 
     /// Reads all entries and verifies their checksums.

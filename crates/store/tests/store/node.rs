@@ -9,7 +9,7 @@ use tidemill_store::{
 };
 use tidemill_types::{NodeId, PartitionId};
 
-use super::{GROUP, append, identity, open, read_all, small, sync};
+use super::{GROUP, append, files, identity, open, read_all, small, sync};
 
 fn open_error(dir: &std::path::Path, identity: &StoreIdentity) -> OpenError {
     match NodeStore::open(dir, identity, small()) {
@@ -235,6 +235,71 @@ fn mounted_scarce_disk_flushes_a_state_only_if_it_fits() {
         assert!(store.space().expect("space").critical);
         assert!(store.states_to_flush().is_empty());
     });
+}
+
+#[test]
+fn mounted_critical_disk_gets_the_space_of_the_wal_without_a_restart() {
+    super::damage::on_small_disk(|dir| {
+        let (data, other) = (dir.join("data"), dir.join("other"));
+        let options = StoreOptions {
+            reserve_bytes: 8 << 20,
+            ..small()
+        };
+        let store = NodeStore::open(&data, &identity(), options.clone()).expect("open");
+        let log = store.log(GROUP);
+        // The second entry starts a new WAL file and a flush. Then RocksDB keeps the first file for reuse.
+        append(&log, 0..1, 3 << 20);
+        append(&log, 1..2, 100);
+        while store.stats().log_memory_bytes > 1 << 20 {
+            std::thread::yield_now();
+        }
+        let space = || store.space().expect("space");
+        fs::write(&other, vec![1; space().usable as usize - (1 << 20)]).expect("fill");
+        assert!(space().critical);
+        store.shrink_log().expect("shrunk");
+        assert!(!space().critical, "{:?}", space());
+        assert!(data.join("BALLAST").exists());
+
+        fs::write(dir.join("rest"), vec![1; 24 << 20]).expect_err("full");
+        store.shrink_log().expect("nothing to do");
+        sync(|done| log.save_vote("later".into(), done)).expect("the WAL has room for a vote");
+
+        // RocksDB reuses the emptied files.
+        fs::remove_file(dir.join("rest")).expect("free");
+        fs::remove_file(&other).expect("free");
+        for index in 2..30 {
+            append(&log, index..index + 1, 100_000);
+        }
+        drop(log);
+        drop(store);
+        let store = NodeStore::open(&data, &identity(), options).expect("opens");
+        assert_eq!(read_all(&store.log(GROUP), 0).len(), 30);
+    });
+}
+
+#[test]
+fn shrinking_log_frees_the_wal_files_that_a_vote_keeps_in_use() {
+    let dir = tempfile::tempdir().expect("dir");
+    let options = StoreOptions {
+        log_memory_bytes: 64 << 20,
+        wal_bytes_max: 64 << 20,
+        ..small()
+    };
+    let store = NodeStore::open(dir.path(), &identity(), options).expect("open");
+    let log = store.log(GROUP);
+    sync(|done| log.save_vote("vote".into(), done)).expect("vote");
+    for index in 0..18 {
+        append(&log, index..index + 1, 1 << 20);
+    }
+    let wal_mib = || files(&dir.path().join("log"), "log").values().sum::<u64>() >> 20;
+    assert_eq!(wal_mib(), 18);
+    store.shrink_log().expect("shrunk");
+    assert_eq!(wal_mib(), 0);
+    append(&log, 18..19, 100);
+    drop((log, store));
+    let log = open(dir.path()).log(GROUP);
+    assert_eq!(read_all(&log, 0).len(), 19);
+    assert_eq!(log.read_vote().expect("vote"), Some("vote".into()));
 }
 
 #[test]
