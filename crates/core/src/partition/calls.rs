@@ -100,9 +100,17 @@ impl Partition {
             && self.check_disk(id).is_err())
     }
 
-    /// Returns true if a step needs the answer to this call, but waits for space on the disk.
-    fn is_call_held(&mut self, call: CallId, rows: &dyn Rows) -> Result<bool, Damage> {
-        if !self.lacks_space(call.execution, rows)? {
+    /// Returns true if an answer could end a held step, which would copy its input. The call is then repeated.
+    ///
+    /// Neither a call nor its confirmation waits: the called flow remembers a call only for 24 hours, and would then do its
+    /// work again.
+    fn answer_waits(&mut self, answer: &CallMessage, rows: &dyn Rows) -> Result<bool, Damage> {
+        let call = answer.parent.call;
+        let had_no_effect = matches!(
+            answer.kind,
+            CallKind::Found | CallKind::NotActive | CallKind::Refused
+        );
+        if !had_no_effect || !self.lacks_space(call.execution, rows)? {
             return Ok(false);
         }
         self.spend(fuel_of_rows(1));
@@ -110,17 +118,6 @@ impl Partition {
             Some(row) => self.waits_for(call, &row, rows),
             None => Ok(false),
         }
-    }
-
-    /// Returns true if an answer could end a held step, which would copy its input. The call is then repeated when there is space.
-    ///
-    /// A confirmation never waits: the called flow remembers a call only for 24 hours, and would then do its work again.
-    fn answer_waits(&mut self, answer: &CallMessage, rows: &dyn Rows) -> Result<bool, Damage> {
-        let had_no_effect = matches!(
-            answer.kind,
-            CallKind::Found | CallKind::NotActive | CallKind::Refused
-        );
-        Ok(had_no_effect && self.is_call_held(answer.parent.call, rows)?)
     }
 
     /// Sends the messages that are due, until the batch is full.
@@ -137,13 +134,7 @@ impl Partition {
             }
             self.work_on(Culprit::Execution(item.execution()), |partition| {
                 let message = match item {
-                    Item::Call(call) => {
-                        if partition.is_call_held(call, rows)? {
-                            partition.outbox.pause(item, now);
-                            return Ok(());
-                        }
-                        partition.message_of_call(call, rows)?
-                    }
+                    Item::Call(call) => partition.message_of_call(call, rows)?,
                     Item::Result(id) => partition.message_of_result(id, rows)?,
                 };
                 match message {

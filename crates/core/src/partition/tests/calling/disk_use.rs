@@ -11,8 +11,7 @@ fn hold_during(pair: &mut Pair, kind: CallKind) -> ExecutionId {
     pair.caller.partition.hold_steps(HeldSteps::All);
     pair.deliver(on_way);
     pair.exchange();
-    pair.advance(5_000);
-    assert!(pair.sent().is_empty(), "a held step calls nobody");
+    pair.wait();
     assert_eq!(pair.caller.step_states(id), [StepState::Running]);
     pair.caller.partition.hold_large_results(false);
     pair.caller.partition.hold_steps(HeldSteps::None);
@@ -36,14 +35,13 @@ fn unknown_flow_fails_its_step_only_when_there_is_space() {
 }
 
 #[test]
-fn confirmation_of_a_start_does_not_wait_for_space() {
+fn lost_confirmation_of_a_start_does_not_wait_for_space() {
     let mut pair = Pair::new(&calling("flow: child, wait: false", ""), CHILD);
     let id = pair.caller.start(pair.parent, json!("x".repeat(100_000)));
-    let on_way = pair.exchange_except(Some(CallKind::Start)).pop();
+    assert_eq!(pair.exchange_except(Some(CallKind::Started)).len(), 1);
     pair.caller.partition.hold_large_results(true);
     pair.caller.partition.hold_steps(HeldSteps::All);
-    pair.deliver(on_way.expect("a call"));
-    pair.exchange();
+    pair.wait();
     assert_eq!(pair.caller.step_states(id), [StepState::Succeeded]);
     assert_eq!(pair.children().len(), 1);
 }
