@@ -57,6 +57,8 @@ const RESTART_MAX: Duration = Duration::from_secs(60);
 const REPORTED_PAUSE: Duration = Duration::from_secs(8);
 /// A running worker counts as a problem after this time without a connection to its node.
 const REPORTED_ABSENCE: Duration = Duration::from_secs(30);
+/// The same before its first attempt to connect. It may download Python first.
+const REPORTED_START: Duration = Duration::from_secs(600);
 /// Time between two checks of that connection.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The part of the time for steps in which a stopping worker gives back those that it could not finish.
@@ -498,6 +500,11 @@ async fn watch_run(
     let mut connected_at = started_at;
     loop {
         sleep(CHECK_INTERVAL).await;
+        let is_starting = connected_at == started_at && error.borrow().is_empty();
+        let absence_max = match is_starting {
+            true => REPORTED_START,
+            false => REPORTED_ABSENCE,
+        };
         if is_connected() {
             connected_at = Instant::now();
             error.send_replace(String::new());
@@ -506,7 +513,7 @@ async fn watch_run(
             if was_unconnected || started_at.elapsed() > RESTART_MAX {
                 fault.send_replace(String::new());
             }
-        } else if connected_at.elapsed() >= REPORTED_ABSENCE {
+        } else if connected_at.elapsed() >= absence_max {
             let text = match error.borrow().as_str() {
                 "" => unconnected.clone(),
                 reason => format!("{unconnected}: {reason}"),
@@ -538,12 +545,13 @@ mod tests {
         let (fault, error) = (watch::Sender::default(), watch::Sender::default());
         let connected = Cell::new(false);
         let mut run = std::pin::pin!(watch_run("worker", &fault, &error, || connected.get()));
+        let _ = timeout(REPORTED_ABSENCE * 2, &mut run).await;
+        assert!(fault.borrow().is_empty(), "it may still download Python");
         let line = "WARN worker has no connection and tries again worker=\"a\" error=not valid yet";
         error.send_replace(connection_error(line).expect("an error").to_owned());
         let (short, long) = (CHECK_INTERVAL * 2, REPORTED_ABSENCE);
         for (is_connected, time, expected) in [
-            (false, short, ""),
-            (false, long, "its worker is not connected: not valid yet"),
+            (false, short, "its worker is not connected: not valid yet"),
             (true, short, ""),
             (false, short, ""),
             (false, long, "its worker is not connected"),
