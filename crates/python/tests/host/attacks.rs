@@ -96,8 +96,9 @@ async fn run_with_too_many_threads_is_killed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn processes_with_too_many_open_files_are_killed() {
-    let attack = "    for _ in range(7):\n        if os.fork() == 0: break\n    try:\n        \
-                  for _ in range(4000): os.dup(0)\n    except OSError: pass\n    time.sleep(1000)";
+    // Each process stays below its own limit, which the watch could otherwise see first.
+    let attack = "    for _ in range(7):\n        if os.fork() == 0: break\n    \
+                  for _ in range(200): os.dup(0)\n    time.sleep(1000)";
     let reason = "more than 1024 open files";
     assert_ended(attack, "PYTHON_LIMIT", reason).await;
 }
