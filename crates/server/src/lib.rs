@@ -12,4 +12,4 @@ pub use boot::Running;
 pub use check::{check_files, check_secrets_key};
 pub use drain::run;
 pub use tidemill_node::{Config, ConfigError, OpenPort, Overrides, set_commit};
-pub use tidemill_steps::{Node, supervisor::PORT_SOCKETS_MAX};
+pub use tidemill_steps::Node;

@@ -67,8 +67,6 @@ const GIVE_BACK: Duration = Duration::from_secs(3);
 const LOG_WAIT: Duration = Duration::from_millis(200);
 /// A longer line of the worker's log is divided.
 const LINE_BYTES_MAX: u64 = 8 * 1024;
-/// Maximum number of sockets that a worker gets from its node: two for each of the two public ports.
-pub const PORT_SOCKETS_MAX: usize = 4;
 /// The environment variables that the worker gets, besides those of uv, npm and proxies. Others may contain secrets.
 const VARIABLES: [&str; 10] = [
     "PATH",
@@ -91,7 +89,7 @@ pub struct Supervisor {
 
 impl Supervisor {
     /// Starts the workers that the configuration asks for. `grpc` is the address of the gRPC port. `ports` are at most
-    /// [`PORT_SOCKETS_MAX`] sockets, which stay open until the workers and their code have ended.
+    /// 4 sockets, which stay open until the workers and their code have ended.
     pub fn start(
         workers: &Arc<WorkerGateway>,
         faults: &Arc<Faults>,
@@ -360,7 +358,7 @@ impl Start {
 /// Sends one byte with these descriptors. It does not block, because the socket is new.
 fn send_ports(socket: &UnixStream, ports: &[OwnedFd]) -> io::Result<()> {
     let ports: Vec<_> = ports.iter().map(AsFd::as_fd).collect();
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(PORT_SOCKETS_MAX))];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(4))];
     let mut rights = SendAncillaryBuffer::new(&mut space);
     let fits = rights.push(SendAncillaryMessage::ScmRights(&ports));
     assert!(fits, "each of the two ports has at most two sockets");

@@ -14,7 +14,6 @@ use tidemill_flow::python::{COMPONENT, FUNCTION};
 use tidemill_python::{EnvironmentOptions, Sandbox, allow_files};
 use tidemill_python_step::{NoCode, Runner};
 use tidemill_sdk::{Client, ErrorKind, TaskContext, Worker, api::GetTaskFieldsRequest};
-use tidemill_server::PORT_SOCKETS_MAX;
 use tidemill_types::limits::WORKER_NAME_CHARS_MAX;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -182,7 +181,7 @@ pub(super) fn end_with_server() {
 /// Child processes inherit them on purpose: the keepers of the sandbox hold them until all code has ended. The sandbox closes
 /// them before code runs.
 fn receive_ports() -> Vec<OwnedFd> {
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(PORT_SOCKETS_MAX))];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(4))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let mut byte = [0];
     let mut parts = [IoSliceMut::new(&mut byte)];
