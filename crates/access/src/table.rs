@@ -17,7 +17,9 @@ use tidemill_core::{
     resource::{
         Resource as _, by_environment, password_limit,
         role::{self, ADMIN},
-        token_permissions, user_grants,
+        token_permissions,
+        user::TAKEOVER,
+        user_grants,
     },
 };
 use tidemill_proto::{
@@ -136,6 +138,12 @@ impl Table {
                     self.names.insert(TenantId(other.number), name);
                 }
                 _ => {}
+            }
+        }
+        let takeover = user_name(TAKEOVER);
+        if tenant != TenantId::DEFAULT && own.accounts.contains_key(&takeover) {
+            for (name, account) in &mut own.accounts {
+                account.is_disabled |= *name != takeover;
             }
         }
         for (owner, tokens) in tokens {

@@ -537,7 +537,7 @@ fn fingerprint(verb: &str, parts: &[&[u8]]) -> Hash {
 }
 
 /// The `actor` of journal records about changes that no client requested.
-const SYSTEM: &str = "system";
+pub(crate) const SYSTEM: &str = "system";
 
 #[cfg(test)]
 mod tests;

@@ -227,3 +227,20 @@ fn administrator_is_an_enabled_user_with_the_role_admin() {
     assert!(table([others, vec![admin.clone()]].concat()).has_admin());
     assert!(!Table::new(1, vec![(OTHER, admin)]).has_admin());
 }
+
+#[test]
+fn takeover_disables_all_other_accounts_of_its_tenant() {
+    let resources = vec![
+        (OTHER, user("eve", &["admin"], false)),
+        (OTHER, token("eve", "hostile", &[], None)),
+        (OTHER, user(TAKEOVER, &["admin"], false)),
+        (OTHER, token(TAKEOVER, "rescue", &[], None)),
+        (TenantId::DEFAULT, user(TAKEOVER, &["admin"], false)),
+        (TenantId::DEFAULT, user("ada", &["admin"], false)),
+        (TenantId::DEFAULT, token("ada", "operator", &[], None)),
+    ];
+    let table = Table::new(1, resources);
+    assert_eq!(scope(&table, "hostile"), Err(Refusal::Disabled));
+    assert!(scope(&table, "rescue").is_ok());
+    assert!(scope(&table, "operator").is_ok());
+}

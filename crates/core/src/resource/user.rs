@@ -12,10 +12,14 @@ use super::{
     Change, Problems, Reference, Resource, Resources, account_name, grant, id, role::ADMIN,
     service_account::require_all_components,
 };
-use crate::{DecideError, Rejection, write_buffer::Damage};
+use crate::{DecideError, Rejection, catalog::SYSTEM, write_buffer::Damage};
 
 /// Stands for the kind of an identity. Real kinds have the numbers of their fields in `Resource.spec`, from 100.
 const IDENTITY: u16 = 0;
+
+/// While a tenant other than `default` has a user with this name, all its other accounts count as disabled. Only
+/// `RecoverAdmin` creates this user. One row decides, because the accounts of a tenant may not fit into one log entry.
+pub const TAKEOVER: &str = "tidemill-takeover";
 
 impl Resource for User {
     fn copy_server_fields(&mut self, from: &Self) {
@@ -62,6 +66,10 @@ impl Resource for User {
             let mut problems = Problems::default();
             problems.error("/name", code::INVALID_VALUE, message);
             return Err(Rejection::InvalidDocument(problems.0).into());
+        }
+        if change.before.is_none() && change.name == TAKEOVER && &*change.scope.actor != SYSTEM {
+            let reason = "is reserved for `tidemill tenant admin`: choose another name";
+            return Err(Rejection::invalid("/name", reason).into());
         }
         require_all_components(change.scope, change.resources)?;
         let [before, after]: [Vec<Grant>; 2] = [change.before, change.after]

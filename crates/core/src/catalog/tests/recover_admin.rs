@@ -5,7 +5,10 @@ use tidemill_api::v1::{
 };
 
 use super::*;
-use crate::{command::RecoverAdmin, resource::Resources};
+use crate::{
+    command::RecoverAdmin,
+    resource::{Resources, has_lost_access, user::TAKEOVER},
+};
 
 fn recover(name: &str, hash: u8, only_new: bool) -> CatalogCommand {
     recover_in("default", name, hash, only_new)
@@ -161,4 +164,40 @@ fn administrator_of_another_tenant_belongs_to_that_tenant() {
         assert_eq!(record.tenant == TenantId::DEFAULT, is_about_admin);
         assert_eq!(record.actor != "system", is_about_admin, "{record:?}");
     }
+}
+
+#[test]
+fn only_a_takeover_locks_out_the_other_accounts_of_a_tenant() {
+    let has_lost = |bench: &Bench, name: &str, hash: u8| {
+        let scope = Scope {
+            tenant: TenantId(1),
+            actor: format!("user:{name}").into(),
+            permissions: tidemill_types::Permissions::default(),
+            token: Some(tidemill_types::token::mark(&[hash; 32])),
+            ..Scope::open()
+        };
+        let resources = Resources::new(scope.tenant, &bench.catalog.writes, &bench.rows);
+        has_lost_access(&scope, resources).expect("no damage")
+    };
+    let mut bench = Bench::new();
+    let acme = Spec::Tenant(Tenant::default());
+    bench.ask(apply("acme", acme)).expect("created");
+    bench
+        .ask(recover_in("acme", "eve", 1, false))
+        .expect("created");
+    bench
+        .ask(recover_in("acme", "bob", 2, false))
+        .expect("created");
+    assert!(!has_lost(&bench, "eve", 1));
+    bench
+        .ask(recover_in("acme", TAKEOVER, 3, false))
+        .expect("created");
+    assert!(has_lost(&bench, "eve", 1));
+    assert!(!has_lost(&bench, TAKEOVER, 3));
+}
+
+#[test]
+fn user_for_takeovers_cannot_be_applied() {
+    let answer = Bench::new().ask(apply(TAKEOVER, Spec::User(User::default())));
+    assert!(matches!(answer, Err(Rejection::Invalid { .. })));
 }

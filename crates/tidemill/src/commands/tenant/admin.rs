@@ -11,7 +11,8 @@ use crate::{context::Context, failure::Failure};
 Example:
   tidemill tenant admin acme bob > bobs-token
 
-The command prints a new token and ends all other tokens of this user. It changes nothing for others.")]
+The command prints a new token and ends all other tokens of this user. It changes nothing for others,
+unless the name is tidemill-takeover: while this user exists, all other accounts of the tenant are locked out.")]
 pub struct Admin {
     /// Name of the tenant.
     tenant: String,
