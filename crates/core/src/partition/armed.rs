@@ -21,7 +21,7 @@ use super::{
     work::Function,
 };
 use crate::{
-    Culprit, DecideError, Rejection,
+    Culprit, DecideError, Owner, Rejection,
     command::{ArmFlow, DisarmFlow, PartitionReply},
     owners::Owned as _,
     write_buffer::{Damage, Rows},
@@ -413,6 +413,7 @@ impl Partition {
     }
 
     /// Cancels running executions of a stopped flow until the batch is full. A timer continues with the rest.
+    /// A deleted flow then loses its kept signals in the same way.
     pub(super) fn cancel_slice(&mut self, flow: FlowId, rows: &dyn Rows) -> Result<(), Damage> {
         let Some(ArmedFlow { mut row }) = self.armed_flow(flow, rows)? else {
             return Ok(());
@@ -460,6 +461,10 @@ impl Partition {
                 row.cancelled_to = Some(id);
                 from = after(&key);
             }
+        }
+        if is_done && row.deleted_at.is_some() {
+            let tenant = row.tenant;
+            is_done = self.drop_kept_signals(Owner { tenant, flow }, rows)?;
         }
         row.cancel_at = None;
         if is_done {

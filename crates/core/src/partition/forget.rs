@@ -44,7 +44,7 @@ pub(super) struct Removal {
 
 impl Partition {
     /// Marks a flow as deleted, and cancels its running executions: nobody who looks for the flow could find and stop them
-    /// later. Its rows are removed as soon as it has no executions.
+    /// later. Its kept signals are dropped. Its other rows are removed as soon as it has no executions.
     pub(super) fn forget(
         &mut self,
         tenant: TenantId,

@@ -8,6 +8,7 @@ use sha2::{Digest as _, Sha256};
 use tidemill_rows::{
     Hash, Key, Stored as _,
     journal::{NewRecord, kind, payload_hash},
+    key::{after, after_prefix},
     table::{
         KEPT_REQUEST_BYTES, KeptSignalsRow, RequestRow, SignalKind, SignalPlace, SignalRow, Timer,
         TimerKind, signal_key, signal_of_key, signal_request_key, signals_prefix, waiter_key,
@@ -348,6 +349,27 @@ impl Partition {
             number: place.number,
             ..NewRecord::of(kind::SIGNAL_EXPIRED, SYSTEM)
         });
+        Ok(true)
+    }
+
+    /// Lets the kept signals of a deleted flow expire now, until the batch is full. Returns true if none is left.
+    pub(super) fn drop_kept_signals(
+        &mut self,
+        owner: Owner,
+        rows: &dyn Rows,
+    ) -> Result<bool, Damage> {
+        let prefix = signals_prefix(owner.flow, SignalKind::Kept);
+        let (mut from, to) = (prefix.to_vec(), after_prefix(&prefix));
+        // Read one at a time: a signal may have 1 MiB.
+        while let Some((key, value)) = self.writes.scan(rows, &from, &to, 1)?.pop() {
+            self.spend(fuel_of_rows(2) + fuel_of_bytes(2 * value.len()));
+            // Its timer stays, and will find nothing.
+            self.look_at_signal(owner, &key, rows)?;
+            if !self.has_room() {
+                return Ok(false);
+            }
+            from = after(&key);
+        }
         Ok(true)
     }
 

@@ -103,6 +103,40 @@ fn early_signals_are_kept_in_order_for_one_step_each_until_their_time_is_over() 
 }
 
 #[test]
+fn deleted_flow_drops_its_kept_signals_in_several_batches() {
+    let mut config = PartitionConfig::default();
+    config.batch.rows = 40;
+    let mut bench = Bench::with_config(config);
+    let [flow, other] = ["orders", "other"]
+        .map(|name| bench.arm(&format!("{{name: {name}, graph: {{nodes: [{PAID}]}}}}")));
+    // The cancelled execution keeps the other rows of the flow.
+    bench.await_payment(flow, 7);
+    for number in 0..100 {
+        let sent = bench.signal(flow, ["paid", "8"], json!(1), &number.to_string());
+        assert_eq!(sent, Ok(false));
+    }
+    assert_eq!(bench.signal(other, ["paid", "8"], json!(2), "a"), Ok(false));
+    let dropped = |bench: &Bench| {
+        let records = bench.journal().into_iter();
+        records
+            .filter(|record| record.kind == "signal.expired")
+            .count()
+    };
+    let tenant = bench.scope.tenant;
+    bench.send(PartitionCommand::Forget { flow, tenant });
+    assert!((1..100).contains(&dropped(&bench)));
+    bench.fail_over();
+    (0..60).for_each(|_| bench.advance(1));
+    assert_eq!(dropped(&bench), 100);
+    let id = bench.await_payment(other, 8);
+    assert_eq!(bench.outputs(id, 0), [json!(2)]);
+    // Only the request ids are left.
+    assert_eq!(bench.count(Table::Signal), 101);
+    bench.assert_no_signals_left();
+    assert_eq!(dropped(&bench), 100);
+}
+
+#[test]
 fn signals_and_timeouts_for_many_steps_wait_for_space() {
     let (mut bench, flow) = bench();
     let paid: Vec<_> = (0..40).map(|_| bench.await_payment(flow, 7)).collect();

@@ -8,7 +8,7 @@ use tidemill_types::environment;
 use super::RequestId;
 use crate::{context::Context, failure::Failure};
 
-/// Delete an inactive flow. Its finished executions are kept until their retention ends.
+/// Delete an inactive flow and its signals. Finished executions stay until they expire.
 #[derive(Args, Debug)]
 pub struct Delete {
     /// Id or name of the flow.
