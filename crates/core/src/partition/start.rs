@@ -189,6 +189,13 @@ impl Partition {
         if self.fill_input(&plan, &mut command.message)? {
             // The fingerprint stays that of the message as it was sent, because a repeated request has no defaults either.
             identity.message = EncodedMessage::new(&command.message);
+            // The actor has checked only the size of the request. A call must not be refused: the hold in `begin` delays the next ones.
+            let bytes = identity.message.bytes.len();
+            if command.trigger != ExecutionTrigger::Subflow
+                && self.large_results.hold_flow_if_large(command.flow, bytes)
+            {
+                return Err(Rejection::DiskFull(command.flow).into());
+            }
         }
         let mut key = None;
         if command.trigger != ExecutionTrigger::Trial {
@@ -356,6 +363,8 @@ impl Partition {
             execution_by_flow_key(flow, id),
             Bytes::copy_from_slice(&state),
         );
+        self.large_results
+            .hold_flow_if_large(flow, message.bytes.len());
         self.add_encoded_message(id, message.bytes);
         self.touch(id);
         self.record_execution(

@@ -62,3 +62,23 @@ fn execution_keeps_the_label_of_its_first_message_and_runs_without_one() {
     let runs = [json!({"id": 6}), json!({"id": "x"})].map(|data| bench.start(flow, data));
     assert_eq!(runs.map(|id| bench.execution(id).label), ["7", ""]);
 }
+
+#[test]
+fn large_defaults_wait_near_the_reserve() {
+    let mut bench = Bench::new();
+    let input = format!("{{x: {{type: string, default: {}}}}}", "x".repeat(100_000));
+    let graph = "{nodes: [{id: a, componentId: w, function: f}]}";
+    let [started, _] = ["name: a", "name: b, cron: '* * * * *'"]
+        .map(|head| bench.arm(&format!("{{{head}, input: {input}, graph: {graph}}}")));
+    bench.partition.hold_large_results(true);
+    let start = bench.start_command(started, json!({}), "r");
+    assert_eq!(bench.ask(start), Err(Rejection::DiskFull(started)));
+    for _ in 0..3 {
+        bench.advance(60_000);
+        bench.partition.hold_steps(crate::HeldSteps::None);
+    }
+    assert_eq!(bench.count(Table::Execution), 1, "only one occurrence");
+    bench.partition.hold_large_results(false);
+    let start = bench.start_command(started, json!({}), "r");
+    assert!(bench.ask(start).is_ok());
+}
