@@ -132,6 +132,9 @@ fn deleted_flow_drops_its_kept_signals_in_several_batches() {
     assert_eq!(bench.outputs(id, 0), [json!(2)]);
     // Only the request ids are left.
     assert_eq!(bench.count(Table::Signal), 101);
+    // Their timers need many of these small batches too.
+    bench.advance(2 * START_REQUEST_KEPT_MS);
+    (0..60).for_each(|_| bench.advance(1));
     bench.assert_no_signals_left();
     assert_eq!(dropped(&bench), 100);
 }
