@@ -103,11 +103,6 @@ impl Partition {
         Ok(())
     }
 
-    /// Returns true if a result of this size must wait. Otherwise counts it.
-    fn result_waits(&mut self, execution: ExecutionId, bytes: usize) -> bool {
-        bytes > SMALL_RESULT_BYTES && self.claim_disk(execution, bytes).is_err()
-    }
-
     /// Returns true if the tenant has stored [`HELD_BYTES_MAX`] while its steps were held.
     fn has_used_ration(&self, owner: Owner) -> bool {
         let flows = self.stored_while_held.iter();
@@ -184,7 +179,9 @@ impl Partition {
         let is_last = self.is_last_attempt(id);
         let fails = matches!(&command.outcome, Outcome::Failure(error) if error.fatal || is_last);
         let bytes = result_bytes(command) + self.fan_out_bytes(command);
-        if !self.error_edge_waits(id, fails, rows)? && !self.result_waits(id.execution, bytes) {
+        if !self.error_edge_waits(id, fails, rows)?
+            && (bytes <= SMALL_RESULT_BYTES || self.claim_disk(id.execution, bytes).is_ok())
+        {
             return Ok(false);
         }
         let renewal = RenewLease {

@@ -490,14 +490,14 @@ impl Partition {
 
     /// Stores a message and returns its number. Near the reserve, a large one holds the further steps of its flow.
     pub(super) fn add_message(&mut self, id: ExecutionId, message: &Message) -> u32 {
-        let (flow, bytes) = (self.executions[id].row.flow, message.to_bytes());
-        self.large_results.hold_flow_if_large(flow, bytes.len());
-        self.add_encoded_message(id, bytes)
+        self.add_encoded_message(id, message.to_bytes())
     }
 
     /// Like [`add_message`](Self::add_message), for a message whose row is already encoded.
     pub(super) fn add_encoded_message(&mut self, id: ExecutionId, bytes: Bytes) -> u32 {
         let execution = &mut self.executions[id];
+        self.large_results
+            .hold_flow_if_large(execution.row.flow, bytes.len());
         let number = execution.next_message();
         execution.row.bytes += bytes.len() as u64;
         // The caller's message may be a small slice of a large request, all of which it would keep in memory.

@@ -363,8 +363,6 @@ impl Partition {
             execution_by_flow_key(flow, id),
             Bytes::copy_from_slice(&state),
         );
-        self.large_results
-            .hold_flow_if_large(flow, message.bytes.len());
         self.add_encoded_message(id, message.bytes);
         self.touch(id);
         self.record_execution(
