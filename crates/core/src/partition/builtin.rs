@@ -18,13 +18,14 @@ use tidemill_types::{
 use super::{
     Partition, SYSTEM,
     budget::{fuel_of_bytes, fuel_of_rows},
+    disk_use::ITEM_BYTES,
     respond::respond,
     routing::{parse, provide},
     steps::error,
     transform::{evaluate, items},
 };
 use crate::{
-    Culprit,
+    Culprit, Decider as _,
     command::{PartitionEffect, Targets},
     write_buffer::{Damage, Rows},
 };
@@ -55,6 +56,17 @@ enum BuiltinResult {
     WaitUntil(Timestamp),
     /// The step returns the message that it received. The webhook's caller gets this response.
     Reply(Message),
+}
+
+impl BuiltinResult {
+    /// Returns approximately how much the new messages store.
+    fn stored_len(&self) -> usize {
+        match self {
+            Self::Message(message) => message.stored_len(),
+            Self::Items(items) => items.iter().map(|it| it.stored_len() + ITEM_BYTES).sum(),
+            Self::Input | Self::NoMessage | Self::WaitUntil(_) | Self::Reply(_) => 0,
+        }
+    }
 }
 
 impl Partition {
@@ -97,16 +109,45 @@ impl Partition {
         })?;
         self.follow_error_edges(rows)?;
         let used = self.batch_used();
-        // A list can become many small messages, and one message many steps.
+        // One message can become many steps.
         let bytes = used.bytes.saturating_sub(before.bytes);
         self.large_results.hold_flow_if_large(flow, bytes);
         let written = used.rows.saturating_sub(before.rows);
         self.builtins
             .charge(tier, flow, used.fuel - before.fuel, written);
+        if self.large_results.is_changed {
+            // Otherwise the flow's next step would run in this batch.
+            self.hold_steps(self.held_by_node.clone());
+        }
         if !may_wait {
             self.release_fan_outs();
         }
         Ok(true)
+    }
+
+    /// Takes a pending step from the stored queue and marks it as running.
+    fn begin_builtin(&mut self, id: StepId) {
+        self.writes.delete(queue_key(id));
+        let now = self.writes.now();
+        self.change_step(id, |step| {
+            step.state = StepState::Running;
+            step.attempt += 1;
+            step.started_at = Some(now);
+            step.worker.clear();
+        });
+    }
+
+    /// Near the reserve, puts a pending step back into its queue if its result is large. Computing it again later does no harm.
+    fn postpone_large_result(&mut self, id: StepId, result: &BuiltinResult) -> bool {
+        let row = &self.executions[id.execution].row;
+        let is_large = self
+            .large_results
+            .hold_flow_if_large(row.flow, result.stored_len());
+        if is_large {
+            let tier = Tier::of(row.tenant, &row.environment);
+            self.builtins.push_front(tier, row.flow, id);
+        }
+        is_large
     }
 
     fn run_builtin(&mut self, id: StepId, may_wait: bool, rows: &dyn Rows) -> Result<(), Damage> {
@@ -128,32 +169,29 @@ impl Partition {
         if may_wait && self.postpone_fan_out(id) {
             return Ok(());
         }
-        self.writes.delete(queue_key(id));
-        let now = self.writes.now();
-        self.change_step(id, |step| {
-            step.state = StepState::Running;
-            step.attempt += 1;
-            step.started_at = Some(now);
-            step.worker.clear();
-        });
         if self.has_wait_for(id) {
+            self.begin_builtin(id);
             return self.wait_without_asking(id, rows);
         }
         let input = match self.builtin_input(id, rows)? {
             Ok(input) => input,
             Err(reason) => {
+                self.begin_builtin(id);
                 self.fail_builtin(id, reason);
                 return Ok(());
             }
         };
         let (execution, step) = self.executions.step(id);
         let node = execution.node(step.node);
-        let mut fuel = 0;
+        let (now, mut fuel) = (self.writes.now(), 0);
         let result = match node.builtin {
             Some(Builtin::Transform) => transform(node, &input.row, now, &mut fuel),
             Some(Builtin::Wait) => wait(node, &input.row, now, &mut fuel),
             Some(Builtin::Respond) => self.reply_of(node, &input.row, now, &mut fuel),
-            Some(Builtin::Subflow | Builtin::Signal) => return self.begin_calls(id, &input, rows),
+            Some(Builtin::Subflow | Builtin::Signal) => {
+                self.begin_builtin(id);
+                return self.begin_calls(id, &input, rows);
+            }
             Some(Builtin::Log) => {
                 let (node, text) = (node.id.clone(), log_text(node));
                 self.effects.push(PartitionEffect::Log {
@@ -171,6 +209,10 @@ impl Partition {
             )),
         };
         self.spend(fuel);
+        if matches!(&result, Ok(result) if self.postpone_large_result(id, result)) {
+            return Ok(());
+        }
+        self.begin_builtin(id);
         match result {
             Ok(BuiltinResult::Input) => self.pass_on(id, input),
             Ok(BuiltinResult::Message(message)) => self.succeed_with_new(id, message),

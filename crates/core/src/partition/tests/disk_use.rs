@@ -204,7 +204,7 @@ fn large_answer_to_a_node_waits_near_the_reserve_but_an_error_does_not() {
 }
 
 #[test]
-fn large_result_of_a_built_in_step_holds_its_flow_near_the_reserve() {
+fn large_result_of_a_built_in_step_waits_with_its_flow_near_the_reserve() {
     let mut bench = Bench::new();
     let flow = bench.arm(&TRANSFORM.replace("'1'", "'[$, $, $]'"));
     bench.partition.hold_large_results(true);
@@ -214,12 +214,18 @@ fn large_result_of_a_built_in_step_holds_its_flow_near_the_reserve() {
         bench.partition.hold_steps(HeldSteps::None);
         id
     });
-    assert_eq!(bench.state(ids[1]), ExecutionState::Succeeded);
+    assert_eq!(bench.state(ids[0]), ExecutionState::Succeeded);
+    assert_eq!(bench.step_states(ids[1]), [StepState::Pending]);
     assert_eq!(bench.step_states(ids[2]), [StepState::Pending]);
+    assert!(bench.bytes_of(ids[1]) < 40_000, "only its input is stored");
     bench.partition.hold_large_results(false);
     bench.partition.hold_steps(HeldSteps::None);
     bench.advance(HOLD_MS);
-    assert_eq!(bench.state(ids[2]), ExecutionState::Succeeded);
+    assert_eq!(
+        ids.map(|id| bench.state(id)),
+        [ExecutionState::Succeeded; 3]
+    );
+    assert!(bench.steps(ids[1]).values().all(|step| step.attempt == 1));
 }
 
 #[test]
