@@ -168,6 +168,17 @@ impl DiskUse {
         }
         over
     }
+
+    /// Adds the tenants to `over` that store over `growth_max` bytes more than they did `before`.
+    ///
+    /// An equal share can be larger than the space that is left. This limit holds however a tenant stores its bytes.
+    pub fn add_grown(&self, before: &Self, growth_max: u64, over: &mut OverShare) {
+        let grown = self.tenants.iter().filter(|(tenant, stored)| {
+            let had = before.tenants.get(tenant).map_or(0, |it| it.bytes);
+            stored.bytes.saturating_sub(had) > growth_max
+        });
+        over.tenants.extend(grown.map(|(tenant, _)| *tenant));
+    }
 }
 
 impl FromIterator<(Owner, u64)> for DiskUse {
@@ -313,6 +324,19 @@ mod tests {
         let tenants = over(&sizes, true);
         assert_eq!(tenants.culprit(owner(1, 9)), Some("this tenant"));
         assert_eq!(tenants.culprit(owner(2, 3)), None);
+    }
+
+    #[test]
+    fn tenant_that_grows_too_much_waits_although_others_store_more() {
+        let of = |sizes: &[(u32, u64, u64)]| -> DiskUse {
+            let sizes = sizes.iter();
+            sizes.map(|it| (owner(it.0, it.1), it.2)).collect()
+        };
+        let before = of(&[(1, 1, 900), (2, 2, 50)]);
+        let now = of(&[(1, 1, 910), (2, 2, 20), (2, 3, 40), (3, 4, 6), (3, 5, 5)]);
+        let mut over = OverShare::default();
+        now.add_grown(&before, 10, &mut over);
+        assert_eq!(over.tenants, [TenantId(3)].into());
     }
 
     #[test]

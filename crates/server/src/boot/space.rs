@@ -6,7 +6,7 @@
 //! | below 4 times the reserve | starts of flows that store more than their share |
 //! | below 3 times the reserve | starts of tenants that store more than their share |
 //! | below 2 times the reserve | the steps of these flows and tenants |
-//! | below 1.25 times the reserve | large starts and results, see `Slot::is_near_reserve` |
+//! | below 1.25 times the reserve | large starts and results, see `Slot::is_near_reserve`; tenants that have grown too much since then |
 //! | below the reserve | all starts |
 //! | below half of the reserve | all steps |
 
@@ -35,11 +35,15 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const LOOK_INTERVAL: Duration = Duration::from_secs(60);
 /// The same while space is scarce.
 const SCARCE_LOOK_INTERVAL: Duration = Duration::from_secs(5);
+/// The same near the reserve: with each check. Between two checks, the logs accept only a part of the free space.
+const NEAR_LOOK_INTERVAL: Duration = Duration::ZERO;
 /// Time after which the space of deleted rows is freed again while it is scarce. Deleted plans, node states and ledgers count
 /// for their flow until then.
 const FREE_INTERVAL: Duration = Duration::from_secs(300);
 /// Everybody may store this part of the reserve. Whoever stores less is not the cause of a full disk.
 const SHARE_MIN_DIVISOR: u64 = 4;
+/// Near the reserve, each tenant may grow by this part of it. That is a quarter of the space that was left above it.
+const GROWTH_DIVISOR: u64 = 16;
 
 /// Who must wait while disk space is scarce. Each value includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,6 +75,8 @@ struct Watch {
     waits: Waits,
     /// `None` unless space is scarce.
     journal: Option<JournalUse>,
+    /// The sizes at the first look near the reserve. `None` with more space, and in a cluster with only one tenant.
+    before_growth: Option<DiskUse>,
     /// When the node has last looked who stores how much.
     looked_at: Option<Instant>,
     /// The most that the executions have stored since the space of deleted ones was freed.
@@ -94,6 +100,7 @@ pub(super) fn watch_space(
         metrics: Arc::clone(metrics),
         waits: Waits::Nobody,
         journal: None,
+        before_growth: None,
         looked_at: None,
         stored_max: 0,
         freed_at: Instant::now(),
@@ -130,19 +137,21 @@ impl Watch {
                 "disk space is scarce, rejecting new work of those who store the most"
             );
         }
+        let is_near_reserve = self.replica.is_near_reserve();
         let interval = match space.scarce {
+            true if is_near_reserve || self.before_growth.is_some() => NEAR_LOOK_INTERVAL,
             true => SCARCE_LOOK_INTERVAL,
             false => LOOK_INTERVAL,
         };
         let is_due = self.looked_at.is_none_or(|at| at.elapsed() >= interval);
         if is_due || self.waits != before || space.scarce != self.journal.is_some() {
-            self.look(space).await;
+            self.look(space, is_near_reserve).await;
             self.looked_at = Some(Instant::now());
         }
     }
 
     /// Finds out who stores how much, and who must wait because of that.
-    async fn look(&mut self, space: Space) {
+    async fn look(&mut self, space: Space, is_near_reserve: bool) {
         let replica = Arc::clone(&self.replica);
         let is_scarce = self.waits > Waits::Nobody;
         let journal = self.journal.take();
@@ -162,10 +171,15 @@ impl Watch {
             }
         }
         let share_min = space.reserve / SHARE_MIN_DIVISOR;
-        let over_share = match self.waits {
+        let mut over_share = match self.waits {
             Waits::Nobody => OverShare::default(),
             waits => stored.over_share(share_min, has_tenants && waits >= Waits::Tenants),
         };
+        let limits_growth = is_near_reserve && has_tenants;
+        let before_growth = self.before_growth.take().filter(|_| limits_growth);
+        if let Some(before) = &before_growth {
+            stored.add_grown(before, space.reserve / GROWTH_DIVISOR, &mut over_share);
+        }
         self.disk.limit(over_share, self.waits == Waits::Steps);
         let largest = stored.largest(FLOWS_MEASURED_MAX).into_iter();
         #[allow(clippy::cast_precision_loss)] // values above 2^53 may be off by one
@@ -174,6 +188,7 @@ impl Watch {
             (labels, bytes as f64)
         });
         self.metrics.stored.replace(series);
+        self.before_growth = before_growth.or(limits_growth.then_some(stored));
         self.stored_max = self.stored_max.max(in_rows);
         let is_freeing = self
             .freeing
