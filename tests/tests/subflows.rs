@@ -152,6 +152,12 @@ async fn signals_of_the_guide_arrive_from_a_flow_by_rest_and_by_command() -> Res
             .await?;
         assert_eq!(ended["output"][0]["data"], expected);
     }
+    cli.json(&["signal", "send", "orders", "paid", "--key", "4"])
+        .await?;
+    for expected in [1, 0] {
+        let dropped = cli.json(&["signal", "drop", "orders"]).await?;
+        assert_eq!(dropped["dropped"], expected);
+    }
     cluster.verified_journal().await?;
     Ok(())
 }

@@ -330,6 +330,8 @@ pub struct DeleteExecutions {
 pub enum ChosenExecutions {
     /// A single one.
     One(ExecutionId),
+    /// No executions, but the signals that this flow keeps for them.
+    KeptSignals(FlowId),
     /// Those of a flow.
     OfFlow {
         /// The flow.
@@ -390,12 +392,14 @@ pub struct DisarmFlow {
 /// What a request has deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Deleted {
-    /// Number of deleted executions.
+    /// Number of deleted executions, or of dropped signals.
     pub count: u32,
     /// Number of executions that stay because they still run.
     pub running: u32,
     /// The next execution that the request has chosen, if the batch is full.
     pub next: Option<ExecutionId>,
+    /// The batch is full, and the flow may keep more signals.
+    pub has_more_signals: bool,
 }
 
 /// Replies of a partition's decider.

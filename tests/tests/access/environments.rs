@@ -57,6 +57,7 @@ fn calls_in(end: &str, execution: &str) -> Vec<Call> {
             permission: "executions.read",
         },
         of::<DeleteExecutionsRequest>(json!({ "flow": flow, "startedBefore": from })),
+        of::<DeleteExecutionsRequest>(json!({ "keptSignalsOf": flow })),
         of::<GetNodeStateRequest>(json!({ "flow": flow, "node": "a" })),
         of::<SetPlaceRequest>(json!({ "flow": flow, "node": "a" })),
         of::<SendSignalRequest>(json!({ "flow": flow, "name": "a" })),

@@ -464,7 +464,8 @@ impl Partition {
         }
         if is_done && row.deleted_at.is_some() {
             let tenant = row.tenant;
-            is_done = self.drop_kept_signals(Owner { tenant, flow }, rows)?;
+            let dropped = self.drop_kept_signals(Owner { tenant, flow }, (SYSTEM, ""), rows)?;
+            is_done = !dropped.has_more_signals;
         }
         row.cancel_at = None;
         if is_done {

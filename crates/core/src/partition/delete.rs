@@ -1,4 +1,4 @@
-//! Handles `Delete`: removes finished executions before their retention ends.
+//! Handles `Delete`: removes finished executions before their retention ends, or the kept signals of a flow.
 
 use tidemill_rows::{
     journal::{NewRecord, kind},
@@ -12,7 +12,7 @@ use tidemill_types::{ExecutionId, TenantId};
 
 use super::{Partition, budget::fuel_of_rows};
 use crate::{
-    Culprit, DecideError, Rejection,
+    Culprit, DecideError, Owner, Rejection,
     command::{ChosenExecutions, DeleteExecutions, Deleted, PartitionReply},
     owners::may_take_over,
     write_buffer::{Damage, Rows},
@@ -36,6 +36,14 @@ impl Partition {
                 if flow.transpose()?.flatten().is_some() {
                     self.delete_finished(id, &command, &mut deleted, rows)?;
                 }
+            }
+            ChosenExecutions::KeptSignals(flow) => {
+                let scope = &command.scope;
+                if self.flow_seen_by(scope, flow, rows)?.is_none() {
+                    return Err(Rejection::FlowNotFound(flow.to_string()).into());
+                }
+                let by = (&*scope.actor, command.request_id.as_str());
+                deleted = self.drop_kept_signals(Owner::of(scope, flow), by, rows)?;
             }
             ChosenExecutions::OfFlow {
                 flow,

@@ -30,7 +30,7 @@ use super::{
 };
 use crate::{
     Culprit, DecideError, Owner, Rejection,
-    command::{PartitionReply, SendSignal},
+    command::{Deleted, PartitionReply, SendSignal},
     write_buffer::{Damage, Rows},
 };
 
@@ -168,7 +168,7 @@ impl Partition {
         }
         if keep_ms > 0 && self.kept_signals(owner, rows)? >= SIGNALS_KEPT_MAX {
             let (what, limit) = (
-                "the number of signals that the flow keeps for later steps",
+                "the number of signals that the flow keeps for later steps (`tidemill signal drop FLOW` drops them)",
                 SIGNALS_KEPT_MAX.into(),
             );
             return Err(Rejection::LimitReached { what, limit }.into());
@@ -324,11 +324,12 @@ impl Partition {
         }
     }
 
-    /// Handles the timer of a row. Returns false if the row is no signal.
+    /// Lets a kept signal expire, or continues to deliver one. Returns false if the row is no signal.
     pub(super) fn look_at_signal(
         &mut self,
         owner: Owner,
         key: &Key,
+        (actor, request_id): (&str, &str),
         rows: &dyn Rows,
     ) -> Result<bool, Damage> {
         let Some((kind, place)) = signal_of_key(key) else {
@@ -347,30 +348,35 @@ impl Partition {
             tenant: owner.tenant,
             flow: Some(owner.flow),
             number: place.number,
-            ..NewRecord::of(kind::SIGNAL_EXPIRED, SYSTEM)
+            request_id,
+            ..NewRecord::of(kind::SIGNAL_EXPIRED, actor)
         });
         Ok(true)
     }
 
-    /// Lets the kept signals of a deleted flow expire now, until the batch is full. Returns true if none is left.
+    /// Lets the kept signals of a flow expire now, until the batch is full. `by` is the actor and the request id for the journal.
     pub(super) fn drop_kept_signals(
         &mut self,
         owner: Owner,
+        by: (&str, &str),
         rows: &dyn Rows,
-    ) -> Result<bool, Damage> {
+    ) -> Result<Deleted, Damage> {
+        let mut dropped = Deleted::default();
         let prefix = signals_prefix(owner.flow, SignalKind::Kept);
         let (mut from, to) = (prefix.to_vec(), after_prefix(&prefix));
         // Read one at a time: a signal may have 1 MiB.
         while let Some((key, value)) = self.writes.scan(rows, &from, &to, 1)?.pop() {
             self.spend(fuel_of_rows(2) + fuel_of_bytes(2 * value.len()));
             // Its timer stays, and will find nothing.
-            self.look_at_signal(owner, &key, rows)?;
+            self.look_at_signal(owner, &key, by, rows)?;
+            dropped.count += 1;
             if !self.has_room() {
-                return Ok(false);
+                dropped.has_more_signals = true;
+                break;
             }
             from = after(&key);
         }
-        Ok(true)
+        Ok(dropped)
     }
 
     /// Adds a timer for a row. Returns the id that stands for an execution in the timer's key.

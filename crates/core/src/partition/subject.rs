@@ -52,7 +52,9 @@ impl Subject {
             }
             Command::Delete(delete) => match delete.executions {
                 ChosenExecutions::One(execution) => Self::Execution(execution),
-                ChosenExecutions::OfFlow { flow, .. } => Self::Flow(flow),
+                ChosenExecutions::OfFlow { flow, .. } | ChosenExecutions::KeptSignals(flow) => {
+                    Self::Flow(flow)
+                }
             },
             Command::Call(call) if matches!(call.kind, CallKind::Start | CallKind::Signal) => {
                 call.flow.map_or(Self::Other, Self::Flow)

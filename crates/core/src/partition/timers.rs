@@ -436,7 +436,7 @@ impl Partition {
             TimerKind::Retry | TimerKind::Wait => return self.resume_step(timer, rows),
             TimerKind::ForgetRequest => {
                 if let Some((owner, request)) = request
-                    && !self.look_at_signal(owner, &request, rows)?
+                    && !self.look_at_signal(owner, &request, (SYSTEM, ""), rows)?
                 {
                     self.forget_start_request(timer, owner, request, rows)?;
                 }

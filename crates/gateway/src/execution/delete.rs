@@ -1,4 +1,4 @@
-//! `DeleteExecutions`: deletes finished executions before their retention ends.
+//! `DeleteExecutions`: deletes finished executions before their retention ends, or the kept signals of a flow.
 
 use tidemill_core::{
     Partition,
@@ -18,6 +18,18 @@ impl Call for DeleteExecutionsRequest {
     type Checked = ChosenExecutions;
 
     async fn check<'a>(&mut self, caller: &'a Caller) -> Found<'a, Self> {
+        if !self.kept_signals_of.is_empty() {
+            if !self.execution_id.is_empty()
+                || !self.flow.is_empty()
+                || self.started_before.is_some()
+            {
+                let reason = "must be empty if `execution_id`, `flow` or `started_before` is set";
+                return Err(invalid("kept_signals_of", reason).into());
+            }
+            let is_name = self.kept_signals_of.parse::<FlowId>().is_err();
+            let (home, flow) = find_home(caller, &mut self.kept_signals_of, is_name).await?;
+            return Ok((home, ChosenExecutions::KeptSignals(flow.id)));
+        }
         match (self.execution_id.as_str(), self.flow.as_str()) {
             ("", "") => {
                 let reason = "name an execution, or a flow whose finished executions to delete";
@@ -61,11 +73,18 @@ impl Call for DeleteExecutionsRequest {
             count,
             running,
             next,
+            has_more_signals,
         } = deleted;
+        let next_token = match next {
+            Some(next) => next.to_string(),
+            // Each call begins at the first signal that is left.
+            None if has_more_signals => "more".to_owned(),
+            None => String::new(),
+        };
         Ok(DeleteExecutionsResponse {
             deleted: count,
             running,
-            next_token: next.map_or_else(String::new, |next| next.to_string()),
+            next_token,
         })
     }
 }

@@ -153,8 +153,8 @@ impl DiskSpace {
         let culprit = limited.owners.culprit(owner)?;
         Some(format!(
             "the disk is nearly full, and {culprit} stores more than its share: delete finished \
-             executions with `tidemill execution delete --flow FLOW`; kept signals stay until they \
-             expire or their flow is deleted"
+             executions with `tidemill execution delete --flow FLOW`, and kept signals with \
+             `tidemill signal drop FLOW`"
         ))
     }
 

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use tidemill_sdk::api::SendSignalRequest;
+use tidemill_sdk::api::{DeleteExecutionsRequest, SendSignalRequest};
 
 use crate::{
     commands::flow::RequestId, context::Context, failure::Failure, input::read_json,
@@ -12,6 +12,7 @@ use crate::{
 #[derive(Debug, Subcommand)]
 pub enum Signal {
     Send(Send),
+    Drop(DropKept),
 }
 
 /// Answer the steps of a flow that wait for a signal. If none waits yet, the signal is kept for the first one.
@@ -40,9 +41,50 @@ pub struct Send {
     request: RequestId,
 }
 
+/// Drop all signals that a flow keeps for later steps. Its executions stay.
+#[derive(Args, Debug)]
+#[command(after_help = "\
+Example:
+  tidemill signal drop orders
+
+This drops the signals of all senders, also those that arrive while the command runs. No step gets them. For 24 hours, a sender
+needs a new request id to send one of them again. The journal has a record `signal.expired` for each.")]
+pub struct DropKept {
+    /// Id or name of the flow.
+    flow: String,
+}
+
+impl DropKept {
+    async fn run(self, context: &Context) -> Result<(), Failure> {
+        let mut request = DeleteExecutionsRequest {
+            kept_signals_of: self.flow,
+            ..DeleteExecutionsRequest::default()
+        };
+        let client = context.client().await?;
+        let mut dropped = 0_u64;
+        loop {
+            let answer = client.send(request.clone()).await.map_err(|error| {
+                Failure::from(error).hint(format!(
+                    "signals dropped so far: {dropped}; repeat the command to continue"
+                ))
+            })?;
+            dropped += u64::from(answer.deleted);
+            if answer.next_token.is_empty() {
+                break;
+            }
+            request.token = answer.next_token;
+        }
+        let text = format!("signals dropped: {dropped}");
+        context.output.answer(json!({ "dropped": dropped }), text)
+    }
+}
+
 impl Signal {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
-        let Self::Send(send) = self;
+        let send = match self {
+            Self::Send(send) => send,
+            Self::Drop(command) => return command.run(context).await,
+        };
         let request = SendSignalRequest {
             flow: send.flow,
             name: send.name.clone(),

@@ -140,6 +140,58 @@ fn deleted_flow_drops_its_kept_signals_in_several_batches() {
 }
 
 #[test]
+fn owner_drops_kept_signals_and_keeps_the_flow() {
+    let mut config = PartitionConfig::default();
+    config.batch.rows = 40;
+    let mut bench = Bench::with_config(config);
+    let [flow, other] = ["orders", "other"]
+        .map(|name| bench.arm(&format!("{{name: {name}, graph: {{nodes: [{PAID}]}}}}")));
+    let waiting = bench.await_payment(flow, 7);
+    for number in 0..100 {
+        let sent = bench.signal(flow, ["paid", "8"], json!(1), &number.to_string());
+        assert_eq!(sent, Ok(false));
+    }
+    assert_eq!(bench.signal(other, ["paid", "8"], json!(2), "a"), Ok(false));
+    let drop_as = |bench: &mut Bench, tenant| {
+        let reply = bench.ask(PartitionCommand::Delete(DeleteExecutions {
+            scope: Scope {
+                tenant,
+                actor: "user:ada".into(),
+                ..Scope::open()
+            },
+            executions: ChosenExecutions::KeptSignals(flow),
+            request_id: "d".into(),
+        }));
+        match reply {
+            Ok(PartitionReply::Deleted(dropped)) => Some(dropped),
+            _ => None,
+        }
+    };
+    assert_eq!(drop_as(&mut bench, TenantId(9)), None);
+    let mut counts = Vec::new();
+    loop {
+        let dropped = drop_as(&mut bench, TenantId::DEFAULT).expect("allowed");
+        counts.push(dropped.count);
+        if !dropped.has_more_signals {
+            break;
+        }
+    }
+    assert!(counts.len() > 1, "{counts:?}");
+    assert_eq!(counts.iter().sum::<u32>(), 100);
+    let records = bench.journal().into_iter();
+    let by_ada =
+        records.filter(|record| record.kind == "signal.expired" && record.actor == "user:ada");
+    assert_eq!(by_ada.count(), 100);
+    assert_eq!(bench.signal(flow, ["paid", "7"], json!(3), "b"), Ok(true));
+    assert_eq!(bench.outputs(waiting, 0), [json!(3)]);
+    assert_eq!(bench.signal(flow, ["paid", "8"], json!(4), "c"), Ok(false));
+    for (flow, data) in [(flow, 4), (other, 2)] {
+        let id = bench.await_payment(flow, 8);
+        assert_eq!(bench.outputs(id, 0), [json!(data)]);
+    }
+}
+
+#[test]
 fn signals_and_timeouts_for_many_steps_wait_for_space() {
     let (mut bench, flow) = bench();
     let paid: Vec<_> = (0..40).map(|_| bench.await_payment(flow, 7)).collect();
