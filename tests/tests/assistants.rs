@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, Result};
 use serde_json::{Value, json};
+use tidemill_sdk::api::{ApplyFlowRequest, GetFlowRequest};
 use tidemill_tests::{Cli, Cluster, http, workspace::root};
 
 const OTHERS: &str = "
@@ -127,5 +128,44 @@ async fn assistant_reaches_only_the_flows_that_are_tools() -> Result<()> {
     let result = call("tidemill_result", json!({"execution": id}));
     let stopped = ask(&cli, "2m", &[result]).await?;
     assert_eq!(text(&stopped[0]), text(&ended[0]));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn renamed_flow_is_offered_under_the_name_that_calls_it() -> Result<()> {
+    let document = |name: &str, is_tool: bool| {
+        let node = json!({"id": "a", "componentId": "respond", "function": "reply", "fields": {"body": 7}});
+        let flow = json!({"name": name, "description": "Replies", "trigger": {"tool": is_tool}, "graph": {"nodes": [node]}});
+        flow.to_string()
+    };
+    let cluster = Cluster::start(1).await?;
+    let (cli, client) = (cluster.cli(), cluster.client().await?);
+    cli.run_with_input(&["apply", "-f", "-", "--start"], &document("old", true))
+        .await?
+        .success()?;
+    let flow = "old".to_owned();
+    let found = client.send(GetFlowRequest { flow }).await?;
+    let id = found.flow.context("a flow")?.id;
+    // Only the draft changes, so the active version stays a tool.
+    for (name, expected) in [
+        ("no tool name", &["tidemill_result"][..]),
+        ("new", &["new", "tidemill_result"][..]),
+    ] {
+        let rename = ApplyFlowRequest {
+            document: document(name, false),
+            flow_id: id.clone(),
+            ..ApplyFlowRequest::default()
+        };
+        client.send(rename).await?;
+        let answers = ask(&cli, "2m", &[("tools/list", json!({}))]).await?;
+        let tools = answers[0]["result"]["tools"].as_array().context("tools")?;
+        let names: Vec<_> = tools
+            .iter()
+            .filter_map(|tool| tool["name"].as_str())
+            .collect();
+        assert_eq!(names, expected);
+    }
+    let called = ask(&cli, "2m", &[call("new", json!({}))]).await?;
+    assert_eq!(text(&called[0]), "7");
     Ok(())
 }

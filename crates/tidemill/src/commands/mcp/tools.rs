@@ -7,11 +7,15 @@ use tidemill_flow::{Form, webhook::ATTACHMENT};
 use tidemill_sdk::{
     Client, ClientError, ErrorKind, MessageJson as _, Pages,
     api::{
-        Execution, ExecutionState, GetExecutionRequest, GetFlowRequest, GetFlowVersionRequest,
-        ListFlowsRequest, ListStepsRequest, Message, PageRequest, StartExecutionRequest, StepState,
+        Execution, ExecutionState, Flow, GetExecutionRequest, GetFlowRequest,
+        GetFlowVersionRequest, ListFlowsRequest, ListStepsRequest, Message, PageRequest,
+        StartExecutionRequest, StepState,
     },
 };
-use tidemill_types::flow::OWN_TOOL;
+use tidemill_types::{
+    environment,
+    flow::{FlowDocument, OWN_TOOL},
+};
 
 use crate::views;
 
@@ -41,7 +45,7 @@ impl Tools {
         }
         let mut tools = Vec::new();
         for flow in &flows.entries {
-            tools.extend(self.tool_of(&flow.id, flow.active_version).await?);
+            tools.extend(self.tool_of(flow).await?);
         }
         tools.push(json!({
             "name": OWN_TOOL,
@@ -56,8 +60,31 @@ impl Tools {
         Ok(tools)
     }
 
-    /// Describes a version of a flow if it is a tool. An inactive flow and a trial have the version 0, which is no tool.
-    async fn tool_of(&self, flow: &str, version: u32) -> Result<Option<Value>, ClientError> {
+    /// Describes a flow if its active version is a tool.
+    async fn tool_of(&self, flow: &Flow) -> Result<Option<Value>, ClientError> {
+        let Some(mut document) = self.tool_version(&flow.id, flow.active_version).await? else {
+            return Ok(None);
+        };
+        // A version keeps the name from before a rename, and calls of that name may reach another flow by now.
+        let own = environment::split(&flow.name).filter(|(_, own)| *own == self.environment);
+        let name = own.map_or(flow.name.as_str(), |(name, _)| name);
+        document.name = Some(name.to_owned());
+        // This also fails if a tool cannot have the new name.
+        Ok(tidemill_flow::compile(&document).ok().map(|plan| {
+            json!({
+                "name": name,
+                "description": document.description,
+                "inputSchema": schema_of(&plan.input.unwrap_or_default()),
+            })
+        }))
+    }
+
+    /// Returns a version of a flow if it is a tool. An inactive flow and a trial have the version 0, which is no tool.
+    async fn tool_version(
+        &self,
+        flow: &str,
+        version: u32,
+    ) -> Result<Option<FlowDocument>, ClientError> {
         if version == 0 {
             return Ok(None);
         }
@@ -70,15 +97,8 @@ impl Tools {
             found => found?.version.unwrap_or_default(),
         };
         let documents = tidemill_flow::parse(&version.document).unwrap_or_default();
-        let document = documents.first().filter(|document| document.trigger.tool);
-        Ok(document.and_then(|document| {
-            let plan = tidemill_flow::compile(document).ok()?;
-            Some(json!({
-                "name": document.name,
-                "description": document.description,
-                "inputSchema": schema_of(&plan.input.unwrap_or_default()),
-            }))
-        }))
+        let first = documents.into_iter().next();
+        Ok(first.filter(|document| document.trigger.tool))
     }
 
     /// Returns the id of a flow, unless it is no tool. An assistant must not reach other flows by guessing their names.
@@ -93,7 +113,7 @@ impl Tools {
         if flow.environment != self.environment {
             return Ok(None);
         }
-        let tool = self.tool_of(&flow.id, flow.active_version).await?;
+        let tool = self.tool_of(&flow).await?;
         Ok(tool.map(|_| flow.id))
     }
 
@@ -156,7 +176,7 @@ impl Tools {
             return Ok(None);
         }
         let tool = self
-            .tool_of(&execution.flow_id, execution.flow_version)
+            .tool_version(&execution.flow_id, execution.flow_version)
             .await?;
         Ok(tool.map(|_| execution.id))
     }
