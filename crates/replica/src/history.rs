@@ -68,8 +68,9 @@ pub(crate) fn mark(journal: JournalHead) -> u64 {
     u64::from_be_bytes(first.try_into().expect("8 bytes"))
 }
 
-const REMEDY: &str = "the data on this node is of another history. If other nodes went back to old copies, only this one has \
-                      the newest work, so copy its data directory before you replace it: \
+const REMEDY: &str = "the data on this node is of another history. It may have work that the leader lacks, so copy its data \
+                      directory before you replace it. If most replicas of the partition report this, replace none of them, \
+                      but stop the node of the remaining replica and restart the others: \
                       see \"Start from copies of disks\" in docs/operations.md";
 
 /// Returns the text for a batch that does not continue the journal of this replica.
@@ -97,6 +98,14 @@ pub(crate) fn leader_lacks(own: JournalHead) -> String {
     format!(
         "the leader lacks record {} ({}) of the journal here, or a later entry; {REMEDY}",
         own.seq, own.hash
+    )
+}
+
+/// Returns the text for a candidate that lacks an entry that is applied here.
+pub(crate) fn candidate_lacks(node: u64, applied: u64) -> String {
+    format!(
+        "node {node} gets no vote, because it lacks entry {applied}, which is applied here; if the other nodes went back to \
+         old copies without it, stop node {node} and keep its data: see \"Start from copies of disks\" in docs/operations.md"
     )
 }
 

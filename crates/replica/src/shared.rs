@@ -221,6 +221,12 @@ impl Shared {
         *lock(&self.plan) = plan;
     }
 
+    /// Returns the last entry that is applied here, and the end of the journal after it.
+    pub fn applied_position(&self) -> Option<(LogId, JournalHead)> {
+        let Position { id, journal } = *lock(&self.applied_to);
+        Some((id?, journal))
+    }
+
     pub fn applied_index(&self) -> u64 {
         *self.applied.borrow()
     }

@@ -42,7 +42,7 @@ kinds! {
         "start them with their data; if it is gone, no node can be removed or added: restore a backup (docs/operations.md, \"If a majority of the nodes is lost\")";
     PartitionDown "partition_down" true false
         "start the nodes with its replicas, or repair the network; only partitions with a leader continue (docs/scaling.md)";
-    TooFewReplicas "too_few_replicas" true true "start the missing nodes first, and only then replace a node with a stopped replica";
+    TooFewReplicas "too_few_replicas" true true "start the missing nodes first, and only then replace a node with a stopped replica, unless that node gives other advice";
     LeaderUnheard "leader_unheard" true true "repair the network between the two, or move the leader with `tidemill cluster transfer`";
     Electing "electing" false true "an election takes a few seconds, so look again";
     OldCopy "old_copy" true true

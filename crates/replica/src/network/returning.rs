@@ -2,8 +2,11 @@
 //!
 //! If the other nodes went back to old copies meanwhile, their entries can have the same positions as those here. The
 //! state machine would notice that too late: the log would already contain entries that it can never apply.
+//!
+//! The replica that returns can also have the higher term. Raft alone would elect it, and all others would have to stop. So
+//! a voter makes the same comparison with a candidate.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering::Relaxed, time::Duration};
 
 use tidemill_proto::peer::v1::{BatchChecksum, CompareJournalRequest};
 use tidemill_rows::{
@@ -11,7 +14,7 @@ use tidemill_rows::{
     journal::{JournalHead, journal_key},
 };
 use tidemill_types::NodeId;
-use tokio::time::{sleep, timeout_at};
+use tokio::time::{sleep, timeout, timeout_at};
 use tonic::{Code, Status};
 
 use crate::{
@@ -20,7 +23,7 @@ use crate::{
     group::Group,
     history::{self, Report},
     platform::run_blocking,
-    raft::{Command, Payload, Vote},
+    raft::{Command, LogId, Payload, Vote},
     replica_id::node_of,
 };
 
@@ -41,6 +44,7 @@ pub(super) async fn agrees(
             seq: own.seq,
             hash: own.hash.0.to_vec().into(),
             batches: batches_after(group, applied).await,
+            term: 0,
         };
         let answer = Box::pin(ask(directory, node_of(leader.leader_id.voted_for), request));
         // Without an answer, the replica follows, because a majority may need it.
@@ -51,15 +55,55 @@ pub(super) async fn agrees(
     shared.agrees_with(group.replica(), leader, report)
 }
 
-/// Asks the leader whether the journals differ, until it answers.
-async fn ask(directory: &Directory, leader: NodeId, request: CompareJournalRequest) -> bool {
+/// Returns whether a candidate whose log ends with `last` certainly lacks an entry that is applied here.
+///
+/// Applied entries are committed, so such a candidate cannot win within one history, and a refusal costs no election. This
+/// stops no replica: a candidate of the same history can lack them too, if its last entries were never committed.
+pub(super) async fn lacks_applied(
+    directory: &Directory,
+    group: &Group,
+    candidate: NodeId,
+    last: Option<LogId>,
+) -> bool {
+    let shared = group.shared();
+    let (Some(last), Some((applied, own))) = (last, shared.applied_position()) else {
+        return false;
+    };
+    let term = applied.committed_leader_id().term;
+    // Raft itself rejects an earlier term. The same term is the usual case, which must not wait for a call.
+    if last.committed_leader_id().term <= term {
+        return false;
+    }
+    if last.index() > applied.index() {
+        let request = CompareJournalRequest {
+            group: group.id().0.into(),
+            applied: applied.index(),
+            seq: own.seq,
+            hash: own.hash.0.to_vec().into(),
+            batches: Vec::new(),
+            term,
+        };
+        let answer = Box::pin(ask(directory, candidate, request));
+        // Without an answer, the replica votes, because a majority may need it.
+        if timeout(directory.config().heartbeat, answer).await != Ok(true) {
+            return false;
+        }
+    }
+    if shared.is_leaderless.load(Relaxed) {
+        shared.prevent_election(history::candidate_lacks(candidate.0, applied.index()));
+    }
+    true
+}
+
+/// Asks a node whether the journals differ, until it answers.
+async fn ask(directory: &Directory, node: NodeId, request: CompareJournalRequest) -> bool {
     loop {
         // The first messages after a start arrive before the catalog tells its members.
-        if let Some(peer) = directory.peer(leader) {
-            let mut client = directory.peers().link(leader.0, &peer).client();
+        if let Some(peer) = directory.peer(node) {
+            let mut client = directory.peers().link(node.0, &peer).client();
             match client.compare_journal(request.clone()).await {
                 Ok(answer) => return answer.get_ref().differs,
-                // The leader has an older release.
+                // The node has an older release.
                 Err(status) if status.code() == Code::Unimplemented => return false,
                 Err(_) => {}
             }
@@ -68,13 +112,22 @@ async fn ask(directory: &Directory, leader: NodeId, request: CompareJournalReque
     }
 }
 
-/// Returns whether the caller's journal is certainly not the beginning of the one here.
+/// Returns whether the caller's journal or log is certainly not the beginning of the one here.
 pub(super) async fn differs(group: &Group, request: CompareJournalRequest) -> Result<bool, Status> {
     let hash = request.hash[..].try_into();
     let other = JournalHead {
         seq: request.seq,
         hash: Hash(hash.map_err(|_| Status::invalid_argument("a hash has 32 bytes"))?),
     };
+    if request.term != 0 {
+        let entries = group.log().after(request.applied.saturating_sub(1)).await;
+        let first = entries.unwrap_or_default().first().map(|it| it.log_id);
+        if first.is_some_and(|id| {
+            id.index() == request.applied && id.committed_leader_id().term != request.term
+        }) {
+            return Ok(true);
+        }
+    }
     if !request.batches.is_empty() {
         for own in batches_after(group, request.applied).await {
             if request

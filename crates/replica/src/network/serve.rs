@@ -28,7 +28,7 @@ use crate::{
     limits::{APPENDS_IN_FLIGHT_MAX, PARTITIONS_MAX},
     members,
     raft::Types,
-    replica_id::generation_of,
+    replica_id::{generation_of, node_of},
     room,
     space::{SPACE_POLL, SpaceWatch},
 };
@@ -240,10 +240,23 @@ impl PeerService for PeerServer {
         let request = request.into_inner();
         let group = self.replica(request.group, request.generation).await?;
         let vote = wire::vote_request_from_wire(&request).map_err(wrong)?;
+        let candidate = vote.vote.leader_id.voted_for;
+        // This can wait for the candidate, so the checks of this node's own state come after it.
+        if returning::lacks_applied(
+            &self.directory,
+            &group,
+            node_of(candidate),
+            vote.last_log_id,
+        )
+        .await
+        {
+            return Err(Status::unavailable(
+                "the candidate lacks an entry that is applied on this node",
+            ));
+        }
         if group.shared().is_severed() {
             return Err(of_other_history());
         }
-        let candidate = vote.vote.leader_id.voted_for;
         let last = vote.last_log_id.map_or(0, |id| id.index());
         let node = group.replica();
         if !group

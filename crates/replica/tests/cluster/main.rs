@@ -3,6 +3,7 @@
 mod clones;
 mod copies;
 mod faults;
+mod histories;
 mod identity;
 mod interrupted;
 mod measure;

@@ -1,0 +1,67 @@
+//! A node that returns with a higher term, after the others have continued from old copies.
+
+use std::time::Duration;
+
+use tidemill_replica::SnapshotPolicy;
+use tokio::time::timeout;
+
+use crate::{
+    identity::write,
+    node::{GROUP, PATIENCE, cluster, replicas_are_equal, row_key, stop},
+};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_of_another_history_with_a_shorter_log_is_not_elected() {
+    only_the_returning_node_stops(1, 20).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_of_another_history_with_a_longer_log_is_not_elected() {
+    only_the_returning_node_stops(8, 1).await;
+}
+
+/// The third node sees three more terms with `lost` rows each. The others then write `kept` rows on their copies.
+async fn only_the_returning_node_stops(lost: u64, kept: u64) {
+    let mut nodes = cluster(1, SnapshotPolicy::default()).await;
+    replicas_are_equal(&nodes, GROUP).await;
+    stop(&mut nodes).await;
+    let old = nodes[1].back_up().await;
+    // The first node is away, so its acknowledgements do not show that it lacks something.
+    for _ in 0..3 {
+        for node in &mut nodes[1..] {
+            node.start().await;
+        }
+        for name in 0..lost {
+            write(&nodes, 100 + name).await;
+        }
+        replicas_are_equal(&nodes, GROUP).await;
+        stop(&mut nodes).await;
+    }
+    nodes[1].restore(old);
+    for node in &mut nodes[..2] {
+        node.start().await;
+    }
+    for name in 0..kept {
+        write(&nodes, name).await;
+    }
+    replicas_are_equal(&nodes, GROUP).await;
+
+    nodes[2].start().await;
+    let found = async {
+        while nodes.iter().all(|node| node.group(GROUP).fault().is_none()) {
+            tokio::time::sleep(Duration::from_millis(5)).await; // between two checks
+        }
+    };
+    timeout(PATIENCE, found).await.expect("it is noticed");
+    for node in &nodes[..2] {
+        assert_eq!(node.group(GROUP).fault(), None, "node {}", node.id);
+    }
+    write(&nodes[..2], kept).await;
+    replicas_are_equal(&nodes[..2], GROUP).await;
+    for (index, name) in [(0, 0), (2, 100)] {
+        let state = nodes[index].group(GROUP).state();
+        let row = state.get(&row_key(GROUP, name)).expect("read");
+        assert!(row.is_some(), "row {name} is lost");
+    }
+    stop(&mut nodes).await;
+}
