@@ -243,6 +243,10 @@ async fn person_authorizes_a_connection_in_a_browser() -> Result<()> {
     ensure!(status(&cli).await?["authorizationExpiresAt"].is_string());
     // Any node accepts the browser, and the code counts once.
     let path = format!("/oauth/callback?code=c&state={}", query["state"]);
+    // The code of another provider is not passed on without a question.
+    let other = format!("GET {path}&iss=https://other.example");
+    let page = send(&cluster.node(1).http, &other, &[], b"").await?;
+    ensure!(page.status == 409, "{page:?}");
     for (node, expected) in [(1, 200), (2, 400)] {
         let address = &cluster.node(node).http;
         let page = send(address, &format!("GET {path}"), &[], b"").await?;

@@ -20,12 +20,15 @@ use axum::{
 use serde::Deserialize;
 use tidemill_shares::Shares;
 use tidemill_steps::oauth::{
-    CALLBACK_PATH, START_PATH, finish_authorization, is_of_one_browser, read_state,
+    CALLBACK_PATH, START_PATH, finish_authorization, is_known_issuer, is_of_one_browser, read_state,
 };
-use tidemill_types::address::network;
+use tidemill_types::{address::network, text::url_encoded};
 
 use self::browser::Refused;
-use super::{HttpCallers, pages::demand_proof};
+use super::{
+    HttpCallers,
+    pages::{demand_proof, message},
+};
 
 /// Maximum number of requests at the same time. Anybody can send them, and each one asks the leader of the catalog.
 const REQUESTS_MAX: usize = 16;
@@ -41,6 +44,8 @@ struct Callback {
 struct Returned {
     state: String,
     code: String,
+    /// The provider that has issued the code. Many providers leave it out.
+    iss: String,
     error: String,
     error_description: String,
 }
@@ -131,6 +136,9 @@ async fn handle(
             format!("The provider has not authorized the connection: {error} {error_description}");
         return page(StatusCode::BAD_REQUEST, &text);
     }
+    if !returned.iss.is_empty() && !is_known_issuer(&gateway.node, &id, state, &returned.iss) {
+        return ask_about_issuer(&id.name, &returned);
+    }
     match finish_authorization(&gateway.node, &id, state, &returned.code).await {
         Ok(problem) if problem.is_empty() => {
             let text = format!(
@@ -151,6 +159,24 @@ async fn handle(
             page(StatusCode::SERVICE_UNAVAILABLE, &text)
         }
     }
+}
+
+/// Lets the person decide. A hostile provider can send the browser on to another one, and would then get that one's code.
+/// A rejection would break honest providers whose `iss` has another host than their pages.
+fn ask_about_issuer(connection: &str, returned: &Returned) -> Response {
+    let text = format!(
+        "You have signed in at {:?}, which is not known as the provider of the connection {connection:?}. \
+         If you continue, the provider of the connection may get access to that account. \
+         Continue only if both are the same provider. Otherwise, close this page.",
+        returned.iss
+    );
+    let path = format!(
+        "{CALLBACK_PATH}?state={}&code={}",
+        url_encoded(&returned.state, ""),
+        url_encoded(&returned.code, "")
+    );
+    let link = Some((path.as_str(), "Continue"));
+    message(StatusCode::CONFLICT, "Check the provider", &text, link)
 }
 
 fn busy() -> Response {

@@ -32,7 +32,8 @@ use tokio::{
 
 pub use self::{
     authorize::{
-        CALLBACK_PATH, START_PATH, authorize, begun, is_of_one_browser, provider_url, read_state,
+        CALLBACK_PATH, START_PATH, authorize, begun, is_known_issuer, is_of_one_browser,
+        provider_url, read_state,
     },
     peers::finish_authorization,
     renew::{renewals_ended, start},

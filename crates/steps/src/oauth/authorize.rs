@@ -228,6 +228,24 @@ pub fn provider_url(
     address(&auth, state, verifier.expose_secret(), &begun.redirect_url)
 }
 
+/// Returns whether the parameter `iss` of a callback (RFC 9207) names a server of the connection. Returns false if this node
+/// does not know the authorization, so that strangers learn nothing about connections.
+pub fn is_known_issuer(node: &Node, id: &ConnectionId, state: Hash, issuer: &str) -> bool {
+    let row = rows::applied(node, id).ok().flatten().unwrap_or_default();
+    if row.authorization.is_none_or(|own| own.state != state) {
+        return false;
+    }
+    let Ok(found) = node.credentials(id.tenant, &id.name) else {
+        return false;
+    };
+    let Some(auth) = &found.connection.auth else {
+        return false;
+    };
+    let origin = |url: &str| Url::parse(url).ok().map(|url| url.origin());
+    let own = [origin(&auth.authorization_url), origin(&auth.token_url)];
+    origin(issuer).is_some_and(|origin| own.contains(&Some(origin)))
+}
+
 /// Returns the address that the person opens.
 fn address(
     auth: &ConnectionAuth,
