@@ -50,6 +50,7 @@ impl Catalog {
             Some(only) => vec![only.to_owned()],
             None => [vec![String::new()], resources.environments()?].concat(),
         };
+        let may_use = environments.iter().any(|one| scope.has_in(USE, one));
         let mut problems = Vec::new();
         // Many nodes may use the same connection, and reading a large one takes time.
         let mut known: BTreeMap<&str, Usable> = BTreeMap::new();
@@ -75,12 +76,15 @@ impl Catalog {
                 }
             });
             let message = match usable {
-                Usable::Missing if is_foreign(node) => continue,
-                Usable::Missing => format!("there is no connection {full:?}: apply it first"),
+                // The flow gets the secrets of a connection that is created later, so this needs the permission too.
+                Usable::Missing if is_foreign(node) && may_use => continue,
+                Usable::Missing if !is_foreign(node) => {
+                    format!("there is no connection {full:?}: apply it first")
+                }
                 Usable::NamesEnvironment => format!(
                     "{name:?} must not name an environment: each environment uses its own connection of the same name"
                 ),
-                Usable::NotAllowed => {
+                Usable::Missing | Usable::NotAllowed => {
                     if let Some(environment) = environment {
                         require_in(scope, USE, environment)?;
                     }

@@ -246,7 +246,9 @@ fn flow_is_published_only_with_existing_connections_by_a_caller_who_may_use_them
     // Flows of the Open Integration Hub have ids of secrets that Tidemill does not know.
     let foreign = format!("function: f, credentials_id: {}", "5a".repeat(12));
     bench.apply(&DOCUMENT.replace("function: f", &foreign));
-    assert!(publish(&mut bench, &["flows.write"]).is_ok());
+    let refused = publish(&mut bench, &["flows.write"]);
+    assert!(matches!(refused, Err(Rejection::PermissionMissing { .. })));
+    assert!(publish(&mut bench, &["flows.write", "connections.use"]).is_ok());
 }
 
 #[test]
