@@ -182,10 +182,10 @@ impl Environments {
             } else {
                 FAILED_FOR
             };
-            // Another account may have needed the space.
-            let is_there = result
-                .as_ref()
-                .map_or(true, |found| folder::exists(&found.folder));
+            // Another account may have needed the space, or an operator may have removed the interpreter.
+            let is_there = result.as_ref().map_or(true, |found| {
+                folder::exists(&found.folder) && found.program.exists()
+            });
             if since.elapsed() < lifetime && is_there {
                 return result.clone();
             }
@@ -414,6 +414,7 @@ impl Built {
         };
         if let Some((since, interpreter)) = interpreters().get(key)
             && since.elapsed() < KNOWN_FOR
+            && interpreter.path.exists()
         {
             return Ok(interpreter.clone());
         }

@@ -217,6 +217,28 @@ async fn only_versions_and_locked_packages_are_accepted() {
 }
 
 #[tokio::test]
+async fn node_is_looked_up_again_when_it_was_removed() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let environments = environments(folder.path(), Path::new("/no/such/uv"));
+    let path = folder.path().join("node");
+    fs::write(&path, "").expect("written");
+    let node = Interpreter {
+        path: path.clone(),
+        version: [22, 0, 0],
+        reads: Vec::new(),
+    };
+    let known = HashMap::from([(NODE.to_owned(), (Instant::now(), node))]);
+    *environments.0.interpreters.lock().expect("no panic") = known;
+    let found = environments.get(Language::JavaScript, "", "", "").await;
+    assert_eq!(found.expect("known").program, path);
+    fs::remove_file(&path).expect("removed");
+    match environments.get(Language::JavaScript, "", "", "").await {
+        Ok(other) => assert_ne!(other.program, path),
+        Err(failure) => assert_eq!(failure.code, "JAVASCRIPT_ENVIRONMENT"),
+    }
+}
+
+#[tokio::test]
 async fn uv_creates_an_environment_once_for_two_processes() {
     let index = Index::new();
     let (first, second) = (index.environments(), index.environments());
