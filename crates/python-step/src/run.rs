@@ -120,8 +120,16 @@ impl Runner {
         let environment = self.environment(task, &fields, &source).await;
         // Parsed settings can need megabytes, so a step that waits for packages must not keep them.
         let settings = Settings::of(task.task())?;
+        let headers = task.task().input.iter().map(|message| &message.headers);
+        let is_check = only_loads(task.task().flow_version, headers);
         let environment = match environment {
             Ok(environment) => environment,
+            // The author waits for a check, and must learn the reason at once.
+            Err(failure) if failure.is_of_machine && !is_check => {
+                let reason = settings.mask.text(&failure.message);
+                tracing::warn!(reason, "code cannot run here, so its step waits");
+                return Ok(postpone(task, &settings.mask, &failure));
+            }
             Err(failure) => return Err(give_up(task, &fields.file, &settings.mask, &failure)),
         };
         let memory_mib = fields.memory_mib.unwrap_or(PYTHON_MEMORY_MIB_DEFAULT);
@@ -133,8 +141,7 @@ impl Runner {
             file: fields.file,
             source: source.source,
         };
-        let headers = task.task().input.iter().map(|message| &message.headers);
-        if only_loads(task.task().flow_version, headers) {
+        if is_check {
             let loaded = self.host.load(&environment, &code, memory_mib).await;
             return after_load(task, &settings.mask, &code, loaded);
         }

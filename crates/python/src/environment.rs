@@ -192,7 +192,10 @@ impl Environments {
         }
         self.0.folder.sweep();
         let result = self.0.get(language, python, requirements, owner).await;
-        let result = result.map_err(|failure| failure.in_language(language));
+        let result = result.map_err(|mut failure| {
+            failure.is_of_machine |= self.0.free() == 0;
+            failure.in_language(language)
+        });
         *slot = Some((Instant::now(), result.clone()));
         result
     }
@@ -420,11 +423,15 @@ impl Built {
         }
         let found = match language {
             Language::Python => match Interpreter::find(&specifiers).await {
-                Ok(found) => found,
-                Err(others) => self.managed(python, &others).await?,
+                Ok(found) => Ok(found),
+                Err(others) => self.managed(python, &others).await,
             },
-            Language::JavaScript => npm::find_node().await?,
+            Language::JavaScript => npm::find_node().await,
         };
+        let found = found.map_err(|failure| Failure {
+            is_of_machine: true,
+            ..failure
+        })?;
         let mut interpreters = interpreters();
         if interpreters.len() >= PYTHON_WORKFLOWS_MAX {
             interpreters.clear();

@@ -145,6 +145,8 @@ pub struct Failure {
     pub line: Option<u32>,
     /// The module that is missing, if that is the reason.
     pub module: Option<String>,
+    /// Set if this machine lacks the interpreter, npm, or the space for packages. Another machine may be able to run the code.
+    pub is_of_machine: bool,
 }
 
 impl Failure {
@@ -155,6 +157,7 @@ impl Failure {
             traceback: String::new(),
             line: None,
             module: None,
+            is_of_machine: false,
         }
     }
 

@@ -208,7 +208,10 @@ fn command(
     let Some(npm) = places.find(|place| place.join(PROGRAM).is_file()) else {
         let message =
             "there is no npm on this machine, which installs the dependencies of JavaScript";
-        return Err(failure(message.to_owned()));
+        return Err(Failure {
+            is_of_machine: true,
+            ..failure(message.to_owned())
+        });
     };
     let mut arguments = ["-e", WITHOUT_PROGRAMS, "--"].map(OsString::from).to_vec();
     arguments.push(npm.join(PROGRAM).into());

@@ -239,6 +239,26 @@ async fn node_is_looked_up_again_when_it_was_removed() {
 }
 
 #[tokio::test]
+async fn missing_interpreter_and_full_disk_are_faults_of_the_machine() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let roomy = environments(folder.path(), Path::new("/no/such/uv"));
+    let full = Environments::new(EnvironmentOptions {
+        keep_free: u64::MAX,
+        ..roomy.0.uv.options.clone()
+    });
+    let packages = format!("tide-tiny==1.0 --hash=sha256:{}", "0".repeat(64));
+    for (built, python, requirements, expected) in [
+        (&roomy, ">=99", "", true),
+        (&roomy, "", "-r /etc/passwd", false),
+        (&full, "", packages.as_str(), true),
+    ] {
+        let found = built.get(Language::Python, python, requirements, "").await;
+        let failure = found.expect_err("no environment");
+        assert_eq!(failure.is_of_machine, expected, "{}", failure.message);
+    }
+}
+
+#[tokio::test]
 async fn uv_creates_an_environment_once_for_two_processes() {
     let index = Index::new();
     let (first, second) = (index.environments(), index.environments());

@@ -136,6 +136,7 @@ impl From<Reported> for Failure {
             code: code.unwrap_or("PYTHON_EXCEPTION"),
             message: reported.message,
             traceback: reported.traceback,
+            is_of_machine: false,
             line: reported.line,
             module: reported.module,
         }
