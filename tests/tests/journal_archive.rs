@@ -364,7 +364,7 @@ async fn new_archive_begins_when_the_operator_accepts_the_loss_of_the_old_one() 
     };
     restart(&mut cluster, "2020-01-01").await?;
     until("newer files are still missed", async || {
-        has_problem(&cluster, 1, "journal.lost_until").await
+        has_problem(&cluster, 1, "whole archive is lost").await
     })
     .await?;
     cluster.node_mut(1).terminate().await?;

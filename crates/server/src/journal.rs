@@ -195,8 +195,9 @@ impl Keeper<'_> {
         let found = find_elsewhere(self.node, partition, file).await;
         found.map_err(|reasons| {
             format!(
-                "no other node sees the file {file} of the journal's archive ({reasons}). The archive must be mounted on all \
-                 nodes, and they must use the same one. The nodes keep these records until then"
+                "no other node sees the file {file} of the journal's archive ({reasons}). All nodes must use the same archive, \
+                 and it must answer them within seconds. A folder must be mounted on all of them. The nodes keep these records \
+                 until then"
             )
         })
     }
@@ -235,7 +236,10 @@ impl Keeper<'_> {
             check_place(archive, &cut.file).await?;
             // Before the first file, only this one tells the archive from the empty folder under a lost mount.
             if cut.file.is_empty() && !within_time(archive.has(README)).await? {
-                return Err(lacks(README));
+                return Err(format!(
+                    "the journal's archive lacks the file {README}. It must be mounted, and all nodes must use the same archive. If \
+                     only this file is lost, create an empty one with its name in the folder `journal`"
+                ));
             }
             self.write(partition, archive, &file).await?;
             tracing::info!(%partition, file = file.name, "journal records archived");
@@ -462,9 +466,10 @@ async fn check_place(archive: &Archive, last_file: &str) -> Result<(), String> {
 
 fn lacks(file: &str) -> String {
     format!(
-        "the journal's archive lacks the file {file}, which this cluster has written. It must be mounted, and all nodes must \
-         use the same archive. A node without the mount may have the file on its own disk, under the mount point: copy it to \
-         the archive. If it is lost for good, set `journal.lost_until` to the day in the name of that file, or later"
+        "the journal's archive lacks the file {file}, which this cluster has written. A folder must be mounted, a bucket must \
+         exist, and all nodes must use the same archive. A node without the mount may have the file on its own disk, under the \
+         mount point: copy it to the archive. If only this file is lost, create an empty one with its name in the folder \
+         `journal`. Only if the whole archive is lost for good, set `journal.lost_until` to the day in the name of that file, or later"
     )
 }
 
