@@ -22,6 +22,8 @@ use tidemill_types::{PartitionId, Timestamp, limits::JOURNAL_FILE_BYTES};
 
 /// Number of records that are read at once.
 const READ_AT_ONCE: usize = 1_000;
+/// Number of records whose day is read to find out whether a file is complete.
+const DAY_SAMPLES: u64 = 64;
 const DAY_MICROS: i64 = 24 * 60 * 60 * 1_000_000;
 
 /// A file for the archive.
@@ -67,14 +69,12 @@ pub(super) fn next(
     rows: &dyn Rows,
 ) -> Result<Option<File>, AskError> {
     let end = (before.seq + records_max).min(head);
-    let (Some(first), Some(last)) = (
-        record(partition, before.seq + 1, rows)?,
-        record(partition, end, rows)?,
-    ) else {
+    let Some(first) = record(partition, before.seq + 1, rows)? else {
         return Ok(None);
     };
-    let (first_day, last_day) = (day(first.at), day(last.at));
-    if end - before.seq < records_max && first_day == last_day {
+    let first_day = day(first.at);
+    let count = end.saturating_sub(before.seq);
+    if count < records_max && !has_other_day(partition, before.seq, count, first_day, rows)? {
         return Ok(None);
     }
     let mut lines = GzEncoder::new(Vec::new(), Compression::default());
@@ -135,6 +135,24 @@ pub(super) fn next(
         content,
         last,
     }))
+}
+
+/// Returns whether a sample of the `count` records after `before` has another day. The last record alone is not enough: after
+/// the time was set back, it can have the day of the first one again.
+fn has_other_day(
+    partition: PartitionId,
+    before: u64,
+    count: u64,
+    first_day: i64,
+    rows: &dyn Rows,
+) -> Result<bool, AskError> {
+    for sample in (1..=DAY_SAMPLES).rev() {
+        let seq = before + (count * sample).div_ceil(DAY_SAMPLES);
+        if record(partition, seq, rows)?.is_some_and(|found| day(found.at) != first_day) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Returns the day of the records in a file, such as `2027-01-31`, from its name.
@@ -267,6 +285,11 @@ mod tests {
         assert_eq!(files(&[1, 1, 2, 2, 3], 4), [(1, 2), (3, 4)]);
         assert_eq!(files(&[1, 1, 1, 1, 1, 4], 4), [(1, 4), (5, 5)]);
         assert_eq!(files(&[], 4), []);
+    }
+
+    #[test]
+    fn files_are_complete_although_the_time_was_set_back_to_the_first_day() {
+        assert_eq!(files(&[1, 1, 4, 4, 1], 100), [(1, 2), (3, 4)]);
     }
 
     #[test]
