@@ -64,7 +64,7 @@ kinds! {
     NodeUnreachable "node_unreachable" false false
         "start it, or repair the network; if its data is lost, replace it (docs/operations.md, \"Replace a node\")";
     PortUnreachable "port_unreachable" true false
-        "check the firewall, and `peer` under `[listen]`; if this machine is a clone, stop it (docs/operations.md, \"If nobody can connect to a node\")";
+        "check the firewall, and `peer` under `[listen]`; if this machine has moved, run `tidemill cluster add`; if it is a clone, stop it (docs/operations.md, \"If nobody can connect to a node\")";
     NodeRejects "node_rejects" false false "";
     CloneRejected "clone_rejected" false false "stop the clone, and do not remove the node";
     ChangeUnfinished "change_unfinished" false false "";

@@ -257,7 +257,12 @@ impl<'a> Report<'a> {
                 .iter()
                 .map(|seen| self.lag(member.id, seen))
                 .max();
-            let mut row = vec![id, role, Cell::styled("answers", Style::Green)];
+            let state = if self.answers.silent.contains_key(&member.grpc) {
+                Cell::styled("answers elsewhere", Style::Yellow)
+            } else {
+                Cell::styled("answers", Style::Green)
+            };
+            let mut row = vec![id, role, state];
             row.extend(share);
             row.extend([
                 version(status).into(),
@@ -331,8 +336,15 @@ impl<'a> Report<'a> {
             let mut members = self.members.iter();
             let member = members.find(|(member, _)| member.grpc == *address);
             let who = member.map(|(member, _)| format!("node {} at {address}", member.id));
+            let remedy = match member {
+                Some((member, _)) if self.answers.nodes.contains_key(&member.id) => {
+                    "it answers at another address; if it has moved, store the new one with `tidemill cluster add`"
+                }
+                _ => "",
+            };
             problems.push(ClusterProblem {
                 name: "no_answer".to_owned(),
+                remedy: remedy.to_owned(),
                 text: format!(
                     "{} does not answer this command: {why}",
                     who.unwrap_or_else(|| address.clone())

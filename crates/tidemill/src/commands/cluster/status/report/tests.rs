@@ -187,6 +187,17 @@ fn node_that_was_removed_is_shown_as_no_member() {
 }
 
 #[test]
+fn node_that_has_moved_is_not_shown_as_answering_at_its_old_address() {
+    let silent = [("host2:7450".to_owned(), "refused".to_owned())].into();
+    let answers = Answers::new(answers(), silent);
+    let report = report(&answers);
+    let nodes = report.nodes().render(false);
+    assert!(nodes.contains("2     voter  answers elsewhere"), "{nodes}");
+    let problem = report.problems().pop().expect("a problem");
+    assert!(problem.remedy.contains("cluster add"), "{problem:?}");
+}
+
+#[test]
 fn election_hides_no_commits() {
     let mut statuses = answers();
     for status in &mut statuses {
