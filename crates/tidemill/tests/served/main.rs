@@ -221,6 +221,11 @@ fn cluster_status_shows_nodes_that_answer_and_nodes_that_do_not() {
     let problem = status["problems"][0]["text"].as_str().expect("a text");
     let silent = "node 2 at 127.0.0.1:1 does not answer this command";
     assert!(problem.starts_with(silent), "{problem}");
+
+    let check = ["cluster", "status", "--check"];
+    ends(&tidemill(&node.endpoint(), &check), 1);
+    node.state().members = vec![node.member()];
+    ends(&tidemill(&node.endpoint(), &check), 0);
 }
 
 #[test]

@@ -39,7 +39,11 @@ while partitions have no leader.
 
 After `tidemill cluster replicas`, it also shows the nodes of each partition. 3→4 is a replica
 that moves from node 3 to node 4, +4 is an additional one, and -3 is one that goes away.")]
-pub struct Status {}
+pub struct Status {
+    /// Exit with code 1 if any problem is listed.
+    #[arg(long)]
+    check: bool,
+}
 
 impl Status {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
@@ -49,14 +53,20 @@ impl Status {
             return Err(Failure::failed("NO_ANSWER", "no node has answered"));
         };
         let output = &context.output;
+        let problems = report.problems();
+        let verdict = if self.check && !problems.is_empty() {
+            Err(Failure::failed("PROBLEMS", "the cluster has problems"))
+        } else {
+            Ok(())
+        };
         if output.is_json() {
-            return output.document(&report.json());
+            output.document(&report.json())?;
+            return verdict;
         }
         output.line(format!("{}\n", printable(&report.title())))?;
         output.table(&report.nodes())?;
         output.line("")?;
         output.table(&report.partitions())?;
-        let problems = report.problems();
         if !problems.is_empty() {
             output.line("")?;
         }
@@ -67,7 +77,7 @@ impl Status {
             };
             output.line(style.paint(&printable(&line(&problem)), output.color))?;
         }
-        Ok(())
+        verdict
     }
 }
 
