@@ -66,6 +66,28 @@ impl Member {
         ))
     }
 
+    /// Rejects `0.0.0.0` and `::`. [`Self::check`] accepts them, because a node that begins alone knows no other address.
+    pub(crate) fn check_specified(&self) -> Result<(), String> {
+        for (field, address) in self.addresses() {
+            let parsed = address.parse::<SocketAddr>();
+            if parsed.is_ok_and(|parsed| parsed.ip().is_unspecified()) {
+                return Err(format!(
+                    "member {}: {field} {address:?} is only for listening: give the address at which other machines reach the node",
+                    self.id
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn addresses(&self) -> [(&'static str, &str); 3] {
+        [
+            ("peer", self.peer.as_str()),
+            ("grpc", self.grpc.as_str()),
+            ("http", self.http.as_str()),
+        ]
+    }
+
     /// Checks the id and the addresses. The error names the invalid field and the allowed values.
     pub(crate) fn check(&self) -> Result<(), String> {
         if self.id.0 == 0 {
@@ -74,11 +96,7 @@ impl Member {
         if self.peer.is_empty() {
             return Err(format!("member {}: peer must be host:port", self.id));
         }
-        for (field, address) in [
-            ("peer", &self.peer),
-            ("grpc", &self.grpc),
-            ("http", &self.http),
-        ] {
+        for (field, address) in self.addresses() {
             if address.is_empty() {
                 continue;
             }
@@ -99,6 +117,23 @@ impl Member {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn address_that_is_only_for_listening_is_rejected() {
+        for (grpc, is_accepted) in [
+            ("0.0.0.0:7450", false),
+            ("[::]:7450", false),
+            ("10.0.0.2:7450", true),
+            ("node2:7450", true),
+            ("", true),
+        ] {
+            let member = Member {
+                grpc: grpc.to_owned(),
+                ..Member::default()
+            };
+            assert_eq!(member.check_specified().is_ok(), is_accepted, "{grpc}");
+        }
+    }
 
     #[test]
     fn new_node_is_rejected_while_it_could_not_call_a_member() {

@@ -24,6 +24,7 @@ impl Replica {
     /// [`ChangeError`]. The node is then not a member, unless it is still catching up.
     pub async fn add_member(&self, member: &Member) -> Result<(), ChangeError> {
         member.check().map_err(ChangeError::Invalid)?;
+        member.check_specified().map_err(ChangeError::Invalid)?;
         member
             .check_reaches(&self.members())
             .map_err(ChangeError::Invalid)?;
