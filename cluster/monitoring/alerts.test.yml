@@ -263,6 +263,18 @@ tests:
         exp_samples:
           - {labels: '{alertname="TidemillSettingsDiffer"}', value: 1}
 
+  - name: problems without a rule of their own
+    interval: 1m
+    input_series:
+      - {series: 'tidemill_problem_count{instance="a", problem="worker_down"}', values: 1+0x20}
+      - {series: 'tidemill_problem_count{instance="b", problem="worker_down"}', values: 1+0x20}
+      - {series: 'tidemill_problem_count{instance="a", problem="electing"}', values: 0x12 1x8}
+    promql_expr_test:
+      - eval_time: 15m
+        expr: count by (alertname, problem) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="TidemillOtherProblem", problem="worker_down"}', value: 1}
+
   - name: everything else
     interval: 1m
     input_series:

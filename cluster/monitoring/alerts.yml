@@ -277,3 +277,18 @@ groups:
         annotations:
           summary: "The logic of partition {{ $labels.partition }} has panicked on {{ $labels.instance }}, and was restarted."
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillbug
+
+      # All problems without a rule above, also those that a later release adds.
+      - alert: TidemillOtherProblem
+        expr: |
+          max by (problem) (tidemill_problem_count{
+            problem!~"behind|certificate_ends|certificate_rejected|certificate_unused|clock_differs|clock_jumped",
+            problem!~"clock_wrong|clone_rejected|disk_hangs|disk_low|inodes_scarce|journal_archive|node_unreachable",
+            problem!~"other_cluster|partition_stopped|port_unreachable|schedules_paused|secrets_unreadable|settings_differ",
+            problem!~"stalled|time_ahead|work_set_aside"
+          }) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The problem {{ $labels.problem }} has lasted for 10 minutes. `tidemill cluster status` says what to do."
+          runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillotherproblem

@@ -78,6 +78,18 @@ fn every_alert_has_a_section_in_the_guide_and_a_test() {
 }
 
 #[test]
+fn general_alert_leaves_out_exactly_the_problems_with_their_own_rule() {
+    let rules = read(RULES);
+    let named = |matcher: &str| -> BTreeSet<String> {
+        let rests = rules.split(matcher).skip(1);
+        let lists = rests.filter_map(|rest| rest.split('"').nth(1));
+        let names = lists.flat_map(|list| list.split('|'));
+        names.map(str::to_owned).collect()
+    };
+    assert_eq!(named("problem!~"), named("problem="));
+}
+
+#[test]
 fn panels_of_the_dashboard_have_queries_and_distinct_ids() {
     let dashboard: Value = serde_json::from_str(&read(DASHBOARD)).expect("JSON");
     let panels = dashboard["panels"].as_array().expect("panels");
