@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use serde_json::json;
 use tidemill_backup::Backup;
-use tidemill_node::clock;
+use tidemill_node::{clock, config::ClusterStart};
 use tidemill_server::{Config, backup::Restoration};
 use tidemill_types::{Timestamp, level::Feature, limits::IDEMPOTENCY_TIME_MS_DEFAULT};
 
@@ -157,6 +157,10 @@ impl Restore {
                  create administrators: then restore again without --new-authority.",
             );
         }
+        // No error: a node that stays alone works with these addresses.
+        if let Some(warning) = address_warning(&config) {
+            context.output.note(warning);
+        }
         // No error: if the key is lost, the rest of the data is still worth having.
         if let Err(error) = tidemill_server::check_secrets_key(&config).await {
             let warning = format!("Warning: the node will be unable to read secrets. {error:#}");
@@ -164,6 +168,20 @@ impl Restore {
         }
         Ok(())
     }
+}
+
+/// Returns a warning if the node has stored an address such as `0.0.0.0`, because only `bootstrap` names its real ones.
+fn address_warning(config: &Config) -> Option<String> {
+    if matches!(config.cluster, ClusterStart::Bootstrap(_)) {
+        return None;
+    }
+    let mut addresses = [config.peer, config.grpc, config.http].into_iter();
+    let address = addresses.find(|address| address.ip().is_unspecified())?;
+    Some(format!(
+        "Warning: the node has stored the address {address}, which other machines cannot call. When it runs, store its real \
+         addresses with `tidemill cluster add {} --peer HOST:PORT --grpc HOST:PORT --http HOST:PORT`.",
+        config.node_id
+    ))
 }
 
 /// Returns why idempotency keys may not protect the work that is repeated after the restore of this backup.
