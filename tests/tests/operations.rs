@@ -10,7 +10,7 @@ use tidemill_tests::{
 };
 
 /// Blocks that cannot run here: the heading, the beginning of the block, and the reason.
-const LEFT_OUT: [(&str, &str, &str); 10] = [
+const LEFT_OUT: [(&str, &str, &str); 12] = [
     (
         "Install a Debian package",
         "make package",
@@ -24,6 +24,8 @@ const LEFT_OUT: [(&str, &str, &str); 10] = [
     ("On Kubernetes", "docker build", "needs Docker"),
     ("On Kubernetes", "kubectl get configmap", "needs Kubernetes"),
     ("On Kubernetes", "kubectl exec", "needs Kubernetes"),
+    ("Restore on Kubernetes", "kubectl apply", "needs Kubernetes"),
+    ("Restore on Kubernetes", "host=", "needs Kubernetes"),
     (
         "Run Python code",
         "apt-get install",
