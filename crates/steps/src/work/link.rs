@@ -65,6 +65,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 struct Queued {
+    task: TaskId,
     completion: SessionCompletion,
     invalid: Option<String>,
     room: Share<Party>,
@@ -76,15 +77,6 @@ struct Renewing {
     token: u64,
     renewal: Renewal,
     _room: Share<Party>,
-}
-
-/// A completion that was sent to the present leader and is not answered yet.
-struct Unanswered {
-    session: u64,
-    /// Why the completion is invalid. The leader received a failure of the step instead.
-    invalid: Option<String>,
-    /// The description of an ended session whose arrival this marker confirms.
-    given_back: Option<Box<PeerSession>>,
 }
 
 struct State {
@@ -104,28 +96,12 @@ struct State {
     renewals: HashMap<(u64, String), Renewing>,
     /// The keys of `renewals`, oldest first.
     renewals_order: VecDeque<(u64, String)>,
-    unanswered: HashMap<String, Unanswered>,
     in_flight: InFlight,
     /// The tasks whose completions had no room while the partition was down, by session.
     dropped: HashMap<u64, HashSet<String>>,
     last_marker: u64,
     /// Limits the bytes in flight on the present stream.
     window: Arc<Window>,
-}
-
-impl State {
-    /// Forgets and returns a completion that the leader has answered, and frees its room.
-    fn note_answer(&mut self, session: u64, task_id: &str) -> Option<Unanswered> {
-        let unanswered = self.unanswered.remove(task_id);
-        // The marker behind the description of an ended session has no room.
-        let is_marker = unanswered
-            .as_ref()
-            .is_some_and(|sent| sent.given_back.is_some());
-        if !is_marker {
-            self.in_flight.answered(session);
-        }
-        unanswered
-    }
 }
 
 /// The link to the leader of one partition.
@@ -135,6 +111,8 @@ pub(super) struct Link {
     window_bytes: u64,
     state: Mutex<State>,
     news: Arc<Notify>,
+    /// Wakes the timer that frees the room of completions without an answer.
+    sent: Notify,
     /// The memory for completions and renewals. Tenants share it, and then their accounts.
     room: Shares<Party>,
     down: watch::Sender<bool>,
@@ -158,7 +136,6 @@ impl Link {
             completions: VecDeque::new(),
             renewals: HashMap::new(),
             renewals_order: VecDeque::new(),
-            unanswered: HashMap::new(),
             in_flight: InFlight::default(),
             dropped: HashMap::new(),
             last_marker: 0,
@@ -170,6 +147,7 @@ impl Link {
             window_bytes,
             state: Mutex::new(state),
             news,
+            sent: Notify::new(),
             room: places(COMPLETION_QUEUE_BYTES_MAX / ROOM_UNIT_BYTES),
             down: watch::Sender::new(false),
         }
@@ -234,6 +212,10 @@ impl Link {
     /// Queues a completion from a worker or from the worker inside this node. Waits only for room.
     pub async fn complete_served(&self, mut sent: SessionCompletion) {
         let mut completion = sent.completion.take().unwrap_or_default();
+        // A leader would ignore it.
+        let Ok(task) = completion.task_id.parse::<TaskId>() else {
+            return;
+        };
         truncate(&mut completion.log, STEP_LOG_BYTES_MAX);
         let mut invalid = None;
         // The check is made here and not on the leader, because the leader's processor is busier.
@@ -260,6 +242,7 @@ impl Link {
         };
         sent.completion = Some(completion);
         self.lock().completions.push_back(Queued {
+            task,
             completion: sent,
             invalid,
             room,
@@ -269,13 +252,12 @@ impl Link {
 
     /// Queues a marker, which is a completion of a task that does not exist. Returns the id of that task.
     pub async fn send_marker(&self, session: &Session) -> String {
-        let marker = self.new_marker(&mut self.lock());
-        let task = marker.task_id.clone();
+        let (task, marker) = self.new_marker(&mut self.lock());
         self.complete(session.tenant, session.id, marker).await;
-        task
+        task.to_string()
     }
 
-    fn new_marker(&self, state: &mut State) -> Completion {
+    fn new_marker(&self, state: &mut State) -> (TaskId, Completion) {
         state.last_marker += 1;
         // An execution of 1970 and attempt 0. No real task has such an id.
         let task = TaskId {
@@ -285,11 +267,12 @@ impl Link {
             },
             attempt: 0,
         };
-        Completion {
+        let marker = Completion {
             task_id: task.to_string(),
             outcome: Some(completion::Outcome::Error(StepError::default())),
             ..Completion::default()
-        }
+        };
+        (task, marker)
     }
 
     /// Queues a renewal from a worker. `tenant` is that of the task. Waits only for room.
@@ -429,6 +412,9 @@ impl Link {
             state.begin_round();
             state.send_round(self.index(), &mut batch, &mut request);
         }
+        if !request.completions.is_empty() {
+            self.sent.notify_one();
+        }
         let is_empty = request.room == 0
             && request.sessions.is_empty()
             && request.completions.is_empty()
@@ -484,8 +470,7 @@ impl Link {
             let (session, Some(mut result)) = (result.session, result.result) else {
                 continue;
             };
-            let unanswered = self.lock().note_answer(session, &result.task_id);
-            if let Some(reason) = unanswered.and_then(|unanswered| unanswered.invalid)
+            if let Some(reason) = self.note_answer(session, &result.task_id)
                 && result.status() == CompletionStatus::Accepted
             {
                 result.set_status(CompletionStatus::Invalid);
@@ -514,10 +499,10 @@ impl Link {
             let mut state = self.lock();
             (state.end_stream(), state.sessions.clone())
         };
-        for (task_id, unanswered) in unanswered {
-            if let Some(session) = sessions.get(&unanswered.session) {
+        for (session, task) in unanswered {
+            if let Some(session) = sessions.get(&session) {
                 session.result(CompletionResult {
-                    task_id,
+                    task_id: task.to_string(),
                     status: CompletionStatus::Retry.into(),
                     message: "the partition's leader changed before it answered".into(),
                 });

@@ -4,13 +4,11 @@
 //! breaks before the marker is answered, the next stream repeats the description. That is safe, because it says nothing about
 //! later sessions of the worker.
 
-use std::collections::HashMap;
-
 use prost::Message as _;
 use tidemill_proto::peer::v1::{AttachRequest, Session as PeerSession, SessionCompletion};
-use tidemill_types::limits::WORKER_SESSIONS_MAX;
+use tidemill_types::{TaskId, limits::WORKER_SESSIONS_MAX};
 
-use super::{Batch, InFlight, Link, Session, State, Unanswered};
+use super::{Batch, Link, Session, State};
 
 impl Link {
     /// Ends a session, and lets the leader free all of its leases as not begun, except those of the tasks in `holds`.
@@ -42,14 +40,10 @@ impl Link {
         while state.given_back.front().is_some_and(&mut fits)
             && let Some(last) = state.given_back.pop_front()
         {
-            let (session, tenant, marker) = (last.id, last.tenant, self.new_marker(state));
+            let (session, tenant) = (last.id, last.tenant);
+            let (task, marker) = self.new_marker(state);
             request.sessions.extend([last.clone(), gone(session)]);
-            let unanswered = Unanswered {
-                session,
-                invalid: None,
-                given_back: Some(Box::new(last)),
-            };
-            state.unanswered.insert(marker.task_id.clone(), unanswered);
+            state.in_flight.sent_marker(task, last);
             request.completions.push(SessionCompletion {
                 session,
                 tenant,
@@ -61,16 +55,12 @@ impl Link {
 }
 
 impl State {
-    /// Forgets what the leader has learned from a stream that has ended. Returns the completions without an answer.
-    pub(super) fn end_stream(&mut self) -> HashMap<String, Unanswered> {
+    /// Forgets what the leader has learned from a stream that has ended. Returns the session and the task of each completion
+    /// without an answer.
+    pub(super) fn end_stream(&mut self) -> Vec<(u64, TaskId)> {
         self.known_before.extend(self.known.drain());
         self.gone.clear();
-        self.in_flight = InFlight::default();
-        let mut unanswered = std::mem::take(&mut self.unanswered);
-        let unconfirmed = unanswered
-            .values_mut()
-            .filter_map(|sent| sent.given_back.take());
-        self.given_back.extend(unconfirmed.map(|last| *last));
+        let unanswered = self.in_flight.end(&mut self.given_back);
         // Streams may break again and again without an answer. The leases of further sessions expire.
         self.given_back.truncate(WORKER_SESSIONS_MAX);
         unanswered

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use prost::Message as _;
 use tidemill_proto::peer::v1::{AttachRequest, SessionRenewal};
 
-use super::{State, Unanswered};
+use super::State;
 use crate::work::batch::{self, Batch, Size as _};
 
 /// The unsent part of a round. A round has the messages that were waiting when it began.
@@ -73,16 +73,8 @@ impl State {
                 return false;
             }
             self.round.completions -= 1;
-            if let Some(completion) = &next.completion.completion {
-                let unanswered = Unanswered {
-                    session: next.completion.session,
-                    invalid: next.invalid,
-                    given_back: None,
-                };
-                self.unanswered
-                    .insert(completion.task_id.clone(), unanswered);
-            }
-            self.in_flight.sent(next.completion.session, next.room);
+            let key = (next.completion.session, next.task);
+            self.in_flight.sent(key, next.invalid, next.room);
             request.completions.push(next.completion);
         }
         true

@@ -28,6 +28,14 @@ fn task(number: u64) -> String {
     TaskId { step, attempt: 1 }.to_string()
 }
 
+fn failure(number: u64) -> Completion {
+    Completion {
+        task_id: task(number),
+        outcome: Some(completion::Outcome::Error(StepError::default())),
+        ..Completion::default()
+    }
+}
+
 fn renewal(number: u64, progress: &str) -> Renewal {
     Renewal {
         task_id: task(number),
@@ -61,7 +69,7 @@ async fn waiting_completions_are_limited_by_their_total_size() {
     let request = link.next_request().expect("a request");
     assert_eq!(request.completions.len(), 1);
     assert!(poll!(&mut late).is_pending(), "it is not answered yet");
-    link.lock().note_answer(1, &task(0));
+    link.note_answer(1, &task(0));
     assert!(poll!(&mut late).is_ready());
     assert!(poll!(pin!(complete(most + 1))).is_pending());
 }
@@ -278,7 +286,7 @@ fn tasks_are_given_back_on_each_stream_until_the_leader_answers() {
                 .task_id;
         }
         // `take` does this when the answer arrives.
-        link.lock().unanswered.remove(&marker);
+        link.note_answer(session.id, &marker);
         link.lock().end_stream();
         assert!(link.next_request().is_none());
         assert!(link.lock().known_before.is_empty());
@@ -320,10 +328,10 @@ async fn completion_with_many_items_keeps_its_room_while_the_leader_works_on_it(
         })),
         ..Completion::default()
     };
-    let ends: [fn(&mut State); 3] = [
-        |state| drop(state.note_answer(1, &task(1))),
-        |state| drop(state.end_stream()),
-        |state| (0..in_flight::TICKS_MAX).for_each(|_| state.in_flight.tick()),
+    let ends: [fn(&Link); 3] = [
+        |link| drop(link.note_answer(1, &task(1))),
+        |link| drop(link.lock().end_stream()),
+        |link| while link.lock().tick() {},
     ];
     let link = link();
     link.complete(TENANT, 1, completion.clone()).await;
@@ -331,9 +339,42 @@ async fn completion_with_many_items_keeps_its_room_while_the_leader_works_on_it(
         while link.next_request().is_some() {}
         let mut next = pin!(link.complete(TENANT, 1, completion.clone()));
         assert!(poll!(&mut next).is_pending());
-        let of_other = link.complete(TenantId(9), 2, Completion::default());
+        let of_other = link.complete(TenantId(9), 2, failure(2));
         assert!(poll!(pin!(of_other)).is_ready());
-        end(&mut link.lock());
+        end(&link);
         assert!(poll!(&mut next).is_ready());
     }
+}
+
+#[tokio::test]
+async fn worker_that_names_the_task_of_another_does_not_take_its_retry() {
+    let link = link();
+    for session in [1, 2] {
+        link.complete(TENANT, session, failure(7)).await;
+    }
+    link.next_request().expect("a request");
+    link.note_answer(2, &task(7));
+    let unanswered = link.lock().end_stream();
+    assert_eq!(unanswered, [(1, task(7).parse::<TaskId>().expect("an id"))]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn link_wakes_only_while_a_completion_has_room() {
+    let link = link();
+    link.open(&Arc::new(session(1)));
+    let mut expire = pin!(link.expire_in_flight());
+    let minute = Duration::from_secs(60);
+    assert!(tokio::time::timeout(minute, &mut expire).await.is_err());
+    assert_eq!(link.lock().in_flight.ticks, 0);
+    for session in [1, 2] {
+        link.complete(TENANT, session, failure(7)).await;
+    }
+    link.next_request().expect("a request");
+    assert!(tokio::time::timeout(minute, &mut expire).await.is_err());
+    assert_eq!(link.lock().in_flight.ticks, in_flight::TICKS_MAX);
+    assert_eq!(
+        link.lock().end_stream().len(),
+        1,
+        "only one session is open"
+    );
 }
