@@ -45,7 +45,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::{Node, work::WorkerGateway};
+use crate::work::WorkerGateway;
 
 /// This program. The link is right even after an upgrade has replaced the file.
 const PROGRAM: &str = "/proc/self/exe";
@@ -155,7 +155,6 @@ impl Kind {
 
 /// How to start the worker.
 struct Start {
-    node: Arc<Node>,
     workers: Arc<WorkerGateway>,
     kind: Kind,
     endpoint: String,
@@ -195,7 +194,6 @@ impl Start {
         });
         let folder = config.data_dir.join(kind.name());
         Self {
-            node: Arc::clone(node),
             workers: Arc::clone(workers),
             kind,
             endpoint: format!("{scheme}://{address}"),
@@ -211,7 +209,7 @@ impl Start {
         let mut pause = RESTART_MIN;
         for start in 0_u32.. {
             let started_at = Instant::now();
-            let running = &self.node.pause.supervised;
+            let running = &self.workers.node().pause.supervised;
             running.send_modify(|count| *count += 1);
             let error = watch::Sender::new(String::new());
             let is_connected = || self.workers.is_connected(&self.instance);
@@ -225,7 +223,7 @@ impl Start {
             }
             // Does not wait, unless the worker has ended for this reason.
             if stop
-                .run_until_cancelled(self.node.pause.over())
+                .run_until_cancelled(self.workers.node().pause.over())
                 .await
                 .is_none()
             {
@@ -275,7 +273,7 @@ impl Start {
             .map(|log| tokio::spawn(copy_log(log, title, error.clone())));
         let status = tokio::select! {
             status = child.wait() => status?,
-            () = self.asked_to_end(stop) => end(&mut child, title, self.node.config.time_for_steps()).await?,
+            () = self.asked_to_end(stop) => end(&mut child, title, self.workers.node().config.time_for_steps()).await?,
         };
         if let Some(mut log) = log
             && timeout(LOG_WAIT, &mut log).await.is_err()
@@ -290,7 +288,7 @@ impl Start {
     async fn asked_to_end(&self, stop: &CancellationToken) {
         tokio::select! {
             () = stop.cancelled() => {}
-            _ = self.node.pause.begun() => {}
+            _ = self.workers.node().pause.begun() => {}
         }
     }
 
@@ -316,7 +314,7 @@ impl Start {
 
     /// Returns the command for the start with this number.
     fn command(&self, start: u32) -> Command {
-        let config = &self.node.config;
+        let config = &self.workers.node().config;
         let mut command = Command::new(PROGRAM);
         command.arg0("tidemill").arg("worker");
         match &self.kind {
