@@ -98,6 +98,13 @@ async fn client_requests_are_rejected_over_their_limits() -> Result<()> {
     };
     let limits = [FLOW_DOCUMENT_BYTES_MAX, 2 * FLOW_DOCUMENT_BYTES_MAX];
     check_limit(&client, "request", resource, limits).await?;
+    let remove = |count| api::ChangeCodeSettingsRequest {
+        flow: "nobody".into(),
+        remove: vec!["a".to_owned(); count],
+        ..api::ChangeCodeSettingsRequest::default()
+    };
+    let limits = [CODE_SETTINGS_MAX, CODE_SETTINGS_MAX + 1];
+    check_limit(&client, "remove", remove, limits).await?;
     pages(&client).await?;
     sizes(&cluster, &client).await
 }

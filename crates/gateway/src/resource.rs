@@ -19,7 +19,7 @@ use tidemill_core::{
 };
 use tidemill_leader::{
     actor::AskError,
-    checks::{CheckResult, invalid},
+    checks::{CheckResult, Checks, invalid},
     route::Origin,
     scoped::Scoped,
 };
@@ -84,6 +84,7 @@ impl Call for ApplyResourceRequest {
                 user.identity = identity;
             }
         }
+        Checks::resource_items(resource)?;
         let node = &caller.gateway.node;
         if matches!(resource.spec, Some(Spec::Code(_))) {
             require_settings(node)?;

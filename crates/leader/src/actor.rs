@@ -23,7 +23,7 @@ mod supervised;
 #[cfg(test)]
 mod tests;
 mod tiers;
-mod weight;
+pub(crate) mod weight;
 
 use std::sync::Arc;
 

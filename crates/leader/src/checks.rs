@@ -12,12 +12,15 @@ use tidemill_proto::v1;
 use tidemill_rows::table::Message;
 use tidemill_types::{
     ExecutionId, FlowId, IdError, environment,
-    limits::{FLOW_NAME_CHARS_MAX, REASON_CHARS_MAX, REQUEST_ID_CHARS_MAX, TRACE_BYTES_MAX},
+    limits::{
+        FLOW_NAME_CHARS_MAX, REASON_CHARS_MAX, REQUEST_ID_CHARS_MAX, RESOURCE_ITEMS_MAX,
+        TRACE_BYTES_MAX,
+    },
 };
 
 use crate::{
     Node,
-    actor::{AskError, PartitionHandle},
+    actor::{AskError, PartitionHandle, weight::items_of_resource},
 };
 
 /// The result of a check or of a read. Errors are sent to the caller.
@@ -90,6 +93,18 @@ impl Checks {
             "has {count} items, at most {SHORT_LIST_ITEMS_MAX} are allowed: name each one only once"
         );
         Err(invalid(field, reason))
+    }
+
+    /// Checks the number of items in a resource, before the catalog copies and checks each of them.
+    pub fn resource_items(resource: &v1::Resource) -> CheckResult<()> {
+        let count = items_of_resource(resource);
+        if count <= RESOURCE_ITEMS_MAX {
+            return Ok(());
+        }
+        let reason = format!(
+            "has {count} items in its lists and maps, at most {RESOURCE_ITEMS_MAX} are allowed: remove some"
+        );
+        Err(invalid("resource", reason))
     }
 
     /// Checks the reason that a client gives for a cancellation or a pause.
@@ -290,6 +305,22 @@ mod tests {
         assert_eq!(trace(parent, "a\n"), (parent.into(), String::new()));
         assert_eq!(trace("00-x", "a=b"), Default::default());
         assert_eq!(trace(&"0".repeat(100_000), ""), Default::default());
+    }
+
+    #[test]
+    fn resource_with_too_many_items_is_rejected() {
+        let check = |items: usize| {
+            let role = v1::Role {
+                permissions: vec![String::new(); items],
+                ..v1::Role::default()
+            };
+            Checks::resource_items(&v1::Resource {
+                spec: Some(role.into()),
+                ..v1::Resource::default()
+            })
+        };
+        assert!(check(RESOURCE_ITEMS_MAX).is_ok());
+        assert!(reason(check(RESOURCE_ITEMS_MAX + 1)).starts_with("resource: "));
     }
 
     #[test]

@@ -142,6 +142,8 @@ pub const RESOURCE_LABEL_VALUE_CHARS_MAX: usize = 200;
 pub const RESOURCE_TEXT_CHARS_MAX: usize = 1_000;
 /// Maximum number of roles that one account has.
 pub const GRANTS_MAX: usize = 100;
+/// Maximum number of items in all lists and maps of one resource.
+pub const RESOURCE_ITEMS_MAX: usize = 10_000;
 /// Maximum number of environments that a tenant has besides `default`.
 pub const ENVIRONMENTS_MAX: usize = 20;
 /// Maximum length of the name of an environment.
@@ -253,6 +255,8 @@ pub const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub const MESSAGE_HEAD_BYTES_MAX: usize = 128 * 1024;
 /// Maximum total size of the messages of one completion. The same as for one message of the maximum size.
 pub const COMPLETION_BYTES_MAX: usize = MESSAGE_BYTES_MAX + MESSAGE_HEAD_BYTES_MAX;
+/// Maximum total number of the messages, headers, attachments and targets of one completion. More fail the step.
+pub const COMPLETION_ITEMS_MAX: usize = 100_000;
 /// Maximum total size of the messages that a `join: all` flow node of a worker component receives. Built-in
 /// components combine the messages into one, so the limit of a message applies there.
 pub const JOIN_BYTES_MAX: usize = MESSAGE_BYTES_MAX;

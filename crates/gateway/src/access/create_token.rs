@@ -9,7 +9,7 @@ use tidemill_core::{
     resource::{hide_secrets, limit_of_creator, token_creator},
 };
 use tidemill_leader::{
-    checks::{CheckResult, invalid},
+    checks::{CheckResult, Checks, invalid},
     route::Origin,
 };
 use tidemill_proto::v1::{
@@ -32,6 +32,7 @@ impl Call for CreateTokenRequest {
             return Ok((catalog, None));
         }
         let token = self.token.get_or_insert_default();
+        Checks::short_list("token.permissions", &token.permissions)?;
         for (field, is_empty) in [
             ("token.hash", token.hash.is_empty()),
             ("token.last_four", token.last_four.is_empty()),

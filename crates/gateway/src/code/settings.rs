@@ -95,6 +95,7 @@ impl Call for ChangeCodeSettingsRequest {
 
     async fn check<'a>(&mut self, caller: &'a Caller) -> Found<'a, Self> {
         Checks::flow("flow", &self.flow)?;
+        Checks::short_list("remove", &self.remove)?;
         let node = &caller.gateway.node;
         require_settings(node)?;
         // The secrets never leave the node that the client has called.

@@ -3,7 +3,7 @@
 use prost::Message as _;
 use tidemill_api::{
     ITEM_BYTES,
-    v1::{ApplyResourceRequest, ChangeCodeSettingsRequest, Grant, resource::Spec},
+    v1::{ApplyResourceRequest, ChangeCodeSettingsRequest, Grant, Resource, resource::Spec},
 };
 use tidemill_core::command::Repair;
 use tidemill_types::limits::{FLOW_DOCUMENT_BYTES_MAX, MESSAGE_BYTES_MAX};
@@ -29,13 +29,15 @@ pub(super) fn of_settings(request: &ChangeCodeSettingsRequest) -> usize {
 }
 
 pub(super) fn of_resource(request: &ApplyResourceRequest) -> usize {
-    let items = request.resource.as_ref().map_or(0, |resource| {
-        resource.labels.len() + resource.sealed.len() + resource.spec.as_ref().map_or(0, items_of)
-    });
+    let items = request.resource.as_ref().map_or(0, items_of_resource);
     (request.encoded_len() + items * ITEM_BYTES).min(CHANGE_BYTES_MAX)
 }
 
 /// Counts the items of the lists and maps that a caller can fill.
+pub(crate) fn items_of_resource(resource: &Resource) -> usize {
+    resource.labels.len() + resource.sealed.len() + resource.spec.as_ref().map_or(0, items_of)
+}
+
 fn items_of(spec: &Spec) -> usize {
     let of_grants = |grants: &[Grant]| -> usize {
         grants
@@ -67,7 +69,7 @@ fn items_of(spec: &Spec) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use tidemill_api::v1::{Resource, User};
+    use tidemill_api::v1::User;
 
     use super::*;
 

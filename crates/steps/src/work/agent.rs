@@ -401,10 +401,10 @@ impl Line {
                 renewals,
                 answers,
             } = request;
-            if hello.is_some() || completions.len().max(renewals.len()) > WORK_ITEMS_PER_MESSAGE_MAX
-            {
+            let longest = completions.len().max(renewals.len()).max(answers.len());
+            if hello.is_some() || longest > WORK_ITEMS_PER_MESSAGE_MAX {
                 let reason = format!(
-                    "may have at most {WORK_ITEMS_PER_MESSAGE_MAX} completions and renewals, and only the first has `hello`"
+                    "may have at most {WORK_ITEMS_PER_MESSAGE_MAX} completions, renewals and answers, and only the first has `hello`"
                 );
                 return Err(status(invalid("request", reason)));
             }

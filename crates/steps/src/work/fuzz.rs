@@ -35,7 +35,7 @@ pub fn cancel_execution(request: v1::CancelExecutionRequest) -> bool {
 #[must_use]
 pub fn work(request: v1::WorkRequest) -> bool {
     for completion in &request.completions {
-        let _ = translate::check_outcome(completion.outcome.clone(), MESSAGE_BYTES_DEFAULT);
+        let _ = translate::check_outcome(completion.outcome.as_ref(), MESSAGE_BYTES_DEFAULT);
     }
     let hello = request.hello.as_ref();
     hello.is_none_or(|hello| check_hello(hello).is_ok()) && Checked::check(request).is_ok()

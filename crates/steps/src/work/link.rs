@@ -220,7 +220,7 @@ impl Link {
         let mut invalid = None;
         // The check is made here and not on the leader, because the leader's processor is busier.
         if let Err(reason) =
-            translate::check_outcome(completion.outcome.clone(), self.message_bytes_max)
+            translate::check_outcome(completion.outcome.as_ref(), self.message_bytes_max)
         {
             completion.outcome = Some(completion::Outcome::Error(StepError {
                 code: translate::INVALID_COMPLETION.into(),

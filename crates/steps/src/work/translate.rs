@@ -19,8 +19,8 @@ use tidemill_rows::{
 use tidemill_types::{
     TaskId, TenantId,
     limits::{
-        CHECKPOINT_NAME_CHARS_MAX, ERROR_MESSAGE_BYTES_MAX, FLOW_NODE_ID_CHARS_MAX,
-        NODE_STATE_BYTES_MAX,
+        CHECKPOINT_NAME_CHARS_MAX, COMPLETION_ITEMS_MAX, ERROR_MESSAGE_BYTES_MAX,
+        FLOW_NODE_ID_CHARS_MAX, NODE_STATE_BYTES_MAX,
     },
     text::truncate,
 };
@@ -166,16 +166,35 @@ pub(super) fn state_revision(outcome: Option<&completion::Outcome>) -> Option<Ha
 
 /// Checks the outcome of an attempt completely, at the worker's gateway. If it is invalid, the step fails with the returned reason.
 pub(super) fn check_outcome(
-    sent: Option<completion::Outcome>,
+    sent: Option<&completion::Outcome>,
     message_bytes_max: usize,
 ) -> Result<(), String> {
-    match outcome(sent, message_bytes_max)? {
+    if let Some(completion::Outcome::Success(success)) = sent {
+        check_items(success)?;
+    }
+    match outcome(sent.cloned(), message_bytes_max)? {
         Outcome::Success {
             messages,
             node_state,
         } => check_json(&messages, node_state).map_err(|error| error.to_string()),
         _ => Ok(()),
     }
+}
+
+/// Checks the number of items without reading a header or an attachment. Even an empty item is copied, measured and encoded
+/// several times, on threads that all tenants share.
+fn check_items(success: &v1::Success) -> Result<(), String> {
+    let of_output = |output: &v1::OutputMessage| {
+        let message = output.message.as_ref();
+        1 + output.targets.len() + message.map_or(0, |it| it.headers.len() + it.attachments.len())
+    };
+    let items: usize = success.messages.iter().map(of_output).sum();
+    if items <= COMPLETION_ITEMS_MAX {
+        return Ok(());
+    }
+    Err(format!(
+        "messages: have {items} messages, headers, attachments and targets in total, at most {COMPLETION_ITEMS_MAX} are allowed; return them in several steps"
+    ))
 }
 
 fn check_json(messages: &[OutputMessage], node_state: Option<Bytes>) -> CheckResult<()> {
@@ -321,6 +340,32 @@ mod tests {
     }
 
     #[test]
+    fn completion_with_too_many_items_fails_at_the_gateway() {
+        let message = v1::Message {
+            headers: [("a".to_owned(), String::new())].into(),
+            attachments: [("a".to_owned(), Bytes::new())].into(),
+            ..v1::Message::default()
+        };
+        let four_items = v1::OutputMessage {
+            message: Some(message),
+            targets: vec!["a".to_owned()],
+            no_target: false,
+        };
+        let check = |further: usize| {
+            let mut messages = vec![four_items.clone(); COMPLETION_ITEMS_MAX / 4];
+            messages.extend(vec![v1::OutputMessage::default(); further]);
+            let sent = completion::Outcome::Success(v1::Success {
+                messages,
+                ..v1::Success::default()
+            });
+            check_outcome(Some(&sent), 100)
+        };
+        assert_eq!(check(0), Ok(()));
+        let error = check(1).expect_err("too many");
+        assert!(error.starts_with("messages: have 100001 "), "{error}");
+    }
+
+    #[test]
     fn output_targets_are_translated() {
         let targets = |wire| match outcome(Some(wire), 100) {
             Ok(Outcome::Success { mut messages, .. }) => messages.remove(0).targets,
@@ -336,13 +381,15 @@ mod tests {
     #[test]
     fn only_the_gateway_parses_the_messages_of_a_completion() {
         let broken = || Some(success("{", &[], false));
-        assert!(check_outcome(broken(), 9).is_err());
+        assert!(check_outcome(broken().as_ref(), 9).is_err());
         assert!(outcome(broken(), 9).is_ok());
     }
 
     #[test]
     fn invalid_outcome_is_rejected_with_a_reason() {
-        let reason = |wire, max| check_outcome(wire, max).expect_err("a reason");
+        let reason = |wire: Option<completion::Outcome>, max| {
+            check_outcome(wire.as_ref(), max).expect_err("a reason")
+        };
         assert!(reason(None, 1).starts_with("outcome: "));
         assert!(reason(Some(success("{", &[], false)), 9).starts_with("messages[0].data: "));
         assert!(reason(Some(success("12345", &[], false)), 4).contains("at most 4"));

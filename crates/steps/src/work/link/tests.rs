@@ -315,15 +315,19 @@ async fn empty_messages_count_for_the_size_of_waiting_completions() {
 
 #[tokio::test]
 async fn completion_with_many_items_keeps_its_room_while_the_leader_works_on_it() {
-    use tidemill_proto::v1::{OutputMessage, Success};
+    use tidemill_proto::v1::{Message, OutputMessage, Success};
     let output = OutputMessage {
-        targets: vec![String::new(); COMPLETION_QUEUE_BYTES_MAX / tidemill_api::ITEM_BYTES],
+        message: Some(Message {
+            headers: [("a".to_owned(), String::new())].into(),
+            ..Message::default()
+        }),
         ..OutputMessage::default()
     };
     let completion = Completion {
         task_id: task(1),
         outcome: Some(completion::Outcome::Success(Success {
-            messages: vec![output],
+            // They count as about 30 MiB, and one account gets 36 MiB.
+            messages: vec![output; 40_000],
             ..Success::default()
         })),
         ..Completion::default()
