@@ -5,7 +5,7 @@ use std::{
     panic::{self, PanicHookInfo},
 };
 
-use tidemill_types::limits::PANIC_REASON_BYTES_MAX;
+use tidemill_types::{limits::PANIC_REASON_BYTES_MAX, text::truncated};
 use tracing_subscriber::{EnvFilter, layer::SubscriberExt as _};
 
 /// Replaces the panic hook of the process, unless the filter `level` would hide the lines.
@@ -19,7 +19,7 @@ pub(super) fn send_to_log(level: &str) {
 fn log(panic: &PanicHookInfo<'_>) {
     // The message can quote data of any size.
     let text = panic.to_string();
-    let reason = truncated(&text);
+    let reason = truncated(&text, PANIC_REASON_BYTES_MAX);
     let backtrace = Backtrace::capture();
     let is_captured = backtrace.status() == BacktraceStatus::Captured;
     let backtrace = is_captured.then(|| backtrace.to_string());
@@ -28,23 +28,11 @@ fn log(panic: &PanicHookInfo<'_>) {
     tracing::error!(thread, reason, backtrace, "a thread panicked");
 }
 
-fn truncated(text: &str) -> &str {
-    let mut prefixes = (0..=PANIC_REASON_BYTES_MAX).rev();
-    prefixes.find_map(|end| text.get(..end)).unwrap_or_default()
-}
-
 #[cfg(test)]
 mod tests {
     use std::{io, sync::Mutex};
 
     use super::*;
-
-    #[test]
-    fn reason_is_limited_in_bytes() {
-        assert_eq!(truncated("short"), "short");
-        let long = "€".repeat(PANIC_REASON_BYTES_MAX);
-        assert_eq!(truncated(&long), "€".repeat(PANIC_REASON_BYTES_MAX / 3));
-    }
 
     #[test]
     fn panic_is_one_line_of_json() {
