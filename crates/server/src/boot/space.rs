@@ -33,10 +33,8 @@ use self::journal::JournalUse;
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Time between two looks at who stores how much. Each reads a row for every flow that has executions.
 const LOOK_INTERVAL: Duration = Duration::from_secs(60);
-/// The same while space is scarce.
+/// The same while space is scarce. While the growth of tenants is limited, the node looks with each check.
 const SCARCE_LOOK_INTERVAL: Duration = Duration::from_secs(5);
-/// The same near the reserve: with each check. Between two checks, the logs accept only a part of the free space.
-const NEAR_LOOK_INTERVAL: Duration = Duration::ZERO;
 /// Time after which the space of deleted rows is freed again while it is scarce. Deleted plans, node states and ledgers count
 /// for their flow until then.
 const FREE_INTERVAL: Duration = Duration::from_secs(300);
@@ -75,6 +73,7 @@ struct Watch {
     waits: Waits,
     /// `None` unless space is scarce.
     journal: Option<JournalUse>,
+    is_near_reserve: bool,
     /// The sizes at the first look near the reserve. `None` with more space, and in a cluster with only one tenant.
     before_growth: Option<DiskUse>,
     /// When the node has last looked who stores how much.
@@ -100,6 +99,7 @@ pub(super) fn watch_space(
         metrics: Arc::clone(metrics),
         waits: Waits::Nobody,
         journal: None,
+        is_near_reserve: false,
         before_growth: None,
         looked_at: None,
         stored_max: 0,
@@ -138,20 +138,23 @@ impl Watch {
             );
         }
         let is_near_reserve = self.replica.is_near_reserve();
+        let was_near_reserve = std::mem::replace(&mut self.is_near_reserve, is_near_reserve);
         let interval = match space.scarce {
-            true if is_near_reserve || self.before_growth.is_some() => NEAR_LOOK_INTERVAL,
+            _ if self.before_growth.is_some() || is_near_reserve != was_near_reserve => {
+                Duration::ZERO
+            }
             true => SCARCE_LOOK_INTERVAL,
             false => LOOK_INTERVAL,
         };
         let is_due = self.looked_at.is_none_or(|at| at.elapsed() >= interval);
         if is_due || self.waits != before || space.scarce != self.journal.is_some() {
-            self.look(space, is_near_reserve).await;
+            self.look(space).await;
             self.looked_at = Some(Instant::now());
         }
     }
 
     /// Finds out who stores how much, and who must wait because of that.
-    async fn look(&mut self, space: Space, is_near_reserve: bool) {
+    async fn look(&mut self, space: Space) {
         let replica = Arc::clone(&self.replica);
         let is_scarce = self.waits > Waits::Nobody;
         let journal = self.journal.take();
@@ -175,7 +178,7 @@ impl Watch {
             Waits::Nobody => OverShare::default(),
             waits => stored.over_share(share_min, has_tenants && waits >= Waits::Tenants),
         };
-        let limits_growth = is_near_reserve && has_tenants;
+        let limits_growth = self.is_near_reserve && has_tenants;
         let before_growth = self.before_growth.take().filter(|_| limits_growth);
         if let Some(before) = &before_growth {
             stored.add_grown(before, space.reserve / GROWTH_DIVISOR, &mut over_share);
