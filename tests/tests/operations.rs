@@ -44,10 +44,11 @@ const SETTINGS: [(&str, &str); 4] = [
     ("If elections fail", "[raft]"),
 ];
 /// Parts of commands that are different here.
-const REPLACED: [(&str, &str); 3] = [
+const REPLACED: [(&str, &str); 4] = [
     // There is no bucket.
     ("s3://company-backups/tidemill", "/mnt/backups"),
     ("--flow orders --before 1d", "--flow hello --before 1d"),
+    ("signal drop orders", "signal drop hello"),
     // This worker runs until somebody stops it.
     (
         "--token-file python.token\n",
