@@ -105,7 +105,8 @@ pub(crate) fn leader_lacks(own: JournalHead) -> String {
 pub(crate) fn candidate_lacks(node: u64, applied: u64) -> String {
     format!(
         "node {node} gets no vote, because it lacks entry {applied}, which is applied here; if the other nodes went back to \
-         old copies without it, stop node {node} and keep its data: see \"Start from copies of disks\" in docs/operations.md"
+         old copies without it, stop node {node}, keep its data, and then restart the others: see \"Start from copies of \
+         disks\" in docs/operations.md"
     )
 }
 
