@@ -20,7 +20,8 @@ function pack(): Plugin {
       const files = readdirSync(dir, { recursive: true, encoding: 'utf8' })
       for (const file of files.filter((file) => /\.(html|js|css|svg|txt)$/.test(file))) {
         const path = join(dir, file)
-        writeFileSync(`${path}.gz`, gzipSync(readFileSync(path), { level: 9 }))
+        // Smaller blocks pack better here: code and the base64 of the API's descriptors each get their own Huffman table.
+        writeFileSync(`${path}.gz`, gzipSync(readFileSync(path), { level: 9, memLevel: 6 }))
       }
     },
   }
