@@ -26,6 +26,7 @@ mod first_start;
 mod flow_tests;
 mod forwarding;
 mod full_disk;
+mod full_disk_tenants;
 mod garbage;
 mod hanging_disk;
 mod held_start;
