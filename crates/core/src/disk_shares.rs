@@ -169,15 +169,17 @@ impl DiskUse {
         over
     }
 
-    /// Adds the tenants to `over` that store over `growth_max` bytes more than they did `before`.
+    /// Returns the tenants that store over `growth_max` bytes more than they did `before`.
     ///
-    /// An equal share can be larger than the space that is left. This limit holds however a tenant stores its bytes.
-    pub fn add_grown(&self, before: &Self, growth_max: u64, over: &mut OverShare) {
+    /// Shares and rations can be larger than the space that is left. This limit holds however a tenant stores its bytes, and in
+    /// however many partitions.
+    #[must_use]
+    pub fn grown_since(&self, before: &Self, growth_max: u64) -> BTreeSet<TenantId> {
         let grown = self.tenants.iter().filter(|(tenant, stored)| {
             let had = before.tenants.get(tenant).map_or(0, |it| it.bytes);
             stored.bytes.saturating_sub(had) > growth_max
         });
-        over.tenants.extend(grown.map(|(tenant, _)| *tenant));
+        grown.map(|(tenant, _)| *tenant).collect()
     }
 }
 
@@ -219,13 +221,26 @@ pub struct OverShare {
     flows: BTreeSet<FlowId>,
     /// The flows of the test tiers that store too much.
     tests: BTreeSet<FlowId>,
+    /// The tenants that have grown too much. Their held steps have no ration for their results.
+    grown: BTreeSet<TenantId>,
 }
 
 impl OverShare {
+    /// Adds tenants that have [grown too much](DiskUse::grown_since). With `of_tenants`, all their flows are over the share.
+    pub fn add_grown(&mut self, tenants: BTreeSet<TenantId>, of_tenants: bool) {
+        if of_tenants {
+            self.tenants.extend(&tenants);
+        }
+        self.grown.extend(tenants);
+    }
+
     /// Returns true if nobody is over their share.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.tenants.is_empty() && self.flows.is_empty() && self.tests.is_empty()
+        self.tenants.is_empty()
+            && self.flows.is_empty()
+            && self.tests.is_empty()
+            && self.grown.is_empty()
     }
 
     /// Returns whether the flow, its tier or its tenant is over its share, as a text. Returns `None` if none is.
@@ -264,6 +279,11 @@ impl HeldSteps {
             Self::Of(over) => over.culprit(owner).is_some(),
             Self::All => true,
         }
+    }
+
+    /// Returns true if the tenant has grown too much on this node.
+    pub(crate) fn has_grown(&self, tenant: TenantId) -> bool {
+        matches!(self, Self::Of(over) if over.grown.contains(&tenant))
     }
 
     /// Returns these steps and those of further flows.
@@ -334,9 +354,12 @@ mod tests {
         };
         let before = of(&[(1, 1, 900), (2, 2, 50)]);
         let now = of(&[(1, 1, 910), (2, 2, 20), (2, 3, 40), (3, 4, 6), (3, 5, 5)]);
-        let mut over = OverShare::default();
-        now.add_grown(&before, 10, &mut over);
-        assert_eq!(over.tenants, [TenantId(3)].into());
+        for (of_tenants, culprit) in [(true, Some("this tenant")), (false, None)] {
+            let mut over = OverShare::default();
+            over.add_grown(now.grown_since(&before, 10), of_tenants);
+            assert_eq!(over.grown, [TenantId(3)].into());
+            assert_eq!(over.culprit(owner(3, 9)), culprit);
+        }
     }
 
     #[test]

@@ -103,8 +103,11 @@ impl Partition {
         Ok(())
     }
 
-    /// Returns true if the tenant has stored [`HELD_BYTES_MAX`] while its steps were held.
+    /// Returns true if the tenant has stored [`HELD_BYTES_MAX`] while its steps were held, or too much in all partitions.
     fn has_used_ration(&self, owner: Owner) -> bool {
+        if self.held.has_grown(owner.tenant) {
+            return true;
+        }
         let flows = self.stored_while_held.iter();
         let of_tenant = flows.filter(|(other, _)| other.tenant == owner.tenant);
         of_tenant.map(|(_, stored)| *stored).sum::<usize>() >= HELD_BYTES_MAX

@@ -5,7 +5,7 @@
 //! | below 5 times the reserve | changes beyond a ration for each account and tenant |
 //! | below 4 times the reserve | starts of flows that store more than their share |
 //! | below 3 times the reserve | starts of tenants that store more than their share |
-//! | below 2 times the reserve | the steps of these flows and tenants |
+//! | below 2 times the reserve | the steps of these flows and tenants, and their results if the tenant has grown too much since then |
 //! | below 1.25 times the reserve | large starts and results, see `Slot::is_near_reserve`; tenants that have grown too much since then |
 //! | below the reserve | all starts |
 //! | below half of the reserve | all steps |
@@ -40,8 +40,10 @@ const SCARCE_LOOK_INTERVAL: Duration = Duration::from_secs(5);
 const FREE_INTERVAL: Duration = Duration::from_secs(300);
 /// Everybody may store this part of the reserve. Whoever stores less is not the cause of a full disk.
 const SHARE_MIN_DIVISOR: u64 = 4;
-/// Near the reserve, each tenant may grow by this part of it. That is a quarter of the space that was left above it.
-const GROWTH_DIVISOR: u64 = 16;
+/// Below twice the reserve, each tenant may grow by this part of the reserve. That is a quarter of the space that was left above it.
+const GROWTH_DIVISOR: u64 = 4;
+/// The same near the reserve.
+const NEAR_GROWTH_DIVISOR: u64 = 16;
 
 /// Who must wait while disk space is scarce. Each value includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,9 +75,8 @@ struct Watch {
     waits: Waits,
     /// `None` unless space is scarce.
     journal: Option<JournalUse>,
-    is_near_reserve: bool,
-    /// The sizes at the first look near the reserve. `None` with more space, and in a cluster with only one tenant.
-    before_growth: Option<DiskUse>,
+    /// The limit on the growth of tenants, and the sizes at the first look under it.
+    growth: Option<(u64, DiskUse)>,
     /// When the node has last looked who stores how much.
     looked_at: Option<Instant>,
     /// The most that the executions have stored since the space of deleted ones was freed.
@@ -99,8 +100,7 @@ pub(super) fn watch_space(
         metrics: Arc::clone(metrics),
         waits: Waits::Nobody,
         journal: None,
-        is_near_reserve: false,
-        before_growth: None,
+        growth: None,
         looked_at: None,
         stored_max: 0,
         freed_at: Instant::now(),
@@ -138,23 +138,20 @@ impl Watch {
             );
         }
         let is_near_reserve = self.replica.is_near_reserve();
-        let was_near_reserve = std::mem::replace(&mut self.is_near_reserve, is_near_reserve);
         let interval = match space.scarce {
-            _ if self.before_growth.is_some() || is_near_reserve != was_near_reserve => {
-                Duration::ZERO
-            }
+            _ if self.growth.is_some() || is_near_reserve => Duration::ZERO,
             true => SCARCE_LOOK_INTERVAL,
             false => LOOK_INTERVAL,
         };
         let is_due = self.looked_at.is_none_or(|at| at.elapsed() >= interval);
         if is_due || self.waits != before || space.scarce != self.journal.is_some() {
-            self.look(space).await;
+            self.look(space, is_near_reserve).await;
             self.looked_at = Some(Instant::now());
         }
     }
 
     /// Finds out who stores how much, and who must wait because of that.
-    async fn look(&mut self, space: Space) {
+    async fn look(&mut self, space: Space, is_near_reserve: bool) {
         let replica = Arc::clone(&self.replica);
         let is_scarce = self.waits > Waits::Nobody;
         let journal = self.journal.take();
@@ -178,10 +175,14 @@ impl Watch {
             Waits::Nobody => OverShare::default(),
             waits => stored.over_share(share_min, has_tenants && waits >= Waits::Tenants),
         };
-        let limits_growth = self.is_near_reserve && has_tenants;
-        let before_growth = self.before_growth.take().filter(|_| limits_growth);
-        if let Some(before) = &before_growth {
-            stored.add_grown(before, space.reserve / GROWTH_DIVISOR, &mut over_share);
+        let growth_max = match is_near_reserve {
+            true => Some(space.reserve / NEAR_GROWTH_DIVISOR),
+            false => (self.waits == Waits::Steps).then_some(space.reserve / GROWTH_DIVISOR),
+        };
+        let growth = self.growth.take().filter(|it| Some(it.0) == growth_max);
+        if let Some((growth_max, before)) = &growth {
+            let grown = stored.grown_since(before, *growth_max);
+            over_share.add_grown(grown, has_tenants && is_near_reserve);
         }
         self.disk.limit(over_share, self.waits == Waits::Steps);
         let largest = stored.largest(FLOWS_MEASURED_MAX).into_iter();
@@ -191,7 +192,7 @@ impl Watch {
             (labels, bytes as f64)
         });
         self.metrics.stored.replace(series);
-        self.before_growth = before_growth.or(limits_growth.then_some(stored));
+        self.growth = growth.or(growth_max.zip(Some(stored)));
         self.stored_max = self.stored_max.max(in_rows);
         let is_freeing = self
             .freeing

@@ -98,6 +98,19 @@ fn flow_that_waits_for_disk_space_still_stores_checkpoints() {
     assert_eq!(bench.checkpoints(task).len(), 1);
 }
 
+/// Each partition has a ration, and together they can be larger than the free space.
+#[test]
+fn tenant_that_has_grown_too_much_in_other_partitions_has_no_ration() {
+    let (mut bench, task) = Bench::with_task();
+    let mut over = crate::OverShare::default();
+    over.add_grown([bench.scope.tenant].into(), true);
+    bench
+        .partition
+        .hold_steps(crate::HeldSteps::Of(over.into()));
+    assert!(bench.save(command(task, "a", "1")).is_err());
+    bench.succeed(task, &[json!("done")]);
+}
+
 #[test]
 fn tenant_that_waits_for_disk_space_stores_only_a_limited_amount() {
     let mut bench = Bench::with_worker(2);
