@@ -32,6 +32,8 @@ const REJECTION_CHECKS: u32 = 10;
 /// The log shrinks after entries were rejected for this many intervals, which take 5 s. By then, the flushes and compactions of
 /// a burst have usually ended, and a program that fills the disk quickly has filled it.
 const SHRINK_AFTER_INTERVALS: u32 = 10;
+/// The same while only new work is rejected: 30 s. The WAL files of a past burst alone can keep a disk below its reserve.
+const LOW_SHRINK_AFTER_INTERVALS: u32 = 60;
 
 /// The result of the last check of the disk space.
 #[derive(Default)]
@@ -162,17 +164,18 @@ impl SpaceWatch {
 
     async fn flush(&self, store: &Arc<NodeStore>, tasks: &Tasks) {
         let mut tick = tasks.interval(INTERVAL);
-        let mut rejected_for = 0;
+        let (mut rejected_for, mut low_for) = (0, 0);
         loop {
             tick.tick().await;
             let rejects = self.is_critical() || self.keeps_rejecting();
             rejected_for = if rejects { rejected_for + 1 } else { 0 };
+            low_for = if self.is_low() { low_for + 1 } else { 0 };
             if !self.is_scarce() {
                 continue;
             }
             // Without entries, nobody can delete anything. So the node must find the space for them itself.
-            if rejected_for >= SHRINK_AFTER_INTERVALS {
-                rejected_for = 0;
+            if rejected_for >= SHRINK_AFTER_INTERVALS || low_for >= LOW_SHRINK_AFTER_INTERVALS {
+                (rejected_for, low_for) = (0, 0);
                 let store = Arc::clone(store);
                 if let Ok(Err(error)) = run_blocking(move || store.shrink_log()).await {
                     tracing::debug!(%error, "cannot shrink the log while the disk is full");
