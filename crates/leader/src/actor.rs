@@ -164,6 +164,8 @@ struct Envelope<D: Decider> {
     reply: Option<oneshot::Sender<Result<D::Reply, AskError>>>,
     /// The share of the mailbox's byte limit that a large command uses.
     _room: Option<OwnedSemaphorePermit>,
+    /// The place of a command from [`PartitionHandle::tell`], until it leaves the mailbox.
+    place: Option<OwnedSemaphorePermit>,
     /// When the command arrived.
     at: Instant,
     /// The permit of the command, if it belongs to a tenant.
@@ -179,6 +181,7 @@ impl<D: Supervised> Envelope<D> {
             command: Box::new(command),
             reply: None,
             _room: None,
+            place: None,
             at: Instant::now(),
             permit: None,
         }
@@ -199,6 +202,8 @@ struct Shared<D: Decider> {
     /// Requests to [step aside](PartitionHandle::step_aside), each with the sender for its answer.
     aside: mpsc::Sender<oneshot::Sender<()>>,
     room: Arc<Semaphore>,
+    /// The places for commands that wait for room. Without a limit, they would take each free place, and all others were rejected.
+    told: Arc<Semaphore>,
     admission: Arc<Admission>,
     /// Counts progress separately, so that a flood of starts leaves places for it.
     progress: Arc<Admission>,
@@ -251,6 +256,9 @@ pub fn spawn<D: Supervised>(
             mailbox,
             aside,
             room: Arc::new(Semaphore::new(MAILBOX_BYTES_MAX / ROOM_UNIT_BYTES)),
+            told: Arc::new(Semaphore::new(
+                MAILBOX_COMMANDS_MAX - admission::NEW_WORK_MAX,
+            )),
             fault,
             admission: Arc::clone(&admission),
             progress: Admission::new(),
@@ -448,6 +456,7 @@ impl<D: Supervised> PartitionHandle<D> {
             bytes,
             reply,
             _room: room,
+            place: None,
             at,
             permit,
         };
@@ -472,8 +481,10 @@ impl<D: Supervised> PartitionHandle<D> {
                 Some(room.await.map_err(|_| stopped())?)
             }
         };
+        let place = Arc::clone(&self.shared.told).acquire_owned().await;
         let envelope = Envelope {
             _room: room,
+            place: Some(place.map_err(|_| stopped())?),
             ..envelope
         };
         let sent = self.shared.mailbox.send(envelope).await;

@@ -232,7 +232,8 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
     }
 
     fn take_in(&mut self) {
-        for envelope in self.incoming.drain(..) {
+        for mut envelope in self.incoming.drain(..) {
+            envelope.place = None;
             self.io.queue.push(envelope.lane, envelope);
         }
     }

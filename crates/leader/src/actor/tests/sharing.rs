@@ -128,6 +128,23 @@ async fn repeated_offers_do_not_pile_up() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn flood_of_completions_leaves_the_places_for_new_work() {
+    let fixture = busy().await;
+    let handle = fixture.handle.clone();
+    let flood = tokio::spawn(async move {
+        for _ in 0..3 * MAILBOX_COMMANDS_MAX {
+            handle.tell(Add::progress("p")).await.expect("it waits");
+        }
+    });
+    // The paused clock advances only when the flood has to wait.
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    let asks = wait_for(&fixture, "n", 3).await;
+    fixture.log.release_epochs();
+    all_done(asks).await;
+    flood.await.expect("no panic");
+}
+
+#[tokio::test(start_paused = true)]
 async fn progress_goes_first_but_does_not_block_new_work() {
     let fixture = busy().await;
     let asks = wait_for(&fixture, "n", 3).await;
