@@ -42,8 +42,8 @@ const FREE_INTERVAL: Duration = Duration::from_secs(300);
 const SHARE_MIN_DIVISOR: u64 = 4;
 /// Below twice the reserve, each tenant may grow by this part of the reserve. That is a quarter of the space that was left above it.
 const GROWTH_DIVISOR: u64 = 4;
-/// The same near the reserve.
-const NEAR_GROWTH_DIVISOR: u64 = 16;
+/// The same near the reserve. For a while, a stored byte takes about three: in the WAL, in the log's memory and in the state.
+const NEAR_GROWTH_DIVISOR: u64 = 32;
 
 /// Who must wait while disk space is scarce. Each value includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
