@@ -232,7 +232,7 @@ async fn commands_of_a_turn_and_rows_of_a_batch_are_limited() {
             }
         })
     };
-    settled(|| fixture.handle.shared.mailbox.capacity() == 0).await;
+    settled(|| fixture.handle.shared.told.available_permits() == 0).await;
     let proposed = fixture.log.proposed();
     let decided = fixture.decided();
     fixture.log.release_epochs();
