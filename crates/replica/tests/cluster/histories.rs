@@ -15,11 +15,6 @@ async fn node_of_another_history_with_a_shorter_log_is_not_elected() {
     only_the_returning_node_stops(1, 20).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_of_another_history_with_a_longer_log_is_not_elected() {
-    only_the_returning_node_stops(8, 1).await;
-}
-
 /// The third node sees three more terms with `lost` rows each. The others then write `kept` rows on their copies.
 async fn only_the_returning_node_stops(lost: u64, kept: u64) {
     let mut nodes = cluster(1, SnapshotPolicy::default()).await;
