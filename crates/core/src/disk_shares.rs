@@ -266,24 +266,30 @@ pub enum HeldSteps {
     None,
     /// Those of these tenants and flows.
     Of(Arc<OverShare>),
-    /// All steps.
-    All,
+    /// All steps. The value only names the tenants that have grown too much.
+    All(Arc<OverShare>),
 }
 
 impl HeldSteps {
+    /// Holds all steps, while no tenant has grown too much.
+    #[cfg(test)]
+    pub(crate) fn all() -> Self {
+        Self::All(Arc::default())
+    }
+
     /// Returns true if the steps of this flow may not begin.
     #[must_use]
     pub fn contains(&self, owner: Owner) -> bool {
         match self {
             Self::None => false,
             Self::Of(over) => over.culprit(owner).is_some(),
-            Self::All => true,
+            Self::All(_) => true,
         }
     }
 
     /// Returns true if the tenant has grown too much on this node.
     pub(crate) fn has_grown(&self, tenant: TenantId) -> bool {
-        matches!(self, Self::Of(over) if over.grown.contains(&tenant))
+        matches!(self, Self::Of(over) | Self::All(over) if over.grown.contains(&tenant))
     }
 
     /// Returns these steps and those of further flows.
@@ -300,8 +306,10 @@ impl HeldSteps {
     /// Returns true if both certainly hold the same steps.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::None, Self::None) | (Self::All, Self::All) => true,
-            (Self::Of(one), Self::Of(other)) => Arc::ptr_eq(one, other),
+            (Self::None, Self::None) => true,
+            (Self::Of(one), Self::Of(other)) | (Self::All(one), Self::All(other)) => {
+                Arc::ptr_eq(one, other)
+            }
             _ => false,
         }
     }

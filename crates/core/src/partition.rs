@@ -617,7 +617,7 @@ impl Partition {
 
     /// Returns true if no step at all may begin.
     const fn holds_all_steps(&self) -> bool {
-        matches!(self.held, HeldSteps::All)
+        matches!(self.held, HeldSteps::All(_))
     }
 
     /// Sets the time for the next decisions.

@@ -237,15 +237,13 @@ impl DiskSpace {
 
     /// Returns the steps that may not begin.
     pub(super) fn held_steps(&self, partition: PartitionId) -> HeldSteps {
-        if self.is_tight.load(Relaxed) || self.is_copy.load(Relaxed) {
-            return HeldSteps::All;
-        }
-        if !self.has_limited.load(Relaxed) {
+        let holds_all = self.is_tight.load(Relaxed) || self.is_copy.load(Relaxed);
+        if !holds_all && !self.has_limited.load(Relaxed) {
             return HeldSteps::None;
         }
         let limited = self.limited.read().unwrap_or_else(PoisonError::into_inner);
-        if limited.held.contains(&partition) {
-            HeldSteps::All
+        if holds_all || limited.held.contains(&partition) {
+            HeldSteps::All(Arc::clone(&limited.owners))
         } else if limited.holds_steps {
             HeldSteps::Of(Arc::clone(&limited.owners))
         } else {
@@ -361,6 +359,17 @@ mod tests {
             count
         };
         assert_eq!([true, false].map(accepted), [1_000, 250]);
+    }
+
+    #[test]
+    fn partitions_learn_who_has_grown_while_all_steps_are_held() {
+        let disk = DiskSpace::default();
+        let mut over = OverShare::default();
+        over.add_grown([TenantId(1)].into(), true);
+        disk.limit(over.clone(), true);
+        disk.is_tight.store(true, Relaxed);
+        let held = disk.held_steps(PartitionId(1));
+        assert!(matches!(held, HeldSteps::All(found) if *found == over));
     }
 
     #[test]

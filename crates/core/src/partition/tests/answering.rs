@@ -499,7 +499,7 @@ fn repair_neither_forges_an_approval_nor_keeps_the_old_address() {
 fn flow_that_waits_for_disk_space_takes_only_small_answers() {
     let mut bench = Bench::with_worker(1);
     let step = bench.asking(ONLY_WAIT, FORM);
-    bench.partition.hold_steps(crate::HeldSteps::All);
+    bench.partition.hold_steps(crate::HeldSteps::all());
     let large = bench.answer(step, json!({"ok": true, "note": "x".repeat(5_000)}));
     assert!(matches!(large, Err(Rejection::DiskFull(_))), "{large:?}");
     assert_eq!(bench.answer(step, json!({"ok": true})), Ok(true));
@@ -509,7 +509,7 @@ fn flow_that_waits_for_disk_space_takes_only_small_answers() {
 fn flow_that_waits_for_disk_space_computes_no_output_of_an_answer() {
     let mut bench = Bench::with_worker(1);
     let step = bench.asking(ONLY_WAIT, "output: '{% [$, 1] %}'");
-    bench.partition.hold_steps(crate::HeldSteps::All);
+    bench.partition.hold_steps(crate::HeldSteps::all());
     let small = bench.answer(step, json!(1));
     assert!(matches!(small, Err(Rejection::DiskFull(_))), "{small:?}");
 }

@@ -93,7 +93,7 @@ fn checkpoint_keeps_its_first_value_and_ends_with_its_execution() {
 #[test]
 fn flow_that_waits_for_disk_space_still_stores_checkpoints() {
     let (mut bench, task) = Bench::with_task();
-    bench.partition.hold_steps(crate::HeldSteps::All);
+    bench.partition.hold_steps(crate::HeldSteps::all());
     assert_eq!(bench.save(command(task, "a", "1")), Ok(true));
     assert_eq!(bench.checkpoints(task).len(), 1);
 }
@@ -101,14 +101,30 @@ fn flow_that_waits_for_disk_space_still_stores_checkpoints() {
 /// Each partition has a ration, and together they can be larger than the free space.
 #[test]
 fn tenant_that_has_grown_too_much_in_other_partitions_has_no_ration() {
+    for held in [crate::HeldSteps::Of, crate::HeldSteps::All] {
+        let (mut bench, task) = Bench::with_task();
+        let mut over = crate::OverShare::default();
+        over.add_grown([bench.scope.tenant].into(), true);
+        bench.partition.hold_steps(held(over.into()));
+        assert!(bench.save(command(task, "a", "1")).is_err());
+        bench.succeed(task, &[json!("done")]);
+    }
+}
+
+#[test]
+fn ration_ends_when_the_tenant_grows_while_all_steps_are_held() {
     let (mut bench, task) = Bench::with_task();
-    let mut over = crate::OverShare::default();
-    over.add_grown([bench.scope.tenant].into(), true);
-    bench
-        .partition
-        .hold_steps(crate::HeldSteps::Of(over.into()));
-    assert!(bench.save(command(task, "a", "1")).is_err());
-    bench.succeed(task, &[json!("done")]);
+    for (tenant, name, is_saved) in [
+        (tidemill_types::TenantId(99), "a", true),
+        (bench.scope.tenant, "b", false),
+    ] {
+        let mut over = crate::OverShare::default();
+        over.add_grown([tenant].into(), false);
+        bench
+            .partition
+            .hold_steps(crate::HeldSteps::All(over.into()));
+        assert_eq!(bench.save(command(task, name, "1")).is_ok(), is_saved);
+    }
 }
 
 #[test]
@@ -119,7 +135,7 @@ fn tenant_that_waits_for_disk_space_stores_only_a_limited_amount() {
         bench.start(flow, json!(number));
         bench.take().task
     });
-    bench.partition.hold_steps(crate::HeldSteps::All);
+    bench.partition.hold_steps(crate::HeldSteps::all());
     let value = "1".repeat(1 << 20);
     let saved = (0..20).filter(|_| bench.save(command(large, "a", &value)).is_ok());
     assert_eq!(saved.count(), 16);

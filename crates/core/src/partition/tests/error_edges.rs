@@ -173,7 +173,7 @@ fn tiny_error_with_a_large_input_waits_near_the_reserve() {
 fn inputs_on_error_edges_count_for_the_ration_of_their_tenant() {
     let mut bench = Bench::with_worker(99);
     let tasks = tasks_with_input(&mut bench, 18, 1 << 20);
-    bench.partition.hold_steps(crate::HeldSteps::All);
+    bench.partition.hold_steps(crate::HeldSteps::all());
     for task in &tasks[..16] {
         bench.fail(*task, true);
     }
@@ -209,7 +209,7 @@ fn errors_of_own_requests_near_the_reserve_leave_dead_steps_after_the_ration() {
     let mut bench = Bench::with_worker(99);
     let tasks = tasks_with_input(&mut bench, 17, 1 << 20);
     bench.partition.hold_large_results(true);
-    bench.partition.hold_steps(crate::HeldSteps::All);
+    bench.partition.hold_steps(crate::HeldSteps::all());
     for task in &tasks {
         let reply = bench.ask(PartitionCommand::Complete(CompleteTask {
             tenant: TenantId::DEFAULT,

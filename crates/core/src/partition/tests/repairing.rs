@@ -224,7 +224,7 @@ fn request_that_has_changed_something_gets_no_other_data() {
 #[test]
 fn repair_stores_no_message_while_its_flow_waits_for_space() {
     let (mut bench, id, _) = failed(&chain(2));
-    bench.partition.hold_steps(crate::HeldSteps::All);
+    bench.partition.hold_steps(crate::HeldSteps::all());
     let reply = bench.ask(repair(id, 1, data("7")));
     assert!(matches!(reply, Err(Rejection::DiskFull(_))), "{reply:?}");
     assert_eq!(bench.ask(repair(id, 1, Repair::skip(None))), ONE);

@@ -209,9 +209,9 @@ fn signals_and_timeouts_for_many_steps_wait_for_space() {
         crate::HeldSteps,
         ExecutionState::{Failed, Running, Succeeded},
     };
-    assert_eq!(states(HeldSteps::All, 1), [Running, Running]);
+    assert_eq!(states(HeldSteps::all(), 1), [Running, Running]);
     assert_eq!(states(HeldSteps::None, 1), [Succeeded, Running]);
-    assert_eq!(states(HeldSteps::All, 48), [Succeeded, Running]);
+    assert_eq!(states(HeldSteps::all(), 48), [Succeeded, Running]);
     assert_eq!(states(HeldSteps::None, 1), [Succeeded, Failed]);
 }
 

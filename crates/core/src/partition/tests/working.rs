@@ -302,7 +302,7 @@ fn no_steps_begin_while_the_disk_is_full_but_executions_can_be_cancelled() {
     let transform = "{name: t, graph: {nodes: [{id: a, componentId: transform, function: jsonata, \
                      fields: {expression: '1'}}]}}";
     let flows = [bench.arm(&chain(1)), bench.arm(transform)];
-    bench.partition.hold_steps(HeldSteps::All);
+    bench.partition.hold_steps(HeldSteps::all());
     let started = flows.map(|flow| [bench.start(flow, json!(1)), bench.start(flow, json!(2))]);
     bench.advance(10_000);
     assert!(bench.grants.is_empty());

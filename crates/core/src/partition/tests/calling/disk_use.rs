@@ -8,7 +8,7 @@ fn hold_during(pair: &mut Pair, kind: CallKind) -> ExecutionId {
     let id = pair.caller.start(pair.parent, json!("x".repeat(100_000)));
     let on_way = pair.exchange_except(Some(kind)).pop().expect("a call");
     pair.caller.partition.hold_large_results(true);
-    pair.caller.partition.hold_steps(HeldSteps::All);
+    pair.caller.partition.hold_steps(HeldSteps::all());
     pair.deliver(on_way);
     pair.exchange();
     pair.wait();
@@ -40,7 +40,7 @@ fn lost_confirmation_of_a_start_does_not_wait_for_space() {
     let id = pair.caller.start(pair.parent, json!("x".repeat(100_000)));
     assert_eq!(pair.exchange_except(Some(CallKind::Started)).len(), 1);
     pair.caller.partition.hold_large_results(true);
-    pair.caller.partition.hold_steps(HeldSteps::All);
+    pair.caller.partition.hold_steps(HeldSteps::all());
     pair.wait();
     assert_eq!(pair.caller.step_states(id), [StepState::Succeeded]);
     assert_eq!(pair.children().len(), 1);
