@@ -326,13 +326,17 @@ mod tests {
         }
     }
 
-    /// Returns who is over the share if the flows of these tenants store so much.
-    fn over(sizes: &[(u32, u64, u64)], of_tenants: bool) -> OverShare {
+    /// Each size is a tenant, a flow and its bytes.
+    fn stored(sizes: &[(u32, u64, u64)]) -> DiskUse {
         let sizes = sizes.iter();
-        let stored: DiskUse = sizes
+        sizes
             .map(|(tenant, flow, bytes)| (owner(*tenant, *flow), *bytes))
-            .collect();
-        stored.over_share(5, of_tenants)
+            .collect()
+    }
+
+    /// Returns who is over the share with these sizes.
+    fn over(sizes: &[(u32, u64, u64)], of_tenants: bool) -> OverShare {
+        stored(sizes).over_share(5, of_tenants)
     }
 
     #[test]
@@ -356,12 +360,8 @@ mod tests {
 
     #[test]
     fn tenant_that_grows_too_much_waits_although_others_store_more() {
-        let of = |sizes: &[(u32, u64, u64)]| -> DiskUse {
-            let sizes = sizes.iter();
-            sizes.map(|it| (owner(it.0, it.1), it.2)).collect()
-        };
-        let before = of(&[(1, 1, 900), (2, 2, 50)]);
-        let now = of(&[(1, 1, 910), (2, 2, 20), (2, 3, 40), (3, 4, 6), (3, 5, 5)]);
+        let before = stored(&[(1, 1, 900), (2, 2, 50)]);
+        let now = stored(&[(1, 1, 910), (2, 2, 20), (2, 3, 40), (3, 4, 6), (3, 5, 5)]);
         for (of_tenants, culprit) in [(true, Some("this tenant")), (false, None)] {
             let mut over = OverShare::default();
             over.add_grown(now.grown_since(&before, 10), of_tenants);

@@ -18,7 +18,7 @@ use tidemill_types::{
 use super::{
     Partition, SYSTEM,
     budget::{fuel_of_bytes, fuel_of_rows},
-    disk_use::ITEM_BYTES,
+    disk_use::messages_bytes,
     respond::respond,
     routing::{parse, provide},
     steps::error,
@@ -56,6 +56,8 @@ enum BuiltinResult {
     WaitUntil(Timestamp),
     /// The step returns the message that it received. The webhook's caller gets this response.
     Reply(Message),
+    /// The step calls other flows, or sends signals to them.
+    Calls,
 }
 
 impl BuiltinResult {
@@ -63,8 +65,8 @@ impl BuiltinResult {
     fn stored_len(&self) -> usize {
         match self {
             Self::Message(message) => message.stored_len(),
-            Self::Items(items) => items.iter().map(|it| it.stored_len() + ITEM_BYTES).sum(),
-            Self::Input | Self::NoMessage | Self::WaitUntil(_) | Self::Reply(_) => 0,
+            Self::Items(items) => messages_bytes(items.iter()),
+            Self::Input | Self::NoMessage | Self::WaitUntil(_) | Self::Reply(_) | Self::Calls => 0,
         }
     }
 }
@@ -140,9 +142,8 @@ impl Partition {
     /// Near the reserve, puts a pending step back into its queue if its result is large. Computing it again later does no harm.
     fn postpone_large_result(&mut self, id: StepId, result: &BuiltinResult) -> bool {
         let row = &self.executions[id.execution].row;
-        let is_large = self
-            .large_results
-            .hold_flow_if_large(row.flow, result.stored_len());
+        let large = &mut self.large_results;
+        let is_large = large.are_held && large.hold_flow_if_large(row.flow, result.stored_len());
         if is_large {
             let tier = Tier::of(row.tenant, &row.environment);
             self.builtins.push_front(tier, row.flow, id);
@@ -173,25 +174,64 @@ impl Partition {
             self.begin_builtin(id);
             return self.wait_without_asking(id, rows);
         }
-        let input = match self.builtin_input(id, rows)? {
-            Ok(input) => input,
+        let computed = self.builtin_input(id, rows)?.and_then(|input| {
+            let result = self.compute_builtin(id, &input.row)?;
+            Ok((input, result))
+        });
+        if matches!(&computed, Ok((_, result)) if self.postpone_large_result(id, result)) {
+            return Ok(());
+        }
+        self.begin_builtin(id);
+        let (input, result) = match computed {
+            Ok(computed) => computed,
             Err(reason) => {
-                self.begin_builtin(id);
                 self.fail_builtin(id, reason);
                 return Ok(());
             }
         };
+        match result {
+            BuiltinResult::Input => self.pass_on(id, input),
+            BuiltinResult::Message(message) => self.succeed_with_new(id, message),
+            BuiltinResult::Items(messages) => self.succeed_with_all(id, messages),
+            BuiltinResult::NoMessage => self.succeed_with(id, Vec::new(), None, SYSTEM),
+            BuiltinResult::Reply(reply) => {
+                self.keep_reply(id.execution, reply);
+                self.pass_on(id, input);
+            }
+            BuiltinResult::WaitUntil(due) => {
+                self.change_step(id, |step| step.due_at = Some(due));
+                self.add_timer(Timer {
+                    due,
+                    step: id,
+                    kind: TimerKind::Wait,
+                });
+                self.record_step(
+                    id,
+                    NewRecord {
+                        number: due.as_millis().unsigned_abs(),
+                        ..NewRecord::of(kind::STEP_STARTED, SYSTEM)
+                    },
+                );
+            }
+            BuiltinResult::Calls => self.begin_calls(id, &input, rows)?,
+        }
+        Ok(())
+    }
+
+    /// Computes the result of a pending step. Changes no row, so the step can still be postponed.
+    fn compute_builtin(
+        &mut self,
+        id: StepId,
+        message: &Message,
+    ) -> Result<BuiltinResult, ErrorRow> {
         let (execution, step) = self.executions.step(id);
         let node = execution.node(step.node);
         let (now, mut fuel) = (self.writes.now(), 0);
         let result = match node.builtin {
-            Some(Builtin::Transform) => transform(node, &input.row, now, &mut fuel),
-            Some(Builtin::Wait) => wait(node, &input.row, now, &mut fuel),
-            Some(Builtin::Respond) => self.reply_of(node, &input.row, now, &mut fuel),
-            Some(Builtin::Subflow | Builtin::Signal) => {
-                self.begin_builtin(id);
-                return self.begin_calls(id, &input, rows);
-            }
+            Some(Builtin::Transform) => transform(node, message, now, &mut fuel),
+            Some(Builtin::Wait) => wait(node, message, now, &mut fuel),
+            Some(Builtin::Respond) => self.reply_of(node, message, now, &mut fuel),
+            Some(Builtin::Subflow | Builtin::Signal) => Ok(BuiltinResult::Calls),
             Some(Builtin::Log) => {
                 let (node, text) = (node.id.clone(), log_text(node));
                 self.effects.push(PartitionEffect::Log {
@@ -209,37 +249,7 @@ impl Partition {
             )),
         };
         self.spend(fuel);
-        if matches!(&result, Ok(result) if self.postpone_large_result(id, result)) {
-            return Ok(());
-        }
-        self.begin_builtin(id);
-        match result {
-            Ok(BuiltinResult::Input) => self.pass_on(id, input),
-            Ok(BuiltinResult::Message(message)) => self.succeed_with_new(id, message),
-            Ok(BuiltinResult::Items(messages)) => self.succeed_with_all(id, messages),
-            Ok(BuiltinResult::NoMessage) => self.succeed_with(id, Vec::new(), None, SYSTEM),
-            Ok(BuiltinResult::Reply(reply)) => {
-                self.keep_reply(id.execution, reply);
-                self.pass_on(id, input);
-            }
-            Ok(BuiltinResult::WaitUntil(due)) => {
-                self.change_step(id, |step| step.due_at = Some(due));
-                self.add_timer(Timer {
-                    due,
-                    step: id,
-                    kind: TimerKind::Wait,
-                });
-                self.record_step(
-                    id,
-                    NewRecord {
-                        number: due.as_millis().unsigned_abs(),
-                        ..NewRecord::of(kind::STEP_STARTED, SYSTEM)
-                    },
-                );
-            }
-            Err(reason) => self.fail_builtin(id, reason),
-        }
-        Ok(())
+        result
     }
 
     /// Ends a step successfully with the message that it received. A stored message is used again and not copied.

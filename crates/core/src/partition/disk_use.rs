@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidemill_flow::On;
 use tidemill_rows::{
     Stored as _,
-    table::{DiskUseRow, ExecutionRow, disk_use_key},
+    table::{DiskUseRow, ExecutionRow, Message, disk_use_key},
 };
 use tidemill_types::{ExecutionId, FlowId, PartitionId, StepId, agent::agent_of_account};
 
@@ -38,7 +38,7 @@ struct Size {
 /// The large results and checkpoints that wait while the disk is near its reserve.
 #[derive(Debug, Default)]
 pub(super) struct LargeResults {
-    are_held: bool,
+    pub are_held: bool,
     /// Their flows begin no steps. Otherwise, each further attempt would repeat its work, wait and time out.
     pub flows: BTreeSet<FlowId>,
     /// True if the held steps do not match `flows` yet.
@@ -223,14 +223,17 @@ impl Partition {
 /// Returns approximately how much a completion stores.
 fn result_bytes(command: &CompleteTask) -> usize {
     let (messages, rest) = command.outcome.content();
-    let of_messages = messages
-        .iter()
-        .map(|output| output.message.stored_len() + ITEM_BYTES);
+    let of_messages = messages_bytes(messages.iter().map(|output| &output.message));
     let shown = command
         .request
         .as_ref()
         .map_or(0, |request| request.shown.stored_len());
-    of_messages.sum::<usize>() + rest + shown + command.log.len()
+    of_messages + rest + shown + command.log.len()
+}
+
+/// Returns approximately how much the messages of a result store.
+pub(super) fn messages_bytes<'a>(messages: impl Iterator<Item = &'a Message>) -> usize {
+    messages.map(|it| it.stored_len() + ITEM_BYTES).sum()
 }
 
 /// The sizes of all flows that have executions.
