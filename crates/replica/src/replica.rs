@@ -471,12 +471,6 @@ impl Replica {
         self.directory.store()?.space().ok()
     }
 
-    /// Returns whether less than 1.25 times the reserve was usable at the last check.
-    #[must_use]
-    pub fn is_near_reserve(&self) -> bool {
-        self.directory.space().is_near_reserve()
-    }
-
     /// Asks the other members for their wall clock time. Returns the times of those that answer.
     pub async fn clocks_of_others(&self) -> Vec<OthersClock> {
         clock::of_others(&self.directory).await

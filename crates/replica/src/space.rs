@@ -104,9 +104,8 @@ impl SpaceWatch {
     }
 
     /// Sets how much the logs may take until the next check.
-    pub fn allow(&self, free: u64, reserve: u64) {
+    pub fn allow(&self, free: u64, reserve: u64, is_near: bool) {
         let quarter = reserve / 4;
-        let is_near = free < reserve.saturating_add(quarter);
         self.near_reserve.store(is_near, Relaxed);
         let still_lacks = self.lacks_room() && free < reserve.saturating_add(2 * quarter);
         self.lacks_room.store(is_near || still_lacks, Relaxed);
@@ -210,7 +209,7 @@ impl SpaceWatch {
                     self.used_percent.store(used.unwrap_or_default(), Relaxed);
                     let was_critical = self.critical.swap(space.critical, Relaxed);
                     let free = space.free;
-                    self.allow(space.usable, space.reserve);
+                    self.allow(space.usable, space.reserve, space.near_reserve);
                     if space.critical && !was_critical {
                         tracing::warn!(
                             free,
@@ -237,7 +236,7 @@ mod tests {
     fn logs_take_only_a_part_of_the_room_between_two_checks() {
         let watch = SpaceWatch::default();
         let taken = |free| {
-            watch.allow(free, 320);
+            watch.allow(free, 320, free < 400);
             let mut bytes = 0;
             while bytes < 1_000 && !watch.is_spent() {
                 watch.count(1);
@@ -256,10 +255,10 @@ mod tests {
     fn follower_rejects_entries_whose_copies_do_not_fit() {
         let watch = SpaceWatch::default();
         assert!(watch.admit(30), "the space is not known yet");
-        watch.allow(130, 320);
+        watch.allow(130, 320, true);
         assert!(!watch.admit(21), "the earlier entries may not be applied");
         assert!(watch.has_rejected());
-        watch.allow(130, 320);
+        watch.allow(130, 320, true);
         assert!(!watch.has_rejected());
         assert!(!watch.admit(31));
         assert!(watch.admit(30));
@@ -270,7 +269,7 @@ mod tests {
     fn node_needs_more_room_to_lead_again_than_to_stay() {
         let watch = SpaceWatch::default();
         let lacks = [400, 399, 400, 479, 480].map(|free| {
-            watch.allow(free, 320);
+            watch.allow(free, 320, free < 400);
             watch.lacks_room()
         });
         assert_eq!(lacks, [false, true, true, true, false]);
@@ -279,10 +278,10 @@ mod tests {
     #[test]
     fn disk_is_low_while_entries_are_rejected_again_and_again() {
         let watch = SpaceWatch::default();
-        watch.allow(400, 320);
+        watch.allow(400, 320, false);
         let is_low_after = |bytes| {
             watch.admit(bytes);
-            watch.allow(400, 320);
+            watch.allow(400, 320, false);
             watch.is_low()
         };
         assert!(!is_low_after(200), "once is a burst");

@@ -57,6 +57,7 @@ pub(crate) struct Space {
     pub size: u64,
     pub reserve: u64,
     pub scarce: bool,
+    pub near_reserve: bool,
     pub low: bool,
     pub tight: bool,
     pub critical: bool,
@@ -166,6 +167,7 @@ impl NodeStore {
         let free = if full { 0 } else { 1 << 30 };
         Ok(Space {
             scarce: false,
+            near_reserve: false,
             free,
             usable: free,
             size: 1 << 30,

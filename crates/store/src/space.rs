@@ -41,6 +41,8 @@ pub struct Space {
     pub reserve: u64,
     /// Free space is below five times the reserve. Save space that counts for no flow.
     pub scarce: bool,
+    /// Usable space is below 1.25 times the reserve. Keep that last quarter for small messages.
+    pub near_reserve: bool,
     /// Usable space is below the reserve. Reject new work as unavailable.
     pub low: bool,
     /// Usable space is below half of the reserve. Start no steps, so that there is space to end or delete something.
@@ -101,6 +103,7 @@ impl SpaceMonitor {
             size: stat.f_blocks.saturating_mul(stat.f_frsize),
             reserve: self.reserve,
             scarce: free < self.reserve.saturating_mul(5),
+            near_reserve: usable < self.reserve.saturating_add(self.reserve / 4),
             low: usable < self.reserve,
             tight: usable < self.reserve / 2,
             critical: usable < self.critical(),

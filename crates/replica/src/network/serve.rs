@@ -404,28 +404,28 @@ mod tests {
     #[tokio::test]
     async fn follower_reads_requests_while_they_wait_for_a_check_of_the_disk() {
         let space = Arc::new(SpaceWatch::default());
-        space.allow(400, 320);
+        space.allow(400, 320, false);
         space.count(10);
         let read = Cell::new(0);
         let sent = stream::iter([1, 2, 3]).inspect(|number| read.set(*number));
         let mut requests = pin!(paced(sent, Arc::clone(&space)));
         assert_eq!(requests.next().now_or_never(), None);
         assert_eq!(read.get(), 3);
-        space.allow(400, 320);
+        space.allow(400, 320, false);
         assert_eq!(requests.collect::<Vec<_>>().await, [1, 2, 3]);
     }
 
     #[tokio::test]
     async fn later_request_does_not_pass_on_the_allowance_of_an_earlier_one() {
         let space = Arc::new(SpaceWatch::default());
-        space.allow(400, 320);
+        space.allow(400, 320, false);
         space.count(10);
         let (sender, sent) = tokio::sync::mpsc::channel(2);
         let sent = tokio_stream::wrappers::ReceiverStream::new(sent);
         let mut requests = pin!(paced(sent, Arc::clone(&space)));
         sender.try_send(1).expect("room");
         assert_eq!(requests.next().now_or_never(), None);
-        space.allow(400, 320);
+        space.allow(400, 320, false);
         sender.try_send(2).expect("room");
         assert_eq!(requests.next().await, Some(1));
         space.count(10);

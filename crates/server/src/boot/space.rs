@@ -6,7 +6,7 @@
 //! | below 4 times the reserve | starts of flows that store more than their share |
 //! | below 3 times the reserve | starts of tenants that store more than their share |
 //! | below 2 times the reserve | the steps of these flows and tenants, and their results if the tenant has grown too much since then |
-//! | below 1.25 times the reserve | large starts and results, see `Slot::is_near_reserve`; tenants that have grown too much since then |
+//! | below 1.25 times the reserve | large starts and results, see [`Space::near_reserve`]; tenants that have grown too much since then |
 //! | below the reserve | all starts |
 //! | below half of the reserve | all steps |
 
@@ -137,21 +137,20 @@ impl Watch {
                 "disk space is scarce, rejecting new work of those who store the most"
             );
         }
-        let is_near_reserve = self.replica.is_near_reserve();
         let interval = match space.scarce {
-            _ if self.growth.is_some() || is_near_reserve => Duration::ZERO,
+            _ if self.growth.is_some() || space.near_reserve => Duration::ZERO,
             true => SCARCE_LOOK_INTERVAL,
             false => LOOK_INTERVAL,
         };
         let is_due = self.looked_at.is_none_or(|at| at.elapsed() >= interval);
         if is_due || self.waits != before || space.scarce != self.journal.is_some() {
-            self.look(space, is_near_reserve).await;
+            self.look(space).await;
             self.looked_at = Some(Instant::now());
         }
     }
 
     /// Finds out who stores how much, and who must wait because of that.
-    async fn look(&mut self, space: Space, is_near_reserve: bool) {
+    async fn look(&mut self, space: Space) {
         let replica = Arc::clone(&self.replica);
         let is_scarce = self.waits > Waits::Nobody;
         let journal = self.journal.take();
@@ -175,14 +174,14 @@ impl Watch {
             Waits::Nobody => OverShare::default(),
             waits => stored.over_share(share_min, has_tenants && waits >= Waits::Tenants),
         };
-        let growth_max = match is_near_reserve {
+        let growth_max = match space.near_reserve {
             true => Some(space.reserve / NEAR_GROWTH_DIVISOR),
             false => (self.waits == Waits::Steps).then_some(space.reserve / GROWTH_DIVISOR),
         };
         let growth = self.growth.take().filter(|it| Some(it.0) == growth_max);
         if let Some((growth_max, before)) = &growth {
             let grown = stored.grown_since(before, *growth_max);
-            over_share.add_grown(grown, has_tenants && is_near_reserve);
+            over_share.add_grown(grown, has_tenants && space.near_reserve);
         }
         self.disk.limit(over_share, self.waits == Waits::Steps);
         let largest = stored.largest(FLOWS_MEASURED_MAX).into_iter();
@@ -262,6 +261,7 @@ mod tests {
                 size: 1_000,
                 reserve: 10,
                 scarce: false,
+                near_reserve: false,
                 low: false,
                 tight: false,
                 critical: false,
