@@ -163,18 +163,15 @@ impl SpaceWatch {
 
     async fn flush(&self, store: &Arc<NodeStore>, tasks: &Tasks) {
         let mut tick = tasks.interval(INTERVAL);
-        let (mut rejected_for, mut low_for) = (0, 0);
+        let mut shortage = Shortage::default();
         loop {
             tick.tick().await;
-            let rejects = self.is_critical() || self.keeps_rejecting();
-            rejected_for = if rejects { rejected_for + 1 } else { 0 };
-            low_for = if self.is_low() { low_for + 1 } else { 0 };
+            shortage.count_interval(self);
             if !self.is_scarce() {
                 continue;
             }
             // Without entries, nobody can delete anything. So the node must find the space for them itself.
-            if rejected_for >= SHRINK_AFTER_INTERVALS || low_for >= LOW_SHRINK_AFTER_INTERVALS {
-                (rejected_for, low_for) = (0, 0);
+            if shortage.take_shrink() {
                 let store = Arc::clone(store);
                 if let Ok(Err(error)) = run_blocking(move || store.shrink_log()).await {
                     tracing::debug!(%error, "cannot shrink the log while the disk is full");
@@ -228,9 +225,71 @@ impl SpaceWatch {
     }
 }
 
+/// Counts for how many intervals in a row the disk has lacked space.
+#[derive(Default)]
+struct Shortage {
+    rejected_for: u32,
+    low_for: u32,
+}
+
+impl Shortage {
+    fn count_interval(&mut self, watch: &SpaceWatch) {
+        let rejects = watch.is_critical() || watch.keeps_rejecting();
+        self.rejected_for = if rejects { self.rejected_for + 1 } else { 0 };
+        self.low_for = if watch.is_low() { self.low_for + 1 } else { 0 };
+    }
+
+    /// Returns whether the log must shrink now. If so, both counts begin again.
+    fn take_shrink(&mut self) -> bool {
+        let is_due = self.rejected_for >= SHRINK_AFTER_INTERVALS
+            || self.low_for >= LOW_SHRINK_AFTER_INTERVALS;
+        if is_due {
+            *self = Self::default();
+        }
+        is_due
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Returns the milliseconds at which the log shrinks within 70 s. `check` gets the time of each interval, and sets the space.
+    fn shrinks_at_ms(check: impl Fn(&SpaceWatch, u128)) -> Vec<u128> {
+        let (watch, mut shortage) = (SpaceWatch::default(), Shortage::default());
+        let times = (1..).map(|count: u32| (INTERVAL * count).as_millis());
+        let mut shrinks = Vec::new();
+        for ms in times.take_while(|ms| *ms <= 70_000) {
+            check(&watch, ms);
+            shortage.count_interval(&watch);
+            if shortage.take_shrink() {
+                shrinks.push(ms);
+            }
+        }
+        shrinks
+    }
+
+    #[test]
+    fn log_shrinks_every_30_s_while_new_work_is_rejected() {
+        let always = shrinks_at_ms(|watch, _| watch.low.store(true, Relaxed));
+        assert_eq!(always, [30_000, 60_000]);
+        let with_pause = shrinks_at_ms(|watch, ms| watch.low.store(ms != 20_000, Relaxed));
+        assert_eq!(with_pause, [50_000], "the time begins again");
+    }
+
+    #[test]
+    fn log_shrinks_every_5_s_while_entries_are_rejected() {
+        let critical = shrinks_at_ms(|watch, ms| {
+            watch.low.store(true, Relaxed);
+            watch.critical.store(ms != 3_000 && ms <= 14_000, Relaxed);
+        });
+        assert_eq!(critical, [8_000, 13_000, 43_000]);
+        let too_large = shrinks_at_ms(|watch, ms| {
+            watch.allow(400, 320, false);
+            watch.admit(if ms <= 5_000 { 200 } else { 0 });
+        });
+        assert_eq!(too_large, [6_000], "rejections count from the second one");
+    }
 
     #[test]
     fn logs_take_only_a_part_of_the_room_between_two_checks() {
