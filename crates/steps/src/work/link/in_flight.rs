@@ -25,7 +25,7 @@ pub(super) const TICKS_MAX: u64 = 5;
 pub(super) struct InFlight {
     /// By session and task, because a worker may name the task of another one.
     unanswered: HashMap<(u64, TaskId), Unanswered>,
-    pub ticks: u64,
+    ticks: u64,
 }
 
 #[derive(Default)]
@@ -39,6 +39,11 @@ struct Unanswered {
 }
 
 impl InFlight {
+    #[cfg(test)]
+    pub fn ticks(&self) -> u64 {
+        self.ticks
+    }
+
     pub fn sent(&mut self, key: (u64, TaskId), invalid: Option<String>, room: Share<Party>) {
         let unanswered = self.unanswered.entry(key).or_default();
         unanswered.rooms.push_back((self.ticks, room));

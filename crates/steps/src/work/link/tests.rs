@@ -369,13 +369,13 @@ async fn link_wakes_only_while_a_completion_has_room() {
     let mut expire = pin!(link.expire_in_flight());
     let minute = Duration::from_secs(60);
     assert!(tokio::time::timeout(minute, &mut expire).await.is_err());
-    assert_eq!(link.lock().in_flight.ticks, 0);
+    assert_eq!(link.lock().in_flight.ticks(), 0);
     for session in [1, 2] {
         link.complete(TENANT, session, failure(7)).await;
     }
     link.next_request().expect("a request");
     assert!(tokio::time::timeout(minute, &mut expire).await.is_err());
-    assert_eq!(link.lock().in_flight.ticks, in_flight::TICKS_MAX);
+    assert_eq!(link.lock().in_flight.ticks(), in_flight::TICKS_MAX);
     assert_eq!(
         link.lock().end_stream().len(),
         1,
