@@ -168,6 +168,23 @@ async fn schedules_that_a_restore_has_paused_are_a_problem_until_they_resume() -
     .await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_warns_about_revoked_access_in_json_too() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().display().to_string();
+    let old = Cluster::builder(1).partitions(1).start().await?;
+    old.cli().json(&["backup", "create", &place]).await?;
+    drop(old);
+    let new = Cluster::builder(1).partitions(1).prepare()?;
+    let config = new.node(1).config.display().to_string();
+    let restore = ["backup", "restore", &place, "--config", &config];
+    let notes = new.cli().json(&restore).await?["notes"].to_string();
+    for part in ["revoke them again", "agent remove"] {
+        ensure!(notes.contains(part), "{notes}");
+    }
+    Ok(())
+}
+
 async fn check_that_a_decision_is_needed(place: &str) -> Result<()> {
     for decision in [
         &["--accept-duplicates"][..],

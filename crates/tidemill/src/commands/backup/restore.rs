@@ -98,20 +98,6 @@ impl Restore {
         let restoration = fetch(&backups, &backup, &config, adapt).await?;
         restoration.finish().await.map_err(failed)?;
         let (dir, cluster) = (config.data_dir.display(), &config.cluster_name);
-        context.output.answer(
-            json!({
-                "backup": backup.name,
-                "data_dir": dir.to_string(),
-                "cluster": cluster,
-                "node_id": config.node_id.0,
-                "bytes": backup.bytes(),
-            }),
-            format!(
-                "{}: {} restored to {dir}",
-                backup.name,
-                size(backup.bytes())
-            ),
-        )?;
         let schedules = if self.pause_schedules || self.copy {
             "All schedules are paused, in all tenants and environments."
         } else {
@@ -133,7 +119,7 @@ impl Restore {
         } else {
             "Steps that ran after the backup run again; --cancel-running prevents that."
         };
-        context.output.note(format!(
+        let mut notes = vec![format!(
             "Start node {} now. It continues as the cluster {cluster:?} with the data of {}:\n\
              - First restart all workers and agents. A result that they keep from the old cluster could complete another step.\n\
              - {old}\n\
@@ -143,28 +129,45 @@ impl Restore {
              - Rows and files that a node with `new` has returned since the backup come again, with other idempotency keys.\n\
              \x20 To prevent that, restore with --pause-schedules, and move handled files away; for rows, use `tidemill flow place`.\n\
              - Tokens, passwords and accounts that were revoked after the backup work again: revoke them again.\n\
-             \x20 So do the certificates of nodes that were removed after it, unless you have created a new authority.\n\
+             \x20 Machines of agents that were removed after it get steps and secrets again: repeat `tidemill agent remove`.\n\
+             \x20 The certificates of nodes that were removed after it work again too, unless you have created a new authority.\n\
              docs/operations.md, \"Restore a backup\", has the details.",
             config.node_id, backup.taken_at
-        ));
+        )];
         if let Some(doubt) = doubt.filter(|_| !self.copy) {
             let warning = format!("Warning: APIs may not recognise repeated requests: {doubt}.");
-            context.output.note(warning);
+            notes.push(warning);
         }
         if self.new_authority {
-            context.output.note(
+            notes.push(
                 "Warning: the ids of removed nodes are free again. If the authority is still the old one, their certificates can \
-                 create administrators: then restore again without --new-authority.",
+                 create administrators: then restore again without --new-authority.".to_owned(),
             );
         }
         // No error: a node that stays alone works with these addresses.
-        if let Some(warning) = address_warning(&config) {
-            context.output.note(warning);
-        }
+        notes.extend(address_warning(&config));
         // No error: if the key is lost, the rest of the data is still worth having.
         if let Err(error) = tidemill_server::check_secrets_key(&config).await {
             let warning = format!("Warning: the node will be unable to read secrets. {error:#}");
-            context.output.note(warning);
+            notes.push(warning);
+        }
+        context.output.answer(
+            json!({
+                "backup": backup.name,
+                "data_dir": dir.to_string(),
+                "cluster": cluster,
+                "node_id": config.node_id.0,
+                "bytes": backup.bytes(),
+                "notes": notes,
+            }),
+            format!(
+                "{}: {} restored to {dir}",
+                backup.name,
+                size(backup.bytes())
+            ),
+        )?;
+        for note in notes {
+            context.output.note(note);
         }
         Ok(())
     }
