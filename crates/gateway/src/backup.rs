@@ -1,7 +1,7 @@
 //! `BackupService`: sends the files of a copy of all partitions. Other nodes copy those that this node lacks.
 //!
 //! The files go from the disk to the network in small parts, so a backup of any size needs little memory. If the caller
-//! is slow, the node waits. It keeps the copy until the stream ends.
+//! is slow, the node waits. It keeps the copy until the stream ends, or the caller stalls.
 
 mod copy;
 mod leased;
@@ -20,7 +20,11 @@ use tidemill_proto::{
 };
 use tidemill_steps::Node;
 use tidemill_store::FORMAT;
-use tokio::{sync::mpsc, time::interval};
+use tidemill_types::limits::BACKUP_STALLED_MS_MAX;
+use tokio::{
+    sync::mpsc,
+    time::{interval, timeout},
+};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
@@ -115,7 +119,8 @@ async fn send(
         Ok::<_, Status>(())
     };
     tokio::try_join!(complete, describe)?;
-    let wanted = requests.message().await?.ok_or_else(caller_gone)?;
+    let wanted = unless_stalled(requests.message()).await??;
+    let wanted = wanted.ok_or_else(caller_gone)?;
     let mut bytes = 0;
     for file in wanted.files {
         let found = known.get(&(file.partition, file.name.clone()));
@@ -172,10 +177,39 @@ async fn send_file(
 
 async fn send_part(sender: &Sender, part: Part) -> Result<(), Status> {
     let response = ReadBackupResponse { part: Some(part) };
-    let sent = sender.send(Ok(response)).await;
+    let sent = unless_stalled(sender.send(Ok(response))).await?;
     sent.map_err(|_| caller_gone())
+}
+
+/// Limits a wait for the caller. One that hangs would keep old files on the disk, and block all later backups of this node.
+async fn unless_stalled<T>(wait: impl Future<Output = T>) -> Result<T, Status> {
+    let time = Duration::from_millis(BACKUP_STALLED_MS_MAX);
+    timeout(time, wait).await.map_err(|_| {
+        let why = format!(
+            "the caller has read nothing for {} minutes, so the copy is deleted: check the location of the backups, and begin again",
+            time.as_secs() / 60
+        );
+        AskError::Unavailable(why).into()
+    })
 }
 
 fn caller_gone() -> Status {
     Status::cancelled("the caller is gone")
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn backup_ends_when_its_caller_reads_nothing() {
+        let (sender, _unread) = mpsc::channel(1);
+        let send = || send_part(&sender, Part::Bytes(Bytes::new()));
+        send().await.expect("the channel has room");
+        let sent = timeout(Duration::from_millis(2 * BACKUP_STALLED_MS_MAX), send()).await;
+        let status = sent.expect("the node gives up").expect_err("nobody reads");
+        assert!(status.message().contains("60 minutes"), "{status}");
+    }
 }

@@ -533,6 +533,8 @@ pub const STREAMS_PER_CONNECTION_MAX: u32 = 1_000;
 pub const ANSWERS_WAITING_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// A reader that takes nothing of an answer for this time loses the rest of it.
 pub const ANSWER_STALLED_MS_MAX: u64 = 30_000;
+/// Time for which a node keeps the copy for a backup whose caller reads nothing: 1 hour.
+pub const BACKUP_STALLED_MS_MAX: u64 = 60 * 60 * 1000;
 /// Maximum total size of the headers of one request.
 pub const REQUEST_HEADERS_BYTES_MAX: u32 = 64 * 1024;
 /// Maximum number of headers of one request in HTTP/2, where each cookie may be one. HTTP/1.1 allows 100.
