@@ -34,7 +34,7 @@ use tokio::{
 use tonic::Code;
 
 pub(crate) use self::launch::{is_child, launch};
-use crate::{AgentError, Folder, site::Machine};
+use crate::{AgentError, Folder, RELEASE, site::Machine};
 
 pub(crate) const RECORD: &str = "upgrade.toml";
 /// The folder with the downloaded programs.
@@ -345,7 +345,7 @@ async fn hash_of(file: PathBuf) -> Option<String> {
     tokio::task::spawn_blocking(hash).await.ok()?.ok()
 }
 
-/// Checks that the system can start a program, before any step has to wait for it.
+/// Checks that the system can start a program and that it is no downgrade, before any step has to wait for it.
 async fn try_out(file: &Path) -> Result<(), AgentError> {
     let mut command = Command::new(file);
     command
@@ -353,7 +353,9 @@ async fn try_out(file: &Path) -> Result<(), AgentError> {
         .stdin(Stdio::null())
         .kill_on_drop(true);
     let reason = match timeout(VERSION_MAX, command.output()).await {
-        Ok(Ok(output)) if output.status.success() => return Ok(()),
+        Ok(Ok(output)) if output.status.success() => {
+            return check_release(&String::from_utf8_lossy(&output.stdout));
+        }
         Ok(Ok(output)) => format!(
             "{}: {}",
             output.status,
@@ -365,4 +367,20 @@ async fn try_out(file: &Path) -> Result<(), AgentError> {
     Err(AgentError(format!(
         "the program of the cluster does not start on this machine: {reason}"
     )))
+}
+
+/// Rejects a program whose `--version` prints an older release than this one. Otherwise, the administrator of a tenant could
+/// undo a security fix that the owner of the machine has installed.
+fn check_release(printed: &str) -> Result<(), AgentError> {
+    let numbers = |release: &str| -> Option<Vec<u64>> {
+        let parts = release.split(['.', '-', '+']).take(3);
+        parts.map(|part| part.parse().ok()).collect()
+    };
+    let offered = printed.split_whitespace().next_back().unwrap_or_default();
+    match (numbers(offered), numbers(RELEASE)) {
+        (Some(new), Some(own)) if new < own => Err(AgentError(format!(
+            "the program of the cluster has the release {offered}, which is older than {RELEASE}: upgrade the nodes and their programs for agents first, or replace the program on the machine"
+        ))),
+        _ => Ok(()),
+    }
 }

@@ -79,6 +79,7 @@ async fn upgrade_waits_for_running_steps_and_goes_back_if_the_new_program_fails(
 
     for (first, part) in [
         ("exit 1", "does not start on this machine"),
+        ("echo tidemill 0.0.9; exit 0", "0.0.9, which is older"),
         ("[ $1 = agent ] && exit 1", "the former one runs again"),
     ] {
         installed.offer(first)?;
