@@ -5,6 +5,7 @@
 //! catalog ends it. This module must not decide whether a flow may start, because the home partition does. It must not
 //! continue after the epoch has ended.
 
+mod due;
 mod hold;
 mod sink;
 mod watchers;
@@ -29,13 +30,14 @@ use tidemill_rows::table::{
     DeploymentRow, FlowDeletionRow, FlowOwners, FlowRow, FlowStatus, FlowVersionRow,
     deployment_key, flow_deletion_key, flow_key, flow_version_key, owners_change_key,
 };
-use tidemill_types::{FlowId, TenantId, environment::qualified, limits::HAND_OVERS_MAX};
+use tidemill_types::{FlowId, TenantId, environment::qualified};
 use tokio::{
     task::JoinSet,
     time::{Instant, sleep_until},
 };
 use tonic::{Code, Status};
 
+use self::due::Due;
 pub use self::hold::HOLD_MAX;
 pub use self::sink::CatalogSink;
 use crate::Node;
@@ -56,7 +58,7 @@ pub fn spawn(node: Arc<Node>) {
 async fn run(node: Arc<Node>) {
     let sink = Arc::clone(&node.effects.catalog);
     let mut epoch = None;
-    let mut due: BTreeSet<FlowId> = BTreeSet::new();
+    let mut due = Due::default();
     let mut waiting = Waiting::default();
     let mut tasks: JoinSet<Option<Retry>> = JoinSet::new();
     let mut running: HashMap<tokio::task::Id, FlowId> = HashMap::new();
@@ -66,11 +68,10 @@ async fn run(node: Arc<Node>) {
             (now, flows) = sink.next() => {
                 if now != epoch {
                     // Dropping the set aborts the tasks of the previous epoch.
-                    (tasks, running, waiting) = Default::default();
-                    due.clear();
+                    (tasks, running, waiting, due) = Default::default();
                     epoch = now;
                 }
-                due.extend(flows);
+                due.changes.add(flows);
             }
             Some(ended) = tasks.join_next_with_id() => {
                 let (id, retry) = match ended {
@@ -86,9 +87,9 @@ async fn run(node: Arc<Node>) {
             }
             () = sleep_until(next_retry.unwrap_or_else(Instant::now)), if next_retry.is_some() => {}
         }
-        due.extend(waiting.due(Instant::now()));
+        due.retries.add(waiting.due(Instant::now()));
         let busy: HashSet<FlowId> = running.values().copied().collect();
-        for flow in take_next(&mut due, &busy) {
+        for flow in due.take_next(busy) {
             let before = waiting.remove(flow);
             let task = tasks.spawn(update_home(Arc::clone(&node), flow, before));
             running.insert(task.id(), flow);
@@ -158,22 +159,6 @@ impl Waiting {
         }
         due
     }
-}
-
-/// Takes flows from `due`, as many as there are free slots. A flow in `busy` stays in `due`: it has changed since its
-/// task started, so it needs another task later.
-fn take_next(due: &mut BTreeSet<FlowId>, busy: &HashSet<FlowId>) -> Vec<FlowId> {
-    let free = HAND_OVERS_MAX.saturating_sub(busy.len());
-    let next: Vec<FlowId> = due
-        .iter()
-        .filter(|flow| !busy.contains(flow))
-        .take(free)
-        .copied()
-        .collect();
-    for flow in &next {
-        due.remove(flow);
-    }
-    next
 }
 
 /// The answer of the home partition to one attempt.
@@ -407,26 +392,9 @@ fn home_answer(answer: Result<(), Status>) -> HomeAnswer {
 mod tests {
     use tidemill_core::Rejection;
     use tidemill_leader::status::status;
-    use tidemill_types::PartitionId;
+    use tidemill_types::{PartitionId, limits::HAND_OVERS_MAX};
 
     use super::*;
-
-    #[test]
-    fn flows_that_change_at_once_are_limited_and_have_one_task_each() {
-        let flow = |number| FlowId::new(0, PartitionId(1), number);
-        let mut due: BTreeSet<_> = (0..HAND_OVERS_MAX as u64 + 2).map(flow).collect();
-        let first = take_next(&mut due, &HashSet::new());
-        assert_eq!((first.len(), due.len()), (HAND_OVERS_MAX, 2));
-        let mut busy: HashSet<_> = first.into_iter().collect();
-        assert_eq!(take_next(&mut due, &busy), []);
-        busy.remove(&flow(0));
-        busy.remove(&flow(1));
-        // The flow changes again while its task is running.
-        due.insert(flow(2));
-        let next = take_next(&mut due, &busy);
-        assert_eq!(next, [256, 257].map(flow));
-        assert_eq!(due, BTreeSet::from([flow(2)]));
-    }
 
     #[tokio::test(start_paused = true)]
     async fn waiting_flows_hold_no_place() {
