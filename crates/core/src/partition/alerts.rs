@@ -3,6 +3,7 @@
 //! The partition keeps a copy of the alerts in rows, so a new leader misses no failure. The batch that ends an execution also has
 //! its notice. `watch` has the rules for one flow, and `calls/notice.rs` delivers the notices.
 
+mod comparison;
 mod text;
 mod watch;
 
@@ -17,15 +18,18 @@ use tidemill_rows::{
     journal::{NewRecord, kind},
     key::{self, Table, after, after_prefix},
     table::{
-        AlertRow, AlertsRevisionRow, ExecutionState, WatchRow, alert_key, alerts_prefix,
-        alerts_revision_key, watch_key, watches_prefix,
+        AlertRow, AlertsRevisionRow, ArmedFlowRow, ExecutionState, WatchRow, alert_key,
+        alerts_prefix, alerts_revision_key, watch_key, watches_prefix,
     },
 };
 use tidemill_types::{
     ExecutionId, FlowId, Scope, StepId, TenantId, Timestamp, environment::qualified,
 };
 
-use self::watch::{Failure, Notice};
+use self::{
+    comparison::Comparison,
+    watch::{Failure, Notice},
+};
 use super::{Partition, SYSTEM, budget::fuel_of_rows, execution::Execution};
 use crate::{
     Culprit,
@@ -52,8 +56,8 @@ pub(super) struct Alerts {
     ended: Vec<(FlowId, Arc<Plan>, Option<Failure>)>,
     /// Flows that were started, stopped or deleted since they were last compared with the alerts.
     changed: BTreeSet<FlowId>,
-    /// After a change of alerts or of the leader: the key of the next flow to compare.
-    compare_from: Option<Vec<u8>>,
+    /// Finds the flows to compare after a change of alerts or of the leader.
+    comparison: Comparison,
     /// The address of the console. Empty until the node has told it.
     console: String,
 }
@@ -104,19 +108,23 @@ impl Alerts {
     }
 
     pub fn next_due(&self, now: Timestamp) -> Option<Timestamp> {
-        match self.changed.is_empty() && self.compare_from.is_none() {
-            true => self.due.first().map(|(at, ..)| *at),
-            false => Some(now),
+        if !self.changed.is_empty() {
+            return Some(now);
         }
+        let notice = self.due.first().map(|(at, ..)| *at);
+        notice
+            .into_iter()
+            .chain(self.comparison.next_due(now))
+            .min()
     }
 
     fn get(&self, tenant: TenantId, name: &str) -> Option<&Arc<AlertRow>> {
         self.of_tenant.get(&tenant)?.get(name)
     }
 
-    fn add(&mut self, alert: AlertRow) {
+    fn add(&mut self, alert: Arc<AlertRow>) {
         let of_tenant = self.of_tenant.entry(alert.tenant).or_default();
-        of_tenant.insert(alert.name.clone(), Arc::new(alert));
+        of_tenant.insert(alert.name.clone(), alert);
     }
 
     fn take_watch(&mut self, flow: FlowId, alert: &Arc<str>) -> Option<WatchRow> {
@@ -165,12 +173,15 @@ impl Partition {
         };
         self.alerts.revision = revision;
         for (_, value) in self.writes.scan_prefix(rows, &alerts_prefix(partition))? {
-            self.alerts.add(AlertRow::from_bytes(value)?);
+            let alert = AlertRow::from_bytes(value)?;
+            self.alerts.comparison.ask_for([alert.tenant]);
+            self.alerts.add(Arc::new(alert));
         }
         for (_, value) in self.writes.scan_prefix(rows, &watches_prefix(partition))? {
-            self.alerts.keep_watch(WatchRow::from_bytes(value)?);
+            let watch = WatchRow::from_bytes(value)?;
+            self.alerts.comparison.ask_for([watch.tenant]);
+            self.alerts.keep_watch(watch);
         }
-        self.compare_all_flows();
         Ok(())
     }
 
@@ -181,38 +192,35 @@ impl Partition {
             return;
         }
         self.alerts.revision = revision;
-        let (partition, mut is_changed) = (self.writes.partition(), false);
+        let (partition, mut changed) = (self.writes.partition(), BTreeSet::new());
         let mut known = std::mem::take(&mut self.alerts.of_tenant);
         for alert in alerts {
             let before = known
                 .get_mut(&alert.tenant)
                 .and_then(|own| own.remove(&alert.name));
-            if before.as_deref() != Some(alert) {
+            let same = before.filter(|before| **before == *alert);
+            if same.is_none() {
                 self.writes.put(
                     alert_key(partition, alert.tenant, &alert.name),
                     alert.to_bytes(),
                 );
-                is_changed = true;
+                changed.insert(alert.tenant);
             }
-            self.alerts.add(alert.clone());
+            self.alerts
+                .add(same.unwrap_or_else(|| Arc::new(alert.clone())));
         }
         for gone in known.values().flat_map(BTreeMap::values) {
             self.writes
                 .delete(alert_key(partition, gone.tenant, &gone.name));
-            is_changed = true;
+            changed.insert(gone.tenant);
         }
-        if is_changed {
+        if !changed.is_empty() {
             self.writes.put(
                 alerts_revision_key(partition),
                 AlertsRevisionRow { revision }.to_bytes(),
             );
-            self.compare_all_flows();
+            self.alerts.comparison.ask_for(changed);
         }
-    }
-
-    fn compare_all_flows(&mut self) {
-        self.alerts.compare_from =
-            Some(key::prefix(self.writes.partition(), Table::ArmedFlow).to_vec());
     }
 
     /// Notes that a called flow has returned items from `new` to a step, which may no longer wait for them. A repeated result
@@ -263,6 +271,7 @@ impl Partition {
     /// Compares flows with the alerts, and makes the notices that are due, until the batch is full.
     pub(super) fn watch_flows(&mut self, rows: &dyn Rows) -> Result<(), Damage> {
         let now = self.writes.now();
+        let flows = key::prefix(self.writes.partition(), Table::ArmedFlow);
         while self.has_room() {
             let due = self
                 .alerts
@@ -271,18 +280,32 @@ impl Partition {
                 .filter(|(at, ..)| *at <= now)
                 .cloned();
             if let Some(flow) = self.alerts.changed.pop_first() {
+                let before = self.fuel_spent;
                 self.work_on(Culprit::Flow(flow), |partition| {
                     partition.compare_flow(flow, rows)
                 })?;
-            } else if let Some(from) = self.alerts.compare_from.take() {
-                let to = after_prefix(&key::prefix(self.writes.partition(), Table::ArmedFlow));
+                self.alerts
+                    .comparison
+                    .spend(self.fuel_spent.saturating_sub(before));
+            } else if let Some(from) = self.alerts.comparison.next_key(&flows, now) {
+                let to = after_prefix(&flows);
                 let part = self.writes.scan(rows, &from, &to, FLOWS_READ_AT_ONCE)?;
-                self.spend(fuel_of_rows(1 + part.len()));
-                self.alerts.compare_from = part.last().map(|(key, _)| after(key));
-                let flows = part
-                    .iter()
-                    .filter_map(|(key, _)| key.last_chunk().copied().map(FlowId));
-                self.alerts.changed.extend(flows);
+                let fuel = fuel_of_rows(1 + part.len());
+                self.spend(fuel);
+                let Alerts {
+                    comparison,
+                    changed,
+                    ..
+                } = &mut self.alerts;
+                comparison.spend(fuel);
+                comparison.move_to(part.last().map(|(key, _)| after(key)), now);
+                for (key, value) in part {
+                    // If the row is damaged, `compare_flow` reports it for this flow alone.
+                    let row = ArmedFlowRow::from_bytes(value).ok();
+                    if row.is_none_or(|row| comparison.includes(row.tenant)) {
+                        changed.extend(key.last_chunk().copied().map(FlowId));
+                    }
+                }
             } else if let Some(entry @ (_, flow, name)) = &due {
                 self.alerts.due.remove(entry);
                 let tenant = self.alerts.watches[flow][name].0.tenant;

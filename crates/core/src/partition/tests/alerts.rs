@@ -242,6 +242,25 @@ fn flow_without_a_success_is_reported_until_it_has_one() {
 }
 
 #[test]
+fn change_of_an_alert_compiles_no_flows_of_other_tenants() {
+    let mut bench = Bench::with_worker(10_000);
+    let orders = bench.arm(&flow("orders", "sales"));
+    let alert = |tenant| alert_row(tenant, ["ops", ""], "client", None, Alert::default());
+    let own = vec![alert(TenantId::DEFAULT)];
+    let both = vec![alert(TenantId::DEFAULT), alert(TenantId(7))];
+    for (revision, alerts, is_compiled) in [(1, own, true), (2, both, false)] {
+        bench.partition.plans.remove_all_of(orders);
+        bench.send(PartitionCommand::SetAlerts {
+            revision,
+            alerts: alerts.into(),
+            console: String::new(),
+        });
+        bench.advance(MINUTE_MS);
+        assert_eq!(bench.partition.plans.get(orders, 1).is_some(), is_compiled);
+    }
+}
+
+#[test]
 fn notice_waits_a_day_for_its_flow() {
     let mut watched = Watched::new(Alert::default());
     let notify = watched.notify.take();
