@@ -41,6 +41,7 @@ pub fn follow(node: &Arc<Node>, stop: CancellationToken) -> JoinHandle<()> {
                 replace_table(&node),
                 stay_current(&node),
                 confirm_regularly(&node),
+                confirm_unchanged_regularly(&node),
                 report_regularly(&node),
                 last_use::report(&node),
                 expiry::warn(&node)
@@ -139,6 +140,37 @@ async fn confirm_regularly(node: &Arc<Node>) {
         })
         .await;
     }
+}
+
+async fn confirm_unchanged_regularly(node: &Arc<Node>) {
+    while node.access.needs_token() {
+        sleep(CONFIRM_EVERY).await;
+        let _ = timeout(SILENCE_MAX, confirm_unchanged(node)).await;
+    }
+}
+
+/// Confirms the table for the tenants that have not changed, without waiting until this node has read the others. Returns
+/// `None` if it confirms nothing.
+async fn confirm_unchanged(node: &Arc<Node>) -> Option<()> {
+    let applied = || rows::revision(&rows::applied(&node.catalog)).ok();
+    if node.catalog.fault().is_some() || applied()? == node.access.table().revision {
+        return None;
+    }
+    let asked = Instant::now();
+    let newest = GetAccessRevisionRequest {}.ask_catalog(node).await.ok()?;
+    while applied()? < newest.revision {
+        sleep(PAUSE).await;
+    }
+    let known = node.access.table().revision;
+    let catalog = rows::applied(&node.catalog);
+    let changed = spawn_blocking(move || {
+        let revision = rows::revision(&catalog).ok()?;
+        rows::changed_tenants(&catalog, known, revision).ok()?
+    });
+    let changed = changed.await.ok()??;
+    node.access
+        .confirm_except(&changed, asked + UNCONFIRMED_MAX);
+    Some(())
 }
 
 async fn report_regularly(node: &Node) {

@@ -141,7 +141,7 @@ pub(super) fn table(rows: &dyn Rows, before: &Table) -> Result<Table, AskError> 
 
 /// Returns the tenants whose resources have changed between two revisions. Returns `None` if that is not known, because a
 /// leader with an older release has made some of the changes.
-fn changed_tenants(
+pub(super) fn changed_tenants(
     rows: &dyn Rows,
     known: u64,
     newest: u64,

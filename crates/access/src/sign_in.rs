@@ -5,6 +5,7 @@
 //! cannot cause load. No rejection is remembered.
 
 mod trusted;
+mod unchanged;
 
 use std::{
     fmt,
@@ -33,7 +34,7 @@ use tokio::{
 };
 use tonic::Status;
 
-use self::trusted::Trusted;
+use self::{trusted::Trusted, unchanged::Unchanged};
 use super::{
     Refusal,
     begun_logins::BegunLogins,
@@ -164,6 +165,7 @@ pub struct Access {
     is_current: AtomicBool,
     /// Until when it can be trusted without a word from the catalog's leader, in milliseconds since `created`. 0 means no end.
     confirmed_until: AtomicU64,
+    unchanged: ArcSwap<Unchanged>,
     created: Instant,
     /// Whether this node waits because no node has any data.
     has_no_data: AtomicBool,
@@ -197,6 +199,7 @@ impl Access {
             revision: watch::Sender::new(0),
             is_current: AtomicBool::new(false),
             confirmed_until: AtomicU64::new(0),
+            unchanged: ArcSwap::default(),
             created: Instant::now(),
             has_no_data: AtomicBool::new(false),
             announced: AtomicU64::new(0),
@@ -235,7 +238,7 @@ impl Access {
             });
         }
         let token = TokenHash::of_request(headers)?;
-        if !self.is_current() {
+        if !self.can_check(&token) {
             return Err(Refusal::Behind);
         }
         self.find(&token)
@@ -323,7 +326,9 @@ impl Access {
         look_up: impl Fn() -> Result<SignedIn, Refusal>,
     ) -> Result<SignedIn, Refusal> {
         if !self.is_current() {
-            return Err(Refusal::Behind);
+            let known = look_up().ok();
+            let known = known.filter(|caller| self.is_unchanged(caller.scope.tenant));
+            return known.ok_or(Refusal::Behind);
         }
         let known = look_up();
         if known == Err(Refusal::Unknown) && self.rounds.join().await {
@@ -367,7 +372,7 @@ impl Access {
         path: &str,
         permission: &str,
     ) -> Result<(), Status> {
-        if credential.is_some() && !self.is_current() {
+        if credential.is_some_and(|earlier| !self.can_check(&earlier.token)) {
             return Err(Refusal::Behind.into());
         }
         let is_outdated = |earlier: &Credential| {
@@ -410,7 +415,11 @@ impl Access {
                 }
                 tokio::select! {
                     _ = revision.changed() => {}
-                    () = access.left_behind() => return Refusal::Behind.into(),
+                    () = access.left_behind() => {
+                        if !access.can_check(&token) {
+                            return Refusal::Behind.into();
+                        }
+                    }
                     () = expired(caller.expires_at) => {}
                     _ = uses.tick() => {
                         let _ = access.find(&token);

@@ -199,6 +199,13 @@ impl Table {
         }
     }
 
+    /// Returns the tenant of the token of an account or a machine, also if the token is not valid.
+    pub fn tenant_of(&self, hash: &TokenHash) -> Option<TenantId> {
+        let of_account = self.tokens.get(hash).map(|token| token.scope.tenant);
+        let machine = self.agents.machines.get(hash);
+        of_account.or(machine.map(|machine| machine.scope.tenant))
+    }
+
     fn valid(&self, hash: &TokenHash, now: Timestamp) -> Result<&KnownToken, Refusal> {
         let token = self.tokens.get(hash).ok_or(Refusal::Unknown)?;
         if token.is_disabled {

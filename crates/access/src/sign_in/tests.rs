@@ -70,6 +70,39 @@ async fn table_is_not_trusted_after_a_pause_until_the_leader_confirms_it() {
     assert!(access.sign_in(&mut request(1)).is_ok());
 }
 
+#[tokio::test(start_paused = true)]
+async fn unread_changes_of_one_tenant_do_not_stop_the_tokens_of_others() {
+    let (access, time) = (access(), Duration::from_secs(10));
+    let confirm_except = |tenant: TenantId| {
+        let changed = std::collections::BTreeSet::from([tenant]);
+        access.confirm_except(&changed, Instant::now() + time);
+    };
+    access.confirm(Instant::now() + time);
+    let mut stream = pin!(access.revoked(credential(1), PATH, "signed_in"));
+    assert!(poll!(&mut stream).is_pending());
+    tokio::time::advance(time).await;
+    confirm_except(TenantId(7));
+    access.report_if_behind();
+    assert!(access.sign_in(&mut request(1)).is_ok());
+    assert!(access.check_again(credential(1), PATH, "signed_in").is_ok());
+    assert!(poll!(&mut stream).is_pending());
+    // An unknown token may be a new one of the changed tenant.
+    assert_eq!(access.sign_in(&mut request(2)), Err(Refusal::Behind));
+    access.set_current(false);
+    assert_eq!(access.sign_in(&mut request(1)), Err(Refusal::Behind));
+    access.set_current(true);
+
+    // The token's own tenant changes. Its last confirmation still counts, but later ones do not.
+    tokio::time::advance(time / 2).await;
+    confirm_except(TenantId::DEFAULT);
+    assert!(access.sign_in(&mut request(1)).is_ok());
+    tokio::time::advance(time / 2).await;
+    confirm_except(TenantId::DEFAULT);
+    access.report_if_behind();
+    assert_eq!(access.sign_in(&mut request(1)), Err(Refusal::Behind));
+    assert!(poll!(&mut stream).is_ready());
+}
+
 #[test]
 fn caller_needs_a_known_token() {
     let access = access();
