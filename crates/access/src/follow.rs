@@ -66,14 +66,18 @@ async fn replace_table(node: &Node) {
         match rows::revision(&catalog) {
             Ok(newest) if newest == revision => {}
             Ok(_) => {
-                // Reading thousands of rows would block the other tasks of this thread.
-                let before = node.access.table();
-                let table = spawn_blocking(move || rows::table(&catalog, &before)).await;
-                match table {
-                    Ok(Ok(table)) => {
-                        revision = table.revision;
-                        node.access.replace(table);
-                    }
+                // Reading thousands of rows, or freeing the old table, would block the other tasks of this thread.
+                let access = Arc::clone(&node.access);
+                let replaced = spawn_blocking(move || {
+                    let before = access.table();
+                    rows::table(&catalog, &before).map(|table| {
+                        let read = table.revision;
+                        access.replace(table);
+                        read
+                    })
+                });
+                match replaced.await {
+                    Ok(Ok(read)) => revision = read,
                     Ok(Err(error)) => return stop_checking(node, &error),
                     Err(error) => return stop_checking(node, &error),
                 }
