@@ -40,7 +40,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic_types::StatusExt as _;
 
-use crate::{Lifetime, Node, TokenHash, catch_up, enforce_everywhere, invitation_url};
+use crate::{Lifetime, Node, TokenHash, catch_up, invitation_url, peers::enforce_patiently};
 
 /// Name of the socket in the data directory.
 pub const SOCKET: &str = "admin.sock";
@@ -414,7 +414,7 @@ impl PeerCall<Node> for RecoverAdminRequest {
             request_id: self.request_id,
         });
         let reply = node.catalog.ask(command).await?;
-        enforce_everywhere(node).await;
+        enforce_patiently(node).await;
         Ok(RecoverAdminResponse {
             changed: reply.changed,
         })

@@ -25,6 +25,9 @@ use crate::Node;
 /// How long a change of an account waits for the other nodes. A node that answers later enforces the change as soon as
 /// it hears from the catalog.
 const ENFORCED_MAX: Duration = Duration::from_secs(1);
+/// The same for the leader's own node, and for all nodes when an administrator is reset. A busy node can need seconds to
+/// read the accounts of a large tenant.
+const ENFORCED_SLOWLY_MAX: Duration = Duration::from_secs(4);
 
 /// Waits until all nodes that can be reached enforce the changes so far, so that a revoked token no longer works when
 /// its deletion is answered. Call it on the leader of the catalog after a change of a resource. Returns at once if the
@@ -34,13 +37,30 @@ pub async fn enforce_everywhere(node: &Arc<Node>) {
         // The rows are damaged, so this node rejects all tokens.
         return;
     };
-    if node.access.announced.load(Relaxed) >= revision {
-        return;
+    if node.access.announced.load(Relaxed) < revision {
+        enforce(node, revision, ENFORCED_MAX).await;
     }
+}
+
+/// Does the same, but waits longer for slow nodes, even if another change has given up on them. This is for the reset of an
+/// administrator, which is rare and may lock out an attacker.
+pub(super) async fn enforce_patiently(node: &Arc<Node>) {
+    if let Ok(revision) = rows::revision(&rows::applied(&node.catalog)) {
+        enforce(node, revision, ENFORCED_SLOWLY_MAX).await;
+    }
+}
+
+async fn enforce(node: &Arc<Node>, revision: u64, for_others: Duration) {
     let members = node.replica.members().into_iter();
     let answers = members.map(|member| async move {
         let enforced = EnforceAccessRequest { revision }.ask_member(node, member.id);
-        let enforced = timeout(ENFORCED_MAX, enforced).await;
+        let is_own = member.id == node.replica.node();
+        let time = if is_own {
+            ENFORCED_SLOWLY_MAX
+        } else {
+            for_others
+        };
+        let enforced = timeout(time, enforced).await;
         (!matches!(enforced, Ok(Ok(_)))).then_some(member.id.0)
     });
     let silent: Vec<u64> = join_all(answers).await.into_iter().flatten().collect();
