@@ -515,35 +515,25 @@ async fn login_that_has_ended_or_is_limited_connects_nobody() -> Result<()> {
     let page = browser.get(&node, &back).await?;
     ensure!(page.status == 400, "{}: {}", page.status, page.text);
 
-    // A person who is connected can do everything that Ada can, but this login cannot.
+    // A person who is connected can do everything that Eve can, but a limited token has set her password.
     let admin = client(&cluster, &admin).await?;
+    apply(&admin, "eve", User::default()).await?;
     let limited = CreateTokenRequest {
         name: "limited".to_owned(),
         token: Some(TokenSpec {
             owner: Some(Owner::User("ada".to_owned())),
-            permissions: vec!["flows.read".to_owned()],
-            temporary: true,
+            permissions: vec!["access.read".to_owned(), "access.write".to_owned()],
             ..TokenSpec::default()
         }),
         ..CreateTokenRequest::default()
     };
     let limited = admin.send(limited).await?.text;
+    let limited = log_in_with_password(&cluster, &limited, "eve").await?;
     browser.cookies.insert(LOGIN.to_owned(), limited);
     let page = browser.ask_to_connect(&node).await?;
     ensure!(page.status == 403, "{}: {}", page.status, page.text);
 
     // The holder of a token that Ada has issued for Eve must not outlast its end.
-    let eve = Resource {
-        name: "eve".to_owned(),
-        spec: Some(Spec::User(User::default())),
-        ..Resource::default()
-    };
-    admin
-        .send(ApplyResourceRequest {
-            resource: Some(eve),
-            ..ApplyResourceRequest::default()
-        })
-        .await?;
     let issued = CreateTokenRequest {
         name: "issued".to_owned(),
         token: Some(TokenSpec {

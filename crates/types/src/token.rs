@@ -23,7 +23,7 @@ pub enum TokenKind {
     Personal,
     /// A token of a service account: `tdms_`.
     Service,
-    /// A token that a user gets for a password: `tdml_`.
+    /// A token that a user gets for a password or by single sign-on: `tdml_`.
     Login,
     /// A token of a command line whose login a person has confirmed: `tdmc_`.
     CommandLine,

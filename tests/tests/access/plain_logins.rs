@@ -127,3 +127,23 @@ groups = {{ developers = "developer" }}
     let page = send(node, &line, &[cookie, (BEGUN, state)], b"").await?;
     check_login(node, &page).await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn token_that_an_account_issues_for_itself_confirms_no_command_line() -> Result<()> {
+    let cluster = start("").await?;
+    let node = &cluster.node(1).http;
+    let config = cluster.node(1).config.display().to_string();
+    let args = ["admin", "create", "ada", "--config", &config];
+    let first = cluster.cli().run(&args).await?.success()?.stdout;
+    let first = format!("Bearer {}", first.trim());
+    let body = json!({ "accountId": "ada", "expiresIn": "1h" }).to_string();
+    let headers = [("authorization", first.as_str()), JSON];
+    let issued = send(node, "POST /api/v1/tokens", &headers, body.as_bytes()).await?;
+    let second = issued.json()["token"].as_str().map(str::to_owned);
+    let second = format!("Bearer {}", second.context("no token")?);
+    let headers = [("authorization", second.as_str()), OWN_PAGE];
+    ensure!(send(node, "GET /flows", &headers, b"").await?.status == 200);
+    let page = send(node, "POST /login/code", &headers, b"code=BBBB-BBBB").await?;
+    ensure!(page.status == 401, "{}", page.head);
+    Ok(())
+}

@@ -46,9 +46,12 @@ impl Call for CreateTokenRequest {
             let Token { expires_at, .. } = Lifetime::INVITATION.token();
             (token.expires_at, token.temporary) = (expires_at, true);
         }
+        // The pages for people accept only logins. A caller with a token must not make one, not even for its own account:
+        // somebody else may have issued that token. Single sign-on calls this without a token.
+        let is_login = token.temporary && caller.scope.token.is_none();
         let kind = match &token.owner {
             Some(Owner::User(_)) if token.invitation => TokenKind::Invitation,
-            Some(Owner::User(_)) if token.temporary => TokenKind::Login,
+            Some(Owner::User(_)) if is_login => TokenKind::Login,
             Some(Owner::User(_)) => TokenKind::Personal,
             Some(Owner::ServiceAccount(_)) => TokenKind::Service,
             None => {
