@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidemill_api::v1::{Environment, Grant, Role, User, resource::Spec};
+use tidemill_api::v1::{Environment, Grant, Role, resource::Spec};
 use tidemill_flow::code;
 use tidemill_rows::table::ResourceId;
 use tidemill_types::{
-    Permissions, Scope, TenantId, environment,
+    Permissions, Scope, environment,
     limits::{ENVIRONMENTS_MAX, GRANTS_MAX},
     scope::EnvironmentPermissions,
     token::mark,
@@ -123,9 +123,7 @@ pub(crate) fn has_lost_access(scope: &Scope, resources: Resources<'_>) -> Result
     let (Some(token), Some(id)) = (scope.token, account_id(&scope.actor)) else {
         return Ok(false);
     };
-    let takeover = super::id::<User>(user::TAKEOVER);
-    if scope.tenant != TenantId::DEFAULT && id != takeover && resources.stored(&takeover)?.is_some()
-    {
+    if user::is_locked_out(&id, resources)? {
         return Ok(true);
     }
     let grants: Vec<_> = match resources.stored(&id)?.and_then(|it| it.spec) {

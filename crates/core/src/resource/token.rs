@@ -80,6 +80,9 @@ impl Resource for Token {
         };
         if !belongs_to(token, &change.scope.actor) {
             require_all_components(change.scope, change.resources)?;
+        } else if let (None, Some(Owner::User(name))) = (change.before, &token.owner) {
+            // A login has no token yet with which the takeover could reject it.
+            user::check_login(name, change.resources)?;
         }
         // Clients cannot set the hash, so it is missing unless `CreateToken` sent the command.
         if token.hash.len() != HASH_BYTES {

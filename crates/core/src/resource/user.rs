@@ -88,6 +88,26 @@ impl Resource for User {
     }
 }
 
+/// Returns whether a [takeover](TAKEOVER) of the tenant locks this account out.
+pub(super) fn is_locked_out(
+    account: &ResourceId,
+    resources: Resources<'_>,
+) -> Result<bool, Damage> {
+    let takeover = id::<User>(TAKEOVER);
+    Ok(resources.tenant() != TenantId::DEFAULT
+        && *account != takeover
+        && resources.stored(&takeover)?.is_some())
+}
+
+/// Rejects the login of a user whom a [takeover](TAKEOVER) locks out.
+pub(crate) fn check_login(name: &str, resources: Resources<'_>) -> Result<(), DecideError> {
+    if is_locked_out(&id::<User>(name), resources)? {
+        let reason = "is not possible while the operators of the cluster have taken over this tenant: ask them to give it back";
+        return Err(Rejection::invalid("login", reason).into());
+    }
+    Ok(())
+}
+
 /// Removes the identity from the document of a user, and returns it. A client may name a person, but only a login connects one.
 pub fn take_identity(spec: &mut Spec) -> Option<ExternalIdentity> {
     match spec {

@@ -11,7 +11,7 @@ use crate::{
     DecideError, Rejection,
     catalog::Catalog,
     command::{AdmitPerson, CatalogReply},
-    resource::{Resources, id, identity_id, role::ADMIN, visible},
+    resource::{Resources, id, identity_id, role::ADMIN, user::check_login, visible},
     write_buffer::{Damage, Rows},
 };
 
@@ -50,6 +50,7 @@ impl Catalog {
         let Some((before, after)) = check(&scope, resources, &command)? else {
             return Ok(CatalogReply::default());
         };
+        check_login(&after.name, resources)?;
         let reply = CatalogReply {
             created: before.is_none(),
             changed: before.as_ref() != Some(&after),

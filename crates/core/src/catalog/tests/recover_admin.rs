@@ -1,12 +1,13 @@
 //! Tests of the command that creates or resets an administrator.
 
 use tidemill_api::v1::{
-    ApplyResourceRequest, Grant, Resource, Tenant, Token, User, resource::Spec, token::Owner,
+    ApplyResourceRequest, ExternalIdentity, Grant, Resource, Tenant, Token, User, resource::Spec,
+    token::Owner,
 };
 
 use super::*;
 use crate::{
-    command::RecoverAdmin,
+    command::{AdmitPerson, RecoverAdmin},
     resource::{Resources, has_lost_access, user::TAKEOVER},
 };
 
@@ -200,4 +201,62 @@ fn only_a_takeover_locks_out_the_other_accounts_of_a_tenant() {
 fn user_for_takeovers_cannot_be_applied() {
     let answer = Bench::new().ask(apply(TAKEOVER, Spec::User(User::default())));
     assert!(matches!(answer, Err(Rejection::Invalid { .. })));
+}
+
+#[test]
+fn logins_are_rejected_while_their_tenant_is_taken_over() {
+    let with_password = |user: &str, hash: u8| {
+        let token = Token {
+            owner: Some(Owner::User(user.into())),
+            hash: vec![hash; 32].into(),
+            temporary: true,
+            ..Token::default()
+        };
+        let mut command = apply(&format!("login-{hash}"), Spec::Token(token));
+        if let CatalogCommand::ApplyResource { scope, .. } = &mut command {
+            scope.tenant = TenantId(1);
+            scope.actor = format!("user:{user}").into();
+        }
+        command
+    };
+    let by_single_sign_on = |name: &str| {
+        CatalogCommand::AdmitPerson(AdmitPerson {
+            tenant: "acme".into(),
+            identity: ExternalIdentity {
+                issuer: "https://id.example.com".into(),
+                subject: name.into(),
+                grants: vec![Grant {
+                    role: "viewer".into(),
+                    environments: Vec::new(),
+                }],
+                disconnected: false,
+            },
+            connect: None,
+            login: None,
+            name: name.into(),
+            display_name: String::new(),
+            request_id: "login".into(),
+        })
+    };
+    let mut bench = Bench::new();
+    for command in [
+        apply("acme", Spec::Tenant(Tenant::default())),
+        recover_in("acme", "eve", 1, false),
+        with_password("eve", 2),
+        by_single_sign_on("ada"),
+        recover_in("acme", TAKEOVER, 3, false),
+        with_password(TAKEOVER, 4),
+    ] {
+        bench.ask(command).expect("accepted");
+    }
+    let records = bench.journal().len();
+    for login in [
+        with_password("eve", 5),
+        by_single_sign_on("ada"),
+        by_single_sign_on("bob"),
+    ] {
+        let rejection = bench.ask(login).expect_err("locked out");
+        assert!(rejection.to_string().contains("taken over"), "{rejection}");
+    }
+    assert_eq!(bench.journal().len(), records);
 }
