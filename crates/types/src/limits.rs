@@ -416,6 +416,9 @@ pub const WORKER_SESSIONS_MAX: usize = 20_000;
 pub const GATEWAY_QUEUE_MAX: usize = 200_000;
 /// Maximum total size of the completions and renewals that wait in a gateway for one partition's leader.
 pub const COMPLETION_QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Maximum number of completions of one tenant that a gateway has sent to a partition's leader without an answer.
+/// The same number applies to renewals. Further ones wait in the gateway, and those of other tenants overtake them.
+pub const REPORTS_IN_FLIGHT_MAX: usize = 2_048;
 /// Maximum number of results and lost leases that wait for one worker. With more, the server stops reading the
 /// worker's stream.
 pub const WORKER_RESULTS_MAX: usize = 10_000;

@@ -200,7 +200,10 @@ impl Hub {
     pub async fn return_tasks(&self, session: &Session, tasks: Vec<String>) {
         for task_id in tasks {
             self.send_limits(session, session.free(&task_id));
-            let Some(link) = task_id.parse().ok().and_then(|task| self.link_of(task)) else {
+            let Ok(task) = task_id.parse::<TaskId>() else {
+                continue;
+            };
+            let Some(link) = self.link_of(task) else {
                 continue;
             };
             let completion = Completion {
@@ -208,15 +211,15 @@ impl Hub {
                 outcome: Some(Outcome::Rebound(Rebound::default())),
                 ..Completion::default()
             };
-            link.complete_served(SessionCompletion {
+            let sent = SessionCompletion {
                 session: session.id,
                 completion: Some(completion),
                 tenant: session.tenant.0,
                 account: session.account.to_string(),
                 served: ServedOutcome::NotBegun.into(),
                 ..SessionCompletion::default()
-            })
-            .await;
+            };
+            link.complete(task, sent, true).await;
         }
     }
 
@@ -284,9 +287,9 @@ impl Hub {
             });
             return;
         };
-        let changes = session.complete(id);
+        let (changes, was_held) = session.complete(id);
         self.send_limits(session, changes);
-        link.complete_served(completion).await;
+        link.complete(task, completion, was_held).await;
     }
 
     /// Sends a marker to a partition's leader, behind all sessions and the reports of its tenant. When its answer arrives, all

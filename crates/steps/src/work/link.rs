@@ -10,7 +10,7 @@ mod outage;
 mod round;
 
 use std::{
-    collections::{BTreeSet, HashMap, HashSet, VecDeque, hash_map::Entry},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque, hash_map::Entry},
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -44,7 +44,7 @@ use tokio::{
 use tokio_stream::{Stream, StreamExt as _, wrappers::ReceiverStream};
 use tonic::Status;
 
-use self::{give_back::gone, in_flight::InFlight, round::Round};
+use self::{give_back::gone, in_flight::InFlight, round::TenantQueue};
 use super::{
     attach,
     batch::Batch,
@@ -61,6 +61,9 @@ use crate::Node;
 const QUEUE: usize = 2;
 /// Number of bytes for which a completion or renewal needs one place in the queue.
 const ROOM_UNIT_BYTES: usize = 1024;
+/// A completion counts as at least this size if its session did not have the task. Credits do not limit such completions, so
+/// fewer of them may wait.
+const UNKNOWN_TASK_BYTES: usize = 8 * ROOM_UNIT_BYTES;
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -83,7 +86,8 @@ struct State {
     sessions: HashMap<u64, Arc<Session>>,
     /// Sessions that must be sent to the leader, for the first time or again.
     unsent: BTreeSet<u64>,
-    round: Round,
+    /// The sessions of the present round that are not sent yet.
+    round: BTreeSet<u64>,
     /// Sessions that the present leader knows from this stream.
     known: HashSet<u64>,
     /// Sessions that were sent on an earlier stream. They may have leases, although they are not `known`.
@@ -91,11 +95,9 @@ struct State {
     gone: Vec<u64>,
     /// The last descriptions of ended sessions. They let the leader free the leases of tasks that were never sent.
     given_back: VecDeque<PeerSession>,
-    completions: VecDeque<Queued>,
+    tenants: BTreeMap<TenantId, TenantQueue>,
     /// The latest renewal of each task by each session.
     renewals: HashMap<(u64, String), Renewing>,
-    /// The keys of `renewals`, oldest first.
-    renewals_order: VecDeque<(u64, String)>,
     in_flight: InFlight,
     /// The tasks whose completions had no room while the partition was down, by session.
     dropped: HashMap<u64, HashSet<String>>,
@@ -128,14 +130,13 @@ impl Link {
         let state = State {
             sessions: HashMap::new(),
             unsent: BTreeSet::new(),
-            round: Round::default(),
+            round: BTreeSet::new(),
             known: HashSet::new(),
             known_before: HashSet::new(),
             gone: Vec::new(),
             given_back: VecDeque::new(),
-            completions: VecDeque::new(),
+            tenants: BTreeMap::new(),
             renewals: HashMap::new(),
-            renewals_order: VecDeque::new(),
             in_flight: InFlight::default(),
             dropped: HashMap::new(),
             last_marker: 0,
@@ -198,24 +199,9 @@ impl Link {
         self.lock().window.is_pressed()
     }
 
-    /// Queues a completion from a worker of this tenant. Waits only for room.
-    pub async fn complete(&self, tenant: TenantId, session: u64, completion: Completion) {
-        self.complete_served(SessionCompletion {
-            session,
-            completion: Some(completion),
-            tenant: tenant.0,
-            ..SessionCompletion::default()
-        })
-        .await;
-    }
-
-    /// Queues a completion from a worker or from the worker inside this node. Waits only for room.
-    pub async fn complete_served(&self, mut sent: SessionCompletion) {
+    /// Queues a completion of `task`. `was_held` is true if the session had the task until now. Waits only for room.
+    pub async fn complete(&self, task: TaskId, mut sent: SessionCompletion, was_held: bool) {
         let mut completion = sent.completion.take().unwrap_or_default();
-        // A leader would ignore it.
-        let Ok(task) = completion.task_id.parse::<TaskId>() else {
-            return;
-        };
         truncate(&mut completion.log, STEP_LOG_BYTES_MAX);
         let mut invalid = None;
         // The check is made here and not on the leader, because the leader's processor is busier.
@@ -236,12 +222,14 @@ impl Link {
         let bytes = completion.encoded_len() + sent.encoded_len() + of_items;
         // With all of the room, one completion would stop all others until it is answered.
         let bytes = bytes.min(COMPLETION_QUEUE_BYTES_MAX / 2);
-        let party = (TenantId(sent.tenant), sent.account.as_str().into());
+        let bytes = bytes.max(if was_held { 0 } else { UNKNOWN_TASK_BYTES });
+        let tenant = TenantId(sent.tenant);
+        let party = (tenant, sent.account.as_str().into());
         let Some(room) = self.room_for(party, bytes).await else {
             return self.drop_completion(sent.session, completion.task_id);
         };
         sent.completion = Some(completion);
-        self.lock().completions.push_back(Queued {
+        self.lock().queue_of(tenant).completions.push_back(Queued {
             task,
             completion: sent,
             invalid,
@@ -252,25 +240,37 @@ impl Link {
 
     /// Queues a marker, which is a completion of a task that does not exist. Returns the id of that task.
     pub async fn send_marker(&self, session: &Session) -> String {
-        let (task, marker) = self.new_marker(&mut self.lock());
-        self.complete(session.tenant, session.id, marker).await;
+        let (task, marker) =
+            self.new_marker(&mut self.lock().last_marker, session.tenant, session.id);
+        self.complete(task, marker, true).await;
         task.to_string()
     }
 
-    fn new_marker(&self, state: &mut State) -> (TaskId, Completion) {
-        state.last_marker += 1;
+    fn new_marker(
+        &self,
+        last: &mut u64,
+        tenant: TenantId,
+        session: u64,
+    ) -> (TaskId, SessionCompletion) {
+        *last += 1;
         // An execution of 1970 and attempt 0. No real task has such an id.
         let task = TaskId {
             step: StepId {
-                execution: ExecutionId::new(0, self.partition, state.last_marker),
+                execution: ExecutionId::new(0, self.partition, *last),
                 step: 0,
             },
             attempt: 0,
         };
-        let marker = Completion {
+        let completion = Completion {
             task_id: task.to_string(),
             outcome: Some(completion::Outcome::Error(StepError::default())),
             ..Completion::default()
+        };
+        let marker = SessionCompletion {
+            session,
+            completion: Some(completion),
+            tenant: tenant.0,
+            ..SessionCompletion::default()
         };
         (task, marker)
     }
@@ -294,7 +294,7 @@ impl Link {
         match state.renewals.entry(key.clone()) {
             Entry::Vacant(vacant) => {
                 vacant.insert(renewing);
-                state.renewals_order.push_back(key);
+                state.queue_of(tenant).renewals.push_back(key);
             }
             Entry::Occupied(mut queued) => {
                 let before = queued.insert(renewing);
@@ -355,7 +355,7 @@ impl Link {
             let mut state = self.lock();
             state.window = window;
             state.unsent = state.sessions.keys().copied().collect();
-            state.round = Round::default();
+            state.round.clear();
         }
         requests
             .try_send(first)
@@ -412,6 +412,7 @@ impl Link {
             state.begin_round();
             state.send_round(self.index(), &mut batch, &mut request);
         }
+        self.mark_renewals(state, &mut request);
         if !request.completions.is_empty() {
             self.sent.notify_one();
         }

@@ -426,15 +426,17 @@ impl Session {
         changes
     }
 
-    /// Frees the credit of a completed task. Its lease stays valid until the completion is answered.
-    pub fn complete(&self, task: &str) -> Changes {
+    /// Frees the credit of a completed task. Its lease stays valid until the completion is answered. Also returns whether the
+    /// task had a credit.
+    pub fn complete(&self, task: &str) -> (Changes, bool) {
         // Add the task to `kept` before it is freed, so that the session holds it all the time.
         let mut state = self.lock();
         let held = state.held.get_mut(task);
         let span = held.map(|held| std::mem::replace(&mut held.span, Span::none()));
+        let was_held = span.is_some();
         // This protects the memory from a worker that completes tasks which it never had. Its own tasks are always added:
         // the leader would take a missing one as not begun.
-        let has_room = span.is_some() || state.kept.len() < WORKER_HOLDS_MAX;
+        let has_room = was_held || state.kept.len() < WORKER_HOLDS_MAX;
         match state.kept.get_mut(task) {
             Some(kept) => {
                 // A completion that is sent again keeps its span.
@@ -449,7 +451,7 @@ impl Session {
             None => {}
         }
         drop(state);
-        self.free(task)
+        (self.free(task), was_held)
     }
 
     /// Frees the credit of a task that has lost its lease, and notifies the worker.

@@ -5,8 +5,8 @@
 //! later sessions of the worker.
 
 use prost::Message as _;
-use tidemill_proto::peer::v1::{AttachRequest, Session as PeerSession, SessionCompletion};
-use tidemill_types::{TaskId, limits::WORKER_SESSIONS_MAX};
+use tidemill_proto::peer::v1::{AttachRequest, Session as PeerSession};
+use tidemill_types::{TaskId, TenantId, limits::WORKER_SESSIONS_MAX};
 
 use super::{Batch, Link, Session, State};
 
@@ -40,16 +40,11 @@ impl Link {
         while state.given_back.front().is_some_and(&mut fits)
             && let Some(last) = state.given_back.pop_front()
         {
-            let (session, tenant) = (last.id, last.tenant);
-            let (task, marker) = self.new_marker(state);
+            let (session, tenant) = (last.id, TenantId(last.tenant));
+            let (task, marker) = self.new_marker(&mut state.last_marker, tenant, session);
             request.sessions.extend([last.clone(), gone(session)]);
             state.in_flight.sent_marker(task, last);
-            request.completions.push(SessionCompletion {
-                session,
-                tenant,
-                completion: Some(marker),
-                ..SessionCompletion::default()
-            });
+            request.completions.push(marker);
         }
     }
 }
@@ -60,6 +55,9 @@ impl State {
     pub(super) fn end_stream(&mut self) -> Vec<(u64, TaskId)> {
         self.known_before.extend(self.known.drain());
         self.gone.clear();
+        for queue in self.tenants.values_mut() {
+            queue.end_stream();
+        }
         let unanswered = self.in_flight.end(&mut self.given_back);
         // Streams may break again and again without an answer. The leases of further sessions expire.
         self.given_back.truncate(WORKER_SESSIONS_MAX);

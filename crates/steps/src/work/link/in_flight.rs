@@ -12,9 +12,9 @@ use std::{
 use tidemill_leader::turns::Party;
 use tidemill_proto::peer::v1::Session as PeerSession;
 use tidemill_shares::Share;
-use tidemill_types::TaskId;
+use tidemill_types::{TaskId, TenantId};
 
-use super::{Link, State};
+use super::{Link, State, round::Counts};
 
 const TICK: Duration = Duration::from_secs(1);
 /// A completion loses its room after this number of ticks. Some get no answer, such as those of an execution that is set aside.
@@ -30,12 +30,37 @@ pub(super) struct InFlight {
 
 #[derive(Default)]
 struct Unanswered {
-    /// One for each time that the worker has sent the completion, with the tick of that time. Oldest first.
-    rooms: VecDeque<(u64, Share<Party>)>,
+    /// The oldest copy of the completion that still has room.
+    first: Option<Sent>,
+    /// Further copies, oldest first. They are rare, so most completions allocate nothing here.
+    later: VecDeque<Sent>,
     /// Why the completion is invalid. The leader received a failure of the step instead.
     invalid: Option<String>,
     /// The description of an ended session whose arrival this marker confirms.
     given_back: Option<Box<PeerSession>>,
+}
+
+/// One copy of a completion on the stream.
+struct Sent {
+    tick: u64,
+    tenant: TenantId,
+    /// The reports of the tenant that the answer confirms.
+    counts: Counts,
+    _room: Option<Share<Party>>,
+}
+
+impl Unanswered {
+    fn push(&mut self, sent: Sent) {
+        if self.first.is_none() {
+            self.first = Some(sent);
+        } else {
+            self.later.push_back(sent);
+        }
+    }
+
+    fn pop(&mut self) -> Option<Sent> {
+        std::mem::replace(&mut self.first, self.later.pop_front())
+    }
 }
 
 impl InFlight {
@@ -44,10 +69,37 @@ impl InFlight {
         self.ticks
     }
 
-    pub fn sent(&mut self, key: (u64, TaskId), invalid: Option<String>, room: Share<Party>) {
+    pub fn sent(
+        &mut self,
+        key: (u64, TaskId),
+        tenant: TenantId,
+        invalid: Option<String>,
+        room: Share<Party>,
+    ) {
         let unanswered = self.unanswered.entry(key).or_default();
-        unanswered.rooms.push_back((self.ticks, room));
+        unanswered.push(Sent {
+            tick: self.ticks,
+            tenant,
+            counts: Counts {
+                completions: 1,
+                renewals: 0,
+            },
+            _room: Some(room),
+        });
         unanswered.invalid = invalid;
+    }
+
+    /// Remembers the marker whose answer counts for this number of renewals.
+    pub fn sent_renewals(&mut self, key: (u64, TaskId), tenant: TenantId, renewals: usize) {
+        self.unanswered.entry(key).or_default().push(Sent {
+            tick: self.ticks,
+            tenant,
+            counts: Counts {
+                completions: 0,
+                renewals,
+            },
+            _room: None,
+        });
     }
 
     /// Remembers the marker behind the last description of an ended session. It has no room.
@@ -74,13 +126,20 @@ impl State {
     pub(super) fn tick(&mut self) -> bool {
         self.in_flight.ticks += 1;
         let (now, sessions) = (self.in_flight.ticks, &self.sessions);
+        let tenants = &mut self.tenants;
+        let is_old = |sent: &Sent| now - sent.tick >= TICKS_MAX;
         let mut has_room = false;
-        self.in_flight.unanswered.retain(|(session, _), sent| {
-            sent.rooms.retain(|(sent_at, _)| now - *sent_at < TICKS_MAX);
-            has_room |= !sent.rooms.is_empty();
+        self.in_flight.unanswered.retain(|(session, _), copies| {
+            while copies.first.as_ref().is_some_and(is_old)
+                && let Some(sent) = copies.pop()
+            {
+                tenants.entry(sent.tenant).or_default().release(sent.counts);
+            }
+            has_room |= copies.first.is_some();
             // An open session still needs its `RETRY` if the stream ends.
-            !sent.rooms.is_empty() || sent.given_back.is_some() || sessions.contains_key(session)
+            copies.first.is_some() || copies.given_back.is_some() || sessions.contains_key(session)
         });
+        tenants.retain(|_, queue| !queue.is_idle());
         has_room
     }
 }
@@ -90,14 +149,21 @@ impl Link {
     pub(super) fn note_answer(&self, session: u64, task_id: &str) -> Option<String> {
         let task: TaskId = task_id.parse().ok()?;
         let mut state = self.lock();
-        let Entry::Occupied(mut sent) = state.in_flight.unanswered.entry((session, task)) else {
+        let state = &mut *state;
+        let Entry::Occupied(mut copies) = state.in_flight.unanswered.entry((session, task)) else {
             return None;
         };
-        sent.get_mut().rooms.pop_front();
-        if sent.get().rooms.is_empty() {
-            return sent.remove().invalid;
+        if let Some(sent) = copies.get_mut().pop() {
+            let queue = state.tenants.entry(sent.tenant).or_default();
+            queue.release(sent.counts);
+            if queue.has_waiting() {
+                self.news.notify_one();
+            }
         }
-        sent.get().invalid.clone()
+        if copies.get().first.is_none() {
+            return copies.remove().invalid;
+        }
+        copies.get().invalid.clone()
     }
 
     /// Frees the room of completions without an answer, until it is dropped. Sets no timer while none has room.
@@ -108,6 +174,7 @@ impl Link {
             while has_room {
                 tokio::time::sleep(TICK).await;
                 has_room = self.lock().tick();
+                self.news.notify_one();
             }
         }
     }

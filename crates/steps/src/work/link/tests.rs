@@ -5,7 +5,7 @@ use std::pin::pin;
 use futures::poll;
 use tidemill_proto::v1::{ComponentFunction, Hello};
 use tidemill_replica::Leadership;
-use tidemill_types::Scope;
+use tidemill_types::{Scope, limits::REPORTS_IN_FLIGHT_MAX};
 
 use super::*;
 
@@ -36,6 +36,28 @@ fn failure(number: u64) -> Completion {
     }
 }
 
+/// Queues the completion of a task that the session had.
+async fn send(link: &Link, tenant: TenantId, session: u64, completion: Completion) {
+    let task = completion.task_id.parse().expect("an id");
+    let sent = SessionCompletion {
+        session,
+        completion: Some(completion),
+        tenant: tenant.0,
+        ..SessionCompletion::default()
+    };
+    link.complete(task, sent, true).await;
+}
+
+/// Returns all completions and the tenants of all renewals that the link may send now.
+fn send_all(link: &Link) -> (Vec<SessionCompletion>, Vec<u32>) {
+    let (mut completions, mut renewals) = (Vec::new(), Vec::new());
+    while let Some(request) = link.next_request() {
+        completions.extend(request.completions);
+        renewals.extend(request.renewals.iter().map(|sent| sent.tenant));
+    }
+    (completions, renewals)
+}
+
 fn renewal(number: u64, progress: &str) -> Renewal {
     Renewal {
         task_id: task(number),
@@ -57,7 +79,7 @@ async fn waiting_completions_are_limited_by_their_total_size() {
             outcome: Some(completion::Outcome::Error(error)),
             ..Completion::default()
         };
-        link.complete(TENANT, 1, completion)
+        send(&link, TENANT, 1, completion)
     };
     // One account gets nine sixteenths.
     let most = (COMPLETION_QUEUE_BYTES_MAX / MIB / 16 * 9) as u64;
@@ -86,22 +108,77 @@ async fn tenant_with_large_completions_leaves_room_for_others() {
             })),
             ..Completion::default()
         };
-        link.complete_served(SessionCompletion {
+        let sent = SessionCompletion {
             session: 1,
             completion: Some(completion),
             tenant,
             account: account.into(),
             ..SessionCompletion::default()
-        })
+        };
+        link.complete(task(1).parse().expect("an id"), sent, true)
     };
     // The leader reads nothing, and all workers of a tenant want to send.
     for account in 0..100 {
         let account = format!("service:{account}");
         while poll!(pin!(complete(1, &account))).is_ready() {}
     }
-    let queued = link.lock().completions.len();
+    let queued = link.lock().queue_of(TenantId(1)).completions.len();
     assert!(queued > COMPLETION_QUEUE_BYTES_MAX / MIB / 2, "{queued}");
     assert!(poll!(pin!(complete(2, "service:other"))).is_ready());
+}
+
+#[tokio::test]
+async fn completions_of_other_tenants_overtake_a_flood() {
+    let (link, most) = (link(), REPORTS_IN_FLIGHT_MAX);
+    for number in 0..4 * most as u64 {
+        send(&link, TENANT, 1, failure(number)).await;
+    }
+    assert_eq!(send_all(&link).0.len(), most);
+    send(&link, TenantId(9), 2, failure(0)).await;
+    let (sent, _) = send_all(&link);
+    assert_eq!((sent.len(), sent[0].tenant), (1, 9));
+
+    link.news.notified().await;
+    link.note_answer(1, &task(0));
+    assert!(poll!(pin!(link.news.notified())).is_ready());
+    assert_eq!(send_all(&link).0.len(), 1, "one follows each answer");
+    while link.lock().tick() {}
+    assert_eq!(send_all(&link).0.len(), most, "some get no answer");
+    link.lock().end_stream();
+    assert_eq!(send_all(&link).0.len(), most, "the stream is new");
+}
+
+#[tokio::test]
+async fn renewals_of_other_tenants_overtake_a_flood() {
+    let (link, [own, other]) = (link(), [1, 2].map(session));
+    for number in 0..2 * REPORTS_IN_FLIGHT_MAX as u64 {
+        link.renew(TENANT, &own, renewal(number, "")).await;
+    }
+    let (markers, sent) = send_all(&link);
+    assert_eq!(sent.len(), REPORTS_IN_FLIGHT_MAX);
+    link.renew(TenantId(9), &other, renewal(0, "")).await;
+    assert_eq!(send_all(&link).1, [9]);
+    let marker = markers[0].completion.as_ref().expect("a marker");
+    link.note_answer(round::NO_SESSION, &marker.task_id);
+    assert_eq!(send_all(&link).1.len(), round::RENEWALS_PER_MARKER);
+}
+
+#[tokio::test]
+async fn worker_must_wait_sooner_when_it_completes_tasks_that_it_never_had() {
+    let (link, session) = (link(), session(1));
+    let complete = |number| {
+        let (_, was_held) = session.complete(&task(number));
+        let sent = SessionCompletion {
+            completion: Some(failure(number)),
+            ..SessionCompletion::default()
+        };
+        link.complete(task(number).parse().expect("an id"), sent, was_held)
+    };
+    let most = (COMPLETION_QUEUE_BYTES_MAX / UNKNOWN_TASK_BYTES / 16 * 9) as u64;
+    for number in 0..most {
+        assert!(poll!(pin!(complete(number))).is_ready(), "{number}");
+    }
+    assert!(poll!(pin!(complete(most))).is_pending());
 }
 
 #[tokio::test]
@@ -118,7 +195,7 @@ async fn sessions_that_keep_changing_hold_back_no_reports() {
             })),
             ..Completion::default()
         };
-        link.complete(TENANT, sessions, completion).await;
+        send(&link, TENANT, sessions, completion).await;
         link.renew(TENANT, &session(sessions), renewal(2, "")).await;
         let (mut is_known, mut completions, mut renewals) = (false, 0, 0);
         for _ in 0..3 {
@@ -307,7 +384,7 @@ async fn empty_messages_count_for_the_size_of_waiting_completions() {
         ..Completion::default()
     };
     let mut queued = 0;
-    while poll!(pin!(link.complete(TENANT, 1, completion.clone()))).is_ready() {
+    while poll!(pin!(send(&link, TENANT, 1, completion.clone()))).is_ready() {
         queued += 1;
         assert!(queued < COMPLETION_QUEUE_BYTES_MAX / (4 * MIB));
     }
@@ -338,12 +415,12 @@ async fn completion_with_many_items_keeps_its_room_while_the_leader_works_on_it(
         |link| while link.lock().tick() {},
     ];
     let link = link();
-    link.complete(TENANT, 1, completion.clone()).await;
+    send(&link, TENANT, 1, completion.clone()).await;
     for end in ends {
         while link.next_request().is_some() {}
-        let mut next = pin!(link.complete(TENANT, 1, completion.clone()));
+        let mut next = pin!(send(&link, TENANT, 1, completion.clone()));
         assert!(poll!(&mut next).is_pending());
-        let of_other = link.complete(TenantId(9), 2, failure(2));
+        let of_other = send(&link, TenantId(9), 2, failure(2));
         assert!(poll!(pin!(of_other)).is_ready());
         end(&link);
         assert!(poll!(&mut next).is_ready());
@@ -354,7 +431,7 @@ async fn completion_with_many_items_keeps_its_room_while_the_leader_works_on_it(
 async fn worker_that_names_the_task_of_another_does_not_take_its_retry() {
     let link = link();
     for session in [1, 2] {
-        link.complete(TENANT, session, failure(7)).await;
+        send(&link, TENANT, session, failure(7)).await;
     }
     link.next_request().expect("a request");
     link.note_answer(2, &task(7));
@@ -371,7 +448,7 @@ async fn link_wakes_only_while_a_completion_has_room() {
     assert!(tokio::time::timeout(minute, &mut expire).await.is_err());
     assert_eq!(link.lock().in_flight.ticks(), 0);
     for session in [1, 2] {
-        link.complete(TENANT, session, failure(7)).await;
+        send(&link, TENANT, session, failure(7)).await;
     }
     link.next_request().expect("a request");
     assert!(tokio::time::timeout(minute, &mut expire).await.is_err());
