@@ -14,7 +14,9 @@ use tidemill_python::{
     Language, Loaded, sandbox::system_folder_of,
 };
 use tidemill_sdk::{Outcome, TaskContext, TaskError, api::Task, mask::Mask};
-use tidemill_types::limits::{PYTHON_MEMORY_MIB_DEFAULT, PYTHON_TIME_MS_DEFAULT};
+use tidemill_types::limits::{
+    PYTHON_MEMORY_MIB_DEFAULT, PYTHON_REBOUNDS_MAX, PYTHON_TIME_MS_DEFAULT,
+};
 use tokio::{
     task::JoinSet,
     time::{interval, timeout},
@@ -125,9 +127,7 @@ impl Runner {
         let environment = match environment {
             Ok(environment) => environment,
             // The author waits for a check, and must learn the reason at once.
-            Err(failure) if failure.is_of_machine && !is_check => {
-                let reason = settings.mask.text(&failure.message);
-                tracing::warn!(reason, "code cannot run here, so its step waits");
+            Err(failure) if !is_check && may_wait(&failure, task.rebounds()) => {
                 return Ok(postpone(task, &settings.mask, &failure));
             }
             Err(failure) => return Err(give_up(task, &fields.file, &settings.mask, &failure)),
@@ -171,10 +171,10 @@ impl Runner {
                 }
             }
         };
-        if let Err(lost) = &report.result
-            && lost.is_lost()
+        if let Err(failure) = &report.result
+            && may_wait(failure, task.rebounds())
         {
-            return Ok(postpone(task, &settings.mask, lost));
+            return Ok(postpone(task, &settings.mask, failure));
         }
         if report.sleep.is_some() {
             baseline.save(task).await?;
@@ -229,9 +229,20 @@ fn after_load(
     }
 }
 
-/// Lets a step run again later, because its code is not the reason for the failure.
-fn postpone(task: &TaskContext, mask: &Mask, lost: &Failure) -> Outcome {
-    task.log(mask.text(&lost.message));
+/// Returns whether a step runs again after this failure without using an attempt. The code itself may be the cause of a
+/// temporary failure, so its author gets that failure in the end, and not `REBOUND_LIMIT`.
+fn may_wait(failure: &Failure, rebounds: u32) -> bool {
+    let is_early = rebounds < PYTHON_REBOUNDS_MAX;
+    failure.is_lost() || failure.is_of_machine || (failure.is_temporary && is_early)
+}
+
+/// Lets a step run again later, because its code is probably not the reason for the failure.
+fn postpone(task: &TaskContext, mask: &Mask, failure: &Failure) -> Outcome {
+    let reason = mask.text(&failure.message);
+    if !failure.is_lost() {
+        tracing::warn!(reason, "code cannot run here, so its step waits");
+    }
+    task.log(reason);
     Outcome::rebound(pause(task))
 }
 
@@ -282,7 +293,18 @@ impl Printed {
 
 #[cfg(test)]
 mod tests {
+    use tidemill_types::limits::REBOUNDS_MAX;
+
     use super::*;
+
+    #[test]
+    fn temporary_failure_ends_its_step_before_the_rebound_limit() {
+        let mut failure = Failure::new("JAVASCRIPT_LOAD", "too slow");
+        assert!(!may_wait(&failure, 0));
+        failure.is_temporary = true;
+        let last = (0..REBOUNDS_MAX).find(|rebounds| !may_wait(&failure, *rebounds));
+        assert_eq!(last, Some(PYTHON_REBOUNDS_MAX));
+    }
 
     #[test]
     fn last_printed_line_is_found_however_it_arrives() {

@@ -145,8 +145,11 @@ pub struct Failure {
     pub line: Option<u32>,
     /// The module that is missing, if that is the reason.
     pub module: Option<String>,
-    /// Set if this machine lacks the interpreter, npm, or the space for packages. Another machine may be able to run the code.
+    /// Set if this machine lacks the interpreter, uv, npm, or the space for packages. Another machine may be able to run the code.
     pub is_of_machine: bool,
+    /// Set if the function has not begun, and the reason may pass: the machine is overloaded, or the registry does not answer.
+    /// Code can cause the same symptoms, so callers must limit their repetitions.
+    pub is_temporary: bool,
 }
 
 impl Failure {
@@ -158,6 +161,7 @@ impl Failure {
             line: None,
             module: None,
             is_of_machine: false,
+            is_temporary: false,
         }
     }
 

@@ -774,6 +774,8 @@ pub const PYTHON_WRITTEN_BYTES_MIN: u64 = 16 * 1024 * 1024;
 pub const PYTHON_LOAD_MS_MAX: u64 = 60_000;
 /// Maximum duration of each call of uv, which creates the environments: 10 minutes.
 pub const PYTHON_BUILD_MS_MAX: u64 = 600_000;
+/// A step whose code could not begin for a temporary reason runs again until it has this number of rebounds.
+pub const PYTHON_REBOUNDS_MAX: u32 = 15;
 /// A worker unloads Python code that it has not run for this time: 10 minutes.
 pub const PYTHON_IDLE_MS: u64 = 600_000;
 /// Maximum number of files with Python code that a worker has loaded. It then unloads the one with the oldest last run.

@@ -137,6 +137,7 @@ impl From<Reported> for Failure {
             message: reported.message,
             traceback: reported.traceback,
             is_of_machine: false,
+            is_temporary: false,
             line: reported.line,
             module: reported.module,
         }

@@ -287,9 +287,7 @@ impl Workflows {
                     // The runner has not reported the end of the killed process, so it may not start others either.
                     give_up();
                 }
-                let message =
-                    format!("{file}: it takes longer than {LOAD_TIME:?} to load this file");
-                return Err(Failure::new("PYTHON_LOAD", message));
+                return Err(late(file, end.map(|end| end.cpu)));
             }
             Outcome::Loud => {
                 let message = format!("{file}: the process {LOUD}, while it loaded this file");
@@ -447,6 +445,19 @@ impl From<FileLoaded> for Loaded {
     }
 }
 
+/// Returns the failure of a file that was not loaded in time. `cpu` is `None` if nobody has reported it.
+fn late(file: &str, cpu: Option<Duration>) -> Failure {
+    let has_waited = cpu.is_none_or(|cpu| cpu < LOAD_TIME / 2);
+    let mut message = format!("{file}: it takes longer than {LOAD_TIME:?} to load this file");
+    if has_waited {
+        message.push_str(": the top of the file waits for something, or the machine is overloaded");
+    }
+    Failure {
+        is_temporary: has_waited,
+        ..Failure::new("PYTHON_LOAD", message)
+    }
+}
+
 /// Looks for idle processes from time to time, until the host is gone.
 async fn sweep(workflows: Weak<Workflows>) {
     loop {
@@ -465,6 +476,16 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn late_load_is_temporary_unless_the_file_has_used_the_time() {
+        let starved = Some(Duration::from_secs(1));
+        for (cpu, expected) in [(None, true), (starved, true), (Some(LOAD_TIME), false)] {
+            let failure = late("a.js", cpu).in_language(Language::JavaScript);
+            assert_eq!(failure.is_temporary, expected, "{cpu:?}");
+            assert_eq!(failure.code, "JAVASCRIPT_LOAD");
+        }
+    }
 
     #[test]
     fn workflow_with_the_oldest_last_run_is_unloaded() {
