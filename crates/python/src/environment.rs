@@ -278,7 +278,11 @@ impl Built {
             return Ok(environment);
         }
         let lock = self.folder.lock(&environment.id).await;
-        let lock = lock.map_err(|error| cannot("lock", error))?;
+        let lock = lock.map_err(|error| Failure {
+            // The installation of another account may have the same lock.
+            is_temporary: true,
+            ..cannot("lock", error)
+        })?;
         if !folder::is_ready(folder).map_err(|error| cannot("read", error))? {
             let room = |wanted| async move {
                 let room = self.room(owner, wanted).await;
@@ -378,7 +382,7 @@ impl Built {
         let venv = Confined::without_sandbox(venv);
         let created = program::output(venv, PYTHON_BUILD_MS_MAX).await;
         created.map_err(|stopped| {
-            failure(format!("cannot create a virtual environment: {stopped}"))
+            stopped.failure(format!("cannot create a virtual environment: {stopped}"))
         })?;
         if requirements.is_empty() {
             return Ok(());

@@ -256,7 +256,7 @@ async fn run(
     let output = program::output(npm, PYTHON_BUILD_MS_MAX).await;
     output
         .map(drop)
-        .map_err(|stopped| failure(format!("cannot {what}: {stopped}")))
+        .map_err(|stopped| stopped.failure(format!("cannot {what}: {stopped}")))
 }
 
 /// Returns whether npm gets a variable. Others could contain secrets.

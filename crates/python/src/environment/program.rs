@@ -8,12 +8,38 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{sandbox::Confined, watch::Allowance};
+use crate::{Failure, sandbox::Confined, watch::Allowance};
 
 /// Maximum output that is kept. The longest useful one contains locked requirements, with comments.
 const OUTPUT_BYTES_MAX: usize = 4 * PYTHON_REQUIREMENTS_BYTES_MAX;
 /// Maximum length of the explanation of a failure.
 const REASON_CHARS_MAX: usize = 2_000;
+/// Begins the reason why a program was killed that took too long.
+const LATE: &str = "has not ended after";
+/// Parts of the errors of uv and npm if the registry is unreachable, broken or overloaded. Their exit status does not tell.
+const NO_ANSWER: [&str; 18] = [
+    // uv
+    "error sending request",
+    "HTTP status server error",
+    "429 Too Many Requests",
+    "Request failed after",
+    "network timeout",
+    "operation timed out",
+    // npm
+    "code E5",
+    "code E429",
+    "code EAI_",
+    "code ECONN",
+    "code EHOSTUNREACH",
+    "code EIDLETIMEOUT",
+    "code ENETUNREACH",
+    "code ENOTFOUND",
+    "code ERR_SOCKET_TIMEOUT",
+    "code ETIMEDOUT",
+    "code FETCH_ERROR",
+    // Some releases of npm say only this if downloads fail.
+    "Exit handler never called",
+];
 
 /// Why a program has not done its work.
 #[derive(Debug)]
@@ -22,6 +48,22 @@ pub(super) enum Stopped {
     Missing(io::Error),
     /// It has failed for this reason.
     Failed(String),
+}
+
+impl Stopped {
+    /// Returns the failure with this message. It is temporary if the program may succeed later, or on another machine.
+    pub(super) fn failure(&self, message: String) -> Failure {
+        let is_temporary = match self {
+            Self::Missing(_) => true,
+            Self::Failed(reason) => {
+                reason.starts_with(LATE) || NO_ANSWER.iter().any(|part| reason.contains(*part))
+            }
+        };
+        Failure {
+            is_temporary,
+            ..super::failure(message)
+        }
+    }
 }
 
 impl fmt::Display for Stopped {
@@ -41,7 +83,7 @@ pub(super) async fn output(command: Confined, ms_max: u64) -> Result<String, Sto
     let ended = async { tokio::try_join!(read(stdout), read(stderr), child.wait()) };
     let failed = |reason: &str| Stopped::Failed(reason.to_owned());
     match timeout(Duration::from_millis(ms_max), ended).await {
-        Err(_) => Err(failed(&format!("has not ended after {} s", ms_max / 1_000))),
+        Err(_) => Err(failed(&format!("{LATE} {} s", ms_max / 1_000))),
         Ok(Err(error)) => Err(failed(&error.to_string())),
         Ok(Ok((stdout, _, status))) if status.success() => {
             String::from_utf8(stdout).map_err(|_| failed("has not written UTF-8"))
@@ -169,6 +211,29 @@ mod tests {
         assert_eq!(text.expect("success").len(), OUTPUT_BYTES_MAX);
         let endless = output(shell("exec sleep 1000"), 20).await;
         assert!(matches!(endless, Err(Stopped::Failed(_))), "{endless:?}");
+    }
+
+    #[test]
+    fn failure_is_temporary_if_the_registry_does_not_answer() {
+        for (text, expected) in [
+            (
+                "npm error code E503\nnpm error 503 Service Unavailable",
+                true,
+            ),
+            ("npm ERR! code ECONNREFUSED", true),
+            (
+                "error: Failed to fetch\n  cause: error sending request for url",
+                true,
+            ),
+            ("error: HTTP status server error (502 Bad Gateway)", true),
+            ("has not ended after 600 s", true),
+            ("npm error code E404\nnpm error 404 Not Found", false),
+            ("npm error code EINTEGRITY", false),
+            ("error: Because there is no version of a==99", false),
+        ] {
+            let failure = Stopped::Failed(reason(text)).failure(String::new());
+            assert_eq!(failure.is_temporary, expected, "{text}");
+        }
     }
 
     #[test]

@@ -250,6 +250,7 @@ async fn missing_interpreter_and_full_disk_are_faults_of_the_machine() {
     for (built, python, requirements, expected) in [
         (&roomy, ">=99", "", true),
         (&roomy, "", "-r /etc/passwd", false),
+        (&roomy, "", packages.as_str(), true),
         (&full, "", packages.as_str(), true),
     ] {
         let found = built.get(Language::Python, python, requirements, "").await;

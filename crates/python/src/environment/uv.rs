@@ -260,8 +260,9 @@ impl Uv {
         what: &str,
     ) -> Result<String, Failure> {
         let named = &self.options.uv;
-        let missing = || {
-            failure(format!(
+        let missing = || Failure {
+            is_of_machine: true,
+            ..failure(format!(
                 "cannot {what}: {} is missing; {GET_UV}",
                 named.display()
             ))
@@ -319,7 +320,7 @@ async fn start(
         let reason = stopped.to_string();
         let is_refused = reason.contains("`--no-build`");
         let hint = if is_refused { NO_SOURCE } else { hint };
-        failure(format!("cannot {what}: {reason}{hint}"))
+        stopped.failure(format!("cannot {what}: {reason}{hint}"))
     })
 }
 
