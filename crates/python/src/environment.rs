@@ -297,13 +297,13 @@ impl Built {
                 let Err(mut failure) = created.await else {
                     break;
                 };
+                // Its files would count for no account, and each later installation would have to measure them.
+                let deleted = delete(folder).await;
+                let deleted = deleted.and_then(|()| folder::forget_unfinished(folder));
                 if !failure.message.contains(WROTE) {
                     return Err(failure);
                 }
-                // What is there of it needs room too.
-                delete(folder)
-                    .await
-                    .map_err(|error| cannot("delete", error))?;
+                deleted.map_err(|error| cannot("delete", error))?;
                 let more = room(bytes.saturating_mul(4).max(ROOM_BYTES)).await?;
                 if more <= bytes {
                     failure.message.push_str(NO_ROOM);

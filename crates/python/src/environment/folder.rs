@@ -128,6 +128,11 @@ pub(super) fn set_unfinished(environment: &Path) -> io::Result<()> {
     fs::write(environment.with_extension(UNFINISHED), "")
 }
 
+/// Removes the mark of [`set_unfinished`] after the environment was deleted. The caller has locked it.
+pub(super) fn forget_unfinished(environment: &Path) -> io::Result<()> {
+    remove(&environment.with_extension(UNFINISHED))
+}
+
 /// Returns the path of [`READY`], unless a package may have written that file.
 pub(super) fn ready_file(environment: &Path) -> Option<PathBuf> {
     let is_unfinished = environment.with_extension(UNFINISHED).exists();

@@ -135,6 +135,27 @@ async fn package_cannot_mark_its_environment_as_complete() {
     assert_eq!(room_of("user:ada"), room_of("user:ben"));
 }
 
+/// Returns environments whose uv always fails, and requirements that need it.
+fn failing(root: &Path) -> (Environments, String) {
+    let uv = root.join("uv");
+    fs::write(&uv, "#!/bin/sh\nexit 1\n").expect("written");
+    fs::set_permissions(&uv, fs::Permissions::from_mode(0o755)).expect("executable");
+    let locked = format!("a==1 --hash=sha256:{}", "0".repeat(64));
+    (environments(root, &uv), locked)
+}
+
+#[tokio::test]
+async fn failed_installation_leaves_no_files() {
+    let root = tempfile::tempdir().expect("a folder");
+    let (built, locked) = failing(root.path());
+    let found = built.get(Language::Python, "", &locked, "user:eve").await;
+    found.expect_err("the installation fails");
+    for entry in fs::read_dir(root.path().join("environments")).expect("read") {
+        let name = entry.expect("an entry").file_name();
+        assert!(name.len() < folder::ID_CHARS, "{name:?}");
+    }
+}
+
 #[tokio::test]
 async fn cache_is_locked_only_while_its_program_runs() {
     let root = tempfile::tempdir().expect("a folder");
