@@ -96,7 +96,7 @@ pub struct Environments(Arc<Built>);
 struct Built {
     uv: Uv,
     folder: Folder,
-    /// By hash of Python version and requirements.
+    /// By hash of account, Python version and requirements.
     known: Mutex<HashMap<[u8; 32], Arc<Slot>>>,
     /// By version specifiers of Python, or [`NODE`].
     interpreters: Mutex<HashMap<String, (Instant, Interpreter)>>,
@@ -174,7 +174,7 @@ impl Environments {
         requirements: &str,
         owner: &str,
     ) -> Result<Environment, Failure> {
-        let slot = self.0.slot(language, python, requirements);
+        let slot = self.0.slot(language, python, requirements, owner);
         let mut slot = slot.lock().await;
         if let Some((since, result)) = &*slot {
             let lifetime = if result.is_ok() {
@@ -221,8 +221,11 @@ fn lock_of(file: &Path) -> PathBuf {
 }
 
 impl Built {
-    fn slot(&self, language: Language, python: &str, requirements: &str) -> Arc<Slot> {
+    /// Each account has its own slots. Otherwise, one without room could pass its failure to others with the same packages.
+    fn slot(&self, language: Language, python: &str, requirements: &str, owner: &str) -> Arc<Slot> {
         let mut hash = Sha256::new();
+        hash.update(owner.len().to_le_bytes());
+        hash.update(owner);
         hash.update(language.id());
         hash.update(python.len().to_le_bytes());
         hash.update(python);

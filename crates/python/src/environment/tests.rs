@@ -157,6 +157,17 @@ async fn failed_installation_leaves_no_files() {
 }
 
 #[tokio::test]
+async fn account_does_not_get_the_failure_of_another() {
+    let root = tempfile::tempdir().expect("a folder");
+    let (built, locked) = failing(root.path());
+    let found = built.get(Language::Python, "", &locked, "user:eve").await;
+    found.expect_err("the installation fails");
+    fs::write(root.path().join("uv"), "#!/bin/sh\nexit 0\n").expect("written");
+    let found = built.get(Language::Python, "", &locked, "user:ada").await;
+    found.expect("her own installation");
+}
+
+#[tokio::test]
 async fn cache_is_locked_only_while_its_program_runs() {
     let root = tempfile::tempdir().expect("a folder");
     let (uv, all) = (root.path().join("uv"), root.path().join("environments"));
