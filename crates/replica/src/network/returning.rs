@@ -55,10 +55,10 @@ pub(super) async fn agrees(
     shared.agrees_with(group.replica(), leader, report)
 }
 
-/// Returns whether a candidate whose log ends with `last` certainly lacks an entry that is applied here.
+/// Returns whether a candidate whose log ends with `last` lacks an entry that is applied here, or has yet to show it.
 ///
-/// Applied entries are committed, so such a candidate cannot win within one history, and a refusal costs no election. This
-/// stops no replica: a candidate of the same history can lack them too, if its last entries were never committed.
+/// Applied entries are committed, so a candidate without them cannot win within one history. This stops no replica: a
+/// candidate of the same history can lack them too, if its last entries were never committed.
 pub(super) async fn lacks_applied(
     directory: &Directory,
     group: &Group,
@@ -84,9 +84,12 @@ pub(super) async fn lacks_applied(
             term,
         };
         let answer = Box::pin(ask(directory, candidate, request));
-        // Without an answer, the replica votes, because a majority may need it.
-        if timeout(directory.config().heartbeat, answer).await != Ok(true) {
-            return false;
+        match timeout(directory.config().heartbeat, answer).await {
+            Ok(true) => {}
+            Ok(false) => return false,
+            // The candidate asks again. If no other one wins meanwhile, the replica votes, because a majority may need it.
+            // A replica that has stopped does not track whether there is a leader.
+            Err(_) => return !shared.is_leaderless.load(Relaxed) && shared.fault().is_none(),
         }
     }
     if shared.is_leaderless.load(Relaxed) {

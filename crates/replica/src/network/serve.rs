@@ -251,7 +251,7 @@ impl PeerService for PeerServer {
         .await
         {
             return Err(Status::unavailable(
-                "the candidate lacks an entry that is applied on this node",
+                "the candidate has not shown an entry that is applied on this node",
             ));
         }
         if group.shared().is_severed() {

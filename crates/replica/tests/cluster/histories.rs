@@ -3,20 +3,16 @@
 use std::time::Duration;
 
 use tidemill_replica::SnapshotPolicy;
+use tidemill_rows::journal::JournalHead;
 use tokio::time::timeout;
 
 use crate::{
-    identity::write,
-    node::{GROUP, PATIENCE, cluster, replicas_are_equal, row_key, stop},
+    identity::{start_and_record, write},
+    node::{GROUP, Node, PATIENCE, cluster, replicas_are_equal, row_key, stop},
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_of_another_history_with_a_shorter_log_is_not_elected() {
-    only_the_returning_node_stops(1, 20).await;
-}
-
-/// The third node sees three more terms with `lost` rows each. The others then write `kept` rows on their copies.
-async fn only_the_returning_node_stops(lost: u64, kept: u64) {
     let mut nodes = cluster(1, SnapshotPolicy::default()).await;
     replicas_are_equal(&nodes, GROUP).await;
     stop(&mut nodes).await;
@@ -26,9 +22,7 @@ async fn only_the_returning_node_stops(lost: u64, kept: u64) {
         for node in &mut nodes[1..] {
             node.start().await;
         }
-        for name in 0..lost {
-            write(&nodes, 100 + name).await;
-        }
+        write(&nodes, 100).await;
         replicas_are_equal(&nodes, GROUP).await;
         stop(&mut nodes).await;
     }
@@ -36,11 +30,50 @@ async fn only_the_returning_node_stops(lost: u64, kept: u64) {
     for node in &mut nodes[..2] {
         node.start().await;
     }
-    for name in 0..kept {
+    for name in 0..20 {
         write(&nodes, name).await;
     }
     replicas_are_equal(&nodes, GROUP).await;
 
+    only_the_returning_node_stops(&mut nodes).await;
+    write(&nodes[..2], 20).await;
+    replicas_are_equal(&nodes[..2], GROUP).await;
+    for (index, name) in [(0, 0), (2, 100)] {
+        let state = nodes[index].group(GROUP).state();
+        let row = state.get(&row_key(GROUP, name)).expect("read");
+        assert!(row.is_some(), "row {name} is lost");
+    }
+    stop(&mut nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_of_another_history_with_a_longer_log_is_not_elected() {
+    let mut nodes = two_histories().await;
+    only_the_returning_node_stops(&mut nodes).await;
+    replicas_are_equal(&nodes[..2], GROUP).await;
+    stop(&mut nodes).await;
+}
+
+/// Returns two running nodes, and a stopped one with later terms, a longer log and another journal.
+///
+/// Both histories can have the same term at an index, so only the journals are sure to differ.
+async fn two_histories() -> Vec<Node> {
+    let mut nodes = cluster(1, SnapshotPolicy::default()).await;
+    replicas_are_equal(&nodes, GROUP).await;
+    stop(&mut nodes).await;
+    let old = nodes[1].back_up().await;
+    let mut journal = JournalHead::default();
+    for _ in 0..4 {
+        journal = start_and_record(&mut nodes[1..], journal, "lost").await;
+        stop(&mut nodes).await;
+    }
+    nodes[1].restore(old);
+    start_and_record(&mut nodes[..2], JournalHead::default(), "kept").await;
+    nodes
+}
+
+/// Starts the third node, and waits until it has stopped its replica.
+async fn only_the_returning_node_stops(nodes: &mut [Node]) {
     nodes[2].start().await;
     let found = async {
         while nodes.iter().all(|node| node.group(GROUP).fault().is_none()) {
@@ -51,12 +84,4 @@ async fn only_the_returning_node_stops(lost: u64, kept: u64) {
     for node in &nodes[..2] {
         assert_eq!(node.group(GROUP).fault(), None, "node {}", node.id);
     }
-    write(&nodes[..2], kept).await;
-    replicas_are_equal(&nodes[..2], GROUP).await;
-    for (index, name) in [(0, 0), (2, 100)] {
-        let state = nodes[index].group(GROUP).state();
-        let row = state.get(&row_key(GROUP, name)).expect("read");
-        assert!(row.is_some(), "row {name} is lost");
-    }
-    stop(&mut nodes).await;
 }

@@ -202,7 +202,7 @@ async fn newest_of_all_copies_wins_although_most_are_older() {
 }
 
 /// Starts the nodes, and adds a record to the journal that ends with `journal`. Returns its new end.
-async fn start_and_record(nodes: &mut [Node], journal: JournalHead, kind: &str) -> JournalHead {
+pub async fn start_and_record(nodes: &mut [Node], journal: JournalHead, kind: &str) -> JournalHead {
     for node in &mut *nodes {
         node.start().await;
     }
