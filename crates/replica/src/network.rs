@@ -35,6 +35,7 @@ pub(crate) use self::{
     admission::{PeerConnection, members_only, recent_members_only},
     link::{PROCESS, Peers, caller, member_client, node_of_another_cluster, process_of, within},
     notice::Notice,
+    returning::journals_differ,
     serve::PeerServer,
     tls::CallerCertificate,
 };

@@ -2,16 +2,21 @@
 //!
 //! Such copies cannot tell how much they lack, and a majority of old ones could elect a leader without the work that only
 //! the newest has. So all nodes compare their logs before the first election, and vote only for one with the newest.
+//!
+//! If copies have different histories, none is the newest. Each partition would choose for itself, and the cluster would
+//! mix them. So a difference in one partition keeps the node out of the elections of all.
 
 use std::sync::Arc;
 
 use futures::future::join_all;
 use tidemill_proto::peer::v1::StatusResponse;
 use tidemill_types::NodeId;
+use tokio::time::timeout;
+use tonic::Status;
 
 use crate::{
     OldCopies, codec::log_id_from_wire, directory::Directory, group::Group, handover::ask,
-    space::INTERVAL, words::numbered,
+    limits::APPEND_TIMEOUT, network::journals_differ, space::INTERVAL, words::numbered,
 };
 
 /// Compares the logs until there is nothing more to compare. Runs until it is dropped.
@@ -62,6 +67,7 @@ async fn compare_once(directory: &Directory, copies: &OldCopies, waiting: &[Grou
     let answers: Vec<_> = join_all(answers).await;
     // A new node has no members at all.
     let is_alone = answers.is_empty() && directory.peer(directory.node()).is_some();
+    let mut ready = Vec::new();
     for group in waiting {
         let (shared, id) = (group.shared(), u32::from(group.id().0));
         if is_alone && matches!(copies, OldCopies::OfAll) {
@@ -73,9 +79,10 @@ async fn compare_once(directory: &Directory, copies: &OldCopies, waiting: &[Grou
             continue;
         }
         let (mut silent, mut newest) = (Vec::new(), shared.started_with());
-        let placement = directory.placement(group.id());
-        let has_replica = |node| placement.is_none() || group.member(node).is_some();
-        for (node, answer) in answers.iter().filter(|(node, _)| has_replica(*node)) {
+        for (node, answer) in answers
+            .iter()
+            .filter(|(node, _)| has_replica(directory, group, *node))
+        {
             let status = answer.as_ref().ok();
             let log = status.and_then(|status| status.leaders.iter().find(|log| log.group == id));
             match log {
@@ -87,7 +94,7 @@ async fn compare_once(directory: &Directory, copies: &OldCopies, waiting: &[Grou
             }
         }
         if silent.is_empty() {
-            shared.set_newest_copy(newest);
+            ready.push((group, newest));
             continue;
         }
         let nodes = numbered("node", &silent);
@@ -95,5 +102,66 @@ async fn compare_once(directory: &Directory, copies: &OldCopies, waiting: &[Grou
             "no answer from {nodes}, which may have the newest copy; if its copy is lost too, set accept_old_copies to the \
              ids of the nodes that have one (docs/operations.md)"
         ));
+    }
+    if ready.is_empty() {
+        return;
+    }
+    let obstacle = compare_histories(directory, &answers).await;
+    for (group, newest) in ready {
+        match &obstacle {
+            None => group.shared().set_newest_copy(newest),
+            // The keeper would forget the reason at once, and each round would log it again.
+            Some(_) if group.leadership().borrow().leader.is_some() => {}
+            Some(why) => group.shared().prevent_election(why.clone()),
+        }
+    }
+}
+
+fn has_replica(directory: &Directory, group: &Group, node: NodeId) -> bool {
+    directory.placement(group.id()).is_none() || group.member(node).is_some()
+}
+
+/// Compares the journals of all partitions with those of the nodes that have answered. Returns why there must be no election.
+async fn compare_histories(
+    directory: &Directory,
+    answers: &[(NodeId, Result<StatusResponse, Status>)],
+) -> Option<String> {
+    let groups = directory.all();
+    let mut comparisons = Vec::new();
+    for (node, answer) in answers {
+        let Ok(status) = answer else { continue };
+        for group in &groups {
+            let id = u32::from(group.id().0);
+            if has_replica(directory, group, *node) && !status.stopped.contains(&id) {
+                let is_open = status.leaders.iter().any(|log| log.group == id);
+                comparisons.push(compare_history(directory, group, *node, is_open));
+            }
+        }
+    }
+    join_all(comparisons).await.into_iter().flatten().next()
+}
+
+/// Compares one journal. `is_open` says whether the other node had opened the partition when it reported its status.
+async fn compare_history(
+    directory: &Directory,
+    group: &Group,
+    node: NodeId,
+    is_open: bool,
+) -> Option<String> {
+    let (id, own) = (group.id(), directory.node());
+    // The other node opens the partition for this call, so it can take a while.
+    let differs = Box::pin(journals_differ(directory, group, node));
+    match timeout(APPEND_TIMEOUT, differs).await {
+        Ok(Ok(false)) => None,
+        Ok(Ok(true)) => Some(format!(
+            "the histories of node {own} and node {node} differ in partition {id}, so no copy has all work; choose the history \
+             of a majority, stop the other nodes and keep their data, then set accept_old_copies to the ids of that \
+             majority and restart it: see \"Start from copies of disks\" in docs/operations.md"
+        )),
+        // The node cannot open its replica, so that one cannot win.
+        Ok(Err(_)) if !is_open => None,
+        Ok(Err(_)) | Err(_) => Some(format!(
+            "node {node} has not compared its journal of partition {id} yet"
+        )),
     }
 }

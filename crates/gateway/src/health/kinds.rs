@@ -46,7 +46,7 @@ kinds! {
     LeaderUnheard "leader_unheard" true true "repair the network between the two, or move the leader with `tidemill cluster transfer`";
     Electing "electing" false true "an election takes a few seconds, so look again";
     OldCopy "old_copy" true true
-        "if a node gets no vote, follow that advice first; otherwise start all nodes, and if the problem stays, replace that node (docs/operations.md, \"Replace a node\")";
+        "if a node gets no vote or histories differ, follow that advice first; otherwise start all nodes, and if the problem stays, replace that node (docs/operations.md, \"Replace a node\")";
     ElectionsFail "elections_fail" true true
         "the way between two nodes is cut, a machine is overloaded, or the times in `[raft]` are too short for it (docs/operations.md, \"If elections fail\")";
     Stalled "stalled" true true "remove the reason; if it names none, transfer the leaders with `tidemill cluster transfer`";

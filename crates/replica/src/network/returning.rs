@@ -98,6 +98,44 @@ pub(super) async fn lacks_applied(
     true
 }
 
+/// Returns whether this replica and that of another node both have records that the other one lacks.
+pub(crate) async fn journals_differ(
+    directory: &Directory,
+    group: &Group,
+    node: NodeId,
+) -> Result<bool, Status> {
+    let Some(peer) = directory.peer(node) else {
+        return Ok(false);
+    };
+    let mut client = directory.peers().link(node.0, &peer).client();
+    let answer = match client.compare_journal(own_journal(group)).await {
+        Ok(answer) => answer.into_inner(),
+        // The node has an older release.
+        Err(status) if status.code() == Code::Unimplemented => return Ok(false),
+        Err(status) => return Err(status),
+    };
+    // Only the replica that has applied more can tell. If the one here is damaged, it must not hold up the other partitions.
+    Ok(match answer.own {
+        Some(other) if !answer.differs => differs(group, other).await.unwrap_or(false),
+        _ => answer.differs,
+    })
+}
+
+/// Returns a request that compares only the journal. Logs can also differ within one history, in entries that are not committed.
+pub(super) fn own_journal(group: &Group) -> CompareJournalRequest {
+    let position = group.shared().applied_position();
+    let (applied, own) =
+        position.map_or((0, JournalHead::default()), |(id, own)| (id.index(), own));
+    CompareJournalRequest {
+        group: group.id().0.into(),
+        applied,
+        seq: own.seq,
+        hash: own.hash.0.to_vec().into(),
+        batches: Vec::new(),
+        term: 0,
+    }
+}
+
 /// Asks a node whether the journals differ, until it answers.
 async fn ask(directory: &Directory, node: NodeId, request: CompareJournalRequest) -> bool {
     loop {

@@ -374,7 +374,8 @@ impl PeerService for PeerServer {
         let request = request.into_inner();
         let group = self.group(request.group).await?;
         let differs = returning::differs(&group, request).await?;
-        Ok(Response::new(peer::CompareJournalResponse { differs }))
+        let own = Some(returning::own_journal(&group));
+        Ok(Response::new(peer::CompareJournalResponse { differs, own }))
     }
 
     async fn change_member(

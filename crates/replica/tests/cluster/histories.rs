@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use tidemill_replica::SnapshotPolicy;
+use tidemill_replica::{OldCopies, SnapshotPolicy};
 use tidemill_rows::journal::JournalHead;
+use tidemill_types::{NodeId, PartitionId};
 use tokio::time::timeout;
 
 use crate::{
@@ -51,6 +52,38 @@ async fn node_of_another_history_with_a_longer_log_is_not_elected() {
     let mut nodes = two_histories().await;
     only_the_returning_node_stops(&mut nodes).await;
     replicas_are_equal(&nodes[..2], GROUP).await;
+    stop(&mut nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copies_of_two_histories_elect_no_leader_until_one_is_chosen() {
+    let mut nodes = two_histories().await;
+    stop(&mut nodes).await;
+    for node in &mut nodes {
+        node.accept_old_copies = Some(OldCopies::OfAll);
+        node.start().await;
+    }
+    // Nothing differs in the catalog itself.
+    for node in &nodes {
+        let catalog = node.group(PartitionId::CATALOG);
+        let names_partition = |why: String| why.contains(&format!("differ in partition {GROUP}"));
+        let refused = async {
+            while !catalog.stats().outdated.is_some_and(names_partition) {
+                tokio::time::sleep(Duration::from_millis(5)).await; // between two checks
+            }
+        };
+        timeout(PATIENCE, refused).await.expect("it says why");
+        assert_eq!(catalog.leadership().borrow().leader, None);
+    }
+
+    stop(&mut nodes).await;
+    for node in &mut nodes[..2] {
+        node.accept_old_copies = Some(OldCopies::Of(vec![NodeId(1), NodeId(2)]));
+        node.start().await;
+    }
+    for id in [PartitionId::CATALOG, GROUP] {
+        replicas_are_equal(&nodes, id).await;
+    }
     stop(&mut nodes).await;
 }
 
