@@ -27,6 +27,7 @@ use super::{
     append,
     heartbeat::Due,
     link::{Link, within},
+    serve::of_other_history,
     snapshot, wire,
 };
 use crate::{
@@ -262,8 +263,10 @@ impl RaftNetworkV2<Types> for Client {
             let installing = self.shared.catching_up.install(self.target);
             let sent =
                 snapshot::send(&self.link, self.receiver(), vote, snapshot, &self.dir, part).await;
-            // One failure may be a restart of the other node.
-            let lasting = sent.as_ref().err().filter(|_| failed > 0);
+            let lasting = sent
+                .as_ref()
+                .err()
+                .filter(|status| is_fault(status, failed));
             set_fault(lasting.map(Status::message));
             if let Err(status) = &sent {
                 installing.fail();
@@ -319,5 +322,24 @@ impl RaftNetworkV2<Types> for Client {
             .map_err(|status| self.failure(RPCTypes::TransferLeader).of(&status))?;
         wire::transferred_from_wire(response.into_inner(), *request.from_leader(), last)
             .map_err(malformed)
+    }
+}
+
+/// Returns whether the leader reports a failed snapshot as a problem. `failed` is the number of failures before it.
+fn is_fault(status: &Status, failed: u32) -> bool {
+    // One failure may be a restart of the other node. A replica of another history reports that itself, with better advice.
+    failed > 0 && status.message() != of_other_history().message()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn snapshot_for_another_history_is_no_fault_of_the_leader() {
+        let broken = Status::unavailable("the files were not sent");
+        assert!(!is_fault(&broken, 0));
+        assert!(is_fault(&broken, 1));
+        assert!(!is_fault(&of_other_history(), 1));
     }
 }
