@@ -40,7 +40,7 @@ impl Archive {
     /// # Errors
     /// [`BackupError::Storage`] if the place cannot be read.
     pub async fn has(&self, name: &str) -> Result<bool, BackupError> {
-        Ok(self.0.read(&format!("{FOLDER}/{name}")).await?.is_some())
+        self.0.has(&format!("{FOLDER}/{name}")).await
     }
 
     /// Returns the content of a file, or `None` if it does not exist.
@@ -102,6 +102,8 @@ mod tests {
             let content = archive.read("1/a", 7).await;
             assert_eq!(content, Ok(Some(b"content".to_vec())));
             assert_eq!(archive.read("1/b", 7).await, Ok(None));
+            assert_eq!(archive.has("1/a").await, Ok(true));
+            assert_eq!(archive.has("1/b").await, Ok(false));
             assert!(archive.read("1/a", 6).await.is_err());
         }
     }

@@ -67,6 +67,15 @@ impl Storage {
         }
     }
 
+    /// Returns whether a file exists, without reading its content.
+    pub async fn has(&self, name: &str) -> Result<bool, BackupError> {
+        match self {
+            // This only opens the file.
+            Self::Folder(storage) => Ok(storage.read(name).await?.is_some()),
+            Self::Bucket(storage) => storage.has(name).await,
+        }
+    }
+
     /// Returns the content of a file, or `None` if it does not exist.
     pub async fn read(&self, name: &str) -> Result<Option<Parts>, BackupError> {
         match self {

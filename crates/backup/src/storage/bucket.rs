@@ -92,6 +92,16 @@ impl Bucket {
         files.try_collect().await.map_err(failed("list", &below))
     }
 
+    pub async fn has(&self, name: &str) -> Result<bool, BackupError> {
+        let path = self.path(name)?;
+        let head = GetOptions::default().with_head(true);
+        match self.store.get_opts(&path, head).await {
+            Ok(_) => Ok(true),
+            Err(Error::NotFound { .. }) => Ok(false),
+            Err(error) => Err(failed("read", &path)(error)),
+        }
+    }
+
     pub async fn read(&self, name: &str) -> Result<Option<Parts>, BackupError> {
         let path = self.path(name)?;
         let failed = failed("read", &path);
