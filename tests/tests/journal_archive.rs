@@ -121,7 +121,8 @@ async fn archive_and_nodes_have_all_records_although_leaders_are_killed() -> Res
     );
     let export = folder.path().join("export.jsonl").display().to_string();
     let exported = cli.run(&["journal", "export", "--out", &export]).await?;
-    ensure!(exported.success()?.stderr.contains("no longer have"));
+    let notes = exported.success()?.stderr;
+    ensure!(notes.contains("no longer have") && notes.contains("the journal of node "));
     cli.run(&["journal", "verify", &export]).await?.success()?;
     cli.run(&["journal", "verify", &place]).await?.success()?;
 

@@ -87,6 +87,10 @@ async fn export(context: &Context, client: &Client, out: &mut impl Write) -> Res
         records += partition(client, head, out).await?;
     }
     out.flush()?;
+    // The client turns to another node if the first one cannot answer.
+    context
+        .output
+        .note(format!("This is the journal of node {}.", heads.node_id));
     for note in heads.heads.iter().filter_map(removed) {
         context.output.note(note);
     }
