@@ -576,8 +576,7 @@ async fn node_without_a_catalog_leader_rejects_tokens_for_now() -> Result<()> {
     until("the log says what is wrong", async || {
         let log = guarded.cluster.node(1).log_text();
         let says = |text| log.contains(text);
-        let says_all = says("node 2 is unreachable since") && says("without a leader");
-        (says_all && says("nodes reach each other")).then_some(())
+        (says("node 2 is unreachable since") && says("has known no leader")).then_some(())
     })
     .await?;
     guarded.cluster.restart(2).await?;

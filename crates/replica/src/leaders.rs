@@ -28,7 +28,7 @@ pub(crate) async fn log_changes(directory: Arc<Directory>) {
         if !changes.missing.is_empty() {
             let partitions = numbered("partition", &changes.missing);
             tracing::warn!(
-                "{partitions} without a leader for {} s: too few nodes reach each other",
+                "this node has known no leader of {partitions} for {} s: there is none, or it does not reach this node",
                 ELECTION_MAX.as_secs()
             );
         }
