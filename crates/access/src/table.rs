@@ -154,29 +154,21 @@ impl Table {
             // Once for all tokens, because an account may have thousands of grants.
             let (everywhere, environments) = own.by_environment(account);
             let all = own.permissions(account);
-            // Tokens with the same permissions share their copy of the environments.
-            let mut copies: HashMap<u64, Arc<EnvironmentPermissions>> = HashMap::new();
             for (name, created_at, token) in tokens {
                 let Ok(hash) = token.hash.as_ref().try_into().map(TokenHash) else {
                     continue;
                 };
                 let limit = token_permissions(&token, Permissions::ALL);
-                let limited = (!environments.is_empty()).then(|| {
-                    let copy = copies.entry(all.limited_to(limit).bits());
-                    Arc::clone(copy.or_insert_with(|| {
-                        let mut copy = environments.clone();
-                        for permissions in copy.values_mut() {
-                            *permissions = permissions.limited_to(limit);
-                        }
-                        Arc::new(copy)
-                    }))
-                });
+                let mut environments = environments.clone();
+                for permissions in environments.values_mut() {
+                    *permissions = permissions.limited_to(limit);
+                }
                 let scope = Scope {
                     tenant,
                     actor: Arc::clone(actor),
                     created_at: account.created_at,
                     permissions: everywhere.limited_to(limit),
-                    environments: limited,
+                    environments: (!environments.is_empty()).then(|| Arc::new(environments)),
                     needed: Permissions::default(),
                     withheld: all.without(limit),
                     token: Some(hash.mark()),

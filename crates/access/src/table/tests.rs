@@ -244,26 +244,3 @@ fn takeover_disables_all_other_accounts_of_its_tenant() {
     assert!(scope(&table, "rescue").is_ok());
     assert!(scope(&table, "operator").is_ok());
 }
-
-#[test]
-fn tokens_with_the_same_permissions_share_their_environments() {
-    let ada = v1::User {
-        grants: vec![v1::Grant {
-            role: "viewer".into(),
-            environments: vec!["staging".into()],
-        }],
-        ..v1::User::default()
-    };
-    let table = table(vec![
-        resource("ada", Spec::User(ada)),
-        token("ada", "a", &[], None),
-        token("ada", "limited", &["flows.read"], None),
-        token("ada", "b", &[], None),
-    ]);
-    let [a, b, limited] = ["a", "b", "limited"].map(|text| {
-        let scope = scope(&table, text).expect("a valid token");
-        scope.environments.expect("a grant names one")
-    });
-    assert!(Arc::ptr_eq(&a, &b));
-    assert_ne!(a, limited);
-}
