@@ -450,3 +450,41 @@ fn signed_body_cannot_be_read_as_another_type() {
         assert_eq!(read.is_ok(), is_accepted, "{content_type}: {body}");
     }
 }
+
+#[test]
+fn content_type_cannot_change_the_structure_of_a_signed_body() {
+    const JAPANESE: &[u8] = b"<?xml version='1.0' encoding='Shift_JIS'?>\
+        <e><c><![CDATA[\x83]]></c><paid>true</paid><c><![CDATA[]]></c></e>";
+    const FRENCH: &[u8] = b"<e><c><![CDATA[Ren\xe9]]></c><refunded/><c><![CDATA[]]></c></e>";
+    const FILES: &[u8] =
+        b"------b\r\nContent-Disposition: form-data; name=a\r\n\r\n1\r\n------b--\r\n";
+    let trigger = signed(SignatureScheme::Github);
+    let is_accepted = |content_type: &str, body: &[u8]| {
+        let request = post(content_type, body.to_vec());
+        message(&request, &trigger, BYTES_MAX).is_ok()
+    };
+    for (body, right, wrong) in [
+        (JAPANESE, "text/xml", "text/xml; charset=latin1"),
+        (
+            JAPANESE,
+            "text/xml; charset=sjis",
+            "text/xml; charset=latin1",
+        ),
+        (FRENCH, "text/xml; charset=latin1", "text/xml; charset=gbk"),
+        (
+            FILES,
+            "multipart/form-data; boundary=----b",
+            "multipart/form-data; boundary=--",
+        ),
+        (
+            b"a[%E3%81%82]=1".as_slice(),
+            "application/x-www-form-urlencoded",
+            "application/x-www-form-urlencoded; charset=gbk",
+        ),
+    ] {
+        assert!(is_accepted(right, body), "{right}");
+        assert!(!is_accepted(wrong, body), "{wrong}");
+    }
+    assert!(is_accepted("text/plain; charset=latin1", b"[\"\xe9\"]"));
+    assert!(!is_accepted("text/plain; charset=gbk", b"[\"\xe9\\\",1]"));
+}
