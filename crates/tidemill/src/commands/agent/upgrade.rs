@@ -113,7 +113,7 @@ async fn upgrade(
             }
             (UpgradeState::Absent, Some(_)) => {
                 answer.set_state(UpgradeState::Failed);
-                "it has not returned: see `tidemill agent list`, and its log"
+                "it has not returned, so the outcome is unknown and it may still upgrade: see `tidemill agent list`, and its log"
                     .clone_into(&mut answer.detail);
                 return Ok(answer);
             }
