@@ -426,7 +426,14 @@ async fn login_with_a_password_ends_the_roles_of_groups() -> Result<()> {
     let bob = json!({ "sub": "b-1", "preferred_username": "bob", "groups": ["developers"] });
     provider.set_claims(bob);
     Browser::open()?.log_in(&node, &node).await?;
+    // The password from the administrator disconnects him.
+    let mut browser = Browser::open()?;
     let token = log_in_with_password(&cluster, &admin, "bob").await?;
+    browser.cookies.insert(LOGIN.to_owned(), token);
+    let back = browser.begin_to_connect(&node).await?;
+    browser.get(&node, &back).await?;
+    Browser::open()?.log_in(&node, &node).await?;
+    let token = log_in_again(&cluster, "bob").await?;
     let known = who_am_i(&cluster, &token).await?;
     ensure!(known.permissions.is_empty(), "{known:?}");
     // The provider confirms the groups again.
@@ -443,6 +450,10 @@ async fn log_in_with_password(cluster: &Cluster, admin: &str, name: &str) -> Res
     command.env("TIDEMILL_TOKEN", admin);
     command.stdin(std::fs::File::open(file.path())?);
     ensure!(command.output().await?.status.success());
+    log_in_again(cluster, name).await
+}
+
+async fn log_in_again(cluster: &Cluster, name: &str) -> Result<String> {
     let body = json!({ "username": name, "password": PASSWORD }).to_string();
     let headers = [("content-type", "application/json")];
     let node = &cluster.node(1).http;

@@ -116,21 +116,36 @@ pub fn take_identity(spec: &mut Spec) -> Option<ExternalIdentity> {
     }
 }
 
-/// Fails if a document would give their first roles to a person other than `named`. People may choose their name at the provider
-/// of single sign-on, so somebody may have taken that of a future administrator.
+/// Returns whether `asked` has a role or an environment that the user's own grants do not cover. The roles of groups do not
+/// count, because they can end.
+#[must_use]
+pub fn would_gain(user: &User, asked: &[Grant]) -> bool {
+    let covers = |held: &Grant, new: &Grant| {
+        let is_held = |name: &String| held.environments.contains(name);
+        let is_within = !new.environments.is_empty() && new.environments.iter().all(is_held);
+        (held.role == ADMIN || held.role == new.role) && (held.environments.is_empty() || is_within)
+    };
+    asked
+        .iter()
+        .any(|new| !user.grants.iter().any(|held| covers(held, new)))
+}
+
+/// Fails if a document would give a role to a person other than `named`. People may choose their name at the provider
+/// of single sign-on, so somebody may have taken that of a future administrator. Earlier roles prove nothing: somebody with
+/// fewer permissions may have given them.
 pub(crate) fn require_same_person(
     resources: Resources<'_>,
     asked: &v1::Resource,
     named: Option<ExternalIdentity>,
 ) -> Result<(), DecideError> {
-    if !matches!(&asked.spec, Some(Spec::User(user)) if !user.grants.is_empty()) {
+    let Some(Spec::User(after)) = &asked.spec else {
         return Ok(());
-    }
+    };
     let name = &asked.name;
-    let without_roles = resources
+    let gaining = resources
         .get::<User>(name)?
-        .filter(|user| user.grants.is_empty());
-    let Some(person) = without_roles.and_then(|user| user.identity) else {
+        .filter(|user| would_gain(user, &after.grants));
+    let Some(person) = gaining.and_then(|user| user.identity) else {
         return Ok(());
     };
     if named.is_some_and(|named| named.subject == person.subject) {

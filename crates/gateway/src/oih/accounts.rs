@@ -11,7 +11,7 @@ use axum::{
 use serde_json::{Value, json};
 use tidemill_access::{self as access, check_password};
 use tidemill_api::Method as _;
-use tidemill_core::resource::{declared, role, token_end, user_grants};
+use tidemill_core::resource::{declared, role, token_end, user::would_gain, user_grants};
 use tidemill_proto::v1::{
     ApplyResourceRequest, DeleteResourceRequest, GetResourceRequest, Grant, ListResourcesRequest,
     PageRequest, Resource, SetPasswordRequest, User, resource::Spec,
@@ -526,9 +526,9 @@ pub(super) fn update(resource: &mut Resource, body: &Value, tenant: &str) -> Res
                 }
                 grants.retain(|grant| !is_of_group(grant));
                 // The document does not show who has taken this name at the provider.
-                if user.identity.is_some() && user.grants.is_empty() && !grants.is_empty() {
+                if user.identity.is_some() && would_gain(user, &grants) {
                     return Err(HttpError::bad(
-                        "roles: this user logs in by single sign-on; give the first role with `tidemill apply`, and name \
+                        "roles: this user logs in by single sign-on; give a new role with `tidemill apply`, and name \
                          the identity there",
                     ));
                 }

@@ -3,14 +3,15 @@
 use bytes::Bytes;
 use tidemill_api::{
     Kind as _,
-    v1::{Resource, SetPasswordRequest, User, resource::Spec},
+    v1::{Resource, SetPasswordRequest, Token, User, resource::Spec},
 };
 use tidemill_rows::{
     journal::{NewRecord, kind},
     table::ResourceId,
 };
 use tidemill_types::{
-    Scope, TenantId, Timestamp, account_name, level::Feature, limits::TEMPORARY_TOKENS_MAX,
+    Permissions, Scope, TenantId, Timestamp, account_name, level::Feature,
+    limits::TEMPORARY_TOKENS_MAX,
 };
 
 use super::{check_revision, check_rules, timestamp};
@@ -62,6 +63,14 @@ impl Catalog {
                           with all permissions of the tenant set it";
             return Err(Rejection::invalid("password", reason).into());
         }
+        // The person at the provider may only have taken the name of the one who gets this password. A limited password
+        // could not connect again.
+        let is_invited = resources
+            .get::<Token>(&login)?
+            .is_some_and(|it| it.invitation);
+        let is_handed_over = limit.is_empty() && (is_invited || *scope.actor != *account);
+        let is_replaced =
+            matches!(&before.spec, Some(Spec::User(user)) if !user.password_hash.is_empty());
         let mut after = before.clone();
         replace_password(&mut after, hash, limit, scope, resources);
         // The password gives all permissions of the user, so the caller must have them.
@@ -69,12 +78,17 @@ impl Catalog {
         check_rules(scope, resources, change, &[])?;
         // Whoever had the old password, or a login, may have connected their own account at the provider.
         // The identity stays. Otherwise, its next login would create a second user, even if this one is disabled.
-        if matches!(&before.spec, Some(Spec::User(user)) if !user.password_hash.is_empty())
+        if (is_replaced || is_handed_over)
             && let Some(Spec::User(user)) = &mut after.spec
             && let Some(identity) = &mut user.identity
         {
             (identity.disconnected, identity.grants) = (true, Vec::new());
-            check_rules(scope, resources, [Some(&before), Some(&after)], &[])?;
+            // The caller has enough permissions, but the tenant must keep an administrator.
+            let checked = Scope {
+                permissions: Permissions::ALL,
+                ..scope.clone()
+            };
+            check_rules(&checked, resources, [Some(&before), Some(&after)], &[])?;
         }
         for login in temporary_tokens(resources, &id)? {
             self.write_resource(scope, &request_id, Some(&login), None, rows)?;

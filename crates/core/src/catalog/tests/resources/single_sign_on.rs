@@ -98,6 +98,55 @@ fn login_renews_the_roles_of_groups_and_keeps_the_others() {
 }
 
 #[test]
+fn each_new_role_needs_the_name_of_the_person() {
+    let mut bench = Bench::new();
+    bench.store("root", user(&["admin"])).expect("created");
+    bench.admit(person("1", &["viewer"])).expect("admitted");
+    let named = |roles: &[&str]| User {
+        identity: Some(person("1", &[]).identity),
+        ..user(roles)
+    };
+    bench.store("ada", named(&["viewer"])).expect("changed");
+    bench.store("ada", user(&["viewer"])).expect("the same");
+    let promoted = bench.store("ada", user(&["admin"]));
+    assert_eq!(pointers(promoted), ["/user/identity"]);
+    bench.store("ada", named(&["admin"])).expect("promoted");
+    bench.store("ada", user(&["viewer"])).expect("demoted");
+}
+
+#[test]
+fn first_password_disconnects_unless_the_person_chooses_it() {
+    let ada = Scope {
+        actor: "user:ada".into(),
+        ..Scope::open()
+    };
+    for (scope, invitation, expected) in [
+        (Scope::open(), false, true),
+        (ada.clone(), true, true),
+        (ada, false, false),
+    ] {
+        let mut bench = Bench::new();
+        bench.admit(person("1", &["viewer"])).expect("admitted");
+        let login = Token {
+            temporary: true,
+            invitation,
+            ..token("ada")
+        };
+        bench.store("login", login).expect("created");
+        let request = v1::SetPasswordRequest {
+            user: "ada".into(),
+            hash: vec![1; 49].into(),
+            request_id: bench.request(),
+            login: "login".into(),
+            ..v1::SetPasswordRequest::default()
+        };
+        let set = bench.ask(CatalogCommand::SetPassword { scope, request });
+        set.expect("set");
+        assert_eq!(bench.admit(person("1", &["viewer"])).is_err(), expected);
+    }
+}
+
+#[test]
 fn person_without_a_role_gets_no_user() {
     let mut bench = Bench::new();
     for roles in [&["missing"][..], &[]] {
@@ -159,7 +208,7 @@ fn nobody_stays_connected_when_the_password_is_replaced() {
     bench.admit(person("1", &["viewer"])).expect("admitted");
     assert_eq!(pointers(bench.admit(connect("thief", "ada"))), ["identity"]);
     bench.set_password(Scope::open(), "ada", 1).expect("set");
-    assert_eq!(bench.identity("ada"), identity("1", &["viewer"]));
+    assert_eq!(bench.identity("ada"), identity("1", &[]));
     bench.admit(connect("thief", "ada")).expect("connected");
     bench.set_password(Scope::open(), "ada", 2).expect("set");
     // The person gets no second user either.
