@@ -25,6 +25,7 @@ impl PeerCall<Node> for AdmitPersonRequest {
         } = self;
         let identity = identity.unwrap_or_default();
         let command = CatalogCommand::AdmitPerson(AdmitPerson {
+            limit: Vec::new(),
             tenant: tenant.clone(),
             identity: identity.clone(),
             connect: (!connect.is_empty()).then_some(connect),

@@ -277,6 +277,7 @@ async fn end_roles_of_groups(
         },
         connect: None,
         login: None,
+        limit: user.password_permissions.clone(),
         name: String::new(),
         display_name: String::new(),
         request_id: request_id.to_owned(),

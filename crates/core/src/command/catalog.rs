@@ -324,6 +324,8 @@ pub struct AdmitPerson {
     pub connect: Option<String>,
     /// The [mark](tidemill_types::token::mark) of the login with which that user has asked.
     pub login: Option<u64>,
+    /// The limit of the password, if a login with it ends the roles of groups. Empty means no limit.
+    pub limit: Vec<String>,
     /// Name of a new user. If the name is taken, the user gets a similar one.
     pub name: String,
     /// Display name of a new user.

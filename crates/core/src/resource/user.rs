@@ -108,6 +108,26 @@ pub(crate) fn check_login(name: &str, resources: Resources<'_>) -> Result<(), De
     Ok(())
 }
 
+/// Rejects a login whose limited password would end the roles of groups of a user with more permissions. Whoever has set the
+/// password may not change this user.
+pub(crate) fn check_limit(
+    name: &str,
+    limit: &[String],
+    resources: Resources<'_>,
+) -> Result<(), DecideError> {
+    if limit.is_empty() {
+        return Ok(());
+    }
+    let user = resources.get::<User>(name)?.unwrap_or_default();
+    let held: Vec<Grant> = grants(&user).cloned().collect();
+    if super::role::permissions(limit).contains(grant::permissions(&held, resources)?) {
+        return Ok(());
+    }
+    let reason = "was set by somebody with fewer permissions than this user has now: log in by single sign-on, or ask an \
+                  administrator for an invitation";
+    Err(Rejection::invalid("password", reason).into())
+}
+
 /// Removes the identity from the document of a user, and returns it. A client may name a person, but only a login connects one.
 pub fn take_identity(spec: &mut Spec) -> Option<ExternalIdentity> {
     match spec {

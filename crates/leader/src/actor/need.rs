@@ -263,6 +263,7 @@ mod tests {
                 login: String::new(),
             }),
             CatalogCommand::AdmitPerson(AdmitPerson {
+                limit: Vec::new(),
                 tenant: "acme".into(),
                 identity: ExternalIdentity::default(),
                 connect: None,

@@ -11,7 +11,12 @@ use crate::{
     DecideError, Rejection,
     catalog::Catalog,
     command::{AdmitPerson, CatalogReply},
-    resource::{Resources, id, identity_id, role::ADMIN, user::check_login, visible},
+    resource::{
+        Resources, id, identity_id,
+        role::ADMIN,
+        user::{check_limit, check_login},
+        visible,
+    },
     write_buffer::{Damage, Rows},
 };
 
@@ -87,6 +92,7 @@ fn check(
         }
         (Some(name), Some(_)) => name,
         (Some(name), None) => {
+            check_limit(&name, &command.limit, resources)?;
             let connected = resources.get::<User>(&name)?.and_then(|user| user.identity);
             if connected.is_some_and(|connected| connected.disconnected) {
                 let reason = "the user has got a new password: log in with it, and connect again at /login/oidc/connect";

@@ -221,6 +221,7 @@ fn logins_are_rejected_while_their_tenant_is_taken_over() {
     };
     let by_single_sign_on = |name: &str| {
         CatalogCommand::AdmitPerson(AdmitPerson {
+            limit: Vec::new(),
             tenant: "acme".into(),
             identity: ExternalIdentity {
                 issuer: "https://id.example.com".into(),

@@ -16,6 +16,7 @@ fn person(subject: &str, roles: &[&str]) -> AdmitPerson {
         },
         connect: None,
         login: None,
+        limit: Vec::new(),
         name: "ada".into(),
         display_name: "Ada Lovelace".into(),
         request_id: "login".into(),
@@ -221,6 +222,23 @@ fn nobody_stays_connected_when_the_password_is_replaced() {
     bench.admit(connect("1", "ada")).expect("connected again");
     bench.admit(person("1", &["viewer"])).expect("admitted");
     assert_eq!(bench.identity("ada"), identity("1", &["viewer"]));
+}
+
+#[test]
+fn limited_password_ends_no_roles_of_a_user_with_more_permissions() {
+    let mut bench = Bench::new();
+    bench.store("root", user(&["admin"])).expect("created");
+    bench.store("own", role(&["flows.read"])).expect("created");
+    let by_password = AdmitPerson {
+        limit: vec!["flows.read".into(), "access.write".into()],
+        ..person("1", &[])
+    };
+    bench.admit(person("1", &["own"])).expect("admitted");
+    bench.admit(by_password.clone()).expect("ended");
+    assert_eq!(bench.identity("ada"), identity("1", &[]));
+    bench.admit(person("1", &["admin"])).expect("admitted");
+    assert_eq!(pointers(bench.admit(by_password)), ["password"]);
+    assert_eq!(bench.identity("ada"), identity("1", &["admin"]));
 }
 
 #[test]
