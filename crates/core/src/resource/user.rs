@@ -79,13 +79,21 @@ impl Resource for User {
         let own = (is_own && before == after).then(|| change.scope.for_own_account());
         let scope = own.as_ref().unwrap_or(change.scope);
         grant::require(scope, &before, &after, change.resources)?;
-        let was_admin = change.before.is_some_and(is_admin);
-        let stays_admin = change.after.is_some_and(is_admin);
-        if was_admin && !stays_admin && !has_other_admin(change)? {
-            return Err(Rejection::LastAdministrator(change.name.to_owned()).into());
-        }
-        Ok(())
+        keep_administrator(change.name, [change.before, change.after], change.resources)
     }
+}
+
+/// Rejects a change of a user that would leave the tenant without an administrator.
+pub(crate) fn keep_administrator(
+    name: &str,
+    [before, after]: [Option<&User>; 2],
+    resources: Resources<'_>,
+) -> Result<(), DecideError> {
+    let is_demoted = before.is_some_and(is_admin) && !after.is_some_and(is_admin);
+    if is_demoted && !has_other_admin(name, resources)? {
+        return Err(Rejection::LastAdministrator(name.to_owned()).into());
+    }
+    Ok(())
 }
 
 /// Returns whether a [takeover](TAKEOVER) of the tenant locks this account out.
@@ -108,18 +116,17 @@ pub(crate) fn check_login(name: &str, resources: Resources<'_>) -> Result<(), De
     Ok(())
 }
 
-/// Rejects a login whose limited password would end the roles of groups of a user with more permissions. Whoever has set the
-/// password may not change this user.
+/// Rejects a login whose limited password would end the roles of groups of a user with more permissions. The caller who has set
+/// the password may not change this user.
 pub(crate) fn check_limit(
-    name: &str,
+    user: &User,
     limit: &[String],
     resources: Resources<'_>,
 ) -> Result<(), DecideError> {
     if limit.is_empty() {
         return Ok(());
     }
-    let user = resources.get::<User>(name)?.unwrap_or_default();
-    let held: Vec<Grant> = grants(&user).cloned().collect();
+    let held: Vec<Grant> = grants(user).cloned().collect();
     if super::role::permissions(limit).contains(grant::permissions(&held, resources)?) {
         return Ok(());
     }
@@ -216,13 +223,12 @@ fn is_admin(user: &User) -> bool {
     !user.disabled && grants(user).any(|grant| grant.role == ADMIN && grant.environments.is_empty())
 }
 
-fn has_other_admin(change: &Change<'_, User>) -> Result<bool, Damage> {
-    let resources = change.resources;
+fn has_other_admin(name: &str, resources: Resources<'_>) -> Result<bool, Damage> {
     let with_role = resources.users_of(&id::<Role>(ADMIN), usize::MAX)?;
     // Service accounts do not count, because nobody can sign in as one.
     let others = with_role
         .iter()
-        .filter(|other| other.kind == User::INFO.number && other.name != change.name);
+        .filter(|other| other.kind == User::INFO.number && other.name != name);
     for other in others {
         if resources
             .get::<User>(&other.name)?

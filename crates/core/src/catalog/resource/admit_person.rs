@@ -92,9 +92,12 @@ fn check(
         }
         (Some(name), Some(_)) => name,
         (Some(name), None) => {
-            check_limit(&name, &command.limit, resources)?;
-            let connected = resources.get::<User>(&name)?.and_then(|user| user.identity);
-            if connected.is_some_and(|connected| connected.disconnected) {
+            let user = resources.get::<User>(&name)?.unwrap_or_default();
+            check_limit(&user, &command.limit, resources)?;
+            if user
+                .identity
+                .is_some_and(|connected| connected.disconnected)
+            {
                 let reason = "the user has got a new password: log in with it, and connect again at /login/oidc/connect";
                 return Err(Rejection::invalid("identity", reason).into());
             }

@@ -10,8 +10,7 @@ use tidemill_rows::{
     table::ResourceId,
 };
 use tidemill_types::{
-    Permissions, Scope, TenantId, Timestamp, account_name, level::Feature,
-    limits::TEMPORARY_TOKENS_MAX,
+    Scope, TenantId, Timestamp, account_name, level::Feature, limits::TEMPORARY_TOKENS_MAX,
 };
 
 use super::{check_revision, check_rules, timestamp};
@@ -19,7 +18,7 @@ use crate::{
     DecideError, Rejection,
     catalog::{Catalog, SYSTEM, fingerprint},
     command::CatalogReply,
-    resource::{self, Resources, TokenOrigin, id, token_origin},
+    resource::{self, Resources, TokenOrigin, id, token_origin, user::keep_administrator},
     write_buffer::{Damage, Rows},
 };
 
@@ -83,12 +82,8 @@ impl Catalog {
             && let Some(identity) = &mut user.identity
         {
             (identity.disconnected, identity.grants) = (true, Vec::new());
-            // The caller has enough permissions, but the tenant must keep an administrator.
-            let checked = Scope {
-                permissions: Permissions::ALL,
-                ..scope.clone()
-            };
-            check_rules(&checked, resources, [Some(&before), Some(&after)], &[])?;
+            let stored = before.spec.as_ref().and_then(User::of);
+            keep_administrator(&id.name, [stored, Some(&*user)], resources)?;
         }
         for login in temporary_tokens(resources, &id)? {
             self.write_resource(scope, &request_id, Some(&login), None, rows)?;
