@@ -269,13 +269,16 @@ async fn person_has_the_roles_of_the_groups_until_they_change() -> Result<()> {
         ..User::default()
     };
     ensure!(apply(&admin, "bob", changed.clone()).await.is_err());
-    let named = User {
+    let mut named = User {
         identity: user(&admin, "bob").await.and_then(|bob| bob.identity),
         ..changed.clone()
     };
-    apply(&admin, "bob", named.clone()).await?;
-    // A document cannot connect a person.
-    apply(&admin, "twin", named).await?;
+    // A copy of the identity confirms nobody, and a document cannot connect a person.
+    ensure!(apply(&admin, "bob", named.clone()).await.is_err());
+    apply(&admin, "twin", named.clone()).await?;
+    let identity = named.identity.as_mut().context("no identity")?;
+    identity.issuer.clear();
+    apply(&admin, "bob", named).await?;
     ensure!(
         user(&admin, "twin")
             .await

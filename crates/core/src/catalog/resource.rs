@@ -70,8 +70,7 @@ impl Catalog {
             return Ok(reply);
         }
         let named = asked.spec.as_mut().and_then(user::take_identity);
-        // A caller who names the revision has seen whose user this is.
-        if expected_revision == 0 && !create_only {
+        if !create_only {
             let resources = Resources::new(scope.tenant, &self.writes, rows);
             user::require_same_person(resources, &asked, named)?;
         }

@@ -160,6 +160,9 @@ pub fn would_gain(user: &User, asked: &[Grant]) -> bool {
 /// Fails if a document would give a role to a person other than `named`. People may choose their name at the provider
 /// of single sign-on, so somebody may have taken that of a future administrator. Earlier roles prove nothing: somebody with
 /// fewer permissions may have given them.
+///
+/// `named` must have the subject and no issuer. Answers always have both, so a caller cannot confirm the person by
+/// sending back a document, and neither by naming its revision.
 pub(crate) fn require_same_person(
     resources: Resources<'_>,
     asked: &v1::Resource,
@@ -175,12 +178,13 @@ pub(crate) fn require_same_person(
     let Some(person) = gaining.and_then(|user| user.identity) else {
         return Ok(());
     };
-    if named.is_some_and(|named| named.subject == person.subject) {
+    if named.is_some_and(|named| named.issuer.is_empty() && named.subject == person.subject) {
         return Ok(());
     }
     let reason = format!(
-        "must name the person who already logs in as {name} by single sign-on. If you mean this person, copy `identity` from \
-         `tidemill describe user {name}`; otherwise choose another name"
+        "must name the person who already logs in as {name} by single sign-on, because people may choose their name there. \
+         Look up the id of the person whom you mean at the provider, and send `identity: {{subject: ID}}`, without `issuer`, \
+         with `tidemill apply`"
     );
     Err(Rejection::invalid("/user/identity", reason).into())
 }

@@ -30,6 +30,14 @@ pub(super) fn connect(subject: &str, user: &str) -> AdmitPerson {
     }
 }
 
+/// Returns the identity with which a document confirms a person.
+fn confirmation(subject: &str) -> ExternalIdentity {
+    ExternalIdentity {
+        subject: subject.into(),
+        ..ExternalIdentity::default()
+    }
+}
+
 impl Bench {
     fn admit(&mut self, person: AdmitPerson) -> Result<CatalogReply, Rejection> {
         self.ask(CatalogCommand::AdmitPerson(person))
@@ -82,12 +90,15 @@ fn login_renews_the_roles_of_groups_and_keeps_the_others() {
     bench.admit(person("1", &["viewer"])).expect("admitted");
     // The document must name the person: it may be meant for a namesake.
     let mut changed = user(&["auditor"]);
-    for named in [None, Some(person("2", &[]).identity)] {
+    for named in [None, Some(confirmation("2"))] {
         changed.identity = named;
         let refused = bench.store("ada", changed.clone());
         assert!(matches!(refused, Err(Rejection::Invalid { .. })));
     }
-    changed.identity = Some(person("1", &["admin"]).identity);
+    changed.identity = Some(ExternalIdentity {
+        grants: grants(&["admin"]),
+        ..confirmation("1")
+    });
     bench.store("ada", changed).expect("changed");
     assert_eq!(bench.identity("ada"), identity("1", &["viewer"]));
     for roles in [&["operator", "worker"][..], &[]] {
@@ -104,7 +115,7 @@ fn each_new_role_needs_the_name_of_the_person() {
     bench.store("root", user(&["admin"])).expect("created");
     bench.admit(person("1", &["viewer"])).expect("admitted");
     let named = |roles: &[&str]| User {
-        identity: Some(person("1", &[]).identity),
+        identity: Some(confirmation("1")),
         ..user(roles)
     };
     bench.store("ada", named(&["viewer"])).expect("changed");
@@ -113,6 +124,27 @@ fn each_new_role_needs_the_name_of_the_person() {
     assert_eq!(pointers(promoted), ["/user/identity"]);
     bench.store("ada", named(&["admin"])).expect("promoted");
     bench.store("ada", user(&["viewer"])).expect("demoted");
+}
+
+#[test]
+fn copied_identity_or_revision_does_not_confirm_the_person() {
+    let mut bench = Bench::new();
+    bench.admit(person("1", &["viewer"])).expect("admitted");
+    let revision = bench.resource("user", "ada").expect("created").revision;
+    let copied = bench.user("ada").identity;
+    for (identity, expected_revision) in [(None, revision), (copied.clone(), 0), (copied, revision)]
+    {
+        let promoted = User {
+            identity,
+            ..user(&["admin"])
+        };
+        let asked = ApplyResourceRequest {
+            expected_revision,
+            ..request("ada", promoted)
+        };
+        let refused = bench.send(Scope::open(), asked);
+        assert_eq!(pointers(refused), ["/user/identity"]);
+    }
 }
 
 #[test]
