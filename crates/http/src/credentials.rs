@@ -163,7 +163,21 @@ impl Credentials {
     }
 
     /// Replaces the secrets in the headers of an answer that is no success. The error of the step shows them.
+    /// Removes the headers that have a secret in their name.
     pub(crate) fn hide_in_error_headers(&self, headers: &mut HeaderMap) {
+        // The HTTP library has changed the names to lower case. Other texts keep their case: ignoring it there would make a
+        // password easier to guess.
+        let mut lower = self.secrets();
+        for secret in &mut lower {
+            secret.make_ascii_lowercase();
+        }
+        let names = headers
+            .keys()
+            .filter(|name| hidden(name.as_str().as_bytes(), &lower).is_some());
+        let names: Vec<_> = names.cloned().collect();
+        for name in names {
+            headers.remove(name);
+        }
         for header in headers.values_mut() {
             if let Some(hidden) = self.hide(header.as_bytes()) {
                 *header = HeaderValue::from_bytes(&hidden)

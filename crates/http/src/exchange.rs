@@ -172,7 +172,8 @@ impl Client {
                 redirect::meant_status(&sending.request, &url, status, response.headers())?;
             let next = redirect::next(&sending.request, &url, status, response.headers());
             let is_followed = |next: &Next| sending.fetches_answer || matches!(next, Next::Same(_));
-            let next = next.filter(is_followed);
+            let reveals = |own| redirect::has_secret_host(&url, response.headers(), own);
+            let next = next.filter(|next| is_followed(next) && !credentials.is_some_and(reveals));
             let Some(next) = next.filter(|_| redirects < HTTP_REDIRECTS_MAX) else {
                 if sending.fetches_answer {
                     redirect::check_unfollowed(&sending.request, &url, status, response.headers())?;

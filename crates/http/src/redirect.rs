@@ -9,7 +9,7 @@ use http::{
 };
 use url::Url;
 
-use crate::{Answer, Failure, Request, Stage};
+use crate::{Answer, Credentials, Failure, Request, Stage};
 
 /// Where a request goes next.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,6 +54,23 @@ pub(crate) fn next(
     }
     let may_leave = only_reads && request.body.is_none() && !is_downgrade;
     (is_home(from, &next) || may_leave).then_some(Next::Same(next))
+}
+
+/// Returns true if a redirect leads to another host whose name contains a secret or its beginning. Name servers and errors
+/// would get that name.
+///
+/// This searches the header as it was sent. A parsed host is in lower case or Punycode, and ends at a slash of the secret.
+pub(crate) fn has_secret_host(from: &Url, headers: &HeaderMap, credentials: &Credentials) -> bool {
+    let Some(next) = target(from, headers).filter(|next| next.host() != from.host()) else {
+        return false;
+    };
+    let hidden = headers
+        .get(LOCATION)
+        .and_then(|location| credentials.hide(location.as_bytes()));
+    hidden.is_some_and(|hidden| {
+        let without = from.join(&String::from_utf8_lossy(&hidden));
+        !without.is_ok_and(|without| without.host() == next.host())
+    })
 }
 
 /// Checks an answer that is not followed. Servers send 302 and 303 after they have done the work, so such a request must not

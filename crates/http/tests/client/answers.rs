@@ -357,3 +357,13 @@ async fn error_does_not_contain_the_token_that_the_server_has_rejected() {
     assert_eq!(details["body"]["unknown"], "***");
     assert!(!details.to_string().contains("t0p"), "{details}");
 }
+
+#[tokio::test]
+async fn error_omits_a_header_with_the_token_in_its_name() {
+    let server = Server::start([answer(401, &["x-T0p-S3cret: 1", "x-trace: 2"], "")]).await;
+    let token = Credentials::token("Bearer", &SecretString::from("T0p-S3cret"));
+    let outcome = client().await.send(&get(&server.url("/")), &token).await;
+    let details = problem(outcome).details;
+    assert_eq!(details["headers"]["x-trace"], "2");
+    assert!(!details.to_string().contains("t0p"), "{details}");
+}

@@ -264,3 +264,16 @@ async fn redirect_to_a_forbidden_address_is_refused() {
         assert_eq!(summary(&outcome), ("failed", "HTTP_ADDRESS_NOT_ALLOWED"));
     }
 }
+
+#[tokio::test]
+async fn redirect_to_a_host_with_a_secret_is_not_followed() {
+    for secret in ["T0p-S3cret", "T0p-S3cret/More", "T0p-Grün-S3cret"] {
+        let location = format!("location: http://{secret}.invalid/");
+        let server = Server::start([answer(302, &[&location], "")]).await;
+        let token = Credentials::token("Bearer", &SecretString::from(secret));
+        let outcome = client().await.send(&get(&server.url("/")), &token).await;
+        assert_eq!(summary(&outcome), ("failed", "HTTP_STATUS"), "{secret}");
+        let details = problem(outcome).details;
+        assert_eq!(details["headers"]["location"], "http://***.invalid/");
+    }
+}
