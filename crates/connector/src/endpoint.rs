@@ -79,7 +79,8 @@ pub enum Login {
 }
 
 impl Login {
-    /// Replaces the secret with `***` in the fault of a login. Some servers repeat what they reject.
+    /// Replaces the secret with `***` in the fault of a login. Some servers repeat what they reject. Also removes the
+    /// beginning of the secret before each `…`, which marks the end of a cut text.
     ///
     /// Never use it for a fault that can contain texts of a flow. The stars would show which of many guesses is the secret.
     #[must_use]
@@ -103,8 +104,24 @@ impl Login {
         if let Some(hidden) = credentials.hide(fault.details.to_string().as_bytes()) {
             fault.details = serde_json::from_slice(&hidden).unwrap_or(Value::Null);
         }
+        for secret in credentials.secrets() {
+            fault.message = without_beginning(&fault.message, &secret);
+        }
         fault
     }
+}
+
+/// Removes the beginning of a secret before each `…`.
+fn without_beginning(text: &str, secret: &str) -> String {
+    let mut parts: Vec<&str> = text.split('…').collect();
+    for part in parts.iter_mut().rev().skip(1) {
+        let whole = *part;
+        let mut starts = whole.char_indices().map(|(at, _)| at);
+        if let Some(at) = starts.find(|at| secret.starts_with(&whole[*at..])) {
+            *part = &whole[..at];
+        }
+    }
+    parts.join("…")
 }
 
 #[cfg(test)]

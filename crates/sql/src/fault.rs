@@ -33,9 +33,14 @@ pub fn of_server(code: &'static str, message: &str, details: Value) -> Fault {
     Fault::new(verdict, code, message).with_details(details)
 }
 
-/// Returns the beginning of a text that the server has sent.
+/// Returns the beginning of a text that the server has sent. A cut text ends with `…`, so that the login can remove a part
+/// of its secret there.
 pub fn short(text: &str, characters_max: usize) -> String {
-    text.chars().take(characters_max).collect()
+    if text.chars().nth(characters_max).is_none() {
+        return text.to_owned();
+    }
+    let kept = text.chars().take(characters_max.saturating_sub(1));
+    kept.chain(['…']).collect()
 }
 
 /// Returns the SQLSTATE of an error of the server, or an empty text for other faults.

@@ -61,6 +61,16 @@ async fn refused_login_does_not_show_the_password() {
 }
 
 #[tokio::test]
+async fn refused_login_does_not_show_the_beginning_of_a_long_password() {
+    let password = "t0ken".repeat(300);
+    let error = [b"\xff\x15\x04wrong: ".as_slice(), password.as_bytes()].concat();
+    let (mut endpoint, _) = server("mysql", packet(&error)).await;
+    endpoint.login = login("ada", &password);
+    let call = call(&endpoint, "query", json!({"sql": "SELECT 1"}));
+    assert_failed(Sql::default().run(&call).await, "LOGIN_REFUSED", "wrong: …");
+}
+
+#[tokio::test]
 async fn hostile_server_cannot_take_memory_or_files() {
     let greeting = packet(&[b"\x0a8.0.0\0".as_slice(), &[1; 44]].concat());
     let prepared = [greeting, packet(&[0; 7]), packet(&[0; 12])].concat();
