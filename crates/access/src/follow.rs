@@ -1,15 +1,15 @@
 //! Keeps access control up to date with the catalog, which every node applies.
 
+mod confirm;
+
 use std::{sync::Arc, time::Duration};
 
 use tidemill_core::Rows;
-use tidemill_leader::peer::PeerCall as _;
-use tidemill_proto::peer::v1::GetAccessRevisionRequest;
 use tidemill_types::PartitionId;
 use tokio::{
     pin,
     task::{JoinHandle, spawn_blocking},
-    time::{Instant, sleep, timeout},
+    time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -19,12 +19,6 @@ use crate::{Access, Node};
 /// A node rejects all tokens if it has had no leader of the catalog for this time. Other nodes may have revoked a token
 /// in the meantime.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// A node also rejects all tokens if it has not caught up with the leader for this time. Heartbeats do not prove that it has:
-/// a paused process finds old ones in its sockets, and a node with a slow disk still receives new ones.
-const UNCONFIRMED_MAX: Duration = Duration::from_secs(10);
-/// Pause between two such confirmations, and after one that has failed.
-const CONFIRM_EVERY: Duration = Duration::from_secs(2);
-const CONFIRM_AGAIN: Duration = Duration::from_millis(250);
 /// Open streams notice within this time that the node rejects all tokens.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// Maximum duration of an attempt to catch up with the catalog.
@@ -40,8 +34,7 @@ pub fn follow(node: &Arc<Node>, stop: CancellationToken) -> JoinHandle<()> {
             tokio::join!(
                 replace_table(&node),
                 stay_current(&node),
-                confirm_regularly(&node),
-                confirm_unchanged_regularly(&node),
+                confirm::regularly(&node.access, &node),
                 report_regularly(&node),
                 last_use::report(&node),
                 expiry::warn(&node)
@@ -134,49 +127,6 @@ async fn stay_current(node: &Arc<Node>) {
     }
 }
 
-async fn confirm_regularly(node: &Arc<Node>) {
-    while node.access.needs_token() {
-        let is_confirmed = catch_up_within(node, SILENCE_MAX).await;
-        sleep(if is_confirmed {
-            CONFIRM_EVERY
-        } else {
-            CONFIRM_AGAIN
-        })
-        .await;
-    }
-}
-
-async fn confirm_unchanged_regularly(node: &Arc<Node>) {
-    while node.access.needs_token() {
-        sleep(CONFIRM_EVERY).await;
-        let _ = timeout(SILENCE_MAX, confirm_unchanged(node)).await;
-    }
-}
-
-/// Confirms the table for the tenants that have not changed, without waiting until this node has read the others. Returns
-/// `None` if it confirms nothing.
-async fn confirm_unchanged(node: &Arc<Node>) -> Option<()> {
-    let applied = || rows::revision(&rows::applied(&node.catalog)).ok();
-    if node.catalog.fault().is_some() || applied()? == node.access.table().revision {
-        return None;
-    }
-    let asked = Instant::now();
-    let newest = GetAccessRevisionRequest {}.ask_catalog(node).await.ok()?;
-    while applied()? < newest.revision {
-        sleep(PAUSE).await;
-    }
-    let known = node.access.table().revision;
-    let catalog = rows::applied(&node.catalog);
-    let changed = spawn_blocking(move || {
-        let revision = rows::revision(&catalog).ok()?;
-        rows::changed_tenants(&catalog, known, revision).ok()?
-    });
-    let changed = changed.await.ok()??;
-    node.access
-        .confirm_except(&changed, asked + UNCONFIRMED_MAX);
-    Some(())
-}
-
 async fn report_regularly(node: &Node) {
     while node.access.needs_token() {
         sleep(REPORT_EVERY).await;
@@ -207,19 +157,5 @@ async fn catalog_lost(node: &Node) {
 /// Waits until this node enforces all changes that the catalog had committed before the call. Returns false if that
 /// takes too long, or if the catalog has stopped on this node.
 pub async fn catch_up(node: &Arc<Node>) -> bool {
-    catch_up_within(node, CATCH_UP_MAX).await
-}
-
-async fn catch_up_within(node: &Arc<Node>, time: Duration) -> bool {
-    if node.catalog.fault().is_some() {
-        return false;
-    }
-    let catch_up = async {
-        let asked = Instant::now();
-        let newest = GetAccessRevisionRequest {}.ask_catalog(node).await.ok()?;
-        node.access.enforces(newest.revision).await;
-        node.access.confirm(asked + UNCONFIRMED_MAX);
-        Some(())
-    };
-    matches!(timeout(time, catch_up).await, Ok(Some(())))
+    confirm::within(&node.access, node, CATCH_UP_MAX).await
 }

@@ -4,8 +4,8 @@
 //! the catalog. All requests that arrive at about the same time share this wait, so strangers with invented tokens
 //! cannot cause load. No rejection is remembered.
 
+mod deadlines;
 mod trusted;
-mod unchanged;
 
 use std::{
     fmt,
@@ -34,7 +34,7 @@ use tokio::{
 };
 use tonic::Status;
 
-use self::{trusted::Trusted, unchanged::Unchanged};
+use self::{deadlines::Deadlines, trusted::Trusted};
 use super::{
     Refusal,
     begun_logins::BegunLogins,
@@ -163,10 +163,8 @@ pub struct Access {
     revision: watch::Sender<u64>,
     /// Whether the table can be trusted; see [`Refusal::Behind`].
     is_current: AtomicBool,
-    /// Until when it can be trusted without a word from the catalog's leader, in milliseconds since `created`. 0 means no end.
-    confirmed_until: AtomicU64,
-    unchanged: ArcSwap<Unchanged>,
-    created: Instant,
+    /// Until when it can be trusted without a word from the catalog's leader.
+    deadlines: ArcSwap<Deadlines>,
     /// Whether this node waits because no node has any data.
     has_no_data: AtomicBool,
     /// The last revision that the other nodes were asked to enforce.
@@ -198,9 +196,7 @@ impl Access {
             trusted: Trusted::default(),
             revision: watch::Sender::new(0),
             is_current: AtomicBool::new(false),
-            confirmed_until: AtomicU64::new(0),
-            unchanged: ArcSwap::default(),
-            created: Instant::now(),
+            deadlines: ArcSwap::default(),
             has_no_data: AtomicBool::new(false),
             announced: AtomicU64::new(0),
             rounds: Rounds::default(),
@@ -327,7 +323,7 @@ impl Access {
     ) -> Result<SignedIn, Refusal> {
         if !self.is_current() {
             let known = look_up().ok();
-            let known = known.filter(|caller| self.is_unchanged(caller.scope.tenant));
+            let known = known.filter(|caller| self.is_confirmed(caller.scope.tenant));
             return known.ok_or(Refusal::Behind);
         }
         let known = look_up();
@@ -462,12 +458,6 @@ impl Access {
         let _ = enforced.wait_for(|enforced| *enforced >= revision).await;
     }
 
-    /// Returns false while this node may have missed changes of the catalog.
-    pub fn is_current(&self) -> bool {
-        let until = self.confirmed_until.load(Relaxed);
-        self.is_current.load(Relaxed) && (until == 0 || self.millis(Instant::now()) < until)
-    }
-
     /// Waits until this node may have missed changes of the catalog. Without access control, this never returns.
     pub async fn left_behind(&self) {
         self.behind.notified().await;
@@ -478,17 +468,6 @@ impl Access {
         if !self.is_current() {
             self.behind.notify_waiters();
         }
-    }
-
-    /// Records that the table can be trusted until this time, but no longer. Without access control, there is no such end.
-    pub(super) fn confirm(&self, until: Instant) {
-        if self.needs_token() {
-            self.confirmed_until.fetch_max(self.millis(until), Relaxed);
-        }
-    }
-
-    fn millis(&self, at: Instant) -> u64 {
-        u64::try_from(at.duration_since(self.created).as_millis()).unwrap_or(u64::MAX)
     }
 
     /// Sets whether this node can check tokens. Returns whether clients notice the change.
