@@ -330,6 +330,21 @@ pub struct TaskId {
     pub attempt: u32,
 }
 
+impl TaskId {
+    /// Returns the id for a marker: a completion that a gateway sends only to get the leader's answer. No lease has its
+    /// attempt.
+    #[must_use]
+    pub const fn marker(step: StepId) -> Self {
+        Self { step, attempt: 0 }
+    }
+
+    /// Returns whether this is the id of a [marker](Self::marker), which names no real task.
+    #[must_use]
+    pub const fn is_marker(self) -> bool {
+        self.attempt == 0
+    }
+}
+
 impl fmt::Display for TaskId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut text = self.step.text();

@@ -46,8 +46,9 @@ impl Partition {
         // A step that waits for a time or an answer is also in the state `Running`, but no worker holds it.
         let runs_on_leader = execution.node(step.node).runs_on_leader();
         let is_held = step.state == StepState::Running && !runs_on_leader && step.due_at.is_none();
-        if attempt == 0 || attempt != step.attempt || !is_held {
-            return Ok(if attempt != 0 && attempt == step.completed_attempt {
+        let is_marker = command.task.is_marker();
+        if is_marker || attempt != step.attempt || !is_held {
+            return Ok(if !is_marker && attempt == step.completed_attempt {
                 CompletionStatus::Already
             } else {
                 CompletionStatus::LeaseLost

@@ -313,8 +313,7 @@ impl Supervised for Partition {
         for effect in effects {
             match effect {
                 PartitionEffect::Grant(_) => granted += 1,
-                // A marker of a gateway, and not a task.
-                PartitionEffect::Completed { task, .. } if task.attempt == 0 => {}
+                PartitionEffect::Completed { task, .. } if task.is_marker() => {}
                 PartitionEffect::Completed { status, .. } => {
                     let status = match status {
                         CompletionStatus::Accepted => {

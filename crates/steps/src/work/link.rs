@@ -253,14 +253,11 @@ impl Link {
         session: u64,
     ) -> (TaskId, SessionCompletion) {
         *last += 1;
-        // An execution of 1970 and attempt 0. No real task has such an id.
-        let task = TaskId {
-            step: StepId {
-                execution: ExecutionId::new(0, self.partition, *last),
-                step: 0,
-            },
-            attempt: 0,
-        };
+        // No real execution is from 1970.
+        let task = TaskId::marker(StepId {
+            execution: ExecutionId::new(0, self.partition, *last),
+            step: 0,
+        });
         let completion = Completion {
             task_id: task.to_string(),
             outcome: Some(completion::Outcome::Error(StepError::default())),
