@@ -14,7 +14,10 @@ use tidemill_proto::peer::v1::Session as PeerSession;
 use tidemill_shares::Share;
 use tidemill_types::{TaskId, TenantId};
 
-use super::{Link, State, round::Counts};
+use super::{
+    Link, State,
+    round::{Counts, TenantQueue},
+};
 
 const TICK: Duration = Duration::from_secs(1);
 /// A completion loses its room after this number of ticks. Some get no answer, such as those of an execution that is set aside.
@@ -173,8 +176,11 @@ impl Link {
             let mut has_room = true;
             while has_room {
                 tokio::time::sleep(TICK).await;
-                has_room = self.lock().tick();
-                self.news.notify_one();
+                let mut state = self.lock();
+                has_room = state.tick();
+                if state.tenants.values().any(TenantQueue::has_waiting) {
+                    self.news.notify_one();
+                }
             }
         }
     }

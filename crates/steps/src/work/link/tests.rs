@@ -459,3 +459,18 @@ async fn link_wakes_only_while_a_completion_has_room() {
         "only one session is open"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn expiry_wakes_the_writer_only_if_a_report_waits() {
+    for (count, wakes) in [(1, false), (REPORTS_IN_FLIGHT_MAX + 1, true)] {
+        let link = link();
+        for number in 0..count as u64 {
+            send(&link, TENANT, 1, failure(number)).await;
+        }
+        send_all(&link);
+        link.news.notified().await;
+        let expire = tokio::time::timeout(Duration::from_secs(60), link.expire_in_flight());
+        assert!(expire.await.is_err());
+        assert_eq!(poll!(pin!(link.news.notified())).is_ready(), wakes);
+    }
+}
