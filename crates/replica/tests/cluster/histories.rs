@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use tidemill_replica::{OldCopies, SnapshotPolicy};
-use tidemill_rows::journal::JournalHead;
+use tidemill_rows::{Key, journal::JournalHead};
 use tidemill_types::{NodeId, PartitionId};
 use tokio::time::timeout;
 
 use crate::{
-    identity::{start_and_record, write},
+    identity::{record, record_row, start_and_record, write},
     node::{GROUP, Node, PATIENCE, cluster, replicas_are_equal, row_key, stop},
 };
 
@@ -38,12 +39,13 @@ async fn node_of_another_history_with_a_shorter_log_is_not_elected() {
 
     only_the_returning_node_stops(&mut nodes).await;
     write(&nodes[..2], 20).await;
-    replicas_are_equal(&nodes[..2], GROUP).await;
-    for (index, name) in [(0, 0), (2, 100)] {
-        let state = nodes[index].group(GROUP).state();
-        let row = state.get(&row_key(GROUP, name)).expect("read");
-        assert!(row.is_some(), "row {name} is lost");
-    }
+    let row = |name: u64| {
+        (
+            row_key(GROUP, name),
+            Bytes::copy_from_slice(&name.to_be_bytes()),
+        )
+    };
+    both_histories_keep_their_rows(&nodes, row(0), row(100)).await;
     stop(&mut nodes).await;
 }
 
@@ -51,7 +53,11 @@ async fn node_of_another_history_with_a_shorter_log_is_not_elected() {
 async fn node_of_another_history_with_a_longer_log_is_not_elected() {
     let mut nodes = two_histories().await;
     only_the_returning_node_stops(&mut nodes).await;
-    replicas_are_equal(&nodes[..2], GROUP).await;
+    // The first records of the two journals have the same key.
+    let (key, kept, journal) = record_row(JournalHead::default(), "kept");
+    let (_, lost, _) = record_row(JournalHead::default(), "lost");
+    record(&nodes[..2], journal, "later").await;
+    both_histories_keep_their_rows(&nodes, (key.clone(), kept), (key, lost)).await;
     stop(&mut nodes).await;
 }
 
@@ -116,5 +122,14 @@ async fn only_the_returning_node_stops(nodes: &mut [Node]) {
     timeout(PATIENCE, found).await.expect("it is noticed");
     for node in &nodes[..2] {
         assert_eq!(node.group(GROUP).fault(), None, "node {}", node.id);
+    }
+}
+
+/// Checks that the first two nodes are equal and have the row `kept`, and that the third node still has the row `lost`.
+async fn both_histories_keep_their_rows(nodes: &[Node], kept: (Key, Bytes), lost: (Key, Bytes)) {
+    replicas_are_equal(&nodes[..2], GROUP).await;
+    for (node, (key, value)) in [(&nodes[0], kept), (&nodes[2], lost)] {
+        let row = node.group(GROUP).state().get(&key).expect("read");
+        assert_eq!(row, Some(value), "node {}", node.id);
     }
 }

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use tidemill_proto::peer::v1::peer_service_client::PeerServiceClient;
 use tidemill_replica::{ChangeError, Member, OldCopies, SnapshotPolicy};
 use tidemill_rows::{
-    Batch, Mutation,
+    Batch, Key, Mutation,
     journal::{JournalHead, NewRecord, journal_key},
 };
 use tidemill_types::{NodeId, PartitionId, Timestamp};
@@ -14,6 +15,8 @@ use tokio::time::timeout;
 use crate::node::{
     GROUP, Node, PATIENCE, cluster, leader, leadership, propose, replicas_are_equal, row_key, stop,
 };
+
+const RECORD_TIME: Timestamp = Timestamp(1);
 
 /// Writes a row. If the leader changes in the meantime, writes it again on the new leader.
 pub async fn write(nodes: &[Node], name: u64) {
@@ -206,8 +209,17 @@ pub async fn start_and_record(nodes: &mut [Node], journal: JournalHead, kind: &s
     for node in &mut *nodes {
         node.start().await;
     }
-    let time = Timestamp(1);
-    let (key, value, end) = journal.append(&NewRecord::of(kind, "test"), time, GROUP);
+    record(nodes, journal, kind).await
+}
+
+/// Returns the row that [`record`] writes, and the new end of the journal.
+pub fn record_row(journal: JournalHead, kind: &str) -> (Key, Bytes, JournalHead) {
+    journal.append(&NewRecord::of(kind, "test"), RECORD_TIME, GROUP)
+}
+
+/// Adds a record to the journal that ends with `journal`, and waits until all running nodes have it. Returns the new end.
+pub async fn record(nodes: &[Node], journal: JournalHead, kind: &str) -> JournalHead {
+    let (key, value, end) = record_row(journal, kind);
     loop {
         let group = nodes[leader(nodes, GROUP).await].group(GROUP);
         let Ok(epoch) = group.start_epoch().await else {
@@ -222,7 +234,7 @@ pub async fn start_and_record(nodes: &mut [Node], journal: JournalHead, kind: &s
         let batch = Batch {
             epoch,
             seq: 1,
-            time,
+            time: RECORD_TIME,
             journal,
             mutations,
         };
