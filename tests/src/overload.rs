@@ -42,7 +42,7 @@ use self::{flood::Flood, streams::Stream};
 const CONNECTIONS: usize = 16;
 /// Maximum number of calls without a response in an open loop. Further calls are only counted, not sent.
 const OPEN_CALLS_MAX: usize = 30_000;
-/// Timeout of a call.
+/// Default timeout of a call.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of starts in one message of a stream.
 const PER_MESSAGE: usize = 256;
@@ -163,6 +163,7 @@ pub struct Callers {
     prefix: String,
     next: Arc<AtomicU64>,
     wait: Duration,
+    call_timeout: Duration,
     recorder: Option<Arc<Recorder>>,
 }
 
@@ -183,6 +184,7 @@ impl Callers {
             prefix: prefix.to_owned(),
             next: Arc::default(),
             wait: Duration::ZERO,
+            call_timeout: CALL_TIMEOUT,
             recorder: None,
         })
     }
@@ -199,6 +201,13 @@ impl Callers {
     #[must_use]
     pub fn waiting(mut self, wait: Duration) -> Self {
         self.wait = wait;
+        self
+    }
+
+    /// Sets how long a start waits for its response. An open loop of streams ignores this.
+    #[must_use]
+    pub fn call_timeout(mut self, call_timeout: Duration) -> Self {
+        self.call_timeout = call_timeout;
         self
     }
 
@@ -232,7 +241,7 @@ impl Callers {
                 }
             }
         };
-        let result = timeout(CALL_TIMEOUT, call)
+        let result = timeout(self.call_timeout, call)
             .await
             .unwrap_or_else(|_| Err(Status::deadline_exceeded("no response")));
         let took = begun.elapsed();

@@ -29,6 +29,9 @@ const CALLERS: usize = 3_000;
 /// Number of clients that start executions in streams. These starts reach the partition's queue, which has room for at
 /// most 1,536 commands of one flow.
 const STREAMING: usize = 4_000;
+/// Detects a start that never gets a response. A slow response is no failure here: on a busy machine, thousands of callers
+/// wait for the processor.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 const HOOKS: usize = 500;
 const FLOW: &str =
     "name: plain\ngraph: {nodes: [{id: a, componentId: log, function: write}], edges: []}";
@@ -50,9 +53,12 @@ async fn overloaded_node_loses_no_acknowledged_start() -> Result<()> {
     let history = folder.path().join("history.jsonl");
     let recorder = Arc::new(Recorder::create(&history, &json!({}))?);
     let endpoint = node.endpoint();
-    let callers = Callers::new(&endpoint, &flow, "c")?.recording(Arc::clone(&recorder));
-    let streaming = Callers::new(&endpoint, &flow, "s")?.recording(Arc::clone(&recorder));
-    let streaming = streaming.streaming();
+    let new_callers = |prefix: &str| {
+        let callers = Callers::new(&endpoint, &flow, prefix)?.call_timeout(CALL_TIMEOUT);
+        anyhow::Ok(callers.recording(Arc::clone(&recorder)))
+    };
+    let callers = new_callers("c")?;
+    let streaming = new_callers("s")?.streaming();
     switches.sync_delay(SYNC_DELAY)?;
     let address = node.http.clone();
     let path = format!("POST /hook/{flow}");

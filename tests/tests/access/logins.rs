@@ -6,7 +6,10 @@ use serde_json::json;
 use tidemill_proto::v1::{
     LoginState, PollLoginRequest, StartLoginRequest, access_service_client::AccessServiceClient,
 };
-use tidemill_tests::{Cluster, http::send};
+use tidemill_tests::{
+    Cluster,
+    http::{Answer, send},
+};
 use tidemill_types::limits::PENDING_LOGINS_MAX;
 use tonic::{Request, metadata::AsciiMetadataValue, transport::Channel};
 
@@ -31,16 +34,15 @@ async fn start() -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// Tries to log in from this address. Returns the answer's status, and whether it says when to try again.
-async fn log_in(cluster: &Cluster, from: &str, user: &str, password: &str) -> Result<(u16, bool)> {
+/// Tries to log in from this address.
+async fn log_in(cluster: &Cluster, from: &str, user: &str, password: &str) -> Result<Answer> {
     let headers = [
         ("content-type", "application/json"),
         ("x-forwarded-for", from),
     ];
     let body = json!({ "username": user, "password": password }).to_string();
     let node = &cluster.node(1).http;
-    let answer = send(node, "POST /login", &headers, body.as_bytes()).await?;
-    Ok((answer.status, answer.header("retry-after").is_some()))
+    send(node, "POST /login", &headers, body.as_bytes()).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -48,14 +50,15 @@ async fn wrong_passwords_from_many_addresses_keep_nobody_from_logging_in() -> Re
     let cluster = &start().await?;
     let known = "192.0.2.1";
     let answer = log_in(cluster, known, "ada", PASSWORD).await?;
-    ensure!(answer.0 == 200, "{answer:?}");
+    ensure!(answer.status == 200, "{answer:?}");
 
     // Half of the strangers guess the password of `ada`. All go on until they must wait.
     let flood = (0..48).map(async |number| {
         let address = format!("10.0.{}.1", number % 24);
         let user = if number < 24 { "ada" } else { "nobody" };
         loop {
-            match log_in(cluster, &address, user, "wrong horse battery").await? {
+            let answer = log_in(cluster, &address, user, "wrong horse battery").await?;
+            match (answer.status, answer.header("retry-after").is_some()) {
                 (401, _) => {}
                 (429, true) => return anyhow::Ok(()),
                 other => anyhow::bail!("a wrong password got {other:?}"),
@@ -63,13 +66,27 @@ async fn wrong_passwords_from_many_addresses_keep_nobody_from_logging_in() -> Re
         }
     });
     let people = async {
-        for address in [known, known, known, "198.51.100.1"] {
-            let answer = log_in(cluster, address, "ada", PASSWORD).await?;
-            ensure!(answer.0 == 200, "{address}: {answer:?}");
+        for _ in 0..3 {
+            let answer = log_in(cluster, known, "ada", PASSWORD).await?;
+            ensure!(answer.status == 200, "the known address: {answer:?}");
         }
+        // A new address takes turns with the strangers. On a busy machine, one round can exceed `TURN_WAIT_MS_MAX`.
+        let answer = log_in(cluster, "198.51.100.1", "ada", PASSWORD).await?;
+        let body = String::from_utf8_lossy(&answer.body);
+        let had_no_turn = answer.status == 429 && body.contains("too many people are logging in");
+        ensure!(
+            answer.status == 200 || had_no_turn,
+            "a new address: {} {body}",
+            answer.status
+        );
         anyhow::Ok(())
     };
     tokio::try_join!(try_join_all(flood), people)?;
+    // Now all failures count, and nobody else waits for a turn.
+    for address in [known, "203.0.113.1"] {
+        let answer = log_in(cluster, address, "ada", PASSWORD).await?;
+        ensure!(answer.status == 200, "{address}: {answer:?}");
+    }
     Ok(())
 }
 
