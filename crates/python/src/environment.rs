@@ -8,6 +8,7 @@ mod folder;
 mod interpreter;
 mod npm;
 mod npm_lock;
+mod npm_optional;
 mod program;
 mod programs;
 mod requirements;

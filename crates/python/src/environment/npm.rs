@@ -15,12 +15,12 @@ use serde_json::{Map, Value, json};
 use tidemill_types::limits::{
     PYTHON_BUILD_MS_MAX, PYTHON_BUILD_WRITTEN_BYTES_MAX, PYTHON_LOAD_MS_MAX,
 };
-use tokio::fs;
+use tokio::{fs, task::spawn_blocking};
 
 use super::{
     EnvironmentOptions, delete, failure,
     interpreter::{Interpreter, show},
-    lock_of, npm_lock,
+    lock_of, npm_lock, npm_optional,
     program::{self, Stopped},
     programs,
     specifiers::{Version, version},
@@ -75,13 +75,7 @@ const OPTIONS: [&str; 19] = [
 
 /// Finds the Node.js of this machine.
 pub(super) async fn find_node() -> Result<Interpreter, Failure> {
-    let mut command = Command::new("node");
-    command.args(["-p", QUESTION]).stdin(Stdio::null());
-    // These name code that it would run, and certificates that it would read for nothing.
-    command
-        .env_remove("NODE_OPTIONS")
-        .env_remove(CERTIFICATES_OF_NODE);
-    let answer = program::output(Confined::without_sandbox(command), PYTHON_LOAD_MS_MAX).await;
+    let answer = ask(Path::new("node"), QUESTION).await;
     let answer = answer.map_err(|stopped| match stopped {
         Stopped::Missing(error) if error.kind() == io::ErrorKind::NotFound => {
             failure(format!("there is no Node.js on this machine. {GET_NODE}"))
@@ -110,6 +104,17 @@ pub(super) async fn find_node() -> Result<Interpreter, Failure> {
         path,
         version,
     })
+}
+
+/// Returns the value of an expression, as Node.js prints it.
+async fn ask(node: &Path, question: &str) -> Result<String, Stopped> {
+    let mut command = Command::new(node);
+    command.args(["-p", question]).stdin(Stdio::null());
+    // These name code that it would run, and certificates that it would read for nothing.
+    command
+        .env_remove("NODE_OPTIONS")
+        .env_remove(CERTIFICATES_OF_NODE);
+    program::output(Confined::without_sandbox(command), PYTHON_LOAD_MS_MAX).await
 }
 
 /// Chooses the version of each package that a file needs, and writes them beside the file. Existing choices stay.
@@ -180,8 +185,29 @@ pub(super) async fn install(
     prepare(folder, &declared, lock).await.map_err(at(folder))?;
     let npm = command(options, node, folder, &["ci"])?;
     run(options, npm, bytes_max, held, "install the packages").await?;
+    check_complete(node, folder, lock).await?;
     delete(&folder.join(CACHE)).await.map_err(at(folder))?;
     programs::make_executable(folder).await.map_err(at(folder))
+}
+
+/// Fails if npm has skipped an optional package that fits this machine.
+async fn check_complete(node: &Interpreter, folder: &Path, lock: &str) -> Result<(), Failure> {
+    let platform = ask(&node.path, npm_optional::QUESTION).await;
+    let platform = platform
+        .map_err(|stopped| stopped.failure(format!("cannot check the packages: {stopped}")))?;
+    let (folder, lock) = (folder.to_owned(), lock.to_owned());
+    let skipped = spawn_blocking(move || npm_optional::skipped(&folder, &lock, &platform)).await;
+    let Some(name) = skipped.map_err(|error| failure(error.to_string()))? else {
+        return Ok(());
+    };
+    Err(Failure {
+        // npm does not report the cause, and it is usually an outage of the registry.
+        is_temporary: true,
+        ..failure(format!(
+            "cannot install the packages: npm has skipped the optional package {name}. Check that the registry \
+             works and has this package"
+        ))
+    })
 }
 
 /// Writes the files from which npm reads its work.

@@ -9,7 +9,7 @@ use tidemill_types::limits::PYTHON_REQUIREMENTS_BYTES_MAX;
 /// Begins the place of each package, and separates it from the package that contains it.
 const MODULES: &str = "node_modules/";
 /// The keys of a package that name others with their versions.
-const NEEDS: [&str; 3] = ["dependencies", "optionalDependencies", "peerDependencies"];
+pub(super) const NEEDS: [&str; 3] = ["dependencies", "optionalDependencies", "peerDependencies"];
 /// The keys that only decide whether a package is installed.
 const CONDITIONS: [&str; 8] = [
     "optional",
