@@ -17,7 +17,7 @@ const REASON_CHARS_MAX: usize = 2_000;
 /// Begins the reason why a program was killed that took too long.
 const LATE: &str = "has not ended after";
 /// Parts of the errors of uv and npm if the registry is unreachable, broken or overloaded. Their exit status does not tell.
-const NO_ANSWER: [&str; 18] = [
+const NO_ANSWER: [&str; 22] = [
     // uv
     "error sending request",
     "HTTP status server error",
@@ -27,15 +27,19 @@ const NO_ANSWER: [&str; 18] = [
     "operation timed out",
     // npm
     "code E5",
+    "code E408",
     "code E429",
+    "code EADDRINUSE",
     "code EAI_",
     "code ECONN",
     "code EHOSTUNREACH",
     "code EIDLETIMEOUT",
     "code ENETUNREACH",
     "code ENOTFOUND",
+    "code ERESPONSETIMEOUT",
     "code ERR_SOCKET_TIMEOUT",
     "code ETIMEDOUT",
+    "code ETRANSFERTIMEOUT",
     "code FETCH_ERROR",
     // Some releases of npm say only this if downloads fail.
     "Exit handler never called",
@@ -221,6 +225,9 @@ mod tests {
                 true,
             ),
             ("npm ERR! code ECONNREFUSED", true),
+            ("npm error code ECONNRESET\nnpm error network aborted", true),
+            ("npm error code E408\nnpm error 408 Request Timeout", true),
+            ("npm error code ETRANSFERTIMEOUT", true),
             (
                 "error: Failed to fetch\n  cause: error sending request for url",
                 true,
