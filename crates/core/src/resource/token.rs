@@ -78,6 +78,9 @@ impl Resource for Token {
         let Some(token) = change.after else {
             return Ok(());
         };
+        if let Some(before) = change.before {
+            check_no_gain(before, token)?;
+        }
         if !belongs_to(token, &change.scope.actor) {
             require_all_components(change.scope, change.resources)?;
         } else if let (None, Some(Owner::User(name))) = (change.before, &token.owner) {
@@ -109,8 +112,7 @@ impl Resource for Token {
         let scope = &creator(change.scope, token);
         role::require(scope, permissions(token, of_owner))?;
         // The owner may get more permissions later. The token must not have them if its creator could not give them.
-        // If the token belonged to another account before, it counts as new.
-        let before = change.before.filter(|before| before.owner == token.owner);
+        let before = change.before;
         let was_unlimited = before.is_some_and(|before| before.permissions.is_empty());
         if token.permissions.is_empty() && !was_unlimited && !limit_of_creator(scope).is_empty() {
             let reason =
@@ -132,6 +134,21 @@ impl Resource for Token {
         require_control(token, change)?;
         Ok(())
     }
+}
+
+/// Checks that a token keeps its account and gains no permissions. A document names a token only by its name. Somebody
+/// with few permissions may have taken this name first, and then knows the text of the token.
+fn check_no_gain(before: &Token, after: &Token) -> Result<(), Rejection> {
+    if before.owner != after.owner {
+        let reason = "cannot move to another account, because somebody else may know its text: create another token";
+        return Err(Rejection::invalid("/token", reason));
+    }
+    if !permissions(before, Permissions::ALL).contains(permissions(after, Permissions::ALL)) {
+        let reason = "cannot grow or be left out, because somebody else may know the text of the token: keep the list, or \
+                      create another token";
+        return Err(Rejection::invalid("/token/permissions", reason));
+    }
+    Ok(())
 }
 
 /// Returns the scope that counts when the caller creates, changes or deletes this token.
@@ -245,7 +262,7 @@ pub(crate) fn origin(resource: &v1::Resource) -> Origin {
 /// Checks that the account can get one more token. It always gets new temporary ones, because they replace older ones.
 fn check_number(token: &Token, change: &Change<'_, Token>) -> Result<(), DecideError> {
     let is_counted = change.before.map_or(!token.temporary, |before| {
-        (&before.owner, before.temporary) != (&token.owner, token.temporary)
+        before.temporary != token.temporary
     });
     if !is_counted {
         return Ok(());

@@ -74,7 +74,29 @@ fn token_never_allows_more_than_its_creator_could_give() {
     assert_eq!(pointers(unlimited), ["/token/permissions"]);
     // An administrator can give everything, also what the account gets later.
     assert_eq!(limit_of_creator(&Scope::open()), Vec::<String>::new());
-    assert!(bench.store("t", token("bob")).expect("accepted").changed);
+    assert!(bench.store("new", token("bob")).expect("accepted").created);
+}
+
+#[test]
+fn planted_token_gains_nothing_from_the_document_of_an_administrator() {
+    let mut bench = Bench::new();
+    bench.store("ada", user(&["admin"])).expect("created");
+    bench.store("bob", user(&["viewer"])).expect("created");
+    let eve = caller(&["flows.read", "executions.read", "access.write"]);
+    let given = ["flows.read", "executions.read"];
+    let planted = request("ci", limited("bob", &given));
+    bench.send(eve, planted).expect("created");
+    bench.store("bob", user(&["admin"])).expect("promoted");
+    for (document, pointer) in [
+        (token("ada"), "/token"),
+        (limited("ada", &given), "/token"),
+        (token("bob"), "/token/permissions"),
+        (limited("bob", &["cluster.write"]), "/token/permissions"),
+    ] {
+        assert_eq!(pointers(bench.store("ci", document)), [pointer]);
+    }
+    let reduced = bench.store("ci", limited("bob", &["flows.read"]));
+    assert!(reduced.expect("accepted").changed);
 }
 
 #[test]
@@ -116,7 +138,7 @@ fn nobody_creates_a_token_for_an_account_with_more_permissions() {
 }
 
 #[test]
-fn token_that_moves_to_another_account_is_limited_like_a_new_one() {
+fn token_does_not_move_to_another_account() {
     let mut bench = Bench::new();
     let roles = user(&["viewer", "worker"]);
     for name in ["eve", "vic"] {

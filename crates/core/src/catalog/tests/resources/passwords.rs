@@ -218,11 +218,10 @@ fn account_with_too_many_tokens_gets_only_those_of_logins() {
     }
     let end = bench.seconds() + 60;
     bench.store("login", login("ada", end)).expect("created");
-    for name in ["new", "other"] {
-        let answer = bench.store(name, token("ada"));
-        let is_rejected = matches!(answer, Err(Rejection::LimitReached { .. }));
-        assert!(is_rejected, "{name}: {answer:?}");
-    }
+    let answer = bench.store("new", token("ada"));
+    let is_rejected = matches!(answer, Err(Rejection::LimitReached { .. }));
+    assert!(is_rejected, "{answer:?}");
+    assert_eq!(pointers(bench.store("other", token("ada"))), ["/token"]);
     // The token of a login stays one, whatever a document says.
     let answer = bench.store("login", token("ada"));
     assert!(!answer.expect("accepted").changed);
