@@ -74,6 +74,16 @@ test('user gets a role and a link', async ({ page }) => {
   await expect(page.getByText('/login/invitation?token=')).toBeVisible()
 })
 
+test('user from single sign-on gets a role only with the id at the provider', async ({ page }) => {
+  await page.goto('access/users/ben')
+  await page.getByRole('checkbox', { name: /^auditor/ }).check()
+  await page.getByRole('button', { name: 'Save' }).click()
+  await expect(page.getByLabel('Id at the provider')).toHaveAttribute('aria-invalid', 'true')
+  await page.getByLabel('Id at the provider').fill('17')
+  await page.getByRole('button', { name: 'Save' }).click()
+  await expect(page.getByRole('row', { name: /^ben/ })).toContainText('auditor')
+})
+
 test('token is shown once', async ({ page }) => {
   await page.goto('access/tokens')
   await page.getByRole('link', { name: 'New token' }).click()

@@ -168,6 +168,13 @@ export const resourceService: Partial<ServiceImpl<typeof ResourceService>> = {
       }
       if (before?.spec.case === 'connection') resource.spec.value.status = before.spec.value.status
     }
+    if (resource.spec.case === 'user' && before?.spec.case === 'user') {
+      const [asked, { identity, grants }] = [resource.spec.value, before.spec.value]
+      if (identity && asked.grants.length > grants.length && asked.identity?.subject !== identity.subject) {
+        throw invalid('/user/identity', 'must name the person')
+      }
+      asked.identity = identity
+    }
     if (resource.spec.case === 'code') sealed = sealSettings(resource.spec.value, sealed)
     const next = put({ ...resource, sealed, revision: (before?.revision ?? 0n) + 1n }, Date.now())
     hideSecrets(resource.name)

@@ -28,6 +28,8 @@
 
   const name = untrack(() => resource?.name ?? '')
   const isUser = $derived(kind === 'user')
+  // The panel never shows the stored id: a copy of it would confirm nobody.
+  let subject = $state('')
   const editing = untrack(
     () =>
       new ResourceForm({
@@ -37,7 +39,8 @@
         write: (account) => {
           const { text, disabled } = account
           const grants = grantsOf(account)
-          if (kind === 'user') return { case: 'user', value: { displayName: text, grants, disabled } }
+          const identity = subject ? { subject: subject.trim() } : undefined
+          if (kind === 'user') return { case: 'user', value: { displayName: text, grants, disabled, identity } }
           const components = resource?.spec.case === 'serviceAccount' ? resource.spec.value.components : []
           return { case: 'serviceAccount', value: { description: text, grants, disabled, components } }
         },
@@ -103,6 +106,16 @@
         <input {...field} value={form.text} oninput={(event) => change({ text: event.currentTarget.value })} />
       {/snippet}
     </Field>
+    {#if identity}
+      <Field
+        label="Id at the provider"
+        error={save.error}
+        pointer="/user/identity"
+        hint="Needed for a new role, because somebody else may have taken the name."
+      >
+        {#snippet children(field)}<input {...field} bind:value={subject} />{/snippet}
+      </Field>
+    {/if}
     <h3>Roles</h3>
     <ul>
       {#each roles as role (role.name)}
