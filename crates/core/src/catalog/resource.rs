@@ -35,7 +35,7 @@ use crate::{
     DecideError, Rejection,
     command::CatalogReply,
     owners::{Owned as _, require_in},
-    resource::{self, Change, Resource, Resources, user},
+    resource::{self, Change, Resource, Resources, role, user},
     write_buffer::{Damage, Rows},
 };
 
@@ -53,6 +53,8 @@ impl Catalog {
             create_only,
         } = request;
         let resource = resource.unwrap_or_default();
+        // Answers always have `updated_by`. So a copy of an answer, perhaps from another cluster, confirms nothing.
+        let confirmed = resource.updated_by.is_empty().then_some(resource.revision);
         // The server sets the other fields.
         let mut asked = v1::Resource {
             name: resource.name,
@@ -73,6 +75,9 @@ impl Catalog {
         if !create_only {
             let resources = Resources::new(scope.tenant, &self.writes, rows);
             user::require_same_person(resources, &asked, named)?;
+            if expected_revision == 0 {
+                role::require_known_holders(scope, resources, &asked, confirmed)?;
+            }
         }
         let expected = (expected_revision, create_only);
         let reply = self.apply_asked(scope, asked, expected, &request_id, rows)?;

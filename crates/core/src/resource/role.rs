@@ -2,11 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use tidemill_api::v1::Role;
+use tidemill_api::{
+    Kind as _,
+    v1::{self, Role, ServiceAccount, User, resource::Spec},
+};
 use tidemill_flow::code;
 use tidemill_types::{Permissions, Scope};
 
-use super::{Change, Problems, Resource};
+use super::{Change, Problems, Resource, Resources, id};
 use crate::{DecideError, Rejection};
 
 /// The role that may do everything in its tenant, and in the tenant `default` also in the cluster. At least one user of
@@ -107,6 +110,68 @@ impl Resource for Role {
         }
         Ok(())
     }
+}
+
+/// Fails if a document would add permissions to a role that an account has, unless `confirmed` is the role's revision.
+///
+/// A document names a role only by its name. Somebody with few permissions may have created it first, or have taken it while it
+/// was harmless. `updated_by` proves nothing: it changes with each document, and a grant does not change the role.
+pub(crate) fn require_known_holders(
+    scope: &Scope,
+    resources: Resources<'_>,
+    asked: &v1::Resource,
+    confirmed: Option<u64>,
+) -> Result<(), DecideError> {
+    let Some(Spec::Role(after)) = &asked.spec else {
+        return Ok(());
+    };
+    let role = id::<Role>(&asked.name);
+    let Some(v1::Resource {
+        revision,
+        spec: Some(Spec::Role(before)),
+        ..
+    }) = resources.stored(&role)?
+    else {
+        return Ok(());
+    };
+    let (before, after) = (
+        permissions(&before.permissions),
+        permissions(&after.permissions),
+    );
+    // `changing` rejects a caller who lacks a permission, and a confirmation would not help this caller.
+    if confirmed == Some(revision)
+        || before.contains(after)
+        || missing(scope, before.and(after)).is_some()
+    {
+        return Ok(());
+    }
+    let mut holders = Vec::new();
+    for holder in resources.users_of(&role, usize::MAX)? {
+        if holder.kind == User::INFO.number {
+            holders.push(format!("user {:?}", holder.name));
+        } else if holder.kind == ServiceAccount::INFO.number {
+            holders.push(format!("service account {:?}", holder.name));
+        }
+    }
+    if holders.is_empty() {
+        return Ok(());
+    }
+    // A role can have thousands of holders.
+    let more = match holders.len().saturating_sub(5) {
+        0 => String::new(),
+        count => format!(
+            " and {count} more (see `tidemill get user` and `tidemill get service_account`)"
+        ),
+    };
+    holders.truncate(5);
+    let reason = format!(
+        "would give more to {}{more}, because the role {:?} exists already. If you meant a new role, choose another name. If \
+         all of these accounts should get more, apply the document once with `revision: {revision}` beside `name` and without \
+         `updatedBy`, or send `expectedRevision`",
+        holders.join(", "),
+        asked.name
+    );
+    Err(Rejection::invalid("/role/permissions", reason).into())
 }
 
 /// Returns the set of the permissions with these names. Ignores names that do not exist.

@@ -9,6 +9,7 @@ mod environments;
 mod limited_logins;
 mod logins;
 mod passwords;
+mod roles;
 mod settings;
 mod single_sign_on;
 mod tenants;
