@@ -902,6 +902,8 @@ pub const TABLE_HEADER_BYTES_MAX: usize = 32 * 1024;
 pub const TABLE_UNPACKED_BYTES_MAX: usize = 100 * 1000 * 1000;
 /// Maximum number of entries in an Excel or zip file.
 pub const TABLE_ZIP_ENTRIES_MAX: usize = 10_000;
+/// Maximum number of bytes that are read to find and list the entries of an Excel or zip file.
+pub const TABLE_ZIP_DIRECTORY_BYTES_MAX: usize = 2 * 1000 * 1000;
 /// Maximum number of Excel, gzip or zip files that a node or an agent fetches and unpacks at the same time. Tenants
 /// share them.
 pub const TABLE_UNPACKING_MAX: usize = 4;

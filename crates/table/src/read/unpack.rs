@@ -10,7 +10,9 @@ use bytes::Bytes;
 use flate2::read::MultiGzDecoder;
 use sha2::{Digest as _, Sha256};
 use tidemill_connector::Fault;
-use tidemill_types::limits::{TABLE_UNPACKED_BYTES_MAX, TABLE_ZIP_ENTRIES_MAX};
+use tidemill_types::limits::{
+    TABLE_UNPACKED_BYTES_MAX, TABLE_ZIP_DIRECTORY_BYTES_MAX, TABLE_ZIP_ENTRIES_MAX,
+};
 use zip::ZipArchive;
 
 use super::{fields::Fields, sheet};
@@ -25,6 +27,8 @@ pub const MAGIC_BYTES: usize = 4;
 const GZIP: &[u8] = b"\x1f\x8b";
 const ZIP: &[u8] = b"PK\x03\x04";
 const ZIP_ENTRY: &[u8] = b"PK\x01\x02";
+const ZIP64_END: &[u8] = b"PK\x06\x06";
+const ZIP64_LOCATOR: &[u8] = b"PK\x06\x07";
 /// The container of `.xls`, and of workbooks with a password.
 const OLD_OFFICE: &[u8] = b"\xd0\xcf\x11\xe0";
 
@@ -105,14 +109,54 @@ pub fn too_large(subject: &str) -> Fault {
     ))
 }
 
+/// Opens a zip with bounded memory. calamine opens the same bytes with the same crate, so the bounds hold there too.
 fn open_zip<'a>(bytes: &'a [u8], stop: &'a Stop) -> Result<Zip<'a>, Fault> {
     // Opening the file allocates for each entry, so the entries are counted before.
-    if memchr::memmem::find_iter(bytes, ZIP_ENTRY).count() > TABLE_ZIP_ENTRIES_MAX {
+    if memchr::memmem::find_iter(bytes, ZIP_ENTRY).count() > TABLE_ZIP_ENTRIES_MAX
+        || announces_too_many_entries(bytes)
+    {
         return Err(faults::too_large(format!(
             "the file has more than {TABLE_ZIP_ENTRIES_MAX} entries"
         )));
     }
-    ZipArchive::new(Stoppable::new(bytes, stop)).map_err(damaged)
+    // The crate keeps about 12 bytes for each byte of extra fields, and may try several directories. A limit on its
+    // reads covers all of them, without a second parser that could find another directory.
+    let file = Stoppable::new(bytes, stop);
+    let bytes_left = file.bytes_left.clone();
+    bytes_left.set(Some(TABLE_ZIP_DIRECTORY_BYTES_MAX as u64));
+    let zip = ZipArchive::new(file);
+    // The crate ignores some failed reads, so its result does not show whether it has reached the limit.
+    if bytes_left.replace(Some(u64::MAX)).is_none() {
+        let megabytes = TABLE_ZIP_DIRECTORY_BYTES_MAX / 1_000_000;
+        return Err(faults::too_large(format!(
+            "the directory of the zip has more than {megabytes} MB"
+        )));
+    }
+    zip.map_err(damaged)
+}
+
+/// Checks all end records of zip64, because the crate reserves memory for their entries before it reads any.
+///
+/// An ordinary end record can announce only 65,535 entries.
+fn announces_too_many_entries(bytes: &[u8]) -> bool {
+    let entries = |start: usize| {
+        let record = &bytes[start..];
+        let number = |offset: usize| {
+            let field = record.get(offset..)?.first_chunk::<8>()?;
+            Some(u64::from_le_bytes(*field))
+        };
+        // Packed data can contain the signature by chance. The crate accepts a record only if a locator follows it.
+        let size = usize::try_from(number(4)?).ok()?;
+        let rest = record.get(size.checked_add(12)?..)?;
+        number(32).filter(|_| rest.starts_with(ZIP64_LOCATOR))
+    };
+    // The crate also keeps a sorted list of the signatures, so their number is limited too.
+    memchr::memmem::find_iter(bytes, ZIP64_END)
+        .enumerate()
+        .any(|(index, start)| {
+            index >= TABLE_ZIP_ENTRIES_MAX
+                || entries(start).is_some_and(|count| count > TABLE_ZIP_ENTRIES_MAX as u64)
+        })
 }
 
 fn is_workbook(zip: &Zip) -> bool {
@@ -168,6 +212,8 @@ fn read_all(reader: impl Read) -> Result<Vec<u8>, Fault> {
 pub struct Stoppable<'a> {
     bytes: Cursor<&'a [u8]>,
     stop: &'a Stop,
+    /// The bytes that reads may still request. `None` after a read has requested more: all further reads fail.
+    bytes_left: Rc<Cell<Option<u64>>>,
     /// The offset at which the last read has ended.
     pub read_until: Rc<Cell<u64>>,
 }
@@ -177,6 +223,7 @@ impl<'a> Stoppable<'a> {
         Self {
             bytes: Cursor::new(bytes),
             stop,
+            bytes_left: Rc::new(Cell::new(Some(u64::MAX))),
             read_until: Rc::default(),
         }
     }
@@ -185,6 +232,14 @@ impl<'a> Stoppable<'a> {
 impl Read for Stoppable<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.stop.check().map_err(|_| io::ErrorKind::TimedOut)?;
+        let left = self
+            .bytes_left
+            .get()
+            .and_then(|left| left.checked_sub(buffer.len() as u64));
+        self.bytes_left.set(left);
+        if left.is_none() {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
         let count = self.bytes.read(buffer)?;
         self.read_until.set(self.bytes.position());
         Ok(count)
