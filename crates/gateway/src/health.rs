@@ -324,9 +324,12 @@ impl Health {
         // Without a majority, the fault may be on this side.
         if self.has_majority_without(&self.silent()) {
             for node in self.silent() {
-                // `cluster status` recognises this sentence, also in older releases.
-                let text = format!("node {node} does not answer the other nodes");
-                found.everywhere(Kind::NodeUnreachable, text);
+                let leader = self
+                    .replica
+                    .leadership(PartitionId::CATALOG)
+                    .borrow()
+                    .leader;
+                add_silent(found, node, leader, self.replica.others_reach(node));
             }
         }
     }
@@ -422,6 +425,24 @@ fn duration(seconds: f64) -> String {
         seconds - seconds % 60
     };
     FlowDuration::from_ms(shown * 1_000).to_string()
+}
+
+/// Adds a member that does not answer this node.
+///
+/// Heartbeats of the catalog's leader can still arrive while calls to it fail. This node then cannot check tokens, and its
+/// webhooks wait. It is not ready only if another node reaches the leader, so a load balancer always has a better choice.
+/// `Access::is_current` is the wrong sign for that: a large tenant can make it false on all nodes at once.
+fn add_silent(found: &mut Found, node: NodeId, catalog_leader: Option<NodeId>, others_reach: bool) {
+    if catalog_leader == Some(node) && others_reach {
+        let text = format!(
+            "this node cannot call node {node}, the leader of the catalog, but others can; requests to this node fail or wait"
+        );
+        found.here(Kind::LeaderUnreachable, text);
+    } else {
+        // `cluster status` recognises this sentence, also in older releases.
+        let text = format!("node {node} does not answer the other nodes");
+        found.everywhere(Kind::NodeUnreachable, text);
+    }
 }
 
 fn add_fault(found: &mut Found, id: PartitionId, fault: Option<String>) {

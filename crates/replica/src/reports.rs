@@ -62,6 +62,14 @@ impl Replica {
         self.directory.reports.all().values().any(knows)
     }
 
+    /// Returns whether a third node that answers this one has got an answer to its last call to `node`.
+    #[must_use]
+    pub fn others_reach(&self, node: NodeId) -> bool {
+        let reports = self.directory.reports.all();
+        let mut others = reports.iter().filter(|(id, _)| **id != node);
+        others.any(|(_, status)| !status.silent.contains(&node.0))
+    }
+
     /// Returns whether a partition is known to have stopped on a node, or the disk of that node hangs.
     #[must_use]
     pub fn has_stopped(&self, node: NodeId, id: PartitionId) -> bool {

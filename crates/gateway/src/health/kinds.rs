@@ -44,6 +44,8 @@ kinds! {
         "start the nodes with its replicas, or repair the network; only partitions with a leader continue (docs/scaling.md)";
     TooFewReplicas "too_few_replicas" true true "start the missing nodes first, and only then replace a node with a stopped replica, unless that node gives other advice";
     LeaderUnheard "leader_unheard" true true "repair the network between the two, or move the leader with `tidemill cluster transfer`";
+    LeaderUnreachable "leader_unreachable" true true
+        "repair the firewall or the network from this node to the leader, or move the leader with `tidemill cluster transfer` at another node";
     Electing "electing" false true "an election takes a few seconds, so look again";
     OldCopy "old_copy" true true
         "if a node gets no vote or histories differ, follow that advice first; otherwise start all nodes, and if the problem stays, replace that node (docs/operations.md, \"Replace a node\")";

@@ -175,3 +175,25 @@ fn stopped_partition_gets_one_advice() {
         assert!(text.ends_with(end), "{text}");
     }
 }
+
+#[test]
+fn node_is_not_ready_when_only_others_can_call_the_leader_of_the_catalog() {
+    let problem = |leader: Option<u64>, others_reach| {
+        let mut found = Found {
+            node: 1,
+            problems: Vec::new(),
+        };
+        add_silent(&mut found, NodeId(3), leader.map(NodeId), others_reach);
+        assert_eq!(found.problems.len(), 1);
+        found.problems.remove(0)
+    };
+    let cut_off = problem(Some(3), true);
+    assert!(cut_off.not_ready && cut_off.node == 1);
+    assert!(cut_off.text.starts_with("this node cannot call node 3"));
+    // The leader has died, an election runs, or a follower restarts.
+    for (leader, others_reach) in [(Some(3), false), (None, true), (Some(2), true)] {
+        let silent = problem(leader, others_reach);
+        assert_eq!(silent.name, "node_unreachable");
+        assert!(!silent.not_ready);
+    }
+}
