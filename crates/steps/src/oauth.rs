@@ -205,7 +205,8 @@ fn needs_authorization(name: &str, grant: &str, problem: &str) -> CredentialsErr
         // Nobody signs in for these connections, so the document or the account at the provider is wrong.
         format!(
             "the connection {name:?} gets no tokens: {problem}. Correct its document, or run `tidemill connection \
-             authorize {name}` when the provider accepts it"
+             authorize {}` when the provider accepts it",
+            shell_word(name)
         )
     };
     CredentialsError {

@@ -1,6 +1,6 @@
 //! Explains what an account may do, for people who wonder about it.
 
-use tidemill_types::{Permissions, TenantId};
+use tidemill_types::{Permissions, TenantId, text::shell_word};
 
 use super::Table;
 
@@ -81,8 +81,9 @@ impl Table {
         (!withheld.is_empty()).then(|| {
             format!(
                 "{user} needs a new invitation to use {}, because somebody without these permissions has set the \
-                 password, or an old release: tidemill user invite {user}",
-                withheld.join(", ")
+                 password, or an old release: tidemill user invite {}",
+                withheld.join(", "),
+                shell_word(user)
             )
         })
     }
@@ -114,6 +115,18 @@ mod tests {
         let of_vic = note("vic").expect("a note");
         assert!(of_vic.starts_with("vic needs a new invitation to use logs.read, because"));
         assert_eq!([note("ada"), note("nobody")], [None, None]);
+    }
+
+    #[test]
+    fn suggested_command_quotes_the_name_of_the_user() {
+        let name = "z$(touch pwn)";
+        let mut limited = user(name, &["viewer", "auditor"], false);
+        if let Some(Spec::User(limited)) = &mut limited.spec {
+            limited.password_permissions = vec!["flows.read".into()];
+        }
+        let note = table(vec![limited]).note_of_limit(TenantId::DEFAULT, name);
+        let note = note.expect("a note");
+        assert!(note.ends_with("user invite 'z$(touch pwn)'"), "{note}");
     }
 
     #[test]

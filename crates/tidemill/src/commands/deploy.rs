@@ -171,8 +171,9 @@ impl Deploy {
             let why = format!("it does not run in {from}");
             if self.prune.as_deref() != Some(group) {
                 let note = format!(
-                    "{}: keeps running, but {why}; --prune {group} stops it",
-                    flow.name
+                    "{}: keeps running, but {why}; --prune {} stops it",
+                    flow.name,
+                    tidemill_types::text::shell_word(group)
                 );
                 context.output.note(printable(&note));
             } else {

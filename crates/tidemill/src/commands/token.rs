@@ -7,6 +7,7 @@ use serde_json::json;
 use tidemill_node::clock;
 use tidemill_proto::convert;
 use tidemill_sdk::api::{CreateTokenRequest, Token as Spec, token::Owner};
+use tidemill_types::text::shell_word;
 
 use crate::{cli::duration, context::Context, failure::Failure, views::short_time};
 
@@ -85,7 +86,10 @@ async fn create(
     if text.is_empty() {
         // The first answer was lost, and only its text was the token.
         let message = format!("the token {name:?} was created, but its text was lost on the way");
-        let hint = format!("delete it and create it again: `tidemill token delete {name}`");
+        let hint = format!(
+            "delete it and create it again: `tidemill token delete {}`",
+            shell_word(name)
+        );
         return Err(Failure::failed("TOKEN_LOST", message).hint(hint));
     }
     let valid = match &expires_at {

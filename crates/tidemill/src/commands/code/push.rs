@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 use tidemill_flow::python;
 use tidemill_python::{Kind, Language};
 use tidemill_sdk::api::{FlowOwner, PushCodeRequest};
+use tidemill_types::text::shell_word;
 use tokio::time::timeout;
 
 use super::{secrets::note_readable, setting};
@@ -173,7 +174,8 @@ impl Push {
         ];
         context.output.line(details(&lines, context.output.color))?;
         if let Some(first) = missing.first() {
-            let command = format!("tidemill code settings {} {first}=VALUE", flow.name);
+            let (name, first) = (shell_word(&flow.name), shell_word(first));
+            let command = format!("tidemill code settings {name} {first}=VALUE");
             context.output.note(format!("Set them with: {command}"));
         }
         note_readable(&context.output, &flow.name, &settings, &pushed.settings);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 use tidemill_sdk::api::CodeSetting;
+use tidemill_types::text::shell_word;
 
 use super::is_secret;
 use crate::output::Output;
@@ -34,7 +35,8 @@ pub fn note_readable(
         "Everybody who sees this flow can read these settings: {all}"
     ));
     if !texts.is_empty() {
-        let secrets = texts.join(" --secret ");
+        let words: Vec<String> = texts.iter().map(|name| shell_word(name)).collect();
+        let (flow, secrets) = (shell_word(flow), words.join(" --secret "));
         let command = format!("tidemill code settings {flow} --secret {secrets}");
         output.note(format!("Make them secret with: {command}"));
     }

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use tidemill_sdk::api::{FlowStatus, StopFlowRequest};
+use tidemill_types::text::shell_word;
 
 use super::{RequestId, start::show};
 use crate::{context::Context, failure::Failure};
@@ -39,7 +40,7 @@ impl Stop {
                 _ => "somebody has started it in the meantime",
             };
             let message = format!("the flow {name} has not stopped: {reason}");
-            let hint = format!("`tidemill flow get {name}` shows its status");
+            let hint = format!("`tidemill flow get {}` shows its status", shell_word(name));
             return Err(Failure::failed("NOT_STOPPED", message).hint(hint));
         }
         show(context, &self.flow, &flow, answer.changed)

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use tidemill_sdk::api::{ApplyResourceRequest, Resource, Tenant};
+use tidemill_types::text::shell_word;
 
 use super::create_admin;
 use crate::{context::Context, failure::Failure};
@@ -52,7 +53,9 @@ impl Create {
         };
         context.send(request).await?;
         let hint = format!(
-            "the tenant exists, but has no administrator yet: run `tidemill tenant admin {name} {admin}`"
+            "the tenant exists, but has no administrator yet: run `tidemill tenant admin {} {}`",
+            shell_word(&name),
+            shell_word(&admin)
         );
         let created = create_admin(context, name, admin).await;
         created.map_err(|failure| failure.hint(hint))

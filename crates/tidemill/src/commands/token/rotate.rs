@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use tidemill_sdk::api::{ApplyResourceRequest, GetResourceRequest, Token, resource::Spec};
+use tidemill_types::text::shell_word;
 
 use super::{KIND, Lifetime, after, create, lifetime};
 use crate::{context::Context, failure::Failure};
@@ -58,7 +59,7 @@ impl Rotate {
             let done = "the new token exists, but the old one may not expire early";
             let hint = format!(
                 "use the new token, then run `tidemill token delete {}`",
-                self.name
+                shell_word(&self.name)
             );
             failure.after(done, hint)
         })?;

@@ -7,7 +7,7 @@ use tidemill_sdk::api::{
     ApplyResourceRequest, CreateTokenRequest, Grant, Resource, Token, User, resource::Spec,
     token::Owner,
 };
-use tidemill_types::environment;
+use tidemill_types::{environment, text::shell_word};
 
 use crate::{context::Context, failure::Failure};
 
@@ -41,6 +41,7 @@ impl Invite {
             );
             return Err(Failure::usage(problem).hint(hint));
         }
+        let word = shell_word(&user);
         let client = context.client().await?;
         if !roles.is_empty() {
             let grants = grants(&roles);
@@ -60,8 +61,8 @@ impl Invite {
             let created = client.send(request).await;
             created.map_err(|error| {
                 let hint = format!(
-                    "for another person, choose another name; if `tidemill describe user {user}` shows the same person, \
-                     `tidemill user invite {user}` prints a new link"
+                    "for another person, choose another name; if `tidemill describe user {word}` shows the same person, \
+                     `tidemill user invite {word}` prints a new link"
                 );
                 Failure::hinted(error, "TM0143", hint)
             })?;
@@ -77,13 +78,13 @@ impl Invite {
             request_id: String::new(),
         };
         let created = client.send(request).await.map_err(|error| {
-            let hint = format!("create the user: `tidemill user invite {user} --role ROLE`");
+            let hint = format!("create the user: `tidemill user invite {word} --role ROLE`");
             Failure::hinted(error, "TM0001", hint)
         });
         let url = created?.url;
         if url.is_empty() {
             let message = "the link was created, but it was lost on the way";
-            let hint = format!("run `tidemill user invite {user}` again");
+            let hint = format!("run `tidemill user invite {word}` again");
             return Err(Failure::failed("LINK_LOST", message).hint(hint));
         }
         let json = json!({ "user": user, "url": url });

@@ -13,7 +13,9 @@ use tidemill_sdk::{
         RedriveExecutionRequest, Step, StepState,
     },
 };
-use tidemill_types::{Timestamp, error::is_outcome_unknown, limits::REDRIVE_STEPS_MAX};
+use tidemill_types::{
+    Timestamp, error::is_outcome_unknown, limits::REDRIVE_STEPS_MAX, text::shell_word,
+};
 use tokio::task::{JoinError, JoinSet};
 
 use crate::{
@@ -272,7 +274,7 @@ impl Total {
         });
         for (code, count) in &self.unknown {
             value["outcome_unknown"][code] = json!(count);
-            let (steps, code) = (counted(*count, "step"), printable(code));
+            let (steps, code) = (counted(*count, "step"), printable(&shell_word(code)));
             context.output.note(format!(
                 "Left out {steps} that may have taken effect. Ask the other system first, then add --error {code}."
             ));
