@@ -69,9 +69,10 @@ pub fn printable_lines(text: &str) -> String {
     lines.join("\n")
 }
 
-/// Returns true for the controls that JSON does not escape: those of C1, and those that change the direction of text.
+/// Returns true for the controls that JSON does not escape: those of C1, those that change the direction of text, and
+/// those that YAML reads as a line break or rejects, even in a comment.
 pub fn is_hidden_control(c: char) -> bool {
-    matches!(c, '\u{80}'..='\u{9f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    matches!(c, '\u{80}'..='\u{9f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{fffe}' | '\u{ffff}')
 }
 
 /// Rows below a header.

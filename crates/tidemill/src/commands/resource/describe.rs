@@ -146,6 +146,17 @@ mod tests {
     }
 
     #[test]
+    fn comment_stays_one_valid_line_of_yaml() {
+        for letter in ['\r', '\u{85}', '\u{2028}', '\u{2029}', '\u{ffff}'] {
+            let text = yaml(
+                &[format!("a{letter}b")],
+                &serde_json::json!({ "name": "c" }),
+            );
+            assert_eq!(text, "# a\u{fffd}b\nname: c");
+        }
+    }
+
+    #[test]
     fn description_is_a_document_for_apply() {
         let resource = Resource {
             name: "staging".to_owned(),
