@@ -9,7 +9,8 @@ const HIDDEN: &[u8] = b"***";
 /// Shorter secrets are not searched, because many harmless texts contain them too.
 const BYTES_MIN: usize = 8;
 
-/// Replaces all secrets in a text, also if they are encoded for a URL, JSON or HTML. Returns `None` if it contains none.
+/// Replaces all secrets in a text, also if they are encoded for a URL, JSON or HTML, or listed as hex bytes. Returns `None`
+/// if it contains none.
 ///
 /// The time is linear for each secret: one user may choose both the secret and the text.
 #[must_use]
@@ -17,7 +18,11 @@ pub fn hidden(text: &[u8], secrets: &[String]) -> Option<Vec<u8>> {
     // A secret may itself look like an encoded text. The text contains it as it is, or encoded once more.
     let secrets: BTreeSet<Vec<u8>> = secrets
         .iter()
-        .flat_map(|secret| in_latin_1(secret).chain([secret.clone().into_bytes()]))
+        .flat_map(|secret| {
+            in_latin_1(secret)
+                .chain(in_hex(secret))
+                .chain([secret.clone().into_bytes()])
+        })
         .flat_map(|secret| {
             let unchanged = secret.iter().copied().filter(|byte| !is_filler(*byte));
             [compared(&secret), unchanged.map(without_plus).collect()]
@@ -92,6 +97,15 @@ fn in_latin_1(secret: &str) -> impl Iterator<Item = Vec<u8>> {
     // Only question marks remain of a secret in Cyrillic letters. They reveal nothing, and harmless texts contain them.
     let reveals = |form: &Vec<u8>| form.iter().any(|byte| *byte != b'?');
     forms.into_iter().flatten().filter(reveals)
+}
+
+/// Returns a secret as `5a 71 39`. In this form, the error `SignatureDoesNotMatch` of S3 repeats the signed headers, which
+/// include the session token.
+fn in_hex(secret: &str) -> Option<Vec<u8>> {
+    const DIGITS: &[u8; 16] = b"0123456789abcdef";
+    let digit = |value: u8| DIGITS[usize::from(value)];
+    let spaced = |byte: u8| [b' ', digit(byte / 16), digit(byte % 16)];
+    (secret.len() >= BYTES_MIN).then(|| secret.bytes().flat_map(spaced).skip(1).collect())
 }
 
 /// Decodes `%2F`, JSON's `\/` and `\u002f`, and HTML's `&amp;` and `&#47;`. Returns each byte with its encoded form. If a
@@ -208,6 +222,17 @@ mod tests {
             let found = hidden(text.as_bytes(), &secrets).expect(text);
             assert_eq!(String::from_utf8_lossy(&found), expected);
         }
+    }
+
+    #[test]
+    fn secret_is_hidden_in_the_hex_bytes_of_an_error_of_s3() {
+        let text = b"<CanonicalRequestBytes>6e 3a 5a 71 39 2f 2b 61 62 3d 0a 0a";
+        let found = hidden(text, &["Zq9/+ab=".to_owned()]).expect("a secret");
+        assert_eq!(
+            String::from_utf8_lossy(&found),
+            "<CanonicalRequestBytes>6e 3a *** 0a 0a"
+        );
+        assert_eq!(hidden(text, &["Zq9/+ab".to_owned()]), None);
     }
 
     #[test]
