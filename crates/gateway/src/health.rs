@@ -528,6 +528,7 @@ fn check_leader(stats: &GroupStats) -> Option<(Kind, String)> {
             ),
             None => (Kind::Electing, "the nodes are electing one"),
         };
+        // `cluster status` finds the reasons of one partition by the text before the colon.
         return Some((kind, format!("partition {id} has no leader: {why}")));
     }
     let stall = stats.stall.as_ref();

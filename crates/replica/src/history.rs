@@ -101,12 +101,13 @@ pub(crate) fn leader_lacks(own: JournalHead) -> String {
     )
 }
 
-/// Returns the text for a candidate that lacks an entry that is applied here.
+/// Returns the text for a candidate that lacks an entry that is applied here. Both histories can say this of each
+/// other, so the text must not assume that the candidate has the wrong one.
 pub(crate) fn candidate_lacks(node: u64, applied: u64) -> String {
     format!(
-        "node {node} gets no vote, because it lacks entry {applied}, which is applied here; if the other nodes went back to \
-         old copies without it, stop node {node}, keep its data, and then restart the others: see \"Start from copies of \
-         disks\" in docs/operations.md"
+        "node {node} gets no vote, because it lacks entry {applied}, which is applied here; first start all nodes that are \
+         down; if there is still no leader, and most nodes went back to old copies, stop the nodes that did not, keep their \
+         data, and then restart the others: see \"Start from copies of disks\" in docs/operations.md"
     )
 }
 
@@ -135,6 +136,13 @@ mod tests {
     use tidemill_types::{PartitionId, Timestamp};
 
     use super::*;
+
+    #[test]
+    fn advice_for_a_rejected_candidate_does_not_take_sides() {
+        let text = candidate_lacks(2, 874);
+        assert!(text.contains("first start all nodes"), "{text}");
+        assert!(!text.contains("stop node 2"), "{text}");
+    }
 
     #[test]
     fn journal_continues_if_it_has_the_record_or_is_trimmed_beyond_it() {

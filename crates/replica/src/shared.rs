@@ -253,9 +253,10 @@ impl Shared {
         matches!(*lock(&self.copies), Copies::Unknown)
     }
 
-    /// Sets the last entry of the newest copy.
+    /// Sets the last entry of the newest copy, and forgets why the replica has waited for it.
     pub fn set_newest_copy(&self, last: Option<LogId>) {
         *lock(&self.copies) = Copies::NewestEndsWith(last);
+        *lock(&self.outdated) = None;
         self.wake.notify_one();
     }
 
@@ -726,7 +727,9 @@ mod tests {
         assert!(shared.has_newest_copy(None));
         shared.await_copies();
         assert!(shared.awaits_copies() && !shared.has_newest_copy(Some(log_id(9, 9_000))));
+        shared.prevent_election("no answer from node 2".to_owned());
         shared.set_newest_copy(Some(log_id(5, 1_000)));
+        assert_eq!(shared.outdated(), None, "all nodes have answered");
         for (term, index, may_lead) in [(5, 999, false), (5, 1_000, true), (6, 4, true)] {
             let last = Some(log_id(term, index));
             assert_eq!(shared.has_newest_copy(last), may_lead, "{term} {index}");

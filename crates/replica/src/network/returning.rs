@@ -92,7 +92,8 @@ pub(super) async fn lacks_applied(
             Err(_) => return !shared.is_leaderless.load(Relaxed) && shared.fault().is_none(),
         }
     }
-    if shared.is_leaderless.load(Relaxed) {
+    // While the copies are compared, no candidate gets a vote, and the comparison reports why.
+    if shared.is_leaderless.load(Relaxed) && !shared.awaits_copies() {
         shared.prevent_election(history::candidate_lacks(candidate.0, applied.index()));
     }
     true

@@ -319,7 +319,7 @@ impl<'a> Report<'a> {
         let mut problems: Vec<ClusterProblem> = Vec::new();
         let nodes = self.answers.nodes.values();
         let all = nodes.flat_map(|status| status.problems.iter().map(move |found| (status, found)));
-        for (status, found) in all {
+        for (status, found) in all.filter(|(_, found)| !self.is_explained(found)) {
             let problem = self.cut_link(status, found).unwrap_or_else(|| {
                 let mut problem = self.late(found).unwrap_or_else(|| found.clone());
                 if found.node == 0 && self.contradicts(status, found) {
@@ -354,6 +354,16 @@ impl<'a> Report<'a> {
         }
         problems.sort_by_key(|problem| !problem.urgent);
         problems
+    }
+
+    /// Returns whether a node only guesses why the elections of a partition fail, while another one names an old copy in it.
+    fn is_explained(&self, found: &ClusterProblem) -> bool {
+        // Both texts begin with "partition 3 has no leader:".
+        let subject = found.text.split(':').next();
+        let nodes = self.answers.nodes.values();
+        let mut all = nodes.flat_map(|status| &status.problems);
+        found.name == "elections_fail"
+            && all.any(|other| other.name == "old_copy" && other.text.split(':').next() == subject)
     }
 
     /// Returns whether a node says something about the cluster that at least two others do not say. Then the fault may be on

@@ -134,6 +134,22 @@ fn node_that_contradicts_all_others_speaks_only_for_itself() {
 }
 
 #[test]
+fn failing_elections_are_not_listed_if_an_old_copy_explains_them() {
+    let named = |name: &str, text: &str| ClusterProblem {
+        name: name.to_owned(),
+        ..of(0, text, "")
+    };
+    let explained = named("elections_fail", "partition 1 has no leader: they fail");
+    let other = named("elections_fail", "partition 12 has no leader: they fail");
+    let cause = named("old_copy", "partition 1 has no leader: histories differ");
+    let mut all = answers();
+    all[0].problems = vec![explained, other.clone()];
+    all[1].problems = vec![cause.clone()];
+    let answers = Answers::new(all, BTreeMap::new());
+    assert_eq!(report(&answers).problems(), [other, cause]);
+}
+
+#[test]
 fn node_that_answers_late_needs_no_replacement() {
     let mut all = answers();
     for status in &mut all {
