@@ -174,9 +174,13 @@ impl Directory {
         self.is_opened.store(true, Relaxed);
     }
 
+    pub fn is_opened(&self) -> bool {
+        self.is_opened.load(Relaxed)
+    }
+
     /// Records that a member has called this node but expects another data directory. Returns the answer for the caller.
     pub fn note_lost(&self) -> Status {
-        if !self.is_opened.load(Relaxed) {
+        if !self.is_opened() {
             return Status::unavailable("the node is starting");
         }
         Status::permission_denied(self.why_lost())

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 use tidemill_proto::peer::v1::StatusResponse;
 use tidemill_types::NodeId;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use crate::{
@@ -28,6 +28,26 @@ pub(crate) async fn compare(directory: Arc<Directory>, copies: OldCopies) {
         waiting.retain(|group| group.shared().awaits_copies());
         if !waiting.is_empty() {
             compare_once(&directory, &copies, &waiting).await;
+        }
+    }
+}
+
+/// Asks the other nodes about this node's copy until the last partition may vote. The regular calls for their status begin
+/// only when all partitions are open. On a slow machine, the first ones would have had their elections by then.
+pub(crate) async fn check_while_opening(directory: Arc<Directory>) {
+    let directory = &*directory;
+    let mut tick = directory.tasks().interval(directory.config().heartbeat);
+    let mut opening_at = Instant::now();
+    while opening_at.elapsed() < directory.config().election_max {
+        tick.tick().await;
+        let checks = directory.other_members().map(|id| async move {
+            if let Ok(status) = ask(directory, id).await {
+                check_own(directory, &status);
+            }
+        });
+        join_all(checks).await;
+        if !directory.is_opened() {
+            opening_at = Instant::now();
         }
     }
 }

@@ -93,6 +93,42 @@ async fn copies_of_two_histories_elect_no_leader_until_one_is_chosen() {
     stop(&mut nodes).await;
 }
 
+/// No server runs here, so the regular calls for the status never begin, as if it took long to start.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_old_copies_elect_no_leader_while_the_newer_one_answers() {
+    let mut nodes = cluster(1, SnapshotPolicy::default()).await;
+    replicas_are_equal(&nodes, GROUP).await;
+    stop(&mut nodes).await;
+    let old = [nodes[0].back_up().await, nodes[1].back_up().await];
+    // The second round stores the acknowledgements of the first one on all nodes.
+    for name in 0..2 {
+        for node in &mut nodes {
+            node.start().await;
+        }
+        write(&nodes, name).await;
+        replicas_are_equal(&nodes, GROUP).await;
+        stop(&mut nodes).await;
+    }
+    nodes[2].start().await;
+    for (node, copy) in nodes.iter_mut().zip(old) {
+        node.restore(copy);
+        node.start().await;
+    }
+    let groups = [&nodes[0], &nodes[1]].map(|node| node.group(GROUP));
+    let leaderless = async {
+        while !groups.iter().all(|group| group.stats().is_leaderless) {
+            for group in &groups {
+                assert_eq!(group.leadership().borrow().leader, None);
+            }
+            tokio::time::sleep(Duration::from_millis(5)).await; // between two checks
+        }
+    };
+    timeout(PATIENCE, leaderless).await.expect("they wait");
+    drop(groups);
+    assert_eq!(nodes[2].group(GROUP).fault(), None);
+    stop(&mut nodes).await;
+}
+
 /// Returns two running nodes, and a stopped one with later terms, a longer log and another journal.
 ///
 /// Both histories can have the same term at an index, so only the journals are sure to differ.
