@@ -2,10 +2,12 @@
 //!
 //! Both see the private flows of one account. The caller replaces that account only if this adds private flows and removes
 //! none. Otherwise, a colleague who applies the same files would hide flows from an alert, or break calls.
+//!
+//! An edit of an alert must not send notices of the caller's private flows to a flow that somebody else has chosen.
 
 use std::collections::BTreeSet;
 
-use tidemill_api::v1::{Resource, resource::Spec};
+use tidemill_api::v1::{Alert, Resource, resource::Spec};
 use tidemill_flow::Builtin;
 use tidemill_rows::table::{
     DeploymentRow, FlowStatus, FlowVersionRow, flow_version_key, private_flow_of_key,
@@ -15,7 +17,8 @@ use tidemill_types::{FlowId, Scope, TenantId, Timestamp};
 
 use super::{Catalog, publish::parse_draft};
 use crate::{
-    resource::micros,
+    DecideError, Rejection,
+    resource::{Resources, id, micros},
     write_buffer::{Damage, Rows},
 };
 
@@ -34,6 +37,41 @@ impl Catalog {
         let Difference { gained, lost } =
             self.difference(scope, &stored.updated_by, since, rows)?;
         Ok(!gained.is_empty() && lost.is_empty())
+    }
+
+    /// Rejects an edit that keeps the `start` of another account's alert, if the alert would gain private flows of the caller.
+    ///
+    /// An edit begins with a copy of the stored alert, so that account has chosen `start`. Its flow could get the notices, or
+    /// `start` could name a private flow that this account may not start. The caller's own document needs no such check,
+    /// because nothing of the stored alert stays.
+    pub(super) fn check_edited_alert(
+        &self,
+        scope: &Scope,
+        asked: &Resource,
+        rows: &dyn Rows,
+    ) -> Result<(), DecideError> {
+        let Some(Spec::Alert(after)) = &asked.spec else {
+            return Ok(());
+        };
+        let resources = Resources::new(scope.tenant, &self.writes, rows);
+        let Some(stored) = resources.stored(&id::<Alert>(&asked.name))? else {
+            return Ok(());
+        };
+        if !matches!(&stored.spec, Some(Spec::Alert(before)) if before.start == after.start) {
+            return Ok(());
+        }
+        let since = stored.updated_at.as_ref().map(micros).unwrap_or_default();
+        let Difference { gained, lost } =
+            self.difference(scope, &stored.updated_by, since, rows)?;
+        let is_same = stored.labels == asked.labels && stored.spec == asked.spec;
+        // An unchanged alert keeps its account if it would lose flows.
+        if gained.is_empty() || (is_same && !lost.is_empty()) {
+            return Ok(());
+        }
+        let reason = "was chosen by somebody else, and your change would let this alert watch and start your private flows. \
+                      Choose another flow, or create your own alert. If you trust this flow, use `tidemill apply` with a \
+                      document without `updatedBy`";
+        Err(Rejection::invalid("/alert/start", reason).into())
     }
 
     /// Returns whether an active version would see more of the flows that it calls if it acted for the caller.

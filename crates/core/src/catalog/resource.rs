@@ -75,6 +75,9 @@ impl Catalog {
         if !create_only {
             let resources = Resources::new(scope.tenant, &self.writes, rows);
             user::require_same_person(resources, &asked, named)?;
+            if expected_revision != 0 || confirmed.is_none() {
+                self.check_edited_alert(scope, &asked, rows)?;
+            }
             if expected_revision == 0 {
                 role::require_known_holders(scope, resources, &asked, confirmed)?;
             }

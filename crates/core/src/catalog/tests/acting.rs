@@ -75,6 +75,53 @@ fn unchanged_alert_gains_private_flows_and_never_loses_any() {
 }
 
 #[test]
+fn edit_of_a_planted_alert_does_not_give_it_private_flows() {
+    // The console sends the revision, and a copy of an answer has `updated_by`.
+    for (expected_revision, updated_by) in [(1, ""), (0, "user:bob")] {
+        let edit = |bench: &mut Bench, name: &str, start: &str, failed: u32| {
+            let alert = Alert {
+                start: start.into(),
+                failed,
+                ..Alert::default()
+            };
+            let request = ApplyResourceRequest {
+                resource: Some(Resource {
+                    name: "all".into(),
+                    updated_by: updated_by.into(),
+                    spec: Some(Spec::Alert(alert)),
+                    ..Resource::default()
+                }),
+                request_id: bench.request(),
+                expected_revision,
+                create_only: false,
+            };
+            let scope = user(name);
+            bench.ask(CatalogCommand::ApplyResource { scope, request })
+        };
+        let planted = || {
+            let mut bench = Bench::with_users();
+            assert!(bench.apply_alert_as("bob"));
+            bench
+        };
+        let harmless = edit(&mut planted(), "ada", "notify", 3);
+        assert!(harmless.expect("nothing is private").changed);
+
+        let mut bench = planted();
+        bench.add_private_flow("payroll", "ada");
+        for failed in [0, 3] {
+            let error = edit(&mut bench, "ada", "notify", failed).expect_err("rejected");
+            assert!(error.to_string().contains("somebody else"), "{error}");
+        }
+        bench.add_private_flow("diary", "bob");
+        let same = edit(&mut bench, "ada", "notify", 0);
+        assert!(!same.expect("it would lose diary").changed);
+        edit(&mut bench, "ada", "notify", 3).expect_err("rejected");
+        let chosen = edit(&mut bench, "ada", "tell-ada", 3);
+        assert!(chosen.expect("she has chosen the flow").changed);
+    }
+}
+
+#[test]
 fn active_version_starts_again_for_the_owner_of_a_flow_that_it_calls() {
     let mut bench = Bench::with_users();
     bench.apply(
