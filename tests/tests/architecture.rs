@@ -32,7 +32,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("python", &["types", "shares"]),
     ("console", &[]),
     ("tunnel", &[]),
-    ("backup", &["types", "mounts"]),
+    ("backup", &["types", "mounts", "http"]),
     ("rows", &["types", "api"]),
     ("flow", &["types", "expression", "rows"]),
     ("core", &["types", "expression", "api", "rows", "flow"]),

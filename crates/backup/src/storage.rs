@@ -2,6 +2,7 @@
 
 mod bucket;
 mod folder;
+mod used_keys;
 
 use bytes::Bytes;
 use futures::stream::BoxStream;

@@ -9,7 +9,7 @@ use object_store::{
     aws::AmazonS3Builder, path::Path,
 };
 
-use super::{Parts, StoredFile};
+use super::{Parts, StoredFile, used_keys::UsedKeys};
 use crate::BackupError;
 
 /// Size of the parts of a large file. S3 allows 10,000 parts, and some stores need parts of equal size.
@@ -17,6 +17,7 @@ const PART_BYTES: usize = 16 * 1024 * 1024;
 
 pub struct Bucket {
     store: Arc<dyn ObjectStore>,
+    keys: UsedKeys,
     /// Begins the names of all files. Empty, or without slashes at its ends.
     prefix: String,
 }
@@ -25,14 +26,17 @@ pub struct Bucket {
 /// memory.
 pub struct NewFile {
     store: Arc<dyn ObjectStore>,
+    keys: UsedKeys,
     path: Path,
     waiting: BytesMut,
     upload: Option<Box<dyn MultipartUpload>>,
 }
 
-fn failed(doing: &str, path: &Path) -> impl Fn(Error) -> BackupError + use<> {
+/// Returns the function that turns errors of the store into text, without the credentials that the store repeats.
+fn failed(keys: &UsedKeys, doing: &str, path: &Path) -> impl Fn(Error) -> BackupError + use<> {
     let what = format!("cannot {doing} {path}");
-    move |error| BackupError::storage(what.clone(), &explained(&error.to_string()))
+    let keys = keys.clone();
+    move |error| BackupError::storage(what.clone(), &explained(&keys.hide(error.to_string())))
 }
 
 /// Puts the cause before two errors that do not name it.
@@ -52,11 +56,20 @@ impl Bucket {
     /// Opens a bucket. Region, credentials and the address of other stores than Amazon's come from the environment
     /// variables of the AWS tools.
     pub fn open(bucket: &str, prefix: &str) -> Result<Self, String> {
-        let store = AmazonS3Builder::from_env().with_bucket_name(bucket).build();
+        Self::build(AmazonS3Builder::from_env().with_bucket_name(bucket), prefix)
+    }
+
+    fn build(builder: AmazonS3Builder, prefix: &str) -> Result<Self, String> {
+        // Only a finished store tells which source of credentials the library has chosen.
+        let first = builder.clone().build().map_err(|error| error.to_string())?;
+        let keys = UsedKeys::default();
+        let credentials = keys.record(Arc::clone(first.credentials()));
+        let store = builder.with_credentials(credentials).build();
         let store = store.map_err(|error| error.to_string())?;
         let prefix = Path::parse(prefix).map_err(|error| error.to_string())?;
         Ok(Self {
             store: Arc::new(store),
+            keys,
             prefix: prefix.to_string(),
         })
     }
@@ -65,6 +78,7 @@ impl Bucket {
     pub fn in_memory() -> Self {
         Self {
             store: Arc::new(object_store::memory::InMemory::new()),
+            keys: UsedKeys::default(),
             prefix: "backups/of/tests".to_owned(),
         }
     }
@@ -89,7 +103,10 @@ impl Bucket {
                 modified: file.last_modified.timestamp(),
             }
         });
-        files.try_collect().await.map_err(failed("list", &below))
+        files
+            .try_collect()
+            .await
+            .map_err(failed(&self.keys, "list", &below))
     }
 
     pub async fn has(&self, name: &str) -> Result<bool, BackupError> {
@@ -98,13 +115,13 @@ impl Bucket {
         match self.store.get_opts(&path, head).await {
             Ok(_) => Ok(true),
             Err(Error::NotFound { .. }) => Ok(false),
-            Err(error) => Err(failed("read", &path)(error)),
+            Err(error) => Err(failed(&self.keys, "read", &path)(error)),
         }
     }
 
     pub async fn read(&self, name: &str) -> Result<Option<Parts>, BackupError> {
         let path = self.path(name)?;
-        let failed = failed("read", &path);
+        let failed = failed(&self.keys, "read", &path);
         match self.store.get_opts(&path, GetOptions::default()).await {
             Ok(found) => Ok(Some(found.into_stream().map_err(failed).boxed())),
             Err(Error::NotFound { .. }) => Ok(None),
@@ -115,6 +132,7 @@ impl Bucket {
     pub fn create(&self, name: &str) -> Result<NewFile, BackupError> {
         Ok(NewFile {
             store: Arc::clone(&self.store),
+            keys: self.keys.clone(),
             path: self.path(name)?,
             waiting: BytesMut::new(),
             upload: None,
@@ -127,7 +145,7 @@ impl Bucket {
         let deleted: Result<Vec<Path>, Error> = self.store.delete_stream(one).try_collect().await;
         match deleted {
             Ok(_) | Err(Error::NotFound { .. }) => Ok(()),
-            Err(error) => Err(failed("delete", &path)(error)),
+            Err(error) => Err(failed(&self.keys, "delete", &path)(error)),
         }
     }
 }
@@ -143,7 +161,7 @@ impl NewFile {
     }
 
     async fn send(&mut self, part: Bytes) -> Result<(), BackupError> {
-        let failed = failed("write", &self.path);
+        let failed = failed(&self.keys, "write", &self.path);
         let upload = match &mut self.upload {
             Some(upload) => upload,
             none => {
@@ -156,7 +174,7 @@ impl NewFile {
     }
 
     pub async fn finish(self) -> Result<(), BackupError> {
-        let failed = failed("write", &self.path);
+        let failed = failed(&self.keys, "write", &self.path);
         let last = self.waiting.freeze();
         let Some(mut upload) = self.upload else {
             let options = PutOptions::default();
@@ -185,21 +203,51 @@ impl NewFile {
 
 #[cfg(test)]
 mod tests {
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        net::TcpListener,
+    };
+
     use super::*;
 
     #[tokio::test]
+    async fn error_hides_the_credentials_that_the_store_repeats() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = listener.local_addr().expect("an address");
+        let store = tokio::spawn(async move {
+            let (mut socket, _) = listener.accept().await.expect("a connection");
+            let mut request = Vec::new();
+            while !request.ends_with(b"\r\n\r\n") {
+                request.push(socket.read_u8().await.expect("a request"));
+            }
+            let body = "<Token-0>session%2Ftoken</Token-0><Key>secret-key</Key>";
+            let length = body.len();
+            let answer =
+                format!("HTTP/1.1 400 Bad Request\r\ncontent-length: {length}\r\n\r\n{body}");
+            socket.write_all(answer.as_bytes()).await.expect("sent");
+        });
+        let builder = AmazonS3Builder::new()
+            .with_bucket_name("backups")
+            .with_endpoint(format!("http://{address}"))
+            .with_allow_http(true)
+            .with_access_key_id("id")
+            .with_secret_access_key("secret-key")
+            .with_token("session/token");
+        let bucket = Bucket::build(builder, "").expect("a store");
+        let error = bucket.list("backups").await.expect_err("rejected");
+        let expected = "<Token-0>***</Token-0><Key>***</Key>";
+        assert!(error.to_string().contains(expected), "{error}");
+        store.await.expect("answered");
+    }
+
+    #[tokio::test]
     async fn error_says_that_plain_http_must_be_allowed() {
-        let store = AmazonS3Builder::new()
+        let builder = AmazonS3Builder::new()
             .with_bucket_name("backups")
             .with_endpoint("http://127.0.0.1:1")
             .with_access_key_id("id")
-            .with_secret_access_key("key")
-            .build()
-            .expect("a store");
-        let bucket = Bucket {
-            store: Arc::new(store),
-            prefix: String::new(),
-        };
+            .with_secret_access_key("key");
+        let bucket = Bucket::build(builder, "").expect("a store");
         let error = bucket.list("backups").await.expect_err("plain HTTP");
         assert!(error.to_string().contains("AWS_ALLOW_HTTP"), "{error}");
     }
