@@ -145,14 +145,9 @@ pub(crate) fn require_known_holders(
     {
         return Ok(());
     }
-    let mut holders = Vec::new();
-    for holder in resources.users_of(&role, usize::MAX)? {
-        if holder.kind == User::INFO.number {
-            holders.push(format!("user {:?}", holder.name));
-        } else if holder.kind == ServiceAccount::INFO.number {
-            holders.push(format!("service account {:?}", holder.name));
-        }
-    }
+    let mut holders = resources.users_of(&role, usize::MAX)?;
+    holders
+        .retain(|holder| [User::INFO.number, ServiceAccount::INFO.number].contains(&holder.kind));
     if holders.is_empty() {
         return Ok(());
     }
@@ -163,12 +158,17 @@ pub(crate) fn require_known_holders(
             " and {count} more (see `tidemill get user` and `tidemill get service_account`)"
         ),
     };
-    holders.truncate(5);
+    let mut shown = Vec::new();
+    for holder in holders.iter().take(5) {
+        let is_user = holder.kind == User::INFO.number;
+        let kind = if is_user { "user" } else { "service account" };
+        shown.push(format!("{kind} {:?}", holder.name));
+    }
     let reason = format!(
         "would give more to {}{more}, because the role {:?} exists already. If you meant a new role, choose another name. If \
          all of these accounts should get more, apply the document once with `revision: {revision}` beside `name` and without \
          `updatedBy`, or send `expectedRevision`",
-        holders.join(", "),
+        shown.join(", "),
         asked.name
     );
     Err(Rejection::invalid("/role/permissions", reason).into())
