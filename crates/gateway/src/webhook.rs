@@ -66,6 +66,8 @@ const CONVERTED_AT_ONCE_BYTES: usize = 64 * 1024;
 /// Maximum duration of a start. Waiting for a leader takes only about as long as an election.
 /// If a start takes longer than this, the partition cannot commit.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum duration of finding the flow, and of checking a token. Both may ask the leader of the catalog.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The permission to call webhooks that need a token.
 const PERMISSION: &str = "webhooks.execute";
 /// Names the call in the error for a caller without this permission.
@@ -172,7 +174,7 @@ impl Webhooks {
         let caller = self.callers.webhook();
         let mut caller = caller.map_err(|status| ErrorAnswer::of(&status, flow, ""))?;
         let _permit = self.permits.lookup(from)?;
-        let trigger = self.triggers.find(&mut caller, flow).await?;
+        let trigger = in_time(self.triggers.find(&mut caller, flow)).await?;
         Ok((caller, trigger))
     }
 
@@ -212,7 +214,7 @@ impl Webhooks {
         if trigger.authentication == Authentication::Token {
             // Other headers do not count. Pages of other websites may call webhooks, and browsers would add cookies.
             let token = request.headers().get(AUTHORIZATION).cloned();
-            let signed_in = self.sign_in(&mut caller, (&flow, &found), token).await;
+            let signed_in = in_time(self.sign_in(&mut caller, (&flow, &found), token)).await;
             credential = signed_in.map_err(|error| self.hidden(&caller, &flow, error))?;
         }
         caller.has_party = credential.is_none();
@@ -427,6 +429,17 @@ impl Webhooks {
             Err(_) => Err(ErrorAnswer::unknown(&request_id)),
         }
     }
+}
+
+/// Limits the time of a lookup. It must come before the start, because the error says that nothing has happened.
+fn in_time<T>(
+    lookup: impl Future<Output = Result<T, ErrorAnswer>>,
+) -> impl Future<Output = Result<T, ErrorAnswer>> {
+    let late = "the leader of the catalog did not answer this node in time; nothing has happened, so repeat the request";
+    // An `async fn` would keep two copies of the large future.
+    futures::FutureExt::map(timeout(LOOKUP_TIMEOUT, lookup), move |found| {
+        found.unwrap_or_else(|_| Err(ErrorAnswer::unavailable(late)))
+    })
 }
 
 /// Returns the flow with its tier, which shares the places of this node.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tidemill_core::Decider;
 use tidemill_node::request::ANSWERED_BY;
 use tidemill_replica::PeerChannel;
+use tidemill_types::NodeId;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, Status};
 
@@ -56,6 +57,34 @@ impl LostReply {
     }
 }
 
+/// The time that a call has left for finding a leader.
+struct Search {
+    deadline: Instant,
+    /// The leader to which the last attempt was sent, if no answer came back.
+    silent: Option<NodeId>,
+}
+
+impl Search {
+    fn new() -> Self {
+        Self {
+            deadline: Instant::now() + LEADER_WAIT,
+            silent: None,
+        }
+    }
+
+    /// Notes a failed attempt that began at `asked`. `silent` is its leader, if no answer came back.
+    ///
+    /// After a long attempt, the call had a leader until now, so the time begins again. But connecting in vain takes long
+    /// too, and a leader whose heartbeats still arrive is never replaced. So a silent leader extends the time only once.
+    fn note(&mut self, asked: Instant, silent: Option<NodeId>) {
+        let is_repeated = silent.is_some() && silent == self.silent;
+        self.silent = silent;
+        if asked.elapsed() > PAUSE && !is_repeated {
+            self.deadline = Instant::now() + LEADER_WAIT;
+        }
+    }
+}
+
 impl Node {
     /// Runs a call on the partition's leader: `local` if this node is the leader, or else `remote` with a connection
     /// to the leader. After a change of leader, the call runs again, so a write must contain its request id.
@@ -87,9 +116,11 @@ impl Node {
                 error => status(error),
             });
         }
-        let mut deadline = Instant::now() + LEADER_WAIT;
+        let mut search = Search::new();
         let mut leadership = partition.leadership();
         let channel_to = |node| match kind {
+            // The call would fail, and the outcome of a write would then be unknown. An unsent one is known not to be done.
+            _ if self.replica.is_cut_off_from(node) => None,
             CallKind::Read | CallKind::Write => self.replica.peer_channel(node),
             CallKind::Watch => self.replica.watch_channel(node),
         };
@@ -97,6 +128,7 @@ impl Node {
         loop {
             let now = *leadership.borrow_and_update();
             let asked = Instant::now();
+            let mut silent = None;
             if now.is_self {
                 match local(partition.clone()).await {
                     Ok(answer) => {
@@ -141,15 +173,13 @@ impl Node {
                     Err(error) => {
                         tracing::debug!(partition = %partition.partition(), leader = ?now.leader, %error, "forwarded call failed");
                         lost.may_have_happened |= kind == CallKind::Write;
+                        silent = now.leader;
                     }
                 }
             }
-            if asked.elapsed() > PAUSE {
-                // The call had a leader until now, so the time for finding one begins again.
-                deadline = Instant::now() + LEADER_WAIT;
-            }
+            search.note(asked, silent);
             let cannot_recover = partition.fault().is_some() && self.replica.members().len() == 1;
-            if cannot_recover || Instant::now() >= deadline {
+            if cannot_recover || Instant::now() >= search.deadline {
                 return Err(lost.outcome(status(match partition.fault() {
                     Some(fault) if cannot_recover => AskError::Corrupt(fault),
                     // The other replicas can still elect a leader, so the caller must retry.
@@ -166,7 +196,7 @@ impl Node {
                     why = self.replica.excluded() => {
                         return Err(lost.outcome(status(AskError::Unavailable(why))));
                     }
-                    _ = timeout_at(deadline, leadership.changed()) => {}
+                    _ = timeout_at(search.deadline, leadership.changed()) => {}
                 }
             } else {
                 let _ = timeout(PAUSE, leadership.changed()).await;
@@ -180,6 +210,25 @@ mod tests {
     use tonic::Code;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn silent_leader_extends_the_search_only_once() {
+        let mut search = Search::new();
+        for (silent, extends) in [
+            (Some(3), true),
+            (Some(3), false),
+            (Some(3), false),
+            (Some(2), true),
+            // These leaders have answered that they lead no longer.
+            (None, true),
+            (None, true),
+        ] {
+            let (asked, before) = (Instant::now(), search.deadline);
+            tokio::time::advance(PAUSE * 10).await;
+            search.note(asked, silent.map(NodeId));
+            assert_eq!(search.deadline > before, extends, "{silent:?}");
+        }
+    }
 
     #[test]
     fn outcome_is_unknown_when_a_write_is_rejected_after_a_lost_answer() {

@@ -83,6 +83,12 @@ impl Reach {
         self.silent().keys().map(|node| node.0).collect()
     }
 
+    /// Returns whether a node has been silent for so long that the log names it.
+    pub fn is_unreachable(&self, node: NodeId) -> bool {
+        let silence = self.silent().get(&node).copied();
+        silence.is_some_and(|silence| silence.is_reported)
+    }
+
     /// Returns for how long a node has not answered.
     pub fn silence_of(&self, node: NodeId) -> Duration {
         let silence = self.silent().get(&node).copied();
@@ -116,11 +122,13 @@ mod tests {
             let change = reach.update(NODE, false, begun.plus_millis(1_000 * second));
             let expected = (second == 3).then_some(Change::Unreachable(begun));
             assert_eq!(change, expected, "after {second} s");
+            assert_eq!(reach.is_unreachable(NODE), second >= 3);
             advance(Duration::from_secs(1)).await;
         }
         let silence = Duration::from_secs(10);
         assert_eq!(reach.silence_of(NODE), silence);
         assert_eq!(reach.update(NODE, true, begun), Some(Change::Back(silence)));
+        assert!(!reach.is_unreachable(NODE));
         assert_eq!(reach.update(NODE, true, begun), None);
         assert_eq!(reach.silence_of(NODE), Duration::ZERO);
     }

@@ -70,6 +70,12 @@ impl Replica {
         others.any(|(_, status)| !status.silent.contains(&node.0))
     }
 
+    /// Returns whether the calls of this node to `node` have failed for 3 s, although those of a third node succeed.
+    #[must_use]
+    pub fn is_cut_off_from(&self, node: NodeId) -> bool {
+        self.directory.peers().reach.is_unreachable(node) && self.others_reach(node)
+    }
+
     /// Returns whether a partition is known to have stopped on a node, or the disk of that node hangs.
     #[must_use]
     pub fn has_stopped(&self, node: NodeId, id: PartitionId) -> bool {

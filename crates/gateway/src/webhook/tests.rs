@@ -132,3 +132,11 @@ async fn body_is_rejected_when_too_large_or_incomplete() {
     let body = Body::read(sender(), HttpBody::from_stream(broken), 100, &permits).await;
     assert_eq!(status_of(body), StatusCode::BAD_REQUEST);
 }
+
+#[tokio::test(start_paused = true)]
+async fn lookup_without_an_answer_ends_with_503() {
+    let lookup = std::future::pending::<Result<(), ErrorAnswer>>();
+    let response = in_time(lookup).await.expect_err("late").into_response();
+    assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
+    assert!(response.headers().contains_key(header::RETRY_AFTER));
+}
