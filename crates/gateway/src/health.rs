@@ -430,14 +430,25 @@ fn duration(seconds: f64) -> String {
 /// Adds a member that does not answer this node.
 ///
 /// Heartbeats of the catalog's leader can still arrive while calls to it fail. This node then cannot check tokens, and its
-/// webhooks wait. It is not ready only if another node reaches the leader, so a load balancer always has a better choice.
+/// webhooks fail. It is not ready only if another node reaches the leader, so a load balancer always has a better choice.
 /// `Access::is_current` is the wrong sign for that: a large tenant can make it false on all nodes at once.
+/// A cut to any other node is only a warning: the partitions have different leaders, so cuts could remove all nodes.
 fn add_silent(found: &mut Found, node: NodeId, catalog_leader: Option<NodeId>, others_reach: bool) {
     if catalog_leader == Some(node) && others_reach {
         let text = format!(
             "this node cannot call node {node}, the leader of the catalog, but others can; requests to this node fail or wait"
         );
         found.here(Kind::LeaderUnreachable, text);
+    } else if others_reach {
+        // The other node runs, so the usual advice to start or replace it would be wrong.
+        found.problems.push(ClusterProblem {
+            node: found.node,
+            text: format!(
+                "this node cannot call node {node}, but others can; requests and sub-flows from here to partitions that it leads fail or wait"
+            ),
+            remedy: "repair the firewall or the network in that direction, or move its leaders with `tidemill cluster transfer` at another node".to_owned(),
+            ..Kind::NodeUnreachable.problem()
+        });
     } else {
         // `cluster status` recognises this sentence, also in older releases.
         let text = format!("node {node} does not answer the other nodes");

@@ -195,5 +195,9 @@ fn node_is_not_ready_when_only_others_can_call_the_leader_of_the_catalog() {
         let silent = problem(leader, others_reach);
         assert_eq!(silent.name, "node_unreachable");
         assert!(!silent.not_ready);
+        // A node that others reach needs no replacement.
+        assert_eq!(silent.remedy.contains("replace"), !others_reach);
+        assert_eq!(silent.text.contains("cannot call node 3"), others_reach);
+        assert_eq!(silent.node, u64::from(others_reach));
     }
 }
