@@ -377,6 +377,9 @@ async fn old_node_and_restored_node_with_another_ca_report_each_other() -> Resul
     .await?;
     old.launch().await?;
     restored.reports("a program still answers").await?;
+    restored
+        .reports("it was restored from a backup at 2")
+        .await?;
     old.reports("belongs to another cluster").await
 }
 

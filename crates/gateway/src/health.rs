@@ -293,6 +293,12 @@ impl Health {
     /// Adds what this node knows about the others.
     fn add_others(&self, found: &mut Found) {
         let others = self.replica.others();
+        let is_alone = others.strangers.is_empty() && others.callers.is_empty();
+        if let Some(time) = others.restored_at.filter(|_| !is_alone) {
+            // `cluster status` also shows this problem of a node that belongs to the other cluster.
+            let text = format!("it was restored from a backup at {time}");
+            found.here(Kind::OtherCluster, text);
+        }
         for stranger in others.strangers.into_iter().chain(others.callers) {
             found.everywhere(Kind::OtherCluster, stranger);
         }

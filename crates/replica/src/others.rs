@@ -11,7 +11,7 @@ use std::{
 
 use futures::future::join_all;
 use tidemill_proto::peer::v1::StatusResponse;
-use tidemill_types::{DirectoryId, NodeId, PartitionId};
+use tidemill_types::{DirectoryId, NodeId, PartitionId, Timestamp};
 use tokio::{
     net::TcpStream,
     time::{Instant, timeout},
@@ -41,6 +41,8 @@ pub struct Others {
     pub strangers: Vec<String>,
     /// The same for further ones that have called this node lately.
     pub callers: Vec<String>,
+    /// When this node was restored from a backup in place of a cluster with the same name.
+    pub restored_at: Option<Timestamp>,
     /// A sentence for each member whose clone has called this node lately.
     pub clones: Vec<String>,
     /// A sentence for each setting that differs between the nodes although it must not.
@@ -149,6 +151,7 @@ pub(crate) async fn ask_all(directory: &Directory) {
     directory.set_others(Others {
         strangers: strangers.into_iter().map(|(text, _)| text).collect(),
         callers: directory.callers().sentences(cluster, &known),
+        restored_at: former.restored_at,
         clones: directory.clones.sentences(),
         differences: settings::differences(&settings),
         waiting: waiting.filter(|node| !removed.contains(node)).collect(),

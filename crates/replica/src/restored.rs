@@ -5,8 +5,10 @@ use std::{
     fs::{self, File},
     io::{self, Write as _},
     path::Path,
-    time::Duration,
+    time::{Duration, UNIX_EPOCH},
 };
+
+use tidemill_types::Timestamp;
 
 use crate::limits::OLD_CLUSTER_SILENCE;
 
@@ -29,6 +31,8 @@ pub(crate) struct Former {
     pub is_new: bool,
     /// Whether an operator has said that they have ended.
     pub have_ended: bool,
+    /// When the restore wrote the file. A later rename keeps that time.
+    pub restored_at: Option<Timestamp>,
 }
 
 /// Writes the addresses of the former members to a new data directory. The node then waits until none of them has answered
@@ -67,11 +71,13 @@ impl Former {
                     addresses,
                     is_new: true,
                     have_ended,
+                    restored_at: written_at(&dir.join(name)),
                 };
             }
         }
         Self {
             addresses: read(FILE).unwrap_or_default(),
+            restored_at: written_at(&dir.join(FILE)),
             ..Self::default()
         }
     }
@@ -98,6 +104,13 @@ impl Former {
     }
 }
 
+fn written_at(file: &Path) -> Option<Timestamp> {
+    let modified = fs::metadata(file).ok()?.modified().ok()?;
+    let seconds = modified.duration_since(UNIX_EPOCH).ok()?.as_secs();
+    let micros = i64::try_from(seconds).ok()?.checked_mul(1_000_000)?;
+    Some(Timestamp(micros))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -111,10 +124,12 @@ mod tests {
             remember_former_members(dir.path(), &addresses, have_ended).expect("written");
             let former = Former::read(dir.path());
             assert!(former.is_new);
+            assert!(former.restored_at.is_some());
             assert_eq!(former.silence(), silence);
             former.begin(dir.path());
             let begun = Former {
                 addresses: addresses.to_vec(),
+                restored_at: former.restored_at,
                 ..Former::default()
             };
             assert_eq!(Former::read(dir.path()), begun);

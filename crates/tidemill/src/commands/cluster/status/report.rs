@@ -332,6 +332,7 @@ impl<'a> Report<'a> {
                 problems.push(problem);
             }
         }
+        problems.extend(self.restored_strangers());
         for (address, why) in &self.answers.silent {
             let mut members = self.members.iter();
             let member = members.find(|(member, _)| member.grpc == *address);
@@ -354,6 +355,22 @@ impl<'a> Report<'a> {
         }
         problems.sort_by_key(|problem| !problem.urgent);
         problems
+    }
+
+    /// Returns the reports of nodes of another cluster that they were restored. Only the restored node itself knows that.
+    fn restored_strangers(&self) -> impl Iterator<Item = ClusterProblem> {
+        let strangers = self.answers.strangers.iter();
+        let all = strangers.flat_map(|status| &status.problems);
+        let restored = all.filter(|found| found.name == "other_cluster" && found.node != 0);
+        restored.map(|found| ClusterProblem {
+            // The cluster that is shown may have a node with the same id.
+            node: 0,
+            text: format!(
+                "node {} of the other cluster, which is not shown here: {}",
+                found.node, found.text
+            ),
+            ..found.clone()
+        })
     }
 
     /// Returns whether a node only guesses why the elections of a partition fail, while another one names an old copy in it.

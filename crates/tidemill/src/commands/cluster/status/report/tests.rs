@@ -188,6 +188,30 @@ fn node_of_another_cluster_with_the_same_name_is_no_member() {
 }
 
 #[test]
+fn restored_node_of_the_other_cluster_is_named() {
+    let other_cluster = |node, text| ClusterProblem {
+        name: "other_cluster".to_owned(),
+        ..of(node, text, "")
+    };
+    let mut all = answers();
+    all.push(Status {
+        origin: 6,
+        node_id: 1,
+        problems: vec![
+            other_cluster(1, "it was restored"),
+            other_cluster(0, "node 2 belongs to another cluster"),
+            of(1, "its disk is full", ""),
+        ],
+        ..Status::default()
+    });
+    let answers = Answers::new(all, BTreeMap::new());
+    let mut lines: Vec<_> = report(&answers).problems().iter().map(line).collect();
+    lines.retain(|text| text.contains("other cluster"));
+    let expected = "node 1 of the other cluster, which is not shown here: it was restored";
+    assert_eq!(lines, [expected]);
+}
+
+#[test]
 fn node_that_was_removed_is_shown_as_no_member() {
     let mut all = answers();
     let removed = Status {
