@@ -7,7 +7,7 @@ use futures::future::join_all;
 use tidemill_types::{NodeId, Timestamp};
 use tokio::time::Instant;
 
-use crate::{directory::Directory, handover::ask, old_copies};
+use crate::{directory::Directory, old_copies::ask_and_check};
 
 /// Returns the time of this machine's wall clock.
 #[allow(clippy::disallowed_methods)] // the only use in this crate
@@ -35,13 +35,12 @@ pub(crate) async fn of_others(directory: &Directory) -> Vec<OthersClock> {
     directory.reports.all().retain(|id, _| others.contains(id));
     let answers = others.into_iter().map(|id| async move {
         let asked = Instant::now();
-        let answer = ask(directory, id).await;
+        let answer = ask_and_check(directory, id).await;
         reach.note(id, &answer, wall());
         let Ok(status) = answer else {
             directory.reports.all().remove(&id);
             return None;
         };
-        old_copies::check_own(directory, &status);
         let wall_us = status.wall_clock_us;
         directory.reports.all().insert(id, status);
         // Nodes of older releases do not report their time.

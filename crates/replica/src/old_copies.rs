@@ -40,11 +40,9 @@ pub(crate) async fn check_while_opening(directory: Arc<Directory>) {
     let mut opening_at = Instant::now();
     while opening_at.elapsed() < directory.config().election_max {
         tick.tick().await;
-        let checks = directory.other_members().map(|id| async move {
-            if let Ok(status) = ask(directory, id).await {
-                check_own(directory, &status);
-            }
-        });
+        let checks = directory
+            .other_members()
+            .map(|id| ask_and_check(directory, id));
         join_all(checks).await;
         if !directory.is_opened() {
             opening_at = Instant::now();
@@ -52,8 +50,18 @@ pub(crate) async fn check_while_opening(directory: Arc<Directory>) {
     }
 }
 
+/// Asks a member for its status, and checks this node's copy against the answer.
+pub(crate) async fn ask_and_check(
+    directory: &Directory,
+    node: NodeId,
+) -> Result<StatusResponse, Status> {
+    let status = ask(directory, node).await?;
+    check_own(directory, &status);
+    Ok(status)
+}
+
 /// Looks in the status of another node whether this one has an old copy, although nobody has said so.
-pub(crate) fn check_own(directory: &Directory, status: &StatusResponse) {
+fn check_own(directory: &Directory, status: &StatusResponse) {
     for group in directory.all() {
         let (id, replica) = (u32::from(group.id().0), group.replica());
         let log = status.leaders.iter().find(|log| log.group == id);
