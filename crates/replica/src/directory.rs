@@ -16,7 +16,7 @@ use openraft::async_runtime::WatchReceiver;
 use tidemill_proto::peer::v1 as peer;
 use tidemill_store::NodeStore;
 use tidemill_types::{DirectoryId, NodeId, PartitionId};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tonic::Status;
 
 use crate::{
@@ -73,6 +73,8 @@ pub(crate) struct Directory {
     /// Locked while a partition is being opened, because a store must not be opened twice.
     opening: tokio::sync::Mutex<()>,
     is_opened: AtomicBool,
+    /// Wakes [`crate::old_copies::check_after_opening`].
+    pub replica_opened: Notify,
     excluded: watch::Sender<Option<String>>,
     /// Why this node has not found its cluster yet.
     waits_for: RwLock<Option<String>>,
@@ -127,6 +129,7 @@ impl Directory {
             far_clocks: RwLock::default(),
             opening: tokio::sync::Mutex::new(()),
             is_opened: AtomicBool::new(false),
+            replica_opened: Notify::new(),
             excluded: watch::Sender::default(),
             waits_for: RwLock::default(),
             others: RwLock::default(),
@@ -174,13 +177,9 @@ impl Directory {
         self.is_opened.store(true, Relaxed);
     }
 
-    pub fn is_opened(&self) -> bool {
-        self.is_opened.load(Relaxed)
-    }
-
     /// Records that a member has called this node but expects another data directory. Returns the answer for the caller.
     pub fn note_lost(&self) -> Status {
-        if !self.is_opened() {
+        if !self.is_opened.load(Relaxed) {
             return Status::unavailable("the node is starting");
         }
         Status::permission_denied(self.why_lost())

@@ -32,21 +32,35 @@ pub(crate) async fn compare(directory: Arc<Directory>, copies: OldCopies) {
     }
 }
 
-/// Asks the other nodes about this node's copy until the last partition may vote. The regular calls for their status begin
-/// only when all partitions are open. On a slow machine, the first ones would have had their elections by then.
-pub(crate) async fn check_while_opening(directory: Arc<Directory>) {
-    let directory = &*directory;
+/// Asks the other nodes about this node's copy whenever a replica has opened. A restarted replica takes part in no election
+/// before one round of these calls has ended. Runs until it is dropped.
+pub(crate) async fn check_after_opening(directory: Arc<Directory>) {
     let mut tick = directory.tasks().interval(directory.config().heartbeat);
-    let mut opening_at = Instant::now();
-    while opening_at.elapsed() < directory.config().election_max {
-        tick.tick().await;
-        let checks = directory
-            .other_members()
-            .map(|id| ask_and_check(directory, id));
-        join_all(checks).await;
-        if !directory.is_opened() {
-            opening_at = Instant::now();
+    loop {
+        directory.replica_opened.notified().await;
+        // Another node may still be opening its partitions, so the calls continue while a restarted replica waits anyway.
+        let until = Instant::now() + directory.config().election_max;
+        loop {
+            check_once(&directory).await;
+            tick.tick().await;
+            if Instant::now() >= until {
+                break;
+            }
         }
+    }
+}
+
+/// Asks all other members at once. A failed call counts too, because a majority must elect a leader while a node is down.
+async fn check_once(directory: &Directory) {
+    // A replica that opens during the calls misses the first answers, so it waits for the next round.
+    let groups = directory.all().into_iter();
+    let open: Vec<_> = groups.map(|group| Arc::clone(group.shared())).collect();
+    // A catalog that has just opened shows its members only when openraft runs. If it has failed, there is nothing to wait for.
+    let _ = Box::pin(directory.stored_membership()).await;
+    let others = directory.other_members();
+    join_all(others.map(|id| ask_and_check(directory, id))).await;
+    for shared in open {
+        shared.set_awaits_check(false);
     }
 }
 

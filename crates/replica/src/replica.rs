@@ -108,7 +108,7 @@ impl Replica {
         tasks.spawn(crate::strays::remove(Arc::clone(&directory)));
         tasks.spawn(leaders::log_changes(Arc::clone(&directory)));
         tasks.spawn(others::watch(Arc::clone(&directory)));
-        tasks.spawn(old_copies::check_while_opening(Arc::clone(&directory)));
+        tasks.spawn(old_copies::check_after_opening(Arc::clone(&directory)));
         let groups = Arc::clone(&directory);
         tasks.spawn(crate::change::complete_abandoned(move || groups.all()));
         let (found, untrusted) = watch::channel(Vec::new());

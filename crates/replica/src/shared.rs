@@ -74,6 +74,8 @@ pub(crate) struct Shared {
     /// The last entry in the log at the start.
     started_with: OnceLock<Option<LogId>>,
     copies: Mutex<Copies>,
+    /// Whether this node has yet to ask the others if its copy is old. The simulation has no old copies, and never sets it.
+    awaits_check: AtomicBool,
     /// Index of the last entry that was in the log at the start or was appended later.
     appended: AtomicU64,
     /// Highest term of all votes that were written to the log.
@@ -146,6 +148,7 @@ impl Shared {
             applied: watch::Sender::new(0),
             started_with: OnceLock::new(),
             copies: Mutex::default(),
+            awaits_check: AtomicBool::new(false),
             appended: AtomicU64::new(0),
             voted_term: AtomicU64::new(0),
             voted_leader: Mutex::default(),
@@ -251,6 +254,15 @@ impl Shared {
 
     pub fn awaits_copies(&self) -> bool {
         matches!(*lock(&self.copies), Copies::Unknown)
+    }
+
+    pub fn set_awaits_check(&self, awaits: bool) {
+        self.awaits_check.store(awaits, Relaxed);
+    }
+
+    /// Returns whether a restarted replica must hear about the copies of the other nodes before its first election.
+    pub fn awaits_others(&self) -> bool {
+        self.awaits_check.load(Relaxed) || self.awaits_copies()
     }
 
     /// Sets the last entry of the newest copy, and forgets why the replica has waited for it.
@@ -734,6 +746,18 @@ mod tests {
             let last = Some(log_id(term, index));
             assert_eq!(shared.has_newest_copy(last), may_lead, "{term} {index}");
         }
+    }
+
+    #[test]
+    fn replica_waits_for_both_the_check_and_the_comparison_of_copies() {
+        let shared = replica();
+        shared.set_awaits_check(true);
+        assert!(shared.awaits_others());
+        shared.await_copies();
+        shared.set_awaits_check(false);
+        assert!(shared.awaits_others());
+        shared.set_newest_copy(None);
+        assert!(!shared.awaits_others());
     }
 
     #[test]

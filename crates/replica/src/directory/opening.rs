@@ -48,6 +48,7 @@ impl Directory {
             }
         })?;
         write(&self.groups).insert(id, group.clone());
+        self.replica_opened.notify_one();
         self.tasks.spawn(self.seats.follow(&group));
         Ok(group)
     }
@@ -69,6 +70,7 @@ impl Directory {
         self.on_store(id, move |store| store.state(id)).await?;
         let store = self.open_store(id)?;
         let shared = Arc::new(Shared::new(id, self.config.snapshot.bytes));
+        shared.set_awaits_check(true);
         let network = Network::new(id, Arc::clone(&self.peers), shared, Arc::from(store.dir()));
         let replica = replica_id(self.node(), local.generation);
         let (config, space) = (&self.config, Arc::clone(&self.space));

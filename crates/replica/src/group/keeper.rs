@@ -206,7 +206,7 @@ impl Keeper {
             // It would elect itself, so no other voter compares the copies.
             return self.shared.has_newest_copy(self.shared.started_with());
         }
-        !self.shared.awaits_copies() || self.leadership.borrow().leader.is_some()
+        !self.shared.awaits_others() || self.leadership.borrow().leader.is_some()
     }
 
     /// Returns whether this node is the only voter, so that no other node can be the leader.

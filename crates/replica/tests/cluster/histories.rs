@@ -129,6 +129,21 @@ async fn two_old_copies_elect_no_leader_while_the_newer_one_answers() {
     stop(&mut nodes).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restarted_majority_elects_a_leader_while_a_member_never_answers() {
+    let mut nodes = cluster(1, SnapshotPolicy::default()).await;
+    replicas_are_equal(&nodes, GROUP).await;
+    stop(&mut nodes).await;
+    // Calls to this port time out instead of failing at once.
+    let silent = tokio::net::TcpListener::bind(nodes[2].member().peer).await;
+    let _silent = silent.expect("the port of the stopped node");
+    for node in &mut nodes[..2] {
+        node.start().await;
+    }
+    replicas_are_equal(&nodes, GROUP).await;
+    stop(&mut nodes).await;
+}
+
 /// Returns two running nodes, and a stopped one with later terms, a longer log and another journal.
 ///
 /// Both histories can have the same term at an index, so only the journals are sure to differ.
