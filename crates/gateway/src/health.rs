@@ -328,13 +328,11 @@ impl Health {
             found.everywhere(Kind::ClockDiffers, text);
         }
         // Without a majority, the fault may be on this side.
-        if self.has_majority_without(&self.silent()) {
-            for node in self.silent() {
-                let leader = self
-                    .replica
-                    .leadership(PartitionId::CATALOG)
-                    .borrow()
-                    .leader;
+        let silent = self.silent();
+        if self.has_majority_without(&silent) {
+            let catalog = self.replica.leadership(PartitionId::CATALOG);
+            let leader = catalog.borrow().leader;
+            for node in silent {
                 add_silent(found, node, leader, self.replica.others_reach(node));
             }
         }
