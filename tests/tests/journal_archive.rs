@@ -18,7 +18,24 @@ header, *lines = map(json.loads, gzip.open(sys.argv[1]))
 print(json.dumps({**header, 'exported_at': '2027-01-01T00:00:00Z'}))
 for line in lines:
     digest = hashlib.sha256(base64.b64decode(line['record'])).hexdigest()
-    print(json.dumps({key: line[key] for key in ('partition', 'seq', 'hash')} | {'record_hash': digest}))
+    hidden = {'partition': line['partition'], 'seq': line['seq'], 'record_hash': digest, 'hash': line['hash']}
+    print(json.dumps(hidden, separators=(',', ':')))
+";
+/// Adds a file that is correct in itself, with another actor in the first record of a given file. Prints its name.
+const FORK: &str = "
+import base64, gzip, hashlib, json, os, sys
+sha = lambda data: hashlib.sha256(data).digest()
+header, line, *_ = map(json.loads, gzip.open(sys.argv[1]))
+record = base64.b64decode(line['record']) + bytes([42, 8]) + b'user:zoe'
+digest = sha(bytes.fromhex(header['starts'][0]['hash']) + sha(record)).hex()
+line.update(record=base64.b64encode(record).decode(), hash=digest, actor='user:zoe')
+header['heads'][0].update(seq=line['seq'], hash=digest)
+name = '%012d-%012d-%s-%s.jsonl.gz' % (line['seq'], line['seq'], line['at'][:10], digest[:16])
+name = os.path.join(os.path.dirname(sys.argv[1]), name)
+with gzip.open(name, 'wt') as file:
+    for part in header, line:
+        print(json.dumps(part, separators=(',', ':'), ensure_ascii=False), file=file)
+print(name, end='')
 ";
 
 /// Returns where the journal of a partition begins on a node.
@@ -129,6 +146,26 @@ async fn archive_and_nodes_have_all_records_although_leaders_are_killed() -> Res
     // Whatever happens to the archive, verification names it.
     let files = files(&archive, home)?;
     let file = &files[1];
+    let fork = Command::new("python3").args(["-c", FORK, file]).output()?;
+    let fork = String::from_utf8(fork.stdout)?;
+    let wrong = cli.run(&["journal", "verify"]).await?;
+    ensure!(
+        wrong.code == 1 && wrong.stderr.contains(&fork) && wrong.stderr.contains("no restore"),
+        "{fork}: {}",
+        wrong.stderr
+    );
+    fs::remove_file(&fork)?;
+    let moved = archive.join("journal/999");
+    fs::create_dir_all(&moved)?;
+    let moved = moved.join(Path::new(file).file_name().context("a name")?);
+    fs::copy(file, &moved)?;
+    let wrong = cli.run(&["journal", "verify", &place]).await?;
+    ensure!(
+        wrong.code == 1 && wrong.stderr.contains("does not agree"),
+        "{}",
+        wrong.stderr
+    );
+    fs::remove_file(&moved)?;
     let sound = fs::read(file)?;
     let mut changed = sound.clone();
     *changed.last_mut().context("a file has bytes")? ^= 1;

@@ -5,5 +5,8 @@
 
 pub mod chain;
 pub mod file;
+mod header;
 pub mod joined;
+pub mod name;
 pub mod record;
+pub mod restore;

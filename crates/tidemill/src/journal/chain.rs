@@ -7,6 +7,8 @@ use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 use tidemill_sdk::api::JournalRecord;
 
+use super::restore::Restore;
+
 /// A record's number and its hash in the chain. Number 0 and 32 zero bytes stand for the time before the first record.
 pub type Place = (u64, [u8; 32]);
 
@@ -18,6 +20,8 @@ pub struct Chain {
     seq: u64,
     hash: [u8; 32],
     at_us: i64,
+    times: Option<(i64, i64)>,
+    restores: Vec<Restore>,
 }
 
 /// The chain is broken at a record. The records after it prove nothing.
@@ -54,6 +58,8 @@ impl Chain {
             seq,
             hash,
             at_us: i64::MIN,
+            times: None,
+            restores: Vec::new(),
         }
     }
 
@@ -80,6 +86,16 @@ impl Chain {
     /// Returns the last record's hash, or zeros if the chain is empty.
     pub fn hash(&self) -> &[u8; 32] {
         &self.hash
+    }
+
+    /// Returns the earliest and the latest time of the records that are not hidden, in microseconds.
+    pub fn times(&self) -> Option<(i64, i64)> {
+        self.times
+    }
+
+    /// Returns the restores that the records report.
+    pub fn restores(&self) -> &[Restore] {
+        &self.restores
     }
 
     /// Verifies the next record and appends it.
@@ -120,6 +136,9 @@ impl Chain {
         self.seq = expected;
         self.hash = computed;
         self.at_us = decoded.at_us;
+        let (first, last) = self.times.unwrap_or((self.at_us, self.at_us));
+        self.times = Some((first.min(self.at_us), last.max(self.at_us)));
+        self.restores.extend(Restore::of(&decoded));
         Ok(decoded)
     }
 

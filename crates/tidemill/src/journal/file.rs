@@ -11,7 +11,6 @@ use std::{
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use data_encoding::HEXLOWER;
 use flate2::read::MultiGzDecoder;
-use serde::de::{Deserializer as _, IgnoredAny, MapAccess, Visitor};
 use serde_json::{Map, Value, json};
 use tidemill_sdk::api::{Head, JournalEntry, JournalRecord};
 use tidemill_types::id::from_hex;
@@ -82,6 +81,7 @@ pub fn hidden_line(partition: u32, seq: u64, entry: &JournalEntry) -> Value {
 pub struct Verdict {
     pub cluster: String,
     pub exported_at: String,
+    pub is_compressed: bool,
     /// The chains up to their last valid record.
     pub chains: BTreeMap<u32, Chain>,
     /// Number of records read, valid or not.
@@ -107,16 +107,18 @@ impl Verdict {
     }
 }
 
-/// Opens a file. It may be compressed with gzip.
+/// Verifies a file that may be compressed with gzip. All members of the gzip file count, as for `zcat`.
 ///
 /// # Errors
-/// Fails if the first bytes cannot be read.
-pub fn open<'a>(file: impl Read + 'a) -> std::io::Result<Box<dyn BufRead + 'a>> {
+/// Fails if the file cannot be read.
+pub fn unpack_and_verify(file: impl Read) -> std::io::Result<Verdict> {
     let mut file = BufReader::new(file);
-    if file.fill_buf()?.starts_with(&GZIP) {
-        return Ok(Box::new(BufReader::new(MultiGzDecoder::new(file))));
+    if !file.fill_buf()?.starts_with(&GZIP) {
+        return verify(file);
     }
-    Ok(Box::new(file))
+    let mut verdict = verify(BufReader::new(MultiGzDecoder::new(file)))?;
+    verdict.is_compressed = true;
+    Ok(verdict)
 }
 
 /// Verifies the hash chains, the readable fields against the record's bytes, and the ends of the chains against the
@@ -165,10 +167,13 @@ pub fn verify(mut file: impl BufRead) -> std::io::Result<Verdict> {
                     return Ok(verdict);
                 }
             }
+            if let Err(message) = super::header::check(&text) {
+                verdict.problem(number, message);
+            }
             continue;
         }
         verdict.records += 1;
-        match check(&line, member_count(&text), &mut verdict.chains, &broken) {
+        match check(&line, &text, &mut verdict.chains, &broken) {
             Ok(()) => verdict.hidden += u64::from(line["record"].is_null()),
             Err(LineError::Invalid(message)) => verdict.problem(number, message),
             Err(LineError::BrokenChain(found)) => {
@@ -179,6 +184,11 @@ pub fn verify(mut file: impl BufRead) -> std::io::Result<Verdict> {
     }
     if number == 0 {
         verdict.problem(0, "the file is empty");
+    }
+    let is_unlisted = |id: &u32| !heads.contains_key(id) && !broken.contains_key(id);
+    let unlisted = verdict.chains.keys().copied().find(is_unlisted);
+    if let Some(partition) = unlisted {
+        verdict.problem(1, format!("`heads` lacks partition {partition}"));
     }
     for (partition, (seq, hash)) in heads {
         if broken.contains_key(&partition) {
@@ -282,32 +292,11 @@ fn read_record(line: &Value) -> Option<Record> {
         .map(|hash| Record::Hidden(hash.to_vec()))
 }
 
-/// Returns the number of members of a JSON object. Unlike in a [`Value`], a name that is repeated counts each time.
-fn member_count(text: &[u8]) -> usize {
-    struct Members;
-    impl<'de> Visitor<'de> for Members {
-        type Value = usize;
-
-        fn expecting(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-            formatter.write_str("an object")
-        }
-
-        fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<usize, A::Error> {
-            let mut count = 0;
-            while members.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {
-                count += 1;
-            }
-            Ok(count)
-        }
-    }
-    let mut reader = serde_json::Deserializer::from_slice(text);
-    reader.deserialize_map(Members).unwrap_or_default()
-}
-
-/// Checks a line with this number of members. It must have none that the record does not prove, because people read them.
+/// Checks a line, whose bytes are `text`. They must be those that Tidemill writes for the record, because people search
+/// them: `grep` misses a name with an escaped letter, and `jq` shows only one of two fields with the same name.
 fn check(
     line: &Value,
-    members: usize,
+    text: &[u8],
     chains: &mut BTreeMap<u32, Chain>,
     broken: &BTreeMap<u32, u64>,
 ) -> Result<(), LineError> {
@@ -327,44 +316,40 @@ fn check(
     let chain = chains
         .entry(partition)
         .or_insert_with(|| Chain::new(partition));
-    let decoded = match record {
-        Record::Whole(record) => chain.append(&record, &hash),
+    let mut entry = JournalEntry {
+        hash: hash.to_vec().into(),
+        ..JournalEntry::default()
+    };
+    let expected = match record {
+        Record::Whole(record) => {
+            let decoded = chain.append(&record, &hash);
+            entry.record = record.into();
+            self::line(&decoded.map_err(LineError::BrokenChain)?, &entry)
+        }
         Record::Hidden(record_hash) => {
-            chain
-                .append_hash(&record_hash, &hash)
-                .map_err(LineError::BrokenChain)?;
-            if line["seq"].as_u64() != Some(chain.seq()) {
-                return Err(wrong("`seq` does not follow the previous record"));
-            }
-            if members != ["partition", "seq", "record_hash", "hash"].len() {
-                return Err(wrong(
-                    "the line has fields for readers, but no `record` that proves them",
-                ));
-            }
-            return Ok(());
+            let appended = chain.append_hash(&record_hash, &hash);
+            appended.map_err(LineError::BrokenChain)?;
+            entry.record_hash = record_hash.into();
+            hidden_line(partition, chain.seq(), &entry)
         }
     };
-    let decoded = decoded.map_err(LineError::BrokenChain)?;
-    let Value::Object(mut expected) = fields(&decoded) else {
-        return Err(wrong("the record has no fields"));
-    };
-    expected.insert("partition".to_owned(), json!(decoded.partition));
-    expected.insert("seq".to_owned(), json!(decoded.seq));
-    for (key, value) in &expected {
+    if expected.to_string().as_bytes() == text {
+        return Ok(());
+    }
+    for (key, value) in expected.as_object().into_iter().flatten() {
         if line.get(key) != Some(value) {
             return Err(LineError::Invalid(format!(
                 "partition {partition}, record {}: `{key}` is {}, but {value} in the record",
-                decoded.seq,
+                chain.seq(),
                 line.get(key).unwrap_or(&Value::Null),
             )));
         }
     }
-    if members != expected.len() + ["record", "hash"].len() {
-        return Err(wrong(
-            "the line has a field twice, or one that this release does not know",
-        ));
-    }
-    Ok(())
+    Err(wrong(if entry.record.is_empty() && *line != expected {
+        "the line has fields for readers, but no `record` that proves them"
+    } else {
+        "the line is not as Tidemill writes it: it has an unknown or repeated field, or other spaces, escapes or order"
+    }))
 }
 
 /// Returns a valid export of two partitions.
@@ -482,6 +467,31 @@ mod tests {
             let mut lines = sample_lines();
             lines[3] = lines[3].replacen('{', field, 1);
             assert_eq!(problem(&lines).line, 4, "{field}");
+        }
+    }
+
+    #[test]
+    fn line_with_the_same_meaning_but_other_bytes_is_reported() {
+        for (sound, other) in [("worker:w", r"worker:\u0077"), (r#"r":""#, r#"r": ""#)] {
+            let mut lines = sample_lines();
+            lines[3] = lines[3].replacen(sound, other, 1);
+            assert_eq!(problem(&lines).line, 4, "{other}");
+        }
+    }
+
+    #[test]
+    fn bytes_after_the_compressed_records_are_reported() {
+        let pack = |text: &str| {
+            let mut packed = Vec::new();
+            let mut reader = flate2::read::GzEncoder::new(text.as_bytes(), Default::default());
+            reader.read_to_end(&mut packed).expect("packed");
+            packed
+        };
+        let sound = pack(&(sample_lines().join("\n") + "\n"));
+        for tail in [vec![], pack("user:eve"), b"user:eve".to_vec(), vec![0]] {
+            let file = [sound.as_slice(), tail.as_slice()].concat();
+            let found = unpack_and_verify(file.as_slice()).expect("readable");
+            assert_eq!(found.problems.is_empty(), tail.is_empty(), "{tail:?}");
         }
     }
 

@@ -6,16 +6,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{chain::Place, file::Verdict};
+use super::{chain::Place, file::Verdict, restore::Restore};
 
 /// The verified chain of a partition in one file.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Piece {
+pub struct Piece {
     /// The last record.
-    end: Place,
+    pub end: Place,
     /// The record before the first one.
     start: Place,
-    file: String,
+    pub file: String,
+    /// The time of the latest record, in microseconds.
+    pub at_us: i64,
+    restores: Vec<Restore>,
 }
 
 impl Piece {
@@ -25,6 +28,8 @@ impl Piece {
             end,
             start: (0, [0; 32]),
             file: String::new(),
+            at_us: i64::MIN,
+            restores: Vec::new(),
         }
     }
 }
@@ -37,6 +42,8 @@ pub struct Joined {
     pieces: BTreeMap<u32, BTreeSet<Piece>>,
     /// Number of records of which the files have only the hash.
     pub hidden: u64,
+    /// The names of clusters in the headers, each with its first file.
+    pub clusters: BTreeMap<String, String>,
 }
 
 /// The files of a partition that end with a certain record.
@@ -52,6 +59,14 @@ pub struct History {
     pub breaks: Vec<String>,
     /// Files that do not belong to this history.
     pub others: Vec<String>,
+    /// Files before a gap. No chain leads from them to the last record, so anybody could have written them.
+    pub detached: Vec<String>,
+    /// The files among `others` whose last record is not known to belong to this history.
+    pub forks: Vec<Piece>,
+    /// The ends of files from which a chain leads to the last record.
+    pub proven: BTreeSet<Place>,
+    /// The restores in the files from which a chain leads to the last record.
+    pub restores: Vec<Restore>,
 }
 
 impl Joined {
@@ -62,12 +77,16 @@ impl Joined {
     /// from a backup may have a new name.
     pub fn add(&mut self, file: &str, verdict: &Verdict) -> Result<(), String> {
         self.hidden += verdict.hidden;
+        let named = self.clusters.entry(verdict.cluster.clone());
+        named.or_insert_with(|| file.to_owned());
         for (partition, chain) in &verdict.chains {
             if chain.records() > 0 {
                 let piece = Piece {
                     end: chain.end(),
                     start: chain.start(),
                     file: file.to_owned(),
+                    at_us: chain.times().map_or(i64::MIN, |(_, last)| last),
+                    restores: chain.restores().to_vec(),
                 };
                 self.pieces.entry(*partition).or_default().insert(piece);
             }
@@ -103,8 +122,13 @@ impl Joined {
             gaps: Vec::new(),
             breaks: Vec::new(),
             others: Vec::new(),
+            detached: Vec::new(),
+            forks: Vec::new(),
+            proven: BTreeSet::new(),
+            restores: Vec::new(),
         };
         let mut used = BTreeSet::new();
+        let mut proven = BTreeSet::from([end]);
         let mut next = end;
         // The file after the present place, for messages.
         let mut after: Option<&Piece> = None;
@@ -128,6 +152,10 @@ impl Joined {
                     None => format!("{} has another record {seq} than the cluster", piece.file),
                 });
             }
+            if proven.contains(&piece.end) {
+                proven.insert(piece.start);
+                history.restores.extend_from_slice(&piece.restores);
+            }
             used.insert((piece.start, piece.end));
             after = Some(piece);
             next = piece.start;
@@ -136,6 +164,14 @@ impl Joined {
         let is_other = |piece: &&Piece| !used.contains(&(piece.start, piece.end));
         let others = pieces.iter().filter(is_other);
         history.others = others.map(|piece| piece.file.clone()).collect();
+        for piece in pieces.iter().filter(|piece| !proven.contains(&piece.end)) {
+            if is_other(&piece) {
+                history.forks.push(piece.clone());
+            } else {
+                history.detached.push(piece.file.clone());
+            }
+        }
+        history.proven = proven;
         history.gaps.reverse();
         Some(history)
     }
@@ -203,6 +239,7 @@ mod tests {
         let files = joined(&[("a", file(0, 3)), ("c", file(7, 9))]);
         let history = files.history(1, None).expect("records");
         assert_eq!(history.gaps, [(4, 7)]);
+        assert_eq!(history.detached, ["a"]);
         let files = joined(&[("a", other(0, 3)), ("b", file(3, 9))]);
         let history = files.history(1, None).expect("records");
         let expected = "b does not continue a: they name different hashes for record 3";
@@ -231,6 +268,7 @@ mod tests {
             (1, &vec!["old".to_owned()])
         );
         assert_eq!((history.gaps, history.breaks), (vec![], vec![]));
+        assert!(history.forks.iter().map(|fork| &fork.file).eq(["old"]));
         let missing = files.history(1, Some((12, [0; 32]))).expect("records");
         assert_eq!(missing.gaps, [(10, 12)]);
     }

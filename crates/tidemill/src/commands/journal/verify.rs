@@ -80,6 +80,8 @@ struct Walked {
 #[derive(Debug)]
 struct Node {
     id: u64,
+    /// Name of the cluster. Older releases leave it empty.
+    cluster: String,
     client: Client,
     heads: BTreeMap<u32, Head>,
     /// The partitions of which the node has no complete replica. If `heads` has them, another node has answered.
@@ -97,6 +99,7 @@ impl Node {
         let heads = answer.heads.into_iter();
         Ok(Self {
             id: answer.node_id,
+            cluster: answer.cluster,
             client,
             heads: heads.map(|head| (head.partition, head)).collect(),
             absent: answer.absent.into_iter().collect(),
@@ -177,10 +180,28 @@ impl Verify {
             problems.extend(compare::difference(partition, &replicas).map(problem_of_cluster));
             notes.extend(compare::not_compared(partition, &replicas));
         }
+        let mut unverified = Vec::new();
         if !self.without_archive {
-            notes.extend(archive::verify(self.archive.as_deref(), &nodes, &mut problems).await?);
+            let restores = chains.values().flat_map(|walked| walked.chain.restores());
+            let restores = restores.cloned().collect();
+            let place = self.archive.as_deref();
+            notes.extend(
+                archive::verify(place, &nodes, restores, &mut problems, &mut unverified).await?,
+            );
         }
-        show(context, &ends, &nodes, &chains, problems.is_empty())?;
+        show(
+            context,
+            &ends,
+            &nodes,
+            &chains,
+            &unverified,
+            problems.is_empty(),
+        )?;
+        notes.extend(
+            unverified
+                .iter()
+                .map(|(file, why)| format!("Warning: {file} is NOT verified: {why}")),
+        );
         for note in notes {
             context.output.note(note);
         }
@@ -372,6 +393,7 @@ fn show(
     ends: &Ends,
     nodes: &[Node],
     chains: &BTreeMap<(u64, u32), Walked>,
+    unverified: &[(String, String)],
     verified: bool,
 ) -> Result<(), Failure> {
     let output = &context.output;
@@ -408,7 +430,16 @@ fn show(
             })
             .collect();
         let nodes: Vec<u64> = nodes.iter().map(|node| node.id).collect();
-        return output.document(&json!({ "verified": verified, "nodes": nodes, "chains": rows }));
+        let files = unverified
+            .iter()
+            .map(|(file, why)| json!({ "file": file, "reason": why }));
+        let files: Vec<Value> = files.collect();
+        return output.document(&json!({
+            "verified": verified,
+            "nodes": nodes,
+            "chains": rows,
+            "unverified_files": files,
+        }));
     }
     let header = ["PARTITION", "NODE", "RECORDS", "HEAD HASH", "CHAIN"];
     let mut table = Table::new(&header, "No records yet.");

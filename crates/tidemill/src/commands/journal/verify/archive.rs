@@ -2,19 +2,29 @@
 
 use std::collections::BTreeMap;
 
-use tidemill_sdk::api::JournalCut;
+use tidemill_sdk::api::{JournalCut, ReadJournalRequest};
 
-use super::{Node, files, place, problem_of_cluster as problem};
-use crate::failure::{Failure, Problem};
+use super::{Node, files, place, present_cut, problem_of_cluster as problem};
+use crate::{
+    failure::{Failure, Problem},
+    journal::{
+        chain::Place,
+        joined::{Joined, Piece},
+        restore::Restore,
+    },
+};
 
 /// Verifies all files of the archive. Returns notes about records that no archive has.
 ///
 /// [`super::walk`] has checked that the nodes have the last record of the archive. Here, the files must form one history
-/// that ends with it.
+/// that ends with it. `restores` are those in the records of the nodes. `unverified` gets the files that the chain does
+/// not prove although the journal explains them, with the reason.
 pub async fn verify(
     archive: Option<&str>,
     nodes: &[Node],
+    mut restores: Vec<Restore>,
     problems: &mut Vec<Problem>,
+    unverified: &mut Vec<(String, String)>,
 ) -> Result<Vec<String>, Failure> {
     let mut notes = Vec::new();
     // Nodes may lag behind each other. The one that has archived the most knows the archive best.
@@ -35,11 +45,11 @@ pub async fn verify(
             ));
         }
     }
-    cuts.retain(|_, cut| cut.archived_seq > 0);
-    let Some(named) = cuts.values().next().map(|cut| cut.archive.clone()) else {
+    let named = cuts.values().find(|cut| cut.archived_seq > 0);
+    let named = named.map(|cut| cut.archive.clone());
+    let Some(archive) = archive.map(str::to_owned).or(named) else {
         return Ok(notes);
     };
-    let archive = archive.map_or(named, str::to_owned);
     if archive.is_empty() {
         notes.push(
             "old records are in an archive, which was not verified: name its place with --archive, or ask the operators of \
@@ -59,6 +69,63 @@ pub async fn verify(
         }
     };
     problems.extend(broken);
+    let mut forks = Vec::new();
+    // Also a partition that has archived nothing yet can have files.
+    for partition in joined.partitions() {
+        let end = cuts
+            .get(&partition)
+            .copied()
+            .map(anchor)
+            .unwrap_or_default();
+        let Some(history) = joined.history(partition, Some(end)) else {
+            continue;
+        };
+        problems.extend(files::broken(partition, &history));
+        restores.extend(history.restores);
+        let why = "records after it are missing, so no chain connects it with the cluster";
+        unverified.extend(
+            history
+                .detached
+                .into_iter()
+                .map(|file| (file, why.to_owned())),
+        );
+        let foreign = foreign(&archive, nodes, partition, end, history.forks).await?;
+        forks.extend(foreign);
+    }
+    // No hash covers the name of the cluster in a header. Only a restore changes it.
+    let own = nodes.iter().find(|node| !node.cluster.is_empty());
+    for (cluster, file) in &joined.clusters {
+        if own.is_some_and(|node| node.cluster != *cluster) {
+            let why =
+                format!("it is the first file whose header names another cluster, {cluster:?}");
+            if restores.is_empty() {
+                problems.push(files::problem(file, why));
+            } else {
+                notes.push(format!(
+                    "{file}: {why}. A restore may have changed the name"
+                ));
+            }
+        }
+    }
+    for fork in forks {
+        match restores
+            .iter()
+            .find(|restore| restore.has_undone(fork.at_us))
+        {
+            Some(restore) => {
+                let why = format!(
+                    "it is not part of the cluster's history. It may be from the one that the restore of backup {:?} has abandoned",
+                    restore.backup
+                );
+                unverified.push((fork.file, why));
+            }
+            None => {
+                let why = "the file is not part of the cluster's history, and no restore from a backup explains it";
+                problems.push(files::problem(&fork.file, why.to_owned()));
+            }
+        }
+    }
+    cuts.retain(|_, cut| cut.archived_seq > 0);
     for (partition, cut) in cuts {
         let end = place(cut.archived_seq, &cut.archived_hash);
         let Some(history) = joined.history(partition, Some(end)) else {
@@ -69,7 +136,6 @@ pub async fn verify(
             )));
             continue;
         };
-        problems.extend(files::broken(partition, &history));
         let before_first = (history.first > 1).then(|| (1, history.first - 1));
         let gaps: Vec<_> = before_first.into_iter().chain(history.gaps).collect();
         for (from, to) in &gaps {
@@ -90,6 +156,72 @@ pub async fn verify(
         }
     }
     Ok(notes)
+}
+
+/// Returns the record that the files of a partition must lead to: the last archived one, or else the last removed one.
+fn anchor(cut: &JournalCut) -> Place {
+    match cut.archived_seq {
+        0 => place(cut.removed_seq, &cut.removed_hash),
+        seq => place(seq, &cut.archived_hash),
+    }
+}
+
+/// Returns the files whose records the cluster does not have. The others only lie after `end`, because the cluster
+/// continues to archive during the verification.
+async fn foreign(
+    archive: &str,
+    nodes: &[Node],
+    partition: u32,
+    end: Place,
+    files: Vec<Piece>,
+) -> Result<Vec<Piece>, Failure> {
+    let mut foreign = Vec::new();
+    for file in files {
+        if !has_record(nodes, partition, file.end).await {
+            foreign.push(file);
+        }
+    }
+    for node in nodes {
+        if foreign.is_empty() {
+            break;
+        }
+        let Some(now) = present_cut(&node.client, partition).await else {
+            continue;
+        };
+        // The node may have removed these records meanwhile. Then newer files connect them with its present cut.
+        let is_removed = |file: &Piece| file.end.0 > end.0 && file.end.0 <= now.removed_seq;
+        if foreign.iter().any(is_removed) {
+            let (joined, _) = files::verified(&[archive.to_owned()], true).await?;
+            foreign.retain(|file| !is_proven(&joined, partition, anchor(&now), file));
+        }
+    }
+    Ok(foreign)
+}
+
+/// Returns whether a chain leads from the last record of a file to the record `end`.
+fn is_proven(joined: &Joined, partition: u32, end: Place, file: &Piece) -> bool {
+    let history = joined.history(partition, Some(end));
+    history.is_some_and(|history| history.proven.contains(&file.end))
+}
+
+/// Returns whether a node has this record. Its hash stands for all records before it.
+async fn has_record(nodes: &[Node], partition: u32, (seq, hash): Place) -> bool {
+    for node in nodes {
+        let mut reader = node.client.read_journal(ReadJournalRequest {
+            partition,
+            from_seq: seq,
+            limit: 1,
+            ..ReadJournalRequest::default()
+        });
+        if let Ok(Some(entries)) = reader.next().await
+            && entries
+                .first()
+                .is_some_and(|entry| entry.hash[..] == hash[..])
+        {
+            return true;
+        }
+    }
+    false
 }
 
 /// Returns the first record from which the archive has all up to `last`. `None` if it lacks the last one.

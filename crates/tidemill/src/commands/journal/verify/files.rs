@@ -14,12 +14,15 @@ use crate::{
     journal::{
         file::{self, Verdict},
         joined::{History, Joined},
+        name::{check_found, check_named, is_numbered},
     },
     table::{Style, Table},
 };
 
 /// The endings of files in an archive, and of exported ones.
 const ENDINGS: [&str; 2] = [".jsonl.gz", ".jsonl"];
+/// The folder of an archive that has the folders of the partitions.
+const FOLDER: &str = "journal";
 /// Maximum size of a compressed file in a bucket. The nodes write much smaller ones.
 const FILE_BYTES_MAX: usize = 256 * 1024 * 1024;
 /// Maximum number of files that are verified at the same time.
@@ -28,20 +31,35 @@ const AT_ONCE_MAX: usize = 16;
 /// A file of the journal.
 #[derive(Clone)]
 enum Source {
+    /// A file that the user has named.
     Path(String),
+    /// A file in a folder: its path, and its name in the archive.
+    InFolder(String, String),
     InBucket(Arc<Archive>, String),
 }
 
 impl Source {
     fn name(&self) -> &str {
         match self {
-            Self::Path(name) | Self::InBucket(_, name) => name,
+            Self::Path(name) | Self::InFolder(name, _) | Self::InBucket(_, name) => name,
         }
+    }
+
+    /// Returns a problem if a file whose lines are correct has hidden records, or a name that belongs to other content.
+    fn mismatch(&self, verdict: &Verdict) -> Option<Problem> {
+        let (is_named, checked) = match self {
+            Self::Path(path) => (true, check_named(path, verdict)),
+            Self::InFolder(_, name) | Self::InBucket(_, name) => {
+                (false, check_found(name, verdict))
+            }
+        };
+        let misnamed = checked.err().map(|why| problem(self.name(), why));
+        erased(self.name(), verdict, is_named).or(misnamed)
     }
 
     async fn verify(self) -> io::Result<Verdict> {
         let content = match &self {
-            Self::Path(_) => None,
+            Self::Path(_) | Self::InFolder(..) => None,
             Self::InBucket(archive, name) => {
                 let read = archive.read(name, FILE_BYTES_MAX).await;
                 let content = read.map_err(io::Error::other)?;
@@ -49,8 +67,8 @@ impl Source {
             }
         };
         let verify = move || match content {
-            Some(content) => file::verify(file::open(&*content)?),
-            None => file::verify(file::open(File::open(self.name())?)?),
+            Some(content) => file::unpack_and_verify(&*content),
+            None => file::unpack_and_verify(File::open(self.name())?),
         };
         spawn_blocking(verify).await?
     }
@@ -131,7 +149,7 @@ pub async fn files(context: &Context, places: &[String]) -> Result<(), Failure> 
 }
 
 /// Verifies each file in these places on its own. Returns their chains, and the problems inside the files. In the
-/// archive of a running cluster, files of other clusters are no problem.
+/// archive of a running cluster, files may name other clusters, because a restore can change the name. It may also be empty.
 pub async fn verified(
     places: &[String],
     is_archive: bool,
@@ -139,7 +157,7 @@ pub async fn verified(
     let mut sources = Vec::new();
     for place in places {
         let found = sources_in(place).await?;
-        if found.is_empty() {
+        if found.is_empty() && !is_archive {
             let message = format!("{place} has no files of a journal (*{})", ENDINGS[0]);
             return Err(Failure::failed("FILE", message));
         }
@@ -156,8 +174,7 @@ pub async fn verified(
         let name = source.name();
         match verdict {
             Ok(verdict) if verdict.problems.is_empty() => {
-                let is_named = places.iter().any(|place| place == name);
-                problems.extend(erased(name, &verdict, is_named));
+                problems.extend(source.mismatch(&verdict));
                 let added = joined.add(name, &verdict);
                 let other = added.err().filter(|_| !is_archive);
                 problems.extend(other.map(|why| problem(name, why)));
@@ -174,9 +191,7 @@ pub async fn verified(
 /// Anybody can replace a record by its hash, and change the header. So a file counts as an export only if the user has named
 /// it, and its name does not begin with the number of a record.
 fn erased(name: &str, verdict: &Verdict, is_named: bool) -> Option<Problem> {
-    let file = name.rsplit(['/', '\\']).next().unwrap_or_default();
-    let is_numbered = file.bytes().take_while(u8::is_ascii_digit).count() == 12;
-    let is_export = is_named && !is_numbered && !verdict.exported_at.is_empty();
+    let is_export = is_named && !is_numbered(name) && !verdict.exported_at.is_empty();
     (verdict.hidden > 0 && !is_export).then(|| {
         let message = format!(
             "{} records are erased: the file has only their hashes. An export must be named as a file, and not like one of an archive",
@@ -192,7 +207,7 @@ pub fn broken(partition: u32, history: &History) -> impl Iterator<Item = Problem
     breaks.map(move |why| problem("", format!("partition {partition}: {why}")))
 }
 
-fn problem(file: &str, message: String) -> Problem {
+pub fn problem(file: &str, message: String) -> Problem {
     Problem {
         file: file.to_owned(),
         pointer: String::new(),
@@ -230,15 +245,40 @@ async fn sources_in(place: &str) -> Result<Vec<Source>, Failure> {
     collect(Path::new(place), &mut names).map_err(|error| failed(&format!("{place}: {error}")))?;
     names.retain(|name| is_journal(name));
     names.sort_unstable();
-    Ok(names.into_iter().map(Source::Path).collect())
+    let root = Path::new(place).join(FOLDER);
+    let root = if root.is_dir() {
+        root.as_path()
+    } else {
+        Path::new(place)
+    };
+    // The user may name the folder of one partition.
+    let own = root.canonicalize().map_err(|error| failed(&error))?;
+    let own = own.file_name().unwrap_or_default().to_string_lossy();
+    let source = |path: String| {
+        let name = match Path::new(&path).strip_prefix(root) {
+            Ok(name) if name.components().count() == 1 => format!("{own}/{}", name.display()),
+            Ok(name) => name.display().to_string(),
+            Err(_) => String::new(),
+        };
+        Source::InFolder(path, name)
+    };
+    Ok(names.into_iter().map(source).collect())
 }
 
 /// Adds the paths of all files below a folder.
 fn collect(folder: &Path, names: &mut Vec<String>) -> io::Result<()> {
     for entry in std::fs::read_dir(folder)? {
         let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
         if entry.file_type()?.is_dir() {
             collect(&entry.path(), names)?;
+        } else if (name == FOLDER || name.parse::<u32>().is_ok()) && entry.path().is_dir() {
+            // A search follows the link, so skipping it would leave files unverified. Following it could never end.
+            let why = format!(
+                "{} is a link: name the folder that it leads to",
+                entry.path().display()
+            );
+            return Err(io::Error::other(why));
         } else {
             names.push(entry.path().display().to_string());
         }
@@ -256,10 +296,13 @@ fn note_hidden(context: &Context, hidden: u64) {
 
 /// Verifies one file, and shows more about it than about several.
 async fn single(context: &Context, name: &str) -> Result<(), Failure> {
-    let verdict = Source::Path(name.to_owned()).verify().await;
+    let source = Source::Path(name.to_owned());
+    let verdict = source.clone().verify().await;
     let verdict = verdict.map_err(|error| Failure::failed("FILE", format!("{name}: {error}")))?;
-    let erased = erased(name, &verdict, true);
-    let is_sound = verdict.problems.is_empty() && erased.is_none();
+    let mismatch = source
+        .mismatch(&verdict)
+        .filter(|_| verdict.problems.is_empty());
+    let is_sound = verdict.problems.is_empty() && mismatch.is_none();
     let rows = verdict.chains.iter();
     context.output.either(
         || {
@@ -298,7 +341,7 @@ async fn single(context: &Context, name: &str) -> Result<(), Failure> {
     )?;
     if !is_sound {
         let message = format!("{name} failed verification: it was changed, damaged or truncated");
-        let problems = in_lines(name, verdict).chain(erased).collect();
+        let problems = in_lines(name, verdict).chain(mismatch).collect();
         return Err(Failure::invalid("NOT_VERIFIED", message, problems));
     }
     let sound = format!(
