@@ -27,7 +27,8 @@ pub(crate) enum Text<'a> {
 }
 
 impl Text<'_> {
-    fn get(&self) -> &str {
+    /// Returns the text without counting it as read. This is for searches, which can end early and charge as they scan.
+    pub fn uncounted(&self) -> &str {
         match self {
             Self::Borrowed(text) => text,
             Self::Owned(text) => text,
@@ -36,7 +37,7 @@ impl Text<'_> {
 
     /// Returns the length in bytes, without counting the text as read.
     pub fn len(&self) -> usize {
-        self.get().len()
+        self.uncounted().len()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -50,7 +51,7 @@ impl Deref for Text<'_> {
 
     fn deref(&self) -> &str {
         work::note(self.len());
-        self.get()
+        self.uncounted()
     }
 }
 

@@ -24,6 +24,18 @@ fn every_function_pays_fuel_for_its_work() {
 }
 
 #[test]
+fn early_match_pays_only_for_the_beginning_of_the_text() {
+    let input = serde_json::json!({ "s": "a".repeat(1_000_000) });
+    let limits = Limits::transform().at(0);
+    for call in ["$contains(s, /a/)", "/a/(s).next().start"] {
+        let expression = Expression::parse(call).expect("an expression");
+        let mut fuel = 0;
+        let result = expression.evaluate_counted(&input, &[], &limits, &mut fuel);
+        assert!(result.is_ok() && fuel < 1_000, "{call}: {fuel}");
+    }
+}
+
+#[test]
 fn digits_of_a_huge_double_cost_fuel() {
     let (input, limits) = (calls::input(), Limits::transform().at(0));
     let [small, huge] = ["$formatInteger(1, '0')", "$formatInteger(1e300, '0')"].map(|call| {

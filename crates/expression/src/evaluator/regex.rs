@@ -80,9 +80,8 @@ impl<'a> Evaluator<'a> {
                 return Err(EvaluateError::failed("T0410", message));
             }
         };
-        let text = &text;
-        let found = self.find(pattern, text, 0)?;
-        self.match_object(pattern, text, found)
+        let found = self.find(pattern, text.uncounted(), 0)?;
+        self.match_object(pattern, &text, found)
     }
 
     pub(super) fn next_match(
@@ -91,7 +90,7 @@ impl<'a> Evaluator<'a> {
         text: &Text<'a>,
         from: usize,
     ) -> Result<Value<'a>> {
-        let found = self.find_next(pattern, text, from)?;
+        let found = self.find_next(pattern, text.uncounted(), from)?;
         self.match_object(pattern, text, found)
     }
 
@@ -104,11 +103,12 @@ impl<'a> Evaluator<'a> {
         let Some(found) = found else {
             return Ok(Value::Undefined);
         };
-        let start = text[..found.start].encode_utf16().count();
         self.charge_reading(found.end)?;
-        let whole = self.text(text[found.start..found.end].to_owned())?;
-        let length = text[found.start..found.end].encode_utf16().count();
-        let groups = self.match_groups(text, &found)?;
+        let read = &text.uncounted()[..found.end];
+        let start = read[..found.start].encode_utf16().count();
+        let whole = self.text(read[found.start..].to_owned())?;
+        let length = read[found.start..].encode_utf16().count();
+        let groups = self.match_groups(read, &found)?;
         let next = self.function(Function::NextMatch {
             pattern,
             text: text.clone(),

@@ -49,7 +49,7 @@ pub(super) fn contains<'a>(
         }
         other => {
             let pattern = pattern(&other)?;
-            Value::Bool(evaluator.find(pattern, &text, 0)?.is_some())
+            Value::Bool(evaluator.find(pattern, text.uncounted(), 0)?.is_some())
         }
     })
 }
