@@ -348,6 +348,7 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
             if panic.culprit.is_none() {
                 panic.digest = failed.as_ref().map(digest::<D>);
             }
+            panic.owner = failed.as_ref().and_then(D::new_work);
             // The batches that were proposed before the panic are valid.
             self.settle().await;
         }

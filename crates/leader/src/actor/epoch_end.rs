@@ -34,6 +34,7 @@ impl From<Failure> for EpochEnd {
                 command: during,
                 reason,
                 culprit: None,
+                owner: None,
             }),
             Failure::Superseded => Self::Superseded,
         }
@@ -57,6 +58,7 @@ impl EpochEnd {
             command: TICK,
             reason,
             culprit: Some(culprit),
+            owner: None,
         })
     }
 

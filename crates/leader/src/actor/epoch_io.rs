@@ -171,6 +171,12 @@ impl<D: Supervised> LeaderIo<D, Caller<D>, Proposal> for EpochIo<'_, D> {
                 return Ok(None);
             };
             let options = &self.actor.options;
+            let owner = || D::new_work(&envelope.command);
+            if self.actor.panics.is_barred(owner, begun) {
+                let why = "similar requests have met a bug in Tidemill, so these are rejected for a minute: tell the operator";
+                envelope.answer(Err(AskError::Unavailable(why.into())));
+                continue;
+            }
             let payer = self
                 .check_size(&envelope)
                 .and_then(|()| options.disk.payer_of_bytes(|| D::need(&envelope.command)));

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use tidemill_core::Culprit;
+use tidemill_core::{Culprit, Owner};
 use tidemill_rows::Hash;
 use tidemill_types::limits::{PANICKED_COMMANDS_MAX, PANICS_BEFORE_QUARANTINE, QUARANTINE_MS};
 use tokio::time::Instant;
@@ -17,6 +17,8 @@ pub(super) struct Panic {
     pub(super) reason: String,
     /// The execution or flow on which the decider has failed, if it knows that.
     pub(super) culprit: Option<Culprit>,
+    /// The owner of the command, if it was new work.
+    pub(super) owner: Option<Owner>,
 }
 
 /// The panics that an actor remembers across epochs.
@@ -29,6 +31,9 @@ pub(super) struct PanicHistory {
     panics: BTreeMap<Hash, u32>,
     /// Commands in quarantine, by name. A digest is computed only for commands with one of these names.
     quarantined: BTreeMap<String, Vec<Quarantined>>,
+    /// Number of panics in the new work of each flow, and the time of the last one. Each request is another command, so no
+    /// quarantine stops a caller who has found a bug.
+    owners: BTreeMap<Owner, (u32, Instant)>,
     in_a_row: u32,
     last: Option<Instant>,
 }
@@ -44,6 +49,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// After this time without a panic, the next restart has no delay.
 const CALM: Duration = Duration::from_secs(60);
+/// After this number of panics, each further one bars the new work of their flow for [`CALM`].
+const PANICS_BEFORE_BAR: u32 = 3;
 
 impl PanicHistory {
     /// Counts a panic. Returns true if its command is in quarantine from now on.
@@ -53,6 +60,9 @@ impl PanicHistory {
         }
         self.in_a_row = self.in_a_row.saturating_add(1);
         self.last = Some(now);
+        if let Some(owner) = panic.owner {
+            self.note_owner(owner, now);
+        }
         let Some(digest) = panic.digest else {
             return false;
         };
@@ -73,6 +83,29 @@ impl PanicHistory {
         }
         self.panics.insert(digest, panics);
         false
+    }
+
+    fn note_owner(&mut self, owner: Owner, now: Instant) {
+        let remembered = Duration::from_millis(QUARANTINE_MS);
+        self.owners.retain(|_, (_, last)| now - *last < remembered);
+        let panics = self.owners.remove(&owner).map_or(0, |(panics, _)| panics) + 1;
+        if self.owners.len() >= PANICKED_COMMANDS_MAX {
+            self.owners.pop_first();
+        }
+        self.owners.insert(owner, (panics, now));
+        if panics >= PANICS_BEFORE_BAR {
+            // The cause is barred now, so the other flows need not wait.
+            self.in_a_row = 0;
+        }
+    }
+
+    /// Returns whether the new work of a flow must be rejected for now. Calls `owner` only if new work has panicked.
+    pub(super) fn is_barred(&self, owner: impl FnOnce() -> Option<Owner>, now: Instant) -> bool {
+        if self.owners.is_empty() {
+            return false;
+        }
+        let found = owner().and_then(|owner| self.owners.get(&owner));
+        found.is_some_and(|(panics, last)| *panics >= PANICS_BEFORE_BAR && now - *last < CALM)
     }
 
     /// Puts a command into quarantine until the given time.
@@ -140,6 +173,7 @@ mod tests {
             command: "start",
             reason: "why".into(),
             culprit: None,
+            owner: None,
         }
     }
 
@@ -176,6 +210,26 @@ mod tests {
             !panics.note(&panic(1), Instant::now()),
             "counting starts again"
         );
+    }
+
+    #[test]
+    fn flow_is_barred_for_a_while_after_panics_in_different_commands() {
+        let (mut panics, now) = (PanicHistory::default(), Instant::now());
+        let owner = Some(Owner::default());
+        let of_flow = |digest| Panic {
+            owner,
+            ..panic(digest)
+        };
+        for digest in 1..=3 {
+            assert!(!panics.is_barred(|| owner, now));
+            panics.note(&of_flow(digest), now);
+        }
+        assert!(panics.is_barred(|| owner, now));
+        assert_eq!(panics.pause(), Duration::ZERO);
+        let later = now + CALM;
+        assert!(!panics.is_barred(|| owner, later));
+        panics.note(&of_flow(4), later);
+        assert!(panics.is_barred(|| owner, later), "one more is enough");
     }
 
     #[test]

@@ -330,6 +330,7 @@ impl<D: Supervised> Actor<D> {
                     command: "shell",
                     reason: panic_reason(&*panic),
                     culprit: None,
+                    owner: None,
                 })
             });
         // For commands that are still in the mailbox, the waiting time starts again.

@@ -266,6 +266,18 @@ async fn first_panic_restarts_the_decider_and_second_quarantines_the_command() {
 }
 
 #[tokio::test]
+async fn caller_cannot_restart_the_decider_again_and_again_with_new_requests() {
+    let fixture = Fixture::leader();
+    for request in 1..=10 {
+        let asked = fixture.handle.ask(Add::one(&format!("panic {request}")));
+        let error = asked.await.expect_err("it panics, or is barred");
+        assert_eq!(error.class(), ErrorClass::Unavailable);
+        assert_eq!(fixture.handle.ask(Add::one("a")).await, Ok(request));
+    }
+    assert_eq!(fixture.metrics.panics.with(&["1"]).get(), 3);
+}
+
+#[tokio::test]
 async fn new_leader_keeps_a_recent_quarantine_of_the_same_build() {
     let fixture = Fixture::follower(7);
     let now = Timestamp(1_000_000);

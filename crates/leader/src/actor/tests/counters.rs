@@ -145,7 +145,7 @@ impl Decider for Counters {
         order.push(name.clone());
         drop(order);
         match name.as_str() {
-            "panic" => panic!("on purpose"),
+            name if name.starts_with("panic") => panic!("on purpose"),
             "reject" => return Err(Rejection::invalid("name", "reject").into()),
             "damage" => return Err(Damage::Missing("a row".into()).into()),
             "due" => self.due = Some(self.time),
