@@ -221,3 +221,34 @@ async fn node_that_starts_ahead_of_the_only_other_one_lets_it_lead() -> Result<(
     })
     .await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_that_restarts_after_all_clocks_have_jumped_ends_no_wait() -> Result<()> {
+    let (mut cluster, clocks, _folder) = start(3).await?;
+    let long = NAP.replace("1s", "1d");
+    cluster.client().await?.apply_and_start(&long).await?;
+    let cli = cluster.cli();
+    let started = cli.json(&["execution", "start", "nap"]).await?;
+    for clock in &clocks {
+        clock.skew_ms(3 * DAY_MS)?;
+    }
+    cluster.node_mut(1).kill()?;
+    cluster.node_mut(1).launch()?;
+    let address = &cluster.node(1).http;
+    within(PATIENCE, "the node says why it waits", async || {
+        let (_, body) = http::get(address, "/ready").await.ok()?;
+        body.contains("leads nothing").then_some(())
+    })
+    .await?;
+    for clock in &clocks {
+        clock.skew_ms(0)?;
+    }
+    within(PATIENCE, "the node is ready again", async || {
+        matches!(http::get(address, "/ready").await, Ok((200, _))).then_some(())
+    })
+    .await?;
+    let id = started["id"].as_str().context("an id")?;
+    let waiting = cli.json(&["execution", "get", id]).await?;
+    ensure!(waiting["state"] == "running", "{waiting}");
+    Ok(())
+}

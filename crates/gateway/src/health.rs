@@ -348,7 +348,7 @@ impl Health {
         let (jumped, differs) = (&self.metrics.clock_ahead, &self.metrics.clock_difference);
         let is_wrong = self.replica.is_clock_wrong();
         if is_wrong && self.replica.slot(PartitionId::CATALOG).awaits_clocks() {
-            let text = "it leads nothing, because it has started with a wall clock ahead of another node's, and too few run to tell which is right";
+            let text = "it leads nothing, because it has started with a time that too few nodes confirm: the others have earlier clocks, or do not follow a jump yet";
             found.here(Kind::ClockWrong, text);
         } else if let Some((kind, text)) = check_clock(is_wrong, jumped.get(), differs.get()) {
             found.here(kind, text);

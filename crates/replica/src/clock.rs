@@ -21,8 +21,10 @@ pub(crate) fn wall() -> Timestamp {
 pub struct OthersClock {
     /// The other node.
     pub node: NodeId,
-    /// Its time.
+    /// Its wall clock.
     pub wall: Timestamp,
+    /// The time that it used a few seconds ago, if it reports that.
+    pub time: Option<Timestamp>,
     /// Accurate to half of the call's duration.
     pub at: Instant,
 }
@@ -41,13 +43,14 @@ pub(crate) async fn of_others(directory: &Directory) -> Vec<OthersClock> {
             directory.reports.all().remove(&id);
             return None;
         };
-        let wall_us = status.wall_clock_us;
+        let (wall_us, time_us) = (status.wall_clock_us, status.time_us);
         directory.reports.all().insert(id, status);
         // Nodes of older releases do not report their time.
         let is_reported = wall_us != 0;
         is_reported.then(|| OthersClock {
             node: id,
             wall: Timestamp(wall_us),
+            time: (time_us != 0).then_some(Timestamp(time_us)),
             at: asked + asked.elapsed() / 2,
         })
     });

@@ -7,7 +7,7 @@ use std::{
     path::Path,
     sync::{
         Arc, OnceLock, PoisonError, RwLock,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicI64, Ordering::Relaxed},
     },
     time::Instant,
 };
@@ -67,6 +67,8 @@ pub(crate) struct Directory {
     pub awaits_clocks: AtomicBool,
     /// See [`Replica::set_clock_may_be_behind`](crate::Replica::set_clock_may_be_behind).
     pub clock_may_be_behind: AtomicBool,
+    /// See [`Replica::set_time`](crate::Replica::set_time).
+    pub time_us: AtomicI64,
     /// See [`crate::hanging`].
     pub disk_hangs: AtomicBool,
     far_clocks: RwLock<Vec<(NodeId, i64)>>,
@@ -125,6 +127,7 @@ impl Directory {
             lacks_key: AtomicBool::new(false),
             awaits_clocks: AtomicBool::new(false),
             clock_may_be_behind: AtomicBool::new(false),
+            time_us: AtomicI64::new(0),
             disk_hangs: AtomicBool::new(false),
             far_clocks: RwLock::default(),
             opening: tokio::sync::Mutex::new(()),
@@ -546,6 +549,7 @@ impl Directory {
             missing_bytes: self.shortages.missing_bytes(),
             stopped: self.stopped_ids(),
             wall_clock_us: clock::wall().0,
+            time_us: self.time_us.load(Relaxed),
             clock_wrong: self.is_clock_wrong(),
             lacks_key: self.lacks_key(),
             level_min: self.config.levels.min,

@@ -22,6 +22,11 @@ impl Replica {
         self.directory.awaits_clocks.store(awaits, Relaxed);
     }
 
+    /// Sets the time that this node uses, which it reports to the others beside its wall clock.
+    pub fn set_time(&self, time: tidemill_types::Timestamp) {
+        self.directory.time_us.store(time.0, Relaxed);
+    }
+
     /// Says whether another node has a much later clock, and too few run to tell which one is right.
     pub fn set_clock_may_be_behind(&self, may: bool) {
         self.directory.clock_may_be_behind.store(may, Relaxed);

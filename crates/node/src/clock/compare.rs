@@ -5,10 +5,13 @@ use std::{
     time::Duration,
 };
 
-use tidemill_replica::Replica;
-use tidemill_types::NodeId;
+use tidemill_replica::{OthersClock, Replica};
+use tidemill_types::{NodeId, Timestamp};
 
-use super::{ProcessClock, confirm::may_be_behind};
+use super::{
+    ProcessClock,
+    confirm::{followed, is_behind_only_a_jump, may_be_behind},
+};
 use crate::metrics::Metrics;
 
 /// Time between two comparisons. Several of them fit into the time that a jump must last before the node follows it.
@@ -55,21 +58,30 @@ pub async fn compare_once(replica: &Replica, clock: &ProcessClock) -> i64 {
     let differences: Vec<(NodeId, i64)> = differences.collect();
     let difference_us = ahead_of_median(differences.iter().map(|(_, us)| *us).collect());
     replica.set_far_clocks(far(&differences, difference_us));
-    let own = (replica.node(), super::now());
-    let walls = others
-        .iter()
-        .map(|other| (other.node, other.wall))
-        .chain([own]);
-    let voters = replica.members().into_iter().filter(|member| member.voter);
-    let voters = voters.map(|voter| walls.clone().find(|(node, _)| *node == voter.id));
-    let voters: Vec<_> = voters.map(|voter| voter.map(|(_, wall)| wall)).collect();
-    replica.set_clock_may_be_behind(may_be_behind(clock.now(), &voters));
+    let (wall, time) = (super::now(), clock.now());
+    replica.set_time(time);
+    let members = replica.members();
+    let of_voters = |read: fn(&OthersClock) -> Timestamp| -> Vec<Option<Timestamp>> {
+        let times = others.iter().map(|other| (other.node, read(other)));
+        let times = times.chain([(replica.node(), wall)]);
+        let voters = members.iter().filter(|member| member.voter);
+        let voters = voters.map(|voter| times.clone().find(|(node, _)| *node == voter.id));
+        voters.map(|voter| voter.map(|(_, at)| at)).collect()
+    };
+    let (walls, followed_times) = (of_voters(|other| other.wall), of_voters(followed));
+    replica.set_clock_may_be_behind(may_be_behind(time, &walls));
+    let is_excused = is_behind_only_a_jump(wall, &walls, &followed_times);
+    let ahead_ms = if is_excused {
+        ahead_ms.max(0)
+    } else {
+        ahead_ms
+    };
     let mut confirmation = clock
         .confirmation
         .lock()
         .unwrap_or_else(PoisonError::into_inner);
     if !confirmation.is_done {
-        confirmation.note(clock.now(), &voters, clock.elapsed());
+        confirmation.note(time, &followed_times, clock.elapsed());
         replica.set_awaits_clocks(!confirmation.is_done);
     }
     note_wrong(replica, ahead_ms, confirmation.is_contradicted);
@@ -119,7 +131,7 @@ fn note_wrong(replica: &Replica, ahead_ms: i64, is_contradicted: bool) {
     replica.set_clock_wrong(is_wrong);
     if is_contradicted {
         tracing::warn!(
-            "this node has started with a clock that is ahead of others: it leads nothing until most nodes confirm its time"
+            "this node has started with a time that is ahead of others: it leads nothing until most nodes confirm its time"
         );
     } else if is_wrong {
         tracing::warn!(

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use tidemill_replica::OthersClock;
 use tidemill_types::{
     Timestamp,
     limits::{CLOCK_FAR_JUMP_LASTING_MS, CLOCK_FAR_JUMP_MS},
@@ -17,7 +18,7 @@ pub(super) struct Confirmation {
 }
 
 impl Confirmation {
-    /// Compares the node's time with the wall clocks of all voters. `None` is one that does not answer.
+    /// Compares the node's time with the [`followed`] clocks of all voters. `None` is one that does not answer.
     pub fn note(&mut self, time: Timestamp, voters: &[Option<Timestamp>], since_start: Duration) {
         let heard = voters.iter().flatten();
         let confirming = heard
@@ -35,6 +36,22 @@ impl Confirmation {
     }
 }
 
+/// Returns the wall clock of another node, without a far jump ahead that the node does not follow. If a node confirmed such a
+/// jump, one restart would end the time in which the clocks can be corrected.
+pub(super) fn followed(other: &OthersClock) -> Timestamp {
+    let is_far_behind = |time: &Timestamp| time.plus_millis(CLOCK_FAR_JUMP_MS) < other.wall;
+    other.time.filter(is_far_behind).unwrap_or(other.wall)
+}
+
+/// Returns whether `wall` is far behind the voters only because of a jump that they do not follow yet. Then it may be the right one.
+pub(super) fn is_behind_only_a_jump(
+    wall: Timestamp,
+    walls: &[Option<Timestamp>],
+    followed_times: &[Option<Timestamp>],
+) -> bool {
+    may_be_behind(wall, walls) && !may_be_behind(wall, followed_times)
+}
+
 /// Returns whether a voter has a much later clock, and too few confirm `time` to outvote it. `None` is one that does not answer.
 pub(super) fn may_be_behind(time: Timestamp, voters: &[Option<Timestamp>]) -> bool {
     let heard = voters.iter().flatten();
@@ -46,6 +63,17 @@ pub(super) fn may_be_behind(time: Timestamp, voters: &[Option<Timestamp>]) -> bo
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn clock_that_has_not_moved_is_wrong_only_after_most_follow_their_jump() {
+        let wall = Timestamp(0);
+        let [own, later] = [wall, wall.plus_millis(7_200_000)].map(Some);
+        let walls = [own, later, later];
+        assert!(is_behind_only_a_jump(wall, &walls, &[own, own, own]));
+        assert!(is_behind_only_a_jump(wall, &walls, &[own, own, later]));
+        assert!(!is_behind_only_a_jump(wall, &walls, &walls));
+        assert!(!is_behind_only_a_jump(wall, &[own; 3], &[own; 3]));
+    }
 
     #[test]
     fn node_may_be_behind_until_most_outvote_a_later_clock() {
