@@ -25,6 +25,7 @@ pub mod limits;
 mod number;
 mod parser;
 mod pattern;
+mod shape;
 mod signature;
 mod template;
 mod tokenizer;
@@ -92,6 +93,13 @@ impl Expression {
         variables
             .binary_search_by(|known| known.name.as_str().cmp(variable))
             .is_ok()
+    }
+
+    /// Returns false if the source shows that no input leads to this result. Only constants, object constructors, conditions and
+    /// the beginning of a concatenation are examined: any other part counts as able to return everything.
+    #[must_use]
+    pub fn can_return(&self, value: &Value) -> bool {
+        shape::can_return(&self.parsed.tree.root, value)
     }
 
     /// Returns the variables that the source mentions but never defines, each with its position in characters. They

@@ -252,8 +252,8 @@ impl HttpPlan {
     /// Returns the request of a step.
     ///
     /// # Errors
-    /// A field has no usable value for this message, or there are more pages than the node allows. The error is fatal
-    /// and names the field.
+    /// A field has no usable value for this message, there are more pages than the node allows, or `pages.next` cannot
+    /// have returned the place. The error is fatal and names the field.
     pub fn call(&self, input: &HttpInput<'_>) -> Result<HttpCall, ErrorRow> {
         request::call(&self.fields, input)
     }

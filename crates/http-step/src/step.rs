@@ -121,10 +121,12 @@ impl Input {
         };
         let mut place: Value = serde_json::from_slice(&step.served.place).unwrap_or_default();
         let from = place["from"].as_str().and_then(|url| Url::parse(url).ok());
+        // An unreadable place must not count as none, because the step would repeat the first request.
+        let next = place.get_mut("next").map(Value::take).unwrap_or_default();
         Self {
             message,
             created_at: Timestamp(step.served.created_at_us),
-            place: place.get_mut("next").map(Value::take),
+            place: (!step.served.place.is_empty()).then_some(next),
             from,
             callback_url: step.task.callback_url.clone(),
         }

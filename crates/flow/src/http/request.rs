@@ -58,6 +58,15 @@ impl<'a> Place<'a> {
         }
     }
 
+    /// Returns whether an answer of the API can have led to this place. The machine of an agent can report any place, and must
+    /// not choose more of the next request than the API can.
+    fn is_possible(&self, fields: &Fields) -> bool {
+        let pages = fields.pages.as_ref();
+        self.page > 1
+            && !self.next.is_null()
+            && pages.is_some_and(|pages| pages.next.can_return(self.next))
+    }
+
     /// Returns the place of the page after this one.
     pub fn after(&self, next: Value) -> Value {
         json!({ "page": self.page.saturating_add(1), "next": next })
@@ -66,6 +75,13 @@ impl<'a> Place<'a> {
 
 pub(super) fn call(fields: &Fields, input: &HttpInput<'_>) -> Result<HttpCall, ErrorRow> {
     let place = Place::of(input);
+    if input.place.is_some() && !place.is_possible(fields) {
+        let message = "this node cannot have asked for this page, so the machine that ran the previous step may be hostile. \
+                       Nothing was sent: cancel the execution";
+        return Err(Invalid::new(message)
+            .below("pages")
+            .into_error(FIELD_INVALID));
+    }
     if let Some(pages) = &fields.pages
         && place.page > pages.max
     {

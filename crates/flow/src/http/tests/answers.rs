@@ -195,6 +195,34 @@ fn next_page_is_a_url_or_has_changed_fields() {
 }
 
 #[test]
+fn place_chooses_only_the_parts_that_next_can_return() {
+    let message = message(&json!({}));
+    let cursor = "($at := $response.body.at; $at ? {'query': {'at': $at, 'sort': 'id'}})";
+    let link = "$response.body.at ? '/orders?at=' & $response.body.at : null";
+    for (source, page, next, is_sent) in [
+        (cursor, 2, json!({"query": {"at": 7, "sort": "id"}}), true),
+        (cursor, 0, json!({"query": {"at": 7, "sort": "id"}}), false),
+        (cursor, 2, json!({"query": {"at": 7, "sort": "x"}}), false),
+        (cursor, 2, json!({"query": {"role": "admin"}}), false),
+        (cursor, 2, json!({"body": {"admin": true}}), false),
+        (cursor, 2, json!("/users"), false),
+        (link, 2, json!("/orders?at=7"), true),
+        (link, 2, json!("/users"), false),
+        (link, 2, json!({"body": 1}), false),
+        (link, 2, json!(null), false),
+        ("$response.body.next", 2, json!("/users"), true),
+    ] {
+        let plan = plan(&json!({"method": "POST", "pages": {"next": format!("{{% {source} %}}")}}));
+        let place = json!({"page": page, "next": next});
+        let call = plan.call(&HttpInput {
+            place: Some(&place),
+            ..input(&message)
+        });
+        assert_eq!(call.is_ok(), is_sent, "{source}: {place}");
+    }
+}
+
+#[test]
 fn missing_cursor_does_not_lead_back_to_the_first_page() {
     let (message, omitted) = (message(&json!({})), HttpOmitted::default());
     let plan = plan(&json!({"pages": {"next": "{% {'query': {'at': $response.body.at}} %}"}}));
@@ -284,7 +312,9 @@ fn body_of_the_next_page_has_the_format_of_the_first() {
         ("body", &json!("a=1"), Some(&form), &two, &json!("page=2")),
         ("body", &json!("{}"), Some(&as_json), &two, &two),
     ] {
-        let fields = |body: &Value| json!({"method": "POST", "headers": headers, key: body});
+        let pages = json!({"next": "{% $response.body.next %}"});
+        let fields =
+            |body: &Value| json!({"method": "POST", "headers": headers, "pages": pages, key: body});
         let message = message(&json!({}));
         let place = json!({"page": 2, "next": {"body": next}});
         let second = plan(&fields(first)).call(&HttpInput {

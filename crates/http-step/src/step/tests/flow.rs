@@ -104,3 +104,27 @@ async fn page_needs_memory_for_its_parsed_place() {
     let (ended, _) = attempts.run(&site, &mut step).await;
     assert!(matches!(ended, Ended::NotBegun(pause) if pause == memory::PAUSE));
 }
+
+#[tokio::test]
+async fn node_without_pages_rejects_any_place() {
+    let post = r#"{"method": "POST", "url": "https://api.example"}"#;
+    for (component, function, fields, code) in [
+        ("http", "request", post, "HTTP_FIELD_INVALID"),
+        ("file", "read", r#"{"path": "a.csv"}"#, "PLACE_INVALID"),
+    ] {
+        for place in [r#"{"next": {"page": 2, "next": "/users"}}"#, "{}", "x"] {
+            let mut step = step_of(ServedTask {
+                place: place.into(),
+                ..ServedTask::default()
+            });
+            step.task.component = component.into();
+            step.task.function = function.into();
+            step.task.fields = fields.into();
+            let (attempts, site) = (Attempts::default(), Probe::default());
+            let (Ended::Failed(error), None) = attempts.run_any(&site, &mut step).await else {
+                panic!("{component} has accepted {place}");
+            };
+            assert_eq!((&*error.code, error.fatal), (code, true), "{place}");
+        }
+    }
+}
