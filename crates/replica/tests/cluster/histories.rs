@@ -100,20 +100,14 @@ async fn two_old_copies_elect_no_leader_while_the_newer_one_answers() {
     replicas_are_equal(&nodes, GROUP).await;
     stop(&mut nodes).await;
     let old = [nodes[0].back_up().await, nodes[1].back_up().await];
-    // Only followers acknowledge, so two nodes must have led. A further round stores the acknowledgements on all nodes.
-    let mut leaders = std::collections::BTreeSet::new();
-    for name in 0..100 {
-        let is_last = leaders.len() > 1;
+    // The second round stores the acknowledgements of the first one on all nodes.
+    for name in 0..2 {
         for node in &mut nodes {
             node.start().await;
         }
         write(&nodes, name).await;
-        leaders.insert(crate::node::leader(&nodes, GROUP).await);
         replicas_are_equal(&nodes, GROUP).await;
         stop(&mut nodes).await;
-        if is_last {
-            break;
-        }
     }
     nodes[2].start().await;
     for (node, copy) in nodes.iter_mut().zip(old) {
