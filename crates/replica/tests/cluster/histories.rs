@@ -9,7 +9,7 @@ use tidemill_types::{NodeId, PartitionId};
 use tokio::time::timeout;
 
 use crate::{
-    identity::{record, record_row, start_and_record, write},
+    identity::{record, record_row, remembers, start_and_record, write},
     node::{GROUP, Node, PATIENCE, cluster, replicas_are_equal, row_key, stop},
 };
 
@@ -100,15 +100,15 @@ async fn two_old_copies_elect_no_leader_while_the_newer_one_answers() {
     replicas_are_equal(&nodes, GROUP).await;
     stop(&mut nodes).await;
     let old = [nodes[0].back_up().await, nodes[1].back_up().await];
-    // The second round stores the acknowledgements of the first one on all nodes.
-    for name in 0..2 {
-        for node in &mut nodes {
-            node.start().await;
-        }
-        write(&nodes, name).await;
-        replicas_are_equal(&nodes, GROUP).await;
-        stop(&mut nodes).await;
+    for node in &mut nodes {
+        node.start().await;
     }
+    write(&nodes, 0).await;
+    replicas_are_equal(&nodes, GROUP).await;
+    for member in &nodes[..2] {
+        remembers(&nodes[2], member).await;
+    }
+    stop(&mut nodes).await;
     nodes[2].start().await;
     for (node, copy) in nodes.iter_mut().zip(old) {
         node.restore(copy);

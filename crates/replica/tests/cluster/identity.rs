@@ -86,6 +86,18 @@ async fn all_have_rows(nodes: &[Node], last: u64) {
     }
 }
 
+/// Waits until `witness` has stored that `member` has acknowledged all entries that it has applied. This takes some heartbeats.
+pub async fn remembers(witness: &Node, member: &Node) {
+    let (last, group) = (member.group(GROUP).applied(), witness.group(GROUP));
+    let remembered = async {
+        let stored = || group.stats().acknowledged.get(&member.id).copied();
+        while stored().is_none_or(|index| index < last) {
+            tokio::time::sleep(Duration::from_millis(5)).await; // between two checks
+        }
+    };
+    timeout(PATIENCE, remembered).await.expect("stored in time");
+}
+
 /// Returns three stopped nodes. The second one has an old copy of its directory, which lacks row 2.
 async fn cluster_with_an_old_copy() -> Vec<Node> {
     let mut nodes = cluster(1, SnapshotPolicy::default()).await;
@@ -95,16 +107,7 @@ async fn cluster_with_an_old_copy() -> Vec<Node> {
     nodes[1].start().await;
     write(&nodes, 2).await;
     replicas_are_equal(&nodes, GROUP).await;
-    // The third node must have stored how much the second one has acknowledged.
-    let last = nodes[1].group(GROUP).applied();
-    let remembered = async {
-        let third = nodes[2].group(GROUP);
-        let by_second = || third.stats().acknowledged.get(&NodeId(2)).copied();
-        while by_second().is_none_or(|index| index < last) {
-            tokio::time::sleep(Duration::from_millis(5)).await; // between two checks
-        }
-    };
-    timeout(PATIENCE, remembered).await.expect("stored in time");
+    remembers(&nodes[2], &nodes[1]).await;
     stop(&mut nodes).await;
     nodes[1].restore(copy);
     nodes
