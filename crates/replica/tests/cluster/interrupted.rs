@@ -1,6 +1,6 @@
 //! Changes of the members whose caller stops waiting.
 
-use std::time::Duration;
+use std::{future::poll_fn, task::Poll, time::Duration};
 
 use futures::FutureExt as _;
 use tidemill_replica::{Group, SnapshotPolicy};
@@ -10,15 +10,14 @@ use crate::node::{GROUP, PATIENCE, applied, cluster, leader, stop};
 
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Drops a change as soon as its first entry is in the log of the leader. Returns the index of that entry.
-async fn interrupt(group: &Group, change: impl Future) -> u64 {
+/// Drops a change as soon as its first entry is in the log of the leader.
+async fn interrupt(group: &Group, change: impl Future) {
     let first = group.start_epoch().await.expect("epoch").index + 1;
     let mut change = Box::pin(change);
     while group.stats().last_log < first {
         assert!(change.as_mut().now_or_never().is_none());
         sleep(PAUSE).await;
     }
-    first
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -43,7 +42,18 @@ async fn leader_completes_an_abandoned_change_of_voters() {
     let at = leader(&nodes, GROUP).await;
     let (replica, other) = (nodes[at].replica(), nodes[(at + 1) % 3].member());
     let group = nodes[at].group(GROUP);
-    let joint = interrupt(&group, replica.remove_from(GROUP, other.id)).await;
+    let joint = group.start_epoch().await.expect("epoch").index + 1;
+    let mut change = Box::pin(replica.remove_from(GROUP, other.id));
+    // The commit of the first step wakes the change. One more poll would take the second step.
+    poll_fn(|context| {
+        if group.stats().last_log >= joint {
+            return Poll::Ready(());
+        }
+        assert!(change.as_mut().poll(context).is_pending());
+        Poll::Pending
+    })
+    .await;
+    drop(change);
     applied(&group, joint + 1).await;
     // The node is still in the catalog, so the operator must learn of it, and may keep it.
     assert_eq!(replica.unfinished_changes().len(), 1);
