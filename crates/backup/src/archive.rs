@@ -1,6 +1,7 @@
 //! Files that are written once and kept for ever, such as those of the journal.
 
 use bytes::Bytes;
+use data_encoding::HEXLOWER;
 use futures::TryStreamExt as _;
 
 use crate::{BackupError, storage::Storage};
@@ -18,6 +19,19 @@ impl Archive {
     /// [`BackupError::Location`] if the text names neither.
     pub fn open(location: &str) -> Result<Self, BackupError> {
         Storage::open(location).map(Self)
+    }
+
+    /// Returns the name of the file with the records `first` to `last`. `hash` is that of the last one.
+    #[must_use]
+    pub fn name(partition: u32, (first, last): (u64, u64), day: &str, hash: &[u8; 32]) -> String {
+        let ending = Self::ending(hash);
+        format!("{partition}/{first:012}-{last:012}-{day}{ending}")
+    }
+
+    /// Returns the end of the name of a file whose last record has this hash.
+    #[must_use]
+    pub fn ending(hash: &[u8; 32]) -> String {
+        format!("-{}.jsonl.gz", HEXLOWER.encode(&hash[..8]))
     }
 
     /// Returns the names of all files, in order.

@@ -9,6 +9,7 @@ use data_encoding::{BASE64, HEXLOWER};
 use flate2::{Compression, write::GzEncoder};
 use serde::Serialize;
 use serde_json::json;
+use tidemill_backup::Archive;
 use tidemill_core::Rows;
 use tidemill_leader::{
     actor::AskError,
@@ -123,15 +124,9 @@ pub(super) fn next(
     writeln!(content, "{header}").map_err(damaged)?;
     let mut content = content.finish().map_err(damaged)?;
     content.extend(lines.finish().map_err(damaged)?);
-    let name = format!(
-        "{partition}/{:012}-{:012}-{}{}",
-        before.seq + 1,
-        last.seq,
-        &first.at.to_string()[..10],
-        ending(last.hash)
-    );
+    let (records, date) = ((before.seq + 1, last.seq), first.at.to_string());
     Ok(Some(File {
-        name,
+        name: Archive::name(partition.0.into(), records, &date[..10], &last.hash.0),
         content,
         last,
     }))
@@ -176,7 +171,7 @@ pub(super) fn end_of_begun(
             continue;
         };
         let entry: Option<JournalEntry> = stored(rows, &journal_key(partition, last))?;
-        if entry.is_some_and(|entry| name.ends_with(&ending(entry.hash))) {
+        if entry.is_some_and(|entry| name.ends_with(&Archive::ending(&entry.hash.0))) {
             return Ok(Some(last));
         }
     }
@@ -187,11 +182,6 @@ pub(super) fn end_of_begun(
 fn records_of(partition: PartitionId, name: &str) -> Option<RangeInclusive<u64>> {
     let mut parts = name.strip_prefix(&format!("{partition}/"))?.split('-');
     Some(parts.next()?.parse().ok()?..=parts.next()?.parse().ok()?)
-}
-
-/// Returns the end of the name of a file whose last record has this hash.
-fn ending(hash: Hash) -> String {
-    format!("-{}.jsonl.gz", &hex(hash)[..16])
 }
 
 fn line<'a>(record: &'a JournalRecord, entry: &JournalEntry) -> Line<'a> {
@@ -329,7 +319,7 @@ mod tests {
         let (rows, head) = rows(&[1, 1, 1, 2]);
         let file = next("c", PARTITION, JournalHead::default(), head.seq, 100, &rows);
         let own = file.expect("no damage").expect("complete").name;
-        let other = format!("1/1-3-1970-01-02{}", ending(Hash::default()));
+        let other = format!("1/1-3-1970-01-02{}", Archive::ending(&[0; 32]));
         let end = |name: &str, seq| end_of_begun(&[name.into()], PARTITION, seq, &rows).ok();
         assert_eq!(end(&own, 2), Some(Some(3)));
         assert_eq!(end(&own, 3), Some(None));

@@ -1,6 +1,6 @@
 //! Compares the name of a file in an archive with its content. People find records by the folder and the day in the name.
 
-use data_encoding::HEXLOWER;
+use tidemill_backup::Archive;
 
 use super::{file::Verdict, restore::day};
 
@@ -22,12 +22,8 @@ pub fn expected(verdict: &Verdict) -> Result<String, String> {
             "a file of an archive has the records of one day. Name an export as a file".to_owned(),
         );
     };
-    Ok(format!(
-        "{partition}/{:012}-{:012}-{date}-{}.jsonl.gz",
-        chain.start().0 + 1,
-        chain.seq(),
-        HEXLOWER.encode(&chain.hash()[..8])
-    ))
+    let records = (chain.start().0 + 1, chain.seq());
+    Ok(Archive::name(*partition, records, &date, chain.hash()))
 }
 
 /// Checks a file that was found in an archive. `name` is its path below the folder `journal`.
@@ -84,7 +80,7 @@ mod tests {
         for (record, hash) in sample(1, 3) {
             chain.append(&record, &hash).expect("valid");
         }
-        let hash = HEXLOWER.encode(&chain.hash()[..8]);
+        let hash = data_encoding::HEXLOWER.encode(&chain.hash()[..8]);
         let mut verdict = Verdict {
             chains: [(1, chain)].into(),
             is_compressed: true,
