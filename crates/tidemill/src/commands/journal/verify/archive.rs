@@ -69,7 +69,7 @@ pub async fn verify(
         }
     };
     problems.extend(broken);
-    let mut forks = Vec::new();
+    let (mut forks, mut missing) = (Vec::new(), BTreeMap::new());
     // Also a partition that has archived nothing yet can have files.
     for partition in joined.partitions() {
         let end = cuts
@@ -81,14 +81,14 @@ pub async fn verify(
             continue;
         };
         problems.extend(files::broken(partition, &history));
+        let before_first = (history.first > 1).then(|| (1, history.first - 1));
+        let gaps: Vec<_> = before_first.into_iter().chain(history.gaps).collect();
+        missing.insert(partition, gaps);
         restores.extend(history.restores);
         let why = "records after it are missing, so no chain connects it with the cluster";
-        unverified.extend(
-            history
-                .detached
-                .into_iter()
-                .map(|file| (file, why.to_owned())),
-        );
+        for file in history.detached {
+            unverified.push((file, why.to_owned()));
+        }
         let foreign = foreign(&archive, nodes, partition, end, history.forks).await?;
         forks.extend(foreign);
     }
@@ -127,8 +127,7 @@ pub async fn verify(
     }
     cuts.retain(|_, cut| cut.archived_seq > 0);
     for (partition, cut) in cuts {
-        let end = place(cut.archived_seq, &cut.archived_hash);
-        let Some(history) = joined.history(partition, Some(end)) else {
+        let Some(gaps) = missing.remove(&partition) else {
             problems.push(problem(format!(
                 "partition {partition}: the archive at {archive} has no intact file of this partition, but the cluster has \
                  stored {} records there",
@@ -136,8 +135,6 @@ pub async fn verify(
             )));
             continue;
         };
-        let before_first = (history.first > 1).then(|| (1, history.first - 1));
-        let gaps: Vec<_> = before_first.into_iter().chain(history.gaps).collect();
         for (from, to) in &gaps {
             let lacks = format!(
                 "partition {partition}: the archive at {archive} lacks the records {from} to {to}"
