@@ -162,7 +162,7 @@ impl ConnectorPlan {
             pointer: "/fields".to_owned(),
         };
         let mut common = vec!["output", "failWhen"];
-        common.extend((function.effect == Effect::Lists).then_some("items"));
+        common.extend(matches!(function.effect, Effect::Lists { .. }).then_some("items"));
         common.extend(
             matches!(function.effect, Effect::Sets | Effect::Changes { .. })
                 .then_some("idempotent"),
@@ -209,11 +209,17 @@ impl ConnectorPlan {
         self.has("new")
     }
 
+    /// Returns whether a step may be followed by another one for the next page.
+    #[must_use]
+    pub fn has_pages(&self) -> bool {
+        self.keeps_place() || matches!(self.function.effect, Effect::Lists { has_pages: true })
+    }
+
     /// Returns whether a step can be repeated without harm, whatever its connection is.
     #[must_use]
     pub fn is_harmless(&self) -> bool {
         match self.function.effect {
-            Effect::Lists | Effect::Repeats => true,
+            Effect::Lists { .. } | Effect::Repeats => true,
             Effect::Sets => self.is_idempotent,
             Effect::Changes { unless } => {
                 self.is_idempotent || unless.is_some_and(|key| self.has(key))

@@ -13,8 +13,8 @@ pub(crate) struct Function {
 /// Decides whether a step may be repeated, and whether it has `items` or `idempotent`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Effect {
-    /// Changes nothing, and returns a list.
-    Lists,
+    /// Changes nothing, and returns a list. With `has_pages`, it may take several steps even without the field `new`.
+    Lists { has_pages: bool },
     /// A repetition changes nothing more.
     Repeats,
     /// The same, unless somebody else acts in between. Then the node needs `idempotent: false`.
@@ -114,7 +114,7 @@ const DECIMALS: Spec = option("decimals", Kind::OneOf(&["text"]));
 const SQL: &[Function] = &[
     Function {
         name: "query",
-        effect: Effect::Lists,
+        effect: Effect::Lists { has_pages: false },
         fields: &[
             STATEMENT,
             PARAMETERS,
@@ -176,7 +176,7 @@ const IF_UNCHANGED: Spec = option("ifUnchanged", Kind::Value);
 const FILE: &[Function] = &[
     Function {
         name: "list",
-        effect: Effect::Lists,
+        effect: Effect::Lists { has_pages: true },
         fields: &[
             option("path", Kind::Value),
             option(
@@ -235,7 +235,7 @@ const COLUMNS: Spec = option("columns", Kind::Value);
 const TABLE: &[Function] = &[
     Function {
         name: "read",
-        effect: Effect::Lists,
+        effect: Effect::Lists { has_pages: true },
         fields: &[
             option("path", Kind::Value),
             IF_UNCHANGED,

@@ -203,12 +203,7 @@ impl<S: ConnectorSite> Attempt<'_, S> {
         let evaluate = move || {
             let plan = ConnectorPlan::compile(component, &function, &fields)?;
             // The machine of an agent can report a further page for any step, which would then do its work again.
-            let has_pages = plan.keeps_place()
-                || matches!(
-                    (component, &*function),
-                    (Builtin::File, "list") | (Builtin::Table, "read")
-                );
-            if of_step.place.is_some() && !has_pages {
+            if of_step.place.is_some() && !plan.has_pages() {
                 let reason = "this node has no pages, so the machine that ran the previous step may be hostile. \
                               Nothing was done: cancel the execution";
                 return Err(fatal("PLACE_INVALID", reason));
