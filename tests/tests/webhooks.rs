@@ -279,6 +279,53 @@ async fn webhook_with_authentication_accepts_only_callers_with_the_permission() 
     .await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn secret_of_another_tenant_gets_the_same_answer_as_a_missing_one() -> Result<()> {
+    let settings = "[access]\nrequired = true\n[webhook.secrets]\nshared = 'right'\n\
+                    of-acme = { text = 'right', tenants = ['acme'] }\n\
+                    of-default = { text = 'right', tenants = ['default'] }";
+    let cluster = Cluster::builder(1).settings(settings).start().await?;
+    let node = cluster.node(1);
+    let config = node.config.display().to_string();
+    let create = ["admin", "create", "ada", "--config", &config];
+    let ada = cluster.cli().run(&create).await?.success()?.stdout;
+    let tenant = ["tenant", "create", "acme", "--admin", "bob"];
+    let mut create = cluster.cli().command(&tenant);
+    let created = create.env("TIDEMILL_TOKEN", ada.trim()).output().await?;
+    ensure!(created.status.success(), "{created:?}");
+    let bob = String::from_utf8(created.stdout)?;
+    for (token, own, other) in [
+        (ada, "of-default", "of-acme"),
+        (bob, "of-acme", "of-default"),
+    ] {
+        let client = Client::builder(cluster.endpoints()).token(Token::new(token.trim())?);
+        let client = client.connect().await?;
+        let mut refusals = BTreeSet::new();
+        for (secret, statuses) in [
+            (own, [200, 403]),
+            ("shared", [200, 403]),
+            (other, [503, 503]),
+            ("missing", [503, 503]),
+        ] {
+            let document = format!(
+                "name: {secret}\ntrigger: {{webhook: {{signature: {{scheme: gitlab, secret: {secret}}}}}}}\n\
+                 graph: {{nodes: [{{id: a, componentId: log, function: write}}]}}"
+            );
+            let line = format!("POST /hook/{}", client.apply_and_start(&document).await?.id);
+            for (guess, status) in ["right", "wrong"].into_iter().zip(statuses) {
+                let headers = [JSON, ("x-gitlab-token", guess)];
+                let answer = send(&node.http, &line, &headers, b"{}").await?;
+                ensure!(answer.status == status, "{own}, {secret}: {answer:?}");
+                if status == 503 {
+                    refusals.insert(answer.body);
+                }
+            }
+        }
+        ensure!(refusals.len() == 1, "different answers: {refusals:?}");
+    }
+    Ok(())
+}
+
 /// Returns all files in a folder and its subfolders.
 fn files(folder: &std::path::Path) -> Result<Vec<std::path::PathBuf>> {
     let mut found = Vec::new();

@@ -251,10 +251,17 @@ impl Table {
 
     /// Returns the name of a tenant, or its number if this table does not contain it.
     pub fn tenant_name(&self, tenant: TenantId) -> String {
+        let name = self.known_tenant_name(tenant);
+        name.map_or_else(|| tenant.to_string(), str::to_owned)
+    }
+
+    /// Returns the name of a tenant if this table contains it. Use this to grant access: the number of an unknown
+    /// tenant may be the name of another one.
+    pub fn known_tenant_name(&self, tenant: TenantId) -> Option<&str> {
         match self.names.get(&tenant) {
-            Some(name) => name.clone(),
-            None if tenant == TenantId::DEFAULT => TenantId::DEFAULT_NAME.to_owned(),
-            None => tenant.to_string(),
+            Some(name) => Some(name.as_str()),
+            None if tenant == TenantId::DEFAULT => Some(TenantId::DEFAULT_NAME),
+            None => None,
         }
     }
 

@@ -34,10 +34,7 @@ use tidemill_leader::{
     checks::{Checks, FlowRef},
     processor,
 };
-use tidemill_node::{
-    config::{Config, SecretText},
-    metrics::Metrics,
-};
+use tidemill_node::metrics::Metrics;
 use tidemill_proto::v1::{StartExecutionRequest, TraceContext};
 use tidemill_rows::table::Message;
 use tidemill_types::{
@@ -361,7 +358,7 @@ impl Webhooks {
             body: body.bytes.clone(),
         };
         if let Some(signature) = &trigger.signature {
-            let secret = secret(config, found, signature)?;
+            let secret = secret(caller, found, signature)?;
             webhook::verify(signature, &secret, &request, (node.clock)())
                 .map_err(|error| ErrorAnswer::forbidden(&error))?;
         }
@@ -464,13 +461,16 @@ fn headers(headers: &HeaderMap) -> Headers {
 /// Returns the secret for a flow's signatures. Reading it for each request is cheap compared to a signature check.
 ///
 /// Each environment has its own secret. Otherwise, a signed test could be sent to production again.
+/// The secret of another tenant gets the same answer as a missing one. Only the log shows the difference.
 fn secret(
-    config: &Config,
+    caller: &Caller,
     Trigger {
         flow, environment, ..
     }: &Trigger,
     signature: &WebhookSignature,
 ) -> Result<Secret, ErrorAnswer> {
+    let node = &caller.gateway.node;
+    let config = &node.config;
     let (name, text) = if signature.secret.is_empty() {
         let name = match environment.as_str() {
             "" => signature.secret_env.clone(),
@@ -488,9 +488,16 @@ fn secret(
         (name, text)
     } else {
         let name = qualified(&signature.secret, environment);
-        let text = config.webhook_secrets.get(&name).map(SecretText::expose);
-        let missing = || "webhook.secrets has none of this name".to_owned();
-        (name, text.map(str::to_owned).ok_or_else(missing))
+        let table = node.access.table();
+        let tenant = table.known_tenant_name(caller.scope.tenant);
+        let text = match config.webhook_secrets.get(&name) {
+            Some(secret) if secret.is_for(tenant) => Ok(secret.expose().to_owned()),
+            Some(_) => {
+                Err("the tenants of this secret do not include the tenant of the flow".to_owned())
+            }
+            None => Err("webhook.secrets has none of this name".to_owned()),
+        };
+        (name, text)
     };
     let secret = text
         .and_then(|text| Secret::new(signature.scheme, &text).map_err(|error| error.to_string()));

@@ -16,6 +16,8 @@ const FILE_BYTES_MAX: usize = 64 * 1024;
 pub struct SecretText {
     text: String,
     file: Option<PathBuf>,
+    /// Names of the tenants that may use a webhook secret. `None` means all tenants.
+    tenants: Option<Vec<String>>,
 }
 
 impl SecretText {
@@ -25,6 +27,7 @@ impl SecretText {
         Self {
             text: text.into(),
             file: None,
+            tenants: None,
         }
     }
 
@@ -34,12 +37,29 @@ impl SecretText {
         &self.text
     }
 
+    /// Returns whether flows of this tenant may use the secret. `None` is a tenant whose name the node does not know yet.
+    #[must_use]
+    pub fn is_for(&self, tenant: Option<&str>) -> bool {
+        let tenants = self.tenants.as_ref();
+        tenants.is_none_or(|names| names.iter().any(|name| Some(name.as_str()) == tenant))
+    }
+
+    /// Writes a line of `[webhook.secrets]`, without the secret.
+    pub(super) fn write(&self, f: &mut fmt::Formatter<'_>, name: &str) -> fmt::Result {
+        write!(f, "webhook.secrets.{name:?} = ")?;
+        match &self.tenants {
+            None => writeln!(f, "\"{self}\""),
+            Some(tenants) => writeln!(f, "{{ text = \"{self}\", tenants = {tenants:?} }}"),
+        }
+    }
+
     /// Returns the file from which the secret was read, unless it stands in the configuration.
     pub(super) fn file(&self) -> Option<&Path> {
         self.file.as_deref()
     }
 
     /// Reads `name = "secret"` or `name = { file = "/run/secrets/name" }`. The name may end with an environment.
+    /// The table may have `text` instead of `file`, and `tenants`.
     pub(super) fn read(name: &str, value: &Value) -> Result<Self, String> {
         let plain = environment::split(name).map_or(name, |(plain, _)| plain);
         let is_name = !plain.is_empty()
@@ -52,19 +72,30 @@ impl SecretText {
                 "{name:?} is not a valid name: use letters, digits, `-`, `_` and `.`, at most {WEBHOOK_NAME_CHARS_MAX}"
             ));
         }
-        let (text, file) = match value {
-            Value::String(text) => (text.clone(), None),
-            Value::Table(table) => match (table.len(), table.get("file")) {
-                (1, Some(Value::String(file))) => (read_file(name, file)?, Some(file.into())),
-                _ => return Err(format!("{name}: must be a string or {{ file = \"PATH\" }}")),
-            },
-            _ => return Err(format!("{name}: must be a string or {{ file = \"PATH\" }}")),
+        let tenants = value.get("tenants").map(|list| read_tenants(name, list));
+        let tenants = tenants.transpose()?;
+        // A mistyped `tenants` must be an error. Otherwise, all tenants could use the secret.
+        let keys = 1 + usize::from(tenants.is_some());
+        let table = value.as_table().filter(|table| table.len() == keys);
+        let field = |key: &str| table.and_then(|table| table.get(key)?.as_str());
+        let (text, file) = match (value.as_str().or_else(|| field("text")), field("file")) {
+            (Some(text), _) => (text.to_owned(), None),
+            (None, Some(file)) => (read_file(name, file)?, Some(file.into())),
+            (None, None) => {
+                return Err(format!(
+                    "{name}: must be a string or a table with either `file` or `text`, and optionally `tenants`, such as {{ file = \"PATH\", tenants = [\"acme\"] }}"
+                ));
+            }
         };
         // The message must not contain the secret.
         if text.trim().is_empty() {
             return Err(format!("{name}: the secret is empty"));
         }
-        Ok(Self { text, file })
+        Ok(Self {
+            text,
+            file,
+            tenants,
+        })
     }
 }
 
@@ -102,6 +133,21 @@ impl KeySource {
     }
 }
 
+/// Reads the tenants of a secret. They need not exist, because a node starts before they are created.
+fn read_tenants(name: &str, list: &Value) -> Result<Vec<String>, String> {
+    let tenant = |value: &Value| {
+        let text = value
+            .as_str()
+            .filter(|text| !text.is_empty() && text.trim() == *text);
+        text.map(str::to_owned)
+    };
+    let list = list.as_array().filter(|list| !list.is_empty());
+    let tenants: Option<Vec<String>> = list.and_then(|list| list.iter().map(tenant).collect());
+    tenants.ok_or_else(|| {
+        format!("{name}: tenants must be a list of one or more names, such as [\"acme\"]: omit it to allow all tenants")
+    })
+}
+
 fn read_file(name: &str, file: &str) -> Result<String, String> {
     let text = std::fs::read_to_string(file)
         .map_err(|error| format!("{name}: cannot read {file}: {error}"))?;
@@ -124,5 +170,68 @@ impl fmt::Debug for SecretText {
 impl fmt::Display for SecretText {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("***")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{Config, Overrides};
+
+    fn read(value: &str) -> Result<SecretText, String> {
+        let table: toml::Table = format!("a = {value}").parse().expect("TOML");
+        SecretText::read("a", &table["a"])
+    }
+
+    #[test]
+    fn secret_with_tenants_is_only_for_these_tenants() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        std::fs::write(&file, "hidden").expect("written");
+        let of_file = format!(
+            "{{ file = '{}', tenants = ['acme'] }}",
+            file.path().display()
+        );
+        for (value, expected) in [
+            ("'hidden'", [true, true, true]),
+            ("{ text = 'hidden' }", [true, true, true]),
+            (of_file.as_str(), [true, false, false]),
+            (
+                "{ text = 'hidden', tenants = ['default', 'acme'] }",
+                [true, true, false],
+            ),
+        ] {
+            let secret = read(value).expect("allowed");
+            assert_eq!(secret.expose(), "hidden");
+            let allowed = [Some("acme"), Some("default"), None].map(|name| secret.is_for(name));
+            assert_eq!(allowed, expected, "{value}");
+        }
+    }
+
+    #[test]
+    fn invalid_tenants_are_rejected_without_showing_the_secret() {
+        for (field, expected) in [
+            ("tenants = []", "a: tenants must be a list"),
+            ("tenants = 'acme'", "a: tenants must be a list"),
+            ("tenants = ['acme', 7]", "a: tenants must be a list"),
+            ("tenants = ['']", "a: tenants must be a list"),
+            ("tenants = ['acme ']", "a: tenants must be a list"),
+            ("tenant = ['acme']", "optionally `tenants`"),
+            ("file = 'x'", "either `file` or `text`"),
+        ] {
+            let error = read(&format!("{{ text = 'hidden', {field} }}")).expect_err(field);
+            assert!(
+                error.contains(expected) && !error.contains("hidden"),
+                "{error}"
+            );
+        }
+    }
+
+    #[test]
+    fn printed_configuration_names_the_tenants_of_a_secret() {
+        let text = "cluster_name = 'c'\nnode_id = 1\n[webhook.secrets]\na = { text = 'x', tenants = ['acme'] }";
+        let config = Config::parse(text, "node.toml", &Overrides::default());
+        let shown = config.expect("allowed").to_string();
+        let line = r#"webhook.secrets."a" = { text = "***", tenants = ["acme"] }"#;
+        assert!(shown.contains(line), "{shown}");
     }
 }

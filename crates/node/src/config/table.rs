@@ -183,9 +183,9 @@ options! {
     webhook_flow_rate: Option<Rate> = rate(), "webhook.flow_rate" "none";
     /// Environment variables that flows may name as secretEnv, separated by commas. A `*` at the end stands for any rest.
     webhook_secret_env: String = text(), "webhook.secret_env" "TIDEMILL_WEBHOOK_SECRET*";
-    /// The secrets that flows refer to by name.
+    /// The secrets that flows refer to by name. Each can be limited to some tenants.
     webhook_secrets: BTreeMap<String, SecretText> = Several(|r| r.secrets(), |f, secrets| {
-        secrets.iter().try_for_each(|(name, secret)| writeln!(f, "webhook.secrets.{name:?} = \"{secret}\""))
+        secrets.iter().try_for_each(|(name, secret)| secret.write(f, name))
     });
     /// How this node runs the Python code of flows. `None` means that it runs none.
     python: Option<PythonOptions> = Several(PythonOptions::read, PythonOptions::write),
