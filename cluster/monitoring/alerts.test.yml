@@ -286,6 +286,7 @@ tests:
       - {series: 'tidemill_problem_count{instance="a", problem="other_cluster"}', values: 1+0x20}
       - {series: 'tidemill_problem_count{instance="a", problem="work_set_aside"}', values: 1+0x20}
       - {series: 'tidemill_problem_count{instance="a", problem="schedules_paused"}', values: 1+0x20}
+      - {series: 'tidemill_problem_count{instance="a", problem="logic_panicked"}', values: 0+0x5 1+0x20}
       - {series: 'tidemill_actor_panics_total{instance="a", partition="1"}', values: 0+0x5 1+0x20}
     promql_expr_test:
       - eval_time: 20m

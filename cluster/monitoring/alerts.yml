@@ -285,7 +285,7 @@ groups:
             problem!~"behind|certificate_ends|certificate_rejected|certificate_unused|clock_differs|clock_jumped",
             problem!~"clock_wrong|clone_rejected|disk_hangs|disk_low|inodes_scarce|journal_archive|node_unreachable",
             problem!~"other_cluster|partition_stopped|port_unreachable|schedules_paused|secrets_unreadable|settings_differ",
-            problem!~"stalled|time_ahead|work_set_aside"
+            problem!~"logic_panicked|stalled|time_ahead|work_set_aside"
           }) > 0
         for: 10m
         labels: {severity: warning}

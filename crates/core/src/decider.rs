@@ -114,6 +114,11 @@ pub trait Decider: Sized {
         None
     }
 
+    /// Returns the owner of the new work that leads to more such culprits, if the decider knows it.
+    fn owner_of_culprit(&self, _culprit: Culprit, _rows: &dyn Rows) -> Option<Owner> {
+        None
+    }
+
     /// Does no work on an execution or a flow from now on, because the decider of an earlier epoch has failed on it.
     fn leave_alone(&mut self, _culprit: Culprit) {}
 

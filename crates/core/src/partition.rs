@@ -372,6 +372,10 @@ impl Decider for Partition {
         self.find_culprit(rows)
     }
 
+    fn owner_of_culprit(&self, culprit: Culprit, rows: &dyn Rows) -> Option<Owner> {
+        self.find_culprit_owner(culprit, rows)
+    }
+
     fn leave_alone(&mut self, culprit: Culprit) {
         self.skip_from_now_on(culprit);
     }

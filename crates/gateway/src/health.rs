@@ -48,6 +48,8 @@ pub const STALLED_AFTER: Duration = Duration::from_secs(5);
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
 /// The time of a partition may be ahead of the clocks by this.
 const TIME_AHEAD_MAX: Duration = Duration::from_secs(60);
+/// A panic is a problem for this time. It is longer than the bar of a flow, so the problem stays while the panics repeat.
+const PANIC_SHOWN: Duration = Duration::from_secs(600);
 
 /// What the list of problems is computed from. It exists before the node is a member of its cluster.
 pub struct Health {
@@ -139,11 +141,21 @@ impl Health {
         let node = &gateway.node;
         membership::add(found, node);
         add_fault(found, PartitionId::CATALOG, node.catalog.fault());
+        add_panic(
+            found,
+            PartitionId::CATALOG,
+            node.catalog.recent_panic(PANIC_SHOWN),
+        );
         if let Some(text) = set_aside(PartitionId::CATALOG, &node.catalog.system().stale()) {
             found.everywhere(Kind::WorkSetAside, text);
         }
         for partition in &node.partitions {
             add_fault(found, partition.partition(), partition.fault());
+            add_panic(
+                found,
+                partition.partition(),
+                partition.recent_panic(PANIC_SHOWN),
+            );
             if let Some(text) = set_aside(partition.partition(), &partition.system().stale()) {
                 found.everywhere(Kind::WorkSetAside, text);
             }
@@ -473,6 +485,16 @@ fn add_fault(found: &mut Found, id: PartitionId, fault: Option<String>) {
             problem.remedy.clear();
         }
         found.problems.push(problem);
+    }
+}
+
+fn add_panic(found: &mut Found, id: PartitionId, source: Option<String>) {
+    if let Some(source) = source {
+        let minutes = PANIC_SHOWN.as_secs() / 60;
+        let text = format!(
+            "partition {id} has restarted after a bug in the last {minutes} minutes, most recently in {source}"
+        );
+        found.here(Kind::LogicPanicked, text);
     }
 }
 

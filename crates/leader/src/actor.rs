@@ -210,6 +210,7 @@ struct Shared<D: Decider> {
     tiers: Tiers,
     /// Why the partition has stopped on this node, if it has.
     fault: watch::Receiver<Option<String>>,
+    last_panic: watch::Receiver<Option<(Instant, String)>>,
     disk: Arc<DiskSpace>,
     stop: CancellationToken,
     metrics: Arc<Metrics>,
@@ -247,6 +248,7 @@ pub fn spawn<D: Supervised>(
     // A leader decides this many commands in about 0.2 s. It would be useless to let callers wait longer.
     let (mailbox, receiver) = mpsc::channel(MAILBOX_COMMANDS_MAX);
     let (fault_sender, fault) = watch::channel(None);
+    let (panic_sender, last_panic) = watch::channel(None);
     let (aside, asked_aside) = mpsc::channel(1);
     let admission = Admission::new();
     let handle = PartitionHandle {
@@ -260,6 +262,7 @@ pub fn spawn<D: Supervised>(
                 MAILBOX_COMMANDS_MAX - admission::NEW_WORK_MAX,
             )),
             fault,
+            last_panic,
             admission: Arc::clone(&admission),
             progress: Admission::new(),
             tiers: Tiers::default(),
@@ -268,7 +271,15 @@ pub fn spawn<D: Supervised>(
             metrics: Arc::clone(&options.metrics),
         }),
     };
-    let actor = run::Actor::new(log, options, receiver, asked_aside, fault_sender, admission);
+    let actor = run::Actor::new(
+        log,
+        options,
+        receiver,
+        asked_aside,
+        fault_sender,
+        panic_sender,
+        admission,
+    );
     (handle, runtime.spawn(actor.run()))
 }
 
@@ -290,6 +301,13 @@ impl<D: Decider> PartitionHandle<D> {
     pub fn fault(&self) -> Option<String> {
         let fault = self.shared.fault.borrow().clone();
         fault.or_else(|| self.shared.log.fault())
+    }
+
+    /// Names the work in which the partition's logic has last panicked on this node, if that was within the given time.
+    #[must_use]
+    pub fn recent_panic(&self, within: std::time::Duration) -> Option<String> {
+        let (at, source) = self.shared.last_panic.borrow().clone()?;
+        (at.elapsed() < within).then_some(source)
     }
 
     /// Returns the index of the last log entry that this node has applied. While it stays the same, so do the rows.

@@ -14,7 +14,7 @@ use tidemill_types::{
 
 use super::{Partition, timers::Timers};
 use crate::{
-    Culprit,
+    Culprit, Owner,
     command::{PartitionCommand, PartitionEffect, Restarted},
     quarantine,
     write_buffer::{Damage, Rows},
@@ -63,6 +63,21 @@ impl Partition {
         // The execution has just begun, and will not exist. Its schedule would start it again, and so would its command.
         let row = &self.executions.get(&id)?.row;
         row.occurrence_at.map(|_| Culprit::Flow(row.flow))
+    }
+
+    /// Returns the tenant and the flow of a culprit, unless its row is missing or damaged.
+    pub(super) fn find_culprit_owner(&self, culprit: Culprit, rows: &dyn Rows) -> Option<Owner> {
+        let (tenant, flow) = match culprit {
+            Culprit::Execution(id) => {
+                let row: ExecutionRow = self.writes.read(rows, &execution_key(id)).ok()??;
+                (row.tenant, row.flow)
+            }
+            Culprit::Flow(id) => {
+                let row: ArmedFlowRow = self.writes.read(rows, &armed_flow_key(id)).ok()??;
+                (row.tenant, id)
+            }
+        };
+        Some(Owner { tenant, flow })
     }
 
     pub(super) fn is_set_aside(&self, culprit: Culprit) -> bool {
@@ -135,20 +150,11 @@ impl Partition {
         rows: &dyn Rows,
     ) -> Result<(), Damage> {
         self.skip_from_now_on(culprit);
-        let owner = match culprit {
-            Culprit::Execution(id) => {
-                match self.writes.read::<ExecutionRow>(rows, &execution_key(id)) {
-                    Ok(Some(row)) => (row.tenant, Some(row.flow)),
-                    // Nobody knows whose execution this is.
-                    _ => (TenantId::default(), None),
-                }
-            }
-            Culprit::Flow(id) => {
-                match self.writes.read::<ArmedFlowRow>(rows, &armed_flow_key(id)) {
-                    Ok(Some(row)) => (row.tenant, Some(id)),
-                    _ => (TenantId::default(), Some(id)),
-                }
-            }
+        let owner = match (self.find_culprit_owner(culprit, rows), culprit) {
+            (Some(owner), _) => (owner.tenant, Some(owner.flow)),
+            // Nobody knows whose execution this is.
+            (None, Culprit::Execution(_)) => (TenantId::default(), None),
+            (None, Culprit::Flow(id)) => (TenantId::default(), Some(id)),
         };
         self.effects.push(PartitionEffect::SetAside {
             culprit,

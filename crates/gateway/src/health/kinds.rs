@@ -86,6 +86,8 @@ kinds! {
     WorkerDown "worker_down" false false "remove the cause, which the server log shows; its steps wait for other workers";
     WorkSetAside "work_set_aside" false false
         "report a bug with the server log, then cancel or restart it (docs/operations.md, \"Work that is set aside\")";
+    LogicPanicked "logic_panicked" false false
+        "report a bug with the server log; if it repeats, stop the flow that causes it (docs/operations.md, \"TidemillBug\")";
     SchedulesPaused "schedules_paused" false false
         "tell these tenants to run `tidemill schedule resume FLOW` there, or to stop the flows";
     SettingsDiffer "settings_differ" false false

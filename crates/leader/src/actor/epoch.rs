@@ -4,7 +4,7 @@ use std::{panic::AssertUnwindSafe, time::Duration};
 
 use futures::FutureExt as _;
 use tidemill_core::{
-    CommandQueue, Culprit, Rejection,
+    CommandQueue, Culprit, Owner, Rejection,
     proposer::{Failure, Proposer, Turn, guarded},
 };
 use tidemill_replica::{ProposeError, ReadError, SPACE_POLL};
@@ -141,6 +141,13 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
     /// Returns the execution or flow on which the decider has failed. Its memory may be damaged, so it may fail again.
     fn culprit(&self) -> Option<Culprit> {
         let find = || Ok(self.proposer.decider.culprit(&*self.io.rows));
+        guarded("culprit", find).ok().flatten()
+    }
+
+    /// Returns the tenant and the flow of a culprit. The decider may fail again here too.
+    fn owner_of_culprit(&self, culprit: Culprit) -> Option<Owner> {
+        let decider = &self.proposer.decider;
+        let find = || Ok(decider.owner_of_culprit(culprit, &*self.io.rows));
         guarded("culprit", find).ok().flatten()
     }
 
@@ -348,7 +355,8 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
             if panic.culprit.is_none() {
                 panic.digest = failed.as_ref().map(digest::<D>);
             }
-            panic.owner = failed.as_ref().and_then(D::new_work);
+            let of_command = failed.as_ref().and_then(D::new_work);
+            panic.owner = of_command.or_else(|| self.owner_of_culprit(panic.culprit?));
             // The batches that were proposed before the panic are valid.
             self.settle().await;
         }

@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, time::Duration};
 
 use tidemill_core::{Culprit, Owner};
 use tidemill_rows::Hash;
-use tidemill_types::limits::{PANICKED_COMMANDS_MAX, PANICS_BEFORE_QUARANTINE, QUARANTINE_MS};
+use tidemill_types::{
+    FlowId,
+    limits::{PANICKED_COMMANDS_MAX, PANICS_BEFORE_QUARANTINE, QUARANTINE_MS},
+};
 use tokio::time::Instant;
 
 /// A caught panic, with its source.
@@ -17,8 +20,29 @@ pub(super) struct Panic {
     pub(super) reason: String,
     /// The execution or flow on which the decider has failed, if it knows that.
     pub(super) culprit: Option<Culprit>,
-    /// The owner of the command, if it was new work.
+    /// The owner of the command, if it was new work. Otherwise, the owner of the culprit.
     pub(super) owner: Option<Owner>,
+}
+
+impl Panic {
+    /// Returns the flow of the owner. Redrives and the commands of the catalog only have a tenant.
+    pub(super) fn flow(&self) -> Option<FlowId> {
+        let flow = self.owner.map(|owner| owner.flow);
+        flow.filter(|flow| *flow != FlowId::default())
+    }
+
+    /// Names the work that has caused the panic. Omits the reason, which may quote the data of a tenant.
+    pub(super) fn source(&self) -> String {
+        let work = match (self.flow(), self.culprit) {
+            (Some(flow), _) => format!("flow {flow}"),
+            (None, Some(culprit)) => culprit.to_string(),
+            (None, None) => format!("`{}`", self.command),
+        };
+        match self.owner {
+            Some(owner) => format!("{work} of tenant {}", owner.tenant),
+            None => work,
+        }
+    }
 }
 
 /// The panics that an actor remembers across epochs.
@@ -31,8 +55,8 @@ pub(super) struct PanicHistory {
     panics: BTreeMap<Hash, u32>,
     /// Commands in quarantine, by name. A digest is computed only for commands with one of these names.
     quarantined: BTreeMap<String, Vec<Quarantined>>,
-    /// Number of panics in the new work of each flow, and the time of the last one. Each request is another command, so no
-    /// quarantine stops a caller who has found a bug.
+    /// Number of panics in the work of each flow, and the time of the last one. Each request is another command and each
+    /// execution another culprit, so no quarantine stops a caller who has found a bug.
     owners: BTreeMap<Owner, (u32, Instant)>,
     in_a_row: u32,
     last: Option<Instant>,
@@ -99,7 +123,7 @@ impl PanicHistory {
         }
     }
 
-    /// Returns whether the new work of a flow must be rejected for now. Calls `owner` only if new work has panicked.
+    /// Returns whether the new work of a flow must be rejected for now. Calls `owner` only if the work of a flow has panicked.
     pub(super) fn is_barred(&self, owner: impl FnOnce() -> Option<Owner>, now: Instant) -> bool {
         if self.owners.is_empty() {
             return false;

@@ -41,6 +41,8 @@ pub(super) struct Actor<D: Supervised> {
     pub(super) mailbox: mpsc::Receiver<Envelope<D>>,
     pub(super) asked_aside: mpsc::Receiver<oneshot::Sender<()>>,
     pub(super) fault: watch::Sender<Option<String>>,
+    /// The time and the source of the last panic, for `cluster status`.
+    last_panic: watch::Sender<Option<(Instant, String)>>,
     pub(super) admission: Arc<Admission>,
     pub(super) panics: PanicHistory,
     pub(super) overload: OverloadLog,
@@ -78,6 +80,7 @@ impl<D: Supervised> Actor<D> {
         mailbox: mpsc::Receiver<Envelope<D>>,
         asked_aside: mpsc::Receiver<oneshot::Sender<()>>,
         fault: watch::Sender<Option<String>>,
+        last_panic: watch::Sender<Option<(Instant, String)>>,
         admission: Arc<Admission>,
     ) -> Self {
         let partition = log.id();
@@ -90,6 +93,7 @@ impl<D: Supervised> Actor<D> {
             mailbox,
             asked_aside,
             fault,
+            last_panic,
             admission,
             panics: PanicHistory::default(),
             overload: OverloadLog::default(),
@@ -193,19 +197,7 @@ impl<D: Supervised> Actor<D> {
                 }
                 EpochEnd::Panicked(caught) => {
                     let is_quarantined = self.panics.note(&caught, Instant::now());
-                    self.log.note_failure(&caught.reason);
-                    self.counts.panics.add(1);
-                    let Panic {
-                        command,
-                        reason,
-                        culprit,
-                        ..
-                    } = &caught;
-                    let culprit = culprit.map(|culprit| culprit.to_string());
-                    tracing::error!(partition = %self.partition, command, culprit, reason, quarantine = is_quarantined, "partition logic panicked, restarting it from rows");
-                    if is_quarantined {
-                        self.counts.quarantined.add(1);
-                    }
+                    self.report_panic(&caught, is_quarantined);
                     let pause = self.panics.pause();
                     if caught.command == TICK && caught.culprit.is_none() {
                         // A tick cannot be put into quarantine. But commands may still work without ticks.
@@ -231,6 +223,22 @@ impl<D: Supervised> Actor<D> {
                     }
                 }
             }
+        }
+    }
+
+    /// Shows a panic to the operator: in the server log, the metrics and `cluster status`.
+    fn report_panic(&self, caught: &Panic, is_quarantined: bool) {
+        let (command, reason) = (caught.command, caught.reason.as_str());
+        self.log.note_failure(reason);
+        self.last_panic
+            .send_replace(Some((Instant::now(), caught.source())));
+        self.counts.panics.add(1);
+        let tenant = caught.owner.map(|owner| owner.tenant.0);
+        let flow_id = caught.flow().map(|flow| flow.to_string());
+        let culprit = caught.culprit.map(|culprit| culprit.to_string());
+        tracing::error!(partition = %self.partition, command, tenant, flow_id, culprit, reason, quarantine = is_quarantined, "partition logic panicked, restarting it from rows");
+        if is_quarantined {
+            self.counts.quarantined.add(1);
         }
     }
 

@@ -3,6 +3,7 @@
 mod clocks;
 mod counters;
 mod fake;
+mod later_steps;
 mod sharing;
 mod superseded;
 

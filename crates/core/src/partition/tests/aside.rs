@@ -247,6 +247,18 @@ graph:
 }
 
 #[test]
+fn culprit_has_the_owner_of_the_starts_of_its_flow() {
+    let mut bench = Bench::new();
+    let flow = bench.arm(WAITS);
+    let execution = bench.start(flow, json!(1));
+    let owner = Some(crate::Owner::of(&bench.scope, flow));
+    for culprit in [Culprit::Execution(execution), Culprit::Flow(flow)] {
+        let found = bench.partition.owner_of_culprit(culprit, &bench.rows);
+        assert_eq!(found, owner, "{culprit}");
+    }
+}
+
+#[test]
 fn partition_stops_if_too_much_is_damaged() {
     let mut bench = Bench::new();
     let flow = bench.arm(WAITS);

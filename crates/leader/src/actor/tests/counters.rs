@@ -190,6 +190,10 @@ impl Decider for Counters {
         Counters::culprit(self)
     }
 
+    fn owner_of_culprit(&self, _: Culprit, _: &dyn Rows) -> Option<Owner> {
+        Self::new_work(&Add::one("culprit"))
+    }
+
     fn leave_alone(&mut self, culprit: Culprit) {
         self.left_alone.push(culprit);
         self.due = Some(self.time);
