@@ -233,6 +233,10 @@ async fn second_version_keeps_changes_by_hand_and_leaves_no_gap(
     edges.push(json!({ "source": "python", "target": "by-hand" }));
     let file = story.file("flow.json", &draft.to_string())?;
     story.run(&["flow", "apply", &file]).await?.success()?;
+    let refused = story.run(&["code", "push", signup]).await?;
+    ensure!(refused.stderr.contains("has other changes"), "{refused}");
+    let start = ["flow", "apply", &file, "--publish", "--start"];
+    story.run(&start).await?.success()?;
 
     story.file(
         "signup.py",
@@ -250,7 +254,7 @@ async fn second_version_keeps_changes_by_hand_and_leaves_no_gap(
             }
         }
     };
-    ensure!(pushed["version"] == 2, "{pushed}");
+    ensure!(pushed["version"] == 3, "{pushed}");
     ensure!(story.sign_up("ada").await?.json()["version"] == 2);
     let draft = story.run(&["flow", "get", "signup", "--document"]).await?;
     ensure!(draft.stdout.contains("by-hand"), "{draft}");

@@ -296,7 +296,7 @@ fn usable(
 }
 
 /// Returns the connections that a node names, each with its place in the node.
-fn named_by(node: &FlowNode) -> impl Iterator<Item = (&'static str, &str)> {
+pub(super) fn named_by(node: &FlowNode) -> impl Iterator<Item = (&'static str, &str)> {
     let key = match node.connection {
         Some(_) => "connection",
         None => "credentials_id",

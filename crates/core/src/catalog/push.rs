@@ -4,8 +4,14 @@
 use prost::Message as _;
 use serde_json::{Value, json};
 use tidemill_api::v1::PushCodeRequest;
-use tidemill_flow::python::{self, PushedCode};
-use tidemill_rows::table::{FlowRow, FlowVersionRow, flow_version_key};
+use tidemill_flow::{
+    content_hash,
+    python::{self, PushedCode},
+};
+use tidemill_rows::{
+    Hash,
+    table::{FlowRow, FlowVersionRow, flow_version_by_hash_key, flow_version_key},
+};
 use tidemill_types::{
     FlowId, Scope,
     environment::{self, qualified},
@@ -14,8 +20,8 @@ use tidemill_types::{
 };
 
 use super::{
-    Catalog, FlowIn, apply::Draft, fingerprint, lifecycle::Wish, publish::parse_draft,
-    settings::SettingsChange,
+    Catalog, FlowIn, apply::Draft, connections::named_by, fingerprint, lifecycle::Wish,
+    publish::parse_draft, settings::SettingsChange,
 };
 use crate::{
     DecideError, Rejection,
@@ -77,6 +83,9 @@ impl Catalog {
                 self.require_owners(scope, &found.row, &request.owners, rows)?;
                 let id = found.flow;
                 let mut document = parse_draft(id, &self.draft(id, rows)?)?;
+                if request.no_start && scope.is_account() {
+                    self.require_published_connections(id, &document, rows)?;
+                }
                 let replaced = code.replace_in(&mut document, &request.node);
                 replaced.map_err(|reason| Rejection::invalid("node", reason))?;
                 if code.misses_request(&document, &request.node) {
@@ -86,7 +95,9 @@ impl Catalog {
                     return Err(Rejection::invalid("schedule", reason).into());
                 }
                 let draft = Draft::check(&document)?;
-                self.require_only_code(&found, &document, request, code, rows)?;
+                if !request.no_start {
+                    self.require_only_code(scope, &found, &document, &request.node, code, rows)?;
+                }
                 (
                     self.replace_draft(scope, id, found.row, draft, request_id, rows)?,
                     found.environment,
@@ -149,18 +160,40 @@ impl Catalog {
         })
     }
 
-    /// Rejects a push that would start other changes of the draft together with the code, if the tenant has environments.
-    /// They all share the draft, so somebody who may work only in another one could have made these changes.
+    /// Rejects a push that would publish other changes of a draft that uses connections. A start does not check
+    /// `connections.use`, so an editor without this permission could start the version.
+    fn require_published_connections(
+        &self,
+        id: FlowId,
+        draft: &FlowDocument,
+        rows: &dyn Rows,
+    ) -> Result<(), DecideError> {
+        if draft.graph.nodes.iter().flat_map(named_by).count() == 0 {
+            return Ok(());
+        }
+        let key = flow_version_by_hash_key(id, Hash(content_hash(draft)));
+        if self.writes.get(rows, &key)?.is_some() {
+            return Ok(());
+        }
+        let reason = "the draft uses connections and has unpublished changes, which somebody else may have made: check it \
+                      with `tidemill flow get`, publish it with `tidemill flow publish`, and push again";
+        Err(Rejection::invalid("flow", reason).into())
+    }
+
+    /// Rejects a push that would start other changes of the draft together with the code. The caller has seen only the code,
+    /// and an editor who may not start the flow here could have made these changes. A draft does not record its authors.
     fn require_only_code(
         &self,
+        scope: &Scope,
         found: &FlowIn,
         draft: &FlowDocument,
-        request: &PushCodeRequest,
+        node: &str,
         code: &PushedCode,
         rows: &dyn Rows,
     ) -> Result<(), DecideError> {
         let resources = Resources::new(found.row.tenant, &self.writes, rows);
-        if request.no_start || resources.environments()?.is_empty() {
+        // Without access control, all callers have the same rights. The draft can still be meant for another environment.
+        if !scope.is_account() && resources.environments()?.is_empty() {
             return Ok(());
         }
         let (_, deployment) = self.deployment_or_new(found, rows)?;
@@ -170,13 +203,13 @@ impl Catalog {
             None => code.new_flow(&found.row.name),
         };
         known.name.clone_from(&draft.name);
-        if code.replace_in(&mut known, &request.node).is_ok() && known == *draft {
+        if code.replace_in(&mut known, node).is_ok() && known == *draft {
             return Ok(());
         }
         let name = found.name();
         let reason = format!(
-            "the draft has other changes than this code, which {name} has not run yet, and all environments share it: push \
-             with --no-start, check the version with `tidemill flow get`, and start it with `tidemill deploy`"
+            "the draft has other changes than this code, which {name} has not run yet, and somebody else may have made them: push \
+             with --no-start, check the version with `tidemill flow get`, and start it with `tidemill flow start` or `tidemill deploy`"
         );
         Err(Rejection::invalid("flow", reason).into())
     }

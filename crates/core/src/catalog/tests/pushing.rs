@@ -168,6 +168,49 @@ fn push_starts_no_other_changes_of_a_draft_that_environments_share() {
 }
 
 #[test]
+fn push_of_an_account_neither_starts_nor_publishes_a_planted_request() {
+    let mut bench = Bench::with_users();
+    let ada = Scope {
+        actor: "user:ada".into(),
+        ..Scope::open()
+    };
+    let edited = |id: &str, no_start: bool| PushCodeRequest {
+        source: format!("{SOURCE} # {id}"),
+        no_start,
+        ..signup(id)
+    };
+    let flow = FlowId::new(1, PartitionId(1), 7);
+    for (activation, id) in [(1, "a"), (2, "b")] {
+        bench.push_as(&ada, edited(id, false)).expect("only code");
+        bench.armed(flow, activation);
+    }
+    let connection = tidemill_api::v1::Connection {
+        base_url: "https://shop.example.com".into(),
+        ..Default::default()
+    };
+    bench.store("shop", connection).expect("stored");
+    let draft = bench.catalog.draft(flow, &bench.rows).expect("a draft");
+    let mut draft: serde_json::Value = serde_json::from_slice(&draft).expect("JSON");
+    let nodes = draft["graph"]["nodes"].as_array_mut().expect("nodes");
+    nodes.push(serde_json::json!({
+        "id": "call", "componentId": "http", "function": "request", "connection": "shop",
+        "fields": { "path": "/orders" },
+    }));
+    let edges = draft["graph"]["edges"].as_array_mut().expect("edges");
+    edges.push(serde_json::json!({"source": "python", "target": "call"}));
+    let planted = bench.apply_for(&releaser(), &draft.to_string(), Some(flow), &[]);
+    planted.expect("a draft needs only flows.write");
+    bench.rejects(&ada, edited("c", false), "flow");
+    bench.rejects(&ada, edited("c", true), "flow");
+
+    // The push of an open node publishes the draft. That is enough for a further version, but not for a start.
+    bench.push(edited("d", true)).expect("published");
+    let published = bench.push_as(&ada, edited("e", true));
+    assert_eq!(published.expect("published").version, 4);
+    bench.rejects(&ada, edited("f", false), "flow");
+}
+
+#[test]
 fn rejected_push_leaves_nothing_behind_and_names_the_field() {
     let mut bench = Bench::new();
     let open = Scope::open();
