@@ -260,7 +260,8 @@ async fn addresses_take_their_answers_after_the_leader_is_killed() -> Result<()>
     let said = run(&bob, &["execution", "list", "--waiting"]).await?;
     ensure!(said.contains("No executions"), "{said}");
     let said = run(&bob, &["execution", "delete", id]).await?;
-    expect(&send(node, &call_back, &[], "1").await?, 410, "").context(said)?;
+    let gone = send(node, &call_back, &[], "1").await?;
+    expect(&gone, 410, "was removed, or its step has a new address").context(said)?;
     for node in &guarded.cluster.nodes {
         ensure!(!node.log_text().contains("tmq_"), "a log has an address");
     }

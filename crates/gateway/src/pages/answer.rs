@@ -41,9 +41,13 @@ use crate::{
 
 /// Maximum time to receive an answer.
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
-/// The error codes of a step that has another answer, of one that takes none any more, and of a removed execution.
+/// The error codes of a step that has another answer, of one that takes none any more, and of an address without a step.
 const ANSWERED: &str = "TM0122";
-const GONE: [&str; 2] = ["TM0123", "TM0104"];
+const ENDED: &str = "TM0123";
+const NO_STEP: &str = "TM0104";
+/// The leader rejects an outdated address like a missing execution, so its message can be wrong here.
+const OUTDATED: &str = "this address no longer works: its execution was removed, or its step has a new address after a \
+                        redrive with other data or a restore";
 
 type Parts = Path<(String, String, String)>;
 
@@ -294,8 +298,9 @@ fn time(at: &prost_types::Timestamp) -> String {
 }
 
 fn http_error(error: Status) -> HttpError {
-    match code_of(&error) {
-        Some(code) if GONE.contains(&&*code) => HttpError::new(StatusCode::GONE, error.message()),
+    match code_of(&error).as_deref() {
+        Some(ENDED) => HttpError::new(StatusCode::GONE, error.message()),
+        Some(NO_STEP) => HttpError::new(StatusCode::GONE, OUTDATED),
         _ => error.into(),
     }
 }
