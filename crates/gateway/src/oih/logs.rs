@@ -176,12 +176,19 @@ fn add_caller(payload: &mut Value, actor: &str, tenant: &str) {
     payload["tenant"] = tenant.into();
 }
 
-/// Converts a record. Returns `None` if OIH has no such event.
+/// Converts a record. Returns `None` only if OIH has no event of this kind. An unreadable event gets an `error`.
 fn show(record: &JournalRecord, tenant: &str) -> Option<Value> {
+    let mut is_unreadable = false;
     let (id, name, service, mut payload) = if record.kind == EVENT_RECORDED {
-        let mut event: Value = serde_json::from_str(&record.detail).ok()?;
-        let take = |key: &str| event.get_mut(key).map(Value::take).unwrap_or_default();
-        let [name, service, payload] = ["name", "service", "payload"].map(take);
+        let event = parse_event(&record.detail);
+        is_unreadable = event.is_none();
+        let [name, service, payload] = event.unwrap_or_else(|| {
+            [
+                json!(EVENT_RECORDED),
+                json!(""),
+                json!({ "detail": record.detail }),
+            ]
+        });
         (id_of_recorded(&record.request_id), name, service, payload)
     } else {
         let (_, name, key) = EVENTS.iter().find(|(kind, ..)| *kind == record.kind)?;
@@ -194,19 +201,36 @@ fn show(record: &JournalRecord, tenant: &str) -> Option<Value> {
         let id = format!("{:024x}", record.seq);
         (id, (*name).into(), service.into(), payload)
     };
-    if !payload.is_object() {
-        return None;
-    }
     add_caller(&mut payload, &record.actor, tenant);
     let at = convert::timestamp(Timestamp(record.at_us));
-    Some(json!({
+    let mut shown = json!({
         "_id": id,
         "headers": { "name": name, "serviceName": service, "createdAt": time(Some(&at)) },
         "payload": payload,
-    }))
+    });
+    if is_unreadable {
+        let seq = record.seq;
+        shown["error"] = format!("record {seq} of the journal is no valid event").into();
+    }
+    Some(shown)
+}
+
+/// Returns the name, the service and the payload of a recorded event. The payload is always an object.
+///
+/// Parses the payload by itself, as `RecordEvent` has done. Inside the event, it can exceed the parser's limit for nesting.
+fn parse_event(detail: &str) -> Option<[Value; 3]> {
+    // The name and the service cannot contain this text, because their quotes are escaped.
+    let (head, payload) = detail.strip_suffix('}')?.split_once(r#","payload":"#)?;
+    let head: Value = serde_json::from_str(&format!("{head}}}")).ok()?;
+    let payload = Value::Object(serde_json::from_str(payload).ok()?);
+    Some([head["name"].clone(), head["service"].clone(), payload])
 }
 
 fn matches(shown: &Value, query: &Query) -> bool {
+    // An unreadable event may be the one that the caller searches for.
+    if shown.get("error").is_some() {
+        return true;
+    }
     query.filters().all(|(key, wanted)| {
         let value = match key {
             "name" => &shown["headers"]["name"],
@@ -289,7 +313,25 @@ mod tests {
             detail: "{}".into(),
             ..record
         };
-        assert_eq!(show(&damaged, "acme"), None);
+        let shown = show(&damaged, "acme").expect("an event");
+        assert_eq!(shown["error"], "record 0 of the journal is no valid event");
+        assert_eq!(shown["payload"]["detail"], "{}");
+        assert!(matches(&shown, &query));
+    }
+
+    #[test]
+    fn event_with_the_deepest_payload_is_shown() {
+        let payload = format!(r#"{{"a":{}{}}}"#, "[".repeat(126), "]".repeat(126));
+        let accepted: Value = serde_json::from_str(&payload).expect("JSON");
+        let name = json!(r#"a,"payload":"#);
+        let record = JournalRecord {
+            kind: EVENT_RECORDED.into(),
+            detail: format!(r#"{{"name":{name},"service":"crm","payload":{payload}}}"#),
+            ..JournalRecord::default()
+        };
+        let shown = show(&record, "acme").expect("an event");
+        assert_eq!(shown["headers"]["name"], name);
+        assert_eq!(shown["payload"]["a"], accepted["a"]);
     }
 
     #[test]
