@@ -70,6 +70,14 @@ impl Dialect {
         }
     }
 
+    /// Returns a test that only NULL passes. For MySQL, `IS NULL` also finds `0000-00-00` in a column that is `NOT NULL`.
+    pub fn null_test(self) -> &'static str {
+        match self {
+            Self::Postgres => "IS NULL",
+            Self::MySql => "<=> NULL",
+        }
+    }
+
     /// Selects a time in UTC that is not later than the transaction's snapshot.
     pub fn now(self) -> &'static str {
         match self {

@@ -149,12 +149,13 @@ impl Reading {
         let rows_max = self.next.rows.min(left).clamp(1, CONNECTOR_PAGE_ITEMS_MAX);
         let mut statement = self.before(&all, &keys[0], until.as_ref());
         self.after(&mut statement, &keys, &place);
-        statement.push(&format!(
-            " ORDER BY {} LIMIT {}",
-            order(self.dialect, &keys, false),
-            rows_max + 1
-        ));
-        let page = fetch(session, statement, &keys, rows_max, &mut rows).await?;
+        statement.push(&format!(" ORDER BY {}", order(self.dialect, &keys, false)));
+        let mut limited = statement.clone();
+        limited.push(&format!(" LIMIT {}", rows_max + 1));
+        let page = fetch(session, limited, &keys, rows_max, &mut rows).await?;
+        let offset = rows.list.len().saturating_sub(1);
+        self.reject_inexact(session, &statement, offset, &keys, &page.last)
+            .await?;
         if page.is_cut {
             self.reject_tie(session, &all, &keys, &page.last).await?;
         }
@@ -317,7 +318,7 @@ impl Reading {
         for (index, (Key { quoted, kind, .. }, value)) in keys.iter().zip(place).enumerate() {
             // No comparison finds a NULL, but the step must see it to report it.
             if index > 0 {
-                statement.push(&format!("{quoted} IS NULL OR "));
+                statement.push(&format!("{quoted} {} OR ", self.dialect.null_test()));
             }
             let operator = if index + 1 == keys.len() { ">" } else { ">=" };
             statement
@@ -343,19 +344,14 @@ impl Reading {
         bytes_max: usize,
     ) -> Result<Vec<Value>, Fault> {
         let mut statement = self.before(all, &keys[0], until.as_ref());
-        statement.push(&format!(
-            " ORDER BY {} LIMIT 1",
-            order(self.dialect, keys, true)
-        ));
-        Ok(fetch(
-            session,
-            statement,
-            keys,
-            1,
-            &mut Rows::new(Decimals::Text, bytes_max),
-        )
-        .await?
-        .last)
+        statement.push(&format!(" ORDER BY {}", order(self.dialect, keys, true)));
+        let mut limited = statement.clone();
+        limited.push(" LIMIT 1");
+        let mut rows = Rows::new(Decimals::Text, bytes_max);
+        let last = fetch(session, limited, keys, 1, &mut rows).await?.last;
+        self.reject_inexact(session, &statement, 0, keys, &last)
+            .await?;
+        Ok(last)
     }
 
     async fn reject_null(
@@ -365,11 +361,51 @@ impl Reading {
         first: &Key,
     ) -> Result<(), Fault> {
         let mut statement = all.clone();
+        // In MySQL, this may also find a zero date. Such a row has no time either, and would appear behind the place.
         statement.push(&format!(" WHERE {} IS NULL LIMIT 1", first.quoted));
         match count(session, statement).await? {
             0 => Ok(()),
             _ => Err(null_in_by(&self.by[0])),
         }
+    }
+
+    /// Fails if a value of the new place `last` does not equal the value in its own row, which is at `offset` of `ordered`.
+    ///
+    /// A value can change on its way here and back, like a character that has two codes in cp932. The place then sorts before
+    /// or after its row, and the next page repeats or skips rows. A search for the place would not do: it can find another row.
+    async fn reject_inexact(
+        &self,
+        session: &mut Session,
+        ordered: &Bound<'_>,
+        offset: usize,
+        keys: &[Key],
+        last: &[Value],
+    ) -> Result<(), Fault> {
+        for ((name, key), value) in self.by.iter().zip(keys).zip(last) {
+            // Integers and times of the calendar are always exact, so the usual `by` costs no further statement.
+            let is_calendar = key.kind.is_time() && value.as_str().and_then(time::read).is_some();
+            if is_calendar || key.kind == Kind::Integer {
+                continue;
+            }
+            let sql = format!(
+                "SELECT {0} AS v FROM ({1} LIMIT 1 OFFSET {offset}) AS tidemill_last WHERE ({0} = ",
+                key.quoted, ordered.sql
+            );
+            let mut statement = ordered.clone();
+            statement.sql = sql.into();
+            statement
+                .bind(self.dialect, value, key.kind)
+                .push(") IS NOT TRUE");
+            // A row that shows another value proves nothing. Rows move if the query uses the clock, or its table has no snapshots.
+            let unequal = session.rows(statement).await?;
+            if unequal.iter().any(|row| row["v"] == *value) {
+                let reason = "of `new.by` has a value that changes when it is read and sent back, as some characters outside of \
+                              Unicode columns do. The next page would repeat or skip rows. Correct the value, or use another \
+                              column in `by`, such as the id";
+                return Err(fault::in_column("SQL_ORDER_INVALID", name, reason));
+            }
+        }
+        Ok(())
     }
 
     /// Fails if the next page would skip a row. Only the database knows which values are equal, such as `a` and `A`.

@@ -33,6 +33,7 @@ async fn reads_and_writes(db: Database) {
 async fn returns_each_new_row_once(db: Database) {
     new::pages_continue_at_exact_places(&db).await;
     new::unsafe_orders_are_rejected(&db).await;
+    new::texts_and_decimals_are_exact_places(&db).await;
     new::from_now_stores_a_place_and_lag_holds_rows_back(&db).await;
     new::long_transactions_lose_no_row(&db).await;
 }
@@ -82,6 +83,13 @@ async fn postgres_returns_each_new_row_once() {
 #[tokio::test]
 async fn mariadb_returns_each_new_row_once() {
     returns_each_new_row_once(Database::mariadb(false).await).await;
+}
+
+#[tokio::test]
+async fn mariadb_place_denotes_its_own_row() {
+    let db = Database::mariadb(false).await;
+    new::mariadb_reads_zero_dates_once(&db).await;
+    new::mariadb_rejects_a_place_that_differs_from_its_row(&db).await;
 }
 
 #[tokio::test]

@@ -134,6 +134,68 @@ pub async fn unsafe_orders_are_rejected(db: &Database) {
     );
 }
 
+pub async fn texts_and_decimals_are_exact_places(db: &Database) {
+    db.sql(&format!(
+        "CREATE TABLE prices (n int, price decimal(8, 2), name varchar(20)); \
+         INSERT INTO prices SELECT seq, 1.5, CONCAT('a', 100 + seq) FROM {}",
+        db.numbers(30)
+    ));
+    let new = json!({"by": ["price", "name"], "lag": "0s", "from": "start"});
+    let mut call = reader(db, "prices", new);
+    call.bytes_max = 200;
+    assert_eq!(execution(db, &mut call).await, Ok((1..=30).collect()));
+    assert_eq!(execution(db, &mut call).await, Ok(vec![]));
+}
+
+pub async fn mariadb_reads_zero_dates_once(db: &Database) {
+    for kind in ["DATE", "DATETIME"] {
+        db.sql(&format!(
+            "CREATE OR REPLACE TABLE zeros (n int, a int, due {kind} NOT NULL); \
+             INSERT INTO zeros SELECT seq, 1, '0000-00-00' FROM seq_1_to_20"
+        ));
+        let new = json!({"by": ["a", "due", "n"], "lag": "0s", "from": "start"});
+        let mut call = reader(db, "zeros", new);
+        assert_eq!(execution(db, &mut call).await, Ok((1..=20).collect()));
+        assert_eq!(execution(db, &mut call).await, Ok(vec![]));
+        db.sql("INSERT INTO zeros SELECT seq, 1, IF(seq <= 30, '0000-00-00', '2020-01-01') FROM seq_21_to_40");
+        call.bytes_max = 200;
+        assert_eq!(execution(db, &mut call).await, Ok((21..=40).collect()));
+    }
+}
+
+pub async fn mariadb_rejects_a_place_that_differs_from_its_row(db: &Database) {
+    let codes = |rows: &str| {
+        db.sql(&format!(
+            "CREATE OR REPLACE TABLE codes (n int, a int DEFAULT 1, code varchar(9) CHARSET cp932); \
+             INSERT INTO codes (n, code) VALUES {rows}"
+        ));
+    };
+    let from = |from: &str| {
+        let new = json!({"by": ["a", "code"], "lag": "0s", "from": from});
+        reader(db, "codes", new)
+    };
+    // 0xFA4A comes back as 0x8754, which sorts before it. 0xED40 comes back as 0xFA5C, which sorts after it.
+    for rows in [
+        "(1, 'a'), (2, 0xFA4A)",
+        "(1, 'a'), (2, 0xED40)",
+        "(1, 0x8754), (2, 0xFA4A)",
+    ] {
+        codes(rows);
+        for call in [from("start"), from("now")] {
+            assert_failed(db.run(&call).await, "SQL_ORDER_INVALID", "`code`");
+        }
+    }
+    // A page of one row would give the place of the third row, and skip the second.
+    codes("(1, 0xED40), (2, 0xEE40), (3, 0xFA5C)");
+    let mut call = from("start");
+    call.bytes_max = 40;
+    assert_failed(db.run(&call).await, "SQL_ORDER_INVALID", "`code`");
+    // Inside a page, such values do no harm.
+    let mut call = from("start");
+    assert_eq!(execution(db, &mut call).await, Ok(vec![1, 2, 3]));
+    assert_eq!(execution(db, &mut call).await, Ok(vec![]));
+}
+
 pub async fn from_now_stores_a_place_and_lag_holds_rows_back(db: &Database) {
     db.sql(&format!(
         "CREATE TABLE visits (n int, at {})",
