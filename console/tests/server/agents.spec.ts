@@ -40,14 +40,14 @@ test('agent is checked, and a step says that it is absent', async ({ page, serve
     expect(await findings(page)).toBe('')
 
     stopMachine()
-    await expect(machines).toContainText('server-1 Absent since')
+    await expect(machines).toContainText('server-1 Absent, last seen')
     await page.getByRole('button', { name: 'Check' }).click()
     await expect(connections).toContainText('The agent cannot send it')
 
     await server.command(['execution', 'start', 'stock'])
     await page.goto('flows/stock')
     await node(page, 'read').click()
-    await expect(page.getByText(/waits for the agent warehouse, which\s+is absent since/)).toBeVisible()
+    await expect(page.getByText(/waits for the agent warehouse, which\s+was last seen/)).toBeVisible()
     await page.getByRole('link', { name: 'Show the agent' }).click()
     await expect(page.getByText('1 step waits.')).toBeVisible()
   } finally {

@@ -348,10 +348,11 @@ pub fn wait_remark(wait: &StepWait) -> String {
     format!("waits until {until} for {what} from {who}")
 }
 
-/// Describes an agent or a machine that is not connected. `since` is when it last was.
-pub fn absent_since(since: Option<&Timestamp>) -> String {
-    match since {
-        Some(_) => format!("absent since {}", short_time(since)),
+/// Describes an agent or a machine that is not connected. If its node has died, it may have stayed for minutes after
+/// `seen_at`, so the text does not say since when it is absent.
+pub fn absence(seen_at: Option<&Timestamp>) -> String {
+    match seen_at {
+        Some(_) => format!("absent, last seen {}", short_time(seen_at)),
         None => "never connected".to_owned(),
     }
 }
@@ -373,7 +374,7 @@ pub fn step_remark(step: &Step) -> String {
             agent.name,
             match agent.lacks_code {
                 true => "whose machines run no code: see `code` in agent.toml".to_owned(),
-                false => absent_since(agent.since.as_ref()),
+                false => absence(agent.since.as_ref()),
             }
         );
     }
@@ -408,6 +409,12 @@ mod tests {
 
     fn at(seconds: i64, nanos: i32) -> Option<Timestamp> {
         Some(Timestamp { seconds, nanos })
+    }
+
+    #[test]
+    fn absence_does_not_claim_when_it_began() {
+        let text = absence(at(60, 0).as_ref());
+        assert!(text.starts_with("absent, last seen "), "{text}");
     }
 
     #[test]

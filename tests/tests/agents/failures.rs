@@ -411,3 +411,35 @@ async fn machine_leaves_a_node_with_the_wrong_key() -> Result<()> {
     );
     machine.await_log("lacks the key").await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn machine_is_last_seen_when_its_node_stops() -> Result<()> {
+    let (api, _gate) = erp(true).await?;
+    let mut site = Site::start(1, &api, token()).await?;
+    let mut machine = site
+        .join("warehouse", "server-1", &site.cluster.node(1).grpc)
+        .await?;
+    let agent = site
+        .await_agent("the agent is connected", |agent| agent.connected)
+        .await?;
+    let stored = agent.machines[0].machine.as_ref().context("a machine")?;
+    let connected_s = stored.seen_at.as_ref().context("a time")?.seconds;
+    // The catalog ignores a note that follows another one within a second.
+    let stopped_s = until("the first note is old", async || {
+        let now = std::time::UNIX_EPOCH.elapsed().ok()?;
+        let now_s = i64::try_from(now.as_secs()).ok()?;
+        (now_s > connected_s + 2).then_some(now_s)
+    })
+    .await?;
+
+    site.cluster.node_mut(1).terminate().await?;
+    machine.signal(Signal::KILL)?;
+    machine.await_end().await?;
+    site.cluster.restart(1).await?;
+    let agent = site
+        .await_agent("the agent is absent", |agent| !agent.connected)
+        .await?;
+    let seen_s = agent.absent_since.as_ref().context("a time")?.seconds;
+    ensure!(seen_s >= stopped_s, "stopped at {stopped_s}: {agent:?}");
+    Ok(())
+}

@@ -12,12 +12,12 @@ test('agent says how many of its machines are connected', () => {
   const agent = create(AgentStateSchema, { connected: true, machines })
   expect(agentLook(agent)).toEqual({ state: 'succeeded', words: 'Connected, 1 of 3 machines' })
   const words = agent.machines.map((machine) => machineLook(machine, AT).words)
-  expect(words).toEqual(['Connected', 'Absent since 10:42', 'Never connected'])
+  expect(words).toEqual(['Connected', 'Absent, last seen 10:42', 'Never connected'])
 })
 
-test('agent without a connected machine says since when', () => {
+test('agent without a connected machine says when it was last seen', () => {
   const agent = create(AgentStateSchema, { absentSince: seenAt, machines: [{ machine: { seenAt } }] })
-  expect(agentLook(agent, AT)).toEqual({ state: 'dead', words: 'Absent since 10:42' })
+  expect(agentLook(agent, AT)).toEqual({ state: 'dead', words: 'Absent, last seen 10:42' })
   expect(agentLook(create(AgentStateSchema)).words).toBe('No machine has joined')
 })
 

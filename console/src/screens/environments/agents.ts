@@ -30,7 +30,7 @@ export function machineLook({ connected, machine }: MachineState, today = Date.n
 
 function absent(since: number | undefined, today: number): Look {
   if (since === undefined) return { state: 'none', words: 'Never connected' }
-  return { state: 'dead', words: `Absent since ${moment(since, today)}` }
+  return { state: 'dead', words: `Absent, last seen ${moment(since, today)}` }
 }
 
 /** Returns how a machine's clock differs from the cluster's, or an empty text if it hardly does. */

@@ -168,7 +168,7 @@
             <p>
               The step waits for the agent <b>{name}</b>, which
               {#if lacksCode}has no machine that runs code.
-              {:else if since}is absent since <Time at={ms(since)} />.
+              {:else if since}was last seen <Time at={ms(since)} />.
               {:else}has never connected.{/if}
             </p>
             <a href={href(`environments/agents/${encodeURIComponent(name)}`)}>Show the agent</a>

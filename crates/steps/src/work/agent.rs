@@ -65,7 +65,7 @@ use crate::{
 
 /// How long a new stream waits for partitions without a leader.
 const LEADERS_WAIT: Duration = Duration::from_secs(2);
-/// Time between two notes in the catalog that the machine is connected. They tell since when it is absent if this node dies.
+/// Time between two notes in the catalog that the machine is connected. If this node dies, the last note is the only trace.
 const SEEN_EVERY: Duration = Duration::from_secs(5 * 60);
 /// Time between two looks whether the upgrade of the cluster is complete.
 const LEVEL_EVERY: Duration = Duration::from_secs(5);
@@ -274,6 +274,7 @@ impl Line {
                 ended = self.write() => ended,
                 ended = self.pass_on(asked) => ended,
                 () = self.report() => Ok(()),
+                () = self.report_stop() => Ok(()),
                 () = self.show_life() => Ok(()),
             }
         };
@@ -513,6 +514,14 @@ impl Line {
             note_seen(&self.node, &self.machine, error).await;
             sleep(ERRORS_EVERY).await;
         }
+    }
+
+    /// Notes that the machine is connected when this node begins to stop. The end of the stream is too late for that: the
+    /// catalog may have no leader by then. Runs until it is dropped.
+    async fn report_stop(&self) {
+        self.node.finishing.cancelled().await;
+        note_seen(&self.node, &self.machine, String::new()).await;
+        std::future::pending::<()>().await;
     }
 }
 

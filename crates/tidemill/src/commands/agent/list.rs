@@ -11,7 +11,7 @@ use crate::{
     context::Context,
     failure::Failure,
     table::{Cell, Style, Table},
-    views::{absent_since, short_time, time},
+    views::{absence, short_time, time},
 };
 
 /// List the agents with their machines: which are connected, and how many steps run or wait.
@@ -77,9 +77,7 @@ fn table(agents: &[AgentState]) -> Table {
             let connected = match (state.connected, &state.machine) {
                 (true, _) if state.runs_code => Cell::styled("connected, runs code", Style::Green),
                 (true, _) => Cell::styled("connected", Style::Green),
-                (false, Some(_)) => {
-                    Cell::styled(absent_since(machine.seen_at.as_ref()), Style::Red)
-                }
+                (false, Some(_)) => Cell::styled(absence(machine.seen_at.as_ref()), Style::Red),
                 (false, None) => Cell::styled("no machine has joined", Style::Yellow),
             };
             let waiting = if at == 0 {
