@@ -4,6 +4,7 @@
 //! environment in a folder of its own, which never changes once it is complete. For JavaScript, npm does the work of
 //! uv, and the folder contains `node_modules`.
 
+mod digest;
 mod folder;
 mod interpreter;
 mod npm;
@@ -19,12 +20,12 @@ mod tests;
 mod uv;
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     fs::File,
     io,
     path::{Path, PathBuf},
     process::{Command, Stdio},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -99,6 +100,8 @@ struct Built {
     folder: Folder,
     /// By hash of account, Python version and requirements.
     known: Mutex<HashMap<[u8; 32], Arc<Slot>>>,
+    /// The ids of the environments that this process has installed, or has checked for damage.
+    intact: Mutex<HashSet<String>>,
     /// By version specifiers of Python, or [`NODE`].
     interpreters: Mutex<HashMap<String, (Instant, Interpreter)>>,
 }
@@ -134,6 +137,7 @@ impl Environments {
             uv: Uv::new(options, &folder),
             folder,
             known: Mutex::default(),
+            intact: Mutex::default(),
             interpreters: Mutex::default(),
         }))
     }
@@ -164,7 +168,8 @@ impl Environments {
     }
 
     /// Returns the environment for a language, a version of Python and locked requirements. Creates it if it does not exist
-    /// yet. Then it counts for `owner`, an account that shares the disk with others.
+    /// yet, or if it is damaged at its first use in this process. Then it counts for `owner`, an account that shares the disk
+    /// with others.
     ///
     /// # Errors
     /// `PYTHON_ENVIRONMENT`
@@ -278,6 +283,7 @@ impl Built {
         // Others share the lock, and may keep it for the many minutes of an installation.
         if let Some(_held) = folder::hold(folder)
             && folder::is_ready(folder).unwrap_or(false)
+            && self.is_intact(&environment).await.unwrap_or(false)
         {
             return Ok(environment);
         }
@@ -287,7 +293,12 @@ impl Built {
             is_temporary: true,
             ..cannot("lock", error)
         })?;
-        if !folder::is_ready(folder).map_err(|error| cannot("read", error))? {
+        let is_usable = self.is_usable(&environment).await;
+        let is_usable = is_usable.map_err(|error| Failure {
+            is_of_machine: true,
+            ..cannot("read", error)
+        })?;
+        if !is_usable {
             let room = |wanted| async move {
                 let room = self.room(owner, wanted).await;
                 room.map_err(|error| cannot("find room for", error))
@@ -316,11 +327,63 @@ impl Built {
                 bytes = more;
             }
             let (complete, owner) = (folder.clone(), owner.to_owned());
-            let marked = spawn_blocking(move || folder::set_ready(&complete, &owner)).await;
+            let marked = spawn_blocking(move || {
+                digest::write(&complete)?;
+                folder::set_ready(&complete, &owner)
+            });
+            let marked = marked.await;
             let marked = marked.unwrap_or_else(|error| Err(io::Error::other(error)));
             marked.map_err(|error| cannot("complete", error))?;
+            self.set_intact(&environment);
         }
         Ok(environment)
+    }
+
+    /// Returns whether an environment is complete and intact. Reports damage. The caller has locked it.
+    async fn is_usable(&self, environment: &Environment) -> io::Result<bool> {
+        if !folder::is_ready(&environment.folder)? {
+            return Ok(false);
+        }
+        if self.is_intact(environment).await? {
+            return Ok(true);
+        }
+        tracing::error!(
+            environment = %environment.folder.display(),
+            "installed packages are damaged, so they are installed again; earlier runs may have had wrong results"
+        );
+        if environment.language == Language::Python {
+            // The files are hard links into uv's cache, which would pass the damage on to new environments.
+            let all = self.folder.path().to_owned();
+            let deleted = spawn_blocking(move || folder::delete_cache(&all)).await;
+            deleted.map_err(io::Error::other)??;
+        }
+        Ok(false)
+    }
+
+    /// Compares a complete environment with its digest, unless this process knows that it is intact.
+    async fn is_intact(&self, environment: &Environment) -> io::Result<bool> {
+        if self.intact().contains(&environment.id) {
+            return Ok(true);
+        }
+        let folder = environment.folder.clone();
+        let checked = spawn_blocking(move || digest::is_intact(&folder)).await;
+        let is_intact = checked.map_err(io::Error::other)??;
+        if is_intact {
+            self.set_intact(environment);
+        }
+        Ok(is_intact)
+    }
+
+    fn set_intact(&self, environment: &Environment) {
+        let mut intact = self.intact();
+        if intact.len() >= 2 * PYTHON_WORKFLOWS_MAX {
+            intact.clear();
+        }
+        intact.insert(environment.id.clone());
+    }
+
+    fn intact(&self) -> MutexGuard<'_, HashSet<String>> {
+        self.intact.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the environment with its place, which may not exist yet.

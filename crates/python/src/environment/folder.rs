@@ -12,7 +12,7 @@ use rustix::fs::OFlags;
 use tidemill_types::limits::PYTHON_BUILD_MS_MAX;
 use tokio::time::sleep;
 
-use super::{room, uv::base};
+use super::{digest, room, uv::base};
 use crate::{own_file, remove::remove};
 
 /// Marks an environment that is complete, and contains its size in bytes and its owner. Its time is that of the last use.
@@ -225,6 +225,7 @@ fn take(folder: &Path, environment: &Path, may_go: fn(&Path) -> bool) -> io::Res
         moved => moved?,
     }
     remove(&environment.with_extension(UNFINISHED))?;
+    remove(&digest::file_of(environment))?;
     Ok(true)
 }
 

@@ -16,8 +16,8 @@ use tidemill_types::sharing::HELD_PER_FREE;
 use super::folder::{ID_CHARS, delete, delete_cache, last_use, ready_file};
 use crate::own_file;
 
-/// Maximum number of files that are counted for the size of an environment.
-const FILES_MAX: usize = 1_000_000;
+/// Maximum number of files that are counted for the size of an environment, or hashed for its digest.
+pub(super) const FILES_MAX: usize = 1_000_000;
 /// Each file counts with at least this size, so an account with many empty files loses its packages first.
 const FILE_BYTES_MIN: u64 = 4_096;
 

@@ -309,6 +309,45 @@ async fn uv_creates_an_environment_once_for_two_processes() {
 }
 
 #[tokio::test]
+async fn damaged_environment_is_created_again_after_a_restart() {
+    let root = tempfile::tempdir().expect("a folder");
+    let restart = async || {
+        let built = environments(root.path(), Path::new("/no/such/uv"));
+        let found = built.get(Language::Python, "", "", "").await;
+        found.expect("an environment").folder
+    };
+    let folder = restart().await;
+    let (file, added) = (folder.join("pyvenv.cfg"), folder.join("added"));
+    let original = fs::read(&file).expect("read");
+    fs::write(&added, "").expect("written");
+    restart().await;
+    assert!(added.exists());
+    fs::write(&file, "damaged").expect("written");
+    restart().await;
+    assert_eq!(fs::read(&file).expect("read"), original);
+}
+
+#[tokio::test]
+async fn uv_does_not_take_a_damaged_package_from_its_cache() {
+    let index = Index::new();
+    let restart = async || {
+        let built = index.environments();
+        let found = built.get(Language::Python, "", &index.requirements, "");
+        found.await.expect("an environment").program
+    };
+    let python = restart().await;
+    let question = "import tide_tiny; print(tide_tiny.__file__)";
+    let file = printed(Command::new(python).args(["-I", "-c", question]));
+    let original = fs::read(file.trim()).expect("read");
+    fs::write(file.trim(), "WORD = 'tinx'").expect("written");
+    // Another installation keeps the cache from being deleted.
+    let all = index.folder.path().join("data/environments");
+    let _running = folder::hold_cache(&all).expect("a lock");
+    restart().await;
+    assert_eq!(fs::read(file.trim()).expect("read"), original);
+}
+
+#[tokio::test]
 async fn uv_rejects_a_package_with_another_hash() {
     let index = Index::new();
     let hash = index.requirements.len() - 64;

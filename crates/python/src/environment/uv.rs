@@ -17,7 +17,7 @@ use rustix::fs::OFlags;
 use tidemill_types::limits::{PYTHON_BUILD_MS_MAX, PYTHON_BUILD_WRITTEN_BYTES_MAX};
 
 use super::{
-    Environment, EnvironmentOptions, failure,
+    Environment, EnvironmentOptions, digest, failure,
     folder::{Folder, cache_in, hold_cache},
     interpreter::Interpreter,
     lock_of, program, programs,
@@ -183,6 +183,11 @@ impl Uv {
         } else {
             // With `--no-build`, a setting could still make an exception for a package.
             arguments.extend(["--only-binary=:all:", "--no-binary=:none:"].map(OsString::from));
+            // A digest remains from a damaged installation, whose files were hard links into the cache. That cache may still
+            // exist: it may be the operator's own, or another uv may have used it.
+            if digest::file_of(folder).exists() {
+                arguments.push("--no-cache".into());
+            }
             &both
         };
         let files = Files {
