@@ -76,6 +76,8 @@ pub(crate) fn keep(
             has_readme: false,
             seen: BTreeMap::new(),
         };
+        // Otherwise, a restart would hide the loss until the first look.
+        keeper.report_loss();
         loop {
             sleep(test.map_or(LOOKED_EVERY, |_| TEST_LOOKED_EVERY)).await;
             keeper.look().await;
@@ -99,8 +101,9 @@ impl Keeper<'_> {
     /// Looks at all partitions, and reports the first that needs attention.
     async fn look(&mut self) {
         let node = Arc::clone(self.node);
+        let mut is_reported = self.report_loss();
         let kept = self.partition(&node.catalog).await;
-        let mut is_reported = self.report_failure(PartitionId::CATALOG, kept);
+        is_reported = is_reported || self.report_failure(PartitionId::CATALOG, kept);
         for partition in &node.partitions {
             let kept = self.partition(partition).await;
             is_reported = is_reported || self.report_failure(partition.partition(), kept);
@@ -109,6 +112,21 @@ impl Keeper<'_> {
             node.metrics.journal_fault.set(0.0);
             self.faults.journal.send_replace(String::new());
         }
+    }
+
+    /// Reports that records were removed for good, and returns whether it has done so. Followers report it too: the alert
+    /// watches each node separately, so a change of the leader would restart its waiting time.
+    fn report_loss(&self) -> bool {
+        let node = self.node;
+        (0..=node.partition_count())
+            .map(PartitionId)
+            .any(|partition| {
+                self.cut(partition).is_ok_and(|cut| {
+                    let free_percent = node.replica.free_percent(partition);
+                    let checked = check_loss(&node.config.journal.archive, &cut, free_percent);
+                    self.report_failure(partition, checked)
+                })
+            })
     }
 
     /// Reports a failure at once, because an archive that hangs takes [`FILE_TIME_MAX`] for each further partition. Returns
@@ -456,6 +474,26 @@ fn end_of_archive(cut: &JournalCutRow) -> JournalHead {
     }
 }
 
+/// Returns an error if records are lost without the operator's consent, and the disk is still filling. The size of the journal
+/// does not count, because a removal can take it below `journal.keep` for a while.
+fn check_loss(
+    archive: &JournalArchive,
+    cut: &JournalCutRow,
+    free_percent: u32,
+) -> Result<(), String> {
+    if *archive != JournalArchive::NotChosen
+        || cut.lost == 0
+        || free_percent >= WARNED_BELOW_PERCENT
+    {
+        return Ok(());
+    }
+    Err(format!(
+        "the journal has no archive, and the nodes have removed its oldest records for good. They remove more while less than \
+         {REMOVED_BELOW_PERCENT} % of the disk is free. Set `archive` in the section [journal] of node.toml; \"none\" accepts \
+         the loss. This warning also ends when {WARNED_BELOW_PERCENT} % are free"
+    ))
+}
+
 /// Returns an error if the archive lacks the last file. Then the nodes use different folders, or one is not mounted.
 async fn check_place(archive: &Archive, last_file: &str) -> Result<(), String> {
     if last_file.is_empty() || within_time(archive.has(last_file)).await? {
@@ -498,6 +536,28 @@ fn text(error: impl std::fmt::Display) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn loss_is_reported_until_the_operator_chooses_or_the_disk_has_room() {
+        let cut = |lost| JournalCutRow {
+            removed: 9,
+            lost,
+            ..JournalCutRow::default()
+        };
+        let not_chosen = JournalArchive::NotChosen;
+        for free_percent in [0, REMOVED_BELOW_PERCENT, WARNED_BELOW_PERCENT - 1] {
+            let text = check_loss(&not_chosen, &cut(9), free_percent).expect_err("a loss");
+            assert!(text.contains("have removed"), "{text}");
+        }
+        assert_eq!(
+            check_loss(&not_chosen, &cut(9), WARNED_BELOW_PERCENT),
+            Ok(())
+        );
+        assert_eq!(check_loss(&not_chosen, &cut(0), 0), Ok(()));
+        for chosen in [JournalArchive::None, JournalArchive::At("/mnt".into())] {
+            assert_eq!(check_loss(&chosen, &cut(9), 0), Ok(()));
+        }
+    }
 
     #[tokio::test]
     async fn only_a_folder_can_be_on_the_disk_of_the_node() {
