@@ -241,6 +241,13 @@ impl Folder {
         Ok((settings, token))
     }
 
+    /// Returns the addresses of the cluster, or `None` if the file is invalid or has none. Unlike [`Self::settings`], this does
+    /// not look at `folders`, which may be on a network drive that hangs.
+    pub(crate) fn endpoints(&self) -> Option<Vec<Url>> {
+        let endpoints = Settings::parse(&self.read(SETTINGS).ok()??).ok()?.endpoints;
+        (!endpoints.is_empty()).then_some(endpoints)
+    }
+
     /// Stores the addresses of the cluster. All other settings stay as the owner of the machine has written them.
     ///
     /// # Errors
@@ -260,7 +267,7 @@ impl Folder {
     fn set(&self, key: &str, value: &str) -> Result<(), AgentError> {
         let text = self.read(SETTINGS)?.unwrap_or_else(|| {
             format!(
-                "# The nodes of the cluster, or their load balancer.\nendpoints = []\n\n\
+                "# The nodes of the cluster, or their load balancer. A change needs no restart.\nendpoints = []\n\n\
                  # The only addresses that `http` steps can reach from this machine. Restart the agent after a change.\nallow = {ALLOW_DEFAULT:?}\n"
             )
         });

@@ -188,6 +188,11 @@ impl Agent<'_> {
         // The last logged error of each endpoint.
         let mut logged = vec![(String::new(), begun); self.settings.endpoints.len()];
         loop {
+            // Nodes may have been replaced, and a restart would lose the results in memory.
+            if let Some(endpoints) = self.folder.endpoints() {
+                logged.resize(endpoints.len(), (String::new(), begun));
+                self.settings.endpoints = endpoints;
+            }
             let endpoint = self.settings.endpoints[turn % self.settings.endpoints.len()].clone();
             let is_last = finishing.is_cancelled();
             let opened = tokio::select! {

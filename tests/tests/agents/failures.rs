@@ -443,3 +443,17 @@ async fn machine_is_last_seen_when_its_node_stops() -> Result<()> {
     ensure!(seen_s >= stopped_s, "stopped at {stopped_s}: {agent:?}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn running_machine_follows_corrected_endpoints() -> Result<()> {
+    let (api, _gate) = erp(true).await?;
+    let site = Site::start(1, &api, token()).await?;
+    let node = &site.cluster.node(1).grpc;
+    let line = Line::to(node, false).await?;
+    let machine = site.join("warehouse", "server-1", &line.address).await?;
+    line.wire.send(Wire::Broken)?;
+    machine.await_log("the agent has no connection").await?;
+    let endpoints = format!("endpoints = ['http://{}', 'http://{node}']", line.address);
+    std::fs::write(machine.file("agent.toml"), endpoints)?;
+    site.all_succeed(&site.order(0..1).await?).await
+}
