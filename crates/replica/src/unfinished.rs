@@ -20,8 +20,8 @@ impl Replica {
         let plan = self.directory.plan();
         let mut groups = self.groups();
         groups.retain(|group| plan.is_none() || group.id() == PartitionId::CATALOG);
-        // A replica that was removed hears of no later change.
-        groups.retain(|group| !group.lacks_vote());
+        // A replica that was removed or has stopped may miss later changes.
+        groups.retain(|group| !group.lacks_vote() && group.fault().is_none());
         let voters = Vec::from_iter(
             groups
                 .iter()

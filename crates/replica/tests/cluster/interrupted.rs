@@ -61,3 +61,20 @@ async fn leader_completes_an_abandoned_change_of_voters() {
     drop(group);
     stop(&mut nodes).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stopped_replica_reports_no_unfinished_change() {
+    let mut nodes = cluster(1, SnapshotPolicy::default()).await;
+    let at = leader(&nodes, GROUP).await;
+    let (replica, other) = (nodes[at].replica(), nodes[(at + 1) % 3].id);
+    replica.remove_from(GROUP, other).await.expect("removed");
+    let reported = async {
+        while replica.unfinished_changes().is_empty() {
+            sleep(PAUSE).await;
+        }
+    };
+    timeout(PATIENCE, reported).await.expect("reported in time");
+    nodes[at].group(GROUP).retire("damaged");
+    assert_eq!(replica.unfinished_changes(), [""; 0]);
+    stop(&mut nodes).await;
+}
