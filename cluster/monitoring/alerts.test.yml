@@ -275,6 +275,17 @@ tests:
         exp_samples:
           - {labels: '{alertname="TidemillOtherProblem", problem="worker_down"}', value: 1}
 
+  - name: a panic before the first scrape
+    interval: 1m
+    input_series:
+      - {series: 'tidemill_problem_count{instance="a", problem="logic_panicked"}', values: 1+0x5}
+      - {series: 'tidemill_actor_panics_total{instance="a", partition="1"}', values: 1+0x5}
+    promql_expr_test:
+      - eval_time: 5m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="TidemillBug"}', value: 1}
+
   - name: everything else
     interval: 1m
     input_series:

@@ -272,10 +272,13 @@ groups:
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillschedulespaused
 
       - alert: TidemillBug
-        expr: increase(tidemill_actor_panics_total[1h]) > 0
+        # The counter shows no increase if the panic came before the first scrape.
+        expr: |
+          increase(tidemill_actor_panics_total[1h]) > 0
+          or on (instance) tidemill_problem_count{problem="logic_panicked"} > 0
         labels: {severity: warning}
         annotations:
-          summary: "The logic of partition {{ $labels.partition }} has panicked on {{ $labels.instance }}, and was restarted."
+          summary: "The logic of a partition has panicked on {{ $labels.instance }}, and was restarted."
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillbug
 
       # All problems without a rule above, also those that a later release adds.
