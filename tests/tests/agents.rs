@@ -300,6 +300,38 @@ async fn token_renews_itself_while_a_request_runs_and_the_old_one_ends() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn steps_run_while_the_write_of_a_new_token_hangs() -> Result<()> {
+    let (api, _gate) = erp(true).await?;
+    let site = Site::start(1, &api, token()).await?;
+    let mut machine = site
+        .join("warehouse", "server-1", &site.cluster.node(1).grpc)
+        .await?;
+    machine.signal(Signal::TERM)?;
+    machine.await_end().await?;
+    let settings = std::fs::read_to_string(machine.file("agent.toml"))?;
+    std::fs::write(
+        machine.file("agent.toml"),
+        settings + "renew_token_after = '5s'\n",
+    )?;
+    // Nobody reads this pipe, so it never opens for writing.
+    let made = std::process::Command::new("mkfifo")
+        .arg(machine.file("token.partial"))
+        .status()?;
+    ensure!(made.success());
+    machine.run()?;
+    site.await_agent("the token is renewed", |agent| {
+        let machine = agent.machines[0].machine.as_ref();
+        machine
+            .and_then(|machine| machine.token.as_ref())
+            .is_some_and(|token| token.number > 1)
+    })
+    .await?;
+    let ids = site.order(0..1).await?;
+    site.all_succeed(&ids).await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn development_server_runs_an_agent_also_after_a_restart() -> Result<()> {
     let (api, _gate) = erp(true).await?;
     // Only for its free ports.

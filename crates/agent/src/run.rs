@@ -2,6 +2,9 @@
 //!
 //! Steps and their results outlive the streams. Each new stream begins with the list of all tasks that this process has.
 //! The cluster sends all others again without doubt, so that list must be complete.
+//!
+//! While the agent has steps or asks for them, its task must not touch the disk. If that hung, the agent would stay connected and
+//! run none of them.
 
 mod tasks;
 
@@ -22,6 +25,7 @@ use tidemill_types::{
 };
 use tokio::{
     sync::mpsc,
+    task::{JoinHandle, spawn_blocking},
     time::{Instant, MissedTickBehavior, interval, sleep, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
@@ -56,6 +60,8 @@ const FINISH_MAX: Duration = Duration::from_secs(60);
 const FLUSH_MAX: Duration = Duration::from_secs(10);
 /// Pause after a renewal of the token has failed.
 const RENEW_AGAIN: Duration = Duration::from_secs(60);
+/// How long an attempt to connect waits for the disk.
+const READ_WAIT: Duration = Duration::from_secs(1);
 
 /// Returns a future that waits for SIGTERM or Ctrl+C.
 ///
@@ -130,6 +136,8 @@ pub(crate) async fn run_once(
         stream: 0,
         last_error,
         has_connected: false,
+        reading: None,
+        storing: None,
     };
     let give_up = async {
         stop.await;
@@ -163,7 +171,15 @@ struct Agent<'a> {
     stream: u32,
     last_error: String,
     has_connected: bool,
+    /// The unfinished read of [`Self::read_again`]. A disk that hangs must not get a thread for each attempt.
+    reading: Option<Reading>,
+    storing: Option<Storing>,
 }
+
+type Reading = JoinHandle<(Option<Vec<Url>>, Option<Trust>)>;
+
+/// The write of a new token. It outlasts its stream, because a further renewal would make the token invalid while it is written.
+type Storing = JoinHandle<Result<TokenText, AgentError>>;
 
 /// An open stream.
 struct Stream {
@@ -188,11 +204,8 @@ impl Agent<'_> {
         // The last logged error of each endpoint.
         let mut logged = vec![(String::new(), begun); self.settings.endpoints.len()];
         loop {
-            // Nodes may have been replaced, and a restart would lose the results in memory.
-            if let Some(endpoints) = self.folder.endpoints() {
-                logged.resize(endpoints.len(), (String::new(), begun));
-                self.settings.endpoints = endpoints;
-            }
+            self.read_again().await;
+            logged.resize(self.settings.endpoints.len(), (String::new(), begun));
             let endpoint = self.settings.endpoints[turn % self.settings.endpoints.len()].clone();
             let is_last = finishing.is_cancelled();
             let opened = tokio::select! {
@@ -216,7 +229,13 @@ impl Agent<'_> {
                     machine.line.send_replace(None);
                     let status = match left {
                         Ok(Left::ForGood) if is_last => return Ok(Ended::Stopped),
-                        Ok(Left::ForGood) => return self.upgrades.hand_over(self.tasks.machine().code.is_some()).map(|()| Ended::ForUpgrade),
+                        Ok(Left::ForGood) => {
+                            // The next program reads the token from the disk.
+                            if let Some(storing) = self.storing.take() {
+                                let _ = storing.await;
+                            }
+                            return self.upgrades.hand_over(machine.code.is_some()).map(|()| Ended::ForUpgrade);
+                        }
                         Ok(Left::ForAnother) => continue,
                         Err(status) if status.code() == Code::Unauthenticated => return self.removed(),
                         Err(status) => status,
@@ -264,13 +283,32 @@ impl Agent<'_> {
         Err(AgentError("this machine was removed from its agent, and has deleted its token. To use it again, join it with a new invitation".to_owned()))
     }
 
-    async fn open(&mut self, endpoint: &Url) -> Result<Stream, Status> {
-        // The cluster may have a new authority. While the file is missing or invalid, its last valid content counts.
-        if let Ok(Some(pem)) = self.folder.read(CA)
-            && let Ok(trust) = Trust::only(&pem)
-        {
+    /// Reads the endpoints and the authority, because they may change, and a restart would lose the results in memory. While a
+    /// file is missing, invalid or slow, its last valid content counts.
+    async fn read_again(&mut self) {
+        let folder = self.folder.clone();
+        let read = move || {
+            let pem = folder.read(CA).ok().flatten();
+            (
+                folder.endpoints(),
+                pem.and_then(|pem| Trust::only(&pem).ok()),
+            )
+        };
+        let reading = self.reading.get_or_insert_with(|| spawn_blocking(read));
+        let Ok(found) = timeout(READ_WAIT, reading).await else {
+            return;
+        };
+        self.reading = None;
+        let (endpoints, trust) = found.unwrap_or_default();
+        if let Some(endpoints) = endpoints {
+            self.settings.endpoints = endpoints;
+        }
+        if let Some(trust) = trust {
             self.line = Line::new(&self.settings, trust);
         }
+    }
+
+    async fn open(&mut self, endpoint: &Url) -> Result<Stream, Status> {
         let channel = self
             .line
             .open(endpoint)
@@ -318,8 +356,8 @@ impl Agent<'_> {
 
     /// Returns true if the agent must take no steps, because it changes to a new program. Code may run for an hour, so `http`
     /// steps continue until it has ended.
-    fn is_draining(&self) -> bool {
-        self.upgrades.is_ready() && !self.tasks.runs_code()
+    fn is_draining(upgrades: &Upgrades, tasks: &Tasks) -> bool {
+        upgrades.is_ready() && !tasks.runs_code()
     }
 
     /// Uses a stream until it ends. `is_last` is true if the agent stops, and so asks for no tasks on it.
@@ -330,7 +368,7 @@ impl Agent<'_> {
             mut incoming,
             welcome,
         } = stream;
-        let is_draining = self.is_draining();
+        let is_draining = Self::is_draining(self.upgrades, &self.tasks);
         let is_leaving = is_last || is_draining;
         self.tasks.begin_stream(!is_leaving);
         let mut answering = FuturesUnordered::new();
@@ -342,7 +380,8 @@ impl Agent<'_> {
             &channel,
             self.token.clone(),
             &welcome,
-            self.settings.renew_token_after
+            self.settings.renew_token_after,
+            &mut self.storing
         ));
         let mut was_asked = false;
         let left = loop {
@@ -350,7 +389,7 @@ impl Agent<'_> {
             if is_leaving && self.tasks.is_empty() && has_answered {
                 break Left::ForGood;
             }
-            if self.is_draining() != is_draining && has_answered {
+            if Self::is_draining(self.upgrades, &self.tasks) != is_draining && has_answered {
                 break Left::ForAnother;
             }
             self.tasks.wants_code = !self.upgrades.is_ready();
@@ -403,7 +442,11 @@ async fn renew_token(
     present: TokenText,
     welcome: &MachineWelcome,
     after: Duration,
+    storing: &mut Option<Storing>,
 ) -> TokenText {
+    if let Some(Ok(token)) = stored(storing).await {
+        return token;
+    }
     let after = if welcome.token_is_replaced {
         Duration::from_millis(MACHINE_TOKEN_AGE_MS_MIN)
     } else {
@@ -418,18 +461,29 @@ async fn renew_token(
     };
     loop {
         let renewed = call(channel, signed(&present, request.clone())).await;
-        match renewed
-            .map_err(AgentError::from)
-            .and_then(|_| folder.write(TOKEN, next.expose()))
-        {
-            Ok(()) => {
-                tracing::info!("the machine has a new token");
-                return next;
+        let written = match renewed {
+            Ok(_) => {
+                let (folder, next) = (folder.clone(), next.clone());
+                let write = move || folder.write(TOKEN, next.expose()).map(|()| next);
+                *storing = Some(spawn_blocking(write));
+                stored(storing).await.expect("the write has just begun")
             }
+            Err(status) => Err(AgentError::from(status)),
+        };
+        match written {
+            Ok(token) => return token,
             Err(error) => {
                 tracing::warn!(%error, "the token cannot be renewed now; the present one stays valid")
             }
         }
         sleep(RENEW_AGAIN).await;
     }
+}
+
+/// Waits until a new token is on the disk. Returns `None` if none is being written.
+async fn stored(storing: &mut Option<Storing>) -> Option<Result<TokenText, AgentError>> {
+    let written = storing.as_mut()?.await;
+    *storing = None;
+    let written = written.unwrap_or_else(|error| Err(AgentError(error.to_string())));
+    Some(written.inspect(|_| tracing::info!("the machine has a new token")))
 }

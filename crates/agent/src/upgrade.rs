@@ -94,6 +94,8 @@ pub(crate) struct Upgrades {
     is_allowed: bool,
     /// The running upgrade with its current stage.
     running: Mutex<Option<Running>>,
+    /// Id of the last upgrade, and why it has failed. This copy of the record lets the agent answer while its disk hangs.
+    last: Mutex<(String, String)>,
     asked: Notify,
 }
 
@@ -107,16 +109,22 @@ struct Running {
 
 impl Upgrades {
     pub fn new(folder: &Folder, is_allowed: bool) -> Self {
+        let record = Record::read(folder).unwrap_or_default();
         Self {
             folder: folder.clone(),
             is_allowed,
             running: Mutex::default(),
+            last: Mutex::new((record.request, record.failure)),
             asked: Notify::new(),
         }
     }
 
     fn running(&self) -> MutexGuard<'_, Option<Running>> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn last(&self) -> MutexGuard<'_, (String, String)> {
+        self.last.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the state of the upgrade with this id. Begins it if it is new.
@@ -136,14 +144,14 @@ impl Upgrades {
         }
         let mut running = self.running();
         if running.is_none() {
-            let record = Record::read(&self.folder)?;
-            if record.request == request {
-                return match record.failure.as_str() {
+            let (last, failure) = self.last().clone();
+            if last == request {
+                return match failure.as_str() {
                     "" => Ok((
                         UpgradeState::Done,
                         "runs the program of the cluster".to_owned(),
                     )),
-                    _ => Err(AgentError(record.failure)),
+                    _ => Err(AgentError(failure)),
                 };
             }
             self.asked.notify_one();
@@ -221,11 +229,15 @@ impl Upgrades {
             if !failure.is_empty() {
                 tracing::warn!(failure, "the upgrade has failed");
             }
-            let mut running = self.running();
-            let request = running.take().unwrap_or_default().request;
-            if let Err(error) = Record::change(&self.folder, |record| {
-                (record.request, record.failure) = (request, failure)
-            }) {
+            let request = self.running().take().unwrap_or_default().request;
+            *self.last() = (request.clone(), failure.clone());
+            let folder = self.folder.clone();
+            let store = move || {
+                Record::change(&folder, |record| {
+                    (record.request, record.failure) = (request, failure);
+                })
+            };
+            if let Ok(Err(error)) = tokio::task::spawn_blocking(store).await {
                 tracing::warn!(%error, "the end of the upgrade cannot be stored");
             }
         }
