@@ -169,21 +169,29 @@ fn encodings(text: &str) -> impl Iterator<Item = String> {
     // Python's `quote` keeps the first, and JavaScript's `encodeURIComponent` the second.
     let in_urls = ["/", "!'()*", ""].map(|kept| url_encoded(text, kept));
     let in_forms = in_urls.clone().map(|text| text.replace("%20", "+"));
-    let in_json = [escaped(text), in_ascii(&escaped(text))];
-    // Python's `repr` and Node's `inspect` prefer single quotation marks.
-    let printed = escaped(text).replace("\\\"", "\"");
-    let printed = [printed.replace('\'', "\\'"), printed];
+    let once = quoted(text);
+    // A printed error of an HTTP client has the JSON of the request as a string, which escapes the text again.
+    let [in_json, in_ascii_json, ..] = &once;
+    let twice = [quoted(in_json), quoted(in_ascii_json)];
     let as_bytes = text.as_bytes().escape_ascii().to_string();
     let as_bytes = as_bytes.replace("\\\"", "\"");
     let as_bytes = [as_bytes.replace("\\'", "'"), as_bytes];
     let in_base64 = (0..3).flat_map(|before| in_base64(text, before));
-    in_json
-        .into_iter()
-        .chain(printed)
+    once.into_iter()
+        .chain(twice.into_iter().flatten())
         .chain(as_bytes)
         .chain(in_urls)
         .chain(in_forms)
         .chain(in_base64)
+}
+
+/// Returns a text as it appears between quotation marks: first in two forms of JSON, then in two forms of printed objects.
+fn quoted(text: &str) -> [String; 4] {
+    let json = escaped(text);
+    let ascii_json = in_ascii(&json);
+    // Python's `repr` and Node's `inspect` prefer single quotation marks.
+    let printed = json.replace("\\\"", "\"");
+    [json, ascii_json, printed.replace('\'', "\\'"), printed]
 }
 
 /// Returns JSON with escaped letters, as Python's `json.dumps` writes it.
@@ -260,6 +268,18 @@ mod tests {
         let mask = Mask::new([r#"pass"word\1"#, r#"it's "secret""#]);
         let printed = r#"{'a': 'pass"word\\1', 'b': 'it\'s "secret"'}"#;
         assert_eq!(mask.text(printed), "{'a': '***', 'b': '***'}");
+    }
+
+    #[test]
+    fn secrets_are_hidden_in_json_that_is_escaped_again() {
+        let mask = Mask::new([r#"Pa'ss"wörd\1"#]);
+        for printed in [
+            r#"<Pa'ss\\\"wörd\\\\1>"#,
+            r#"<Pa\'ss\\"wörd\\\\1>"#,
+            r#"<Pa\'ss\\"w\\u00f6rd\\\\1>"#,
+        ] {
+            assert_eq!(mask.text(printed), "<***>");
+        }
     }
 
     #[test]
