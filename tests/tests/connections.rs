@@ -299,6 +299,29 @@ async fn repeated_post_or_patch_of_a_secret_takes_effect_once() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn secret_is_not_deleted_as_an_auth_client() -> Result<()> {
+    let cluster = Cluster::builder(1).variable("TIDEMILL_SECRETS_KEY", KEYS[0]);
+    let cluster = cluster.start().await?;
+    let node = &cluster.node(1).http;
+    let body = json!({ "type": "API_KEY", "value": { "key": "secret" } }).to_string();
+    let headers = [("content-type", "application/json")];
+    let created = send(node, "POST /api/v1/secrets", &headers, body.as_bytes()).await?;
+    let created: serde_json::Value = serde_json::from_slice(&created.body)?;
+    let id = created["data"]["_id"].as_str().context("an id")?;
+    for (collection, request_id, status) in [
+        ("auth-clients", "a", 404),
+        ("secrets", "b", 204),
+        ("secrets", "b", 204),
+        ("secrets", "c", 404),
+    ] {
+        let line = format!("DELETE /api/v1/{collection}/{id}");
+        let answer = send(node, &line, &[("idempotency-key", request_id)], b"").await?;
+        ensure!(answer.status == status, "{line}: {}", answer.status);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn secret_reaches_its_api_until_it_is_revoked_and_survives_a_new_key() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let file = folder.path().join("secrets.key");

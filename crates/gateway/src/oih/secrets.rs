@@ -19,6 +19,7 @@ use tidemill_proto::v1::{
     ApplyResourceRequest, Connection, ConnectionAuth, DeleteResourceRequest, Resource,
     resource::Spec,
 };
+use tonic::Code;
 
 use super::{
     accounts::{each, read},
@@ -169,8 +170,22 @@ pub(super) async fn change(
     reply(&caller, &uri, &changed)
 }
 
-/// `DELETE /{id}`: deletes a connection.
-pub(super) async fn delete(caller: Caller, Path(id): Path<String>, headers: HeaderMap) -> Answer {
+/// `DELETE /{id}`: deletes a connection, if this collection has it.
+pub(super) async fn delete(
+    caller: Caller,
+    uri: Uri,
+    Path(id): Path<String>,
+    headers: HeaderMap,
+) -> Answer {
+    check(&caller)?;
+    match parts::resource(&caller, KIND, &id).await {
+        Ok(resource) => {
+            reply(&caller, &uri, &resource)?;
+        }
+        // A repeated request finds no connection, but the catalog still has its answer.
+        Err(error) if error.code() == Code::NotFound => {}
+        Err(error) => return Err(error.into()),
+    }
     let request = DeleteResourceRequest {
         kind: KIND.to_owned(),
         name: id.clone(),
