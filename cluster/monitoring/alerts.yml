@@ -108,7 +108,7 @@ groups:
         expr: tidemill_problem_count{problem="disk_hangs"} > 0
         labels: {severity: critical}
         annotations:
-          summary: "A write to the disk of {{ $labels.instance }} does not end."
+          summary: "A read or write on the disk of {{ $labels.instance }} does not end."
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemilldiskhangs
 
       - alert: TidemillDiskFilling

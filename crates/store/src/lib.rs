@@ -14,6 +14,7 @@ mod log;
 mod memory;
 mod node;
 mod options;
+mod reads;
 mod space;
 mod state;
 mod stats;
@@ -28,6 +29,7 @@ pub use local_replica::LocalReplica;
 pub use log::{Done, LogEntry, LogStore};
 pub use node::NodeStore;
 pub use options::{OnFailStop, StoreOptions};
+pub use reads::{ReadId, reads_in_progress};
 pub use space::{CRITICAL_DIVISOR, Space};
 pub use state::{
     CHECKPOINT_LIST, CheckpointFile, CheckpointFiles, LinkedCheckpoint, StateStore, StateView,

@@ -1,10 +1,11 @@
-/* The fault campaign preloads this library into its servers. The variable TM_FAULTS names a file with four 64-bit
+/* The fault campaign preloads this library into its servers. The variable TM_FAULTS names a file with five 64-bit
  * words, which the campaign can change at any time:
  *
  *   words[0]  nanoseconds to add to the wall clock
  *   words[1]  fsync: 0 works, 1 fails with EIO, 2 does nothing and reports success
  *   words[2]  microseconds by which each fsync takes longer
  *   words[3]  writes to files: 0 work, 1 fail with EIO, 2 write half of the data and then fail
+ *   words[4]  reads of the table files of states: 0 work, 1 hang
  *
  * A failed fsync creates a folder with the name of that file and the suffix ".failed".
  *
@@ -18,6 +19,7 @@
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
 #include <sys/time.h>
@@ -33,6 +35,7 @@ static int (*real_fsync)(int);
 static int (*real_fdatasync)(int);
 static ssize_t (*real_write)(int, const void *, size_t);
 static ssize_t (*real_pwrite)(int, const void *, size_t, off_t);
+static ssize_t (*real_pread)(int, void *, size_t, off_t);
 static ssize_t (*real_writev)(int, const struct iovec *, int);
 
 __attribute__((constructor)) static void begin(void) {
@@ -48,7 +51,7 @@ __attribute__((constructor)) static void begin(void) {
   int fd = path ? open(path, O_RDONLY) : -1;
   if (fd < 0) return;
   snprintf(failed_mark, sizeof failed_mark, "%s.failed", path);
-  void *map = mmap(0, 32, PROT_READ, MAP_SHARED, fd, 0);
+  void *map = mmap(0, 40, PROT_READ, MAP_SHARED, fd, 0);
   if (map != MAP_FAILED) words = map;
   close(fd);
 }
@@ -137,6 +140,21 @@ ssize_t pwrite64(int fd, const void *bytes, size_t size, off_t at) {
 }
 
 ssize_t pwrite(int fd, const void *bytes, size_t size, off_t at) { return pwrite64(fd, bytes, size, at); }
+
+static int is_state_table(int fd) {
+  char link[64], path[4096] = {0};
+  snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
+  return readlink(link, path, sizeof path - 1) > 0 && strstr(path, "/state/") && strstr(path, ".sst");
+}
+
+ssize_t pread64(int fd, void *bytes, size_t size, off_t at) {
+  if (!real_pread) real_pread = dlsym(RTLD_NEXT, "pread64");
+  if (words && words[4] && is_state_table(fd))
+    while (words[4]) usleep(10000);
+  return real_pread(fd, bytes, size, at);
+}
+
+ssize_t pread(int fd, void *bytes, size_t size, off_t at) { return pread64(fd, bytes, size, at); }
 
 ssize_t writev(int fd, const struct iovec *parts, int count) {
   if (!real_writev) real_writev = dlsym(RTLD_NEXT, "writev");

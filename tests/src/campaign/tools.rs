@@ -15,7 +15,7 @@ const CUT_POWER: &str = include_str!("cut_power.c");
 /// Paths of the compiled programs.
 #[derive(Clone, Debug)]
 pub struct Tools {
-    /// A library that is preloaded into servers. It controls their clock, fsync and writes.
+    /// A library that is preloaded into servers. It controls their clock, fsync, writes and reads.
     pub faults: PathBuf,
     /// A program that cuts the power of a file system.
     pub cut_power: PathBuf,
@@ -70,7 +70,7 @@ fn compile(text: &str, target: &Path, flags: &[&str]) -> Result<()> {
 #[derive(Debug)]
 pub struct Switches {
     path: PathBuf,
-    words: std::sync::Mutex<[i64; 4]>,
+    words: std::sync::Mutex<[i64; 5]>,
 }
 
 impl Switches {
@@ -81,7 +81,7 @@ impl Switches {
     pub fn create(path: PathBuf) -> Result<Self> {
         let switches = Self {
             path,
-            words: std::sync::Mutex::new([0; 4]),
+            words: std::sync::Mutex::new([0; 5]),
         };
         switches.set(0, 0)?;
         Ok(switches)
@@ -146,6 +146,14 @@ impl Switches {
     /// If the file cannot be written.
     pub fn write(&self, write: Write) -> Result<()> {
         self.set(3, write as i64)
+    }
+
+    /// Sets whether reads of the table files of states hang.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub fn hang_reads(&self, hang: bool) -> Result<()> {
+        self.set(4, i64::from(hang))
     }
 }
 

@@ -27,6 +27,7 @@ use crate::{
     StoreError, StoreOptions, file,
     memory::{SharedMemory, StateShare},
     options,
+    reads::watched,
 };
 
 const BLOOM_BITS_PER_KEY: f64 = 10.0;
@@ -360,7 +361,7 @@ impl StateDatabase {
         let failed = self.failed("delete files of the journal");
         let journal = self.family(Family::Journal);
         let mut rows = self.db().raw_iterator_cf(journal);
-        rows.seek_to_first();
+        watched(|| rows.seek_to_first());
         rows.status().map_err(&failed)?;
         let Some(first) = rows.key() else {
             return Ok(());
@@ -391,7 +392,7 @@ impl StateDatabase {
 
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let family = self.family(self.families.of(key));
-        let row = self.db().get_pinned_cf(family, key);
+        let row = watched(|| self.db().get_pinned_cf(family, key));
         Ok(copied(row.map_err(self.failed("read a row"))?))
     }
 
@@ -399,7 +400,7 @@ impl StateDatabase {
         let mut options = ReadOptions::default();
         options.set_read_tier(ReadTier::Persisted);
         let family = self.family(self.families.of(key));
-        let row = self.db().get_pinned_cf_opt(family, key, &options);
+        let row = watched(|| self.db().get_pinned_cf_opt(family, key, &options));
         Ok(copied(row.map_err(self.failed("read a durable row"))?))
     }
 

@@ -8,7 +8,7 @@ use self_cell::self_cell;
 use tidemill_rows::Key;
 
 use super::database::StateDatabase;
-use crate::StoreError;
+use crate::{StoreError, reads::watched};
 
 type Snapshot<'a> = SnapshotWithThreadMode<'a, DB>;
 
@@ -45,8 +45,7 @@ impl StateView {
         let snapshot = self.cell.borrow_dependent();
         let database = self.cell.borrow_owner();
         let family = database.family(database.families().of(key));
-        let row = snapshot
-            .get_pinned_cf(family, key)
+        let row = watched(|| snapshot.get_pinned_cf(family, key))
             .map_err(database.failed("read a row"))?;
         Ok(row.map(|row| Bytes::copy_from_slice(&row)))
     }
@@ -111,18 +110,18 @@ impl StateView {
             let snapshot = self.cell.borrow_dependent();
             let mut rows = snapshot.raw_iterator_cf_opt(family, options);
             if reverse {
-                rows.seek_to_last();
+                watched(|| rows.seek_to_last());
             } else {
-                rows.seek_to_first();
+                watched(|| rows.seek_to_first());
             }
             while let Some((key, value)) = rows.item() {
                 if each(key, value).is_break() {
                     return Ok(());
                 }
                 if reverse {
-                    rows.prev();
+                    watched(|| rows.prev());
                 } else {
-                    rows.next();
+                    watched(|| rows.next());
                 }
             }
             rows.status().map_err(database.failed("scan"))?;
