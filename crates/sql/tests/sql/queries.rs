@@ -218,11 +218,19 @@ pub async fn backslash_escapes_whatever_the_mode_of_mariadb(db: &Database) {
     for mode in [
         "'NO_BACKSLASH_ESCAPES'",
         "'ANSI_QUOTES,NO_BACKSLASH_ESCAPES,NO_ZERO_DATE'",
+        "'STRICT_TRANS_TABLES,EMPTY_STRING_IS_NULL'",
         "''",
         "DEFAULT",
     ] {
         db.sql(&format!("SET GLOBAL sql_mode = {mode}"));
         endpoint.revision += 1;
+        let strict = json!({"sql": "SELECT @@sql_mode AS v"});
+        let strict = db
+            .run(&call(&endpoint, "query", strict))
+            .await
+            .unwrap()
+            .body;
+        assert!(strict.to_string().contains("STRICT_ALL_TABLES"), "{mode}");
         let call = call(&endpoint, "query", json!({"sql": r"SELECT 'a\'b' AS v"}));
         assert_eq!(db.run(&call).await.unwrap().body, json!([{"v": "a'b"}]));
     }
