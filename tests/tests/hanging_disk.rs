@@ -72,6 +72,11 @@ async fn continues(hang: Hang) -> Result<()> {
     }
 
     within(PATIENCE, "the node reports its disk", async || {
+        // Requests read on the threads of the gateway, so hanging reads can keep the node from answering.
+        if hang == Hang::Reads {
+            let log = cluster.node(leader).log_text();
+            return log.contains("a read has not ended").then_some(());
+        }
         let problems = cluster.status_of(leader).await.ok()?.problems;
         let mut problems = problems.iter();
         problems
