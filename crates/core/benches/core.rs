@@ -77,6 +77,7 @@ impl Driver {
             gone: false,
             instance: 0,
             number: 0,
+            shares_credits: false,
             first_number: 0,
             holds: Vec::new(),
             token: 0,

@@ -129,6 +129,7 @@ pub struct WorkerBuilder {
     sessions: u64,
     environment: String,
     confirm_deliveries: bool,
+    share_concurrency: bool,
     keep_running: bool,
 }
 
@@ -157,6 +158,7 @@ impl Worker {
             sessions: 0,
             environment: String::new(),
             confirm_deliveries: false,
+            share_concurrency: false,
             keep_running: false,
         }
     }
@@ -215,6 +217,14 @@ impl WorkerBuilder {
     #[must_use]
     pub fn concurrency(mut self, tasks: u32) -> Self {
         self.concurrency = tasks;
+        self
+    }
+
+    /// Sets whether each flow leaves a part of the [`concurrency`](Self::concurrency) to the others. One flow then gets about
+    /// three quarters at most, and its further steps stay pending. Default: false.
+    #[must_use]
+    pub fn share_concurrency(mut self, share: bool) -> Self {
+        self.share_concurrency = share;
         self
     }
 
@@ -330,6 +340,7 @@ impl WorkerBuilder {
                 first_session: self.sessions + 1,
                 answers_pings: true,
                 confirms_deliveries: self.confirm_deliveries,
+                shares_credits: self.share_concurrency,
                 ..Hello::default()
             },
             functions: self.functions,

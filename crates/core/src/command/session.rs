@@ -42,6 +42,8 @@ pub struct SessionUpdate {
     /// Maximum total size of these tasks in bytes, counted like [`TaskGrant::bytes`](super::TaskGrant::bytes). 0 means no
     /// limit.
     pub bytes_max: u64,
+    /// Whether flows, accounts and tiers share these limits. For Python code, they always do.
+    pub shares_credits: bool,
     /// Whether the session has ended.
     pub gone: bool,
     /// Id of the worker instance, the same for all its sessions. 0 means unknown: then `holds` has no effect.

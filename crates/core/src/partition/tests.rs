@@ -500,6 +500,7 @@ fn new_session(gateway: u64, session: u64, limit: u32) -> SessionUpdate {
         gone: false,
         instance: 0,
         number: 0,
+        shares_credits: false,
         first_number: 0,
         holds: Vec::new(),
         token: 0,

@@ -30,7 +30,7 @@ use self::{
     open::OpenQueues,
     pace::Paces,
     servers::Servers,
-    shares::{SharedPlaces, is_shared},
+    shares::{SharedComponents, SharedPlaces, is_shared},
     tokens::LeaseTokens,
     waits::Waits,
     window::Window,
@@ -74,8 +74,10 @@ struct Session {
     limit: u32,
     held: u32,
     shared: SharedPlaces,
+    /// See [`SessionUpdate::shares_credits`].
+    shares_credits: bool,
     bytes_max: u64,
-    /// See [`large::SPARE_BYTES`]. 0 for the workers of users and for agents.
+    /// See [`large::SPARE_BYTES`]. 0 for agents, and for workers whose places flows do not share.
     spare_bytes: u64,
     held_bytes: u64,
     instance: u64,
@@ -139,6 +141,7 @@ pub(super) struct Work {
     /// Sessions that serve a function, in the order of their turns.
     /// An empty function name stands for all functions of the component.
     served_by: BTreeMap<Function, Servers>,
+    shared: SharedComponents,
     /// When a function lost its last session.
     last_served: last_served::LastServed,
     gates: BTreeMap<(ExecutionId, u32), Gate>,
@@ -215,7 +218,7 @@ impl Work {
         let queue = match self.queues.entry(Function::of(&row)) {
             Entry::Occupied(known) => {
                 let is_new_flow = known.key().is_built_in() && known.get().len_of(&row.flow) == 0;
-                if is_new_flow || self.is_holding || is_shared(known.key()) {
+                if is_new_flow || self.is_holding || self.shared.contains(known.key()) {
                     // It may be closed, because the steps of the other flows in it may not begin.
                     self.open.open(known.key().clone());
                 }
@@ -476,7 +479,7 @@ impl Work {
                 // The number of steps that a connection may run depends on the limits of all these sessions.
                 self.open.open_crowded();
             }
-            let is_shared = session.serves.iter().any(is_shared);
+            let is_shared = session.shares_credits || session.serves.iter().any(is_shared);
             self.update_free(update.key);
             if is_shared {
                 // With more places, a flow may hold more of them.
@@ -506,7 +509,8 @@ impl Work {
                 )
             })
             .collect();
-        let serves_all = of_machine.is_none() && (of_nodes || serves.iter().any(is_shared));
+        let has_shares = update.shares_credits || serves.iter().any(is_shared);
+        let serves_all = of_machine.is_none() && (of_nodes || has_shares);
         let mut serves = of_machine.unwrap_or(serves);
         // A worker may name a function several times.
         let mut named = BTreeSet::new();
@@ -527,6 +531,7 @@ impl Work {
             limit: update.limit,
             held: 0,
             shared: SharedPlaces::default(),
+            shares_credits: update.shares_credits,
             bytes_max: update.bytes_max,
             spare_bytes: if serves_all { large::SPARE_BYTES } else { 0 },
             held_bytes: 0,
@@ -535,6 +540,7 @@ impl Work {
             may_be_late: update.first_number != 0,
             token: update.token,
         };
+        self.shared.add(&session);
         self.sessions.insert(update.key, session);
         self.update_free(update.key);
     }
@@ -544,6 +550,7 @@ impl Work {
             return;
         };
         self.free.remove(&key);
+        self.shared.remove(&session);
         self.instances.session_gone(session.instance, key, self.now);
         for function in session.serves {
             self.agents.note_change(&function, self.now);

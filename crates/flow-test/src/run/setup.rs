@@ -101,6 +101,7 @@ fn session(session: u64, tenant: TenantId, components: BTreeSet<Arc<str>>) -> Pa
         gone: false,
         instance: 0,
         number: 0,
+        shares_credits: false,
         first_number: 0,
         holds: Vec::new(),
         token: 0,

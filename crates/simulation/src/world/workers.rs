@@ -100,6 +100,7 @@ impl World {
                 // expire.
                 instance: 0,
                 number: 0,
+                shares_credits: false,
                 first_number: 0,
                 holds: Vec::new(),
                 token: 0,

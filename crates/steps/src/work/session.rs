@@ -229,6 +229,7 @@ impl Session {
             worker: self.hello.worker.clone(),
             serves: self.hello.serves.clone(),
             lease_ms: self.hello.lease_ms,
+            shares_credits: self.hello.shares_credits,
             instance: self.instance,
             number: self.number,
             first_number: self.first_number,

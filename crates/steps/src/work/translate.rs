@@ -139,6 +139,7 @@ pub(super) fn session(gateway: u64, session: Session) -> SessionUpdate {
         lease_ms: session.lease_ms,
         limit: session.limit,
         bytes_max: session.bytes_max,
+        shares_credits: session.shares_credits,
         gone: session.gone,
         instance: session.instance,
         number: session.number,

@@ -175,6 +175,7 @@ impl Workers {
             gone: false,
             instance: worker.instance,
             number: worker.number,
+            shares_credits: false,
             // The second worker has an older release.
             first_number: if &*worker.name == "w1" {
                 0

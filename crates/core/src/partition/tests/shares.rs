@@ -1,4 +1,4 @@
-//! Tests of the places for Python code, which flows share.
+//! Tests of the places for Python code and OIH components, which flows share.
 
 use super::*;
 
@@ -62,6 +62,49 @@ fn flow_with_many_slow_runs_leaves_places_for_others() {
         bench.succeed(task, &[]);
     }
     assert_eq!(bench.running().last(), Some(&slow));
+}
+
+/// Returns the session of a worker for the components `crm` and `shop`.
+fn for_components(session: u64, places: u32, shares_credits: bool) -> PartitionCommand {
+    PartitionCommand::Session(SessionUpdate {
+        serves: vec![("crm".into(), "".into()), ("shop".into(), "".into())],
+        shares_credits,
+        ..new_session(1, session, places)
+    })
+}
+
+fn step_of(component: &str) -> String {
+    format!(
+        "{{name: sync, graph: {{nodes: [{{id: a, componentId: {component}, function: run}}]}}}}"
+    )
+}
+
+#[test]
+fn flow_with_many_slow_steps_leaves_tasks_of_components_for_others() {
+    let mut bench = Bench::new();
+    bench.send(for_components(1, 1, true));
+    let [slow, same, other] = ["crm", "crm", "shop"].map(|name| bench.arm(&step_of(name)));
+    bench.start_many(slow, 70);
+    bench.send(for_components(1, PLACES, true));
+    assert_eq!(bench.running(), [slow; PLACES_OF_ONE]);
+    bench.start_many(same, 1);
+    bench.start_many(other, 1);
+    assert_eq!(bench.running()[PLACES_OF_ONE..], [same, other]);
+    while !bench.grants.is_empty() {
+        let task = bench.take().task;
+        bench.succeed(task, &[]);
+    }
+    assert_eq!(bench.partition.work.backlog().steps, 0);
+}
+
+#[test]
+fn worker_without_shares_is_filled_beside_one_with_shares() {
+    let mut bench = Bench::new();
+    bench.send(for_components(1, PLACES, true));
+    let slow = bench.arm(&step_of("crm"));
+    bench.start_many(slow, 70);
+    bench.send(for_components(2, 20, false));
+    assert_eq!(bench.grants.len(), PLACES_OF_ONE + 20);
 }
 
 #[test]

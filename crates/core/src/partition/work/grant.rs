@@ -19,7 +19,6 @@ use super::{
     Function, Servers, Work,
     idempotency::{idempotency_key, key_without_input},
     lease_deadline, minus_millis, owner,
-    shares::is_shared,
 };
 use crate::{
     Culprit, HeldSteps, Turns,
@@ -180,7 +179,7 @@ impl Work {
         // Usually no step is pending or no session is free. Skip the search then.
         while self.may_match() {
             let function = self.next_open(now)?;
-            let (next, session) = if is_shared(&function) {
+            let (next, session) = if self.shared.contains(&function) {
                 self.pop_shared(&function, held).unzip()
             } else if self.open.is_for_nodes(&function) {
                 (self.pop_for_nodes(&function, held), None)

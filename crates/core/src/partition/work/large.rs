@@ -1,4 +1,5 @@
-//! Divides the bytes of the workers that serve everybody: those inside the nodes, and those for pushed code.
+//! Divides the bytes of the workers that serve everybody: those inside the nodes, and those for pushed code and OIH
+//! components.
 //!
 //! A few slow steps with large messages would otherwise use up the bytes of a worker, although it has free places. So
 //! an owner with large tasks gets another step only if enough bytes are still free. The size of a task is known only after

@@ -1,4 +1,4 @@
-//! Divides the places of the workers for Python code fairly between accounts, and between their flows.
+//! Divides the places of the workers for Python code and OIH components fairly between accounts, and between their flows.
 //!
 //! The code of a flow may run for minutes. Without shares, one flow with many runs would take all places, and the code of
 //! all others would wait. So a flow that holds places at a worker gets another one only if enough are still free, by the
@@ -10,7 +10,8 @@
 //! Each leader applies the rule to its part of a worker's places. If the parts are large enough, this leads to the same
 //! shares of the whole worker.
 //!
-//! The workers of users are not shared like this: they know best how many tasks of one flow they want.
+//! Components can have any name, so their worker asks for these shares. The workers of users have none unless they ask too:
+//! they know best how many tasks of one flow they want.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -20,7 +21,7 @@ use std::{
 use tidemill_flow::python::COMPONENT;
 use tidemill_rows::table::{LeaseRow, QueueRow};
 use tidemill_types::{
-    FlowId, StepId,
+    FlowId, StepId, TenantId,
     sharing::{HELD_PER_FREE, may_have},
 };
 
@@ -91,14 +92,53 @@ pub(super) fn give_back<K: Ord>(held: Entry<'_, K, usize>) {
     }
 }
 
-/// Returns true if flows share the places of the function's workers.
+/// Returns true if flows share the places of all workers for the function.
 pub(super) fn is_shared(function: &Function) -> bool {
     *function.component == *COMPONENT
 }
 
+/// Counts the served functions of each component at the workers that have asked for shares. Contains no zeros.
+#[derive(Debug, Default)]
+pub(super) struct SharedComponents(BTreeMap<(TenantId, Arc<str>), usize>);
+
+impl SharedComponents {
+    /// Returns true if a step of this queue may have to wait for its share of a worker that has free places.
+    pub fn contains(&self, queue: &Function) -> bool {
+        is_shared(queue) || (!self.0.is_empty() && self.0.contains_key(&component_of(queue)))
+    }
+
+    pub fn add(&mut self, session: &Session) {
+        if session.shares_credits {
+            for served in &session.serves {
+                *self.0.entry(component_of(served)).or_default() += 1;
+            }
+        }
+    }
+
+    pub fn remove(&mut self, session: &Session) {
+        if session.shares_credits {
+            for served in &session.serves {
+                give_back(self.0.entry(component_of(served)));
+            }
+        }
+    }
+}
+
+fn component_of(function: &Function) -> (TenantId, Arc<str>) {
+    (function.tenant, Arc::clone(&function.component))
+}
+
 impl Session {
+    /// Returns true if the step counts for the shares at this worker.
+    fn shares(&self, row: &QueueRow) -> bool {
+        self.shares_credits || *row.component == *COMPONENT
+    }
+
     /// Returns true if the step may run at this worker, which can accept one.
     fn has_place_for(&self, row: &QueueRow) -> bool {
+        if !self.shares(row) {
+            return true;
+        }
         let free = self.limit.saturating_sub(self.held);
         self.shared.admit(row, free as usize) && self.shared.admit_bytes(row, self.free_bytes())
     }
@@ -135,11 +175,9 @@ impl Work {
 
     /// Counts a task of a shared function for its flow and its account.
     pub(super) fn take_share(&mut self, key: SessionKey, lease: &LeaseRow, bytes: u64) {
-        if let Some(row) = lease
-            .queue
-            .as_ref()
-            .filter(|row| is_shared(&Function::of(row)))
+        if let Some(row) = &lease.queue
             && let Some(session) = self.sessions.get_mut(&key)
+            && session.shares(row)
         {
             session.shared.take(row, bytes);
         }
@@ -147,16 +185,14 @@ impl Work {
 
     /// Stops counting such a task. The place may be free for a flow that had to wait.
     pub(super) fn return_share(&mut self, key: SessionKey, lease: &LeaseRow, bytes: u64) {
-        let Some(row) = &lease.queue else { return };
-        let queue = Function::of(row);
-        if !is_shared(&queue) {
-            return;
-        }
-        if let Some(session) = self.sessions.get_mut(&key) {
+        if let Some(row) = &lease.queue
+            && let Some(session) = self.sessions.get_mut(&key)
+            && session.shares(row)
+        {
             session.shared.give_back(row, bytes);
+            // Steps in several queues may wait for a share of this worker.
+            self.open_queues_of(key);
+            self.open_again(Function::of(row));
         }
-        // Steps in several queues may wait for a share of this worker.
-        self.open_queues_of(key);
-        self.open_again(queue);
     }
 }

@@ -54,6 +54,17 @@ fn answer(session: &Session, task: &str, status: CompletionStatus) {
 }
 
 #[test]
+fn leader_learns_that_a_worker_shares_its_credits() {
+    let hello = Hello {
+        shares_credits: true,
+        ..Hello::default()
+    };
+    let session = Session::new(1, &Scope::open(), hello, 1, 1_000, Arc::default());
+    let update = crate::work::translate::session(1, session.to_peer(0, true));
+    assert!(update.shares_credits);
+}
+
+#[test]
 fn task_is_held_until_its_completion_has_a_final_answer() {
     let (brought, given, waits) = (id(1, 1), id(1, 2), id(1, 3));
     let hello = Hello {

@@ -20,6 +20,7 @@ use crate::{
 /// A process ends after this time without a step.
 const IDLE: Duration = Duration::from_secs(60);
 /// The worker takes more tasks than it has processes, so that those of a slow component do not keep all others out.
+/// Flows share these tasks, because the waiting steps of one flow would otherwise take all of them.
 const TASKS_PER_PROCESS: u32 = 4;
 
 /// Run components of the Open Integration Hub in Node. Servers with `[components] folder` start this worker themselves.
@@ -141,12 +142,13 @@ impl Node {
                 .discover(!self.only_endpoint)
                 .environment(environment)
                 .concurrency(tasks)
+                .share_concurrency(true)
                 .drain_timeout(Duration::from_secs(self.drain))
                 .build()
                 .map_err(|error| Failure::usage(error.to_string()))
         };
-        // Steps of tests that wait for a process could use up all credits. So half of these belong to a second session,
-        // which serves only production.
+        // Steps of tests that wait for a process could use up most credits. So half of the credits belong to a second
+        // session, which serves only production.
         let mut tasks = self.processes * TASKS_PER_PROCESS;
         let production = if context.environment == ALL {
             tasks /= 2;
