@@ -278,6 +278,53 @@ async fn restored_node_does_no_work_while_the_old_cluster_runs() -> Result<()> {
     Ok(())
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restored_node_waits_only_for_addresses_that_are_not_foreign() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().display().to_string();
+    let mut cluster = Cluster::start(3).await?;
+    let client = cluster.client().await?;
+    client.apply_and_start(EVERY_SECOND).await?;
+    let cli = cluster.cli();
+    cli.json(&["backup", "create", &place]).await?;
+
+    // A thief runs node 2, which answers and calls. The operator has forgotten to stop node 3.
+    cluster.node_mut(1).kill()?;
+    let node = cluster.node(1);
+    let (http, data_dir) = (node.http.clone(), &node.data_dir);
+    fs::rename(data_dir, data_dir.with_file_name("old"))?;
+    let (config, stolen) = (
+        node.config.display().to_string(),
+        cluster.node(2).peer.clone(),
+    );
+    let (ended, foreign) = ("--old-cluster-ended", "--foreign-address");
+    let mut restore = vec!["backup", "restore", &place, "--config", &config, ended];
+    restore.extend([foreign, "127.0.0.1:1"]);
+    let mistyped = cli.run(&restore).await?;
+    ensure!(
+        mistyped.stderr.contains("is no peer address"),
+        "{}",
+        mistyped.stderr
+    );
+    restore.pop();
+    restore.push(&stolen);
+    cli.run(&restore).await?.success()?;
+    cluster.node_mut(1).launch()?;
+    until("the restored node waits for node 3", async || {
+        let (code, body) = http::get(&http, "/ready").await.ok()?;
+        (code == 503 && body.contains(foreign) && body.contains("node 3 at ")).then_some(())
+    })
+    .await?;
+
+    cluster.node_mut(3).kill()?;
+    until("the restored node begins beside node 2", async || {
+        let log = cluster.node(1).log_text();
+        log.contains("the restored node begins its work")
+            .then_some(())
+    })
+    .await
+}
+
 async fn interrupted_drill_deletes_its_copy(cli: &Cli, backups: &Path) -> Result<()> {
     let node = damage::files(&backups.join("tables"), "", "")?.remove(0);
     let tables = damage::files(&node.join("1"), "", ".sst")?;

@@ -127,7 +127,9 @@ impl Health {
             let why = self.replica.waits_for();
             let why = why.map_or_else(String::new, |why| format!(": {why}"));
             let text = if self.replica.is_held() {
-                "the node was restored from a backup, and begins its work when the old cluster has ended".to_owned()
+                "the node was restored from a backup, and begins its work when the old cluster has ended; if somebody else \
+                 has an old address now, stop this node, empty its data directory, and restore again with \
+                 `--foreign-address HOST:PORT`".to_owned()
             } else {
                 format!("the node is not part of its cluster yet{why}")
             };

@@ -85,6 +85,8 @@ pub(crate) async fn ask_all(directory: &Directory) {
     let further = further.chain(&former.addresses);
     let further: BTreeSet<_> = further
         .filter(|address| members.iter().all(|member| member.peer != **address))
+        // The configuration may still name a foreign address, which must not keep the node waiting either.
+        .filter(|address| !(former.is_new && former.foreign.contains(address)))
         .collect();
     // The nodes of its own cluster reject a removed node, and may have the addresses of the old ones.
     let is_member =

@@ -314,7 +314,9 @@ impl Replica {
         let Others {
             strangers, callers, ..
         } = self.others();
-        let is_alone = strangers.is_empty() && callers.is_empty() && !self.members().is_empty();
+        // A thief of an old node has its keys, and can call under any id and from any address.
+        let is_called = !callers.is_empty() && self.directory.former().foreign.is_empty();
+        let is_alone = strangers.is_empty() && !is_called && !self.members().is_empty();
         if self.is_held() && self.directory.has_old_cluster_ended(!is_alone) {
             self.directory.begin();
         }

@@ -18,6 +18,8 @@ const FILE: &str = "FORMER_MEMBERS";
 const NEW_FILE: &str = "FORMER_MEMBERS.new";
 /// The same, if an operator has said that the old cluster has ended.
 const ENDED_FILE: &str = "FORMER_MEMBERS.ended";
+/// Prefix of a line whose address belongs to somebody else now.
+const FOREIGN: &str = "foreign ";
 
 /// A restore creates a file with this name in the data directory if the running executions must be cancelled. It stays until they are.
 pub const CANCEL_RUNNING_FILE: &str = "CANCEL_RUNNING";
@@ -25,8 +27,10 @@ pub const CANCEL_RUNNING_FILE: &str = "CANCEL_RUNNING";
 /// The former members, if the node was restored from a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Former {
-    /// Their peer addresses.
+    /// Their peer addresses, without the foreign ones.
     pub addresses: Vec<String>,
+    /// The addresses that belong to somebody else now, as an operator has said.
+    pub foreign: Vec<String>,
     /// Whether the node has not begun its work since the restore.
     pub is_new: bool,
     /// Whether an operator has said that they have ended.
@@ -37,19 +41,25 @@ pub(crate) struct Former {
 
 /// Writes the addresses of the former members to a new data directory. The node then waits until none of them has answered
 /// for 5 minutes: the network may be broken, or they may be restarting. If they `have_ended` for certain, it begins when none
-/// of them answers.
+/// of them answers. It does not wait for those addresses that are also in `foreign`.
 ///
 /// # Errors
 /// The file cannot be written.
 pub fn remember_former_members(
     dir: &Path,
     addresses: &[String],
+    foreign: &[String],
     have_ended: bool,
 ) -> io::Result<()> {
     let name = if have_ended { ENDED_FILE } else { NEW_FILE };
     let mut file = File::create(dir.join(name))?;
     for address in addresses {
-        writeln!(file, "{address}")?;
+        let prefix = if foreign.contains(address) {
+            FOREIGN
+        } else {
+            ""
+        };
+        writeln!(file, "{prefix}{address}")?;
     }
     file.sync_all()
 }
@@ -58,7 +68,7 @@ impl Former {
     /// Reads the former members from a data directory. An unreadable file is not worth a node that does not start.
     pub fn read(dir: &Path) -> Self {
         let read = |name| match fs::read_to_string(dir.join(name)) {
-            Ok(text) => Some(text.lines().map(str::to_owned).collect()),
+            Ok(text) => Some(Self::parse(&text)),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => {
                 tracing::warn!(%error, name, "the list of former members cannot be read");
@@ -66,20 +76,30 @@ impl Former {
             }
         };
         for (name, have_ended) in [(NEW_FILE, false), (ENDED_FILE, true)] {
-            if let Some(addresses) = read(name) {
+            if let Some(listed) = read(name) {
                 return Self {
-                    addresses,
                     is_new: true,
                     have_ended,
                     restored_at: written_at(&dir.join(name)),
+                    ..listed
                 };
             }
         }
         Self {
-            addresses: read(FILE).unwrap_or_default(),
             restored_at: written_at(&dir.join(FILE)),
-            ..Self::default()
+            ..read(FILE).unwrap_or_default()
         }
+    }
+
+    fn parse(text: &str) -> Self {
+        let mut former = Self::default();
+        for line in text.lines() {
+            match line.strip_prefix(FOREIGN) {
+                Some(address) => former.foreign.push(address.to_owned()),
+                None => former.addresses.push(line.to_owned()),
+            }
+        }
+        former
     }
 
     /// Returns how long none of them may answer before the node begins its work.
@@ -121,7 +141,7 @@ mod tests {
         for (have_ended, silence) in [(false, OLD_CLUSTER_SILENCE), (true, Duration::ZERO)] {
             let dir = tempfile::tempdir().expect("temporary folder");
             assert_eq!(Former::read(dir.path()), Former::default());
-            remember_former_members(dir.path(), &addresses, have_ended).expect("written");
+            remember_former_members(dir.path(), &addresses, &[], have_ended).expect("written");
             let former = Former::read(dir.path());
             assert!(former.is_new);
             assert!(former.restored_at.is_some());
@@ -133,6 +153,21 @@ mod tests {
                 ..Former::default()
             };
             assert_eq!(Former::read(dir.path()), begun);
+        }
+    }
+
+    #[test]
+    fn foreign_address_stays_apart_after_the_node_has_begun() {
+        let addresses = ["10.0.0.1:7470", "10.0.0.2:7470"].map(str::to_owned);
+        let (own, foreign) = addresses.split_at(1);
+        let dir = tempfile::tempdir().expect("temporary folder");
+        remember_former_members(dir.path(), &addresses, foreign, true).expect("written");
+        for is_new in [true, false] {
+            let former = Former::read(dir.path());
+            assert_eq!(former.is_new, is_new);
+            assert_eq!(former.addresses, own);
+            assert_eq!(former.foreign, foreign);
+            former.begin(dir.path());
         }
     }
 }

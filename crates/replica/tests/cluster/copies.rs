@@ -154,7 +154,7 @@ async fn node_that_was_removed_before_the_copy_stays_removed() {
         assert_eq!(former.expect("restored").removed, [3]);
     }
     drop(store);
-    remember_former_members(&data, std::slice::from_ref(&first.peer), true).expect("written");
+    remember_former_members(&data, std::slice::from_ref(&first.peer), &[], true).expect("written");
     let address = old[0].replica().peer_address();
     stop(&mut old[..2]).await;
     let mut config = ReplicaConfig::new(first.id, node::CLUSTER, address);
@@ -227,7 +227,7 @@ async fn restored_node_waits_for_the_end_of_its_former_cluster() {
             .peers;
     }
     assert_eq!(former.len(), 3);
-    remember_former_members(&data, &former, true).expect("written");
+    remember_former_members(&data, &former, &[], true).expect("written");
     drop((store, copies));
     let config = ReplicaConfig::new(first.id, node::CLUSTER, address);
     let restored = node::start(config, &data).await.expect("start");
@@ -316,7 +316,7 @@ async fn old_members_learn_of_a_restored_node_at_another_address() {
         copy.complete().await.expect("undamaged");
         let former =
             restore_partition(&store, id, copy.path(), &begun_by(&first)).expect("restored");
-        remember_former_members(&data, &former.peers, true).expect("written");
+        remember_former_members(&data, &former.peers, &[], true).expect("written");
     }
     drop(store);
     let config = ReplicaConfig::new(first.id, node::CLUSTER, address);

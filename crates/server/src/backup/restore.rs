@@ -48,6 +48,7 @@ pub struct Restoration {
     is_copy: bool,
     awaits_old_cluster: bool,
     old_cluster_ended: bool,
+    foreign_addresses: Vec<String>,
     /// The age of the backup, if APIs must still know the idempotency keys from that time.
     keys_age_ms: Option<u64>,
     /// The name of the backup for the journal.
@@ -107,6 +108,7 @@ impl Restoration {
             is_copy: false,
             awaits_old_cluster: false,
             old_cluster_ended: false,
+            foreign_addresses: Vec::new(),
             keys_age_ms: None,
             backup: None,
         })
@@ -136,6 +138,16 @@ impl Restoration {
     pub fn old_cluster_ended(self) -> Self {
         Self {
             old_cluster_ended: true,
+            ..self
+        }
+    }
+
+    /// Lets the node begin although a program answers at these peer addresses of the old cluster, or old nodes call it.
+    /// [`Self::finish`] fails if the backup does not name one of the addresses.
+    #[must_use]
+    pub fn foreign_addresses(self, addresses: &[String]) -> Self {
+        Self {
+            foreign_addresses: addresses.to_vec(),
             ..self
         }
     }
@@ -213,7 +225,20 @@ impl Restoration {
                  another id; or add --new-authority if the certificates are from a new authority"
             );
             if partition.is_catalog() && self.awaits_old_cluster {
-                remember_former_members(store.dir(), &former.peers, self.old_cluster_ended)?;
+                let foreign = &self.foreign_addresses;
+                for address in foreign {
+                    ensure!(
+                        former.peers.contains(address),
+                        "--foreign-address: {address} is no peer address of the old cluster, which had {}",
+                        former.peers.join(", ")
+                    );
+                }
+                remember_former_members(
+                    store.dir(),
+                    &former.peers,
+                    foreign,
+                    self.old_cluster_ended,
+                )?;
             }
             let state = store.state(partition)?;
             if let Some(age_ms) = self.keys_age_ms.filter(|_| partition.is_catalog()) {

@@ -43,10 +43,14 @@ pub struct Restore {
     /// alerts, and remove the OAuth tokens of connections. Needs another `cluster_name`, and no archive of the journal.
     #[arg(long, conflicts_with = "old_cluster_ended")]
     copy: bool,
-    /// The old cluster has ended for certain. The node then begins at once, and not after 5 minutes without an answer from
-    /// the old nodes.
+    /// The old cluster has ended for certain. The node then begins as soon as no program answers at the old peer addresses,
+    /// and not 5 minutes later.
     #[arg(long)]
     old_cluster_ended: bool,
+    /// This peer address of the old cluster belongs to somebody else now, such as a thief. The node does not wait for it, nor for
+    /// old nodes that only call. If an old node runs there, both clusters do the same work. Repeat it for each address.
+    #[arg(long, value_name = "HOST:PORT", conflicts_with = "copy")]
+    foreign_address: Vec<String>,
     /// The certificates of the new cluster are from a new authority. Then it may use the ids of nodes that the old one has
     /// removed. Otherwise, it rejects these nodes too.
     #[arg(long)]
@@ -93,7 +97,9 @@ impl Restore {
             if self.new_authority {
                 restoration = restoration.new_authority();
             }
-            restoration.record(&backup.name)
+            restoration
+                .foreign_addresses(&self.foreign_address)
+                .record(&backup.name)
         };
         let restoration = fetch(&backups, &backup, &config, adapt).await?;
         restoration.finish().await.map_err(failed)?;
@@ -144,6 +150,11 @@ impl Restore {
                  create administrators: then restore again without --new-authority.".to_owned(),
             );
         }
+        notes.extend(
+            self.foreign_address
+                .iter()
+                .map(|address| foreign_warning(address)),
+        );
         // No error: a node that stays alone works with these addresses.
         notes.extend(address_warning(&config));
         // No error: if the key is lost, the rest of the data is still worth having.
@@ -171,6 +182,12 @@ impl Restore {
         }
         Ok(())
     }
+}
+
+fn foreign_warning(address: &str) -> String {
+    format!(
+        "Warning: the node does not wait for {address}. If an old node runs there, both clusters do the same work."
+    )
 }
 
 /// Returns a warning if the node has stored an address such as `0.0.0.0`, because only `bootstrap` names its real ones.
