@@ -16,8 +16,8 @@ use std::{
 };
 
 use tidemill_access::secrets::exposed;
-use tidemill_core::{Culprit, Rows};
-use tidemill_leader::{Faults, rows::prefix_range};
+use tidemill_core::{Culprit, Decider, Rows};
+use tidemill_leader::{Faults, actor::PartitionHandle, rows::prefix_range};
 use tidemill_node::{
     build_id::build_id,
     clock,
@@ -142,25 +142,9 @@ impl Health {
         };
         let node = &gateway.node;
         membership::add(found, node);
-        add_fault(found, PartitionId::CATALOG, node.catalog.fault());
-        add_panic(
-            found,
-            PartitionId::CATALOG,
-            node.catalog.recent_panic(PANIC_SHOWN),
-        );
-        if let Some(text) = set_aside(PartitionId::CATALOG, &node.catalog.system().stale()) {
-            found.everywhere(Kind::WorkSetAside, text);
-        }
+        add_actor(found, &node.catalog);
         for partition in &node.partitions {
-            add_fault(found, partition.partition(), partition.fault());
-            add_panic(
-                found,
-                partition.partition(),
-                partition.recent_panic(PANIC_SHOWN),
-            );
-            if let Some(text) = set_aside(partition.partition(), &partition.system().stale()) {
-                found.everywhere(Kind::WorkSetAside, text);
-            }
+            add_actor(found, partition);
         }
         for text in self.paused.texts(node).await {
             found.everywhere(Kind::SchedulesPaused, text);
@@ -471,6 +455,16 @@ fn add_silent(found: &mut Found, node: NodeId, catalog_leader: Option<NodeId>, o
         // `cluster status` recognises this sentence, also in older releases.
         let text = format!("node {node} does not answer the other nodes");
         found.everywhere(Kind::NodeUnreachable, text);
+    }
+}
+
+/// Adds the problems that the catalog and the other partitions have in common.
+fn add_actor<D: Decider>(found: &mut Found, actor: &PartitionHandle<D>) {
+    let id = actor.partition();
+    add_fault(found, id, actor.fault());
+    add_panic(found, id, actor.recent_panic(PANIC_SHOWN));
+    if let Some(text) = set_aside(id, &actor.system().stale()) {
+        found.everywhere(Kind::WorkSetAside, text);
     }
 }
 
