@@ -320,6 +320,9 @@ impl<'a> Report<'a> {
         let nodes = self.answers.nodes.values();
         let all = nodes.flat_map(|status| status.problems.iter().map(move |found| (status, found)));
         for (status, found) in all.filter(|(_, found)| !self.is_explained(found)) {
+            if self.is_caused_by_disks(status, found) {
+                continue;
+            }
             let problem = self.cut_link(status, found).unwrap_or_else(|| {
                 let mut problem = self.late(found).unwrap_or_else(|| found.clone());
                 if found.node == 0 && self.contradicts(status, found) {
@@ -381,6 +384,24 @@ impl<'a> Report<'a> {
         let mut all = nodes.flat_map(|status| &status.problems);
         found.name == "elections_fail"
             && all.any(|other| other.name == "old_copy" && other.text.split(':').next() == subject)
+    }
+
+    /// Returns whether a node blames the network, although disks that hang explain the silence. They have lines of their own.
+    fn is_caused_by_disks(&self, status: &GetStatusResponse, found: &ClusterProblem) -> bool {
+        let hangs = |node: &GetStatusResponse| node.problems.iter().any(|p| p.name == "disk_hangs");
+        match found.name.as_str() {
+            // The nodes with working disks still report a node that is really gone.
+            "node_unreachable" => hangs(status),
+            "no_leader" => {
+                let voters = status.members.iter().filter(|member| member.voter);
+                let nodes = voters
+                    .clone()
+                    .filter_map(|voter| self.answers.nodes.get(&voter.id));
+                let hanging = nodes.filter(|node| hangs(node)).count();
+                hanging > 0 && 2 * hanging >= voters.count()
+            }
+            _ => false,
+        }
     }
 
     /// Returns whether a node says something about the cluster that at least two others do not say. Then the fault may be on

@@ -311,6 +311,41 @@ fn cut_link_is_reported_once_with_both_nodes() {
 }
 
 #[test]
+fn network_is_not_blamed_when_hanging_disks_explain_the_silence() {
+    let named = |name: &str, node, text: &str| ClusterProblem {
+        name: name.to_owned(),
+        ..of(node, text, "")
+    };
+    let names_with = |hanging: &[u64]| {
+        let all = (1..=3).map(|node_id| {
+            let mut problems = vec![match node_id {
+                1 => named("no_leader", 1, "too few nodes answer"),
+                _ => named("node_unreachable", 0, &unreachable_text(5 - node_id)),
+            }];
+            if hanging.contains(&node_id) {
+                problems.push(named("disk_hangs", node_id, "the disk hangs"));
+            }
+            Status {
+                node_id,
+                problems,
+                ..answers().remove(0)
+            }
+        });
+        let all: Vec<_> = all.collect();
+        let all = Answers::new(all, BTreeMap::new());
+        let problems = report(&all).problems();
+        let names = problems.into_iter().map(|problem| problem.name);
+        names.collect::<Vec<_>>()
+    };
+    assert_eq!(names_with(&[2, 3]), ["disk_hangs", "disk_hangs"]);
+    // One disk does not explain the loss of the majority.
+    assert_eq!(
+        names_with(&[3]),
+        ["no_leader", "node_unreachable", "disk_hangs"]
+    );
+}
+
+#[test]
 fn little_free_space_is_shown_in_mib() {
     let status = Status {
         disk_free_bytes: 40 << 20,
