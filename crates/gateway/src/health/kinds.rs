@@ -62,7 +62,7 @@ kinds! {
     DiskLow "disk_low" true false "make space (docs/operations.md, \"If a disk is full\")";
     DiskScarce "disk_scarce" true false "make space (docs/operations.md, \"If a disk is full\")";
     InodesScarce "inodes_scarce" false false "delete files outside `data_dir`; `df -i` shows the inodes";
-    DiskHangs "disk_hangs" true true "repair the disk, or replace the node (docs/operations.md, \"TidemillDiskHangs\")";
+    DiskHangs "disk_hangs" true true "repair the disk, or stop the node and then replace it (docs/operations.md, \"TidemillDiskHangs\")";
     NodeUnreachable "node_unreachable" false false
         "start it, or repair the network; if its data is lost, replace it (docs/operations.md, \"Replace a node\")";
     PortUnreachable "port_unreachable" true false

@@ -18,6 +18,7 @@ const LOOK_PAUSE: Duration = Duration::from_secs(1);
 /// After this time, a change of the members says that it still runs.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 const STILL_CHANGING: &str = "The partitions change one after the other, which can take minutes. `tidemill cluster status` shows problems. \
+                              A node that leaves first finishes its steps; if it hangs, stop it to end that wait. \
                               If you interrupt this command, run it again.";
 const MAY_CONTINUE: &str = "the outcome is unknown, and the change may continue: see `tidemill cluster status`, and repeat the command if necessary";
 const MOVES_GO_ON: &str = "the moves go on without this command: `tidemill cluster status` shows them, and you can repeat the command";
