@@ -18,6 +18,7 @@ mod specifiers;
 #[cfg(test)]
 mod tests;
 mod uv;
+mod walk;
 
 use std::{
     collections::{HashMap, HashSet},

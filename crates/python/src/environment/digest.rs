@@ -12,12 +12,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use rustix::{fs::OFlags, io::Errno};
+use rustix::fs::OFlags;
 use sha2::{Digest as _, Sha256};
 use tempfile::NamedTempFile;
 use tidemill_types::limits::PYTHON_BUILD_WRITTEN_BYTES_MAX;
 
-use super::{folder::READY, room::FILES_MAX};
+use super::{
+    folder::READY,
+    walk::{unless_damaged, walk},
+};
 use crate::own_file;
 
 const HASH_BYTES: usize = 32;
@@ -57,31 +60,19 @@ pub(super) fn is_intact(environment: &Path) -> io::Result<bool> {
 /// Returns the hashes of all readable files and links. Follows no link.
 fn hashes(environment: &Path) -> io::Result<HashSet<[u8; HASH_BYTES]>> {
     let mut hashes = HashSet::new();
-    let mut folders = vec![PathBuf::new()];
-    let (mut files, mut bytes_left) = (0, PYTHON_BUILD_WRITTEN_BYTES_MAX);
-    while let Some(folder) = folders.pop() {
-        let entries = unless_damaged(fs::read_dir(environment.join(&folder)))?;
-        for entry in entries.into_iter().flatten().flatten() {
-            files += 1;
-            if files > FILES_MAX {
-                return Ok(hashes);
-            }
-            let name = folder.join(entry.file_name());
-            if name == Path::new(READY) {
-                continue;
-            }
-            let Some(file) = unless_damaged(entry.metadata())? else {
-                continue;
-            };
-            if file.is_dir() {
-                folders.push(name);
-            } else if let Some(left) = bytes_left.checked_sub(file.len()) {
-                // A file with holes can have any length.
-                bytes_left = left;
-                hashes.extend(unless_damaged(hash(environment, &name, &file))?);
-            }
+    let mut bytes_left = PYTHON_BUILD_WRITTEN_BYTES_MAX;
+    walk(environment, |name, file| {
+        // A package may have installed a folder with the name of the mark, which the mark then replaces.
+        if file.is_dir() || name.starts_with(READY) {
+            return Ok(());
         }
-    }
+        // A file with holes can have any length.
+        if let Some(left) = bytes_left.checked_sub(file.len()) {
+            bytes_left = left;
+            hashes.extend(unless_damaged(hash(environment, name, file))?);
+        }
+        Ok(())
+    })?;
     Ok(hashes)
 }
 
@@ -98,17 +89,6 @@ fn hash(environment: &Path, name: &Path, file: &Metadata) -> io::Result<[u8; HAS
         io::copy(&mut content, &mut hash)?;
     }
     Ok(hash.finalize().into())
-}
-
-/// Returns `None` for an unreadable file. A lack of descriptors or memory stays an error, because it says nothing about the file.
-fn unless_damaged<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Ok(value) => Ok(Some(value)),
-        Err(error) => match Errno::from_io_error(&error) {
-            Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM) => Err(error),
-            _ => Ok(None),
-        },
-    }
 }
 
 #[cfg(test)]

@@ -13,11 +13,12 @@ use std::{
 
 use tidemill_types::sharing::HELD_PER_FREE;
 
-use super::folder::{ID_CHARS, delete, delete_cache, last_use, ready_file};
+use super::{
+    folder::{ID_CHARS, delete, delete_cache, last_use, ready_file},
+    walk::walk,
+};
 use crate::own_file;
 
-/// Maximum number of files that are counted for the size of an environment, or hashed for its digest.
-pub(super) const FILES_MAX: usize = 1_000_000;
 /// Each file counts with at least this size, so an account with many empty files loses its packages first.
 const FILE_BYTES_MIN: u64 = 4_096;
 
@@ -116,25 +117,13 @@ fn list(folder: &Path) -> io::Result<Vec<Installed>> {
 
 /// Returns the size of all files in a folder.
 pub(super) fn size(folder: &Path) -> u64 {
-    let mut folders = vec![folder.to_owned()];
-    let (mut bytes, mut files) = (0, 0);
-    while let Some(folder) = folders.pop() {
-        // Packages may contain anything, such as folders with paths that are too long.
-        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
-            let Ok(file) = entry.metadata() else {
-                continue;
-            };
-            files += 1;
-            if files > FILES_MAX {
-                return bytes;
-            }
-            if file.is_dir() {
-                folders.push(entry.path());
-            }
-            // A file with holes can have any length.
-            bytes = file.len().max(FILE_BYTES_MIN).saturating_add(bytes);
-        }
-    }
+    let mut bytes = 0;
+    // After an error, the files that were counted until then are the best estimate.
+    let _ = walk(folder, |_, file| {
+        // A file with holes can have any length.
+        bytes = file.len().max(FILE_BYTES_MIN).saturating_add(bytes);
+        Ok(())
+    });
     bytes
 }
 
