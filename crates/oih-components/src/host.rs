@@ -155,13 +155,14 @@ impl Host {
             node,
         });
         let (weak, idle) = (Arc::downgrade(&host), host.options.idle);
+        let checks = host.packages.checks.clone();
         tokio::spawn(async move {
             while let Some(host) = weak.upgrade() {
                 host.pool()
                     .idle
                     .retain(|(_, _, since)| since.elapsed() < idle);
                 drop(host);
-                sleep(idle / 4).await;
+                tokio::join!(sleep(idle / 4), checks.repeat_oldest());
             }
         });
         Ok(host)

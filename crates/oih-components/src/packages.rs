@@ -10,14 +10,14 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
 use data_encoding::HEXLOWER;
 use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 use tidemill_python::{
-    Sandbox, hide_addresses,
+    Checks, Sandbox, hide_addresses,
     sandbox::{Stop, WITHOUT_PROGRAMS, remove_folder},
 };
 use tidemill_sdk::TaskError;
@@ -58,8 +58,15 @@ const FLAGS: [&str; 7] = [
     "--no-update-notifier",
 ];
 
-/// The `node_modules` for a component. `None` if it needs none, or has its own.
-pub(crate) type Installed = Result<Option<PathBuf>, TaskError>;
+/// The packages for a component. `None` if it needs none, or has its own.
+pub(crate) type Installed = Result<Option<Installation>, TaskError>;
+
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Installation {
+    pub(crate) modules: PathBuf,
+    /// Changes with a repair, because earlier processes still have the damage in memory.
+    installed_at: Option<SystemTime>,
+}
 
 /// The last result for one component.
 pub(crate) type Last = Arc<Mutex<Option<(Instant, Installed)>>>;
@@ -70,6 +77,7 @@ pub(crate) struct Packages {
     node: Node,
     sandbox: Sandbox,
     turns: Arc<Semaphore>,
+    pub(crate) checks: Checks,
 }
 
 impl Packages {
@@ -80,6 +88,7 @@ impl Packages {
             node,
             sandbox,
             turns,
+            checks: Checks::default(),
         }
     }
 
@@ -109,7 +118,7 @@ impl Packages {
         let hash = HEXLOWER.encode(&Sha256::digest(&manifest)[..16]);
         let installed = self.folder.join("packages").join(&hash);
         let lock = self.folder.join("locks").join(format!("{hash}.json"));
-        if !tokio::fs::try_exists(&installed).await.map_err(failed)? {
+        if !self.keep_if_intact(&installed).await? {
             let _turn = self.turns.acquire().await;
             let folder = self.folder.clone();
             let work = blocking(move || create_work(&folder)).await?;
@@ -117,8 +126,33 @@ impl Packages {
             // A folder that stays only costs space.
             let _ = blocking(move || remove_folder(&work)).await;
             built?;
+            let (checks, new) = (self.checks.clone(), installed.clone());
+            blocking(move || checks.record(&new)).await?;
         }
-        Ok(Some(installed.join(MODULES)))
+        blocking(move || {
+            Ok(Some(Installation {
+                modules: installed.join(MODULES),
+                installed_at: Checks::installed_at(&installed),
+            }))
+        })
+        .await
+    }
+
+    /// Returns whether an installation exists and is intact. Reports and deletes a damaged one.
+    async fn keep_if_intact(&self, installed: &Path) -> Result<bool, TaskError> {
+        if !tokio::fs::try_exists(installed).await.map_err(failed)? {
+            return Ok(false);
+        }
+        if self.checks.is_intact(installed).await.map_err(failed)? {
+            return Ok(true);
+        }
+        tracing::error!(
+            folder = %installed.display(),
+            "installed packages are damaged, so they are installed again; earlier runs may have had wrong results"
+        );
+        let damaged = installed.to_owned();
+        blocking(move || Checks::delete(&damaged)).await?;
+        Ok(false)
     }
 
     async fn build(

@@ -16,7 +16,7 @@ use tidemill_types::limits::COMPLETION_BYTES_MAX;
 use tokio::task::spawn_blocking;
 use tokio_util::task::TaskTracker;
 
-use crate::{Options, node::Node};
+use crate::{Options, node::Node, packages::Installation};
 
 const RUNNER: &str = include_str!("../runner/runner.cjs");
 /// Maximum size of an answer. Its messages are JSON inside JSON, which at most doubles their size.
@@ -30,7 +30,7 @@ const NO_MEMORY: &str = "JavaScript heap out of memory";
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Purpose {
     pub(crate) component: PathBuf,
-    pub(crate) packages: Option<PathBuf>,
+    pub(crate) packages: Option<Installation>,
     /// Each environment has flows of its own.
     pub(crate) flow_id: String,
     /// 0 for a trial. Its draft must not change the modules of the active version.
@@ -76,7 +76,8 @@ impl Process {
         if purpose.has_legacy_tls {
             arguments.extend(LEGACY_TLS.map(OsString::from));
         }
-        let folders = [&purpose.component].into_iter().chain(&purpose.packages);
+        let modules = purpose.packages.as_ref().map(|packages| &packages.modules);
+        let folders = [&purpose.component].into_iter().chain(modules);
         arguments.push(runner.into());
         arguments.extend(folders.clone().map(OsString::from));
         let mut launch = node.launch(&process.work, arguments);

@@ -43,8 +43,8 @@ pub struct Runner {
     environments: Environments,
     sources: Sources,
     leaving: CancellationToken,
-    /// Removes unused packages while the disk is nearly full.
-    _making_way: JoinSet<()>,
+    /// Removes unused packages while the disk is nearly full, and checks the others for damage.
+    _maintenance: JoinSet<()>,
 }
 
 impl Runner {
@@ -76,14 +76,14 @@ impl Runner {
         });
         let environments = Environments::new(options);
         let about = try_languages(&host, &environments).await?;
-        let (mut making_way, installed) = (JoinSet::new(), environments.clone());
-        making_way.spawn(async move { installed.make_way().await });
+        let (mut maintenance, installed) = (JoinSet::new(), environments.clone());
+        maintenance.spawn(async move { installed.maintain().await });
         let runner = Self {
             host,
             environments,
             sources: Sources::default(),
             leaving,
-            _making_way: making_way,
+            _maintenance: maintenance,
         };
         Ok((runner, about))
     }

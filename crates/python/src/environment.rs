@@ -4,6 +4,7 @@
 //! environment in a folder of its own, which never changes once it is complete. For JavaScript, npm does the work of
 //! uv, and the folder contains `node_modules`.
 
+mod checks;
 mod digest;
 mod folder;
 mod interpreter;
@@ -21,13 +22,13 @@ mod uv;
 mod walk;
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::HashMap,
     fs::File,
     io,
     path::{Path, PathBuf},
     process::{Command, Stdio},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
+    sync::{Arc, Mutex, PoisonError},
+    time::{Duration, Instant, SystemTime},
 };
 
 use data_encoding::HEXLOWER;
@@ -37,7 +38,7 @@ use tidemill_types::limits::{
 };
 use tokio::{task::spawn_blocking, time::sleep};
 
-pub use self::program::hide_addresses;
+pub use self::{checks::Checks, program::hide_addresses};
 use self::{folder::Folder, interpreter::Interpreter, uv::Uv};
 use crate::{
     Failure, Language, Sandbox, Script,
@@ -59,7 +60,7 @@ const NO_ROOM: &str = ". The disk has no more room for packages of this account:
                        free for others";
 /// Stands for Node.js among the version specifiers of Python.
 const NODE: &str = "node";
-/// How often to look whether the disk still has enough free space.
+/// How often to look whether the disk still has enough free space, and whether a check for damage is due.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug)]
@@ -90,6 +91,15 @@ pub struct Environment {
     pub version: String,
     /// Files and folders that the environment needs.
     pub reads: Vec<PathBuf>,
+    /// Changes when the packages are installed again.
+    pub installed_at: Option<SystemTime>,
+}
+
+impl Environment {
+    /// Returns a key for processes that have loaded these packages. After a repair, they still have the damage in memory.
+    pub(crate) fn installation(&self) -> String {
+        format!("{} {:?}", self.id, self.installed_at)
+    }
 }
 
 /// Creates environments, and finds existing ones.
@@ -101,8 +111,7 @@ struct Built {
     folder: Folder,
     /// By hash of account, Python version and requirements.
     known: Mutex<HashMap<[u8; 32], Arc<Slot>>>,
-    /// The ids of the environments that this process has installed, or has checked for damage.
-    intact: Mutex<HashSet<String>>,
+    checks: Checks,
     /// By version specifiers of Python, or [`NODE`].
     interpreters: Mutex<HashMap<String, (Instant, Interpreter)>>,
 }
@@ -138,7 +147,7 @@ impl Environments {
             uv: Uv::new(options, &folder),
             folder,
             known: Mutex::default(),
-            intact: Mutex::default(),
+            checks: Checks::default(),
             interpreters: Mutex::default(),
         }))
     }
@@ -169,7 +178,7 @@ impl Environments {
     }
 
     /// Returns the environment for a language, a version of Python and locked requirements. Creates it if it does not exist
-    /// yet, or if it is damaged at its first use in this process. Then it counts for `owner`, an account that shares the disk
+    /// yet, or if a check has found it damaged. Then it counts for `owner`, an account that shares the disk
     /// with others.
     ///
     /// # Errors
@@ -191,7 +200,11 @@ impl Environments {
             };
             // Another account may have needed the space, or an operator may have removed the interpreter.
             let is_there = result.as_ref().map_or(true, |found| {
-                folder::exists(&found.folder) && found.program.exists()
+                let installed_at = Checks::installed_at(&found.folder);
+                folder::exists(&found.folder)
+                    && found.program.exists()
+                    && installed_at == found.installed_at
+                    && self.0.checks.last(&found.folder, installed_at) == Some(true)
             });
             if since.elapsed() < lifetime && is_there {
                 return result.clone();
@@ -199,6 +212,10 @@ impl Environments {
         }
         self.0.folder.sweep();
         let result = self.0.get(language, python, requirements, owner).await;
+        let result = result.map(|found| Environment {
+            installed_at: Checks::installed_at(&found.folder),
+            ..found
+        });
         let result = result.map_err(|mut failure| {
             failure.is_of_machine |= self.0.free() == 0;
             failure.in_language(language)
@@ -207,8 +224,8 @@ impl Environments {
         result
     }
 
-    /// Deletes unused environments whenever others need the disk. Never returns.
-    pub async fn make_way(&self) {
+    /// Deletes unused environments whenever others need the disk, and checks the used ones for damage. Never returns.
+    pub async fn maintain(&self) {
         loop {
             sleep(LOOK_EVERY).await;
             if self.0.free() == 0
@@ -216,6 +233,7 @@ impl Environments {
             {
                 tracing::warn!(%error, "cannot delete unused packages of Python code");
             }
+            self.0.checks.repeat_oldest().await;
         }
     }
 }
@@ -284,7 +302,7 @@ impl Built {
         // Others share the lock, and may keep it for the many minutes of an installation.
         if let Some(_held) = folder::hold(folder)
             && folder::is_ready(folder).unwrap_or(false)
-            && self.is_intact(&environment).await.unwrap_or(false)
+            && self.checks.is_intact(folder).await.unwrap_or(false)
         {
             return Ok(environment);
         }
@@ -328,14 +346,14 @@ impl Built {
                 bytes = more;
             }
             let (complete, owner) = (folder.clone(), owner.to_owned());
+            let checks = self.checks.clone();
             let marked = spawn_blocking(move || {
-                digest::write(&complete)?;
+                checks.record(&complete)?;
                 folder::set_ready(&complete, &owner)
             });
             let marked = marked.await;
             let marked = marked.unwrap_or_else(|error| Err(io::Error::other(error)));
             marked.map_err(|error| cannot("complete", error))?;
-            self.set_intact(&environment);
         }
         Ok(environment)
     }
@@ -345,7 +363,7 @@ impl Built {
         if !folder::is_ready(&environment.folder)? {
             return Ok(false);
         }
-        if self.is_intact(environment).await? {
+        if self.checks.is_intact(&environment.folder).await? {
             return Ok(true);
         }
         tracing::error!(
@@ -359,32 +377,6 @@ impl Built {
             deleted.map_err(io::Error::other)??;
         }
         Ok(false)
-    }
-
-    /// Compares a complete environment with its digest, unless this process knows that it is intact.
-    async fn is_intact(&self, environment: &Environment) -> io::Result<bool> {
-        if self.intact().contains(&environment.id) {
-            return Ok(true);
-        }
-        let folder = environment.folder.clone();
-        let checked = spawn_blocking(move || digest::is_intact(&folder)).await;
-        let is_intact = checked.map_err(io::Error::other)??;
-        if is_intact {
-            self.set_intact(environment);
-        }
-        Ok(is_intact)
-    }
-
-    fn set_intact(&self, environment: &Environment) {
-        let mut intact = self.intact();
-        if intact.len() >= 2 * PYTHON_WORKFLOWS_MAX {
-            intact.clear();
-        }
-        intact.insert(environment.id.clone());
-    }
-
-    fn intact(&self) -> MutexGuard<'_, HashSet<String>> {
-        self.intact.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the environment with its place, which may not exist yet.
@@ -412,6 +404,7 @@ impl Built {
             folder,
             version,
             reads,
+            installed_at: None,
         }
     }
 

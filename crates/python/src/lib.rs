@@ -16,7 +16,7 @@ mod script;
 mod signals;
 mod watch;
 
-pub use environment::{Environment, EnvironmentOptions, Environments, hide_addresses};
+pub use environment::{Checks, Environment, EnvironmentOptions, Environments, hide_addresses};
 pub use host::{
     Answer, Call, Code, Durable, Failure, Host, HostOptions, Kind, Loaded, Payload, Report, Save,
     Sleep,

@@ -334,6 +334,7 @@ mod tests {
 
     fn environment() -> Environment {
         Environment {
+            installed_at: None,
             id: "1".into(),
             folder: "/e".into(),
             language: Language::Python,

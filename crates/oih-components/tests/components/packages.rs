@@ -101,3 +101,21 @@ async fn packages_are_installed_once_without_scripts_and_again_by_our_lock() {
         json!(["inner"])
     );
 }
+
+#[tokio::test]
+async fn damaged_packages_are_installed_again() {
+    let site = Site::new(&[("f", "return {data: require('inner')};")]);
+    let (outer, _) = serve(&site).await;
+    let package = json!({ "dependencies": { "outer": outer } });
+    site.write("all/a/package.json", &package.to_string());
+    let first = run(&site.host().await, "f", json!({})).await;
+    assert_eq!(data(&first), json!(["inner"]));
+    let all = fs::read_dir(site.path("host/packages")).expect("it exists");
+    let mut files = all
+        .flatten()
+        .map(|one| one.path().join("node_modules/inner/index.js"));
+    let file = files.find(|file| file.exists()).expect("installed");
+    fs::write(file, "module.exports = 'innes';").expect("written");
+    let second = run(&site.host().await, "f", json!({})).await;
+    assert_eq!(data(&second), json!(["inner"]));
+}

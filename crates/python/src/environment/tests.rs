@@ -328,6 +328,26 @@ async fn damaged_environment_is_created_again_after_a_restart() {
 }
 
 #[tokio::test]
+async fn damage_after_the_first_use_is_repaired_for_all_accounts_without_a_restart() {
+    let root = tempfile::tempdir().expect("a folder");
+    let built = environments(root.path(), Path::new("/no/such/uv"));
+    let get = async |owner: &str| {
+        let found = built.get(Language::Python, "", "", owner).await;
+        found.expect("an environment")
+    };
+    let damaged = get("user:ada").await;
+    assert_eq!(get("user:ben").await.installation(), damaged.installation());
+    let file = damaged.folder.join("pyvenv.cfg");
+    let original = fs::read(&file).expect("read");
+    fs::write(&file, "damaged").expect("written");
+    built.0.checks.repeat_after(Duration::ZERO).await;
+    let repaired = get("user:ada").await.installation();
+    assert_eq!(fs::read(&file).expect("read"), original);
+    assert_ne!(repaired, damaged.installation());
+    assert_eq!(get("user:ben").await.installation(), repaired);
+}
+
+#[tokio::test]
 async fn uv_does_not_take_a_damaged_package_from_its_cache() {
     let index = Index::new();
     let restart = async || {

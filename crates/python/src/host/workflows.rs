@@ -60,9 +60,9 @@ pub(super) struct Workflows {
     is_swept: OnceLock<()>,
 }
 
-/// The ids of an environment and of a version of code, and its memory in MiB, which is fixed before a file is loaded.
+/// The installation of an environment, the id of a version of code, and its memory in MiB, which is fixed before a file is loaded.
 type Key = (String, String, u64);
-/// The id of an environment, a group of files, and the packages that they import first.
+/// The installation of an environment, a group of files, and the packages that they import first.
 type RunnerKey = (String, String, String);
 /// Only one caller loads a file. The others wait for its result.
 type Attempt = OnceCell<Result<Arc<Workflow>, Failure>>;
@@ -115,7 +115,7 @@ impl Workflows {
         self.is_swept.get_or_init(|| {
             tokio::spawn(sweep(Arc::downgrade(self)));
         });
-        let key = (environment.id.clone(), code.id.clone(), memory_mib);
+        let key = (environment.installation(), code.id.clone(), memory_mib);
         for attempt in 1.. {
             let files = sandbox::system_files();
             let loading = self.attempt(&key, &files);
@@ -351,7 +351,11 @@ impl Workflows {
         let (folder, source) = (environment.folder.clone(), Arc::clone(&code.source));
         let packages = spawn_blocking(move || preload::packages(&folder, &source)).await;
         let packages = packages.unwrap_or_default();
-        let key = (environment.id.clone(), code.group.clone(), packages.clone());
+        let key = (
+            environment.installation(),
+            code.group.clone(),
+            packages.clone(),
+        );
         let slot = Arc::clone(lock(&self.runners).entry(key).or_default());
         let mut slot = slot.lock().await;
         if let Some((runner, of_files)) = &*slot

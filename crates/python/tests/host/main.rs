@@ -76,6 +76,7 @@ impl Workshop {
                 is_strict,
             }),
             environment: Environment {
+                installed_at: None,
                 id: "test".into(),
                 reads: vec![environment.clone(), modules],
                 folder: environment,
