@@ -25,7 +25,7 @@ use tidemill_types::{
 };
 use tokio::{
     sync::mpsc,
-    task::{JoinHandle, spawn_blocking},
+    task::{JoinHandle, JoinSet, spawn_blocking},
     time::{Instant, MissedTickBehavior, interval, sleep, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
@@ -36,7 +36,7 @@ use url::Url;
 use self::tasks::Tasks;
 use crate::{
     AgentError, Folder, RELEASE,
-    folder::{CA, PYTHON, Settings, TOKEN},
+    folder::{CA, CodeSettings, PYTHON, Settings, TOKEN},
     host,
     line::{Line, Trust, WAIT_MAX, call, signed},
     now,
@@ -60,6 +60,9 @@ const FINISH_MAX: Duration = Duration::from_secs(60);
 const FLUSH_MAX: Duration = Duration::from_secs(10);
 /// Pause after a renewal of the token has failed.
 const RENEW_AGAIN: Duration = Duration::from_secs(60);
+/// Shortest and longest pause between two trials of code that cannot run.
+const TRIAL_PAUSE_MIN: Duration = Duration::from_secs(1);
+const TRIAL_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// How long an attempt to connect waits for the disk.
 const READ_WAIT: Duration = Duration::from_secs(1);
 
@@ -113,17 +116,20 @@ pub(crate) async fn run_once(
     let upgrades = Upgrades::new(folder, can_upgrade && settings.upgrades);
     let (mut machine, mut last_error) = (Machine::new(settings.allow.clone()), String::new());
     machine.folders = settings.folders.as_slice().into();
+    let (machine, mut trials) = (Arc::new(machine), JoinSet::new());
     if let Some(code) = settings.code {
         match crate::code::Code::start(folder, code, &machine).await {
-            Ok(code) => machine.code = Some(code),
+            Ok(code) => {
+                machine.code.get_or_init(|| code);
+            }
             Err(error) if upgrades.needs_code()? => return Err(error),
             Err(error) => {
-                tracing::error!(%error, "the agent runs only `http` steps until it is started again");
+                tracing::error!(%error, "the agent runs only `http` steps until code can run");
                 last_error = error.to_string();
+                trials.spawn(start_code_later(folder.clone(), code, Arc::clone(&machine)));
             }
         }
     }
-    let machine = Arc::new(machine);
     let mut agent = Agent {
         folder,
         upgrades: &upgrades,
@@ -158,6 +164,24 @@ pub(crate) async fn run_once(
     )))
 }
 
+/// Repeats the trial of code until it succeeds, as a node does by starting its worker again.
+///
+/// The trial touches the disk, so it needs a task of its own. A blocking thread would not do, because the kernel kills the
+/// processes of the sandbox when the thread that has started them ends.
+async fn start_code_later(folder: Folder, settings: CodeSettings, machine: Arc<Machine>) {
+    let mut pause = TRIAL_PAUSE_MIN;
+    while machine.code.get().is_none() {
+        sleep(pause).await;
+        pause = (2 * pause).min(TRIAL_PAUSE_MAX);
+        match crate::code::Code::start(&folder, settings, &machine).await {
+            Ok(code) => {
+                machine.code.get_or_init(|| code);
+            }
+            Err(error) => tracing::debug!(%error, "code still cannot run"),
+        }
+    }
+}
+
 struct Agent<'a> {
     folder: &'a Folder,
     upgrades: &'a Upgrades,
@@ -187,6 +211,8 @@ struct Stream {
     outgoing: mpsc::Sender<RunAgentRequest>,
     incoming: Streaming<RunAgentResponse>,
     welcome: MachineWelcome,
+    /// The value in the hello. Only a new stream can change it.
+    runs_code: bool,
 }
 
 /// Why the agent has left a stream.
@@ -234,7 +260,7 @@ impl Agent<'_> {
                             if let Some(storing) = self.storing.take() {
                                 let _ = storing.await;
                             }
-                            return self.upgrades.hand_over(machine.code.is_some()).map(|()| Ended::ForUpgrade);
+                            return self.upgrades.hand_over(machine.code.get().is_some()).map(|()| Ended::ForUpgrade);
                         }
                         Ok(Left::ForAnother) => continue,
                         Err(status) if status.code() == Code::Unauthenticated => return self.removed(),
@@ -315,6 +341,7 @@ impl Agent<'_> {
             .await
             .map_err(|error| Status::unavailable(error.to_string()))?;
         self.stream += 1;
+        let runs_code = self.tasks.machine().code.get().is_some();
         let hello = MachineHello {
             process: self.process,
             stream: self.stream,
@@ -323,7 +350,7 @@ impl Agent<'_> {
             release: RELEASE.to_owned(),
             last_error: self.last_error.clone(),
             now: Some(timestamp(now())),
-            runs_code: self.tasks.machine().code.is_some(),
+            runs_code,
             runs_connectors: tidemill_http_step::HAS_CONNECTORS,
         };
         // At most one message waits. Everything that ends meanwhile goes into the next one.
@@ -348,6 +375,7 @@ impl Agent<'_> {
                 outgoing,
                 incoming,
                 welcome,
+                runs_code,
             })
         };
         let opened = timeout(2 * WAIT_MAX, opening).await;
@@ -367,6 +395,7 @@ impl Agent<'_> {
             outgoing,
             mut incoming,
             welcome,
+            runs_code,
         } = stream;
         let is_draining = Self::is_draining(self.upgrades, &self.tasks);
         let is_leaving = is_last || is_draining;
@@ -389,10 +418,12 @@ impl Agent<'_> {
             if is_leaving && self.tasks.is_empty() && has_answered {
                 break Left::ForGood;
             }
-            if Self::is_draining(self.upgrades, &self.tasks) != is_draining && has_answered {
+            let has_changed = Self::is_draining(self.upgrades, &self.tasks) != is_draining
+                || self.tasks.machine().code.get().is_some() != runs_code;
+            if has_changed && has_answered {
                 break Left::ForAnother;
             }
-            self.tasks.wants_code = !self.upgrades.is_ready();
+            self.tasks.wants_code = runs_code && !self.upgrades.is_ready();
             let has_news = self.tasks.has_news() || !answers.is_empty();
             tokio::select! {
                 message = incoming.message() => {

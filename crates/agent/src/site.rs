@@ -4,7 +4,7 @@ use std::{
     panic::AssertUnwindSafe,
     path::PathBuf,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -46,8 +46,8 @@ pub(crate) struct Machine {
     allow: Vec<Network>,
     /// The folders that connections with `file:///` may use.
     pub folders: Arc<[PathBuf]>,
-    /// `None` if the machine runs no code.
-    pub code: Option<Code>,
+    /// Empty while the machine runs no code.
+    pub code: OnceLock<Code>,
     /// The connection to a node and the token, while a stream is open.
     pub line: watch::Sender<Option<(Channel, TokenText)>>,
     /// See [`Site::finishing`] and [`Site::shutdown`].
@@ -75,7 +75,7 @@ impl Machine {
             clients: Clients::new(&format!("tidemill-agent/{RELEASE}")),
             allow,
             folders: Arc::default(),
-            code: None,
+            code: OnceLock::new(),
             rotated: Rotated::default(),
             line: watch::Sender::new(None),
             finishing: CancellationToken::new(),
@@ -97,7 +97,7 @@ impl Machine {
 
     /// Runs an attempt, and returns its completion.
     pub async fn run(&self, id: TaskId, sent: AgentTask) -> AgentCompletion {
-        if let (None, Some(code)) = (&sent.connection, &self.code) {
+        if let (None, Some(code)) = (&sent.connection, self.code.get()) {
             return code.run(self, sent.task.unwrap_or_default()).await;
         }
         let connection = sent.connection.unwrap_or_default();

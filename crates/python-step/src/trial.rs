@@ -10,22 +10,9 @@ const TRIALS: [(&str, &str); 2] = [
 
 /// Returns what can run on this machine, for people. One language is enough.
 pub async fn try_languages(host: &Host, environments: &Environments) -> Result<String, Failure> {
-    let load = async |(file, source): (&str, &str)| {
-        let language = Language::of(file);
-        let environment = environments.get(language, "", "", "").await?;
-        let code = Code {
-            id: "trial".to_owned(),
-            group: String::new(),
-            file: file.to_owned(),
-            source: source.into(),
-        };
-        let loaded = host
-            .load(&environment, &code, PYTHON_MEMORY_MIB_DEFAULT)
-            .await?;
-        let runtime = format!("{} {}", language.runtime(), loaded.version);
-        Ok::<_, Failure>((runtime, loaded.sandbox))
-    };
-    let (runtimes, sandbox) = match tokio::join!(load(TRIALS[0]), load(TRIALS[1])) {
+    let python = load(host, environments, TRIALS[0]);
+    let node = load(host, environments, TRIALS[1]);
+    let (runtimes, sandbox) = match tokio::join!(python, node) {
         (Ok((python, sandbox)), Ok((node, _))) => (format!("{python}, {node}"), sandbox),
         (Ok(python), Err(failure)) => {
             tracing::info!(reason = failure.message, "JavaScript cannot run here");
@@ -48,4 +35,25 @@ pub async fn try_languages(host: &Host, environments: &Environments) -> Result<S
         );
     }
     Ok(format!("{runtimes}; sandbox: {sandbox}"))
+}
+
+/// Returns the runtime that has loaded a file, and the description of its sandbox.
+async fn load(
+    host: &Host,
+    environments: &Environments,
+    (file, source): (&str, &str),
+) -> Result<(String, String), Failure> {
+    let language = Language::of(file);
+    let environment = environments.get(language, "", "", "").await?;
+    let code = Code {
+        id: "trial".to_owned(),
+        group: String::new(),
+        file: file.to_owned(),
+        source: source.into(),
+    };
+    let loaded = host
+        .load(&environment, &code, PYTHON_MEMORY_MIB_DEFAULT)
+        .await?;
+    let runtime = format!("{} {}", language.runtime(), loaded.version);
+    Ok((runtime, loaded.sandbox))
 }

@@ -229,3 +229,28 @@ async fn machine_takes_only_the_code_that_it_can_run_and_kills_what_is_cancelled
     ensure!(orders(&api) == [1, 3, 9], "{:?}", orders(&api));
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn machine_runs_code_without_a_restart_once_its_folder_is_repaired() -> Result<()> {
+    let (api, _gate) = erp(true).await?;
+    let site = Site::start(1, &api, token()).await?;
+    let grpc = &site.cluster.node(1).grpc;
+    let mut machine = site
+        .join_with("warehouse", "pc", grpc, &["--allow-code"])
+        .await?;
+    site.push(&api, "1", &["--connection", "erp"])
+        .await?
+        .success()?;
+    machine.signal(Signal::TERM)?;
+    machine.await_end().await?;
+    // Like a full disk, this file keeps the agent from creating its folder for packages.
+    let packages = machine.file("python");
+    std::fs::remove_dir_all(&packages)?;
+    std::fs::write(&packages, "")?;
+    machine.run()?;
+    // This `http` step proves that the agent has connected without code.
+    site.all_succeed(&site.order(1..2).await?).await?;
+    let waiting = site.count_stock(2).await?;
+    std::fs::remove_file(&packages)?;
+    site.all_succeed(&[waiting]).await
+}

@@ -51,7 +51,7 @@ pub(super) struct Tasks {
     running: BTreeMap<String, Running>,
     ended: BTreeMap<String, Ended>,
     wants_more: bool,
-    /// False while an upgrade waits for the code that runs.
+    /// False while an upgrade waits for the code that runs, or the node does not know that the machine runs code.
     pub wants_code: bool,
     /// The credits that the node of the present stream knows: for `http` steps, and for code.
     credits_sent: [u32; 2],
@@ -203,7 +203,7 @@ impl Tasks {
         {
             return [0; 2];
         }
-        let code = self.machine.code.as_ref().filter(|_| self.wants_code);
+        let code = self.machine.code.get().filter(|_| self.wants_code);
         let mut credits = [MACHINE_STEPS_MAX, code.map_or(0, |code| code.concurrency)];
         for earlier in self.running.values().filter(|running| running.is_earlier) {
             let left = &mut credits[usize::from(earlier.is_code)];
