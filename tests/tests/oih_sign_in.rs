@@ -123,6 +123,45 @@ async fn repeat_patch(oih: &mut Oih, token: &str) -> Result<()> {
     Ok(())
 }
 
+/// A user who keeps changing their name cannot make a lock-out fail.
+async fn lock_out_during_renames(oih: &mut Oih, token: &str) -> Result<()> {
+    let user = json!({ "username": "dee", "password": PASSWORD, "roles": ["reader"] });
+    oih.ok("POST /api/v1/users", token, user).await?;
+    let own = text(&oih.log_in("dee", PASSWORD).await?.1["token"]);
+    let node = oih.cluster.nodes[0].http.clone();
+    let authorization = format!("Bearer {own}");
+    let headers = [
+        ("content-type", "application/json"),
+        ("authorization", &*authorization),
+    ];
+    let rename = async |prefix: &str| {
+        for number in 0..u32::MAX {
+            let body = json!({ "firstname": format!("{prefix}{number}") }).to_string();
+            send(&node, "PATCH /api/v1/users/me", &headers, body.as_bytes()).await?;
+        }
+        anyhow::Ok(())
+    };
+    let lock_out = async {
+        let line = "PATCH /api/v1/users/dee";
+        // A user without roles can still change their name, so each of these requests races with the renames.
+        for _ in 0..20 {
+            oih.ok(line, token, json!({ "roles": [] })).await?;
+        }
+        oih.ok(line, token, json!({ "status": "DISABLED" })).await
+    };
+    tokio::select! {
+        ended = rename("a") => ended?,
+        ended = rename("b") => ended?,
+        answer = lock_out => ensure!(answer? == "OK"),
+    }
+    let user = oih.ok("GET /api/v1/users/dee", token, json!({})).await?;
+    ensure!(
+        user["status"] == "DISABLED" && user["roles"] == json!([]),
+        "{user}"
+    );
+    Ok(())
+}
+
 /// A flow gets another owner, and lists find it by its owners.
 async fn change_owners(oih: &mut Oih, token: &str) -> Result<()> {
     let node = json!({ "id": "a", "componentId": "log", "function": "write" });
@@ -289,6 +328,7 @@ async fn oih_client_logs_in_manages_accounts_and_logs_out() -> Result<()> {
     report_event(&mut oih, &ada).await?;
     change_owners(&mut oih, &ada).await?;
     repeat_patch(&mut oih, &ada).await?;
+    lock_out_during_renames(&mut oih, &ada).await?;
     let brief = json!({ "accountId": "ada", "expiresIn": "1m" });
     let (status, answer) = oih.call("POST /api/v1/tokens", &ada, brief).await?;
     ensure!(

@@ -17,7 +17,7 @@ use tidemill_proto::v1::{
     PageRequest, Resource, SetPasswordRequest, User, resource::Spec,
 };
 use tidemill_types::limits::{GRANTS_MAX, PAGE_SIZE_MAX, REST_ACCOUNTS_LISTED_MAX};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::{missing, patch::replace, permissions, reply, reply_with_json, tokens, unknown_key};
 use crate::{
@@ -246,13 +246,30 @@ pub(super) async fn change(
         set_password(&caller, &id, password.take(), password_id.clone()).await?;
         (_, resource) = read_and_update().await?;
     }
-    let changed = replace(&caller, resource, request_id, revisions_max).await?;
+    let is_lock_out = is_locked_out(&resource);
+    let mut changed = replace(&caller, resource, request_id.clone(), revisions_max).await;
+    let is_rejected = |error: &Status| error.code() == Code::FailedPrecondition;
+    // Users can outdate any revision by renaming themselves, so the second attempt of a lock-out expects none. It also runs
+    // if the request id was used before, because the first request may have succeeded in this way.
+    if is_lock_out && changed.as_ref().is_err_and(is_rejected) {
+        let (_, mut resource) = read_and_update().await?;
+        if is_locked_out(&resource) {
+            resource.revision = 0;
+        }
+        changed = replace(&caller, resource, request_id, revisions_max).await;
+    }
+    let changed = changed?;
     set_password(&caller, &id, password, password_id).await?;
     let shown = match path.as_str() {
         "roles" => show(&changed, &tenant(&caller)),
         _ => "OK".into(),
     };
     Ok(reply(&query, shown))
+}
+
+/// Returns whether this is a user who is disabled or has no role.
+fn is_locked_out(resource: &Resource) -> bool {
+    matches!(&resource.spec, Some(Spec::User(user)) if user.disabled || user_grants(user).next().is_none())
 }
 
 /// Returns whether a change enables a user, or gives an enabled one a further role.
