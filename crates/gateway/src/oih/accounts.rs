@@ -1,6 +1,8 @@
 //! `/api/v1/users`, `tenants`, `roles` and `tokens`: resources in the form of OIH's documents. The id of a document
 //! is the name of the resource.
 
+mod environments;
+
 use std::collections::{BTreeSet, HashSet};
 
 use axum::{
@@ -30,7 +32,8 @@ use crate::{
 /// What OIH knows about a person. Tidemill keeps it as labels of the user.
 const PROFILE: [&str; 4] = ["firstname", "lastname", "phone", "avatar"];
 /// Further keys that the document of a user may have, here or in OIH. Most of them have no effect.
-const OTHER_USER_KEYS: [&str; 6] = [
+const OTHER_USER_KEYS: [&str; 7] = [
+    environments::KEY,
     "password",
     "disabled",
     "canLogin",
@@ -376,6 +379,10 @@ fn show(resource: &Resource, tenant: &str) -> Value {
                     shown[key] = text.as_str().into();
                 }
             }
+            let limits = environments::of(user);
+            if !limits.is_empty() {
+                shown[environments::KEY] = json!(limits);
+            }
             shown
         }
         Some(Spec::Role(role)) => json!({
@@ -463,7 +470,7 @@ fn check_roles(user: &User, roles: &[Value]) -> Result<(), HttpError> {
     }
     if roles.iter().any(|role| !role["environments"].is_null()) {
         return Err(HttpError::bad(
-            "roles cannot have environments here: set the grants of the user with `tidemill apply`",
+            "roles cannot have environments here: use roleEnvironments, or set the grants of the user with `tidemill apply`",
         ));
     }
     Ok(())
@@ -518,14 +525,17 @@ pub(super) fn update(resource: &mut Resource, body: &Value, tenant: &str) -> Res
                 Some("DISABLED") => user.disabled = true,
                 Some(_) => return Err(HttpError::bad("status must be ACTIVE or DISABLED")),
             }
+            let (asked, before) = (environments::parse(body)?, environments::of(user));
             if let Some(roles) = body["roles"].as_array() {
                 check_roles(user, roles)?;
+                let mut unused = asked.clone();
                 let grant = |role: &Value| {
                     let id = role["_id"].as_str().or(role.as_str());
                     let role = id.unwrap_or_default().to_owned();
                     // OIH knows no environments. A role that was limited to some must not count in all afterwards.
                     let known = user.grants.iter().find(|known| known.role == role);
                     let environments = known.map(|known| known.environments.clone());
+                    let environments = environments.or_else(|| unused.remove(&role));
                     Grant {
                         role,
                         environments: environments.unwrap_or_default(),
@@ -550,6 +560,9 @@ pub(super) fn update(resource: &mut Resource, body: &Value, tenant: &str) -> Res
                     ));
                 }
                 user.grants = grants;
+            }
+            if body["status"] != "DISABLED" {
+                environments::check(&asked, &before, &environments::of(user))?;
             }
             let own = body["permissions"].as_array();
             if own.is_some_and(|own| !own.is_empty()) {

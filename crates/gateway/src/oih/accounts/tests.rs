@@ -157,6 +157,45 @@ fn role_with_environments_is_rejected_instead_of_given_everywhere() {
 }
 
 #[test]
+fn copy_of_a_user_keeps_the_environments_of_its_roles() {
+    let grant = |role: &str, environments| Grant {
+        role: role.into(),
+        environments,
+    };
+    let user = User {
+        grants: vec![
+            grant("developer", vec!["staging".into()]),
+            grant("viewer", Vec::new()),
+        ],
+        ..User::default()
+    };
+    let mut ada = resource("ada", user);
+    let shown = show(&ada, "default");
+    assert_eq!(
+        shown["roleEnvironments"],
+        json!({ "developer": ["staging"] })
+    );
+    let mut copy = resource("ada", User::default());
+    assert!(check_keys(&copy, &shown).is_ok());
+    assert!(update(&mut copy, &shown, "default").is_ok());
+    assert_eq!(copy.spec, ada.spec);
+
+    // A limit that would have no effect is rejected.
+    for limits in [
+        json!({ "developer": ["test"] }),
+        json!({ "viewer": ["staging"] }),
+        json!({ "develper": ["staging"] }),
+        json!(["staging"]),
+    ] {
+        let body = json!({ "roles": shown["roles"], "roleEnvironments": limits });
+        assert!(update(&mut copy, &body, "default").is_err(), "{body}");
+    }
+    // A client that removes a role sends its limit back.
+    let body = json!({ "roles": [], "roleEnvironments": shown["roleEnvironments"] });
+    assert!(update(&mut ada, &body, "default").is_ok());
+}
+
+#[test]
 fn too_many_roles_are_rejected_before_they_become_grants() {
     let mut ada = resource("ada", User::default());
     let body = |count: usize| json!({ "roles": vec!["viewer"; count] });
