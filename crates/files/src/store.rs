@@ -43,7 +43,7 @@ impl Store {
         folder: &str,
         is_wanted: impl Fn(&str) -> bool + Send + 'static,
     ) -> Result<BTreeMap<String, State>, Fault> {
-        Ok(each!(self, list(folder, Listing::new(is_wanted)))?.files)
+        Ok(each!(self, list(folder, Listing::new(is_wanted)))?.into_files())
     }
 
     /// Returns `None` if the file is missing, and fails if it is not a regular file.
@@ -190,6 +190,8 @@ pub struct Listing {
     is_wanted: Box<dyn Fn(&str) -> bool + Send>,
     entries: usize,
     files: BTreeMap<String, State>,
+    /// The files whose names may have lost bytes that are not UTF-8. Several of them can have the same name.
+    ambiguous: Vec<(String, State)>,
 }
 
 impl Listing {
@@ -198,6 +200,7 @@ impl Listing {
             is_wanted: Box::new(is_wanted),
             entries: 0,
             files: BTreeMap::new(),
+            ambiguous: Vec::new(),
         }
     }
 
@@ -224,13 +227,35 @@ impl Listing {
             );
             return Err(faults::store(Verdict::Failed, message));
         }
-        self.files.insert(name, state);
-        if self.files.len() > FILES_LISTED_MAX {
+        if name.contains(char::REPLACEMENT_CHARACTER) {
+            self.ambiguous.push((name, state));
+        } else {
+            self.files.insert(name, state);
+        }
+        if self.files.len() + self.ambiguous.len() > FILES_LISTED_MAX {
             return Err(crowded(&format!(
                 "{FILES_LISTED_MAX} files that match `path`"
             )));
         }
         Ok(())
+    }
+
+    /// Returns the files, and numbers those with the same name, because the SFTP library does not keep the original bytes.
+    /// A backslash precedes the number. No path may contain one, so a step cannot reach another file by such a name.
+    fn into_files(mut self) -> BTreeMap<String, State> {
+        // The oldest file comes first, so that a new one does not change the numbers of the others.
+        self.ambiguous
+            .sort_by_cached_key(|(name, state)| (name.clone(), state.changed_at.0, state.size));
+        for namesakes in self.ambiguous.chunk_by(|one, other| one.0 == other.0) {
+            for (index, (name, state)) in namesakes.iter().enumerate() {
+                let name = match index {
+                    0 => name.clone(),
+                    _ => format!("{name}\\{}", index + 1),
+                };
+                self.files.insert(name, state.clone());
+            }
+        }
+        self.files
     }
 }
 

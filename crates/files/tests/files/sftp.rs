@@ -245,6 +245,25 @@ async fn name_that_is_not_utf8_does_not_count_as_deleted() {
     }
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn names_that_differ_only_in_bytes_that_are_not_utf8_are_all_listed() {
+    use std::{ffi::OsStr, os::unix::ffi::OsStrExt};
+    let server = Sshd::start();
+    let remote = connect(&server, "ed25519", server.port).await;
+    let mut rigs = [(remote, None), (Rig::folder(&server.folder).await, None)];
+    let fields = json!({"new": {"from": "start", "still": "0s"}});
+    for (name, listed) in [
+        (b"M\xf6ller", "M\u{fffd}ller"),
+        (b"M\xfcller", "M\u{fffd}ller\\2"),
+    ] {
+        fs::write(server.folder.join(OsStr::from_bytes(name)), "").unwrap();
+        for (rig, place) in &mut rigs {
+            assert_eq!(rig.poll(&fields, place, 0).await.0, [listed]);
+        }
+    }
+}
+
 async fn start_odd(habit: &str) -> (Sshd, Rig) {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/files/odd_server.py");
     // The arguments end the server's configuration, so they can add a line to it.
