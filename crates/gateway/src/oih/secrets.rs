@@ -89,6 +89,18 @@ impl Collection {
             Self::Secrets
         }
     }
+
+    fn has(self, resource: &Resource) -> bool {
+        let Some(Spec::Connection(connection)) = &resource.spec else {
+            return false;
+        };
+        let types: &[&str] = match self {
+            Self::Secrets => &["basic", "apiKey", "token"],
+            Self::Clients => &["oauth2"],
+        };
+        let auth = connection.auth.as_ref();
+        auth.is_some_and(|auth| types.contains(&auth.r#type.as_str()))
+    }
 }
 
 /// `GET`: returns the documents of one collection.
@@ -163,8 +175,9 @@ pub(super) async fn change(
     let body = body(&headers, content).await?;
     // The permission to change a connection is enough.
     let mut resource = parts::resource(&caller, KIND, &id).await?;
-    // Connections that this collection does not have cannot be changed here.
-    reply(&caller, &uri, &resource)?;
+    if !Collection::of(&uri).has(&resource) {
+        return Err(not_in_collection());
+    }
     update(&mut resource, &body, Collection::of(&uri))?;
     let changed = replace(&caller, resource, request_id(&headers), 1).await?;
     reply(&caller, &uri, &changed)
@@ -179,9 +192,8 @@ pub(super) async fn delete(
 ) -> Answer {
     check(&caller)?;
     match parts::resource(&caller, KIND, &id).await {
-        Ok(resource) => {
-            reply(&caller, &uri, &resource)?;
-        }
+        Ok(resource) if Collection::of(&uri).has(&resource) => {}
+        Ok(_) => return Err(not_in_collection()),
         // A repeated request finds no connection, but the catalog still has its answer.
         Err(error) if error.code() == Code::NotFound => {}
         Err(error) => return Err(error.into()),
@@ -209,11 +221,14 @@ fn check(caller: &Caller) -> Result<(), HttpError> {
     )?)
 }
 
+fn not_in_collection() -> HttpError {
+    let message = "this connection has no form in the Open Integration Hub: use /v1/connection";
+    HttpError::not_found(message)
+}
+
 fn reply(caller: &Caller, uri: &Uri, resource: &Resource) -> Answer {
-    let shown = show(resource, Collection::of(uri), &tenant(caller)).ok_or_else(|| {
-        let message = "this connection has no form in the Open Integration Hub: use /v1/connection";
-        HttpError::not_found(message)
-    })?;
+    let shown =
+        show(resource, Collection::of(uri), &tenant(caller)).ok_or_else(not_in_collection)?;
     let answer = Json(json!({ "data": shown })).into_response();
     Ok(([(header::CACHE_CONTROL, "no-store")], answer).into_response())
 }
@@ -224,39 +239,20 @@ fn show(resource: &Resource, collection: Collection, tenant: &str) -> Option<Val
         return None;
     };
     let auth = connection.auth.as_ref()?;
-    let (found, mut shown) = match auth.r#type.as_str() {
+    let mut shown = match auth.r#type.as_str() {
         "basic" => {
             let value = json!({ "username": auth.username, "passphrase": MASK });
-            (
-                Collection::Secrets,
-                json!({ "type": "SIMPLE", "value": value }),
-            )
+            json!({ "type": "SIMPLE", "value": value })
         }
-        "apiKey" => {
-            let value = json!({ "key": MASK, "headerName": auth.name });
-            (
-                Collection::Secrets,
-                json!({ "type": "API_KEY", "value": value }),
-            )
-        }
-        "token" => {
-            let value = json!({ "key": MASK });
-            (
-                Collection::Secrets,
-                json!({ "type": "API_KEY", "value": value }),
-            )
-        }
-        "oauth2" => {
-            let endpoints = json!({ "auth": auth.authorization_url, "token": auth.token_url });
-            let client = json!({
-                "type": "OA2_AUTHORIZATION_CODE",
-                "clientId": auth.client_id,
-                "clientSecret": MASK,
-                "endpoints": endpoints,
-                "predefinedScope": auth.scopes.join(" "),
-            });
-            (Collection::Clients, client)
-        }
+        "apiKey" => json!({ "type": "API_KEY", "value": { "key": MASK, "headerName": auth.name } }),
+        "token" => json!({ "type": "API_KEY", "value": { "key": MASK } }),
+        "oauth2" => json!({
+            "type": "OA2_AUTHORIZATION_CODE",
+            "clientId": auth.client_id,
+            "clientSecret": MASK,
+            "endpoints": { "auth": auth.authorization_url, "token": auth.token_url },
+            "predefinedScope": auth.scopes.join(" "),
+        }),
         _ => return None,
     };
     let name = match connection.description.as_str() {
@@ -273,7 +269,7 @@ fn show(resource: &Resource, collection: Collection, tenant: &str) -> Option<Val
     ] {
         shown[key] = value;
     }
-    (found == collection).then_some(shown)
+    collection.has(resource).then_some(shown)
 }
 
 /// Changes a connection as a document says.
