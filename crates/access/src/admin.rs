@@ -180,7 +180,7 @@ pub fn serve(node: &Arc<Node>, stop: CancellationToken) -> JoinHandle<()> {
         stop.run_until_cancelled(tasks).await;
         // Nobody answers it any more, and some backup programs cannot copy a socket.
         for name in [SOCKET, KEY] {
-            let _ = fs::remove_file(node.config.data_dir.join(name));
+            let _ = tokio::fs::remove_file(node.config.data_dir.join(name)).await;
         }
     })
 }

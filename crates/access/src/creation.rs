@@ -12,7 +12,10 @@ use std::{
 
 use anyhow::Context as _;
 use tidemill_store::StoreIdentity;
-use tokio::time::{sleep, timeout};
+use tokio::{
+    fs::{remove_file, try_exists},
+    time::{sleep, timeout},
+};
 
 use crate::admin;
 
@@ -54,8 +57,8 @@ pub async fn ask(data_dir: &Path, wait: Duration) -> anyhow::Result<bool> {
 }
 
 /// Forgets the request. It may have been a mistake, and must not create a cluster months later, when all disks are missing.
-pub fn withdraw(data_dir: &Path) {
-    let _ = fs::remove_file(path(data_dir));
+pub async fn withdraw(data_dir: &Path) {
+    let _ = remove_file(path(data_dir)).await;
 }
 
 fn path(data_dir: &Path) -> PathBuf {
@@ -70,16 +73,17 @@ pub fn exists(data_dir: &Path) -> bool {
 }
 
 /// Returns whether somebody has asked this node to create a cluster.
-pub fn is_asked(data_dir: &Path) -> bool {
-    path(data_dir).exists()
+pub async fn is_asked(data_dir: &Path) -> bool {
+    try_exists(path(data_dir)).await.unwrap_or(false)
 }
 
 /// Answers the command on a node that belongs to a cluster. Runs until it is dropped.
 pub async fn answer(data_dir: PathBuf) {
     loop {
         // People create an administrator next, so answer only when that is possible.
-        if data_dir.join(admin::SOCKET).exists() {
-            withdraw(&data_dir);
+        let socket = data_dir.join(admin::SOCKET);
+        if is_asked(&data_dir).await && try_exists(socket).await.unwrap_or(false) {
+            withdraw(&data_dir).await;
         }
         sleep(CHECKED_EVERY).await;
     }
@@ -95,7 +99,7 @@ mod tests {
         let dir = folder.path().join("data");
         let error = ask(&dir, Duration::ZERO).await.expect_err("no node");
         assert!(error.to_string().contains("start the node"), "{error}");
-        assert!(!is_asked(&dir));
+        assert!(!is_asked(&dir).await);
 
         fs::create_dir(&dir).expect("a folder");
         let identity = StoreIdentity::new("c", tidemill_types::NodeId(1));
@@ -103,7 +107,7 @@ mod tests {
         fs::write(dir.join("IDENTITY"), identity).expect("written");
         let wait = Duration::from_millis(1);
         assert!(!ask(&dir, wait).await.expect("asked"), "nobody answers");
-        assert!(is_asked(&dir));
+        assert!(is_asked(&dir).await);
 
         fs::write(dir.join(admin::SOCKET), "").expect("written");
         let asked = ask(&dir, Duration::from_secs(20));
@@ -111,6 +115,27 @@ mod tests {
             created = asked => created.expect("asked"),
             () = answer(dir.clone()) => false,
         };
-        assert!(created && !is_asked(&dir));
+        assert!(created && !is_asked(&dir).await);
+    }
+
+    #[test]
+    fn answer_leaves_the_disk_to_a_blocking_thread() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let dir = folder.path();
+        for name in [FILE, admin::SOCKET] {
+            fs::write(dir.join(name), "").expect("written");
+        }
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_time().max_blocking_threads(1).build();
+        runtime.expect("a runtime").block_on(async {
+            let (_release, released) = tokio::sync::oneshot::channel::<()>();
+            let _occupied = tokio::task::spawn_blocking(move || released.blocking_recv());
+            tokio::select! {
+                biased;
+                () = answer(dir.to_owned()) => {}
+                () = std::future::ready(()) => {}
+            }
+            assert!(path(dir).exists());
+        });
     }
 }

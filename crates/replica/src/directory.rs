@@ -14,7 +14,7 @@ use std::{
 
 use openraft::async_runtime::WatchReceiver;
 use tidemill_proto::peer::v1 as peer;
-use tidemill_store::NodeStore;
+use tidemill_store::{NodeStore, Space};
 use tidemill_types::{DirectoryId, NodeId, PartitionId};
 use tokio::sync::{Notify, watch};
 use tonic::Status;
@@ -270,6 +270,11 @@ impl Directory {
 
     pub fn space(&self) -> &Arc<SpaceWatch> {
         &self.space
+    }
+
+    /// Reads the disk space now. Returns `None` if that fails, or if the store is closed.
+    pub async fn read_space(&self) -> Option<Space> {
+        self.space.read(self.store()?, &self.tasks).await.ok()
     }
 
     /// Returns whether most nodes disagree with this node's wall clock.

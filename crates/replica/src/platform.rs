@@ -25,3 +25,36 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
 ) -> Result<T, io::Error> {
     spawn_blocking(call).await.map_err(io::Error::other)
 }
+
+/// Like [`run_blocking`], for a call that takes no noticeable time unless the disk hangs.
+pub(crate) async fn run_probe<T: Send + 'static>(
+    call: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, io::Error> {
+    run_blocking(call).await
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::poll;
+    use tokio::sync::oneshot;
+
+    use crate::tasks::Tasks;
+
+    // This test is not in `tasks.rs`, because the simulation compiles that file and has no blocking threads.
+    #[tokio::test]
+    async fn hanging_probe_delays_the_next_one_and_the_end_when_its_caller_has_gone() {
+        let tasks = Tasks::default();
+        let (release, released) = oneshot::channel::<()>();
+        let mut hanging = Box::pin(tasks.probe(move || released.blocking_recv()));
+        assert!(poll!(&mut hanging).is_pending());
+        drop(hanging);
+        let mut next = Box::pin(tasks.probe(|| 1));
+        assert!(poll!(&mut next).is_pending());
+        tasks.stop();
+        let mut ended = Box::pin(tasks.ended());
+        assert!(poll!(&mut ended).is_pending());
+        drop(release);
+        assert_eq!(next.await.expect("no panic"), 1);
+        ended.await;
+    }
+}

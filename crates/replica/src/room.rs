@@ -37,11 +37,12 @@ impl Shortages {
 }
 
 /// Rejects a snapshot if its remaining `bytes` do not fit. A full disk would stop all partitions of the node.
-pub(crate) fn check(directory: &Directory, group: &Group, bytes: u64) -> Result<(), Status> {
+pub(crate) async fn check(directory: &Directory, group: &Group, bytes: u64) -> Result<(), Status> {
+    let space = directory.read_space().await;
     let (id, shortages) = (group.id(), &directory.shortages);
     let placement = directory.placement(id);
     let is_moving = placement.is_some_and(|placed| placed.is_joining(group.replica()));
-    if let Some(space) = directory.store().and_then(|store| store.space().ok())
+    if let Some(space) = space
         && let missing @ 1.. = missing_bytes(bytes, space.usable, space.reserve, is_moving)
     {
         shortages.all().insert(id, (missing, Instant::now()));

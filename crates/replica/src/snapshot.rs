@@ -19,8 +19,9 @@ use tidemill_store::{
     CheckpointFiles, StateStore, StoreError, first_in_checkpoint, verify_checkpoint,
 };
 use tidemill_types::PartitionId;
+use tokio::{runtime::Handle, sync::Mutex};
 
-use crate::{history, log::io_error};
+use crate::{history, log::io_error, platform::run_blocking};
 
 /// The source of a snapshot's data.
 pub(crate) enum SnapshotSource {
@@ -58,7 +59,7 @@ impl SnapshotSource {
     }
 }
 
-/// A directory with a snapshot's files. It is deleted when this value is dropped.
+/// A directory with a snapshot's files. It is deleted soon after this value is dropped, or else at the next start.
 pub(crate) struct SnapshotDir(PathBuf);
 
 /// Folder in the data directory in which snapshots are created and received.
@@ -100,10 +101,43 @@ impl SnapshotDir {
 
 impl Drop for SnapshotDir {
     fn drop(&mut self) {
-        if let Err(error) = fs::remove_dir_all(&self.0)
-            && error.kind() != io::ErrorKind::NotFound
-        {
-            tracing::warn!(dir = %self.0.display(), %error, "could not delete snapshot files");
+        /// Deletions take turns, so that a hanging disk blocks only one thread.
+        static TURN: Mutex<()> = Mutex::const_new(());
+        let dir = std::mem::take(&mut self.0);
+        let Ok(runtime) = Handle::try_current() else {
+            delete(&dir);
+            return;
+        };
+        // This may be the thread of Raft, which must not wait for the disk.
+        runtime.spawn(async move {
+            let _turn = TURN.lock().await;
+            let _ = run_blocking(move || delete(&dir)).await;
+        });
+    }
+}
+
+fn delete(dir: &Path) {
+    if let Err(error) = fs::remove_dir_all(dir)
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(dir = %dir.display(), %error, "could not delete snapshot files");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn dropped_snapshot_is_deleted_by_another_thread() {
+        let parent = tempfile::tempdir().expect("temporary folder");
+        let dir = SnapshotDir::temporary(parent.path());
+        let path = dir.path().to_owned();
+        fs::create_dir_all(&path).expect("created");
+        drop(dir);
+        assert!(path.exists());
+        while path.exists() {
+            tokio::task::yield_now().await;
         }
     }
 }

@@ -5,13 +5,13 @@
 
 use std::{
     sync::{
-        Arc,
+        Arc, Mutex, PoisonError,
         atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
-use tidemill_store::NodeStore;
+use tidemill_store::{NodeStore, Space, StoreError};
 
 use crate::{platform::run_blocking, tasks::Tasks};
 
@@ -38,6 +38,7 @@ const LOW_SHRINK_AFTER_INTERVALS: u32 = 60;
 /// The result of the last check of the disk space.
 #[derive(Default)]
 pub(crate) struct SpaceWatch {
+    last: Mutex<Option<Space>>,
     scarce: AtomicBool,
     low: AtomicBool,
     tight: AtomicBool,
@@ -155,6 +156,19 @@ impl SpaceWatch {
         self.critical.load(Relaxed)
     }
 
+    /// Returns the result of the last [`read`](Self::read), or `None` if that has failed.
+    pub fn last(&self) -> Option<Space> {
+        *self.last.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Reads the disk space now. Waits for as long as the disk hangs, but does not block the caller's thread.
+    pub async fn read(&self, store: Arc<NodeStore>, tasks: &Tasks) -> Result<Space, StoreError> {
+        let space = tasks.probe(move || store.space()).await;
+        let space = space.unwrap_or(Err(StoreError::Stopped));
+        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = space.as_ref().ok().copied();
+        space
+    }
+
     /// Checks the disk space at intervals, and frees some while it is scarce. Runs until it is dropped.
     pub async fn run(self: Arc<Self>, store: Arc<NodeStore>, tasks: Tasks) {
         // A flush may take long, and the checks must continue meanwhile.
@@ -177,7 +191,9 @@ impl SpaceWatch {
                     tracing::debug!(%error, "cannot shrink the log while the disk is full");
                 }
             }
-            for state in store.states_to_flush() {
+            let store = Arc::clone(store);
+            let due = tasks.probe(move || store.states_to_flush()).await;
+            for state in due.unwrap_or_default() {
                 // The store reports damage and failed writes itself.
                 if let Ok(Err(error)) = run_blocking(move || state.flush()).await {
                     tracing::debug!(%error, "cannot flush a state while disk space is scarce");
@@ -186,7 +202,7 @@ impl SpaceWatch {
         }
     }
 
-    async fn check(&self, store: &NodeStore, tasks: &Tasks) {
+    async fn check(&self, store: &Arc<NodeStore>, tasks: &Tasks) {
         let mut tick = tasks.interval(INTERVAL);
         let mut had_rejected = false;
         loop {
@@ -196,7 +212,7 @@ impl SpaceWatch {
                 tracing::warn!("large log entries do not fit on the disk: make space");
             }
             had_rejected = has_rejected;
-            match store.space() {
+            match self.read(Arc::clone(store), tasks).await {
                 Ok(space) => {
                     self.scarce.store(space.scarce, Relaxed);
                     self.low.store(space.low, Relaxed);

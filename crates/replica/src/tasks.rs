@@ -1,15 +1,19 @@
 //! Background tasks that end together with their replica.
 
 use std::{
+    io,
     sync::{Arc, OnceLock},
     time::Duration,
 };
 
 use tokio::{
+    sync::Mutex,
     task::AbortHandle,
     time::{Instant, Interval, MissedTickBehavior, interval_at},
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+use crate::platform::run_probe;
 
 /// Spawns tasks that end when the replica stops, even if some code still has a handle that depends on them.
 #[derive(Clone, Default)]
@@ -18,6 +22,8 @@ pub(crate) struct Tasks {
     stop: CancellationToken,
     /// When all intervals begin.
     origin: Arc<OnceLock<Instant>>,
+    /// The running [probe](Self::probe) holds this lock.
+    probing: Arc<Mutex<()>>,
 }
 
 impl Tasks {
@@ -36,6 +42,21 @@ impl Tasks {
         F: Future<Output = ()> + Send + 'static,
     {
         self.tracker.spawn(task).abort_handle()
+    }
+
+    /// Runs a short file system call on a blocking thread. Only one runs at a time, even if its caller has gone, so a hanging
+    /// disk blocks one thread. [`Self::ended`] waits for the call, because it may keep the store open.
+    pub async fn probe<T: Send + 'static>(
+        &self,
+        call: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, io::Error> {
+        let turn = Arc::clone(&self.probing).lock_owned().await;
+        let token = self.tracker.token();
+        let probe = move || {
+            let _held = (turn, token);
+            call()
+        };
+        run_probe(probe).await
     }
 
     /// Returns an interval that fires together with all others of this period, so that the thread wakes up once for all.

@@ -158,7 +158,7 @@ pub async fn start_unless(
     let (grpc_address, http_address) = (grpc.local_addr()?, http.local_addr()?);
     let engine = Engine::start().context("cannot start threads")?;
     // Before the store, for which `cluster create` waits.
-    creation::withdraw(&config.data_dir);
+    creation::withdraw(&config.data_dir).await;
     let store = open_store(&config).await?;
     let root_keys = RootKeys::load(config.secrets.as_ref(), &config.data_dir).await?;
     if let Some(why) = secrets::exposed(config.secrets.as_ref()).await {
@@ -507,7 +507,7 @@ async fn become_member(
     let mut last_logged: Option<(String, Instant)> = None;
     loop {
         let (replica_, own, start) = (Arc::clone(replica), own.clone(), config.cluster.clone());
-        let creates = config.creates_cluster || creation::is_asked(&config.data_dir);
+        let creates = config.creates_cluster || creation::is_asked(&config.data_dir).await;
         let partitions = if stored > 0 {
             stored
         } else {
@@ -540,7 +540,7 @@ async fn become_member(
                 }
             }
             // The replica has logged the reason, and `/ready` shows it. An operator has to replace this node.
-            Err(ChangeError::Excluded(_)) => creation::withdraw(&config.data_dir),
+            Err(ChangeError::Excluded(_)) => creation::withdraw(&config.data_dir).await,
             Err(error @ (ChangeError::Invalid(_) | ChangeError::Conflict(_))) => {
                 return Err(error).context("cannot become a member of the cluster");
             }

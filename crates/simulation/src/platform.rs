@@ -97,3 +97,8 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
     tokio::time::sleep(Duration::from_millis(ms)).await;
     Ok(call())
 }
+
+/// Probes take no simulated time.
+pub(crate) fn run_probe<T>(call: impl FnOnce() -> T) -> std::future::Ready<Result<T, io::Error>> {
+    std::future::ready(Ok(call()))
+}

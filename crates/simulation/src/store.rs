@@ -51,6 +51,7 @@ pub(crate) struct LocalReplica {
 const HALF_ERASED_PER_MILLE: u64 = 50;
 
 /// Free space on the disk.
+#[derive(Clone, Copy)]
 pub(crate) struct Space {
     pub free: u64,
     pub usable: u64,

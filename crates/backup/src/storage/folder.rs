@@ -16,7 +16,8 @@ use futures::{StreamExt as _, stream};
 use tokio::{
     fs::File,
     io::{AsyncReadExt as _, AsyncWriteExt as _},
-    task::spawn_blocking,
+    runtime::{Handle, RuntimeFlavor},
+    task::{block_in_place, spawn_blocking},
 };
 
 use self::entry::{Entry, is_missing};
@@ -70,9 +71,14 @@ impl Partial {
 
 impl Drop for Partial {
     fn drop(&mut self) {
-        if !self.is_renamed {
-            let _ = self.entry.delete();
+        if self.is_renamed {
+            return;
         }
+        // The journal's archive drops the file when its disk hangs. The other tasks of this thread must not wait for that disk.
+        let _ = match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+            Ok(RuntimeFlavor::MultiThread) => block_in_place(|| self.entry.delete()),
+            _ => self.entry.delete(),
+        };
     }
 }
 

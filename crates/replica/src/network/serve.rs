@@ -322,7 +322,7 @@ impl PeerService for PeerServer {
         }
         let check_room = |bytes| room::check(&self.directory, &group, bytes);
         // Checked before anything is logged, because the leader repeats its attempt until there is room.
-        check_room(incoming.bytes())?;
+        check_room(incoming.bytes()).await?;
         tracing::info!(partition = %group.id(), "receiving snapshot");
         let dir = self
             .directory

@@ -197,11 +197,11 @@ impl Incoming {
     /// Calls `check_room` with the remaining bytes before each file, because other partitions fill the disk too.
     ///
     /// Stops the replica if the snapshot is of another history, because this one may be the only copy of acknowledged work.
-    pub async fn receive(
+    pub async fn receive<F: Future<Output = Result<(), Status>>>(
         mut self,
         dir: &Path,
         shared: &Shared,
-        check_room: impl Fn(u64) -> Result<(), Status>,
+        check_room: impl Fn(u64) -> F,
     ) -> Result<SnapshotOf<Types, SnapshotSource>, Status> {
         let made = SnapshotDir::temporary(dir);
         tokio::fs::create_dir_all(made.path())
@@ -210,7 +210,7 @@ impl Incoming {
         let mut left = Bytes::new();
         let mut remaining = self.bytes();
         for file in &self.files {
-            check_room(remaining)?;
+            check_room(remaining).await?;
             remaining = remaining.saturating_sub(file.len);
             let path = made.path().join(&file.name);
             let mut writer = File::create_new(&path).await.map_err(|e| io_status(&e))?;

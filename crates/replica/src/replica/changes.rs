@@ -31,11 +31,7 @@ impl Replica {
         // Only this node knows of these two duties. Another leader would begin to work.
         let refusal = if self.is_held() {
             Some("this node was restored from a backup, and waits for the end of the old cluster")
-        } else if self
-            .directory
-            .store()
-            .is_some_and(|store| store.dir().join(CANCEL_RUNNING_FILE).exists())
-        {
+        } else if self.cancels_running().await {
             Some("this node still cancels the executions that ran when its backup was taken")
         } else {
             None
@@ -47,6 +43,15 @@ impl Replica {
         let (directory, member) = (Arc::clone(&self.directory), member.clone());
         self.detached(async move { adding::add(&directory, &member, partitions).await })
             .await
+    }
+
+    /// Returns whether this node still has to cancel the executions of its backup.
+    async fn cancels_running(&self) -> bool {
+        let Some(dir) = self.directory.dir() else {
+            return false;
+        };
+        let exists = move || dir.join(CANCEL_RUNNING_FILE).exists();
+        self.tasks.probe(exists).await.unwrap_or(true)
     }
 
     /// Runs a change in its own task, so that a caller who stops waiting does not leave it half made.

@@ -61,8 +61,12 @@ impl Copied {
                 tokio::time::sleep(PAUSE).await;
             }
         }
-        let sync = |()| sync_dir(&self.file.with_file_name(".")).map_err(io::Error::other);
-        if let Err(error) = std::fs::remove_file(&self.file).and_then(sync) {
+        let file = self.file.clone();
+        let removed = tokio::task::spawn_blocking(move || {
+            std::fs::remove_file(&file)?;
+            sync_dir(&file.with_file_name(".")).map_err(io::Error::other)
+        });
+        if let Err(error) = removed.await.map_err(io::Error::other).flatten() {
             tracing::warn!(%error, file = ?self.file, "the next start would cancel all executions: remove the file");
         }
         self.holds.is_copy.store(false, Relaxed);

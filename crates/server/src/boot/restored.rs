@@ -41,7 +41,7 @@ pub(super) fn record_restore(
         while record(&catalog, &payload).await.is_err() {
             tokio::time::sleep(PAUSE).await;
         }
-        if let Err(error) = fs::remove_file(&file) {
+        if let Err(error) = tokio::fs::remove_file(&file).await {
             tracing::warn!(%error, ?file, "a later start may record the restore again: remove the file");
         }
     })

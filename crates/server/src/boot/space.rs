@@ -108,7 +108,7 @@ pub(super) fn watch_space(
     };
     let watch = async move {
         loop {
-            if let Some(space) = watch.replica.space() {
+            if let Some(space) = watch.replica.read_space().await {
                 watch.check(space).await;
             }
             tokio::time::sleep(INTERVAL).await;
