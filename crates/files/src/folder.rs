@@ -72,7 +72,8 @@ impl Folder {
                         found(fs::symlink_metadata(entry.path())).map_err(failed)?
                     && metadata.is_file()
                 {
-                    listing.add(name, state(&metadata))?;
+                    let is_exact = entry.file_name().to_str().is_some();
+                    listing.add_known(name, state(&metadata), is_exact)?;
                 }
             }
             Ok(listing)

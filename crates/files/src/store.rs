@@ -219,7 +219,13 @@ impl Listing {
         name.len() > FILE_PATH_BYTES_MAX || (self.is_wanted)(name)
     }
 
+    /// Adds a file whose name may have lost bytes that are not UTF-8.
     pub fn add(&mut self, name: String, state: State) -> Result<(), Fault> {
+        self.add_known(name, state, false)
+    }
+
+    /// Adds a file. If its name `is_exact`, it gets no number, because that name leads to this file.
+    pub fn add_known(&mut self, name: String, state: State, is_exact: bool) -> Result<(), Fault> {
         if name.len() > FILE_PATH_BYTES_MAX || name.contains('/') {
             let message = format!(
                 "the store lists an impossible name: {:?}",
@@ -227,7 +233,7 @@ impl Listing {
             );
             return Err(faults::store(Verdict::Failed, message));
         }
-        if name.contains(char::REPLACEMENT_CHARACTER) {
+        if !is_exact && name.contains(char::REPLACEMENT_CHARACTER) {
             self.ambiguous.push((name, state));
         } else {
             self.files.insert(name, state);
@@ -247,7 +253,8 @@ impl Listing {
         self.ambiguous
             .sort_by_cached_key(|(name, state)| (name.clone(), state.changed_at.0, state.size));
         for namesakes in self.ambiguous.chunk_by(|one, other| one.0 == other.0) {
-            for (index, (name, state)) in namesakes.iter().enumerate() {
+            let first = usize::from(self.files.contains_key(&namesakes[0].0));
+            for (index, (name, state)) in (first..).zip(namesakes) {
                 let name = match index {
                     0 => name.clone(),
                     _ => format!("{name}\\{}", index + 1),
@@ -274,6 +281,22 @@ mod tests {
         let mut listing = Listing::new(|_| false);
         assert_eq!(listing.count(FOLDER_ENTRIES_MAX), Ok(()));
         assert_eq!(listing.count(1).unwrap_err().code, "FOLDER_TOO_LARGE");
+    }
+
+    #[test]
+    fn exact_name_gets_no_number_beside_an_older_namesake() {
+        let name = "M\u{fffd}ller";
+        let mut listing = Listing::new(|_| true);
+        for (size, is_exact) in [(1, false), (2, true)] {
+            let state = State {
+                size,
+                ..State::default()
+            };
+            assert_eq!(listing.add_known(name.to_owned(), state, is_exact), Ok(()));
+        }
+        let files = listing.into_files();
+        assert_eq!(files[name].size, 2);
+        assert_eq!(files[&format!("{name}\\2")].size, 1);
     }
 
     #[test]
