@@ -127,9 +127,7 @@ impl Health {
             let why = self.replica.waits_for();
             let why = why.map_or_else(String::new, |why| format!(": {why}"));
             let text = if self.replica.is_held() {
-                "the node was restored from a backup, and begins its work when the old cluster has ended; if somebody else \
-                 has an old address now, stop this node, empty its data directory, and restore again with \
-                 `--foreign-address HOST:PORT`".to_owned()
+                held_text(self.replica.hears_old_cluster())
             } else {
                 format!("the node is not part of its cluster yet{why}")
             };
@@ -570,6 +568,19 @@ fn check_leader(stats: &GroupStats) -> Option<(Kind, String)> {
     let text =
         format!("partition {id} has work and has committed nothing for {seconds} s: {reason}");
     Some((Kind::Stalled, text))
+}
+
+/// Says why a restored node waits. Another restore only helps while a program answers in place of the old cluster.
+fn held_text(is_answered: bool) -> String {
+    let advice = if is_answered {
+        "; if somebody else has an old address now, stop this node, empty its data directory, and restore again with \
+         `--foreign-address HOST:PORT`"
+    } else {
+        ""
+    };
+    format!(
+        "the node was restored from a backup, and begins its work when the old cluster has ended{advice}"
+    )
 }
 
 #[cfg(test)]

@@ -310,16 +310,22 @@ impl Replica {
     /// restore.
     pub async fn ask_others(&self) {
         others::ask_all(&self.directory).await;
+        let is_alone = !self.hears_old_cluster() && !self.members().is_empty();
+        if self.is_held() && self.directory.has_old_cluster_ended(!is_alone) {
+            self.directory.begin();
+        }
+    }
+
+    /// Returns whether the last search found a program that keeps a restored node waiting.
+    #[must_use]
+    pub fn hears_old_cluster(&self) -> bool {
         // The backup does not name the nodes that have joined after it, but they call this one.
         let Others {
             strangers, callers, ..
         } = self.others();
         // A thief of an old node has its keys, and can call under any id and from any address.
         let is_called = !callers.is_empty() && self.directory.former().foreign.is_empty();
-        let is_alone = strangers.is_empty() && !is_called && !self.members().is_empty();
-        if self.is_held() && self.directory.has_old_cluster_ended(!is_alone) {
-            self.directory.begin();
-        }
+        !strangers.is_empty() || is_called
     }
 
     /// Returns why the other members reject this node. `None` if no member has rejected it.

@@ -201,3 +201,9 @@ fn node_is_not_ready_when_only_others_can_call_the_leader_of_the_catalog() {
         assert_eq!(silent.node, u64::from(others_reach));
     }
 }
+
+#[test]
+fn restored_node_advises_another_restore_only_while_a_program_answers() {
+    assert!(held_text(true).contains("--foreign-address"));
+    assert!(held_text(false).ends_with("when the old cluster has ended"));
+}
