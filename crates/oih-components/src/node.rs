@@ -8,21 +8,21 @@ use std::{
     time::Duration,
 };
 
-use tidemill_python::sandbox::{Launch, node_prefix, node_reads};
+use tidemill_python::sandbox::{
+    CERTIFICATES_OF_NODE, Launch, certificates_of_node, node_prefix, node_reads,
+};
 use tokio::{process::Command, time::timeout};
 
 /// The oldest major version that the runner works with.
 const VERSION_MIN: u32 = 20;
 /// Maximum time in which Node reports its version.
 const ANSWER: Duration = Duration::from_secs(60);
-/// Names a file with further certificates that Node trusts.
-const CERTIFICATES: &str = "NODE_EXTRA_CA_CERTS";
 
 /// An installation of Node.
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
     /// The program itself. The one on the `PATH` may be the script of a version manager.
-    path: PathBuf,
+    pub(crate) path: PathBuf,
     pub(crate) version: String,
     /// The bytes that its processes leave free on the disk.
     keep_free: u64,
@@ -82,9 +82,9 @@ impl Node {
             ("NODE_ENV", "production".into()),
         ];
         let mut reads = node_reads(&self.path);
-        if let Some(file) = env::var_os(CERTIFICATES) {
-            reads.push(file.clone().into());
-            variables.push((CERTIFICATES, file));
+        if let Some(file) = certificates_of_node() {
+            reads.push(file.clone());
+            variables.push((CERTIFICATES_OF_NODE, file.into()));
         }
         Launch {
             path: self.path.clone(),

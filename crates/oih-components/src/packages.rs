@@ -4,6 +4,8 @@
 //! components do not match their `package.json`. An installation is built in `work` and then renamed, so each one in
 //! `packages` is complete, also if several workers share the folder.
 
+mod locked;
+
 use std::{
     env,
     ffi::OsString,
@@ -17,7 +19,7 @@ use data_encoding::HEXLOWER;
 use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 use tidemill_python::{
-    Checks, Sandbox, hide_addresses,
+    Checks, NPM_OPTIONS, Sandbox, finish_npm_installation, hide_addresses,
     sandbox::{Stop, WITHOUT_PROGRAMS, remove_folder},
 };
 use tidemill_sdk::TaskError;
@@ -47,16 +49,8 @@ const LOCK: &str = "package-lock.json";
 const MODULES: &str = "node_modules";
 /// The folder that npm fills. Its cache is beside it.
 const BUILT: &str = "built";
-/// Packages are hoisted, because components use those of ferryman without naming them.
-const FLAGS: [&str; 7] = [
-    "--ignore-scripts",
-    "--omit=dev",
-    "--legacy-peer-deps",
-    "--install-strategy=hoisted",
-    "--no-audit",
-    "--no-fund",
-    "--no-update-notifier",
-];
+/// These follow [`NPM_OPTIONS`], which hoist packages: components use those of ferryman without naming them.
+const FLAGS: [&str; 2] = ["--omit=dev", "--legacy-peer-deps"];
 
 /// The packages for a component. `None` if it needs none, or has its own.
 pub(crate) type Installed = Result<Option<Installation>, TaskError>;
@@ -177,31 +171,68 @@ impl Packages {
             Ok((npm, has_lock))
         })
         .await?;
+        tracing::info!(folder = %installed.display(), "installing the packages of a component");
+        let deadline = Instant::now() + INSTALL_MAX;
+        // npm always installs from a lock, so that the lock alone decides which optional packages fit this machine.
+        if !has_lock {
+            self.run(&npm, work, &["install", "--package-lock-only"], deadline)
+                .await?;
+        }
+        let file = built.join(LOCK);
+        blocking(move || locked::drop_engines(&file)).await?;
+        self.run(
+            &npm,
+            work,
+            &[if has_lock { "ci" } else { "install" }],
+            deadline,
+        )
+        .await?;
+        let file = built.join(LOCK);
+        let text = blocking(move || locked::read(&file)).await?;
+        if !has_lock && let Some(name) = locked::unresolved(&text) {
+            return Err(failed(format!(
+                "npm has not found the optional package {name}. Check that the registry works and has this package"
+            )));
+        }
+        let finished = finish_npm_installation(&self.node.path, &built, &text).await;
+        finished.map_err(|failure| failed(failure.message))?;
+        blocking(move || complete(&built, &lock, &installed)).await
+    }
+
+    /// Runs a command of npm to its end.
+    async fn run(
+        &self,
+        npm: &Path,
+        work: &Path,
+        words: &[&str],
+        deadline: Instant,
+    ) -> Result<(), TaskError> {
         let mut arguments = vec![
             "-e".into(),
             WITHOUT_PROGRAMS.into(),
             "--".into(),
-            OsString::from(&npm),
-            if has_lock { "ci" } else { "install" }.into(),
+            OsString::from(npm),
         ];
+        arguments.extend(words.iter().map(OsString::from));
+        arguments.extend(NPM_OPTIONS.map(OsString::from));
         arguments.extend(FLAGS.map(OsString::from));
         let mut launch = self.node.launch(work, arguments);
         launch
             .reads
             .extend(npm.ancestors().nth(2).map(Path::to_owned));
-        launch.current.clone_from(&built);
+        launch.current = work.join(BUILT);
         let registry = ["npm_config_registry", "NPM_CONFIG_REGISTRY"].into_iter();
         launch
             .variables
             .extend(registry.filter_map(|name| Some((name, env::var_os(name)?))));
-        tracing::info!(folder = %installed.display(), "installing the packages of a component");
         let mut running = self.sandbox.launch(launch).map_err(failed)?;
-        let (ended, log) = running.ask(None, 0, INSTALL_MAX).await;
+        let left = deadline.saturating_duration_since(Instant::now());
+        let (ended, log) = running.ask(None, 0, left).await;
         running.end().await;
         if let Some(stop) = ended.err().filter(|stop| *stop != Stop::Ended(Some(0))) {
             let lines: Vec<&str> = log
                 .lines()
-                .filter(|line| !line.starts_with("npm warn"))
+                .take_while(|line| !line.contains("Log files were not written"))
                 .collect();
             let last = hide_addresses(&lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n"));
             return Err(failed(format!(
@@ -209,7 +240,7 @@ impl Packages {
                 describe(&stop, INSTALL_MAX)
             )));
         }
-        blocking(move || complete(&built, &lock, &installed)).await
+        Ok(())
     }
 }
 

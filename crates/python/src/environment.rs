@@ -38,7 +38,11 @@ use tidemill_types::limits::{
 };
 use tokio::{task::spawn_blocking, time::sleep};
 
-pub use self::{checks::Checks, program::hide_addresses};
+pub use self::{
+    checks::Checks,
+    npm::{NPM_OPTIONS, finish_npm_installation},
+    program::hide_addresses,
+};
 use self::{folder::Folder, interpreter::Interpreter, uv::Uv};
 use crate::{
     Failure, Language, Sandbox, Script,

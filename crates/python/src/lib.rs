@@ -16,7 +16,10 @@ mod script;
 mod signals;
 mod watch;
 
-pub use environment::{Checks, Environment, EnvironmentOptions, Environments, hide_addresses};
+pub use environment::{
+    Checks, Environment, EnvironmentOptions, Environments, NPM_OPTIONS, finish_npm_installation,
+    hide_addresses,
+};
 pub use host::{
     Answer, Call, Code, Durable, Failure, Host, HostOptions, Kind, Loaded, Payload, Report, Save,
     Sleep,

@@ -54,7 +54,7 @@ const CERTIFICATES: &str = "SSL_CERT_FILE";
 /// The package `requests` only knows this name for the same file.
 const CERTIFICATES_OF_REQUESTS: &str = "REQUESTS_CA_BUNDLE";
 /// Node.js trusts the certificates in this file besides its own.
-pub(crate) const CERTIFICATES_OF_NODE: &str = "NODE_EXTRA_CA_CERTS";
+pub const CERTIFICATES_OF_NODE: &str = "NODE_EXTRA_CA_CERTS";
 /// git ends if `/etc/gitconfig` exists and cannot be read. That file may contain tokens, so git must skip it.
 const WITHOUT_GITCONFIG: &str = "GIT_CONFIG_NOSYSTEM";
 /// The variables that code gets, besides the addresses of proxies. All others could contain secrets of the server.
@@ -292,7 +292,8 @@ impl Sandbox {
 }
 
 /// Returns the file with further certificates for Node.js, which ignores the usual variable.
-pub(crate) fn certificates_of_node() -> Option<PathBuf> {
+#[must_use]
+pub fn certificates_of_node() -> Option<PathBuf> {
     let file = env::var_os(CERTIFICATES_OF_NODE).or_else(|| env::var_os(CERTIFICATES));
     file.and_then(|file| std::path::absolute(file).ok())
 }

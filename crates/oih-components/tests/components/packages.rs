@@ -18,7 +18,7 @@ async fn serve(site: &Site) -> (String, Arc<AtomicUsize>) {
     let address = format!("http://{}", listener.local_addr().expect("an address"));
     let needs = json!({ "inner": format!("{address}/inner.tgz") });
     for (name, needs) in [("outer", needs), ("inner", json!({}))] {
-        let package = json!({ "name": name, "version": "1.0.0", "dependencies": needs, "scripts": { "install": "false" } });
+        let package = json!({ "name": name, "version": "1.0.0", "dependencies": needs, "engines": { "node": "<1" }, "scripts": { "install": "false" } });
         site.write("registry/package/package.json", &package.to_string());
         site.write(
             "registry/package/index.js",
@@ -45,9 +45,13 @@ async fn serve(site: &Site) -> (String, Arc<AtomicUsize>) {
             } else {
                 "inner.tgz"
             };
-            let file = fs::read(folder.join(name)).expect("packed");
+            // npm would retry a 503 for more than a minute.
+            let (status, file) = match fs::read(folder.join(name)) {
+                Ok(file) => ("200 OK", file),
+                Err(_) => ("404 Not Found", Vec::new()),
+            };
             let head = format!(
-                "HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n",
+                "HTTP/1.1 {status}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n",
                 file.len()
             );
             let _ = client.write_all(&[head.as_bytes(), &file].concat()).await;
@@ -118,4 +122,27 @@ async fn damaged_packages_are_installed_again() {
     fs::write(file, "module.exports = 'innes';").expect("written");
     let second = run(&site.host().await, "f", json!({})).await;
     assert_eq!(data(&second), json!(["inner"]));
+}
+
+#[tokio::test]
+async fn installation_is_not_kept_if_npm_skips_an_optional_package() {
+    let site = Site::new(&[("f", "return {data: require('inner')};")]);
+    let (outer, _) = serve(&site).await;
+    let package = json!({ "optionalDependencies": { "inner": outer.replace("outer", "inner") } });
+    site.write("all/a/package.json", &package.to_string());
+    let (served, away) = (site.path("registry/inner.tgz"), site.path("registry/away"));
+    // The first round has no lock yet, and the second one has the lock of the first.
+    for _ in 0..2 {
+        fs::rename(&served, &away).expect("moved");
+        let error = &run(&site.host().await, "f", json!({})).await["error"];
+        assert_eq!(error["code"], "COMPONENT_NOT_INSTALLED", "{error}");
+        let message = error["message"].to_string();
+        assert!(message.contains("optional package inner"), "{error}");
+        assert!(!site.path("host/packages").exists());
+
+        fs::rename(&away, &served).expect("moved");
+        let result = run(&site.host().await, "f", json!({})).await;
+        assert_eq!(data(&result), json!(["inner"]));
+        fs::remove_dir_all(site.path("host/packages")).expect("it exists");
+    }
 }

@@ -49,8 +49,8 @@ const PROGRAM: &str = "bin/npm-cli.js";
 const LOCK: &str = "package-lock.json";
 /// Contains the temporary files of npm.
 const CACHE: &str = "cache";
-/// These take precedence over all settings of npm on the machine.
-const OPTIONS: [&str; 19] = [
+/// Options for each call of npm, also for components. They take precedence over all settings of npm on the machine.
+pub const NPM_OPTIONS: [&str; 17] = [
     "--ignore-scripts",
     "--no-bin-links",
     "--no-global",
@@ -59,8 +59,6 @@ const OPTIONS: [&str; 19] = [
     // The author and the nodes may have different mirrors of the registry.
     "--omit-lockfile-registry-resolved",
     "--install-strategy=hoisted",
-    "--no-legacy-peer-deps",
-    "--include=peer",
     "--include=optional",
     "--save",
     "--no-dry-run",
@@ -72,6 +70,8 @@ const OPTIONS: [&str; 19] = [
     "--loglevel=error",
     "--logs-max=0",
 ];
+/// Pushed code gets the peers of its packages.
+const PEERS: [&str; 2] = ["--no-legacy-peer-deps", "--include=peer"];
 
 /// Finds the Node.js of this machine.
 pub(super) async fn find_node() -> Result<Interpreter, Failure> {
@@ -185,14 +185,30 @@ pub(super) async fn install(
     prepare(folder, &declared, lock).await.map_err(at(folder))?;
     let npm = command(options, node, folder, &["ci"])?;
     run(options, npm, bytes_max, held, "install the packages").await?;
-    check_complete(node, folder, lock).await?;
     delete(&folder.join(CACHE)).await.map_err(at(folder))?;
+    let finished = finish_npm_installation(&node.path, folder, lock).await;
+    finished.map_err(|failure| Failure {
+        message: format!("cannot install the packages: {}", failure.message),
+        ..failure
+    })
+}
+
+/// Checks the packages that npm has installed from a lock, and makes their programs executable. `node` is the path of Node.js.
+///
+/// # Errors
+/// npm has skipped an optional package that fits this machine, or the folder cannot be changed.
+pub async fn finish_npm_installation(
+    node: &Path,
+    folder: &Path,
+    lock: &str,
+) -> Result<(), Failure> {
+    check_complete(node, folder, lock).await?;
     programs::make_executable(folder).await.map_err(at(folder))
 }
 
 /// Fails if npm has skipped an optional package that fits this machine.
-async fn check_complete(node: &Interpreter, folder: &Path, lock: &str) -> Result<(), Failure> {
-    let platform = ask(&node.path, npm_optional::QUESTION).await;
+async fn check_complete(node: &Path, folder: &Path, lock: &str) -> Result<(), Failure> {
+    let platform = ask(node, npm_optional::QUESTION).await;
     let platform = platform
         .map_err(|stopped| stopped.failure(format!("cannot check the packages: {stopped}")))?;
     let (folder, lock) = (folder.to_owned(), lock.to_owned());
@@ -204,8 +220,7 @@ async fn check_complete(node: &Interpreter, folder: &Path, lock: &str) -> Result
         // npm does not report the cause, and it is usually an outage of the registry.
         is_temporary: true,
         ..failure(format!(
-            "cannot install the packages: npm has skipped the optional package {name}. Check that the registry \
-             works and has this package"
+            "npm has skipped the optional package {name}. Check that the registry works and has this package"
         ))
     })
 }
@@ -241,7 +256,8 @@ fn command(
     };
     let mut arguments = ["-e", WITHOUT_PROGRAMS, "--"].map(OsString::from).to_vec();
     arguments.push(npm.join(PROGRAM).into());
-    arguments.extend(words.iter().chain(&OPTIONS).map(OsString::from));
+    arguments.extend(words.iter().chain(&NPM_OPTIONS).map(OsString::from));
+    arguments.extend(PEERS.map(OsString::from));
     arguments.extend(["--cache".into(), folder.join(CACHE).into()]);
     let variables: Vec<_> = env::vars_os()
         .filter(|(name, _)| is_for_npm(name))

@@ -14,6 +14,8 @@ pub(super) const QUESTION: &str = "[process.platform, process.arch, process.plat
                                    process.report.getReport().header.glibcVersionRuntime ? 'glibc' : 'musl'].join(' ')";
 /// The keys of a package that restrict it to some machines.
 const PLATFORM: [&str; 3] = ["os", "cpu", "libc"];
+/// These keys mark a package that npm does not download. The last two come from a package with its own lock.
+const UNCHECKED: [&str; 3] = ["inBundle", "dev", "extraneous"];
 
 /// Returns the name of a locked package that should be in the folder, but is not. `platform` answers [`QUESTION`].
 ///
@@ -22,7 +24,8 @@ pub(super) fn skipped(folder: &Path, lock: &str, platform: &str) -> Option<Strin
     let lock: Value = serde_json::from_str(lock).ok()?;
     let packages = lock["packages"].as_object()?.iter();
     let (mut omitted, mut missing): (Vec<_>, Vec<_>) = packages
-        .filter(|(place, package)| package["inBundle"] != true && !folder.join(place).exists())
+        .filter(|(_, package)| UNCHECKED.iter().all(|key| package[*key] != true))
+        .filter(|(place, _)| !folder.join(place).exists())
         .filter_map(|(place, package)| Some((place.rsplit_once("node_modules/")?.1, package)))
         .partition(|(_, package)| !fits(package, platform));
     // npm also omits the packages that require one for other machines, and then the dependencies of all of these.
@@ -71,6 +74,7 @@ mod tests {
             "node_modules/wrapper": {"dependencies": {"wasm": "1"}},
             "node_modules/wasm": {"cpu": ["wasm32"], "dependencies": {"runtime": "1"}},
             "node_modules/wasm/node_modules/runtime": {},
+            "node_modules/tool/node_modules/linter": {"dev": true},
         }});
         let folder = tempfile::tempdir().expect("a folder");
         let find = || skipped(folder.path(), &lock.to_string(), "linux x64 glibc\n");
