@@ -85,14 +85,17 @@ impl Backups {
     /// Returns all backups, newest first. A backup without a manifest was interrupted, and is not in the list.
     ///
     /// # Errors
-    /// [`BackupError::Storage`] if the place cannot be read.
+    /// [`BackupError::Storage`] if the place or the newest manifest cannot be read.
     pub async fn list(&self) -> Result<Vec<Found>, BackupError> {
         let mut found = Vec::new();
         for name in self.names().await? {
             let backup = match self.read(&name).await {
                 // Somebody has deleted it in the meantime.
                 Err(BackupError::NotFound(_)) => continue,
-                Err(error @ (BackupError::Storage { .. } | BackupError::NoSpace(_))) => {
+                // The error may pass, and a new backup needs the newest manifest to find its history.
+                Err(error @ (BackupError::Storage { .. } | BackupError::NoSpace(_)))
+                    if found.is_empty() =>
+                {
                     return Err(error);
                 }
                 read => read,

@@ -549,3 +549,23 @@ async fn links_below_the_location_are_followed_only_for_reading() {
         assert!(real.join("tables/new").exists());
     }
 }
+
+#[tokio::test]
+async fn unreadable_old_manifest_is_listed_and_stops_only_deletions() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let [backups, _] = storages(folder.path());
+    let (old, _) = store(&backups, SECOND, &[("000001.sst", "old")]).await;
+    store(&backups, 2 * SECOND, &[("000002.sst", "new")]).await;
+    store(&backups, 3 * SECOND, &[("000002.sst", "new")]).await;
+    let manifest = folder.path().join(crate::backups::manifest(&old.name));
+    std::fs::remove_file(&manifest).expect("removed");
+    // Even root cannot read a link to a folder as a file.
+    std::os::unix::fs::symlink(folder.path(), &manifest).expect("linked");
+
+    let pruned = backups.keep(|_| true, 1, LATER).await;
+    assert!(matches!(pruned, Err(BackupError::Storage { .. })));
+    assert_eq!(backups.verify(&old).await, Ok(()));
+    let listed = backups.list().await.expect("a list");
+    let readable: Vec<_> = listed.iter().map(|found| found.backup.is_ok()).collect();
+    assert_eq!(readable, [true, true, false]);
+}
