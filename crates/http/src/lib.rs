@@ -46,4 +46,4 @@ pub use problem::{OUTCOME_UNKNOWN, Problem};
 pub use redirect::check_unfollowed;
 pub use request::{Body, Request, Rules};
 pub use socket::Unreachable;
-pub use tls::Tls;
+pub use tls::{Tls, expiry_advice};

@@ -1,9 +1,12 @@
 //! Certificates: which servers a connection trusts, and how it identifies itself.
 
-use std::sync::{Arc, OnceLock};
+use std::{
+    io,
+    sync::{Arc, OnceLock},
+};
 
 use rustls::{
-    ClientConfig, RootCertStore,
+    AlertDescription, CertificateError, ClientConfig, RootCertStore,
     crypto::{CryptoProvider, aws_lc_rs},
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
 };
@@ -21,6 +24,20 @@ pub struct Tls {
     pub certificate: String,
     /// The private key of the client certificate.
     pub key: Option<SecretString>,
+}
+
+/// Returns advice if a socket has failed because the certificate of either side has expired.
+#[must_use]
+pub fn expiry_advice(error: &io::Error) -> Option<&'static str> {
+    match error.get_ref()?.downcast_ref::<rustls::Error>()? {
+        rustls::Error::InvalidCertificate(
+            CertificateError::Expired | CertificateError::ExpiredContext { .. },
+        ) => Some("Renew the certificate of the server, or check the clock of this machine"),
+        rustls::Error::AlertReceived(AlertDescription::CertificateExpired) => {
+            Some("The server says that `tls.certificate` of the connection has expired: renew it")
+        }
+        _ => None,
+    }
 }
 
 /// Creates the TLS settings of clients. Clients without an authority of their own share one list of the machine's

@@ -213,6 +213,7 @@ fn broken(error: io::Error) -> Fault {
             );
         }
     };
+    let advice = tidemill_http::expiry_advice(&error).unwrap_or(advice);
     Fault::new(
         Verdict::Failed,
         "TLS_FAILED",

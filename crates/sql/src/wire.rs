@@ -11,6 +11,7 @@ use std::{
 use bytes::{Buf as _, BytesMut};
 use rustls::pki_types::ServerName;
 use tidemill_connector::{Endpoint, Fault};
+use tidemill_http::expiry_advice;
 use tidemill_types::limits::SQL_MESSAGE_BYTES_MAX;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsConnector;
@@ -65,7 +66,8 @@ impl Wire {
             if error.kind() != io::ErrorKind::InvalidData {
                 return fault::lost(error);
             }
-            let advice = "If the database has an authority of its own, put it into `tls.ca`";
+            let advice = expiry_advice(&error)
+                .unwrap_or("If the database has an authority of its own, put it into `tls.ca`");
             fault::failed(
                 "TLS_FAILED",
                 format!("TLS with {host} failed: {error}. {advice}"),
@@ -78,7 +80,7 @@ impl Wire {
     pub async fn flush(&mut self) -> Result<(), Fault> {
         poll_fn(|context| self.poll_send(context))
             .await
-            .map_err(fault::lost)
+            .map_err(|error| broken(&error))
     }
 
     /// Returns the next `length` bytes from the server.
@@ -93,7 +95,7 @@ impl Wire {
         while self.input.len() < length {
             let received = poll_fn(|context| self.poll_receive(context)).await;
             self.is_lost = received.is_err();
-            received.map_err(fault::lost)?;
+            received.map_err(|error| broken(&error))?;
         }
         Ok(self.input.split_to(length))
     }
@@ -142,6 +144,14 @@ impl Wire {
     }
 }
 
+/// Describes an error of the socket. With TLS 1.3, a server refuses a certificate only after the handshake.
+fn broken(error: &io::Error) -> Fault {
+    match expiry_advice(error) {
+        Some(advice) => fault::lost(format!("{error}. {advice}")),
+        None => fault::lost(error),
+    }
+}
+
 /// The unread part of a message.
 pub struct Reader<'a>(pub &'a [u8]);
 
@@ -179,5 +189,29 @@ impl<'a> Reader<'a> {
         let text = String::from_utf8_lossy(&self.0[..end]).into_owned();
         self.0 = self.0.get(end + 1..).unwrap_or_default();
         text
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::{AlertDescription, CertificateError, Error};
+
+    use super::*;
+
+    #[test]
+    fn error_says_which_certificate_has_expired() {
+        for (error, expected) in [
+            (
+                Error::AlertReceived(AlertDescription::CertificateExpired),
+                "`tls.certificate`",
+            ),
+            (
+                Error::InvalidCertificate(CertificateError::Expired),
+                "certificate of the server",
+            ),
+        ] {
+            let message = broken(&io::Error::new(io::ErrorKind::InvalidData, error)).message;
+            assert!(message.contains(expected), "{message}");
+        }
     }
 }
