@@ -68,8 +68,10 @@ class File {
   withoutTypes() {
     const { stripTypeScriptTypes } = require('node:module')
     if (!stripTypeScriptTypes) {
-      const message = `TypeScript needs Node.js 22.13 or later, but this machine has ${process.versions.node}`
-      throw new Refused(message, 'PYTHON_LOAD')
+      const needed = process.versions.node.startsWith('23.') ? '23.2' : '22.13'
+      const message = `TypeScript needs Node.js ${needed} or later, but this machine has ${process.versions.node}`
+      // The file is not at fault, so the host returns the step for another machine.
+      throw new Refused(message, 'PYTHON_ENVIRONMENT')
     }
     // Otherwise each log would begin with a warning about an experimental feature.
     const { emitWarning } = process

@@ -145,7 +145,8 @@ pub struct Failure {
     pub line: Option<u32>,
     /// The module that is missing, if that is the reason.
     pub module: Option<String>,
-    /// Set if this machine lacks the interpreter, uv, npm, or the space for packages. Another machine may be able to run the code.
+    /// Set if this machine lacks an interpreter that fits, uv, npm, or the space for packages. Another machine may be able to
+    /// run the code.
     pub is_of_machine: bool,
     /// Set if the function has not begun, and the reason may pass: the machine is overloaded, or the registry does not answer.
     /// Code can cause the same symptoms, so callers must limit their repetitions.
@@ -187,6 +188,7 @@ impl Host {
     ///
     /// # Errors
     /// `PYTHON_LOAD` if it cannot be loaded or has no function `workflow`. `PYTHON_LOST` if Python does not start.
+    /// `JAVASCRIPT_ENVIRONMENT` if Node.js is too old for TypeScript.
     pub async fn load(
         &self,
         environment: &Environment,

@@ -119,9 +119,10 @@ pub(super) struct Reported {
 
 impl From<Reported> for Failure {
     fn from(reported: Reported) -> Self {
-        const CODES: [&str; 9] = [
+        const CODES: [&str; 10] = [
             "CHECKPOINT_NESTED",
             "CHECKPOINT_REJECTED",
+            "PYTHON_ENVIRONMENT",
             "PYTHON_EXCEPTION",
             "PYTHON_EXIT",
             "PYTHON_LOAD",
@@ -132,11 +133,13 @@ impl From<Reported> for Failure {
             "PYTHON_SETTINGS",
         ];
         let code = CODES.into_iter().find(|code| *code == reported.code);
+        // The interpreter is too old for the file. Code that forges this only repeats its own step, as with `PYTHON_LOST`.
+        let is_of_machine = code == Some("PYTHON_ENVIRONMENT");
         Self {
             code: code.unwrap_or("PYTHON_EXCEPTION"),
             message: reported.message,
             traceback: reported.traceback,
-            is_of_machine: false,
+            is_of_machine,
             is_temporary: false,
             line: reported.line,
             module: reported.module,
@@ -153,5 +156,15 @@ mod tests {
         let json = r#"{"code": "PYTHON_LOST", "message": "ENOSPC", "traceback": ""}"#;
         let reported: Reported = serde_json::from_str(json).expect("a failure");
         assert!(Failure::from(reported).is_lost());
+    }
+
+    #[test]
+    fn old_interpreter_is_a_fault_of_the_machine_but_a_wrong_file_is_not() {
+        for (code, expected) in [("PYTHON_ENVIRONMENT", true), ("PYTHON_LOAD", false)] {
+            let json = format!(r#"{{"code": "{code}", "message": "", "traceback": ""}}"#);
+            let reported: Reported = serde_json::from_str(&json).expect("a failure");
+            let failure = Failure::from(reported);
+            assert_eq!((failure.code, failure.is_of_machine), (code, expected));
+        }
     }
 }

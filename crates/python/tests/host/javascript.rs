@@ -284,6 +284,9 @@ async fn typescript_keeps_its_lines_or_names_the_version_that_it_needs() {
                 .1
                 .contains("TypeScript needs Node.js 22.13")
         );
+        let error = report.result.expect_err("it cannot run");
+        assert_eq!(error.code, "JAVASCRIPT_ENVIRONMENT");
+        assert!(error.is_of_machine && !error.is_fatal());
         return;
     }
     assert_eq!((data(&report), &*report.log), (json!(4), ""));
