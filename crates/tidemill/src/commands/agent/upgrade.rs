@@ -109,7 +109,8 @@ async fn upgrade(
         match (answer.state(), seen_at) {
             (UpgradeState::Running, _) => seen_at = Some(Instant::now()),
             (UpgradeState::Absent, Some(at)) if at.elapsed() < ABSENT_MAX => {
-                "starts the new program".clone_into(&mut answer.detail)
+                // A machine also reconnects in earlier stages, for example with a new token. So its stage is unknown.
+                "is not connected at the moment".clone_into(&mut answer.detail)
             }
             (UpgradeState::Absent, Some(_)) => {
                 answer.set_state(UpgradeState::Failed);
