@@ -134,7 +134,9 @@ impl From<Reported> for Failure {
         ];
         let code = CODES.into_iter().find(|code| *code == reported.code);
         // The interpreter is too old for the file. Code that forges this only repeats its own step, as with `PYTHON_LOST`.
-        let is_of_machine = code == Some("PYTHON_ENVIRONMENT");
+        // The worker logs the message, so a long one does not count.
+        let is_of_machine =
+            code == Some("PYTHON_ENVIRONMENT") && reported.message.len() <= LIMITS.message_bytes;
         Self {
             code: code.unwrap_or("PYTHON_EXCEPTION"),
             message: reported.message,
@@ -166,5 +168,13 @@ mod tests {
             let failure = Failure::from(reported);
             assert_eq!((failure.code, failure.is_of_machine), (code, expected));
         }
+        let forged = Reported {
+            code: "PYTHON_ENVIRONMENT".to_owned(),
+            message: "x".repeat(LIMITS.message_bytes + 1),
+            traceback: String::new(),
+            line: None,
+            module: None,
+        };
+        assert!(!Failure::from(forged).is_of_machine);
     }
 }
