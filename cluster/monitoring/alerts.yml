@@ -3,9 +3,21 @@
 # The nodes decide what is a problem, and count it in `tidemill_problem_count`. `tidemill cluster status` shows the same list.
 #
 # `critical`: somebody must act now, because work waits or is about to. `warning`: somebody must act within a day.
+#
+# Each aggregation keeps the label `cluster`, so that a healthy cluster cannot hide a broken one in the same Prometheus.
 groups:
   - name: tidemill
     rules:
+      # All other critical alerts need the metrics of a node, so they cannot report this case.
+      - alert: TidemillClusterDown
+        # Service discovery may remove the targets of stopped nodes.
+        expr: max by (cluster) (up{job="tidemill"}) == 0 or absent(up{job="tidemill"})
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Prometheus cannot reach any node of the Tidemill cluster."
+          runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillclusterdown
+
       - alert: TidemillNodeDown
         expr: up{job="tidemill"} == 0
         for: 1m
@@ -16,9 +28,13 @@ groups:
 
       - alert: TidemillNoLeader
         # Of five nodes, one may still follow a leader that has lost its majority.
+        # The last part keeps the alert firing when the last node stops too. Otherwise, it would be reported as resolved.
         expr: >-
-          max by (partition) (tidemill_raft_leader_known_state) == 0
-          or (max by (partition) (tidemill_raft_leader_state) == 0 and min by (partition) (tidemill_raft_leader_known_state) == 0)
+          max by (cluster, partition) (tidemill_raft_leader_known_state) == 0
+          or (max by (cluster, partition) (tidemill_raft_leader_state) == 0
+            and min by (cluster, partition) (tidemill_raft_leader_known_state) == 0)
+          or (max by (cluster, partition) (ALERTS{alertname="TidemillNoLeader", alertstate="firing"})
+            and on (cluster) max by (cluster) (up{job="tidemill"}) == 0)
         for: 30s
         labels: {severity: critical}
         annotations:
@@ -41,7 +57,7 @@ groups:
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillpartitionstopped
 
       - alert: TidemillNodeUnreachable
-        expr: max(tidemill_problem_count{problem="node_unreachable"}) > 0
+        expr: max by (cluster) (tidemill_problem_count{problem="node_unreachable"}) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -57,7 +73,7 @@ groups:
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillportunreachable
 
       - alert: TidemillCloneRejected
-        expr: max(tidemill_problem_count{problem="clone_rejected"}) > 0
+        expr: max by (cluster) (tidemill_problem_count{problem="clone_rejected"}) > 0
         labels: {severity: warning}
         annotations:
           summary: "A clone of a node is running. `tidemill cluster status` shows its address."
@@ -72,14 +88,14 @@ groups:
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillnodebehind
 
       - alert: TidemillOtherCluster
-        expr: max(tidemill_problem_count{problem="other_cluster"}) > 0
+        expr: max by (cluster) (tidemill_problem_count{problem="other_cluster"}) > 0
         labels: {severity: critical}
         annotations:
           summary: "Another cluster with the same name runs. `tidemill cluster status` names its nodes."
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillothercluster
 
       - alert: TidemillSettingsDiffer
-        expr: max(tidemill_problem_count{problem="settings_differ"}) > 0
+        expr: max by (cluster) (tidemill_problem_count{problem="settings_differ"}) > 0
         for: 1h
         labels: {severity: warning}
         annotations:
@@ -95,7 +111,7 @@ groups:
 
       - alert: TidemillDiskScarce
         expr: |
-          sum by (instance) (
+          sum by (cluster, instance) (
             rate(tidemill_actor_commands_shed_total{reason="disk"}[5m])
             or rate(tidemill_actor_commands_rejected_total{code="TM0201"}[5m])
           ) > 0
@@ -134,7 +150,7 @@ groups:
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillslowdisk
 
       - alert: TidemillSlowCommits
-        expr: histogram_quantile(0.95, sum by (partition, le) (rate(tidemill_raft_commit_duration_seconds_bucket[5m]))) > 0.5
+        expr: histogram_quantile(0.95, sum by (cluster, partition, le) (rate(tidemill_raft_commit_duration_seconds_bucket[5m]))) > 0.5
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -142,14 +158,14 @@ groups:
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillslowcommits
 
       - alert: TidemillLeaderChanges
-        expr: sum by (partition) (increase(tidemill_actor_epochs_total[1h])) > 10
+        expr: sum by (cluster, partition) (increase(tidemill_actor_epochs_total[1h])) > 10
         labels: {severity: warning}
         annotations:
           summary: "The leader of partition {{ $labels.partition }} has changed {{ $value | humanize }} times in an hour."
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillleaderchanges
 
       - alert: TidemillStepsWait
-        expr: max by (partition) (tidemill_backlog_oldest_seconds) > 600
+        expr: max by (cluster, partition) (tidemill_backlog_oldest_seconds) > 600
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -157,7 +173,7 @@ groups:
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillstepswait
 
       - alert: TidemillAgentAbsent
-        expr: max(tidemill_agents_absent) > 0
+        expr: max by (cluster) (tidemill_agents_absent) > 0
         # A shorter cut of its line loses nothing.
         for: 15m
         labels: {severity: warning}
@@ -168,7 +184,7 @@ groups:
       # TM0205: too many steps wait for workers.
       - alert: TidemillOverload
         expr: |
-          sum(
+          sum by (cluster) (
             rate(tidemill_actor_commands_shed_total{reason!="disk"}[5m])
             or rate(tidemill_actor_commands_rejected_total{code="TM0205"}[5m])
           ) > 0.1
@@ -181,19 +197,28 @@ groups:
       # Prometheus 3 writes the bound as 10.0.
       - alert: TidemillSchedulesLate
         expr: |
-          sum(increase(tidemill_schedule_late_seconds_count[10m]))
-            - sum(increase(tidemill_schedule_late_seconds_bucket{le=~"10|10.0"}[10m])) > 0.5
+          sum by (cluster) (increase(tidemill_schedule_late_seconds_count[10m]))
+            - sum by (cluster) (increase(tidemill_schedule_late_seconds_bucket{le=~"10|10.0"}[10m])) > 0.5
         labels: {severity: warning}
         annotations:
           summary: "Schedules were more than 10 s late in the last 10 minutes."
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillscheduleslate
 
-      # The counter of a flow begins with its first failure, which `increase` does not see.
+      # The counter of a flow begins with its first failure, which `increase` does not see. So the further parts find:
+      # - a counter that is new. If the scrape 10 minutes ago failed, an earlier one decides whether it is new.
+      # - a counter that has grown while the node was not scraped.
+      # - a counter of a restarted node, which may have reached its old value before the first scrape.
       - alert: TidemillStepsDead
         expr: |
-          sum by (tenant, flow) (
-            (tidemill_flow_steps_dead_total unless tidemill_flow_steps_dead_total offset 10m)
-            or increase(tidemill_flow_steps_dead_total[10m])
+          sum by (cluster, tenant, flow) (
+            increase(tidemill_flow_steps_dead_total[10m]) > 0
+            or (tidemill_flow_steps_dead_total unless tidemill_flow_steps_dead_total offset 10m
+              unless (last_over_time(tidemill_flow_steps_dead_total[1d] offset 10m)
+                unless on (cluster, instance) up{job="tidemill"} offset 10m == 1))
+            or tidemill_flow_steps_dead_total > last_over_time(tidemill_flow_steps_dead_total[1d] offset 10m)
+            or (tidemill_flow_steps_dead_total and on (cluster, instance)
+              process_start_time_seconds{job="tidemill"}
+                != last_over_time(process_start_time_seconds{job="tidemill"}[1d] offset 10m))
           ) > 0
         labels: {severity: warning}
         annotations:
@@ -201,7 +226,7 @@ groups:
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillstepsdead
 
       - alert: TidemillClockWrong
-        expr: sum by (instance) (tidemill_problem_count{problem=~"clock_wrong|clock_differs"}) > 0
+        expr: sum by (cluster, instance) (tidemill_problem_count{problem=~"clock_wrong|clock_differs"}) > 0
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -209,7 +234,7 @@ groups:
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillclockwrong
 
       - alert: TidemillTimeWrong
-        expr: sum by (instance) (tidemill_problem_count{problem=~"clock_jumped|time_ahead"}) > 0
+        expr: sum by (cluster, instance) (tidemill_problem_count{problem=~"clock_jumped|time_ahead"}) > 0
         for: 1m
         labels: {severity: warning}
         annotations:
@@ -217,7 +242,7 @@ groups:
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemilltimewrong
 
       - alert: TidemillCertificateEnds
-        expr: sum by (instance) (tidemill_problem_count{problem=~"certificate_ends|certificate_unused|certificate_rejected"}) > 0
+        expr: sum by (cluster, instance) (tidemill_problem_count{problem=~"certificate_ends|certificate_unused|certificate_rejected"}) > 0
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.instance }} ends soon, or the node rejects its new one or that of another node."
@@ -240,7 +265,8 @@ groups:
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemilljournalarchive
 
       - alert: TidemillTokensExpire
-        expr: max(tidemill_access_tokens_expiring) > 0
+        # Without `last_over_time`, one missed scrape of a single node would restart the 25 hours.
+        expr: max by (cluster) (last_over_time(tidemill_access_tokens_expiring[10m])) > 0
         # A token that has been replaced remains valid for a day.
         for: 25h
         labels: {severity: warning}
@@ -249,7 +275,7 @@ groups:
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemilltokensexpire
 
       - alert: TidemillNoBackup
-        expr: sum(increase(tidemill_backup_sent_total[1d])) == 0
+        expr: sum by (cluster) (increase(tidemill_backup_sent_total[1d])) == 0
         for: 12h
         labels: {severity: warning}
         annotations:
@@ -257,14 +283,14 @@ groups:
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillnobackup
 
       - alert: TidemillWorkSetAside
-        expr: max(tidemill_problem_count{problem="work_set_aside"}) > 0
+        expr: max by (cluster) (tidemill_problem_count{problem="work_set_aside"}) > 0
         labels: {severity: warning}
         annotations:
           summary: "Executions or schedules stand still, because Tidemill has failed on them. `tidemill cluster status` names them."
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillworksetaside
 
       - alert: TidemillSchedulesPaused
-        expr: max(tidemill_problem_count{problem="schedules_paused"}) > 0
+        expr: max by (cluster) (tidemill_problem_count{problem="schedules_paused"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations:
@@ -275,7 +301,7 @@ groups:
         # The counter shows no increase if the panic came before the first scrape.
         expr: |
           increase(tidemill_actor_panics_total[1h]) > 0
-          or on (instance) tidemill_problem_count{problem="logic_panicked"} > 0
+          or on (cluster, instance) tidemill_problem_count{problem="logic_panicked"} > 0
         labels: {severity: warning}
         annotations:
           summary: "The logic of a partition has panicked on {{ $labels.instance }}, and was restarted."
@@ -284,7 +310,7 @@ groups:
       # All problems without a rule above, also those that a later release adds.
       - alert: TidemillOtherProblem
         expr: |
-          max by (problem) (tidemill_problem_count{
+          max by (cluster, problem) (tidemill_problem_count{
             problem!~"behind|certificate_ends|certificate_rejected|certificate_unused|clock_differs|clock_jumped",
             problem!~"clock_wrong|clone_rejected|disk_hangs|disk_low|inodes_scarce|journal_archive|node_unreachable",
             problem!~"other_cluster|partition_stopped|port_unreachable|schedules_paused|secrets_unreadable|settings_differ",

@@ -90,6 +90,16 @@ fn general_alert_leaves_out_exactly_the_problems_with_their_own_rule() {
 }
 
 #[test]
+fn rules_keep_clusters_apart() {
+    for line in read(RULES).lines() {
+        let line = line.replace("by (cluster", "").replace("on (cluster", "");
+        let mixing = [" by (", " on (", "sum(", "max(", "min(", "count(", "avg("];
+        let mixes = mixing.iter().any(|text| line.contains(text));
+        assert!(!mixes, "the label `cluster` is lost in: {line}");
+    }
+}
+
+#[test]
 fn panels_of_the_dashboard_have_queries_and_distinct_ids() {
     let dashboard: Value = serde_json::from_str(&read(DASHBOARD)).expect("JSON");
     let panels = dashboard["panels"].as_array().expect("panels");
