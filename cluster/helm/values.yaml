@@ -26,7 +26,12 @@ secret: ""
 # certificates must contain them.
 hosts: []
 
-# Further sections of node.toml, such as [limits] or [log]. cluster/node.toml explains them.
+# Further settings of node.toml. cluster/node.toml explains them. They may add keys to a section that the chart writes,
+# but cannot replace its keys. For example:
+#   config: |
+#     [listen]
+#     public_url = "https://tidemill.example.com"
+#     trusted_proxies = "10.0.9.0/28"
 config: ""
 
 # Kubernetes kills a stopping node after this time. Keep it at least 10 s longer than `[drain] deadline`.

@@ -180,6 +180,36 @@ fn helm_chart_uses_its_settings_and_rejects_unknown_ones() -> Result<()> {
 }
 
 #[test]
+fn helm_chart_adds_keys_to_its_own_sections() -> Result<()> {
+    let config = "--set-string=config=[listen] # ours\n\
+        public_url = \"https://flows.example.com\"\n\n\
+        webhook_host = \"hooks.example.com\"\n\
+        [limits]\nretention = \"2d\"\n\
+        [access]\nrequired = true";
+    for config in configurations(&objects(&[config])?)? {
+        ensure!(config.public_url.is_some() && config.http.port() == 7480);
+        ensure!(config.webhook_host.as_deref() == Some("hooks.example.com"));
+        ensure!(config.retention.as_secs() == 2 * 24 * 60 * 60);
+    }
+    Ok(())
+}
+
+#[test]
+fn helm_chart_has_no_name_that_the_guide_omits_for_a_new_node() -> Result<()> {
+    let guide = fs::read_to_string(root().join("docs/operations.md"))?;
+    let mut spans = guide.split('`');
+    let command = spans.find(|span| span.starts_with("tidemill cert node 4 --host tidemill-2."));
+    let command = command.context("the guide has no such command")?;
+    let command = command.replace("tidemill", "orders");
+    let command = command.replace("default", "flows");
+    for host in &configurations(&objects(&[])?)?[1].http_hosts {
+        let is_named = command.split(' ').any(|word| word == host.as_str());
+        ensure!(is_named, "the certificate would lack {host}");
+    }
+    Ok(())
+}
+
+#[test]
 fn helm_chart_gives_each_pod_only_its_own_private_key() -> Result<()> {
     let config = "--set-string=config=# /etc/tidemill/secret/crm /etc/tidemill/secret/ca.pem";
     let objects = objects(&["--set=nodeIds={1,4,3}", config])?;
