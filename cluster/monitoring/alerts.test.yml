@@ -451,3 +451,14 @@ tests:
         expr: count by (alertname, flow) (ALERTS{alertstate="firing"})
         exp_samples:
           - {labels: '{alertname="TidemillStepsDead", flow="flw_2"}', value: 1}
+
+  - name: certificate that ends while Prometheus keeps its connection
+    interval: 1m
+    input_series:
+      - *scraped
+      - {series: 'tidemill_problem_count{instance="a", problem="certificate_ended"}', values: 0 1x20}
+    promql_expr_test:
+      - eval_time: 15m
+        expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="TidemillCertificateEnded", severity="critical"}', value: 1}

@@ -241,6 +241,14 @@ groups:
           summary: "The time that {{ $labels.instance }} uses differs from its clock."
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemilltimewrong
 
+      # Prometheus keeps its open connections, so it still reaches nodes that all new callers reject.
+      - alert: TidemillCertificateEnded
+        expr: tidemill_problem_count{problem="certificate_ended"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The certificate of {{ $labels.instance }} has ended, so new connections to it fail."
+          runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillcertificateended
+
       - alert: TidemillCertificateEnds
         expr: sum by (cluster, instance) (tidemill_problem_count{problem=~"certificate_ends|certificate_unused|certificate_rejected"}) > 0
         labels: {severity: warning}
@@ -314,7 +322,7 @@ groups:
             problem!~"behind|certificate_ends|certificate_rejected|certificate_unused|clock_differs|clock_jumped",
             problem!~"clock_wrong|clone_rejected|disk_hangs|disk_low|inodes_scarce|journal_archive|node_unreachable",
             problem!~"other_cluster|partition_stopped|port_unreachable|schedules_paused|secrets_unreadable|settings_differ",
-            problem!~"logic_panicked|stalled|time_ahead|work_set_aside"
+            problem!~"certificate_ended|logic_panicked|stalled|time_ahead|work_set_aside"
           }) > 0
         for: 10m
         labels: {severity: warning}

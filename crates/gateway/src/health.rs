@@ -354,14 +354,8 @@ impl Health {
                 found.here(Kind::CertificateRejected, text);
             }
             let left = own.borrow().ends.0.saturating_sub(clock::now().0);
-            let days = left.div_euclid(DAY_MICROS);
-            match days {
-                ..0 => found.here(Kind::CertificateEnds, "its certificate has ended"),
-                0..=WARNING_DAYS => {
-                    let text = format!("its certificate ends in {days} days");
-                    found.here(Kind::CertificateEnds, text);
-                }
-                _ => {}
+            if let Some((kind, text)) = check_certificate(left) {
+                found.here(kind, text);
             }
         }
         let texts = |fault: &watch::Receiver<String>| fault.borrow().clone();
@@ -568,6 +562,18 @@ fn check_leader(stats: &GroupStats) -> Option<(Kind, String)> {
     let text =
         format!("partition {id} has work and has committed nothing for {seconds} s: {reason}");
     Some((Kind::Stalled, text))
+}
+
+/// Returns the problem of a certificate that ends in this number of microseconds.
+fn check_certificate(left: i64) -> Option<(Kind, String)> {
+    match left.div_euclid(DAY_MICROS) {
+        ..0 => Some((Kind::CertificateEnded, "its certificate has ended".into())),
+        days @ 0..=WARNING_DAYS => {
+            let text = format!("its certificate ends in {days} days");
+            Some((Kind::CertificateEnds, text))
+        }
+        _ => None,
+    }
 }
 
 /// Says why a restored node waits. Another restore only helps while a program answers in place of the old cluster.

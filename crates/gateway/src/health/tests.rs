@@ -207,3 +207,11 @@ fn restored_node_advises_another_restore_only_while_a_program_answers() {
     assert!(held_text(true).contains("--foreign-address"));
     assert!(held_text(false).ends_with("when the old cluster has ended"));
 }
+
+#[test]
+fn certificate_is_urgent_only_after_its_end() {
+    let is_urgent = |left| check_certificate(left).map(|(kind, _)| kind.problem().urgent);
+    assert_eq!(is_urgent(-1), Some(true));
+    assert_eq!(is_urgent(0), Some(false));
+    assert_eq!(is_urgent((WARNING_DAYS + 1) * DAY_MICROS), None);
+}
