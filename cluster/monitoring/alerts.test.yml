@@ -183,6 +183,17 @@ tests:
         exp_samples:
           - {labels: '{alertname="TidemillAgentAbsent"}', value: 1}
 
+  - name: absent agent during an election
+    interval: 1m
+    input_series:
+      - *scraped
+      - {series: 'tidemill_agents_absent{instance="a"}', values: 1x9 0 1x10}
+    promql_expr_test:
+      - eval_time: 16m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="TidemillAgentAbsent"}', value: 1}
+
   - name: flood, and no workers
     interval: 1m
     input_series:

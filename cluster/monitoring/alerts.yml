@@ -173,7 +173,8 @@ groups:
           runbook_url: https://github.com/tidemill/tidemill/blob/main/docs/operations.md#tidemillstepswait
 
       - alert: TidemillAgentAbsent
-        expr: max by (cluster) (tidemill_agents_absent) > 0
+        # Only the leader of the catalog counts them, so an election must not restart the 15 minutes.
+        expr: max by (cluster) (max_over_time(tidemill_agents_absent[90s])) > 0
         # A shorter cut of its line loses nothing.
         for: 15m
         labels: {severity: warning}
