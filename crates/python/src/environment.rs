@@ -425,9 +425,14 @@ impl Built {
         let folder = &environment.folder;
         let failed = |error: io::Error| failure(format!("{}: {error}", folder.display()));
         let held = || lock.try_clone().map(Stdio::from).map_err(failed);
-        folder::set_unfinished(folder).map_err(failed)?;
-        // Somebody may have been killed while creating it.
-        delete(folder).await.map_err(failed)?;
+        // No package has been touched yet, so only the disk of this machine can be at fault.
+        let of_machine = |error| Failure {
+            is_of_machine: true,
+            ..failed(error)
+        };
+        folder::set_unfinished(folder).map_err(of_machine)?;
+        // Somebody may have been killed while creating it, or it is damaged.
+        delete(folder).await.map_err(of_machine)?;
         if environment.language == Language::JavaScript {
             let options = &self.uv.options;
             return npm::install(

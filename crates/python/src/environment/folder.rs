@@ -20,7 +20,7 @@ use crate::{own_file, remove::remove};
 pub(super) const READY: &str = "ready";
 /// The extension of a file beside an environment that is incomplete. Packages can install a file [`READY`] themselves, but
 /// cannot write beside their environment.
-const UNFINISHED: &str = "unfinished";
+pub(super) const UNFINISHED: &str = "unfinished";
 /// Contains the files of uv, unless it has a place of its own.
 const UV: &str = "uv";
 /// Contains what is about to be deleted.

@@ -328,6 +328,20 @@ async fn damaged_environment_is_created_again_after_a_restart() {
 }
 
 #[tokio::test]
+async fn environment_that_cannot_be_replaced_is_a_fault_of_the_machine() {
+    let root = tempfile::tempdir().expect("a folder");
+    let restart = async || {
+        let built = environments(root.path(), Path::new("/no/such/uv"));
+        built.get(Language::Python, "", "", "").await
+    };
+    let folder = restart().await.expect("an environment").folder;
+    // Even root cannot write this mark if it is a folder.
+    fs::create_dir(folder.with_extension(super::folder::UNFINISHED)).expect("created");
+    let failure = restart().await.expect_err("no environment");
+    assert!(failure.is_of_machine, "{}", failure.message);
+}
+
+#[tokio::test]
 async fn damage_after_the_first_use_is_repaired_for_all_accounts_without_a_restart() {
     let root = tempfile::tempdir().expect("a folder");
     let built = environments(root.path(), Path::new("/no/such/uv"));
