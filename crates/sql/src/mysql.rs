@@ -40,8 +40,8 @@ pub struct MySql {
     has_formats: bool,
     /// The server and the number of this session there.
     identity: Value,
-    /// The id of each prepared statement.
-    prepared: HashMap<String, u32>,
+    /// The id of each prepared statement, and for each of its parameters whether the server reads it as a date or a time.
+    prepared: HashMap<String, (u32, Vec<bool>)>,
 }
 
 impl MySql {
@@ -138,9 +138,12 @@ impl MySql {
                 return Err(statement::misplaced_list(name));
             }
             let id = match self.prepared.get(statement.sql.as_ref()) {
-                Some(id) => *id,
+                Some((id, _)) => *id,
                 None => self.prepare(&statement.sql).await?.0,
             };
+            if let Some((_, times)) = self.prepared.get(statement.sql.as_ref()) {
+                values::reject_words_in_times(&statement.values, times)?;
+            }
             self.request(EXECUTE, &values::execution(id, &statement.values)?)?;
             let first = self.receive().await?;
             let (changed, warnings) = match first[0] {
@@ -222,7 +225,7 @@ impl MySql {
     async fn prepare(&mut self, sql: &str) -> Result<(u32, Vec<Column>), Fault> {
         // All sessions of a server share one limit of prepared statements.
         if self.prepared.len() > SQL_STATEMENTS_MAX {
-            for id in std::mem::take(&mut self.prepared).into_values() {
+            for (id, _) in std::mem::take(&mut self.prepared).into_values() {
                 self.request(CLOSE, &id.to_le_bytes())?;
             }
         }
@@ -232,12 +235,16 @@ impl MySql {
         let (id, columns, parameters) =
             (first.little(4)? as u32, first.little(2)?, first.little(2)?);
         // Each parameter has a description, and one more packet ends the list.
-        for _ in 0..parameters + u64::from(parameters > 0) {
+        let mut times = Vec::new();
+        for _ in 0..parameters {
+            times.push(values::describes_time(&self.receive().await?));
+        }
+        if parameters > 0 {
             self.receive().await?;
         }
         let (columns, _) = self.receive_columns(columns).await?;
         self.wire.is_idle = true;
-        self.prepared.insert(sql.to_owned(), id);
+        self.prepared.insert(sql.to_owned(), (id, times));
         Ok((id, columns))
     }
 

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use bytes::BufMut as _;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tidemill_connector::Fault;
 use tidemill_types::limits::SQL_MESSAGE_BYTES_MAX;
 
@@ -198,6 +198,33 @@ fn date_or_time(bytes: &[u8], code: u8) -> Result<String, Fault> {
     })
 }
 
+/// Returns whether the description of a parameter has the type of a date or a time. MySQL 8.0.22 and later derive that type.
+pub fn describes_time(packet: &[u8]) -> bool {
+    // Five bytes follow the type: the flags, the decimals and a filler.
+    let code = packet.iter().rev().nth(5).copied();
+    matches!(code, Some(DATE | DATETIME | TIMESTAMP | TIME))
+}
+
+/// Fails if a parameter that `times` marks has a word such as `PM` or `PST`. MySQL would drop it without a warning.
+pub fn reject_words_in_times(values: &[(&Value, Kind)], times: &[bool]) -> Result<(), Fault> {
+    for ((value, kind), is_time) in values.iter().zip(times) {
+        let text = value.as_str().unwrap_or_default();
+        if *is_time
+            && *kind == Kind::Unknown
+            && text.contains(char::is_alphabetic)
+            && time::read(text).is_none()
+        {
+            let message = format!(
+                "it would not read all of {:?} as a date or a time. Write it like 2026-12-01T17:00:00",
+                fault::short(text, 50)
+            );
+            let details = json!({ "sqlState": "22007", "number": 1292 });
+            return Err(fault::of_server(fault::REJECTED, &message, details));
+        }
+    }
+    Ok(())
+}
+
 /// Returns the body of the command that runs a prepared statement.
 pub fn execution(id: u32, values: &[(&Value, Kind)]) -> Result<Vec<u8>, Fault> {
     let mut packet = Vec::new();
@@ -295,4 +322,38 @@ pub fn too_large() -> Fault {
     fault::too_large(format!(
         "a statement with its values has more than {SQL_MESSAGE_BYTES_MAX} bytes"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_accepted(code: u8, text: &str) -> bool {
+        let description = [12, 45, 0, 104, 0, 0, 0, code, 0, 0, 6, 0, 0];
+        let value = json!(text);
+        reject_words_in_times(&[(&value, Kind::Unknown)], &[describes_time(&description)]).is_ok()
+    }
+
+    #[test]
+    fn words_are_rejected_only_in_parameters_that_are_times() {
+        for (code, text) in [
+            (DATETIME, "2026-03-04 05:00:00 PM"),
+            (DATETIME, "2026-03-04 05:00:00 PST"),
+            (TIMESTAMP, "2026-03-04T05:00:00 GMT-0800"),
+            (DATE, "2026-03-04 meeting notes"),
+            (TIME, "05:00 PM"),
+        ] {
+            assert!(!is_accepted(code, text), "{text}");
+            assert!(is_accepted(STRING, text), "{text}");
+        }
+        for text in [
+            "2026-03-04",
+            "20260304",
+            "2026-03-04 17:00",
+            "2026-03-04T17:00:00.5",
+            "2026-03-04T17:00:00Z",
+        ] {
+            assert!(is_accepted(DATETIME, text), "{text}");
+        }
+    }
 }
