@@ -24,6 +24,9 @@ const FOREIGN: &str = "foreign ";
 /// A restore creates a file with this name in the data directory if the running executions must be cancelled. It stays until they are.
 pub const CANCEL_RUNNING_FILE: &str = "CANCEL_RUNNING";
 
+/// The files that restrict a restored node until it has begun. Callers must not start a replica while one of them is unreadable.
+pub const RESTORE_FILES: [&str; 3] = [NEW_FILE, ENDED_FILE, CANCEL_RUNNING_FILE];
+
 /// The former members, if the node was restored from a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Former {
@@ -65,7 +68,7 @@ pub fn remember_former_members(
 }
 
 impl Former {
-    /// Reads the former members from a data directory. An unreadable file is not worth a node that does not start.
+    /// Reads the former members from a data directory. An unreadable file counts as missing: see [`RESTORE_FILES`].
     pub fn read(dir: &Path) -> Self {
         let read = |name| match fs::read_to_string(dir.join(name)) {
             Ok(text) => Some(Self::parse(&text)),

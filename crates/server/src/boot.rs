@@ -160,6 +160,7 @@ pub async fn start_unless(
     // Before the store, for which `cluster create` waits.
     creation::withdraw(&config.data_dir).await;
     let store = open_store(&config).await?;
+    restored::check_files(&config.data_dir).await?;
     let root_keys = RootKeys::load(config.secrets.as_ref(), &config.data_dir).await?;
     if let Some(why) = secrets::exposed(config.secrets.as_ref()).await {
         tracing::warn!("others can read the keys for secrets: {why}");

@@ -15,6 +15,7 @@ use tidemill_leader::{
     rows::{damaged, visit},
 };
 use tidemill_proto::v1::{RecordEventRequest, Tenant, resource::Spec};
+use tidemill_replica::RESTORE_FILES;
 use tidemill_rows::table::resources_prefix;
 use tidemill_types::{Scope, TenantId};
 
@@ -28,6 +29,21 @@ pub(crate) fn record_at_start(data_dir: &Path, payload: &Value) -> io::Result<()
     let mut file = File::create(data_dir.join(FILE))?;
     file.write_all(payload.to_string().as_bytes())?;
     file.sync_all()
+}
+
+/// Fails if a file that a restore has left is unreadable. Without it, the node would repeat the work of the old cluster.
+pub(super) async fn check_files(data_dir: &Path) -> anyhow::Result<()> {
+    for name in RESTORE_FILES.into_iter().chain([FILE]) {
+        let file = data_dir.join(name);
+        if let Err(error) = tokio::fs::read(&file).await {
+            anyhow::ensure!(
+                error.kind() == io::ErrorKind::NotFound,
+                "cannot read {}: {error}; repair the disk, or restore the backup again to another one, but do not delete this file",
+                file.display()
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Returns the work that records the restore, if that is still to do.
@@ -75,4 +91,21 @@ async fn record(catalog: &PartitionHandle<Catalog>, payload: &str) -> Result<(),
             .await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn unreadable_file_of_a_restore_stops_the_start() {
+        for name in RESTORE_FILES.into_iter().chain([FILE]) {
+            let dir = tempfile::tempdir().expect("a folder");
+            check_files(dir.path()).await.expect("no restore");
+            // Even root cannot read a folder as a file.
+            fs::create_dir(dir.path().join(name)).expect("created");
+            let error = check_files(dir.path()).await.expect_err("unreadable");
+            assert!(error.to_string().contains(name), "{error}");
+        }
+    }
 }
