@@ -215,12 +215,16 @@ impl Folder {
         let settings = Settings::parse(&text).map_err(|reason| self.error(SETTINGS, reason))?;
         let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
         let own = real(self.path());
+        let program = real(&std::env::current_exe().unwrap_or_default());
         let mut allowed = settings.folders.iter().map(|folder| real(folder));
-        match allowed.find(|folder| own.starts_with(folder) || folder.starts_with(&own)) {
+        let overlaps = |folder: &PathBuf| {
+            own.starts_with(folder) || folder.starts_with(&own) || program.starts_with(folder)
+        };
+        match allowed.find(overlaps) {
             None => Ok(settings),
             Some(folder) => {
                 let reason = format!(
-                    "folders: {} overlaps the folder of the agent, so flows could read its token or change it: move one of them",
+                    "folders: {} overlaps the folder of the agent or contains its program, so flows could read its token or change it: move one of them",
                     folder.display()
                 );
                 Err(self.error(SETTINGS, reason))
@@ -313,7 +317,9 @@ mod tests {
         let place = tempfile::tempdir().expect("a folder");
         let folder = Folder::new(place.path().join("own"));
         folder.set_endpoints(&[]).expect("written");
+        let program = std::env::current_exe().expect("a path");
         for (name, is_valid) in [
+            (program.to_str().expect("UTF-8"), false),
             ("", false),
             ("own/..", false),
             ("own/python", false),

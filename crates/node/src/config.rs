@@ -265,8 +265,11 @@ impl Config {
             JournalArchive::NotChosen | JournalArchive::None => None,
         };
         let provider = self.single_sign_on.as_ref();
+        let program = std::env::current_exe().ok();
         let own = [
             Some(&*self.data_dir),
+            // `agent upgrade` sends the programs beside this one to the machines of all tenants.
+            program.as_deref(),
             file,
             secrets,
             tls.map(|tls| &*tls.key),

@@ -548,7 +548,9 @@ fn missing_file_is_reported_with_its_path() {
 
 #[test]
 fn allowed_folders_contain_nothing_of_the_node() {
+    let program = std::env::current_exe().expect("a path");
     for (folder, is_valid) in [
+        (program.to_str().expect("UTF-8"), false),
         ("/a", false),
         ("/a/data/log", false),
         ("/b", false),
