@@ -262,6 +262,8 @@ until curl -fsS --cacert $TIDEMILL_CA https://10.0.0.{node}:7480/ready; do sleep
     }
 
     reader.run("for id in 1 2 4; do ssh root@node$id 'systemctl stop tidemill; mv /var/lib/tidemill/* /root/'; done")?;
+    reader.follow("If somebody else has an old address")?;
+    reader.run("ssh root@node1 'rm -r /var/lib/tidemill/*'")?;
     reader.follow("Restore a backup")?;
     reader.run(
         "ssh root@node3 'mv /var/lib/tidemill/* /root/; systemctl start tidemill'
