@@ -304,6 +304,9 @@ fn check_url(pointer: &str, text: &str, problems: &mut Problems) {
             let authority = uri.authority().map_or("", |authority| authority.as_str());
             if !matches!(uri.scheme_str(), Some("https" | "http")) || authority.is_empty() {
                 "must begin with https:// or http:// and a host"
+            } else if authority.contains('@') && pointer == "/connection/proxy" {
+                "must not contain a user name or password: a proxy that asks for one cannot be used. Let the proxy \
+                 admit the nodes or agents by their addresses, or, with https://, by `tls.certificate`"
             } else if authority.contains('@') {
                 "must not contain a user name or password: use `auth`"
             } else if text.contains(['?', '#']) {

@@ -86,6 +86,28 @@ fn connection_with_every_field_of_http_is_valid() {
 }
 
 #[test]
+fn error_for_a_password_advises_auth_except_at_a_proxy() {
+    let url = "http://ada:secret@host.example:3128";
+    let message = |connection: Connection| {
+        let mut found = Problems::default();
+        Resource::validate(&connection, &mut found);
+        assert_eq!(found.0.len(), 1);
+        found.0.remove(0).message
+    };
+    let of_api = message(Connection {
+        base_url: url.into(),
+        ..connection()
+    });
+    assert!(of_api.contains("use `auth`"), "{of_api}");
+    let of_proxy = message(Connection {
+        proxy: url.into(),
+        ..connection()
+    });
+    assert!(!of_proxy.contains("`auth`"), "{of_proxy}");
+    assert!(of_proxy.contains("`tls.certificate`"), "{of_proxy}");
+}
+
+#[test]
 fn addresses_must_be_complete_and_without_secrets() {
     for base_url in [
         "api.example",
