@@ -96,6 +96,8 @@ pub async fn test_connector(
     authentication: &Authentication,
     folders: Arc<[PathBuf]>,
 ) -> Result<String, String> {
+    // The client of the steps would resume a TLS session, and so miss an expired certificate.
+    let client = client.fresh().await.map_err(|problem| problem.message)?;
     let endpoint = endpoint(String::new(), connection, client, authentication);
     let endpoint = Endpoint {
         folders,

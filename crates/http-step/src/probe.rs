@@ -27,6 +27,11 @@ pub async fn send_test(
         answer_bytes_max: 0,
         ..request.clone()
     };
+    // The client of the steps would reuse a socket or a TLS session, and so miss an expired certificate.
+    let client = client.fresh().await.map_err(|problem| Failure {
+        stage: Stage::Request,
+        reason: problem.message,
+    })?;
     let answer = client.perform(&request, authentication, true).await?;
     if answer.is_success() && is_other_page(&request, &answer) {
         // The new URL is left out, because it may contain a session.
@@ -55,4 +60,65 @@ fn is_other_page(request: &Request, answer: &Answer) -> bool {
             let kind = kind.to_str().unwrap_or_default();
             kind.to_ascii_lowercase().contains("html")
         })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tidemill_http::{Clients, Method, Target, Url};
+    use tokio::{
+        io::{AsyncReadExt as _, AsyncWriteExt as _},
+        net::{TcpListener, TcpStream},
+    };
+
+    use super::*;
+
+    /// Answers all requests of a socket with this status.
+    async fn serve(mut socket: TcpStream, status: u16) -> std::io::Result<()> {
+        let answer = format!("HTTP/1.1 {status} Status\r\ncontent-length: 0\r\n\r\n");
+        loop {
+            let mut head = Vec::new();
+            while !head.ends_with(b"\r\n\r\n") {
+                head.push(socket.read_u8().await?);
+            }
+            socket.write_all(answer.as_bytes()).await?;
+        }
+    }
+
+    #[tokio::test]
+    async fn each_test_opens_a_socket_of_its_own() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let url = format!("http://{}", listener.local_addr().expect("an address"));
+        tokio::spawn(async move {
+            for status in [200, 201] {
+                let (socket, _) = listener.accept().await.expect("a socket");
+                tokio::spawn(serve(socket, status));
+            }
+        });
+        let target = || Target {
+            networks: vec!["127.0.0.0/8".parse().expect("a network")],
+            ..Target::default()
+        };
+        let client = Clients::new("test").client("test", 1, target).await;
+        let client = client.expect("the target is valid");
+        let request = Request {
+            method: Method::GET,
+            url: Url::parse(&url).expect("a URL"),
+            shown_path: "/".into(),
+            headers: Vec::new(),
+            body: None,
+            idempotency: None,
+            is_idempotent: false,
+            rules: Rules::default(),
+            timeout: Duration::from_secs(60),
+            answer_bytes_max: 0,
+        };
+        let connection = Connection::default();
+        for status in [200, 201] {
+            let answer = send_test(&client, &connection, &request, &Authentication::None).await;
+            let answer = answer.map_err(|failure| failure.reason);
+            assert_eq!(answer.map(|answer| answer.status), Ok(status));
+        }
+    }
 }

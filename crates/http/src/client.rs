@@ -96,12 +96,16 @@ impl Clients {
             let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
             kept.place(id, revision)
         };
-        let client = place.get_or_try_init(|| self.create(id, target())).await?;
+        let client = place
+            .get_or_try_init(|| self.shared.create(id, target()))
+            .await?;
         Ok(Arc::clone(client))
     }
+}
 
-    async fn create(&self, id: &str, target: Target) -> Result<Arc<Client>, Problem> {
-        let (shared, id) = (Arc::clone(&self.shared), id.to_owned());
+impl Shared {
+    async fn create(self: &Arc<Self>, id: &str, target: Target) -> Result<Arc<Client>, Problem> {
+        let (shared, id) = (Arc::clone(self), id.to_owned());
         // Creating a client may read the machine's certificate authorities from files.
         let created = tokio::task::spawn_blocking(move || Client::new(&shared, id, target)).await;
         match created {
@@ -165,10 +169,29 @@ pub struct Client {
     pub(crate) proxy: Option<Url>,
     /// Limits the memory for answers of all clients.
     pub(crate) room: Arc<Room>,
+    shared: Arc<Shared>,
+    networks: Vec<Network>,
 }
 
 impl Client {
-    fn new(shared: &Shared, id: String, target: Target) -> Result<Self, String> {
+    /// Returns a client with the same settings, but without open sockets and TLS sessions.
+    ///
+    /// A server shows its certificate only in a full handshake. So a client that has connected before may not notice that
+    /// the certificate has expired or was replaced.
+    ///
+    /// # Errors
+    /// Those of [`Clients::client`].
+    pub async fn fresh(&self) -> Result<Arc<Self>, Problem> {
+        let target = Target {
+            networks: self.networks.clone(),
+            only_networks: self.guard.is_exclusive,
+            tls: self.tls.clone(),
+            proxy: self.proxy.clone(),
+        };
+        self.shared.create(&self.id, target).await
+    }
+
+    fn new(shared: &Arc<Shared>, id: String, target: Target) -> Result<Self, String> {
         let Target {
             networks,
             only_networks,
@@ -181,7 +204,7 @@ impl Client {
             return Err("`proxy` must begin with `http://` or `https://`".into());
         }
         let tls_config = shared.trust.config(&tls)?;
-        let mut guard = Guard::new(networks, Arc::clone(&shared.forbidden));
+        let mut guard = Guard::new(networks.clone(), Arc::clone(&shared.forbidden));
         guard.is_exclusive = only_networks;
         let lookups = shared.lookups.of_client(&id);
         let resolver = Resolver {
@@ -222,6 +245,8 @@ impl Client {
             tls_config,
             proxy,
             room: Arc::clone(&shared.room),
+            shared: Arc::clone(shared),
+            networks,
         })
     }
 }

@@ -1,13 +1,14 @@
 //! Which servers a connection trusts, and how it identifies itself to them.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use rustls::{
     RootCertStore, ServerConfig,
     crypto::aws_lc_rs,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
-    server::WebPkiClientVerifier,
+    server::{ClientHello, ResolvesServerCert, WebPkiClientVerifier},
+    sign::CertifiedKey,
 };
 use secrecy::SecretString;
 use tidemill_http::{Client, Clients, Credentials, Target, Tls};
@@ -112,6 +113,38 @@ async fn private_authority_is_trusted_only_if_the_connection_names_it() {
     let elsewhere = own.server("api.example", false).await;
     assert_eq!(outcome(&elsewhere, trusting(&own)).await, REFUSED);
     assert!(elsewhere.requests().is_empty());
+}
+
+/// The certificate of a server. A test can replace it while the server keeps its TLS sessions.
+#[derive(Debug)]
+struct Replaceable(Mutex<Arc<dyn ResolvesServerCert>>);
+
+impl ResolvesServerCert for Replaceable {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        self.0.lock().expect("no panic").resolve(hello)
+    }
+}
+
+#[tokio::test]
+async fn fresh_client_checks_the_certificate_that_a_resumed_session_skips() {
+    let (own, stranger) = (Authority::new(), Authority::new());
+    let mut config = own.config("127.0.0.1", false);
+    let shown = Arc::new(Replaceable(Mutex::new(Arc::clone(&config.cert_resolver))));
+    config.cert_resolver = Arc::<Replaceable>::clone(&shown);
+    let acceptor = TlsAcceptor::from(Arc::new(config));
+    let server = Server::start_tls(acceptor, [answer(200, &[], "")]).await;
+    let request = post(&server.https_url("/orders"));
+    let used = client_with(own.trusted()).await;
+    for client in [&used, &used.fresh().await.expect("a client")] {
+        let outcome = client.send(&request, &Credentials::None).await;
+        assert_eq!(summary(&outcome).0, "answered");
+    }
+    *shown.0.lock().expect("no panic") = stranger.config("127.0.0.1", false).cert_resolver;
+    let fresh = used.fresh().await.expect("a client");
+    let outcome = fresh.send(&request, &Credentials::None).await;
+    assert_eq!(summary(&outcome), REFUSED);
+    let resumed = used.send(&request, &Credentials::None).await;
+    assert_eq!(summary(&resumed).0, "answered");
 }
 
 #[tokio::test]
