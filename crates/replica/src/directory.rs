@@ -39,7 +39,7 @@ use crate::{
     restored::Former,
     room::Shortages,
     seats::Seats,
-    space::SpaceWatch,
+    space::{self, SpaceWatch},
     standing,
     tasks::Tasks,
     unreachable::Inbound,
@@ -274,7 +274,7 @@ impl Directory {
 
     /// Reads the disk space now. Returns `None` if that fails, or if the store is closed.
     pub async fn read_space(&self) -> Option<Space> {
-        self.space.read(self.store()?, &self.tasks).await.ok()
+        space::read(self.store()?, &self.tasks).await.ok()
     }
 
     /// Returns whether most nodes disagree with this node's wall clock.

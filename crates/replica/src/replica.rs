@@ -473,16 +473,17 @@ impl Replica {
         Some(self.directory.store()?.stats())
     }
 
-    /// Returns the free disk space as it was last read, which happens at least twice a second. If it is low, reject new work.
+    /// Returns the free disk space as it was last read, which happens twice a second. If it is low, reject new work.
     /// `None` after the replica has stopped, or if the operating system returns an error.
     #[must_use]
     pub fn space(&self) -> Option<Space> {
         self.directory.store().and(self.directory.space().last())
     }
 
-    /// Like [`space`](Self::space), but reads the space now. Waits for as long as the disk hangs.
-    pub async fn read_space(&self) -> Option<Space> {
-        self.directory.read_space().await
+    /// Completes when [`space`](Self::space) has been read again. Waits for as long as the disk hangs, and for ever after
+    /// the replica has stopped.
+    pub async fn next_space_check(&self) {
+        self.directory.space().next_check().await;
     }
 
     /// Asks the other members for their wall clock time. Returns the times of those that answer.

@@ -5,13 +5,14 @@
 
 use std::{
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use tidemill_store::{NodeStore, Space, StoreError};
+use tokio::sync::watch;
 
 use crate::{platform::run_blocking, tasks::Tasks};
 
@@ -38,7 +39,7 @@ const LOW_SHRINK_AFTER_INTERVALS: u32 = 60;
 /// The result of the last check of the disk space.
 #[derive(Default)]
 pub(crate) struct SpaceWatch {
-    last: Mutex<Option<Space>>,
+    last: watch::Sender<Option<Space>>,
     scarce: AtomicBool,
     low: AtomicBool,
     tight: AtomicBool,
@@ -156,17 +157,15 @@ impl SpaceWatch {
         self.critical.load(Relaxed)
     }
 
-    /// Returns the result of the last [`read`](Self::read), or `None` if that has failed.
+    /// Returns the result of the last check, or `None` if that has failed.
     pub fn last(&self) -> Option<Space> {
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.last.borrow()
     }
 
-    /// Reads the disk space now. Waits for as long as the disk hangs, but does not block the caller's thread.
-    pub async fn read(&self, store: Arc<NodeStore>, tasks: &Tasks) -> Result<Space, StoreError> {
-        let space = tasks.probe(move || store.space()).await;
-        let space = space.unwrap_or(Err(StoreError::Stopped));
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = space.as_ref().ok().copied();
-        space
+    /// Completes when the next check has ended, even if that has failed.
+    pub async fn next_check(&self) {
+        // Cannot fail: `self` keeps the sender.
+        let _ = self.last.subscribe().changed().await;
     }
 
     /// Checks the disk space at intervals, and frees some while it is scarce. Runs until it is dropped.
@@ -212,33 +211,46 @@ impl SpaceWatch {
                 tracing::warn!("large log entries do not fit on the disk: make space");
             }
             had_rejected = has_rejected;
-            match self.read(Arc::clone(store), tasks).await {
-                Ok(space) => {
-                    self.scarce.store(space.scarce, Relaxed);
-                    self.low.store(space.low, Relaxed);
-                    self.tight.store(space.tight, Relaxed);
-                    let free_percent = space.free.saturating_mul(100) / space.size.max(1);
-                    let used = u32::try_from(100_u64.saturating_sub(free_percent));
-                    self.used_percent.store(used.unwrap_or_default(), Relaxed);
-                    let was_critical = self.critical.swap(space.critical, Relaxed);
-                    let free = space.free;
-                    self.allow(space.usable, space.reserve, space.near_reserve);
-                    if space.critical && !was_critical {
-                        tracing::warn!(
-                            free,
-                            "the disk is full: this node accepts no log entries until there is space"
-                        );
-                    } else if was_critical && !space.critical {
-                        tracing::info!(free, "this node accepts log entries again");
-                    }
-                }
-                Err(error) => {
-                    self.begin_interval();
-                    tracing::warn!(%error, "disk space is unknown");
-                }
+            let space = read(Arc::clone(store), tasks).await;
+            if let Err(error) = &space {
+                tracing::warn!(%error, "disk space is unknown");
             }
+            self.end_check(space.ok());
         }
     }
+
+    /// Stores the result of a check, which is `None` if the check has failed.
+    fn end_check(&self, space: Option<Space>) {
+        if let Some(space) = space {
+            self.scarce.store(space.scarce, Relaxed);
+            self.low.store(space.low, Relaxed);
+            self.tight.store(space.tight, Relaxed);
+            let free_percent = space.free.saturating_mul(100) / space.size.max(1);
+            let used = u32::try_from(100_u64.saturating_sub(free_percent));
+            self.used_percent.store(used.unwrap_or_default(), Relaxed);
+            let was_critical = self.critical.swap(space.critical, Relaxed);
+            let free = space.free;
+            self.allow(space.usable, space.reserve, space.near_reserve);
+            if space.critical && !was_critical {
+                tracing::warn!(
+                    free,
+                    "the disk is full: this node accepts no log entries until there is space"
+                );
+            } else if was_critical && !space.critical {
+                tracing::info!(free, "this node accepts log entries again");
+            }
+        } else {
+            self.begin_interval();
+        }
+        // This comes last, because the tasks that it wakes also read the values above.
+        self.last.send_replace(space);
+    }
+}
+
+/// Reads the disk space now. Waits for as long as the disk hangs, but does not block the caller's thread.
+pub(crate) async fn read(store: Arc<NodeStore>, tasks: &Tasks) -> Result<Space, StoreError> {
+    let space = tasks.probe(move || store.space()).await;
+    space.unwrap_or(Err(StoreError::Stopped))
 }
 
 /// Counts for how many intervals in a row the disk has lacked space.
@@ -268,7 +280,21 @@ impl Shortage {
 
 #[cfg(test)]
 mod tests {
+    use std::pin::pin;
+
+    use futures::poll;
+
     use super::*;
+
+    #[tokio::test]
+    async fn waiter_wakes_at_the_next_check_and_not_for_an_earlier_one() {
+        let watch = SpaceWatch::default();
+        watch.end_check(None);
+        let mut next = pin!(watch.next_check());
+        assert!(poll!(&mut next).is_pending());
+        watch.end_check(None);
+        assert!(poll!(&mut next).is_ready(), "an equal result counts too");
+    }
 
     /// Returns the milliseconds at which the log shrinks within 70 s. `check` gets the time of each interval, and sets the space.
     fn shrinks_at_ms(check: impl Fn(&SpaceWatch, u128)) -> Vec<u128> {

@@ -29,8 +29,6 @@ use tokio_util::sync::CancellationToken;
 
 use self::journal::JournalUse;
 
-/// Time between two checks.
-const INTERVAL: Duration = Duration::from_millis(500);
 /// Time between two looks at who stores how much. Each reads a row for every flow that has executions.
 const LOOK_INTERVAL: Duration = Duration::from_secs(60);
 /// The same while space is scarce. While the growth of tenants is limited, the node looks with each check.
@@ -87,7 +85,7 @@ struct Watch {
     freeing: Option<JoinHandle<()>>,
 }
 
-/// Keeps `disk` up to date, and logs when it is low.
+/// Updates `disk` after each of the replica's checks of the space, and logs when it is low.
 pub(super) fn watch_space(
     replica: &Arc<Replica>,
     disk: &Arc<DiskSpace>,
@@ -108,10 +106,10 @@ pub(super) fn watch_space(
     };
     let watch = async move {
         loop {
-            if let Some(space) = watch.replica.read_space().await {
+            if let Some(space) = watch.replica.space() {
                 watch.check(space).await;
             }
-            tokio::time::sleep(INTERVAL).await;
+            watch.replica.next_space_check().await;
         }
     };
     spawn_until(close, watch)
