@@ -44,11 +44,15 @@ pub async fn ask(data_dir: &Path, wait: Duration) -> anyhow::Result<bool> {
     let file = path(data_dir);
     fs::write(&file, "").with_context(|| file.display().to_string())?;
     let created = async {
-        while file.exists() {
+        // A node that has joined its cluster just before the request does not look for the file again.
+        while file.exists() && !exists(data_dir) {
             sleep(CHECKED_EVERY).await;
         }
     };
     let is_answered = timeout(wait, created).await.is_ok();
+    if is_answered {
+        withdraw(data_dir).await;
+    }
     anyhow::ensure!(
         !is_answered || data_dir.join(admin::SOCKET).exists(),
         "the node has created no cluster, because it has found one or was restarted: see its log"
@@ -77,13 +81,15 @@ pub async fn is_asked(data_dir: &Path) -> bool {
     try_exists(path(data_dir)).await.unwrap_or(false)
 }
 
-/// Answers the command on a node that belongs to a cluster. Runs until it is dropped.
+/// Answers a waiting request on a node that has just joined its cluster, and then returns. A later command sees for itself
+/// that the cluster [exists].
 pub async fn answer(data_dir: PathBuf) {
-    loop {
+    while is_asked(&data_dir).await {
         // People create an administrator next, so answer only when that is possible.
         let socket = data_dir.join(admin::SOCKET);
-        if is_asked(&data_dir).await && try_exists(socket).await.unwrap_or(false) {
+        if try_exists(socket).await.unwrap_or(false) {
             withdraw(&data_dir).await;
+            return;
         }
         sleep(CHECKED_EVERY).await;
     }
@@ -111,11 +117,22 @@ mod tests {
 
         fs::write(dir.join(admin::SOCKET), "").expect("written");
         let asked = ask(&dir, Duration::from_secs(20));
-        let created = tokio::select! {
-            created = asked => created.expect("asked"),
-            () = answer(dir.clone()) => false,
-        };
-        assert!(created && !is_asked(&dir).await);
+        let (created, ()) = tokio::join!(asked, answer(dir.clone()));
+        assert!(created.expect("asked") && !is_asked(&dir).await);
+    }
+
+    #[tokio::test]
+    async fn command_needs_no_answer_after_the_node_has_stopped_answering() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let dir = folder.path();
+        let identity = StoreIdentity::new("c", tidemill_types::NodeId(1));
+        let identity = serde_json::to_vec(&identity).expect("JSON");
+        fs::write(dir.join("IDENTITY"), identity).expect("written");
+        answer(dir.to_owned()).await;
+
+        let _socket = tokio::net::UnixListener::bind(dir.join(admin::SOCKET)).expect("bound");
+        assert!(ask(dir, Duration::ZERO).await.expect("asked"));
+        assert!(!is_asked(dir).await);
     }
 
     #[test]
