@@ -40,8 +40,21 @@ pub struct MySql {
     has_formats: bool,
     /// The server and the number of this session there.
     identity: Value,
-    /// The id of each prepared statement, and for each of its parameters whether the server reads it as a date or a time.
-    prepared: HashMap<String, (u32, Vec<bool>)>,
+    prepared: HashMap<String, Prepared>,
+}
+
+#[derive(Clone)]
+struct Prepared {
+    id: u32,
+    /// The type that the server expects for each parameter.
+    expected: Vec<Format>,
+}
+
+impl Prepared {
+    fn execution(&self, statement: &Bound<'_>) -> Result<Vec<u8>, Fault> {
+        values::require_whole_texts(statement, &self.expected)?;
+        values::execution(self.id, &statement.values)
+    }
 }
 
 impl MySql {
@@ -137,14 +150,11 @@ impl MySql {
             if let Some((_, name)) = statement.misplaced_lists.first() {
                 return Err(statement::misplaced_list(name));
             }
-            let id = match self.prepared.get(statement.sql.as_ref()) {
-                Some((id, _)) => *id,
-                None => self.prepare(&statement.sql).await?.0,
+            let execution = match self.prepared.get(statement.sql.as_ref()) {
+                Some(prepared) => prepared.execution(statement)?,
+                None => self.prepare(&statement.sql).await?.0.execution(statement)?,
             };
-            if let Some((_, times)) = self.prepared.get(statement.sql.as_ref()) {
-                values::reject_words_in_times(&statement.values, times)?;
-            }
-            self.request(EXECUTE, &values::execution(id, &statement.values)?)?;
+            self.request(EXECUTE, &execution)?;
             let first = self.receive().await?;
             let (changed, warnings) = match first[0] {
                 0 => {
@@ -222,10 +232,10 @@ impl MySql {
         }
     }
 
-    async fn prepare(&mut self, sql: &str) -> Result<(u32, Vec<Column>), Fault> {
+    async fn prepare(&mut self, sql: &str) -> Result<(Prepared, Vec<Column>), Fault> {
         // All sessions of a server share one limit of prepared statements.
         if self.prepared.len() > SQL_STATEMENTS_MAX {
-            for (id, _) in std::mem::take(&mut self.prepared).into_values() {
+            for Prepared { id, .. } in std::mem::take(&mut self.prepared).into_values() {
                 self.request(CLOSE, &id.to_le_bytes())?;
             }
         }
@@ -235,17 +245,18 @@ impl MySql {
         let (id, columns, parameters) =
             (first.little(4)? as u32, first.little(2)?, first.little(2)?);
         // Each parameter has a description, and one more packet ends the list.
-        let mut times = Vec::new();
+        let mut expected = Vec::new();
         for _ in 0..parameters {
-            times.push(values::describes_time(&self.receive().await?));
+            expected.push(values::expected_format(&self.receive().await?));
         }
         if parameters > 0 {
             self.receive().await?;
         }
         let (columns, _) = self.receive_columns(columns).await?;
         self.wire.is_idle = true;
-        self.prepared.insert(sql.to_owned(), (id, times));
-        Ok((id, columns))
+        let prepared = Prepared { id, expected };
+        self.prepared.insert(sql.to_owned(), prepared.clone());
+        Ok((prepared, columns))
     }
 
     async fn receive_columns(&mut self, count: u64) -> Result<(Vec<Column>, Vec<Format>), Fault> {

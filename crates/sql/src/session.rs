@@ -30,6 +30,8 @@ pub struct Bound<'a> {
     pub sql: Cow<'a, str>,
     /// Each value has the kind of its column, if that is known. MySQL needs it, because it infers no types.
     pub values: Vec<(&'a Value, Kind)>,
+    /// The names of the first values, which are the step's parameters. Only MySQL needs them.
+    pub names: &'a [String],
     /// The index and the name of each list at a place for a text. PostgreSQL may infer another type there, such as an array.
     pub misplaced_lists: Vec<(usize, &'a str)>,
 }

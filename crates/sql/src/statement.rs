@@ -52,6 +52,7 @@ impl Statement {
             return Err(misplaced_list(name));
         }
         let mut bound = Bound::new(self.text.as_str());
+        bound.names = &self.names;
         for name in &self.names {
             let Some(value) = value_of(name) else {
                 let field = row.map_or("parameters".to_owned(), |(index, _)| {

@@ -10,6 +10,7 @@ use tidemill_types::limits::SQL_MESSAGE_BYTES_MAX;
 use crate::{
     fault,
     rows::Cell,
+    session::Bound,
     time,
     value::{self, Column, Kind},
     wire::Reader,
@@ -198,31 +199,86 @@ fn date_or_time(bytes: &[u8], code: u8) -> Result<String, Fault> {
     })
 }
 
-/// Returns whether the description of a parameter has the type of a date or a time. MySQL 8.0.22 and later derive that type.
-pub fn describes_time(packet: &[u8]) -> bool {
-    // Five bytes follow the type: the flags, the decimals and a filler.
-    let code = packet.iter().rev().nth(5).copied();
-    matches!(code, Some(DATE | DATETIME | TIMESTAMP | TIME))
+/// Returns the type in the description of a parameter. MySQL 8.0.22 and later derive it from the statement. MariaDB does not.
+pub fn expected_format(packet: &[u8]) -> Format {
+    // The flags, the decimals and a filler follow the type.
+    let (code, flags) = match *packet {
+        [.., code, flags, _, _, _, _] => (code, flags),
+        _ => (NULL, 0),
+    };
+    Format {
+        code,
+        is_unsigned: u64::from(flags) & UNSIGNED_FLAG != 0,
+    }
 }
 
-/// Fails if a parameter that `times` marks has a word such as `PM` or `PST`. MySQL would drop it without a warning.
-pub fn reject_words_in_times(values: &[(&Value, Kind)], times: &[bool]) -> Result<(), Fault> {
-    for ((value, kind), is_time) in values.iter().zip(times) {
-        let text = value.as_str().unwrap_or_default();
-        if *is_time
-            && *kind == Kind::Unknown
-            && text.contains(char::is_alphabetic)
-            && time::read(text).is_none()
-        {
+/// Fails if the server may read only a part of a parameter as the type that it expects. It often drops the rest without a warning.
+pub fn require_whole_texts(statement: &Bound<'_>, expected: &[Format]) -> Result<(), Fault> {
+    let parameters = statement.names.iter().zip(&statement.values);
+    for ((name, (value, _)), format) in parameters.zip(expected) {
+        // Lists and objects travel as texts too.
+        if value.is_null() || value.is_boolean() || value.is_number() {
+            continue;
+        }
+        let text = value::text(value);
+        let (is_whole, forms) = match format.code {
+            DATE | DATETIME | TIMESTAMP => (
+                is_date(&text),
+                "a date or a time like 2026-12-01, 2026-12-01T17:00, 2026-12-01T17:00:00.5 or 2026-12-01T17:00:00-08:00",
+            ),
+            TIME => (is_time(&text), "a time like 17:00, 17:00:00 or 17:00:00.5"),
+            // LIMIT has this type. It reads `-1` as no limit, and `1e3` as 1.
+            TINY | SHORT | LONG | LONGLONG | INT24 | YEAR if format.is_unsigned => (
+                text.parse::<u64>().is_ok(),
+                "a whole number from 0, like 12",
+            ),
+            TINY | SHORT | LONG | LONGLONG | INT24 | YEAR | FLOAT | DOUBLE | DECIMAL => (
+                text.parse::<f64>().is_ok_and(f64::is_finite),
+                "a number like 12, -1.5 or 1e3",
+            ),
+            _ => continue,
+        };
+        if !is_whole {
             let message = format!(
-                "it would not read all of {:?} as a date or a time. Write it like 2026-12-01T17:00:00",
-                fault::short(text, 50)
+                "`:{name}` must be {forms}. The server may read only a part of {:?}",
+                fault::short(&text, 50)
             );
             let details = json!({ "sqlState": "22007", "number": 1292 });
             return Err(fault::of_server(fault::REJECTED, &message, details));
         }
     }
     Ok(())
+}
+
+/// Checks only the form, because the server warns of a part that is out of range.
+fn is_date(text: &str) -> bool {
+    let shape = shape(text);
+    let Some((date, time)) = shape.split_once(['T', ' ']) else {
+        return matches!(shape.as_str(), "0000-00-00" | "00000000" | "00000000000000");
+    };
+    // The server drops a `Z`, which does no harm in a session in UTC. It reads an offset only after the seconds.
+    date == "0000-00-00"
+        && matches!(
+            time.strip_prefix("00:00"),
+            Some("" | "Z" | ":00" | ":00Z" | ":00+00:00" | ":00-00:00")
+        )
+}
+
+fn is_time(text: &str) -> bool {
+    let shape = shape(text.strip_prefix('-').unwrap_or(text));
+    matches!(
+        shape.split_once(':'),
+        Some(("0" | "00" | "000", "00" | "00:00"))
+    )
+}
+
+/// Returns a text with 0 for each digit, and without a fraction after the seconds.
+fn shape(text: &str) -> String {
+    let shape = text.replace(|one: char| one.is_ascii_digit(), "0");
+    match shape.split_once(":00:00.0") {
+        Some((before, after)) => format!("{before}:00:00{}", after.trim_start_matches('0')),
+        None => shape,
+    }
 }
 
 /// Returns the body of the command that runs a prepared statement.
@@ -328,32 +384,72 @@ pub fn too_large() -> Fault {
 mod tests {
     use super::*;
 
-    fn is_accepted(code: u8, text: &str) -> bool {
-        let description = [12, 45, 0, 104, 0, 0, 0, code, 0, 0, 6, 0, 0];
-        let value = json!(text);
-        reject_words_in_times(&[(&value, Kind::Unknown)], &[describes_time(&description)]).is_ok()
+    const UNSIGNED: u8 = 160;
+
+    fn check(code: u8, flags: u8, value: &Value) -> Result<(), Fault> {
+        let description = [12, 45, 0, 104, 0, 0, 0, code, flags, 0, 6, 0, 0];
+        let names = ["since".to_owned()];
+        let statement = Bound {
+            values: vec![(value, Kind::Unknown)],
+            names: &names,
+            ..Bound::default()
+        };
+        require_whole_texts(&statement, &[expected_format(&description)])
     }
 
     #[test]
-    fn words_are_rejected_only_in_parameters_that_are_times() {
-        for (code, text) in [
-            (DATETIME, "2026-03-04 05:00:00 PM"),
-            (DATETIME, "2026-03-04 05:00:00 PST"),
-            (TIMESTAMP, "2026-03-04T05:00:00 GMT-0800"),
-            (DATE, "2026-03-04 meeting notes"),
-            (TIME, "05:00 PM"),
+    fn text_is_rejected_if_the_server_may_read_only_a_part() {
+        for (code, flags, text) in [
+            (DATETIME, 0, "2026-03-04 05:00:00 PM"),
+            (DATETIME, 0, "2026-03-04 05:00:00 PST"),
+            (DATETIME, 0, "2026-03-04 05:00:00 -0800"),
+            (DATETIME, 0, "2026-03-04 05:00:00.5 -08:00"),
+            (DATETIME, 0, "2026-03-04T05:00-08:00"),
+            (DATETIME, 0, "2026-03-04T05:00:00-08:00:00.5"),
+            (DATETIME, 0, ""),
+            (TIMESTAMP, 0, "2026-03-04T05:00:00 GMT-0800"),
+            (DATE, 0, "2026-03-04 meeting notes"),
+            (TIME, 0, "05:00 PM"),
+            (TIME, 0, "05:00:00-08:00"),
+            (TIME, 0, "2026-03-04 05:00:00"),
+            (LONGLONG, UNSIGNED, "-1"),
+            (LONGLONG, UNSIGNED, "1e3"),
+            (LONGLONG, UNSIGNED, "abc"),
+            (LONGLONG, 0, "12abc"),
+            (DECIMAL, 0, "1,5"),
+            (DOUBLE, 0, "NaN"),
         ] {
-            assert!(!is_accepted(code, text), "{text}");
-            assert!(is_accepted(STRING, text), "{text}");
+            let fault = check(code, flags, &json!(text)).unwrap_err();
+            assert!(fault.message.contains("`:since` must be"), "{text}");
+            // MariaDB describes each parameter as NULL.
+            for code in [STRING, NULL] {
+                assert!(check(code, flags, &json!(text)).is_ok(), "{text}");
+            }
         }
-        for text in [
-            "2026-03-04",
-            "20260304",
-            "2026-03-04 17:00",
-            "2026-03-04T17:00:00.5",
-            "2026-03-04T17:00:00Z",
+        assert!(check(LONGLONG, UNSIGNED, &json!([5])).is_err());
+    }
+
+    #[test]
+    fn value_is_accepted_if_the_server_reads_all_of_it() {
+        for (code, flags, text) in [
+            (DATETIME, 0, "2026-03-04"),
+            (DATETIME, 0, "20260304"),
+            (DATETIME, 0, "2026-03-04 17:00"),
+            (DATETIME, 0, "2026-03-04T17:00:00.5"),
+            (DATETIME, 0, "2026-03-04T17:00:00Z"),
+            (TIMESTAMP, 0, "2026-03-04T17:00:00.123456-08:00"),
+            (DATE, 0, "0000-00-00"),
+            (TIME, 0, "5:00"),
+            (TIME, 0, "-100:00:00.25"),
+            (LONGLONG, UNSIGNED, "18446744073709551615"),
+            (LONGLONG, 0, "-12"),
+            (DECIMAL, 0, "12345678901234567890.12"),
+            (DOUBLE, 0, "1e3"),
         ] {
-            assert!(is_accepted(DATETIME, text), "{text}");
+            assert!(check(code, flags, &json!(text)).is_ok(), "{text}");
+        }
+        for value in [json!(null), json!(true), json!(1.5)] {
+            assert!(check(LONGLONG, UNSIGNED, &value).is_ok(), "{value}");
         }
     }
 }
