@@ -81,9 +81,10 @@ impl MySql {
         // Without strict mode, the server cuts values that do not fit.
         // The server must end each text where `statement` does, so a backslash always escapes.
         // No text here may be empty: with EMPTY_STRING_IS_NULL, it would switch all modes off.
+        // With another completion type, COMMIT and ROLLBACK would close the socket or begin a transaction.
         // The three limits would cut results, or sort by the beginning of a text only.
         let settings = format!(
-            "SET NAMES utf8mb4, time_zone = '+00:00', {limit}, wait_timeout = {}, \
+            "SET NAMES utf8mb4, time_zone = '+00:00', {limit}, wait_timeout = {}, completion_type = 'NO_CHAIN', \
              sql_select_limit = 18446744073709551615, group_concat_max_len = {SQL_MESSAGE_BYTES_MAX}, max_sort_length = 8192, \
              sql_mode = TRIM(LEADING ',' FROM \
              REPLACE(CONCAT(',', @@sql_mode, ',STRICT_ALL_TABLES'), ',NO_BACKSLASH_ESCAPES', ',STRICT_ALL_TABLES'))",

@@ -103,6 +103,12 @@ async fn mariadb_reports_outcomes() {
 }
 
 #[tokio::test]
+async fn mariadb_commits_whatever_its_completion_type() {
+    let db = Database::mariadb(false).await;
+    outcomes::completion_type_of_mariadb_does_not_end_the_session(&db).await;
+}
+
+#[tokio::test]
 async fn postgres_keeps_tls_sockets_clean() {
     keeps_sockets_clean(Database::postgres(true).await).await;
 }

@@ -41,6 +41,18 @@ pub async fn idempotency_table_makes_cut_commits_exact(db: &Database) {
     );
 }
 
+pub async fn completion_type_of_mariadb_does_not_end_the_session(db: &Database) {
+    db.sql("CREATE TABLE payments (n int); SET GLOBAL completion_type = 2");
+    let mut endpoint = db.endpoint.clone();
+    endpoint.idempotency_table = "tidemill_steps".into();
+    // The first attempt rolls back to create the table, and the second one to read the stored result.
+    for _ in 0..2 {
+        let reply = db.run(&payment(&endpoint, 1)).await.unwrap();
+        assert_eq!(reply.body, json!({"count": 1, "rows": [{"n": 1}]}));
+    }
+    assert_eq!(db.sql("SELECT COUNT(*) FROM payments"), "1");
+}
+
 pub async fn cut_commits_are_unknown_without_protection(db: &Database) {
     db.sql("DELETE FROM payments; CREATE TABLE keyed (n int PRIMARY KEY)");
     let (cutter, endpoint) = db.cutter();
