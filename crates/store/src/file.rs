@@ -1,7 +1,7 @@
 //! Small files that survive a power cut completely or not at all.
 
 use std::{
-    fs::{self, File, Permissions},
+    fs::{self, File, Metadata, Permissions},
     io::{self, Read, Write},
     os::unix::fs::{DirBuilderExt as _, PermissionsExt as _},
     path::Path,
@@ -53,10 +53,10 @@ pub fn remove_dir(dir: &Path) -> Result<(), StoreError> {
             Err(StoreError::path("remove", dir, &error))
         }
         // An earlier process may have removed it without a sync.
-        _ => dir
-            .parent()
-            .filter(|parent| parent.is_dir())
-            .map_or(Ok(()), sync_dir),
+        _ => match dir.parent() {
+            Some(parent) if exists(parent)? => sync_dir(parent),
+            _ => Ok(()),
+        },
     }
 }
 
@@ -118,6 +118,20 @@ pub fn read(path: &Path) -> Result<Option<Vec<u8>>, StoreError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(StoreError::path("read", path, &error)),
     }
+}
+
+/// Returns the metadata of a file or directory. Returns `None` if it does not exist.
+pub fn metadata(path: &Path) -> Result<Option<Metadata>, StoreError> {
+    match fs::metadata(path) {
+        Ok(found) => Ok(Some(found)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(StoreError::path("look at", path, &error)),
+    }
+}
+
+/// Returns whether a file or directory exists. Unlike [`Path::exists`], this does not take a read error for absence.
+pub fn exists(path: &Path) -> Result<bool, StoreError> {
+    Ok(metadata(path)?.is_some())
 }
 
 /// Returns the length and the CRC32C of a file.

@@ -98,20 +98,17 @@ impl StoreIdentity {
         }
         // `lost+found` is allowed, so that a data directory can be the root of a file system. `IDENTITY.tmp` remains
         // after a crash while the identity was first written.
-        let mut entries = dir.read_dir().map_err(|error| OpenError::Store {
+        let not_listed = |error: std::io::Error| OpenError::Store {
             dir: dir.display().to_string(),
             error: StoreError::path("list", dir, &error),
-        })?;
-        let foreign = entries.any(|entry| {
-            entry.is_ok_and(|entry| {
-                let name = entry.file_name();
-                name != "lost+found" && name != "IDENTITY.tmp"
-            })
-        });
-        if foreign {
-            return Err(OpenError::NotOurs {
-                dir: dir.display().to_string(),
-            });
+        };
+        for entry in dir.read_dir().map_err(not_listed)? {
+            let name = entry.map_err(not_listed)?.file_name();
+            if name != "lost+found" && name != "IDENTITY.tmp" {
+                return Err(OpenError::NotOurs {
+                    dir: dir.display().to_string(),
+                });
+            }
         }
         Ok(None)
     }
@@ -121,7 +118,11 @@ impl StoreIdentity {
     /// # Errors
     /// [`OpenError`] if the directory belongs to another node, has other files or cannot be read.
     pub fn check(&self, dir: &Path) -> Result<(), OpenError> {
-        if dir.exists() {
+        let failed = |error| OpenError::Store {
+            dir: dir.display().to_string(),
+            error,
+        };
+        if file::exists(dir).map_err(failed)? {
             self.find(dir)?;
         }
         Ok(())

@@ -33,7 +33,7 @@ use self::{
     writer::{Command, Writer},
 };
 use crate::{
-    StoreError, StoreOptions,
+    StoreError, StoreOptions, file,
     identity::STATES,
     memory::SharedMemory,
     space::SpaceMonitor,
@@ -94,7 +94,7 @@ impl LogShared {
     ) -> Result<Self, StoreError> {
         let mark = SyncMark::open(dir)?;
         // The log is created before any state. With a new log, the node would forget its votes and its newest entries.
-        let exists = mark.exists() || dir.join(STATES).exists();
+        let exists = mark.exists() || file::exists(&dir.join(STATES))?;
         let database = Arc::new(LogDatabase::open(dir, options, memory, exists)?);
         mark.check(database.sequence())?;
         let tail_bytes = Arc::new(AtomicUsize::new(0));

@@ -114,10 +114,10 @@ impl SpaceMonitor {
     /// Deletes the ballast. [`restore`](Self::restore) creates it again when there is enough space.
     pub fn release(&self) -> Result<(), StoreError> {
         *self.state.lock().expect("no holder of this lock panics") = Ballast::Wanted;
-        if self.ballast.exists() {
-            tracing::warn!("disk nearly full, ballast released");
-            fs::remove_file(&self.ballast)
-                .map_err(|error| StoreError::path("remove", &self.ballast, &error))?;
+        match fs::remove_file(&self.ballast) {
+            Ok(()) => tracing::warn!("disk nearly full, ballast released"),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(StoreError::path("remove", &self.ballast, &error)),
         }
         Ok(())
     }

@@ -153,7 +153,7 @@ impl LogDatabase {
         let not_opened = |error: rocksdb::Error| {
             StoreError::rocksdb(format!("log: open {}", path.display()), &error)
         };
-        let mut names = if exists || current.exists() {
+        let mut names = if exists || file::exists(&current)? {
             ManifestMark::check(&path)?;
             DBWithThreadMode::<MultiThreaded>::list_cf(&options, &path).map_err(not_opened)?
         } else {

@@ -117,7 +117,7 @@ impl CheckpointFiles {
     pub fn verify(&self, dir: &Path) -> Result<(), StoreError> {
         for expected in &self.files {
             let path = dir.join(&expected.name);
-            if !path.is_file() {
+            if !file::metadata(&path)?.is_some_and(|found| found.is_file()) {
                 return Err(StoreError::corrupt(format!(
                     "{} of the checkpoint is missing",
                     path.display()

@@ -45,7 +45,7 @@ impl Damage {
         &self,
         verify: impl FnOnce() -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
-        if !self.mark.exists() {
+        if !file::exists(&self.mark)? {
             return Ok(());
         }
         let mark = self.mark.display();

@@ -37,7 +37,7 @@ pub fn open_current(
     }
     // If the pointer is wrong, one of the other directories is the only copy of the state.
     let named = path_of(dir, number).join("CURRENT");
-    if current.is_some() && matches!(named.try_exists(), Ok(false)) {
+    if current.is_some() && !file::exists(&named)? {
         return Err(StoreError::corrupt(format!(
             "{} is missing, or {} is wrong",
             named.display(),
@@ -72,9 +72,10 @@ pub fn prepare(
     files.verify(from)?;
     let current = current_number(dir)?;
     // The next number may be in use: a view may keep the directory of a replaced state.
-    let number = (current.unwrap_or_default() + 1..)
-        .find(|number| !path_of(dir, *number).exists())
-        .expect("there are fewer directories than numbers");
+    let mut number = current.unwrap_or_default() + 1;
+    while file::exists(&path_of(dir, number))? {
+        number += 1;
+    }
     let path = path_of(dir, number);
     let filled = fill(&files, from, &path)
         .and_then(|()| StateDatabase::open(group, path.clone(), false, options, memory, damage));
@@ -144,9 +145,12 @@ fn has_tables(dir: &Path) -> Result<bool, StoreError> {
     let failed = |error: io::Error| StoreError::path("read", dir, &error);
     for state in fs::read_dir(dir).map_err(failed)? {
         let state = state.map_err(failed)?.path();
-        if state.is_dir() {
-            let mut files = fs::read_dir(state).map_err(failed)?.flatten();
-            if files.any(|file| is_table(&file.path())) {
+        if !file::metadata(&state)?.is_some_and(|found| found.is_dir()) {
+            continue;
+        }
+        let failed = |error: io::Error| StoreError::path("read", &state, &error);
+        for entry in fs::read_dir(&state).map_err(failed)? {
+            if is_table(&entry.map_err(failed)?.path()) {
                 return Ok(true);
             }
         }
@@ -261,6 +265,22 @@ mod tests {
         fs::write(&pointer, name).expect("write");
         let kept = open(dir.path()).get(b"key");
         assert_eq!(kept, Ok(Some(Bytes::from_static(b"kept"))));
+    }
+
+    #[test]
+    fn unreadable_state_or_mark_of_damage_does_not_count_as_missing() {
+        for name in ["00000000", "DAMAGED"] {
+            let dir = tempfile::tempdir().expect("dir");
+            if name == "DAMAGED" {
+                drop(open(dir.path()));
+            }
+            // Even root cannot follow a link to itself.
+            let path = dir.path().join(name);
+            std::os::unix::fs::symlink(name, &path).expect("link");
+            let error = try_open(dir.path()).err().expect("unreadable");
+            assert!(error.to_string().contains(name), "{error}");
+            assert!(path.is_symlink(), "{name} was deleted");
+        }
     }
 
     #[test]

@@ -381,3 +381,28 @@ fn store_stops_when_its_directory_is_deleted() {
         assert!(why.contains(deleted), "{why}");
     }
 }
+
+#[test]
+fn unreadable_data_directory_fails_the_check() {
+    let root = tempfile::tempdir().expect("dir");
+    let dir = root.path().join("data");
+    crate::identity().check(&dir).expect("a missing directory");
+    // Even root cannot follow a link to itself.
+    std::os::unix::fs::symlink("data", &dir).expect("link");
+    let error = crate::identity().check(&dir).expect_err("unreadable");
+    assert!(error.to_string().contains("look at"), "{error}");
+}
+
+#[test]
+fn no_new_log_is_created_beside_unreadable_states() {
+    let root = tempfile::tempdir().expect("dir");
+    let (old, dir) = (root.path().join("old"), root.path().join("data"));
+    drop(crate::open(&old));
+    std::fs::create_dir(&dir).expect("created");
+    std::fs::copy(old.join("IDENTITY"), dir.join("IDENTITY")).expect("copied");
+    std::os::unix::fs::symlink("state", dir.join("state")).expect("link");
+    let opened = tidemill_store::NodeStore::open(&dir, &crate::identity(), crate::small());
+    let error = opened.err().expect("unreadable");
+    assert!(error.to_string().contains("data/state"), "{error}");
+    assert!(!dir.join("log/CURRENT").exists());
+}
