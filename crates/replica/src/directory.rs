@@ -107,6 +107,7 @@ impl Directory {
     pub fn new(
         config: ReplicaConfig,
         store: Arc<NodeStore>,
+        former: Former,
         peers: Arc<Peers>,
         space: Arc<SpaceWatch>,
         tasks: Tasks,
@@ -114,7 +115,7 @@ impl Directory {
         Self {
             config,
             id: store.id(),
-            former: RwLock::new(Former::read(store.dir())),
+            former: RwLock::new(former),
             silent_since: RwLock::default(),
             peers,
             space,

@@ -40,6 +40,9 @@ pub enum StartError {
     /// This node has no replica of the partition.
     #[error("this node has no replica of partition {0}")]
     Absent(PartitionId),
+    /// A file that a restore has left is unreadable.
+    #[error(transparent)]
+    Restore(std::io::Error),
     /// This release is too old or too new for the cluster.
     #[error("{0}")]
     Level(String),

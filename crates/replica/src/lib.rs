@@ -87,7 +87,7 @@ pub use network::{
 };
 pub use others::Others;
 pub use replica::Replica;
-pub use restored::{CANCEL_RUNNING_FILE, RESTORE_FILES, remember_former_members};
+pub use restored::{CANCEL_RUNNING_FILE, read_restore_file, remember_former_members};
 pub use slot::Slot;
 pub use space::SPACE_POLL;
 pub use standing::{KEEP_ONE_CLUSTER, NO_DATA};

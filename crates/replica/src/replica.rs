@@ -38,6 +38,7 @@ use crate::{
     old_copies,
     others::{self, Others},
     placer,
+    restored::Former,
     snapshot::SnapshotDir,
     space::SpaceWatch,
     tasks::Tasks,
@@ -61,8 +62,8 @@ impl Replica {
     /// calls to such services ([`Self::peer_channel`]) run on `calls`.
     ///
     /// # Errors
-    /// [`StartError`] if a setting is invalid, the port is in use, the catalog cannot be opened, or this release cannot
-    /// work at the level of the cluster.
+    /// [`StartError`] if a setting is invalid, the port is in use, the catalog or a file of a restore cannot be read, or
+    /// this release cannot work at the level of the cluster.
     pub async fn start(
         config: ReplicaConfig,
         store: NodeStore,
@@ -70,6 +71,7 @@ impl Replica {
         calls: Handle,
     ) -> Result<Arc<Self>, StartError> {
         config.check()?;
+        let former = Former::read(store.dir()).map_err(StartError::Restore)?;
         let listen_error = |source| StartError::Listen {
             address: config.peer_listen,
             source,
@@ -99,7 +101,8 @@ impl Replica {
         );
         let peers = Arc::new(peers.at(config.moved.clone()));
         tasks.spawn(Arc::clone(&space).run(Arc::clone(&store), tasks.clone()));
-        let directory = Arc::new(Directory::new(config, store, peers, space, tasks.clone()));
+        let directory = Directory::new(config, store, former, peers, space, tasks.clone());
+        let directory = Arc::new(directory);
         tasks.spawn(handover::while_unfit(Arc::clone(&directory)));
         tasks.spawn(crate::hanging::watch(Arc::clone(&directory)));
         tasks.spawn(crate::unreachable::watch(Arc::clone(&directory)));

@@ -24,9 +24,6 @@ const FOREIGN: &str = "foreign ";
 /// A restore creates a file with this name in the data directory if the running executions must be cancelled. It stays until they are.
 pub const CANCEL_RUNNING_FILE: &str = "CANCEL_RUNNING";
 
-/// The files that restrict a restored node until it has begun. Callers must not start a replica while one of them is unreadable.
-pub const RESTORE_FILES: [&str; 3] = [NEW_FILE, ENDED_FILE, CANCEL_RUNNING_FILE];
-
 /// The former members, if the node was restored from a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Former {
@@ -67,31 +64,47 @@ pub fn remember_former_members(
     file.sync_all()
 }
 
+/// Reads a file that a restore has left in the data directory. Returns `None` if it does not exist.
+///
+/// # Errors
+/// The file is unreadable. The node must not start then, because it could repeat the work of the old cluster.
+pub fn read_restore_file(file: &Path) -> io::Result<Option<String>> {
+    match fs::read_to_string(file) {
+        Ok(text) => Ok(Some(text)),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(io::Error::other(format!(
+            "cannot read {}: {error}; repair the disk, or restore the backup again to another one, but do not delete this file",
+            file.display()
+        ))),
+    }
+}
+
 impl Former {
-    /// Reads the former members from a data directory. An unreadable file counts as missing: see [`RESTORE_FILES`].
-    pub fn read(dir: &Path) -> Self {
-        let read = |name| match fs::read_to_string(dir.join(name)) {
-            Ok(text) => Some(Self::parse(&text)),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            Err(error) => {
-                tracing::warn!(%error, name, "the list of former members cannot be read");
-                None
-            }
-        };
+    /// Reads the former members from a data directory. Fails if the node has not begun its work and they are unreadable.
+    pub fn read(dir: &Path) -> io::Result<Self> {
         for (name, have_ended) in [(NEW_FILE, false), (ENDED_FILE, true)] {
-            if let Some(listed) = read(name) {
-                return Self {
+            let file = dir.join(name);
+            if let Some(text) = read_restore_file(&file)? {
+                return Ok(Self {
                     is_new: true,
                     have_ended,
-                    restored_at: written_at(&dir.join(name)),
-                    ..listed
-                };
+                    restored_at: written_at(&file),
+                    ..Self::parse(&text)
+                });
             }
         }
-        Self {
-            restored_at: written_at(&dir.join(FILE)),
-            ..read(FILE).unwrap_or_default()
-        }
+        // A node that has begun works even if the former members answer, so their list is no reason to stay down.
+        let file = dir.join(FILE);
+        let text = fs::read_to_string(&file).unwrap_or_else(|error| {
+            if error.kind() != io::ErrorKind::NotFound {
+                tracing::warn!(%error, ?file, "the list of former members cannot be read");
+            }
+            String::new()
+        });
+        Ok(Self {
+            restored_at: written_at(&file),
+            ..Self::parse(&text)
+        })
     }
 
     fn parse(text: &str) -> Self {
@@ -143,9 +156,9 @@ mod tests {
         let addresses = ["10.0.0.1:7470", "10.0.0.2:7470"].map(str::to_owned);
         for (have_ended, silence) in [(false, OLD_CLUSTER_SILENCE), (true, Duration::ZERO)] {
             let dir = tempfile::tempdir().expect("temporary folder");
-            assert_eq!(Former::read(dir.path()), Former::default());
+            assert_eq!(Former::read(dir.path()).expect("read"), Former::default());
             remember_former_members(dir.path(), &addresses, &[], have_ended).expect("written");
-            let former = Former::read(dir.path());
+            let former = Former::read(dir.path()).expect("read");
             assert!(former.is_new);
             assert!(former.restored_at.is_some());
             assert_eq!(former.silence(), silence);
@@ -155,7 +168,7 @@ mod tests {
                 restored_at: former.restored_at,
                 ..Former::default()
             };
-            assert_eq!(Former::read(dir.path()), begun);
+            assert_eq!(Former::read(dir.path()).expect("read"), begun);
         }
     }
 
@@ -166,11 +179,24 @@ mod tests {
         let dir = tempfile::tempdir().expect("temporary folder");
         remember_former_members(dir.path(), &addresses, foreign, true).expect("written");
         for is_new in [true, false] {
-            let former = Former::read(dir.path());
+            let former = Former::read(dir.path()).expect("read");
             assert_eq!(former.is_new, is_new);
             assert_eq!(former.addresses, own);
             assert_eq!(former.foreign, foreign);
             former.begin(dir.path());
+        }
+    }
+
+    #[test]
+    fn unreadable_list_is_an_error_until_the_node_has_begun() {
+        for (name, fails) in [(NEW_FILE, true), (ENDED_FILE, true), (FILE, false)] {
+            let dir = tempfile::tempdir().expect("temporary folder");
+            // Even root cannot follow a link to itself.
+            std::os::unix::fs::symlink(name, dir.path().join(name)).expect("link");
+            match Former::read(dir.path()) {
+                Ok(former) => assert!(!fails && !former.is_new, "{name}"),
+                Err(error) => assert!(fails && error.to_string().contains(name), "{error}"),
+            }
         }
     }
 }

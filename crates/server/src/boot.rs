@@ -160,7 +160,10 @@ pub async fn start_unless(
     // Before the store, for which `cluster create` waits.
     creation::withdraw(&config.data_dir).await;
     let store = open_store(&config).await?;
-    restored::check_files(&config.data_dir).await?;
+    // Read these files before any task runs, because an error ends the start.
+    let disk = Arc::<DiskSpace>::default();
+    let copied = Copied::read(&config.data_dir, &disk)?;
+    let restore = restored::read_unrecorded(&config.data_dir)?;
     let root_keys = RootKeys::load(config.secrets.as_ref(), &config.data_dir).await?;
     if let Some(why) = secrets::exposed(config.secrets.as_ref()).await {
         tracing::warn!("others can read the keys for secrets: {why}");
@@ -305,9 +308,7 @@ pub async fn start_unless(
 
     // Compare before this node decides anything: its clock may have been wrong from the start.
     clock::compare_once(&replica, &clock).await;
-    let disk = Arc::<DiskSpace>::default();
     ports.push(watch_space(&replica, &disk, &metrics, close.clone()));
-    let copied = Copied::read(&config.data_dir, &disk);
     ports.push(watch_syncs(&replica, close.clone()));
     let ids = (0..=replica.partitions()).map(PartitionId);
     let log = |id| -> Arc<dyn PartitionLog> { Arc::new(replica.slot(id)) };
@@ -339,7 +340,8 @@ pub async fn start_unless(
         partitions.push(deciders.spawn::<Partition>(log(id), config.partition(), sink as _));
     }
     let deciders = deciders.tasks;
-    if let Some(record) = restored::record_restore(&config.data_dir, &catalog) {
+    if let Some(payload) = restore {
+        let record = restored::record_restore(&config.data_dir, &catalog, payload);
         ports.push(spawn_until(close.clone(), record));
     }
     if let Some(copied) = copied {

@@ -12,7 +12,7 @@ use crate::{
     ChangeError, Member, Replica, adding,
     handover::{status_of, why_unfit},
     members::{Changer, check_rest},
-    restored::CANCEL_RUNNING_FILE,
+    restored::{CANCEL_RUNNING_FILE, read_restore_file},
     words::numbered,
 };
 
@@ -28,16 +28,8 @@ impl Replica {
         member
             .check_reaches(&self.members())
             .map_err(ChangeError::Invalid)?;
-        // Only this node knows of these two duties. Another leader would begin to work.
-        let refusal = if self.is_held() {
-            Some("this node was restored from a backup, and waits for the end of the old cluster")
-        } else if self.cancels_running().await {
-            Some("this node still cancels the executions that ran when its backup was taken")
-        } else {
-            None
-        };
-        if let Some(reason) = refusal.filter(|_| member.id != self.node()) {
-            return Err(ChangeError::Unavailable(reason.to_owned()));
+        if member.id != self.node() {
+            self.check_restore_is_complete().await?;
         }
         let partitions = self.directory.partitions().ok_or_else(not_a_member)?;
         let (directory, member) = (Arc::clone(&self.directory), member.clone());
@@ -45,13 +37,26 @@ impl Replica {
             .await
     }
 
-    /// Returns whether this node still has to cancel the executions of its backup.
-    async fn cancels_running(&self) -> bool {
+    /// Fails while this node waits for the old cluster, or still has to cancel the executions of its backup. Only this node
+    /// knows of these two duties. Another leader would begin to work.
+    async fn check_restore_is_complete(&self) -> Result<(), ChangeError> {
+        let refuse = |reason: &str| Err(ChangeError::Unavailable(reason.to_owned()));
+        if self.is_held() {
+            return refuse(
+                "this node was restored from a backup, and waits for the end of the old cluster",
+            );
+        }
         let Some(dir) = self.directory.dir() else {
-            return false;
+            return Ok(());
         };
-        let exists = move || dir.join(CANCEL_RUNNING_FILE).exists();
-        self.tasks.probe(exists).await.unwrap_or(true)
+        let read = move || read_restore_file(&dir.join(CANCEL_RUNNING_FILE));
+        match self.tasks.probe(read).await.flatten() {
+            Ok(None) => Ok(()),
+            Ok(Some(_)) => {
+                refuse("this node still cancels the executions that ran when its backup was taken")
+            }
+            Err(error) => refuse(&error.to_string()),
+        }
     }
 
     /// Runs a change in its own task, so that a caller who stops waiting does not leave it half made.

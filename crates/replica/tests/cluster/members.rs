@@ -433,3 +433,19 @@ async fn log_is_purged_again_and_again_while_a_member_is_down() {
     replicas_are_equal(&nodes, GROUP).await;
     node::stop(&mut nodes).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_member_is_added_while_the_order_to_cancel_is_unreadable() {
+    let mut nodes = cluster(1, SOON).await;
+    let mut new = Node::new(4, SOON).await;
+    // Even root cannot follow a link to itself.
+    let name = tidemill_replica::CANCEL_RUNNING_FILE;
+    std::os::unix::fs::symlink(name, nodes[0].dir().join(name)).expect("a link");
+    let added = nodes[0].replica().add_member(&new.member()).await;
+    assert!(
+        matches!(&added, Err(ChangeError::Unavailable(why)) if why.contains(name)),
+        "{added:?}"
+    );
+    new.stop().await;
+    stop(&mut nodes).await;
+}

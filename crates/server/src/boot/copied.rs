@@ -16,7 +16,7 @@ use tidemill_leader::{
     actor::{AskError, DiskSpace, PartitionHandle},
     rows::{damaged, stored, visit},
 };
-use tidemill_replica::CANCEL_RUNNING_FILE;
+use tidemill_replica::{CANCEL_RUNNING_FILE, read_restore_file};
 use tidemill_rows::{
     Stored as _,
     key::{self, Table},
@@ -45,11 +45,11 @@ pub(super) struct Copied {
 
 impl Copied {
     /// Returns `None` if the running executions go on. Otherwise, no step begins until they are cancelled.
-    pub fn read(data_dir: &Path, holds: &Arc<DiskSpace>) -> Option<Self> {
+    pub fn read(data_dir: &Path, holds: &Arc<DiskSpace>) -> io::Result<Option<Self>> {
         let (file, holds) = (data_dir.join(CANCEL_RUNNING_FILE), Arc::clone(holds));
-        let is_copy = file.exists();
+        let is_copy = read_restore_file(&file)?.is_some();
         holds.is_copy.store(is_copy, Relaxed);
-        is_copy.then_some(Self { file, holds })
+        Ok(is_copy.then_some(Self { file, holds }))
     }
 
     /// Cancels all running executions. Then steps may begin.
@@ -113,4 +113,21 @@ async fn cancel_in(
         .try_fold(0, async |count, _| Ok(count + 1))
         .await?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unreadable_order_to_cancel_stops_the_start() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let read = || Copied::read(dir.path(), &Arc::default()).map(|copied| copied.is_some());
+        assert!(!read().expect("no restore"));
+        // Even root cannot follow a link to itself.
+        let file = dir.path().join(CANCEL_RUNNING_FILE);
+        std::os::unix::fs::symlink(&file, &file).expect("a link");
+        let error = read().expect_err("unreadable");
+        assert!(error.to_string().contains(CANCEL_RUNNING_FILE), "{error}");
+    }
 }

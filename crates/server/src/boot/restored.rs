@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    fs::{self, File},
+    fs::File,
     io::{self, Write as _},
     path::Path,
     time::Duration,
@@ -15,7 +15,7 @@ use tidemill_leader::{
     rows::{damaged, visit},
 };
 use tidemill_proto::v1::{RecordEventRequest, Tenant, resource::Spec};
-use tidemill_replica::RESTORE_FILES;
+use tidemill_replica::read_restore_file;
 use tidemill_rows::table::resources_prefix;
 use tidemill_types::{Scope, TenantId};
 
@@ -31,36 +31,26 @@ pub(crate) fn record_at_start(data_dir: &Path, payload: &Value) -> io::Result<()
     file.sync_all()
 }
 
-/// Fails if a file that a restore has left is unreadable. Without it, the node would repeat the work of the old cluster.
-pub(super) async fn check_files(data_dir: &Path) -> anyhow::Result<()> {
-    for name in RESTORE_FILES.into_iter().chain([FILE]) {
-        let file = data_dir.join(name);
-        if let Err(error) = tokio::fs::read(&file).await {
-            anyhow::ensure!(
-                error.kind() == io::ErrorKind::NotFound,
-                "cannot read {}: {error}; repair the disk, or restore the backup again to another one, but do not delete this file",
-                file.display()
-            );
-        }
-    }
-    Ok(())
+/// Returns the payload of the event, if the restore is not recorded yet.
+pub(super) fn read_unrecorded(data_dir: &Path) -> io::Result<Option<String>> {
+    read_restore_file(&data_dir.join(FILE))
 }
 
-/// Returns the work that records the restore, if that is still to do.
+/// Returns the work that records the restore.
 pub(super) fn record_restore(
     data_dir: &Path,
     catalog: &PartitionHandle<Catalog>,
-) -> Option<impl Future<Output = ()> + use<>> {
+    payload: String,
+) -> impl Future<Output = ()> + use<> {
     let (file, catalog) = (data_dir.join(FILE), catalog.clone());
-    let payload = fs::read_to_string(&file).ok()?;
-    Some(async move {
+    async move {
         while record(&catalog, &payload).await.is_err() {
             tokio::time::sleep(PAUSE).await;
         }
         if let Err(error) = tokio::fs::remove_file(&file).await {
             tracing::warn!(%error, ?file, "a later start may record the restore again: remove the file");
         }
-    })
+    }
 }
 
 /// Records the event for each tenant, because auditors read only their own. The request id makes a repetition harmless.
@@ -97,15 +87,13 @@ async fn record(catalog: &PartitionHandle<Catalog>, payload: &str) -> Result<(),
 mod tests {
     use super::*;
 
-    #[tokio::test]
-    async fn unreadable_file_of_a_restore_stops_the_start() {
-        for name in RESTORE_FILES.into_iter().chain([FILE]) {
-            let dir = tempfile::tempdir().expect("a folder");
-            check_files(dir.path()).await.expect("no restore");
-            // Even root cannot read a folder as a file.
-            fs::create_dir(dir.path().join(name)).expect("created");
-            let error = check_files(dir.path()).await.expect_err("unreadable");
-            assert!(error.to_string().contains(name), "{error}");
-        }
+    #[test]
+    fn unreadable_event_of_a_restore_stops_the_start() {
+        let dir = tempfile::tempdir().expect("a folder");
+        assert_eq!(read_unrecorded(dir.path()).expect("no restore"), None);
+        // Even root cannot read a folder as a file.
+        std::fs::create_dir(dir.path().join(FILE)).expect("created");
+        let error = read_unrecorded(dir.path()).expect_err("unreadable");
+        assert!(error.to_string().contains(FILE), "{error}");
     }
 }
