@@ -34,13 +34,13 @@ impl Create {
         let config = Config::load(Some(&self.config), &overrides)
             .map_err(|error| Failure::failed("CONFIG", error.to_string()))?;
         let authority = Authority::create(&config.cluster_name)?;
-        if self.out.join(CA_KEY).exists() {
+        if folder::exists(&self.out.join(CA_KEY))? {
             let message = format!("{} has an authority already", self.out.display());
             return Err(Failure::failed("FILE", message).hint(
                 "use `tidemill cert node ID` for a new node, and `tidemill cert renew` for old certificates",
             ));
         }
-        let has_key = self.out.join(SECRETS_KEY).exists();
+        let has_key = folder::exists(&self.out.join(SECRETS_KEY))?;
         folder::create(&self.out, &authority)?;
         let mut created = Vec::new();
         for (id, hosts) in hosts(&config) {

@@ -3,7 +3,7 @@
 
 use std::{
     fs::{self, OpenOptions},
-    io::Write as _,
+    io::{ErrorKind, Write as _},
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
 };
@@ -39,7 +39,7 @@ const DAYS_FEW: i64 = 30;
 pub fn create(folder: &Path, authority: &Authority) -> Result<(), Failure> {
     fs::create_dir_all(folder).map_err(in_file(folder))?;
     let secrets = folder.join(SECRETS_KEY);
-    if !secrets.exists() {
+    if !exists(&secrets)? {
         write_new(&secrets, &format!("{}\n", new_key().expose()), SECRET)?;
     }
     write_new(&folder.join(CA_KEY), &authority.own().key, SECRET)?;
@@ -64,7 +64,7 @@ pub fn add(
     issued: &Issued,
 ) -> Result<PathBuf, Failure> {
     let own = folder.join(name);
-    if own.join(KEY).exists() {
+    if exists(&own.join(KEY))? {
         let message = format!("{} has a certificate already", own.display());
         return Err(Failure::failed("FILE", message).hint(
             "`tidemill cert renew` renews it; for other names or addresses, delete this folder and run the command again",
@@ -85,10 +85,10 @@ pub fn add_node(
     issued: &Issued,
 ) -> Result<PathBuf, Failure> {
     let name = format!("node-{id}");
+    // Read the key first, so that a failure leaves no folder without it.
+    let key = read_if_exists(&folder.join(SECRETS_KEY))?;
     let certificate = add(folder, &name, authority, issued)?;
-    let key = folder.join(SECRETS_KEY);
-    if key.exists() {
-        let text = fs::read_to_string(&key).map_err(in_file(&key))?;
+    if let Some(text) = key {
         write_new(&folder.join(name).join(SECRETS_KEY), &text, SECRET)?;
     }
     Ok(certificate)
@@ -97,7 +97,7 @@ pub fn add_node(
 /// Replaces a certificate. A node that uses the file sees either the old one or the new one.
 pub fn replace(certificate: &Path, text: &str) -> Result<(), Failure> {
     let new = certificate.with_extension("new");
-    if new.exists() {
+    if exists(&new)? {
         // A renewal was interrupted.
         fs::remove_file(&new).map_err(in_file(&new))?;
     }
@@ -107,13 +107,20 @@ pub fn replace(certificate: &Path, text: &str) -> Result<(), Failure> {
 
 /// Returns the certificates of all nodes and clients. `folder` can also be the one of a single node.
 pub fn certificates(folder: &Path) -> Result<Vec<PathBuf>, Failure> {
-    let entries = fs::read_dir(folder).map_err(in_file(folder))?;
-    let folders = entries.filter_map(|entry| Some(entry.ok()?.path()));
-    let mut found: Vec<PathBuf> = folders
-        .chain([folder.to_owned()])
-        .map(|folder| folder.join(CERTIFICATE))
-        .filter(|certificate| certificate.is_file())
-        .collect();
+    let mut candidates = vec![folder.join(CERTIFICATE)];
+    for entry in fs::read_dir(folder).map_err(in_file(folder))? {
+        let entry = entry.map_err(in_file(folder))?;
+        // The folder can be the root of a file system, and only root can read `lost+found`.
+        if entry.file_name() != "lost+found" {
+            candidates.push(entry.path().join(CERTIFICATE));
+        }
+    }
+    let mut found = Vec::new();
+    for certificate in candidates {
+        if exists(&certificate)? {
+            found.push(certificate);
+        }
+    }
     found.sort();
     if found.is_empty() {
         let message = format!("{}: no certificates here", folder.display());
@@ -140,7 +147,7 @@ pub fn print(context: &Context, certificates: &[PathBuf]) -> Result<(), Failure>
         let summary = if file.ends_with(CA) {
             Summary::of_pem(&text)
         } else {
-            let authorities = fs::read_to_string(file.with_file_name(CA));
+            let authorities = read_if_exists(&file.with_file_name(CA))?;
             Summary::of_chain(&text, &authorities.unwrap_or_default())
         };
         let summary = summary.ok_or("not a certificate").map_err(in_file(file))?;
@@ -165,6 +172,21 @@ pub fn print(context: &Context, certificates: &[PathBuf]) -> Result<(), Failure>
     context.output.either(|| Value::Array(list), || table)
 }
 
+/// Returns whether a file exists. Unlike [`Path::exists`], this does not take a read error for absence.
+pub fn exists(file: &Path) -> Result<bool, Failure> {
+    match file.try_exists() {
+        Err(error) if error.kind() == ErrorKind::NotADirectory => Ok(false),
+        result => result.map_err(in_file(file)),
+    }
+}
+
+fn read_if_exists(file: &Path) -> Result<Option<String>, Failure> {
+    match fs::read_to_string(file) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        result => result.map(Some).map_err(in_file(file)),
+    }
+}
+
 fn write_new(file: &Path, text: &str, mode: u32) -> Result<(), Failure> {
     let mut options = OpenOptions::new();
     options.write(true).create_new(true).mode(mode);
@@ -181,5 +203,35 @@ fn in_file<E: std::fmt::Display>(file: &Path) -> impl Fn(E) -> Failure {
 impl From<AuthorityError> for Failure {
     fn from(error: AuthorityError) -> Self {
         Self::failed("CERTIFICATE", error.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn unreadable_key_or_node_does_not_count_as_missing() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let folder = dir.path();
+        let authority = Authority::create("test").expect("an authority");
+        let hosts = ["localhost".to_owned()];
+        let issued = authority.node(NodeId(1), &hosts).expect("issued");
+        create(folder, &authority).expect("created");
+        let first = add_node(folder, NodeId(1), &authority, &issued).expect("added");
+        assert_eq!(certificates(folder).expect("listed"), [first]);
+
+        // Even root cannot follow a link to itself.
+        symlink("node-2", folder.join("node-2")).expect("a link");
+        let failure = certificates(folder).expect_err("unreadable");
+        assert!(format!("{failure:?}").contains("node-2"), "{failure:?}");
+
+        fs::remove_file(folder.join(SECRETS_KEY)).expect("removed");
+        symlink(SECRETS_KEY, folder.join(SECRETS_KEY)).expect("a link");
+        let failure = add_node(folder, NodeId(3), &authority, &issued).expect_err("unreadable");
+        assert!(format!("{failure:?}").contains(SECRETS_KEY), "{failure:?}");
+        assert!(!folder.join("node-3").exists());
     }
 }

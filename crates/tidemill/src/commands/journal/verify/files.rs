@@ -270,9 +270,10 @@ fn collect(folder: &Path, names: &mut Vec<String>) -> io::Result<()> {
     for entry in std::fs::read_dir(folder)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        if entry.file_type()?.is_dir() {
+        let kind = entry.file_type()?;
+        if kind.is_dir() {
             collect(&entry.path(), names)?;
-        } else if (name == FOLDER || name.parse::<u32>().is_ok()) && entry.path().is_dir() {
+        } else if (name == FOLDER || name.parse::<u32>().is_ok()) && kind.is_symlink() {
             // A search follows the link, so skipping it would leave files unverified. Following it could never end.
             let why = format!(
                 "{} is a link: name the folder that it leads to",
@@ -361,4 +362,17 @@ async fn single(context: &Context, name: &str) -> Result<(), Failure> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unreadable_link_to_a_partition_is_not_skipped() {
+        let dir = tempfile::tempdir().expect("a folder");
+        std::os::unix::fs::symlink("1", dir.path().join("1")).expect("a link");
+        let error = collect(dir.path(), &mut Vec::new()).expect_err("a link");
+        assert!(error.to_string().contains("1 is a link"), "{error}");
+    }
 }
