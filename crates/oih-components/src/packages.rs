@@ -59,7 +59,7 @@ pub(crate) type Installed = Result<Option<Installation>, TaskError>;
 pub(crate) struct Installation {
     pub(crate) modules: PathBuf,
     /// Changes with a repair, because earlier processes still have the damage in memory.
-    installed_at: Option<SystemTime>,
+    installed_at: SystemTime,
 }
 
 /// The last result for one component.
@@ -112,7 +112,9 @@ impl Packages {
         let hash = HEXLOWER.encode(&Sha256::digest(&manifest)[..16]);
         let installed = self.folder.join("packages").join(&hash);
         let lock = self.folder.join("locks").join(format!("{hash}.json"));
-        if !self.keep_if_intact(&installed).await? {
+        let installed_at = if let Some(installed_at) = self.keep_if_intact(&installed).await? {
+            installed_at
+        } else {
             let _turn = self.turns.acquire().await;
             let folder = self.folder.clone();
             let work = blocking(move || create_work(&folder)).await?;
@@ -121,32 +123,25 @@ impl Packages {
             let _ = blocking(move || remove_folder(&work)).await;
             built?;
             let (checks, new) = (self.checks.clone(), installed.clone());
-            blocking(move || checks.record(&new)).await?;
-        }
-        blocking(move || {
-            Ok(Some(Installation {
-                modules: installed.join(MODULES),
-                installed_at: Checks::installed_at(&installed),
-            }))
-        })
-        .await
+            blocking(move || checks.record(&new)).await?
+        };
+        Ok(Some(Installation {
+            modules: installed.join(MODULES),
+            installed_at,
+        }))
     }
 
-    /// Returns whether an installation exists and is intact. Reports and deletes a damaged one.
-    async fn keep_if_intact(&self, installed: &Path) -> Result<bool, TaskError> {
+    /// Returns the time of an installation if it exists and is intact. Deletes a damaged one.
+    async fn keep_if_intact(&self, installed: &Path) -> Result<Option<SystemTime>, TaskError> {
         if !tokio::fs::try_exists(installed).await.map_err(failed)? {
-            return Ok(false);
+            return Ok(None);
         }
-        if self.checks.is_intact(installed).await.map_err(failed)? {
-            return Ok(true);
+        let installed_at = self.checks.verify(installed).await.map_err(failed)?;
+        if installed_at.is_none() {
+            let damaged = installed.to_owned();
+            blocking(move || Checks::delete(&damaged)).await?;
         }
-        tracing::error!(
-            folder = %installed.display(),
-            "installed packages are damaged, so they are installed again; earlier runs may have had wrong results"
-        );
-        let damaged = installed.to_owned();
-        blocking(move || Checks::delete(&damaged)).await?;
-        Ok(false)
+        Ok(installed_at)
     }
 
     async fn build(

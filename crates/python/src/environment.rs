@@ -96,7 +96,7 @@ pub struct Environment {
     /// Files and folders that the environment needs.
     pub reads: Vec<PathBuf>,
     /// Changes when the packages are installed again.
-    pub installed_at: Option<SystemTime>,
+    pub installed_at: SystemTime,
 }
 
 impl Environment {
@@ -202,24 +202,16 @@ impl Environments {
             } else {
                 FAILED_FOR
             };
-            // Another account may have needed the space, or an operator may have removed the interpreter.
-            let is_there = result.as_ref().map_or(true, |found| {
-                let installed_at = Checks::installed_at(&found.folder);
-                folder::exists(&found.folder)
-                    && found.program.exists()
-                    && installed_at == found.installed_at
-                    && self.0.checks.last(&found.folder, installed_at) == Some(true)
-            });
+            let is_there = match result {
+                Ok(found) => self.0.is_still_usable(found).await,
+                Err(_) => true,
+            };
             if since.elapsed() < lifetime && is_there {
                 return result.clone();
             }
         }
         self.0.folder.sweep();
         let result = self.0.get(language, python, requirements, owner).await;
-        let result = result.map(|found| Environment {
-            installed_at: Checks::installed_at(&found.folder),
-            ..found
-        });
         let result = result.map_err(|mut failure| {
             failure.is_of_machine |= self.0.free() == 0;
             failure.in_language(language)
@@ -249,6 +241,11 @@ fn lock_of(file: &Path) -> PathBuf {
     PathBuf::from(lock)
 }
 
+/// Returns the interpreter of a virtual environment.
+fn python_in(environment: &Path) -> PathBuf {
+    environment.join("bin").join("python")
+}
+
 impl Built {
     /// Each account has its own slots. Otherwise, one without room could pass its failure to others with the same packages.
     fn slot(&self, language: Language, python: &str, requirements: &str, owner: &str) -> Arc<Slot> {
@@ -264,6 +261,16 @@ impl Built {
             known.clear();
         }
         known.entry(hash.finalize().into()).or_default().clone()
+    }
+
+    /// Returns whether an environment that was found earlier is still there, and no check has found it damaged or replaced.
+    /// The hourly check notices a repair by another process, so it is as late as the detection of the damage.
+    async fn is_still_usable(&self, found: &Environment) -> bool {
+        // Another account may have needed the space, or an operator may have removed the interpreter.
+        let (folder, program) = (found.folder.clone(), found.program.clone());
+        let exists = spawn_blocking(move || folder::exists(&folder) && program.exists());
+        exists.await.unwrap_or(false)
+            && self.checks.last(&found.folder, found.installed_at) == Some(true)
     }
 
     /// Returns how many bytes can still be written to the disk. Without room for files, there is none for bytes.
@@ -295,8 +302,40 @@ impl Built {
         };
         let requirements = requirements.map_err(failure)?;
         let interpreter = self.interpreter(language, python).await?;
-        let environment = self.environment(language, &interpreter, &requirements);
-        let folder = &environment.folder;
+        let version = interpreter::show(interpreter.version);
+        let mut hash = Sha256::new();
+        // Two programs can have the same version, and one of them may be deleted.
+        hash.update(format!("{version}\n{}\n", interpreter.path.display()));
+        hash.update(&requirements);
+        let (id, folder) = self.folder.of(&HEXLOWER.encode(&hash.finalize()));
+        let provided = self.provide(language, &interpreter, &id, &folder, &requirements, owner);
+        let installed_at = provided.await?;
+        let mut reads = interpreter.reads;
+        reads.push(folder.clone());
+        Ok(Environment {
+            id,
+            language,
+            program: match language {
+                Language::Python => python_in(&folder),
+                Language::JavaScript => interpreter.path,
+            },
+            folder,
+            version,
+            reads,
+            installed_at,
+        })
+    }
+
+    /// Installs the packages unless they are there and intact. Returns the time that identifies the installation.
+    async fn provide(
+        self: &Arc<Self>,
+        language: Language,
+        interpreter: &Interpreter,
+        id: &str,
+        folder: &Path,
+        requirements: &str,
+        owner: &str,
+    ) -> Result<SystemTime, Failure> {
         let cannot = |what: &str, error: io::Error| {
             failure(format!(
                 "cannot {what} the environment {}: {error}",
@@ -306,123 +345,88 @@ impl Built {
         // Others share the lock, and may keep it for the many minutes of an installation.
         if let Some(_held) = folder::hold(folder)
             && folder::is_ready(folder).unwrap_or(false)
-            && self.checks.is_intact(folder).await.unwrap_or(false)
+            && let Ok(Some(installed_at)) = self.checks.verify_quietly(folder).await
         {
-            return Ok(environment);
+            return Ok(installed_at);
         }
-        let lock = self.folder.lock(&environment.id).await;
+        let lock = self.folder.lock(id).await;
         let lock = lock.map_err(|error| Failure {
             // The installation of another account may have the same lock.
             is_temporary: true,
             ..cannot("lock", error)
         })?;
-        let is_usable = self.is_usable(&environment).await;
-        let is_usable = is_usable.map_err(|error| Failure {
+        let usable = self.usable(language, folder).await;
+        let usable = usable.map_err(|error| Failure {
             is_of_machine: true,
             ..cannot("read", error)
         })?;
-        if !is_usable {
-            let room = |wanted| async move {
-                let room = self.room(owner, wanted).await;
-                room.map_err(|error| cannot("find room for", error))
-            };
-            let mut bytes = match &*requirements {
-                "" => 0,
-                _ => room(ROOM_BYTES).await?,
-            };
-            loop {
-                let created = self.create(&interpreter, &environment, &requirements, bytes, &lock);
-                let Err(mut failure) = created.await else {
-                    break;
-                };
-                // Its files would count for no account, and each later installation would have to measure them.
-                let deleted = delete(folder).await;
-                let deleted = deleted.and_then(|()| folder::forget_unfinished(folder));
-                if !failure.message.contains(WROTE) {
-                    return Err(failure);
-                }
-                deleted.map_err(|error| cannot("delete", error))?;
-                let more = room(bytes.saturating_mul(4).max(ROOM_BYTES)).await?;
-                if more <= bytes {
-                    failure.message.push_str(NO_ROOM);
-                    return Err(failure);
-                }
-                bytes = more;
-            }
-            let (complete, owner) = (folder.clone(), owner.to_owned());
-            let checks = self.checks.clone();
-            let marked = spawn_blocking(move || {
-                checks.record(&complete)?;
-                folder::set_ready(&complete, &owner)
-            });
-            let marked = marked.await;
-            let marked = marked.unwrap_or_else(|error| Err(io::Error::other(error)));
-            marked.map_err(|error| cannot("complete", error))?;
+        if let Some(installed_at) = usable {
+            return Ok(installed_at);
         }
-        Ok(environment)
+        let room = |wanted| async move {
+            let room = self.room(owner, wanted).await;
+            room.map_err(|error| cannot("find room for", error))
+        };
+        let mut bytes = match requirements {
+            "" => 0,
+            _ => room(ROOM_BYTES).await?,
+        };
+        loop {
+            let created = self.create(language, interpreter, folder, requirements, bytes, &lock);
+            let Err(mut failure) = created.await else {
+                break;
+            };
+            // Its files would count for no account, and each later installation would have to measure them.
+            let deleted = delete(folder).await;
+            let deleted = deleted.and_then(|()| folder::forget_unfinished(folder));
+            if !failure.message.contains(WROTE) {
+                return Err(failure);
+            }
+            deleted.map_err(|error| cannot("delete", error))?;
+            let more = room(bytes.saturating_mul(4).max(ROOM_BYTES)).await?;
+            if more <= bytes {
+                failure.message.push_str(NO_ROOM);
+                return Err(failure);
+            }
+            bytes = more;
+        }
+        let (complete, owner) = (folder.to_owned(), owner.to_owned());
+        let checks = self.checks.clone();
+        let marked = spawn_blocking(move || {
+            let installed_at = checks.record(&complete)?;
+            folder::set_ready(&complete, &owner).map(|()| installed_at)
+        });
+        let marked = marked.await;
+        let marked = marked.unwrap_or_else(|error| Err(io::Error::other(error)));
+        marked.map_err(|error| cannot("complete", error))
     }
 
-    /// Returns whether an environment is complete and intact. Reports damage. The caller has locked it.
-    async fn is_usable(&self, environment: &Environment) -> io::Result<bool> {
-        if !folder::is_ready(&environment.folder)? {
-            return Ok(false);
+    /// Returns the time of an environment's installation if it is complete and intact. The caller has locked it.
+    async fn usable(&self, language: Language, folder: &Path) -> io::Result<Option<SystemTime>> {
+        if !folder::is_ready(folder)? {
+            return Ok(None);
         }
-        if self.checks.is_intact(&environment.folder).await? {
-            return Ok(true);
-        }
-        tracing::error!(
-            environment = %environment.folder.display(),
-            "installed packages are damaged, so they are installed again; earlier runs may have had wrong results"
-        );
-        if environment.language == Language::Python {
+        let installed_at = self.checks.verify(folder).await?;
+        if installed_at.is_none() && language == Language::Python {
             // The files are hard links into uv's cache, which would pass the damage on to new environments.
             let all = self.folder.path().to_owned();
             let deleted = spawn_blocking(move || folder::delete_cache(&all)).await;
             deleted.map_err(io::Error::other)??;
         }
-        Ok(false)
-    }
-
-    /// Returns the environment with its place, which may not exist yet.
-    fn environment(
-        &self,
-        language: Language,
-        interpreter: &Interpreter,
-        requirements: &str,
-    ) -> Environment {
-        let version = interpreter::show(interpreter.version);
-        let mut hash = Sha256::new();
-        // Two programs can have the same version, and one of them may be deleted.
-        hash.update(format!("{version}\n{}\n", interpreter.path.display()));
-        hash.update(requirements);
-        let (id, folder) = self.folder.of(&HEXLOWER.encode(&hash.finalize()));
-        let mut reads = interpreter.reads.clone();
-        reads.push(folder.clone());
-        Environment {
-            id,
-            language,
-            program: match language {
-                Language::Python => folder.join("bin").join("python"),
-                Language::JavaScript => interpreter.path.clone(),
-            },
-            folder,
-            version,
-            reads,
-            installed_at: None,
-        }
+        Ok(installed_at)
     }
 
     /// Creates a virtual environment and installs the packages. The programs inherit the lock: if this process is
     /// killed, nobody else begins before they have ended.
     async fn create(
         &self,
+        language: Language,
         interpreter: &Interpreter,
-        environment: &Environment,
+        folder: &Path,
         requirements: &str,
         bytes_max: u64,
         lock: &File,
     ) -> Result<(), Failure> {
-        let folder = &environment.folder;
         let failed = |error: io::Error| failure(format!("{}: {error}", folder.display()));
         let held = || lock.try_clone().map(Stdio::from).map_err(failed);
         // No package has been touched yet, so only the disk of this machine can be at fault.
@@ -433,7 +437,7 @@ impl Built {
         folder::set_unfinished(folder).map_err(of_machine)?;
         // Somebody may have been killed while creating it, or it is damaged.
         delete(folder).await.map_err(of_machine)?;
-        if environment.language == Language::JavaScript {
+        if language == Language::JavaScript {
             let options = &self.uv.options;
             return npm::install(
                 options,
@@ -462,15 +466,15 @@ impl Built {
             .await
             .map_err(failed)?;
         let uv = &self.uv;
-        let installed = uv.install(&file, environment, interpreter, bytes_max, held()?);
+        let installed = uv.install(&file, folder, interpreter, bytes_max, held()?);
         installed.await?;
         programs::make_executable(folder).await.map_err(failed)?;
-        let installed = folder.clone();
+        let installed = folder.to_owned();
         let installed = spawn_blocking(move || room::size(&installed)).await;
         let left = bytes_max.saturating_sub(installed.unwrap_or(u64::MAX));
-        if let Err(error) = uv.compile(environment, interpreter, left, held()?).await {
+        if let Err(error) = uv.compile(folder, interpreter, left, held()?).await {
             tracing::warn!(
-                environment = environment.id,
+                folder = %folder.display(),
                 reason = error.message,
                 "cannot compile the packages of Python code, so it starts more slowly"
             );

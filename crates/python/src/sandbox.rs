@@ -335,7 +335,7 @@ mod tests {
 
     fn environment() -> Environment {
         Environment {
-            installed_at: None,
+            installed_at: std::time::UNIX_EPOCH,
             id: "1".into(),
             folder: "/e".into(),
             language: Language::Python,

@@ -8,17 +8,19 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, SystemTime},
 };
 
 use tidemill_types::limits::PYTHON_WORKFLOWS_MAX;
-use tokio::task::spawn_blocking;
+use tokio::{task::spawn_blocking, time::Instant};
 
 use super::digest;
 use crate::remove::remove;
 
 /// An installation is compared with its digest again after this time.
 const CHECK_EVERY: Duration = Duration::from_secs(60 * 60);
+/// Identifies an installation whose digest cannot be stored.
+const NO_DIGEST: SystemTime = SystemTime::UNIX_EPOCH;
 
 /// The last result for each folder with packages that this process has used.
 #[derive(Clone, Default)]
@@ -27,17 +29,11 @@ pub struct Checks(Arc<Mutex<HashMap<PathBuf, Checked>>>);
 #[derive(Clone, Copy)]
 struct Checked {
     at: Instant,
-    installed_at: Option<SystemTime>,
+    installed_at: SystemTime,
     is_intact: bool,
 }
 
 impl Checks {
-    /// Returns the time that identifies the present installation in a folder, or `None` if it has no digest.
-    #[must_use]
-    pub fn installed_at(folder: &Path) -> Option<SystemTime> {
-        digest::file_of(folder).metadata().ok()?.modified().ok()
-    }
-
     /// Deletes an installation with its digest. Blocks.
     ///
     /// # Errors
@@ -48,25 +44,42 @@ impl Checks {
         remove(&digest::file_of(folder))
     }
 
-    /// Stores the digest of a new installation. Blocks.
+    /// Stores the digest of a new installation, and returns the time that identifies it. Blocks.
     ///
     /// # Errors
     /// The digest cannot be computed or written.
-    pub fn record(&self, folder: &Path) -> io::Result<()> {
+    pub fn record(&self, folder: &Path) -> io::Result<SystemTime> {
         digest::write(folder)?;
-        self.note(folder, Self::installed_at(folder), true);
-        Ok(())
+        let installed_at = digest_time(folder);
+        self.note(folder, installed_at, true);
+        Ok(installed_at)
     }
 
-    /// Returns the last result for a complete installation. Reads its files only if there is no result yet.
+    /// Returns the time that identifies a complete installation. If it is damaged, logs that and returns `None`, and the
+    /// caller must install it again.
     ///
     /// # Errors
     /// The files cannot be compared now, which says nothing about damage.
-    pub async fn is_intact(&self, folder: &Path) -> io::Result<bool> {
+    pub async fn verify(&self, folder: &Path) -> io::Result<Option<SystemTime>> {
+        let installed_at = self.verify_quietly(folder).await?;
+        if installed_at.is_none() {
+            tracing::error!(
+                folder = %folder.display(),
+                "installed packages are damaged, so they are installed again; earlier runs may have had wrong results"
+            );
+        }
+        Ok(installed_at)
+    }
+
+    /// Works like [`Self::verify`], but logs no damage. Reads the installed files only if there is no result yet.
+    pub(super) async fn verify_quietly(&self, folder: &Path) -> io::Result<Option<SystemTime>> {
         let (checks, folder) = (self.clone(), folder.to_owned());
         let checked = spawn_blocking(move || {
-            let last = checks.last(&folder, Self::installed_at(&folder));
-            last.map_or_else(|| checks.compare(&folder), Ok)
+            let installed_at = digest_time(&folder);
+            match checks.last(&folder, installed_at) {
+                Some(is_intact) => Ok(is_intact.then_some(installed_at)),
+                None => checks.compare(&folder),
+            }
         });
         checked.await.map_err(io::Error::other)?
     }
@@ -85,7 +98,7 @@ impl Checks {
     }
 
     /// Returns whether this installation was intact at its last comparison, or `None` if there was none.
-    pub(super) fn last(&self, folder: &Path, installed_at: Option<SystemTime>) -> Option<bool> {
+    pub(super) fn last(&self, folder: &Path, installed_at: SystemTime) -> Option<bool> {
         let last = self.all().get(folder).copied()?;
         (last.installed_at == installed_at).then_some(last.is_intact)
     }
@@ -103,7 +116,7 @@ impl Checks {
             last.at = Instant::now();
             folder.clone()
         };
-        if Self::installed_at(&folder).is_some() {
+        if digest::file_of(&folder).exists() {
             self.compare(&folder)?;
         } else {
             // The packages were deleted with their digest.
@@ -112,16 +125,18 @@ impl Checks {
         Ok(())
     }
 
-    fn compare(&self, folder: &Path) -> io::Result<bool> {
-        let before = Self::installed_at(folder);
+    fn compare(&self, folder: &Path) -> io::Result<Option<SystemTime>> {
+        let mut installed_at = digest_time(folder);
         let is_intact = digest::is_intact(folder)?;
-        // The comparison stores a missing digest.
-        let installed_at = before.or_else(|| Self::installed_at(folder));
+        if installed_at == NO_DIGEST {
+            // The comparison stores a missing digest.
+            installed_at = digest_time(folder);
+        }
         self.note(folder, installed_at, is_intact);
-        Ok(is_intact)
+        Ok(is_intact.then_some(installed_at))
     }
 
-    fn note(&self, folder: &Path, installed_at: Option<SystemTime>, is_intact: bool) {
+    fn note(&self, folder: &Path, installed_at: SystemTime, is_intact: bool) {
         let mut all = self.all();
         if all.len() >= 2 * PYTHON_WORKFLOWS_MAX {
             all.clear();
@@ -137,6 +152,12 @@ impl Checks {
     fn all(&self) -> MutexGuard<'_, HashMap<PathBuf, Checked>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Returns the time that identifies the present installation in a folder. Blocks.
+fn digest_time(folder: &Path) -> SystemTime {
+    let file = digest::file_of(folder).metadata();
+    file.and_then(|file| file.modified()).unwrap_or(NO_DIGEST)
 }
 
 #[cfg(test)]
@@ -155,18 +176,18 @@ mod tests {
         checks.record(&folder).expect("stored");
         write("1001");
         checks.repeat_oldest().await;
-        assert!(checks.is_intact(&folder).await.expect("known"));
+        assert!(checks.verify(&folder).await.expect("known").is_some());
         checks.repeat_after(Duration::ZERO).await;
         // A second look at the files would find them intact.
         write("1000");
-        assert!(!checks.is_intact(&folder).await.expect("known"));
+        assert!(checks.verify(&folder).await.expect("known").is_none());
         // The digest of another installation has another time.
         let file = fs::File::open(digest::file_of(&folder)).expect("a digest");
         file.set_modified(SystemTime::UNIX_EPOCH).expect("changed");
-        assert!(checks.is_intact(&folder).await.expect("read"));
+        assert!(checks.verify(&folder).await.expect("read").is_some());
 
         Checks::delete(&folder).expect("deleted");
         checks.repeat_after(Duration::ZERO).await;
-        assert!(checks.all().is_empty() && Checks::installed_at(&folder).is_none());
+        assert!(checks.all().is_empty() && !digest::file_of(&folder).exists());
     }
 }

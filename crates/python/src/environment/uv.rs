@@ -17,10 +17,10 @@ use rustix::fs::OFlags;
 use tidemill_types::limits::{PYTHON_BUILD_MS_MAX, PYTHON_BUILD_WRITTEN_BYTES_MAX};
 
 use super::{
-    Environment, EnvironmentOptions, digest, failure,
+    EnvironmentOptions, digest, failure,
     folder::{Folder, cache_in, hold_cache},
     interpreter::Interpreter,
-    lock_of, program, programs,
+    lock_of, program, programs, python_in,
 };
 use crate::{
     Failure, own_file,
@@ -156,7 +156,7 @@ impl Uv {
     pub(super) async fn install(
         &self,
         requirements: &Path,
-        environment: &Environment,
+        folder: &Path,
         python: &Interpreter,
         bytes_max: u64,
         lock: Stdio,
@@ -170,11 +170,9 @@ impl Uv {
             "--python",
         ];
         let mut arguments: Vec<OsString> = words.map(OsString::from).to_vec();
-        arguments
-            .extend([environment.program.as_os_str(), requirements.as_os_str()].map(Into::into));
+        arguments.extend([python_in(folder), requirements.to_owned()].map(OsString::from));
         // Symbolic links would lead into the cache, which code may not read.
         arguments.push("--link-mode=hardlink".into());
-        let folder = environment.folder.as_path();
         let both = [folder, self.cache.as_path()];
         let writes = if self.options.source_packages {
             // Code of a package that is built here must not change packages of other environments in the cache.
@@ -204,19 +202,19 @@ impl Uv {
     /// Compiles the installed packages. `-S` keeps Python from running their `.pth` files.
     pub(super) async fn compile(
         &self,
-        environment: &Environment,
+        environment: &Path,
         python: &Interpreter,
         bytes_max: u64,
         lock: Stdio,
     ) -> Result<(), Failure> {
-        let folder = environment.folder.join("lib");
+        let folder = environment.join("lib");
         let words = ["-I", "-S", "-c", COMPILE].map(OsStr::new);
         let words = words.into_iter().chain([folder.as_os_str()]);
         let mut compile = self.options.sandbox.command(Program {
             path: python.path.clone(),
             arguments: words.map(OsString::from).collect(),
             reads: python.reads.clone(),
-            writes: vec![environment.folder.clone()],
+            writes: vec![environment.to_owned()],
             ..Program::default()
         });
         // Python computes constants, so a compiled module can be hundreds of times as large as its source.

@@ -76,7 +76,7 @@ impl Workshop {
                 is_strict,
             }),
             environment: Environment {
-                installed_at: None,
+                installed_at: std::time::UNIX_EPOCH,
                 id: "test".into(),
                 reads: vec![environment.clone(), modules],
                 folder: environment,
