@@ -119,9 +119,20 @@ async fn damaged_packages_are_installed_again() {
         .flatten()
         .map(|one| one.path().join("node_modules/inner/index.js"));
     let file = files.find(|file| file.exists()).expect("installed");
-    fs::write(file, "module.exports = 'innes';").expect("written");
-    let second = run(&site.host().await, "f", json!({})).await;
+    let original = fs::read(&file).expect("read");
+    fs::write(&file, "module.exports = 'innes';").expect("written");
+    let host = site.host().await;
+    let second = run(&host, "f", json!({})).await;
     assert_eq!(data(&second), json!(["inner"]));
+
+    // Without a restart, only the hourly check can find the damage.
+    fs::write(&file, "module.exports = 'innes';").expect("written");
+    tokio::time::pause();
+    tokio::time::sleep(Duration::from_secs(2 * 60 * 60)).await;
+    tokio::time::resume();
+    let third = run(&host, "f", json!({})).await;
+    assert_eq!(data(&third), json!(["inner"]));
+    assert_eq!(fs::read(&file).expect("read"), original);
 }
 
 #[tokio::test]

@@ -361,6 +361,23 @@ async fn damage_after_the_first_use_is_repaired_for_all_accounts_without_a_resta
     assert_eq!(get("user:ben").await.installation(), repaired);
 }
 
+#[tokio::test(start_paused = true)]
+async fn maintenance_finds_damage_after_an_hour() {
+    let root = tempfile::tempdir().expect("a folder");
+    let built = environments(root.path(), Path::new("/no/such/uv"));
+    let packages = root.path().join("packages");
+    fs::create_dir(&packages).expect("created");
+    fs::write(packages.join("a.py"), "1000").expect("written");
+    let installed_at = built.0.checks.record(&packages).expect("stored");
+    fs::write(packages.join("a.py"), "1001").expect("written");
+    for (minutes, is_intact) in [(59, true), (2, false)] {
+        let maintained = tokio::time::timeout(Duration::from_secs(60 * minutes), built.maintain());
+        maintained.await.expect_err("it never returns");
+        let last = built.0.checks.last(&packages, installed_at);
+        assert_eq!(last, Some(is_intact));
+    }
+}
+
 #[tokio::test]
 async fn uv_does_not_take_a_damaged_package_from_its_cache() {
     let index = Index::new();
