@@ -343,6 +343,9 @@ async fn uv_installs_packages_on_all_nodes_before_the_code_starts() -> Result<()
         },
     )
     .await?;
+    // TM0148 shows the name of a worker, so that name must lead to its node.
+    let workers = cli.run(&["worker", "list"]).await?.stdout;
+    assert!(workers.contains(" on node 3 ("), "{workers}");
 
     let file = folder.path().join("tiny.py");
     let source = "# /// script\n# dependencies = [\"tide-tiny\"]\n# ///\nimport tide_tiny\n\ndef workflow(_request, settings):\n    return tide_tiny.WORD\n";

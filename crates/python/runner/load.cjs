@@ -69,7 +69,8 @@ class File {
     const { stripTypeScriptTypes } = require('node:module')
     if (!stripTypeScriptTypes) {
       const needed = process.versions.node.startsWith('23.') ? '23.2' : '22.13'
-      const message = `TypeScript needs Node.js ${needed} or later, but this machine has ${process.versions.node}`
+      const advice = 'Upgrade its Node.js, or write the code in JavaScript'
+      const message = `TypeScript needs Node.js ${needed} or later, but this machine has ${process.versions.node}. ${advice}`
       // The file is not at fault, so the host returns the step for another machine.
       throw new Refused(message, 'PYTHON_ENVIRONMENT')
     }

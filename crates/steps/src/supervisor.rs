@@ -373,6 +373,7 @@ fn add_python(command: &mut Command, config: &Config, options: &PythonOptions) {
     command
         .args(["python", "--uv"])
         .arg(&options.uv)
+        .args(["--node-id", &config.node_id.to_string()])
         .args(["--concurrency", &options.concurrency.to_string()])
         .args(["--keep-free", &config.reserve_bytes.to_string()]);
     if options.downloads {

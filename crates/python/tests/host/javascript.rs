@@ -286,6 +286,7 @@ async fn typescript_keeps_its_lines_or_names_the_version_that_it_needs() {
         );
         let error = report.result.expect_err("it cannot run");
         assert_eq!(error.code, "JAVASCRIPT_ENVIRONMENT");
+        assert!(error.message.contains("Upgrade its Node.js"));
         assert!(error.is_of_machine && !error.is_fatal());
         return;
     }

@@ -76,6 +76,9 @@ pub struct Python {
     /// Identifies all workers that a server starts one after the other.
     #[arg(long, hide = true)]
     instance: Option<String>,
+    /// The node that has started this worker.
+    #[arg(long, hide = true)]
+    node_id: Option<u64>,
     /// Number of this start.
     #[arg(long, hide = true, default_value_t = 0)]
     start: u32,
@@ -133,7 +136,7 @@ impl Python {
             worker = worker.instance(instance, u64::from(self.start) * SESSIONS_MAX);
         }
         let worker = worker
-            .name(name(&about))
+            .name(name(self.node_id, &about))
             .token(token)
             .ca_file(ca)
             .discover(!self.only_endpoint)
@@ -215,11 +218,13 @@ async fn whole_fields(client: &Client, task: &TaskContext) -> Result<Bytes, NoCo
     }
 }
 
-/// Returns the name of this worker for people, such as `python-web1 (Python 3.11.7; sandbox: files, signals)`.
-fn name(about: &str) -> String {
+/// Returns the name of this worker for people, such as `python-web1 on node 2 (Python 3.11.7; sandbox: files, signals)`.
+fn name(node_id: Option<u64>, about: &str) -> String {
     let system = rustix::system::uname();
     let host = system.nodename().to_string_lossy();
-    let name = format!("python-{host} ({about})");
+    // Several nodes can have the same host name, and operators know nodes by their ids.
+    let node = node_id.map_or_else(String::new, |id| format!(" on node {id}"));
+    let name = format!("python-{host}{node} ({about})");
     let letters = name.chars().filter(|letter| !letter.is_control());
     letters.take(WORKER_NAME_CHARS_MAX).collect()
 }
