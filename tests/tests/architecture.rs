@@ -70,6 +70,7 @@ const LAYERS: &[(&str, &[&str])] = &[
         "agent",
         &[
             "types",
+            "mounts",
             "api",
             "http",
             "rows",
@@ -86,7 +87,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "node",
         &[
-            "types", "shares", "http", "rows", "core", "proto", "store", "replica",
+            "types", "mounts", "shares", "http", "rows", "core", "proto", "store", "replica",
         ],
     ),
     (

@@ -214,22 +214,27 @@ impl Folder {
         let text = self.read(SETTINGS)?.unwrap_or_default();
         let settings = Settings::parse(&text).map_err(|reason| self.error(SETTINGS, reason))?;
         let real = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
-        let own = real(self.path());
-        let program = real(&std::env::current_exe().unwrap_or_default());
-        let mut allowed = settings.folders.iter().map(|folder| real(folder));
-        let overlaps = |folder: &PathBuf| {
-            own.starts_with(folder) || folder.starts_with(&own) || program.starts_with(folder)
-        };
-        match allowed.find(overlaps) {
-            None => Ok(settings),
-            Some(folder) => {
+        let program = std::env::current_exe().ok();
+        let mut own = vec![real(self.path())];
+        own.extend(program.as_deref().map(real));
+        if settings.code.is_some() && !settings.folders.is_empty() {
+            let uv = std::env::var_os("TIDEMILL_PYTHON_UV").filter(|uv| !uv.is_empty());
+            let uv = uv.into_iter().map(PathBuf::from).collect();
+            own.extend(tidemill_mounts::program_places(uv));
+        }
+        for folder in settings.folders.iter().map(|folder| real(folder)) {
+            if let Some(own) = own
+                .iter()
+                .find(|own| own.starts_with(&folder) || folder.starts_with(own))
+            {
+                let (folder, own) = (folder.display(), own.display());
                 let reason = format!(
-                    "folders: {} overlaps the folder of the agent or contains its program, so flows could read its token or change it: move one of them",
-                    folder.display()
+                    "folders: {folder} would let flows read and change {own}: move one of them"
                 );
-                Err(self.error(SETTINGS, reason))
+                return Err(self.error(SETTINGS, reason));
             }
         }
+        Ok(settings)
     }
 
     /// Returns the settings and the token of a machine that has joined.
@@ -332,6 +337,22 @@ mod tests {
                 )
                 .expect("written");
             assert_eq!(folder.settings().is_ok(), is_valid, "{name}");
+        }
+    }
+
+    #[cfg(unix)]
+    #[test]
+    fn machine_that_runs_code_allows_no_folder_of_its_path() {
+        let place = tempfile::tempdir().expect("a folder");
+        let folder = Folder::new(place.path().join("own"));
+        folder.set_endpoints(&[]).expect("written");
+        let path = std::env::var_os("PATH").expect("a PATH");
+        let bin = std::env::split_paths(&path).find(|bin| bin.is_absolute() && bin.is_dir());
+        let bin = bin.expect("a folder").display().to_string();
+        for code in [false, true] {
+            let text = format!("code = {code}\nfolders = ['{bin}']");
+            folder.write(SETTINGS, &text).expect("written");
+            assert_eq!(folder.settings().is_err(), code);
         }
     }
 

@@ -2,11 +2,17 @@
 //!
 //! Its mount point is then an ordinary folder. Files that are written there reach nobody, and the next mount hides them. Only
 //! `/etc/fstab` tells that something should be mounted there. See fstab(5).
+//!
+//! The crate also finds the [places of programs](program_places), which nodes and agents keep out of the folders of flows.
+
+mod programs;
 
 use std::{
     fs, io,
     path::{Path, PathBuf},
 };
+
+pub use programs::program_places;
 
 /// Checks that the file systems which `/etc/fstab` names for a path are mounted. The path need not exist. This blocks.
 ///

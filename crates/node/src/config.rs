@@ -247,7 +247,7 @@ impl Config {
         Ok(config)
     }
 
-    /// Fails if flows could reach the node's own files.
+    /// Fails if flows could reach the node's own files, or the programs with which it runs code.
     fn check_folders(&self, file: Option<&Path>) -> Result<(), ConfigError> {
         let real = |path: &Path| {
             path.canonicalize()
@@ -284,7 +284,14 @@ impl Config {
         ];
         let of_webhooks = self.webhook_secrets.values().map(SecretText::file);
         let own = own.into_iter().chain(of_webhooks).flatten();
-        let own: Vec<PathBuf> = own.filter_map(real).collect();
+        let mut own: Vec<PathBuf> = own.filter_map(real).collect();
+        let uv = self.python.iter().map(|options| &options.uv);
+        let node = self.components.iter().map(|options| &options.node);
+        let programs: Vec<PathBuf> = uv.chain(node).cloned().collect();
+        if !programs.is_empty() && !self.folders.is_empty() {
+            // These programs run the code of all tenants.
+            own.extend(tidemill_mounts::program_places(programs));
+        }
         for folder in self.folders.iter().filter_map(|folder| real(folder)) {
             if let Some(own) = own
                 .iter()

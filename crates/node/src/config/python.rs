@@ -101,6 +101,20 @@ mod tests {
     }
 
     #[test]
+    fn allowed_folders_contain_no_program_that_runs_code() {
+        for (section, is_valid) in [
+            ("[python]\nenabled = true\nuv = '/share/uv'", false),
+            ("[python]\nenabled = true\nuv = '/shared/uv'", true),
+            ("[python]\nuv = '/share/uv'", true),
+            ("[components]\nfolder = '/c'\nnode = '/share/node'", false),
+        ] {
+            let config = parse(&format!("[files]\nfolders = '/share'\n{section}"));
+            let checked = config.expect("valid").check_folders(None);
+            assert_eq!(checked.is_ok(), is_valid, "{section}");
+        }
+    }
+
+    #[test]
     fn wrong_values_are_reported_even_if_the_section_has_no_effect() {
         for (line, problem) in [
             (
