@@ -301,7 +301,7 @@ impl Backups {
 
     /// Returns the places of the files that complete backups need. `listed` has the names of the listed manifests.
     ///
-    /// A bucket may answer a listing with status 200 and an error, which `object_store` takes for an empty list. So this also
+    /// A listing may lack a manifest although it looks complete, for example if the store answers from a cache. So this also
     /// asks for the manifest of each backup that has files in `stored`.
     pub(crate) async fn needed(
         &self,

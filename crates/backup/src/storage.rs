@@ -2,6 +2,7 @@
 
 mod bucket;
 mod folder;
+mod listings;
 mod used_keys;
 
 use bytes::Bytes;

@@ -9,7 +9,7 @@ use object_store::{
     aws::AmazonS3Builder, path::Path,
 };
 
-use super::{Parts, StoredFile, used_keys::UsedKeys};
+use super::{Parts, StoredFile, listings::CheckedListings, used_keys::UsedKeys};
 use crate::BackupError;
 
 /// Size of the parts of a large file. S3 allows 10,000 parts, and some stores need parts of equal size.
@@ -64,6 +64,7 @@ impl Bucket {
         let first = builder.clone().build().map_err(|error| error.to_string())?;
         let keys = UsedKeys::default();
         let credentials = keys.record(Arc::clone(first.credentials()));
+        let builder = builder.with_http_connector(CheckedListings);
         let store = builder.with_credentials(credentials).build();
         let store = store.map_err(|error| error.to_string())?;
         let prefix = Path::parse(prefix).map_err(|error| error.to_string())?;
@@ -210,22 +211,24 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
-    async fn error_hides_the_credentials_that_the_store_repeats() {
+    /// Lists a bucket whose store sends these answers, one for each request.
+    async fn list(status: &str, bodies: &[&str]) -> Result<Vec<StoredFile>, BackupError> {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
-        let store = tokio::spawn(async move {
-            let (mut socket, _) = listener.accept().await.expect("a connection");
-            let mut request = Vec::new();
-            while !request.ends_with(b"\r\n\r\n") {
-                request.push(socket.read_u8().await.expect("a request"));
+        let store = async move {
+            for body in bodies {
+                let (mut socket, _) = listener.accept().await.expect("a connection");
+                let mut request = Vec::new();
+                while !request.ends_with(b"\r\n\r\n") {
+                    request.push(socket.read_u8().await.expect("a request"));
+                }
+                let length = body.len();
+                let answer = format!(
+                    "HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"
+                );
+                socket.write_all(answer.as_bytes()).await.expect("sent");
             }
-            let body = "<Token-0>session%2Ftoken</Token-0><Key>secret-key</Key>";
-            let length = body.len();
-            let answer =
-                format!("HTTP/1.1 400 Bad Request\r\ncontent-length: {length}\r\n\r\n{body}");
-            socket.write_all(answer.as_bytes()).await.expect("sent");
-        });
+        };
         let builder = AmazonS3Builder::new()
             .with_bucket_name("backups")
             .with_endpoint(format!("http://{address}"))
@@ -234,10 +237,37 @@ mod tests {
             .with_secret_access_key("secret-key")
             .with_token("session/token");
         let bucket = Bucket::build(builder, "").expect("a store");
-        let error = bucket.list("backups").await.expect_err("rejected");
+        let (listed, ()) = futures::future::join(bucket.list("backups"), store).await;
+        listed
+    }
+
+    #[tokio::test]
+    async fn error_hides_the_credentials_that_the_store_repeats() {
+        let body = "<Token-0>session%2Ftoken</Token-0><Key>secret-key</Key>";
+        let error = list("400 Bad Request", &[body])
+            .await
+            .expect_err("rejected");
         let expected = "<Token-0>***</Token-0><Key>***</Key>";
         assert!(error.to_string().contains(expected), "{error}");
-        store.await.expect("answered");
+    }
+
+    #[tokio::test]
+    async fn list_fails_unless_all_its_pages_arrive() {
+        let first = "<ListBucketResult><IsTruncated>true</IsTruncated>\
+                     <NextContinuationToken>next</NextContinuationToken></ListBucketResult>";
+        let last = "<ListBucketResult><Contents><Key>backups/a</Key><Size>1</Size>\
+                    <LastModified>2027-01-04T00:00:00Z</LastModified></Contents></ListBucketResult>";
+        let files = list("200 OK", &[first, last]).await.expect("complete");
+        assert_eq!(files[0].name, "backups/a");
+
+        let cut = "<ListBucketResult><IsTruncated>true</IsTruncated></ListBucketResult>";
+        let page = "<html><body>Maintenance</body></html>";
+        for (body, says) in [(cut, "ListObjectsV2"), (page, "no list of files")] {
+            for bodies in [vec![body], vec![first, body]] {
+                let error = list("200 OK", &bodies).await.expect_err(body);
+                assert!(error.to_string().contains(says), "{error}");
+            }
+        }
     }
 
     #[tokio::test]

@@ -13,7 +13,7 @@ use object_store::{
 };
 use serde_json::json;
 use tidemill_connector::{Endpoint, Fault, Login, Verdict};
-use tidemill_http::{Client, Failure, Stage, Unreachable};
+use tidemill_http::{BadListing, Client, Failure, Stage, Unreachable, check_listing};
 use tidemill_types::limits::FILE_PART_BYTES_MAX;
 
 use super::{odd_keys, parsers::take_turn};
@@ -82,7 +82,7 @@ impl Transport {
             if is_listing {
                 let listing = odd_keys::encode(&String::from_utf8_lossy(answer.body()));
                 check_attributes(&listing)?;
-                check_listing(&listing)?;
+                check_listing(&listing).map_err(unlisted)?;
                 return Ok(answer.map(|_| listing.into()));
             }
             if is_parsed {
@@ -278,23 +278,13 @@ fn unanswered(Failure { stage, reason }: Failure) -> Fault {
     }
 }
 
-/// Rejects answers that the library would take for a complete list of files. `new` would forget the files that are missing
-/// in them, and return these again later.
-fn check_listing(body: &str) -> Result<(), Fault> {
-    let marks = ["ListBucketResult", "<IsTruncated>", "<EnumerationResults"];
-    if !marks.iter().any(|mark| body.contains(mark)) {
-        return Err(faults::store(
-            Verdict::Retry,
-            "its answer is no list of files",
-        ));
-    }
-    let token = body.split_once("<NextContinuationToken>");
-    if body.contains("<IsTruncated>true<") && token.is_none_or(|(_, token)| token.starts_with('<'))
-    {
-        let reason = "its list of files is incomplete, and has no continuation token: the store must support ListObjectsV2";
-        return Err(faults::store(Verdict::Failed, reason));
-    }
-    Ok(())
+/// Returns the fault for a rejected list. With such a list, `new` would forget the files that are missing, and return these again later.
+fn unlisted(bad: BadListing) -> Fault {
+    let verdict = match bad {
+        BadListing::NoList => Verdict::Retry,
+        BadListing::Incomplete => Verdict::Failed,
+    };
+    faults::store(verdict, bad.to_string())
 }
 
 /// Returns the word with which a store names its error, such as `AccessDenied`, or an empty text.
