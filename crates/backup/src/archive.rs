@@ -60,7 +60,7 @@ impl Archive {
     /// Returns the content of a file, or `None` if it does not exist.
     ///
     /// # Errors
-    /// [`BackupError::Storage`] if the file cannot be read, [`BackupError::Damaged`] if it is larger than `bytes_max`.
+    /// [`BackupError::Storage`] if the file cannot be read, [`BackupError::DamagedArchive`] if it is larger than `bytes_max`.
     pub async fn read(&self, name: &str, bytes_max: usize) -> Result<Option<Vec<u8>>, BackupError> {
         let Some(mut parts) = self.0.read(&format!("{FOLDER}/{name}")).await? else {
             return Ok(None);
@@ -70,7 +70,7 @@ impl Archive {
             content.extend_from_slice(&part);
             if content.len() > bytes_max {
                 let why = format!("{name} is larger than {bytes_max} bytes");
-                return Err(BackupError::Damaged(why));
+                return Err(BackupError::DamagedArchive(why));
             }
         }
         Ok(Some(content))
@@ -80,7 +80,7 @@ impl Archive {
     /// it.
     ///
     /// # Errors
-    /// [`BackupError::Storage`] if the file cannot be stored, [`BackupError::Damaged`] if it comes back changed.
+    /// [`BackupError::Storage`] if the file cannot be stored, or is missing or changed afterwards.
     pub async fn write(&self, name: &str, content: Bytes) -> Result<(), BackupError> {
         let mut file = self.0.create(&format!("{FOLDER}/{name}")).await?;
         if let Err(error) = file.write(content.clone()).await {
@@ -88,13 +88,25 @@ impl Archive {
             return Err(error);
         }
         file.finish().await?;
-        let stored = self.read(name, content.len()).await?;
-        if stored.as_deref() != Some(&*content) {
-            let why = format!("{name} has another content after it was written");
-            return Err(BackupError::Damaged(why));
-        }
-        Ok(())
+        check_written(name, &content, self.read(name, content.len()).await)
     }
+}
+
+/// Compares the content of a new file with the result of reading it again.
+fn check_written(
+    name: &str,
+    content: &[u8],
+    read: Result<Option<Vec<u8>>, BackupError>,
+) -> Result<(), BackupError> {
+    let why = match read {
+        Ok(Some(stored)) if stored == content => return Ok(()),
+        Ok(None) => "the file is missing after it was written",
+        Ok(Some(_)) | Err(BackupError::DamagedArchive(_)) => {
+            "the file has another content after it was written"
+        }
+        Err(error) => return Err(error),
+    };
+    Err(BackupError::storage(format!("cannot archive {name}"), &why))
 }
 
 #[cfg(test)]
@@ -118,7 +130,22 @@ mod tests {
             assert_eq!(archive.read("1/b", 7).await, Ok(None));
             assert_eq!(archive.has("1/a").await, Ok(true));
             assert_eq!(archive.has("1/b").await, Ok(false));
-            assert!(archive.read("1/a", 6).await.is_err());
+            let error = archive.read("1/a", 6).await.expect_err("too large");
+            assert!(error.to_string().starts_with("the archive is"), "{error}");
+        }
+    }
+
+    #[test]
+    fn failed_write_says_whether_the_file_is_missing_or_changed() {
+        let longer = BackupError::DamagedArchive(String::new());
+        for (read, says) in [
+            (Ok(None), "is missing"),
+            (Ok(Some(b"b".to_vec())), "has another content"),
+            (Err(longer), "has another content"),
+        ] {
+            let error = check_written("1/a", b"a", read).expect_err(says);
+            let expected = format!("cannot archive 1/a: the file {says} after it was written");
+            assert_eq!(error.to_string(), expected);
         }
     }
 }

@@ -21,6 +21,9 @@ pub enum BackupError {
     /// A file is missing, or its content has changed.
     #[error("the backup is damaged: {0}")]
     Damaged(String),
+    /// A file of the journal's archive is larger than it can be.
+    #[error("the archive is damaged: {0}")]
+    DamagedArchive(String),
     /// The folder or the bucket cannot be used at the moment.
     #[error("{what}: {reason}")]
     Storage {

@@ -380,7 +380,7 @@ impl Keeper<'_> {
         if let Some(file) = &file {
             let read = async {
                 match archive.read(&file.name, file.content.len()).await {
-                    Err(tidemill_backup::BackupError::Damaged(_)) => Ok(None),
+                    Err(tidemill_backup::BackupError::DamagedArchive(_)) => Ok(None),
                     read => read,
                 }
             };

@@ -186,6 +186,7 @@ impl From<BackupError> for Failure {
             BackupError::Damaged(_) => Self::failed("DAMAGED", text).hint(
                 "use another backup, and delete the damaged file: the next backup stores it again if it needs it",
             ),
+            BackupError::DamagedArchive(_) => Self::failed("DAMAGED", text),
             BackupError::Storage { .. } => Self::failed("STORAGE", text),
             BackupError::NoSpace(_) => Self::failed(NO_SPACE, text),
         }
