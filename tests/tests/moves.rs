@@ -102,14 +102,23 @@ async fn replicas_leave_return_and_follow_the_members_under_load() -> Result<()>
     cluster.node_mut(4).terminate().await?;
     // systemd would start it again.
     cluster.node_mut(4).launch()?;
-    until(
+    let problems = until(
         "the removed node has started and says why it idles",
         async || {
             let status = cluster.status_of(4).await.ok()?;
-            status.excluded.contains("was removed").then_some(())
+            status
+                .excluded
+                .contains("was removed")
+                .then_some(status.problems)
         },
     )
     .await?;
+    ensure!(
+        !problems
+            .iter()
+            .any(|problem| problem.text.contains("run it again")),
+        "{problems:?}"
+    );
     cluster.node_mut(4).terminate().await?;
     settles_on(&cluster, &[1, 2, 3]).await?;
     cluster.node_mut(3).kill()?;

@@ -13,9 +13,13 @@ use crate::{
 
 impl Replica {
     /// Returns a sentence for each member that does not vote in all its partitions, for replicas that move or are missing,
-    /// and for nodes that wait to be added.
+    /// and for nodes that wait to be added. Returns none while the members reject this node.
     #[must_use]
     pub fn unfinished_changes(&self) -> Vec<String> {
+        // A rejected node receives no entries, so it never learns that a change has ended, not even its own removal.
+        if self.exclusion().is_some() {
+            return Vec::new();
+        }
         let members = self.members();
         let plan = self.directory.plan();
         let mut groups = self.groups();
