@@ -138,6 +138,8 @@ pub fn verify(mut file: impl BufRead) -> std::io::Result<Verdict> {
         let read = match read {
             Ok(read) => read,
             Err(error) if is_damage(&error) => {
+                // One wrong byte garbles many later lines before the checksum reveals it.
+                verdict.problems.truncate(1);
                 let message = format!("the compressed file is damaged or cut off here: {error}");
                 verdict.problem(number + 1, message);
                 return Ok(verdict);
@@ -157,6 +159,9 @@ pub fn verify(mut file: impl BufRead) -> std::io::Result<Verdict> {
         }
         let Ok(line) = serde_json::from_slice::<Value>(&text) else {
             verdict.problem(number, "the line is not JSON (is the file truncated?)");
+            if number == 1 {
+                return Ok(verdict);
+            }
             continue;
         };
         if number == 1 {
@@ -479,14 +484,26 @@ mod tests {
         }
     }
 
+    fn pack(text: &str) -> Vec<u8> {
+        let mut packed = Vec::new();
+        let mut reader = flate2::read::GzEncoder::new(text.as_bytes(), Default::default());
+        reader.read_to_end(&mut packed).expect("packed");
+        packed
+    }
+
+    #[test]
+    fn flipped_byte_of_a_compressed_file_causes_at_most_two_problems() {
+        let sound = pack(&sample_lines().join("\n"));
+        for index in 0..sound.len() {
+            let mut file = sound.clone();
+            file[index] ^= 1;
+            let found = unpack_and_verify(file.as_slice()).expect("readable");
+            assert!(found.problems.len() <= 2, "byte {index}: {found:?}");
+        }
+    }
+
     #[test]
     fn bytes_after_the_compressed_records_are_reported() {
-        let pack = |text: &str| {
-            let mut packed = Vec::new();
-            let mut reader = flate2::read::GzEncoder::new(text.as_bytes(), Default::default());
-            reader.read_to_end(&mut packed).expect("packed");
-            packed
-        };
         let sound = pack(&(sample_lines().join("\n") + "\n"));
         for tail in [vec![], pack("user:eve"), b"user:eve".to_vec(), vec![0]] {
             let file = [sound.as_slice(), tail.as_slice()].concat();
