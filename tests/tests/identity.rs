@@ -14,6 +14,8 @@ use tidemill_sdk::{
 use tidemill_test_servers::free_address;
 use tidemill_tests::{Cluster, damage, http, until};
 
+use crate::moves::{add_node, settles_on};
+
 /// A flow whose step no worker runs, so its executions never end.
 const FLOW: &str =
     "name: kept\ngraph: {nodes: [{id: a, componentId: nobody, function: f}], edges: []}";
@@ -154,6 +156,91 @@ async fn stop_all(cluster: &mut Cluster) -> Result<()> {
 async fn start_all(cluster: &mut Cluster) -> Result<()> {
     for node in &mut cluster.nodes {
         node.launch()?;
+    }
+    Ok(())
+}
+
+/// Returns the version that a new execution of a flow runs, or `None` if the flow's partition does not start one.
+async fn running_version(client: &Client, flow: &str) -> Option<u32> {
+    let request = StartExecutionRequest {
+        flow: flow.into(),
+        ..StartExecutionRequest::default()
+    };
+    let request = GetExecutionRequest {
+        execution_id: client.start_execution(request).await.ok()?.execution_id,
+        ..GetExecutionRequest::default()
+    };
+    Some(client.send(request).await.ok()?.execution?.flow_version)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_copy_of_a_partition_gets_the_changes_of_a_newer_catalog() -> Result<()> {
+    let mut cluster = Cluster::builder(3).partitions(1).start().await?;
+    let replicas = ["cluster", "replicas", "3"];
+    cluster.cli().run(&replicas).await?.success()?;
+    add_node(&mut cluster).await?;
+    settles_on(&cluster, &[1, 2, 3]).await?;
+    let named = |name| FLOW.replace("kept", name);
+    let client = cluster.client().await?;
+    let stopped = client.apply_and_start(&named("stopped")).await?.id;
+    let deleted = client.apply_and_start(&named("deleted")).await?.id;
+    let changed = client.apply_and_start(&named("changed")).await?.id;
+    stop_all(&mut cluster).await?;
+    back_up(&cluster, "monday")?;
+    start_all(&mut cluster).await?;
+    settles_on(&cluster, &[1, 2, 3]).await?;
+
+    let client = cluster.client().await?;
+    let started = client.apply_and_start(&named("started")).await?.id;
+    let second = named("changed").replace("id: a", "id: b");
+    client.apply_and_start(&second).await?;
+    for command in [
+        &["flow", "stop", "stopped"][..],
+        &["flow", "stop", "deleted"],
+        &["flow", "delete", "deleted"],
+    ] {
+        cluster.cli().run(command).await?.success()?;
+    }
+    // Only node 4 keeps these changes, and it has only the catalog.
+    until("node 4 has the whole catalog", async || {
+        let mut applied = Vec::new();
+        for id in 1..=4 {
+            applied.push(
+                cluster
+                    .status_of(id)
+                    .await
+                    .ok()?
+                    .partitions
+                    .first()?
+                    .applied_index,
+            );
+        }
+        applied.iter().all(|one| *one <= applied[3]).then_some(())
+    })
+    .await?;
+    stop_all(&mut cluster).await?;
+    for id in 1..=3 {
+        restore(&cluster, id, "monday")?;
+    }
+    for node in &mut cluster.nodes {
+        node.set_variable("TIDEMILL_RAFT_ACCEPT_OLD_COPIES", Some("true"));
+    }
+    start_all(&mut cluster).await?;
+    until("a node has compared the flows", async || {
+        let mut logs = cluster.nodes.iter().map(|node| node.log_text());
+        logs.any(|log| log.contains("the flows are compared with the catalog"))
+            .then_some(())
+    })
+    .await?;
+    let client = cluster.client().await?;
+    for (flow, version) in [
+        (started, Some(1)),
+        (changed, Some(2)),
+        (stopped, None),
+        (deleted, None),
+    ] {
+        let found = running_version(&client, &flow).await;
+        ensure!(found == version, "{flow} runs {found:?}, not {version:?}");
     }
     Ok(())
 }

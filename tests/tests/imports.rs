@@ -46,6 +46,7 @@ const SYSTEM_READERS: &[&str] = &[
     "server/src/journal.rs",
     // Starts and stops the flows of all tenants.
     "steps/src/activator.rs",
+    "steps/src/activator/repair.rs",
     // Makes the rows of one tenant from them, to find the flow that a step calls.
     "steps/src/calls.rs",
     // The leader of the catalog renews the tokens of all tenants' connections.

@@ -25,7 +25,7 @@ async fn is_rejected(cluster: &Cluster, command: &str, why: &str) -> Result<()> 
     Ok(())
 }
 
-async fn add_node(cluster: &mut Cluster) -> Result<u64> {
+pub async fn add_node(cluster: &mut Cluster) -> Result<u64> {
     let id = cluster.launch_joining()?;
     let node = cluster.node(id);
     let (peer, grpc, http) = (&node.peer, &node.grpc, &node.http);
@@ -43,7 +43,7 @@ async fn seen_by(cluster: &Cluster, node: u64) -> Option<PartitionStatus> {
 }
 
 /// Waits until each running node knows that partition 1 is on these nodes, and has its files only if it is one of them.
-async fn settles_on(cluster: &Cluster, nodes: &[u64]) -> Result<()> {
+pub async fn settles_on(cluster: &Cluster, nodes: &[u64]) -> Result<()> {
     for id in cluster.running() {
         let has_it = nodes.contains(&id);
         until(

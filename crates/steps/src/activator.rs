@@ -7,6 +7,7 @@
 
 mod due;
 mod hold;
+mod repair;
 mod sink;
 mod watchers;
 
@@ -16,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use tidemill_core::command::CatalogCommand;
+use tidemill_core::{Rows, command::CatalogCommand};
 use tidemill_leader::{
     actor::AskError,
     peer::PeerCall,
@@ -49,9 +50,14 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 const SERVED_WAIT: Duration = Duration::from_secs(3);
 const SERVED_PAUSE: Duration = Duration::from_millis(200);
 
-/// Starts the task that arms and disarms flows while this node leads the catalog.
+/// Starts the task that arms and disarms flows while this node leads the catalog. After a start from copies of disks, it
+/// also repairs the partitions that this node leads.
 pub fn spawn(node: Arc<Node>) {
     let stop = node.shutdown.clone();
+    if node.config.accept_old_copies.is_some() {
+        let repair = repair::run(Arc::clone(&node));
+        tokio::spawn(stop.clone().run_until_cancelled_owned(repair));
+    }
     tokio::spawn(stop.run_until_cancelled_owned(run(node)));
 }
 
@@ -218,10 +224,7 @@ async fn attempt(
             HomeAnswer::Retry(reason) => Err(AskError::Unavailable(reason)),
         };
     };
-    let mut row: FlowRow = stored(&applied, &flow_key(deployment.flow))?
-        .ok_or_else(|| AskError::Corrupt(format!("the flow of {flow} is missing")))?;
-    // Partitions know only deployments.
-    row.name = qualified(&row.name, &deployment.environment);
+    let row = flow_of(&applied, flow, &deployment)?;
     let has_new_owners = get(&applied, &owners_change_key(flow))?.is_some();
     let activation = deployment.activation;
     let answer = match deployment.status {
@@ -244,37 +247,30 @@ async fn attempt(
                 return Err(AskError::Unavailable(reason));
             }
         },
-        FlowStatus::Starting => {
-            let number = deployment.version;
-            let key = flow_version_key(deployment.flow, number);
-            let version = stored::<FlowVersionRow>(&applied, &key)?.ok_or_else(|| {
-                AskError::Corrupt(format!("version {number} of {flow} is missing"))
-            })?;
-            match arm(node, flow, row, &deployment, version).await {
-                HomeAnswer::Done => CatalogCommand::Armed { flow, activation },
-                HomeAnswer::Rejected(reason) => CatalogCommand::ArmRefused {
+        FlowStatus::Starting => match arm(node, flow, row, &deployment, &applied).await? {
+            HomeAnswer::Done => CatalogCommand::Armed { flow, activation },
+            HomeAnswer::Rejected(reason) => CatalogCommand::ArmRefused {
+                flow,
+                activation,
+                reason,
+            },
+            HomeAnswer::NotServed(reason) => {
+                let since = match *not_served_since {
+                    Some((of, since)) if of == activation => since,
+                    Some(_) | None => Instant::now(),
+                };
+                *not_served_since = Some((activation, since));
+                if since.elapsed() < SERVED_WAIT {
+                    return Ok(Some(SERVED_PAUSE));
+                }
+                CatalogCommand::ArmRefused {
                     flow,
                     activation,
                     reason,
-                },
-                HomeAnswer::NotServed(reason) => {
-                    let since = match *not_served_since {
-                        Some((of, since)) if of == activation => since,
-                        Some(_) | None => Instant::now(),
-                    };
-                    *not_served_since = Some((activation, since));
-                    if since.elapsed() < SERVED_WAIT {
-                        return Ok(Some(SERVED_PAUSE));
-                    }
-                    CatalogCommand::ArmRefused {
-                        flow,
-                        activation,
-                        reason,
-                    }
                 }
-                HomeAnswer::Retry(reason) => return Err(AskError::Unavailable(reason)),
             }
-        }
+            HomeAnswer::Retry(reason) => return Err(AskError::Unavailable(reason)),
+        },
     };
     match node.catalog.ask(answer).await {
         // The home partition needs the new owners too. It must know the flow first.
@@ -286,13 +282,28 @@ async fn attempt(
     }
 }
 
+/// Returns the flow of a deployment. It has the name of the deployment, because partitions know only deployments.
+fn flow_of(
+    catalog: &dyn Rows,
+    id: FlowId,
+    deployment: &DeploymentRow,
+) -> Result<FlowRow, AskError> {
+    let mut row: FlowRow = stored(catalog, &flow_key(deployment.flow))?
+        .ok_or_else(|| AskError::Corrupt(format!("the flow of {id} is missing")))?;
+    row.name = qualified(&row.name, &deployment.environment);
+    Ok(row)
+}
+
 async fn arm(
     node: &Arc<Node>,
     flow: FlowId,
     row: FlowRow,
     deployment: &DeploymentRow,
-    version: FlowVersionRow,
-) -> HomeAnswer {
+    catalog: &(impl Rows + Sync),
+) -> Result<HomeAnswer, AskError> {
+    let number = deployment.version;
+    let version: FlowVersionRow = stored(catalog, &flow_version_key(deployment.flow, number))?
+        .ok_or_else(|| AskError::Corrupt(format!("version {number} of {flow} is missing")))?;
     let request = ArmRequest {
         flow_id: flow.to_string(),
         name: row.name,
@@ -306,7 +317,7 @@ async fn arm(
         started_by: deployment.started_by.to_string(),
         environment: deployment.environment.to_string(),
     };
-    change_home(node, flow, request).await
+    Ok(change_home(node, flow, request).await)
 }
 
 async fn disarm(
