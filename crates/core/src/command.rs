@@ -544,7 +544,8 @@ pub struct ServedTask {
     pub place: Bytes,
     /// See [`StepRow::protection`](tidemill_rows::table::StepRow::protection).
     pub protection: u64,
-    /// See [`StepRow::unsettled_since`](tidemill_rows::table::StepRow::unsettled_since).
+    /// See [`StepRow::unsettled_since`](tidemill_rows::table::StepRow::unsettled_since). If that is in the future, because the
+    /// time was set back, this is a time long ago.
     pub unsettled_since: Option<Timestamp>,
     /// For `http` steps: like [`TaskGrant::idempotency_key`], but without the input of the step. Empty in steps that began
     /// before [`Feature::StableKeys`](tidemill_types::level::Feature::StableKeys).

@@ -213,3 +213,19 @@ fn occurrence_that_a_backfill_ran_early_does_not_fire_again() {
     bench.pass(DAY_MS, 8);
     assert_eq!(bench.started_by(daily).len(), 8);
 }
+
+#[test]
+fn request_with_a_time_in_the_future_counts_as_too_old_for_its_key() {
+    let mut bench = Bench::new();
+    let flow = served::flow("").replace("fields", "retry: {maxAttempts: 2}, fields");
+    let flow = bench.arm(&flow);
+    bench.node_worker(1, 1, 1, &[]);
+    bench.start(flow, json!(1));
+    let first = bench.take().task;
+    bench.fail_after(first, json!(1), 7, false);
+    bench.set_back(DAY_MS);
+    bench.node_worker(1, 2, 1, &[]);
+    let served = bench.take().served.expect("a task for a node");
+    let since = served.unsettled_since.expect("an unknown outcome");
+    assert!(bench.now.millis_since(since) > 3_650 * DAY_MS);
+}

@@ -45,6 +45,9 @@ const TASK_BYTES: usize = 256;
 const SERVED_GRACE_MS: u64 = 10 * 60_000;
 /// A connection may run this many steps at an agent for each place that stays free. Most agents have only one connection.
 const HELD_AT_AGENT_PER_FREE: u32 = 4;
+/// Replaces the time of a request that is in the future since the time was set back. Its age is unknown, so its API may have
+/// forgotten its idempotency key. Tasks use 0 for no request.
+const LONG_AGO: Timestamp = Timestamp(1);
 
 impl Work {
     /// Returns a session that serves the function and can accept a task. Moves the session to the end of the turns.
@@ -373,7 +376,9 @@ impl Partition {
                 timeout_ms: node.timeout_ms,
                 place: step.place.clone(),
                 protection: step.protection,
-                unsettled_since: step.unsettled_since,
+                unsettled_since: step
+                    .unsettled_since
+                    .map(|since| if since > now { LONG_AGO } else { since }),
                 key_seed,
             }),
             bytes,
