@@ -124,7 +124,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     (
         "gateway",
         &[
-            "types", "api", "shares", "console", "rows", "flow", "core", "proto", "store",
+            "types", "api", "shares", "http", "console", "rows", "flow", "core", "proto", "store",
             "replica", "node", "leader", "access", "steps", "tunnel", "backup",
         ],
     ),

@@ -12,6 +12,7 @@ mod claims;
 mod connecting;
 mod pending;
 mod provider;
+mod secrets;
 #[cfg(test)]
 mod tests;
 
@@ -50,7 +51,8 @@ use self::{
     claims::Person,
     connecting::{Connecting, is_connected},
     pending::{PENDING_MS, Pending, Seal},
-    provider::{Provider, REASON_CHARS_MAX},
+    provider::{Provider, shortened},
+    secrets::Secrets,
 };
 use crate::{
     HttpCallers,
@@ -250,7 +252,9 @@ impl SignOn {
         connect: Option<Connecting>,
     ) -> Result<(HeaderValue, HeaderValue), Failure> {
         let _permit = self.permit(&self.caller(address, headers))?;
-        let documents = self.provider.documents().await?;
+        let documents = self.provider.documents().await;
+        let documents =
+            documents.map_err(|error| Secrets::of_client(self.options()).hide_in_error(&error))?;
         let next = if next.len() <= NEXT_BYTES_MAX {
             own_path(next)
         } else {
@@ -310,7 +314,12 @@ impl SignOn {
 
     /// Asks the provider who the person is, and logs the person in.
     async fn log_in(&self, answer: Answer, pending: Pending) -> Result<Response, Failure> {
-        let person = self.identify(answer, &pending).await?;
+        let code = answer.code.as_deref().unwrap_or_default();
+        let secrets = Secrets::of_login(self.options(), code, &pending);
+        let person = match self.identify(answer, &pending, &secrets).await {
+            Err(Failure::Provider(error)) => return Err(secrets.hide_in_error(&error).into()),
+            identified => identified?,
+        };
         let gateway = self.callers.gateway.get().ok_or_else(starting)?;
         if let Some(connecting) = &pending.connect
             && !connecting.is_logged_in(gateway).await?
@@ -322,7 +331,7 @@ impl SignOn {
             identity,
             name,
             display_name,
-            mut groups,
+            groups,
         } = person;
         let request = AdmitPersonRequest {
             tenant: self.options().tenant.clone(),
@@ -352,7 +361,9 @@ impl SignOn {
         }
         let subject = request.identity.unwrap_or_default().subject;
         if !admitted.has_role {
-            groups.truncate(GROUPS_SHOWN_MAX);
+            let subject = secrets.hide(&subject);
+            let groups = groups.iter().take(GROUPS_SHOWN_MAX);
+            let groups: Vec<_> = groups.map(|group| secrets.hide(group)).collect();
             tracing::warn!(
                 subject,
                 ?groups,
@@ -380,7 +391,12 @@ impl SignOn {
     }
 
     /// Finds out who the person is.
-    async fn identify(&self, answer: Answer, pending: &Pending) -> Result<Person, Failure> {
+    async fn identify(
+        &self,
+        answer: Answer,
+        pending: &Pending,
+        secrets: &Secrets,
+    ) -> Result<Person, Failure> {
         let documents = self.provider.documents().await?;
         let is_from_provider = match &answer.iss {
             Some(issuer) => *issuer == self.options().issuer,
@@ -393,11 +409,10 @@ impl SignOn {
         if let Some(error) = answer.error {
             let description = answer.error_description.unwrap_or_default();
             let reason = format!("{error}: {description}");
-            let reason = reason.chars().take(REASON_CHARS_MAX).collect();
-            return Err(Failure::Refused(reason));
+            return Err(Failure::Refused(shortened(&reason, secrets)));
         }
         let code = answer.code.context("the answer has no code")?;
-        let claims = self.provider.claims(&code, pending).await?;
+        let claims = self.provider.claims(&code, pending, secrets).await?;
         let now = clock::now().as_millis() / 1_000;
         claims::check(&claims, self.options(), &pending.nonce, now)?;
         Ok(Person::read(&claims, self.options())?)

@@ -21,7 +21,11 @@ use tidemill_types::limits::PROVIDER_ANSWER_BYTES_MAX;
 use tokio::{sync::Mutex, time::Instant};
 use url::{Url, form_urlencoded};
 
-use super::{claims::Claims, pending::Pending};
+use super::{
+    claims::Claims,
+    pending::Pending,
+    secrets::{Secrets, basic_login},
+};
 
 /// Maximum time for one request and its whole answer.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
@@ -163,14 +167,15 @@ impl Provider {
         let issuer = &self.options.issuer;
         let address = issuer.trim_end_matches('/');
         let address = endpoint(&format!("{address}/.well-known/openid-configuration"))?;
-        let discovery: Discovery = self.read(self.http.get(address.clone())).await?;
+        let secrets = Secrets::of_client(&self.options);
+        let discovery: Discovery = self.read(self.http.get(address.clone()), &secrets).await?;
         ensure!(
             discovery.issuer == *issuer,
             "access.single_sign_on.issuer: is {issuer:?}, but the document at {address} names {:?}",
             discovery.issuer
         );
         let keys = endpoint(&discovery.jwks_uri)?;
-        let keys: Keys = self.read(self.http.get(keys)).await?;
+        let keys: Keys = self.read(self.http.get(keys), &secrets).await?;
         let methods = discovery.token_endpoint_auth_methods_supported;
         Ok(Documents {
             read_at: Instant::now(),
@@ -205,7 +210,12 @@ impl Provider {
 
     /// Returns the claims of the token that the provider gives for a code. The provider accepts each code once. Only
     /// the signature of the token is checked.
-    pub(super) async fn claims(&self, code: &str, pending: &Pending) -> anyhow::Result<Claims> {
+    pub(super) async fn claims(
+        &self,
+        code: &str,
+        pending: &Pending,
+        secrets: &Secrets,
+    ) -> anyhow::Result<Claims> {
         let documents = self.documents().await?;
         let SingleSignOn {
             client_id,
@@ -226,14 +236,13 @@ impl Provider {
                 ("client_secret", client_secret.expose()),
             ]);
         } else {
-            let encoded =
-                |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
-            request = request.basic_auth(encoded(client_id), Some(encoded(client_secret.expose())));
+            let (user, password) = basic_login(&self.options);
+            request = request.basic_auth(user, Some(password));
         }
         let request = request
             .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded")
             .body(form(&fields));
-        let tokens: Tokens = self.read(request).await?;
+        let tokens: Tokens = self.read(request, secrets).await?;
         self.verify(&tokens.id_token).await
     }
 
@@ -264,7 +273,11 @@ impl Provider {
     }
 
     /// Sends a request and reads the answer, which must be JSON.
-    async fn read<T: DeserializeOwned>(&self, request: RequestBuilder) -> anyhow::Result<T> {
+    async fn read<T: DeserializeOwned>(
+        &self,
+        request: RequestBuilder,
+        secrets: &Secrets,
+    ) -> anyhow::Result<T> {
         let request = request.header(header::ACCEPT, "application/json").build()?;
         let url = request.url().clone();
         let answer = async {
@@ -282,7 +295,11 @@ impl Provider {
                 );
                 body.extend_from_slice(&part);
             }
-            ensure!(status == StatusCode::OK, "status {status}{}", reason(&body));
+            ensure!(
+                status == StatusCode::OK,
+                "status {status}{}",
+                reason(&body, secrets)
+            );
             serde_json::from_slice(&body).context("the answer has not the expected format")
         };
         answer
@@ -329,10 +346,15 @@ fn form(fields: &[(&str, &str)]) -> String {
 }
 
 /// Returns the reason that an answer with an error gives, such as `: invalid_grant`.
-fn reason(body: &[u8]) -> String {
+fn reason(body: &[u8], secrets: &Secrets) -> String {
     let answer: Value = serde_json::from_slice(body).unwrap_or_default();
     let texts = ["error", "error_description"].into_iter();
     let texts = texts.filter_map(|key| answer[key].as_str());
     let reason: String = texts.flat_map(|text| [": ", text]).collect();
-    reason.chars().take(REASON_CHARS_MAX).collect()
+    shortened(&reason, secrets)
+}
+
+/// Returns the beginning of a text from the provider, without secrets.
+pub(super) fn shortened(text: &str, secrets: &Secrets) -> String {
+    secrets.hide(text).chars().take(REASON_CHARS_MAX).collect()
 }

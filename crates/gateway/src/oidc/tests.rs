@@ -1,10 +1,14 @@
 use std::{collections::BTreeMap, net::Ipv4Addr, sync::atomic::Ordering::SeqCst};
 
-use axum::http::header::COOKIE;
+use axum::http::header::{AUTHORIZATION, COOKIE};
 use serde_json::json;
 use tidemill_node::config::SecretText;
+use tokio::net::TcpListener;
 
-use super::{provider::tests::Local, *};
+use super::{
+    provider::{REASON_CHARS_MAX, tests::Local},
+    *,
+};
 
 const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
@@ -152,4 +156,78 @@ async fn answer_needs_the_cookie_of_its_own_login() {
         let finished = sign_on.finish(ADDRESS, &headers, answer).await;
         assert!(matches!(finished, Err(Failure::Expired)));
     }
+}
+
+/// Finishes a login that must fail because of the provider, and returns the reason for the log.
+async fn reason_of(sign_on: &SignOn, answer: Answer) -> String {
+    let pending = Pending::new("/".into(), None, clock::now());
+    let headers = headers_of(sign_on, &pending);
+    let answer = Answer {
+        state: Some(pending.state),
+        code: Some("the-code-of-the-login".into()),
+        ..answer
+    };
+    match sign_on.finish(ADDRESS, &headers, answer).await {
+        Err(Failure::Provider(error)) => format!("{error:#}"),
+        Err(Failure::Refused(reason)) => reason,
+        _ => panic!("the login has not failed because of the provider"),
+    }
+}
+
+#[tokio::test]
+async fn secrets_are_hidden_if_the_provider_repeats_the_request() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = listener.local_addr().expect("it has one");
+    let routes = Router::new().fallback(|headers: HeaderMap, body: String| async move {
+        let answer = json!({
+            "error": headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()),
+            "error_description": body,
+        });
+        (StatusCode::UNAUTHORIZED, answer.to_string())
+    });
+    tokio::spawn(async move { axum::serve(listener, routes).await });
+    for (method, expected) in [
+        ("client_secret_basic", ": Basic ***: "),
+        ("client_secret_post", "&client_secret=***"),
+    ] {
+        let changes = json!({
+            "token_endpoint": format!("http://{address}/token"),
+            "token_endpoint_auth_methods_supported": [method],
+        });
+        let mut provider = Local::start(changes, Vec::new()).await.provider;
+        // The secret needs encoding, and is longer than the part of the reason that the log gets.
+        provider.options.client_secret = SecretText::new("s3/cr+t &=".repeat(30).as_str());
+        let reason = reason_of(&with(provider), Answer::default()).await;
+        for part in [expected, "&code=***&", "&code_verifier=***"] {
+            assert!(reason.contains(part), "{reason}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn secrets_are_hidden_in_the_other_texts_of_the_provider() {
+    let secret = options().client_secret.expose().to_owned();
+    let sign_on = with(Local::start(json!({}), Vec::new()).await.provider);
+    let other_issuer = Answer {
+        iss: Some(format!("{secret} the-code-of-the-login")),
+        ..Answer::default()
+    };
+    let reason = reason_of(&sign_on, other_issuer).await;
+    assert!(reason.contains("\"*** ***\""), "{reason}");
+
+    let start = "x".repeat(REASON_CHARS_MAX - 10);
+    let refusal = Answer {
+        error: Some(start.clone()),
+        error_description: Some(secret.clone()),
+        ..Answer::default()
+    };
+    assert_eq!(reason_of(&sign_on, refusal).await, format!("{start}: ***"));
+
+    let changes = json!({ "issuer": secret });
+    let sign_on = with(Local::start(changes, Vec::new()).await.provider);
+    let begun = sign_on.begin(ADDRESS, &HeaderMap::new(), "/", None).await;
+    let Err(Failure::Provider(error)) = begun else {
+        panic!("the document of another issuer was accepted");
+    };
+    assert!(error.to_string().ends_with("names \"***\""), "{error}");
 }

@@ -145,10 +145,11 @@ fn addresses_of_the_provider_must_be_encrypted() {
 #[test]
 fn error_of_the_provider_is_shortened() {
     let body = json!({ "error": "invalid_grant", "error_description": "x".repeat(999) });
-    let reason = reason(body.to_string().as_bytes());
+    let secrets = Secrets::of_client(&options());
+    let reason = reason(body.to_string().as_bytes(), &secrets);
     assert!(reason.starts_with(": invalid_grant: xxx"), "{reason}");
     assert_eq!(reason.len(), REASON_CHARS_MAX);
-    assert_eq!(super::reason(b"<html>"), "");
+    assert_eq!(super::reason(b"<html>", &secrets), "");
 }
 
 #[tokio::test]
