@@ -19,6 +19,7 @@ from tidemill._json import NoJson, encode
 from tidemill.testing import Tidemill
 
 Id = NewType("Id", int)
+ROUNDED = "expected an integer, got a float that may be rounded: send it without a fraction or an exponent"
 
 
 class Colour(enum.Enum):
@@ -59,6 +60,8 @@ VALUES: list[tuple[Any, Any, Any]] = [
     (date | str, "2026-01-31", date(2026, 1, 31)),
     (list[Literal["a", 1] | None], ["a", 1, None], ["a", 1, None]),
     (int, 10**30, 10**30),
+    (int, 2.0**53 - 1, 2**53 - 1),
+    (int | float, 1e23, 1e23),
 ]
 
 
@@ -85,6 +88,11 @@ def test_missing_date_of_pandas_is_null() -> None:
         (list[Person], [{"born": "1815-12-10", "fullName": 1}], "$[0].fullName: Input should be a valid string"),
         (int, True, "$: expected an integer, got a boolean"),
         (int, 1.5, "$: expected an integer"),
+        (int, json.loads("9007199254740993.0"), f"$: {ROUNDED}"),
+        (int, -1e23, f"$: {ROUNDED}"),
+        (dict[int, int], {"1e23": 1}, '$["1e23"]: the key is invalid: expected an integer, got a string'),
+        (dict[int, int], {"1": 1, "1.0": 2}, '$["1.0"]: two keys are the same after conversion'),
+        (dict[Decimal, int], {"0.1": 1, "0.10": 1}, '$["0.10"]: two keys are the same after conversion'),
         (Literal[1], True, "$: expected one of 1"),
         (Decimal, "NaN", "$: expected a decimal number"),
         (dict[int, int], {"a b": 1}, '$["a b"]: the key is invalid: expected an integer, got a string'),

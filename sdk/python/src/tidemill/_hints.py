@@ -130,6 +130,8 @@ def _scalar(expected: str, kinds: tuple[type, ...], parse: Converter = _same) ->
             raise _expected(expected, value)
         try:
             return parse(value)
+        except Mismatch:
+            raise
         except (ValueError, ArithmeticError):
             raise Mismatch(f"expected {expected}") from None
 
@@ -137,6 +139,11 @@ def _scalar(expected: str, kinds: tuple[type, ...], parse: Converter = _same) ->
 
 
 def _integer(number: float) -> int:
+    # The limit itself is rejected too, because parsing rounds 2**53 + 1 to it.
+    if isinstance(number, float) and abs(number) >= 2**53:
+        raise Mismatch(
+            "expected an integer, got a float that may be rounded: send it without a fraction or an exponent"
+        )
     if number != int(number):
         raise ValueError
     return int(number)
@@ -347,7 +354,13 @@ def _mapping(key: Converter, content: Converter) -> Converter:
     def convert(value: Any) -> Any:
         if not isinstance(value, dict):
             raise _expected("an object", value)
-        return {_at(name, convert_key, name): _at(name, content, one) for name, one in value.items()}
+        found = {}
+        for name, one in value.items():
+            converted = _at(name, convert_key, name)
+            if converted in found:
+                raise Mismatch("two keys are the same after conversion", member(name))
+            found[converted] = _at(name, content, one)
+        return found
 
     return convert
 
