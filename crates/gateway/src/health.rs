@@ -216,7 +216,7 @@ impl Health {
             if ahead.get() >= TIME_AHEAD_MAX.as_secs_f64() {
                 let (id, ahead) = (group.id(), duration(ahead.get()));
                 let text = format!(
-                    "the time of partition {id} is {ahead} ahead, because clocks were wrong earlier"
+                    "the time of partition {id} is {ahead} ahead of the clocks: they are behind now, or were ahead earlier"
                 );
                 found.everywhere(Kind::TimeAhead, text);
             }

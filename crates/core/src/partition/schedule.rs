@@ -153,7 +153,7 @@ impl Partition {
         Ok(())
     }
 
-    fn schedule_control(
+    pub(super) fn schedule_control(
         &self,
         flow: FlowId,
         rows: &dyn Rows,

@@ -131,42 +131,11 @@ impl Partition {
                 }
                 Ok(())
             }
-            TimerKind::ExecutionTimeout => {
-                if !self.read_outline(id, rows)? {
-                    return Ok(());
-                }
-                let execution = &mut self.executions[id];
-                let last = execution.plan.timeout_ms.map(|ms| now.plus_millis(ms));
-                let Some(due) = last.filter(|last| timer.due > *last) else {
-                    return Ok(());
-                };
-                execution.row.deadline = Some(due);
-                self.touch(id);
-                self.remove_timer(timer);
-                self.add_timer(Timer { due, ..timer });
-                Ok(())
-            }
-            TimerKind::Wait => {
-                if self.read_step(timer.step, rows)? != Some(StepState::Running) {
-                    return Ok(());
-                }
-                let (execution, step) = self.executions.step(timer.step);
-                let node = execution.node(step.node);
-                let within = node.wait_for.as_ref().map(|wait_for| wait_for.within_ms);
-                // The other waits are for a time that somebody has chosen.
-                let timeout = step
-                    .calls
-                    .as_ref()
-                    .and(node.timeout_ms)
-                    .or(within)
-                    .map(Wait::DurationMs);
-                if let Some(Wait::DurationMs(ms)) = node.wait.or(timeout)
+            TimerKind::ExecutionTimeout | TimerKind::Wait => {
+                if let Some((_, ms)) = self.measured_by(timer, rows)?
                     && timer.due > now.plus_millis(ms)
                 {
-                    let due = now.plus_millis(ms);
-                    self.change_step(timer.step, |step| step.due_at = Some(due));
-                    self.remove_timer(timer);
-                    self.add_timer(Timer { due, ..timer });
+                    self.move_timer(timer, now.plus_millis(ms));
                 }
                 Ok(())
             }
@@ -212,6 +181,72 @@ impl Partition {
                 Ok(())
             }
         }
+    }
+
+    /// Gives a corrected timer its former time again, if the time has returned to the beginning of its wait or timeout. The
+    /// set-back may have been the error then, because clocks that are behind look like clocks that were ahead. Returns false if the
+    /// timer must fire.
+    pub(super) fn undo_correction(
+        &mut self,
+        timer: Timer,
+        rows: &dyn Rows,
+    ) -> Result<bool, Damage> {
+        let created_at = Timestamp::from_millis(timer.step.execution.created_ms());
+        if !matches!(timer.kind, TimerKind::ExecutionTimeout | TimerKind::Wait)
+            || !self.writes.had_reached(created_at)
+        {
+            return Ok(false);
+        }
+        let Some((begun_at, ms)) = self.measured_by(timer, rows)? else {
+            return Ok(false);
+        };
+        let due = begun_at.plus_millis(ms);
+        let is_early = (begun_at..due).contains(&self.writes.now());
+        if is_early {
+            self.move_timer(timer, due);
+        }
+        Ok(is_early)
+    }
+
+    /// Returns the earliest time at which a wait or a timeout can have begun, and its duration in milliseconds. Returns `None` if it
+    /// has ended, or if it waits for a time that somebody has chosen.
+    fn measured_by(
+        &mut self,
+        timer: Timer,
+        rows: &dyn Rows,
+    ) -> Result<Option<(Timestamp, u64)>, Damage> {
+        let id = timer.step.execution;
+        if timer.kind == TimerKind::ExecutionTimeout {
+            if !self.read_outline(id, rows)? {
+                return Ok(None);
+            }
+            let timeout_ms = self.executions[id].plan.timeout_ms;
+            return Ok(timeout_ms.map(|ms| (Timestamp::from_millis(id.created_ms()), ms)));
+        }
+        if self.read_step(timer.step, rows)? != Some(StepState::Running) {
+            return Ok(None);
+        }
+        let (execution, step) = self.executions.step(timer.step);
+        let node = execution.node(step.node);
+        let within = node.wait_for.as_ref().map(|wait_for| wait_for.within_ms);
+        let timeout = step.calls.as_ref().and(node.timeout_ms).or(within);
+        Ok(match node.wait.or(timeout.map(Wait::DurationMs)) {
+            Some(Wait::DurationMs(ms)) => Some((step.started_at.unwrap_or(step.created_at), ms)),
+            _ => None,
+        })
+    }
+
+    /// Changes the end of a wait or a timeout that [`measured_by`](Self::measured_by) has found.
+    fn move_timer(&mut self, timer: Timer, due: Timestamp) {
+        let id = timer.step.execution;
+        if timer.kind == TimerKind::ExecutionTimeout {
+            self.executions[id].row.deadline = Some(due);
+            self.touch(id);
+        } else {
+            self.change_step(timer.step, |step| step.due_at = Some(due));
+        }
+        self.remove_timer(timer);
+        self.add_timer(Timer { due, ..timer });
     }
 
     /// Lets a schedule continue with its next occurrence after the corrected time. Occurrences that have fired too early do
@@ -261,7 +296,8 @@ impl Partition {
         Ok(())
     }
 
-    /// Returns whether an occurrence has already fired, before the partition's time was set back.
+    /// Returns whether an occurrence has already fired before the partition's time was set back, or may have, because the ledger
+    /// has forgotten it.
     pub(super) fn has_fired_early(
         &self,
         flow: FlowId,
@@ -270,6 +306,10 @@ impl Partition {
     ) -> Result<bool, Damage> {
         if !self.writes.had_reached(at) {
             return Ok(false);
+        }
+        let forgotten_to = self.schedule_control(flow, rows)?.forgotten_to;
+        if forgotten_to.is_some_and(|to| at < to) {
+            return Ok(true);
         }
         for key in [
             occurrence_key(flow, at, nominal),

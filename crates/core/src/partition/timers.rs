@@ -363,7 +363,7 @@ impl Partition {
             TimerKind::Retire | TimerKind::ForgetRequest => false,
             kind => !kind.is_of_flow() && !self.is_readable(id, rows)?,
         };
-        if stays || self.waits_for_space(timer, rows)? {
+        if stays || self.waits_for_space(timer, rows)? || self.undo_correction(timer, rows)? {
             return Ok(());
         }
         self.fire(timer, rows)

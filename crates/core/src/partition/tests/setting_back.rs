@@ -229,3 +229,47 @@ fn request_with_a_time_in_the_future_counts_as_too_old_for_its_key() {
     let since = served.unsettled_since.expect("an unknown outcome");
     assert!(bench.now.millis_since(since) > 3_650 * DAY_MS);
 }
+
+#[test]
+fn clock_that_was_behind_ends_no_wait_and_no_timeout_early() {
+    const HOUR_MS: u64 = 60 * MINUTE_MS;
+    for is_corrected in [true, false] {
+        let mut bench = Bench::with_worker(100);
+        let waits = bench.arm(
+            "name: w\ngraph:\n  nodes: [{id: a, componentId: wait, function: delay, fields: {duration: 2h}}]\n  edges: []\n",
+        );
+        let limited = bench.arm(
+            "name: t\ntimeout: 2h\ngraph:\n  nodes: [{id: a, componentId: wait, function: delay, fields: {duration: 1d}}]\n  edges: []\n",
+        );
+        let both = [waits, limited].map(|flow| bench.start(flow, json!(1)));
+        bench.advance(0);
+        bench.set_back(3 * HOUR_MS);
+        if is_corrected {
+            bench.advance(3 * HOUR_MS);
+        }
+        bench.advance(2 * HOUR_MS - MINUTE_MS);
+        assert!(both.iter().all(|id| !bench.state(*id).is_ended()));
+        bench.advance(2 * MINUTE_MS);
+        assert_eq!(
+            both.map(|id| bench.state(id)),
+            [ExecutionState::Succeeded, ExecutionState::TimedOut]
+        );
+    }
+}
+
+#[test]
+fn occurrence_that_the_ledger_has_forgotten_does_not_fire_again() {
+    let mut bench = Bench::with_config(PartitionConfig {
+        ledger_kept_ms: 60 * MINUTE_MS,
+        ..PartitionConfig::default()
+    });
+    bench.worker(1, 100);
+    let flow = bench.arm(&every_day("").replace("every: 1d", "every: 10m"));
+    bench.pass(10 * MINUTE_MS, 24);
+    bench.set_back(230 * MINUTE_MS);
+    bench.pass(10 * MINUTE_MS, 25);
+    let started = bench.started_by(flow);
+    let different: BTreeSet<_> = started.iter().collect();
+    assert_eq!(started.len(), different.len());
+    assert!(started.len() > 24, "the schedule continues");
+}
