@@ -5,9 +5,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use tempfile::TempDir;
 use tidemill_tests::{
-    Cli, Cluster,
+    Cli, Cluster, ClusterBuilder,
     campaign::tools::{Switches, Tools},
-    http, within,
+    http, tidemill_binary, within,
 };
 use tidemill_types::FlowId;
 use tokio::time::{Instant, timeout};
@@ -21,10 +21,10 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const NAP: &str = "name: nap\ngraph:\n  nodes: [{id: a, componentId: wait, function: delay, fields: {duration: 1s}}]\n  edges: []\n";
 
 /// Starts a cluster. Returns a switch for the clock of each node.
-async fn start(nodes: usize) -> Result<(Cluster, Vec<Switches>, TempDir)> {
+async fn launch(nodes: ClusterBuilder) -> Result<(Cluster, Vec<Switches>, TempDir)> {
     let folder = tempfile::tempdir()?;
     let tools = Tools::build(folder.path())?;
-    let mut cluster = Cluster::builder(nodes).prepare()?;
+    let mut cluster = nodes.prepare()?;
     let mut clocks = Vec::new();
     for node in &mut cluster.nodes {
         let switches = Switches::create(folder.path().join(node.id.to_string()))?;
@@ -35,6 +35,12 @@ async fn start(nodes: usize) -> Result<(Cluster, Vec<Switches>, TempDir)> {
     for node in &mut cluster.nodes {
         node.await_ready().await?;
     }
+    Ok((cluster, clocks, folder))
+}
+
+/// Starts a cluster with the flow `nap`. Returns a switch for the clock of each node.
+async fn start(nodes: usize) -> Result<(Cluster, Vec<Switches>, TempDir)> {
+    let (cluster, clocks, folder) = launch(Cluster::builder(nodes)).await?;
     let cli = cluster.cli();
     let apply = ["flow", "apply", "-", "--publish", "--start"];
     cli.run_with_input(&apply, NAP).await?.success()?;
@@ -251,4 +257,35 @@ async fn node_that_restarts_after_all_clocks_have_jumped_ends_no_wait() -> Resul
     let waiting = cli.json(&["execution", "get", id]).await?;
     ensure!(waiting["state"] == "running", "{waiting}");
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tokens_expire_by_the_clocks_of_most_nodes() -> Result<()> {
+    let nodes = Cluster::builder(3).settings("[access]\nrequired = true");
+    let (cluster, clocks, _folder) = launch(nodes).await?;
+    let config = cluster.node(1).config.display().to_string();
+    let create = ["admin", "create", "ada", "--config", &config];
+    let token = cluster.cli().run(&create).await?.success()?.stdout;
+    let cli = Cli::new(tidemill_binary()?, vec![cluster.node(2).endpoint()]);
+    let ask = async || {
+        let mut command = cli.command(&["whoami"]);
+        command.env("TIDEMILL_TOKEN", token.trim());
+        command.output().await.ok()
+    };
+    // The token has expired by a clock that is this far ahead.
+    let far_ms = 1_000 * DAY_MS;
+    clocks[1].skew_ms(far_ms)?;
+    within(PATIENCE, "the node that is ahead accepts it", async || {
+        ask().await?.status.success().then_some(())
+    })
+    .await?;
+    for (clock, wrong_ms) in clocks.iter().zip([far_ms, 0, far_ms]) {
+        clock.skew_ms(wrong_ms)?;
+    }
+    within(PATIENCE, "the node that is behind rejects it", async || {
+        let stderr = ask().await?.stderr;
+        let is_expired = String::from_utf8_lossy(&stderr).contains("the token has expired");
+        is_expired.then_some(())
+    })
+    .await
 }

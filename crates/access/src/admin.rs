@@ -346,7 +346,7 @@ fn operator(actor: &str) -> Scope {
 fn lasting_token() -> Token {
     let valid_ms = u64::from(TOKEN_DAYS) * 24 * 60 * 60 * 1_000;
     Token {
-        expires_at: Some(convert::timestamp(clock::now().plus_millis(valid_ms))),
+        expires_at: Some(convert::timestamp(clock::corrected().plus_millis(valid_ms))),
         ..Token::default()
     }
 }

@@ -120,7 +120,7 @@ pub async fn login_state(node: &Node, token: &str) -> CheckResult<LoginState> {
     Ok(match login {
         Some(login) if login.confirmed => LoginState::Confirmed,
         Some(login) if !login.answered_by.is_empty() => LoginState::Rejected,
-        Some(login) if login.expires_at > clock::now() => LoginState::Pending,
+        Some(login) if login.expires_at > clock::corrected() => LoginState::Pending,
         _ => LoginState::Expired,
     })
 }
@@ -141,7 +141,7 @@ pub fn find_login(
     if let Some(wait) = guesses.wait(guesser, Instant::now()) {
         return Err(refused(wait));
     }
-    let (code, now) = (typed(code), clock::now());
+    let (code, now) = (typed(code), clock::corrected());
     let mut pending = pending_logins(node)?.into_iter();
     let found = pending.find(|(_, login)| login.code == code && login.expires_at > now);
     // A right code must not clear the failures, because everybody can get one.

@@ -17,7 +17,10 @@ const SHOWN_MAX: usize = 20;
 pub(super) async fn warn(node: &Node) {
     for hour in 0_u64.. {
         sleep(Duration::from_secs(60 * 60)).await;
-        let mut tokens = node.access.table().expiring(clock::now(), DAYS * DAY_MS);
+        let mut tokens = node
+            .access
+            .table()
+            .expiring(clock::corrected(), DAYS * DAY_MS);
         node.metrics.tokens_expiring.set(tokens.len() as f64);
         let is_leader = node.catalog.leadership().borrow().is_self;
         if hour.is_multiple_of(24) && is_leader && !tokens.is_empty() {

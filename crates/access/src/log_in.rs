@@ -78,7 +78,7 @@ impl Lifetime {
     /// Returns a temporary token that begins now. It has no owner and no hash yet.
     pub fn token(self) -> Token {
         Token {
-            expires_at: Some(convert::timestamp(clock::now().plus_millis(self.ms))),
+            expires_at: Some(convert::timestamp(clock::corrected().plus_millis(self.ms))),
             idle_ms: self.idle_ms,
             temporary: true,
             ..Token::default()

@@ -47,7 +47,7 @@ impl From<Refusal> for Status {
             // If the clock is wrong, the token is not the problem.
             Refusal::Expired => &*format!(
                 "the token has expired: the clock of this node shows {}",
-                clock::now()
+                clock::corrected()
             ),
             Refusal::Disabled => "the account of this token is disabled",
             Refusal::Invitation => "an invitation is no token: open its address in a browser",

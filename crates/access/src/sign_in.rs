@@ -311,7 +311,9 @@ impl Access {
         let invitation = TokenHash::of(invitation);
         let look_up = || {
             let table = self.table.load();
-            table.invitation(&invitation, clock::now()).map(Into::into)
+            table
+                .invitation(&invitation, clock::corrected())
+                .map(Into::into)
         };
         self.find_new(look_up).await
     }
@@ -338,7 +340,7 @@ impl Access {
         if let Some(trusted) = self.trusted.find(token) {
             return Ok(trusted);
         }
-        let (table, now) = (self.table.load(), clock::now());
+        let (table, now) = (self.table.load(), clock::corrected());
         let known = table.token(token, now)?;
         known.note_use(now);
         Ok(SignedIn::from(known).with_token(*token, table.revision))
@@ -349,7 +351,7 @@ impl Access {
             return Ok(trusted);
         }
         let table = self.table.load();
-        table.token(token, clock::now()).map(Into::into)
+        table.token(token, clock::corrected()).map(Into::into)
     }
 
     /// Finds the caller of a method with this permission: a machine or an account.
@@ -373,7 +375,9 @@ impl Access {
         }
         let is_outdated = |earlier: &Credential| {
             earlier.revision != self.table.load().revision
-                || earlier.expires_at.is_some_and(|at| at <= clock::now())
+                || earlier
+                    .expires_at
+                    .is_some_and(|at| at <= clock::corrected())
         };
         match credential.filter(is_outdated) {
             Some(earlier) => earlier.check(
@@ -428,7 +432,7 @@ impl Access {
     /// Returns those of these tokens with which workers can no longer work. The tokens are named by their
     /// [marks](Credential::mark). Call [`catch_up`](super::catch_up) first, because this node may not know the newest.
     pub fn ended(&self, marks: &[u64]) -> Vec<u64> {
-        let valid = self.table.load().working(clock::now());
+        let valid = self.table.load().working(clock::corrected());
         let ended = marks.iter().filter(|mark| !valid.contains(mark));
         ended.copied().collect()
     }
@@ -482,7 +486,7 @@ async fn expired(at: Option<Timestamp>) {
     let Some(at) = at else {
         return pending().await;
     };
-    let left = at.0.saturating_sub(clock::now().0).max(0);
+    let left = at.0.saturating_sub(clock::corrected().0).max(0);
     sleep(Duration::from_micros(left.unsigned_abs())).await;
 }
 

@@ -260,7 +260,7 @@ impl SignOn {
         } else {
             "/"
         };
-        let pending = Pending::new(next.to_owned(), connect, clock::now());
+        let pending = Pending::new(next.to_owned(), connect, clock::corrected());
         let url = self.provider.login_url(&documents, &pending);
         let url = HeaderValue::from_str(url.as_str()).expect("a URL is ASCII");
         let cookies = self.callers.cookies;
@@ -303,7 +303,7 @@ impl SignOn {
         let state = answer.state.as_deref();
         let pending = state.and_then(|state| self.pending(headers, state));
         let pending = pending.ok_or(Failure::Expired)?;
-        self.attempts.begin(&caller, &pending, clock::now())?;
+        self.attempts.begin(&caller, &pending, clock::corrected())?;
         let finished = self.log_in(answer, pending).await;
         // The cluster is asked only about people whom the provider has confirmed.
         if matches!(finished, Ok(_) | Err(Failure::Cluster(_))) {
@@ -385,7 +385,7 @@ impl SignOn {
         };
         let headers = response.headers_mut();
         headers.append(SET_COOKIE, cookies.header(PENDING, "", 0));
-        let known = remember(&admitted.user, cookies, &self.seal, clock::now());
+        let known = remember(&admitted.user, cookies, &self.seal, clock::corrected());
         headers.append(SET_COOKIE, known);
         Ok(response)
     }
@@ -413,14 +413,14 @@ impl SignOn {
         }
         let code = answer.code.context("the answer has no code")?;
         let claims = self.provider.claims(&code, pending, secrets).await?;
-        let now = clock::now().as_millis() / 1_000;
+        let now = clock::corrected().as_millis() / 1_000;
         claims::check(&claims, self.options(), &pending.nonce, now)?;
         Ok(Person::read(&claims, self.options())?)
     }
 
     fn caller(&self, address: IpAddr, headers: &HeaderMap) -> Caller {
         let cookies = self.callers.cookies;
-        Caller::of(address, headers, cookies, &self.seal, clock::now())
+        Caller::of(address, headers, cookies, &self.seal, clock::corrected())
     }
 
     fn permit(&self, caller: &Caller) -> Result<Share<Caller>, Failure> {
@@ -431,7 +431,7 @@ impl SignOn {
     /// Returns the login with this `state`, if this browser has begun it.
     fn pending(&self, headers: &HeaderMap, state: &str) -> Option<Pending> {
         let cookies = self.callers.cookies.find_all(PENDING, headers);
-        let mut logins = cookies.filter_map(|cookie| self.seal.open(cookie, clock::now()));
+        let mut logins = cookies.filter_map(|cookie| self.seal.open(cookie, clock::corrected()));
         logins.find(|pending| pending.state == state)
     }
 

@@ -5,7 +5,7 @@ mod confirm;
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError, Weak,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -32,6 +32,29 @@ pub fn now() -> Timestamp {
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
     Timestamp(i64::try_from(since.as_micros()).unwrap_or(i64::MAX))
+}
+
+/// The clock of the node that runs in this process, if there is one.
+static RUNNING: Mutex<Weak<ProcessClock>> = Mutex::new(Weak::new());
+/// Whether the last comparison has found that clock wrong. Each call with a token reads the time, and needs no lock otherwise.
+static IS_CONTRADICTED: AtomicBool = AtomicBool::new(false);
+
+fn running() -> MutexGuard<'static, Weak<ProcessClock>> {
+    RUNNING.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Returns the time of the wall clock, or that of the other nodes while most of them contradict it. Tokens, logins and
+/// invitations are dated and expire by this time.
+///
+/// Unlike the time of a [`ProcessClock`], it follows a jump at once if nobody contradicts it. The jump may be a correction,
+/// and a token that has expired must not work for as long as the node holds the jump back.
+#[must_use]
+pub fn corrected() -> Timestamp {
+    if !IS_CONTRADICTED.load(Relaxed) {
+        return now();
+    }
+    let clock = running().upgrade();
+    clock.map_or_else(now, |clock| clock.corrected())
 }
 
 /// Returns the processor time that the present thread has used.
@@ -66,14 +89,17 @@ pub struct ProcessClock {
 }
 
 impl ProcessClock {
+    /// Starts the clock of this process's node. From now on, [`corrected`] uses its comparisons with other nodes.
     pub fn start() -> Arc<Self> {
-        Arc::new(Self {
+        let clock = Arc::new(Self {
             begun: Instant::now(),
             suspended: suspended(),
             clock: Mutex::new(NodeClock::new(now(), Duration::ZERO)),
             is_undecided: AtomicBool::new(false),
             confirmation: Mutex::default(),
-        })
+        });
+        *running() = Arc::downgrade(&clock);
+        clock
     }
 
     /// Returns a function that reads this clock.
@@ -90,6 +116,14 @@ impl ProcessClock {
     /// laptop that wakes up does not seem to have a wrong clock.
     fn elapsed(&self) -> Duration {
         self.begun.elapsed() + suspended().saturating_sub(self.suspended)
+    }
+
+    fn corrected(&self) -> Timestamp {
+        let clock = self.lock();
+        // The error is computed for this very reading. A stored one would be wrong just after the clock was set.
+        let (wall, steady) = (now(), self.elapsed());
+        let error_us = clock.error_ms(wall, steady).saturating_mul(1_000);
+        Timestamp(wall.0.saturating_sub(error_us))
     }
 
     fn now(&self) -> Timestamp {
@@ -127,6 +161,7 @@ impl ProcessClock {
         clock.compare(wall, steady, others);
         let (error_ms, apart_ms) = (clock.error_ms(wall, steady), clock.undecided_ms());
         drop(clock);
+        IS_CONTRADICTED.store(error_ms != 0, Relaxed);
         let is_undecided = apart_ms > 0;
         if is_undecided && !self.is_undecided.load(Relaxed) {
             tracing::warn!(

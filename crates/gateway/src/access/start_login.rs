@@ -79,7 +79,7 @@ impl Call for StartLoginRequest {
         answer?;
         let code = access::shown_code(&self.code);
         let url = public_url(&caller.gateway.node);
-        let expires_at = clock::now().plus_millis(PENDING_LOGIN_MS_MAX);
+        let expires_at = clock::corrected().plus_millis(PENDING_LOGIN_MS_MAX);
         Ok(StartLoginResponse {
             token: text.as_ref().map_or("", TokenText::expose).to_owned(),
             url: format!("{url}/login/code?code={code}"),

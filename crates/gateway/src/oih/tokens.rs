@@ -78,7 +78,7 @@ pub(super) async fn create(
         None => Owner::User(account),
     };
     let name = format!("issued-{:024x}", rand::random::<u128>() >> 32);
-    let end = lifetime.map(|ms| clock::now().plus_millis(ms.max(TOTAL_MS)));
+    let end = lifetime.map(|ms| clock::corrected().plus_millis(ms.max(TOTAL_MS)));
     let request = CreateTokenRequest {
         name: name.clone(),
         token: Some(Token {

@@ -88,8 +88,8 @@ pub async fn compare_once(replica: &Replica, clock: &ProcessClock) -> i64 {
     difference_us
 }
 
-/// Returns the other nodes whose clocks are far from the median, and by how much they are ahead. Such a node rejects all
-/// tokens as expired, so it cannot report this itself. `differences` says by how much this node is ahead of each of them,
+/// Returns the other nodes whose clocks are far from the median, and by how much they are ahead. Such a node may reject all
+/// certificates, and then cannot report this itself. `differences` says by how much this node is ahead of each of them,
 /// and `own` by how much it is ahead of the median.
 fn far(differences: &[(NodeId, i64)], own: i64) -> Vec<(NodeId, i64)> {
     // Nobody knows which of two clocks is wrong.

@@ -162,7 +162,7 @@ async fn exchange(
     let place = environment::split(&id.name).map_or("", |(_, place)| place);
     let table = node.access.table();
     // An authorization that an older release has begun names no token, so it must be begun again.
-    let holder = table.holder(own.token, clock::now());
+    let holder = table.holder(own.token, clock::corrected());
     if node.access.needs_token() && !holder.is_some_and(|it| it.has_in("connections.write", place))
     {
         return Ok(format!(
@@ -205,7 +205,7 @@ async fn find_begun(node: &Node, id: &ConnectionId, state: Hash) -> CheckResult<
         applied.borrow_and_update();
         let row = rows::applied(node, id)?.unwrap_or_default();
         let is_open = |own: &AuthorizationRow| {
-            own.state == state && own.attempt == 0 && own.expires_at > clock::now()
+            own.state == state && own.attempt == 0 && own.expires_at > clock::corrected()
         };
         if let Some(begun) = row.authorization.filter(is_open) {
             return Ok(begun);
