@@ -6,7 +6,8 @@ use bytes::{Bytes, BytesMut};
 use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::{
     Error, GetOptions, MultipartUpload, ObjectStore, PutMultipartOptions, PutOptions,
-    aws::AmazonS3Builder, path::Path,
+    aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum},
+    path::Path,
 };
 
 use super::{Parts, StoredFile, listings::CheckedListings, used_keys::UsedKeys};
@@ -39,17 +40,37 @@ fn failed(keys: &UsedKeys, doing: &str, path: &Path) -> impl Fn(Error) -> Backup
     move |error| BackupError::storage(what.clone(), &explained(&keys.hide(error.to_string())))
 }
 
-/// Puts the cause before two errors that do not name it.
+/// Puts the cause before errors that do not name it.
 fn explained(error: &str) -> String {
     // This address gives credentials to Amazon's own machines. It is asked when the environment has none.
     let cause = if error.contains("http://169.254.169.254/") {
         "there are no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"
     } else if error.contains("http://") && error.contains("builder error") {
         "the address of the store begins with http://: use https://, or set AWS_ALLOW_HTTP=true"
+    } else if error.contains("Content-MD5") || error.contains("Content-Md5") {
+        "the store needs a checksum, as buckets with object lock do: set AWS_CHECKSUM_ALGORITHM=sha256"
     } else {
         return error.to_owned();
     };
     format!("{cause} ({error})")
+}
+
+/// Adds a checksum to uploads to Amazon, whose buckets with object lock need one. Other stores get it only if the operator
+/// asks for it, because some reject the header.
+fn with_default_checksum(builder: AmazonS3Builder) -> AmazonS3Builder {
+    let choices = [
+        AmazonS3ConfigKey::Checksum,
+        AmazonS3ConfigKey::Endpoint,
+        AmazonS3ConfigKey::S3Endpoint,
+    ];
+    if choices
+        .iter()
+        .any(|key| builder.get_config_value(key).is_some())
+    {
+        builder
+    } else {
+        builder.with_checksum_algorithm(Checksum::SHA256)
+    }
 }
 
 impl Bucket {
@@ -64,7 +85,7 @@ impl Bucket {
         let first = builder.clone().build().map_err(|error| error.to_string())?;
         let keys = UsedKeys::default();
         let credentials = keys.record(Arc::clone(first.credentials()));
-        let builder = builder.with_http_connector(CheckedListings);
+        let builder = with_default_checksum(builder).with_http_connector(CheckedListings);
         let store = builder.with_credentials(credentials).build();
         let store = store.map_err(|error| error.to_string())?;
         let prefix = Path::parse(prefix).map_err(|error| error.to_string())?;
@@ -249,6 +270,31 @@ mod tests {
             .expect_err("rejected");
         let expected = "<Token-0>***</Token-0><Key>***</Key>";
         assert!(error.to_string().contains(expected), "{error}");
+    }
+
+    #[test]
+    fn only_amazon_gets_a_checksum_by_default() {
+        let checksum = |builder: AmazonS3Builder| {
+            with_default_checksum(builder).get_config_value(&AmazonS3ConfigKey::Checksum)
+        };
+        assert_eq!(checksum(AmazonS3Builder::new()).as_deref(), Some("sha256"));
+        for key in [AmazonS3ConfigKey::Endpoint, AmazonS3ConfigKey::S3Endpoint] {
+            let other = AmazonS3Builder::new().with_config(key, "https://s3.example.com");
+            assert_eq!(checksum(other), None);
+        }
+        let chosen = AmazonS3Builder::new().with_config(AmazonS3ConfigKey::Checksum, "crc64nvme");
+        assert_eq!(checksum(chosen).as_deref(), Some("crc64nvme"));
+    }
+
+    #[test]
+    fn error_names_the_variable_when_the_store_needs_a_checksum() {
+        for answer in [
+            "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object requests with Object Lock parameters",
+            "Missing required header for this request: Content-Md5.",
+        ] {
+            let error = explained(answer);
+            assert!(error.contains("AWS_CHECKSUM_ALGORITHM=sha256"), "{error}");
+        }
     }
 
     #[tokio::test]
