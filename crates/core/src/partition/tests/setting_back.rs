@@ -224,7 +224,7 @@ fn request_with_a_time_in_the_future_counts_as_too_old_for_its_key() {
     let first = bench.take().task;
     bench.fail_after(first, json!(1), 7, false);
     bench.set_back(DAY_MS);
-    bench.node_worker(1, 2, 1, &[]);
+    bench.node_worker(2, 2, 1, &[]);
     let served = bench.take().served.expect("a task for a node");
     let since = served.unsettled_since.expect("an unknown outcome");
     assert!(bench.now.millis_since(since) > 3_650 * DAY_MS);
