@@ -14,7 +14,7 @@ use tidemill_sdk::{
 use tidemill_test_servers::free_address;
 use tidemill_tests::{Cluster, damage, http, until};
 
-use crate::moves::{add_node, settles_on};
+use crate::moves::{add_node, run, settles_on};
 
 /// A flow whose step no worker runs, so its executions never end.
 const FLOW: &str =
@@ -176,8 +176,7 @@ async fn running_version(client: &Client, flow: &str) -> Option<u32> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_copy_of_a_partition_gets_the_changes_of_a_newer_catalog() -> Result<()> {
     let mut cluster = Cluster::builder(3).partitions(1).start().await?;
-    let replicas = ["cluster", "replicas", "3"];
-    cluster.cli().run(&replicas).await?.success()?;
+    run(&cluster, "replicas 3").await?;
     add_node(&mut cluster).await?;
     settles_on(&cluster, &[1, 2, 3]).await?;
     let named = |name| FLOW.replace("kept", name);
@@ -243,6 +242,48 @@ async fn old_copy_of_a_partition_gets_the_changes_of_a_newer_catalog() -> Result
         ensure!(found == version, "{flow} runs {found:?}, not {version:?}");
     }
     Ok(())
+}
+
+/// Takes partition 1 from nodes 1 and 2 with these commands. Then starts both from earlier copies, in which they are its majority.
+async fn earlier_replicas_take_part_in_no_election(commands: [&str; 2]) -> Result<()> {
+    let mut cluster = Cluster::builder(3).partitions(1).start().await?;
+    run(&cluster, "replicas 3").await?;
+    for _ in 0..2 {
+        add_node(&mut cluster).await?;
+    }
+    settles_on(&cluster, &[1, 2, 3]).await?;
+    stop_all(&mut cluster).await?;
+    back_up(&cluster, "monday")?;
+    start_all(&mut cluster).await?;
+    settles_on(&cluster, &[1, 2, 3]).await?;
+    for command in commands {
+        run(&cluster, command).await?;
+    }
+    for id in 1..=2 {
+        cluster.node_mut(id).kill()?;
+        restore(&cluster, id, "monday")?;
+    }
+    settles_on(&cluster, &[3, 4, 5]).await?;
+    for id in 1..=2 {
+        cluster.node_mut(id).launch()?;
+    }
+    for id in 1..=2 {
+        let text = "cannot take part in elections partition=1";
+        cluster.node(id).logs(text).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copies_from_before_a_move_elect_no_second_leader() -> Result<()> {
+    let moves = ["move 1 --from 1 --to 4", "move 1 --from 2 --to 5"];
+    earlier_replicas_take_part_in_no_election(moves).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copies_from_before_a_removal_elect_no_second_leader() -> Result<()> {
+    // Node 1 gets the commands, so it goes last.
+    earlier_replicas_take_part_in_no_election(["remove 2", "remove 1"]).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -10,7 +10,7 @@ use tidemill_tests::{Cluster, Load, Tmpfs, until};
 use crate::full_disk::letters;
 
 /// Runs a command of `tidemill cluster`.
-async fn run(cluster: &Cluster, command: &str) -> Result<()> {
+pub async fn run(cluster: &Cluster, command: &str) -> Result<()> {
     let args: Vec<_> = ["cluster"].into_iter().chain(command.split(' ')).collect();
     cluster.cli().run(&args).await?.success().map(drop)
 }

@@ -12,7 +12,7 @@ use futures::future::join_all;
 use tidemill_proto::peer::v1::StatusResponse;
 use tidemill_types::NodeId;
 use tokio::time::{Instant, timeout};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::{
     OldCopies, codec::log_id_from_wire, directory::Directory, group::Group, handover::ask,
@@ -69,30 +69,37 @@ pub(crate) async fn ask_and_check(
     directory: &Directory,
     node: NodeId,
 ) -> Result<StatusResponse, Status> {
-    let status = ask(directory, node).await?;
-    check_own(directory, &status);
-    Ok(status)
+    let answer = ask(directory, node).await;
+    let why = match &answer {
+        Ok(status) => check_own(directory, status),
+        // The member rejects this node. If it was removed, its copy is from the time before, and still has it as a voter.
+        Err(error) if error.code() == Code::FailedPrecondition => Some(error.message().to_owned()),
+        Err(_) => None,
+    };
+    // All replicas have one directory. The newer ones of the other partitions may be down, or have moved to other nodes.
+    if let Some(why) = why {
+        for group in directory.all() {
+            group.shared().suspect_copy(&why);
+        }
+    }
+    answer
 }
 
-/// Looks in the status of another node whether this one has an old copy, although nobody has said so.
-fn check_own(directory: &Directory, status: &StatusResponse) {
+/// Looks in the status of another node whether this one has an old copy, although nobody has said so. Also returns an
+/// earlier finding, because a replica may have opened since.
+fn check_own(directory: &Directory, status: &StatusResponse) -> Option<String> {
+    let mut found = None;
     for group in directory.all() {
         let (id, replica) = (u32::from(group.id().0), group.replica());
         let log = status.leaders.iter().find(|log| log.group == id);
         if let Some(acknowledged) = log.and_then(|log| log.acknowledged.get(&replica))
             && !status.stopped.contains(&id)
-            && group.shared().check_own_copy(replica, *acknowledged)
         {
-            // All replicas have one directory, and the newer ones of the other partitions may be down.
-            let why = format!(
-                "in partition {id}, {}",
-                group.shared().outdated().unwrap_or_default()
-            );
-            for other in directory.all() {
-                other.shared().suspect_copy(&why);
-            }
+            group.shared().check_own_copy(replica, *acknowledged);
         }
+        found = found.or_else(|| Some(format!("in partition {id}, {}", group.shared().why_old()?)));
     }
+    found
 }
 
 async fn compare_once(directory: &Directory, copies: &OldCopies, waiting: &[Group]) {

@@ -549,15 +549,22 @@ impl Shared {
 
     /// Compares this node's log with how much it has acknowledged, as another node remembers it. Otherwise, two old copies
     /// could elect each other while that node runs. After the first leader, the other node may be the one that is wrong.
-    /// Returns true if this call has found the copy to be old.
-    pub fn check_own_copy(&self, node: u64, acknowledged: u64) -> bool {
+    pub fn check_own_copy(&self, node: u64, acknowledged: u64) {
         let mut copies = lock(&self.copies);
-        let is_old = matches!(*copies, Copies::Unconfirmed)
-            && !self.is_complete(node, acknowledged, self.last_index());
-        if is_old {
+        if matches!(*copies, Copies::Unconfirmed)
+            && !self.is_complete(node, acknowledged, self.last_index())
+        {
             *copies = Copies::Old;
         }
-        is_old
+    }
+
+    /// Returns why this replica counts as an old copy, or has stopped because its history differs.
+    pub fn why_old(&self) -> Option<String> {
+        if self.is_severed() {
+            return self.fault().cloned();
+        }
+        let is_old = matches!(*lock(&self.copies), Copies::Old);
+        is_old.then(|| self.outdated()).flatten()
     }
 
     /// Votes for nobody until the first leader, because another replica on this node has an old copy.
