@@ -1,5 +1,6 @@
 //! People log in at a provider of single sign-on, with a browser that talks to several nodes.
 
+mod held_back;
 mod invitations;
 
 use std::collections::BTreeMap;

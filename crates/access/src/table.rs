@@ -61,6 +61,8 @@ struct Tenant {
     roles: BTreeMap<String, Permissions>,
     /// The accounts, by their names in the journal, such as `user:ada`.
     accounts: HashMap<Arc<str>, Account>,
+    /// The names of the users of single sign-on, by the provider and its id of the person.
+    people: HashMap<(String, String), String>,
 }
 
 struct Account {
@@ -122,6 +124,9 @@ impl Table {
                         ..Account::new(since, grants, user.disabled)
                     };
                     own.accounts.insert(user_name(&name), account);
+                    if let Some(person) = user.identity {
+                        own.people.insert((person.issuer, person.subject), name);
+                    }
                 }
                 Some(Spec::ServiceAccount(service)) => {
                     let account = Account {
@@ -268,15 +273,29 @@ impl Table {
     /// Splits the name with which a user logs in, such as `ada`, or `acme/bob` in the tenant `acme`. The user `acme/bob`
     /// of the tenant `default` is then `default/acme/bob`.
     pub fn tenant_and_user<'a>(&self, name: &'a str) -> (TenantId, &'a str) {
-        let in_tenant = name.split_once('/').and_then(|(tenant, user)| {
-            if tenant == TenantId::DEFAULT_NAME {
-                return Some((TenantId::DEFAULT, user));
-            }
-            let mut names = self.names.iter();
-            let (id, _) = names.find(|(_, known)| *known == tenant)?;
-            Some((*id, user))
-        });
+        let parts = name.split_once('/');
+        let in_tenant = parts.and_then(|(tenant, user)| Some((self.tenant_named(tenant)?, user)));
         in_tenant.unwrap_or((TenantId::DEFAULT, name))
+    }
+
+    fn tenant_named(&self, name: &str) -> Option<TenantId> {
+        if name == TenantId::DEFAULT_NAME {
+            return Some(TenantId::DEFAULT);
+        }
+        let (id, _) = self.names.iter().find(|(_, known)| *known == name)?;
+        Some(*id)
+    }
+
+    /// Finds the user of a person who logs in by single sign-on. Returns the tenant and the user's name.
+    pub fn user_of(
+        &self,
+        tenant: &str,
+        person: &v1::ExternalIdentity,
+    ) -> Option<(TenantId, String)> {
+        let tenant = self.tenant_named(tenant)?;
+        let person = (person.issuer.clone(), person.subject.clone());
+        let name = self.tenants.get(&tenant)?.people.get(&person)?;
+        Some((tenant, name.clone()))
     }
 
     /// Returns the name with which a user logs in. It is the reverse of [`tenant_and_user`](Self::tenant_and_user).
@@ -354,6 +373,7 @@ impl Tenant {
                 .map(|(name, permissions)| (name.to_owned(), permissions))
                 .collect(),
             accounts: HashMap::new(),
+            people: HashMap::new(),
         }
     }
 

@@ -10,6 +10,7 @@
 mod attempts;
 mod claims;
 mod connecting;
+mod outdated;
 mod pending;
 mod provider;
 mod secrets;
@@ -50,6 +51,7 @@ use self::{
     attempts::{Attempts, Caller, FailureLog, remember},
     claims::Person,
     connecting::{Connecting, is_connected},
+    outdated::reject_outdated,
     pending::{PENDING_MS, Pending, Seal},
     provider::{Provider, shortened},
     secrets::Secrets,
@@ -333,6 +335,7 @@ impl SignOn {
             display_name,
             groups,
         } = person;
+        reject_outdated(gateway, &self.options().tenant, &identity, &pending).await?;
         let request = AdmitPersonRequest {
             tenant: self.options().tenant.clone(),
             identity: Some(identity),

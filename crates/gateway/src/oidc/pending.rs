@@ -55,6 +55,11 @@ impl Pending {
         }
     }
 
+    /// Returns whether this time is between the beginning of the login and its expiry.
+    pub fn is_open_at(&self, at: Timestamp) -> bool {
+        at.0 < self.expires_at && self.expires_at <= at.plus_millis(PENDING_MS).0
+    }
+
     /// Returns the hash of the verifier, which the provider compares with the verifier later.
     pub fn challenge(&self) -> String {
         URL_SAFE_NO_PAD.encode(Sha256::digest(&self.verifier))
