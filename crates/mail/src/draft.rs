@@ -11,7 +11,7 @@ use tidemill_types::{
     limits::{MAIL_ATTACHMENTS_MAX, MAIL_BYTES_MAX, MAIL_RECIPIENTS_MAX},
 };
 
-use crate::mailbox::{Mailbox, check_header};
+use crate::mailbox::{Mailbox, check_header, check_no_encoded_word};
 
 /// A mail before it is encoded.
 pub(crate) struct Draft {
@@ -210,7 +210,9 @@ fn file(field: &str, item: Value, call: &Call) -> Result<File, Fault> {
     };
     let name = fields.name.filter(|name| !name.is_empty());
     let name = name.unwrap_or(fields.attachment);
-    check_header(&format!("{field}.name"), &name)?;
+    let name_field = format!("{field}.name");
+    check_header(&name_field, &name)?;
+    check_no_encoded_word(&name_field, &name)?;
     let content_type = fields.content_type.as_deref().unwrap_or(type_of(&name));
     Ok(File {
         content_type: read_type(&format!("{field}.contentType"), content_type)?,
@@ -221,6 +223,7 @@ fn file(field: &str, item: Value, call: &Call) -> Result<File, Fault> {
 
 fn read_type(field: &str, text: &str) -> Result<ContentType, Fault> {
     check_header(field, text)?;
+    check_no_encoded_word(field, text)?;
     // MIME forbids base64 for these two, and without it their lines could pass for parts of this mail.
     let lower = text.to_ascii_lowercase();
     if lower.starts_with("multipart/") || lower.starts_with("message/") {

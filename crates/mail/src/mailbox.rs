@@ -24,7 +24,10 @@ impl Mailbox {
             read_name(name.trim(), address),
             read_address(address.trim()),
         ) {
-            (Some(name), Some(address)) => Ok(Self { name, address }),
+            (Some(name), Some(address)) => {
+                check_no_encoded_word(field, address.user())?;
+                Ok(Self { name, address })
+            }
             _ => Err(Fault::field(
                 field,
                 format!(
@@ -44,6 +47,16 @@ pub(crate) fn check_header(field: &str, text: &str) -> Result<(), Fault> {
     }
     if text.contains(|c: char| c.is_control() && c != '\t') {
         let reason = "must be one line without control characters";
+        return Err(Fault::field(field, reason));
+    }
+    Ok(())
+}
+
+/// Checks a text for a place where RFC 2047 forbids encoded words. Many readers decode them there anyway, and no
+/// escape works for all of them.
+pub(crate) fn check_no_encoded_word(field: &str, text: &str) -> Result<(), Fault> {
+    if text.contains("=?") {
+        let reason = "cannot contain `=?`, because mail programs would decode it to another text";
         return Err(Fault::field(field, reason));
     }
     Ok(())

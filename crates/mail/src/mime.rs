@@ -56,7 +56,8 @@ fn headers(draft: &Draft) -> String {
             headers += &format!("{name}: {}\r\n", mailboxes.join(",\r\n "));
         }
     }
-    let subject = if is_plain(&draft.subject) {
+    // Readers drop spaces around the value of a header, unless they are encoded.
+    let subject = if is_plain(&draft.subject) && draft.subject.trim() == draft.subject {
         draft.subject.clone()
     } else {
         words(&draft.subject)

@@ -41,6 +41,23 @@ async fn no_field_can_add_a_header() {
 }
 
 #[tokio::test]
+async fn encoded_word_is_rejected_where_it_cannot_be_escaped() {
+    for field in ["from", "to", "cc", "bcc", "replyTo"] {
+        let changes = json!({field: "Ada <=?utf-8?q?eve?=@example.com>"});
+        let part = format!("`{field}`: cannot contain `=?`");
+        rejects([(changes, part.as_str())]).await;
+    }
+    for (field, text) in [
+        ("name", "=?utf-8?b?YS5leGU=?="),
+        ("contentType", "text/plain; name=\"=?utf-8?b?YS5leGU=?=\""),
+    ] {
+        let changes = json!({"attachments": [{"attachment": "payload", field: text}]});
+        let part = format!("`attachments[0].{field}`: cannot contain `=?`");
+        rejects([(changes, part.as_str())]).await;
+    }
+}
+
+#[tokio::test]
 async fn text_that_is_not_exactly_one_address_is_rejected() {
     let texts = [
         "ada",

@@ -99,6 +99,7 @@ async fn smtp_awkward_texts_arrive_unchanged() {
         "",
         "ä  ö\t🌊",
         "=?utf-8?q?a=0D=0Ab?=",
+        "  a ",
         &longest[0],
         &longest[1],
     ] {
