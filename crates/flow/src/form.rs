@@ -13,6 +13,8 @@ use crate::problem::code;
 use crate::read::fields::{Object, Reader, quoted};
 
 const FIELD_KEYS: &[&str] = &["type", "default", "optional", "description"];
+/// From 2^53 on, parsing rounds a float to another whole number: 2^53 + 1 becomes 2^53.
+const FIRST_ROUNDED_FLOAT: f64 = 9_007_199_254_740_992.0;
 const TYPES: &[(&str, FieldType)] = &[
     ("string", FieldType::String),
     ("number", FieldType::Number),
@@ -152,6 +154,11 @@ impl Form {
                     return Err(error(&field.name, format!("is missing: send {wanted}")));
                 }
                 (Some(value), _) if field.kind.admits(value) => {}
+                (Some(value), _) if field.kind.may_be_rounded(value) => {
+                    let reason = "may be rounded: from 2^53 on, send a whole number of at most 64 bits, \
+                                  without a fraction or an exponent";
+                    return Err(error(&field.name, reason.to_owned()));
+                }
                 (Some(value), _) => {
                     let reason = format!("must be {wanted}, but is {}", type_of(value));
                     return Err(error(&field.name, reason));
@@ -221,7 +228,9 @@ impl FormField {
         reader.required(&object, "type")?;
         let kind = reader.choice(&object, "type", TYPES)?;
         let default = object.get("default");
-        if let Some(default) = default.filter(|default| !kind.admits(default)) {
+        // Partitions compile published versions again, so a default that was valid must stay valid.
+        let is_wrong = |default: &&Value| !kind.admits(default) && !kind.may_be_rounded(default);
+        if let Some(default) = default.filter(is_wrong) {
             let message = format!("must be {}, but is {}", kind.in_words(), type_of(default));
             reader.error(object.at("default"), code::WRONG_TYPE, message);
         }
@@ -247,16 +256,23 @@ impl FieldType {
         found.map_or("", |(name, _)| name)
     }
 
-    /// Returns whether a value has this type. As in JSON Schema, `2.0` is an integer.
+    /// Returns whether a value has this type. As in JSON Schema, `2.0` is an integer. A float of 2^53 or more is not.
     pub fn admits(self, value: &Value) -> bool {
         match self {
             Self::String => value.is_string(),
             Self::Number => value.is_number(),
+            Self::Integer if self.may_be_rounded(value) => false,
             Self::Integer => value.as_f64().is_some_and(|number| number.fract() == 0.0),
             Self::Boolean => value.is_boolean(),
             Self::Object => value.is_object(),
             Self::Array => value.is_array(),
         }
+    }
+
+    /// Returns whether this type needs an integer, and the value is a float that is too large to keep a fraction.
+    fn may_be_rounded(self, value: &Value) -> bool {
+        let is_large = |number: f64| number.abs() >= FIRST_ROUNDED_FLOAT;
+        self == Self::Integer && value.is_f64() && value.as_f64().is_some_and(is_large)
     }
 
     const fn in_words(self) -> &'static str {
@@ -360,6 +376,28 @@ mod tests {
         let error = form.fill(&other, OtherMembers::Reject);
         let reason = error.expect_err("an unknown field").reason;
         assert!(reason.starts_with("has no field \"nite\""), "{reason}");
+    }
+
+    #[test]
+    fn integer_that_may_be_rounded_is_rejected() {
+        let form = form("{id: {type: integer, default: 1.0e+30}, n: {type: number, default: 0}}");
+        for data in [
+            "{}",
+            r#"{"id": 9007199254740991.0}"#,
+            r#"{"id": 18446744073709551615}"#,
+            r#"{"id": -9007199254740993, "n": 1e30}"#,
+        ] {
+            assert!(fill(&form, data).is_ok(), "{data}");
+        }
+        for data in [
+            r#"{"id": 9007199254740993.5}"#,
+            r#"{"id": 9007199254740992.5}"#,
+            r#"{"id": -1e30}"#,
+            r#"{"id": 18446744073709551616}"#,
+        ] {
+            let error = fill(&form, data).expect_err(data);
+            assert!(error.starts_with("data.id: may be rounded"), "{error}");
+        }
     }
 
     #[test]
