@@ -157,7 +157,11 @@ def encode(value, path="$"):
     """Returns a value as JSON. `path` names the value in errors."""
     try:
         # Most results need no conversion, and this is the fast way.
-        return dump(value)
+        data = dump(value)
+        # json.dumps writes both keys of `{1: "a", "1": "b"}`. Only a key that looks converted can be there twice.
+        if re.search(rb'"(?:[-0-9][-+.e0-9]*|true|false|null)":', data):
+            json.loads(data, object_pairs_hook=check_unique_keys)
+        return data
     except (TypeError, ValueError, RecursionError):
         pass
     try:
@@ -166,6 +170,12 @@ def encode(value, path="$"):
         raise Refused(f"{path}: contains itself, or is nested too deeply") from None
     except ValueError as error:
         raise Refused(f"{path}: {error}") from None
+
+
+def check_unique_keys(members):
+    if len(dict(members)) < len(members):
+        # `encode` then calls `plain`, which names the key.
+        raise ValueError
 
 
 def dump(value):
@@ -194,7 +204,15 @@ def plain(value, path):
         except UnicodeDecodeError:
             raise Refused(f"{path}: bytes must be text in UTF-8 here") from None
     if isinstance(value, collections.abc.Mapping):
-        return {key_of(key, path): plain(content, member(path, key)) for key, content in value.items()}
+        members = {}
+        for key, content in value.items():
+            name = key_of(key, path)
+            if not isinstance(name, str):
+                name = dump(name).decode()
+            if name in members:
+                raise Refused(f"{member(path, name)}: two keys are the same in JSON")
+            members[name] = plain(content, member(path, key))
+        return members
     if isinstance(value, (list, tuple, collections.deque)):
         return [plain(item, f"{path}[{index}]") for index, item in enumerate(value)]
     if isinstance(value, (datetime.date, datetime.time)):

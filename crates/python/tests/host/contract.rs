@@ -193,6 +193,9 @@ async fn refused_results_name_their_place() {
         ("[b'\\xff']", "$[0]: bytes must be text in UTF-8 here"),
         ("['\\ud800']", "$[0]: the text contains a lone surrogate"),
         ("{(1, 2): 3}", "$: the key (1, 2) must be a text"),
+        ("{1: 'a', '1': 'b'}", "$.1: two keys are the same in JSON"),
+        ("[{'true': 1, True: 2}]", "$[0].true: two keys are the same"),
+        ("{Color.RED: 1, b'red': 2}", "$.red: two keys are the same"),
         ("endless()", "$: contains itself, or is nested too deeply"),
         ("workflow", "$: a function is no JSON"),
         (
