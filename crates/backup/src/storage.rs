@@ -1,8 +1,8 @@
 //! The place of the backups: a folder, or a bucket with a prefix. Files have names with slashes in both.
 
+mod answers;
 mod bucket;
 mod folder;
-mod listings;
 mod used_keys;
 
 use bytes::Bytes;

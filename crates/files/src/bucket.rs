@@ -313,7 +313,7 @@ impl Drop for Unfinished {
     }
 }
 
-/// Runs a call of the library, which panics on some answers, such as a range that ends at the largest number.
+/// Runs a call of the library, which panics on some answers. The transport rejects only the known ones.
 async fn ask<T>(call: impl Future<Output = object_store::Result<T>>) -> Result<T, Refusal> {
     match AssertUnwindSafe(call).catch_unwind().await {
         Ok(result) => result.map_err(|error| Refusal::of(&error)),

@@ -10,7 +10,7 @@ use object_store::{
     path::Path,
 };
 
-use super::{Parts, StoredFile, listings::CheckedListings, used_keys::UsedKeys};
+use super::{Parts, StoredFile, answers::CheckedAnswers, used_keys::UsedKeys};
 use crate::BackupError;
 
 /// Size of the parts of a large file. S3 allows 10,000 parts, and some stores need parts of equal size.
@@ -85,7 +85,7 @@ impl Bucket {
         let first = builder.clone().build().map_err(|error| error.to_string())?;
         let keys = UsedKeys::default();
         let credentials = keys.record(Arc::clone(first.credentials()));
-        let builder = with_default_checksum(builder).with_http_connector(CheckedListings);
+        let builder = with_default_checksum(builder).with_http_connector(CheckedAnswers);
         let store = builder.with_credentials(credentials).build();
         let store = store.map_err(|error| error.to_string())?;
         let prefix = Path::parse(prefix).map_err(|error| error.to_string())?;
@@ -232,21 +232,17 @@ mod tests {
 
     use super::*;
 
-    /// Lists a bucket whose store sends these answers, one for each request.
-    async fn list(status: &str, bodies: &[&str]) -> Result<Vec<StoredFile>, BackupError> {
+    /// Returns a bucket, and a store that sends these answers, one for each request.
+    async fn serve(answers: Vec<String>) -> (Bucket, impl Future<Output = ()>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address");
         let store = async move {
-            for body in bodies {
+            for answer in answers {
                 let (mut socket, _) = listener.accept().await.expect("a connection");
                 let mut request = Vec::new();
                 while !request.ends_with(b"\r\n\r\n") {
                     request.push(socket.read_u8().await.expect("a request"));
                 }
-                let length = body.len();
-                let answer = format!(
-                    "HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"
-                );
                 socket.write_all(answer.as_bytes()).await.expect("sent");
             }
         };
@@ -257,9 +253,56 @@ mod tests {
             .with_access_key_id("id")
             .with_secret_access_key("secret-key")
             .with_token("session/token");
-        let bucket = Bucket::build(builder, "").expect("a store");
+        (Bucket::build(builder, "").expect("a store"), store)
+    }
+
+    /// Lists a bucket whose store sends these bodies, one for each request.
+    async fn list(status: &str, bodies: &[&str]) -> Result<Vec<StoredFile>, BackupError> {
+        let answers = bodies.iter().map(|body| {
+            let length = body.len();
+            format!(
+                "HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"
+            )
+        });
+        let (bucket, store) = serve(answers.collect()).await;
         let (listed, ()) = futures::future::join(bucket.list("backups"), store).await;
         listed
+    }
+
+    /// Reads a file. Each answer is a status with the rest of its headers and its body.
+    async fn read(answers: &[(&str, &str)]) -> Result<Vec<Bytes>, BackupError> {
+        let answers = answers.iter().map(|(status, rest)| {
+            format!("HTTP/1.1 {status}\r\nconnection: close\r\netag: a\r\n{rest}")
+        });
+        let (bucket, store) = serve(answers.collect()).await;
+        let reading = async {
+            let parts = bucket.read("a").await?.expect("a file");
+            parts.try_collect::<Vec<Bytes>>().await
+        };
+        futures::future::join(reading, store).await.0
+    }
+
+    #[tokio::test]
+    async fn interrupted_download_resumes_unless_the_range_is_impossible() {
+        let cut = ("200 OK", "content-length: 2\r\n\r\na");
+        let rest =
+            |last: u64| format!("content-length: 1\r\ncontent-range: bytes 1-{last}/2\r\n\r\nb");
+        let parts = read(&[cut, ("206 OK", rest(1).as_str())]).await;
+        assert_eq!(parts.expect("resumed").concat(), b"ab");
+
+        let parts = read(&[cut, ("206 OK", rest(u64::MAX).as_str())]).await;
+        let error = parts.expect_err("impossible");
+        assert!(
+            error.to_string().contains("too large for a file"),
+            "{error}"
+        );
+    }
+
+    #[tokio::test]
+    async fn download_of_an_empty_file_is_not_resumed() {
+        let cut = "content-length: 0\r\ntransfer-encoding: chunked\r\n\r\n";
+        let parts = read(&[("200 OK", cut)]).await;
+        assert!(parts.expect("empty").iter().all(Bytes::is_empty));
     }
 
     #[tokio::test]

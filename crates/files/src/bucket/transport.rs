@@ -13,7 +13,7 @@ use object_store::{
 };
 use serde_json::json;
 use tidemill_connector::{Endpoint, Fault, Login, Verdict};
-use tidemill_http::{BadListing, Client, Failure, Stage, Unreachable, check_listing};
+use tidemill_http::{BadListing, Client, Failure, Stage, Unreachable, check_listing, check_range};
 use tidemill_types::limits::FILE_PART_BYTES_MAX;
 
 use super::{odd_keys, parsers::take_turn};
@@ -65,6 +65,8 @@ impl Transport {
             .await
             .map_err(unanswered)?;
         if answer.status().is_success() {
+            check_range(answer.headers())
+                .map_err(|bad| faults::store(Verdict::Failed, bad.to_string()))?;
             if begins_upload {
                 check_size("id of an upload", answer.body().len(), TOKEN_BYTES_MAX)?;
             }

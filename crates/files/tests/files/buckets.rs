@@ -240,7 +240,9 @@ async fn impossible_range_is_an_error() {
         .files
         .piece(&rig.endpoint, "a", 0, 1, Duration::from_secs(60))
         .await;
-    assert_eq!(piece.unwrap_err().code, "FILE_STORE_FAILED");
+    let fault = piece.unwrap_err();
+    assert_eq!(fault.code, "FILE_STORE_FAILED");
+    assert!(fault.message.contains("Content-Range"), "{fault:?}");
 }
 
 #[tokio::test]
