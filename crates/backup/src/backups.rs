@@ -223,6 +223,11 @@ impl Backups {
         let (mut len, mut crc32c) = (0, 0);
         while let Some(part) = parts.try_next().await? {
             len += part.len() as u64;
+            // A hostile bucket could send for ever, and fill the disk.
+            if len > file.len {
+                let why = format!("{place} has more than the expected {} bytes", file.len);
+                return Err(BackupError::Damaged(why));
+            }
             crc32c = crc32c::crc32c_append(crc32c, &part);
             if let Some(target) = &mut target {
                 target.write_all(&part).await.map_err(failed)?;

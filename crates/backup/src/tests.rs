@@ -186,6 +186,22 @@ async fn changed_byte_is_found_in_every_file() {
     assert_eq!(backups.verify(&backup).await, Ok(()));
 }
 
+#[tokio::test]
+async fn file_is_not_read_beyond_its_length_in_the_manifest() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let [backups, _] = storages(folder.path());
+    let (backup, _) = store(&backups, SECOND, &[("CURRENT", "a")]).await;
+    let (copy, to) = (&backup.partitions[0], folder.path().join("restored"));
+    let place = backup.place(copy.partition, &copy.files[0]);
+    std::fs::write(folder.path().join(&place), "a".repeat(1000)).expect("written");
+
+    let why = format!("{place} has more than the expected 1 bytes");
+    let damaged = Err(BackupError::Damaged(why));
+    assert_eq!(backups.verify(&backup).await, damaged);
+    assert_eq!(backups.fetch(&backup, copy, &to).await, damaged);
+    assert!(std::fs::read(to.join("CURRENT")).expect("a file").len() <= 1);
+}
+
 fn is_manifest(name: &str) -> bool {
     name.starts_with("backups/")
 }
