@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Result, ensure};
 use tidemill_sdk::{
     Client,
-    api::{GetExecutionRequest, StartExecutionRequest},
+    api::{GetExecutionRequest, SetReplicasRequest, StartExecutionRequest},
 };
 use tidemill_test_servers::free_address;
 use tidemill_tests::{Cluster, damage, http, until};
@@ -447,6 +447,17 @@ async fn removed_node_reports_its_removal_and_its_id_is_never_reused() -> Result
     start(&client, 1).await.expect_err("it has no partitions");
     let hook = http::send(&cluster.node(3).http, "POST /hook/kept", &JSON, b"{}").await?;
     ensure!(hook.status == 503, "{hook:?}");
+
+    // This also holds for changes of the cluster.
+    let endpoints = [3, 1].map(|id| cluster.node(id).endpoint()).join(",");
+    let transfer = ["--endpoint", &endpoints, "cluster", "transfer", "--to", "1"];
+    cluster.cli().run(&transfer).await?.success()?;
+    let error = client.send(SetReplicasRequest { replicas: 3 }).await;
+    let error = error.expect_err("the members reject it");
+    ensure!(
+        error.code == "TM0251" && error.message.contains(removed),
+        "{error}"
+    );
 
     // Neither the removed node nor an empty one can be added with this id.
     for is_empty in [false, true] {

@@ -187,7 +187,9 @@ impl Handle for AddMemberRequest {
             // By the API's definition, a new member becomes a voter in every partition.
             voter: true,
         };
-        let added = caller.gateway.health.replica.add_member(&member).await;
+        let replica = &caller.gateway.health.replica;
+        replica.check_accepted().await.map_err(change_error)?;
+        let added = replica.add_member(&member).await;
         added.map_err(change_error)?;
         tracing::info!(node_id = %member.id, peer = member.peer, "member added");
         Ok(AddMemberResponse {})
@@ -200,6 +202,7 @@ impl Handle for RemoveMemberRequest {
 
     async fn handle(self, caller: &Caller<Arc<Cluster>>) -> Result<RemoveMemberResponse, Status> {
         let (replica, node) = (&caller.gateway.health.replica, NodeId(self.id));
+        replica.check_accepted().await.map_err(change_error)?;
         if !replica.members().iter().any(|member| member.id == node) {
             return Err(invalid("id", format!("node {node} is not a member")).into());
         }
@@ -259,7 +262,9 @@ impl Handle for SetReplicasRequest {
     const BYTES_MAX: usize = SMALL_REQUEST_BYTES_MAX;
 
     async fn handle(self, caller: &Caller<Arc<Cluster>>) -> Result<SetReplicasResponse, Status> {
-        let planned = caller.gateway.health.replica.set_replicas(self.replicas);
+        let replica = &caller.gateway.health.replica;
+        replica.check_accepted().await.map_err(change_error)?;
+        let planned = replica.set_replicas(self.replicas);
         let plan_version = planned.await.map_err(change_error)?;
         tracing::info!(replicas = self.replicas, plan_version, "replicas planned");
         Ok(SetReplicasResponse { plan_version })
@@ -279,6 +284,7 @@ impl Handle for MoveReplicaRequest {
         // No partition has the highest number, so the replica names the allowed ones.
         let id = PartitionId(u16::try_from(partition).unwrap_or(u16::MAX));
         let replica = &caller.gateway.health.replica;
+        replica.check_accepted().await.map_err(change_error)?;
         let planned = replica.move_replica(id, NodeId(from), NodeId(to));
         let plan_version = planned.await.map_err(change_error)?;
         tracing::info!(partition, from, to, plan_version, "move planned");
@@ -295,6 +301,7 @@ impl Handle for TransferLeadershipRequest {
         caller: &Caller<Arc<Cluster>>,
     ) -> Result<TransferLeadershipResponse, Status> {
         let (replica, to) = (&caller.gateway.health.replica, NodeId(self.to));
+        replica.check_accepted().await.map_err(change_error)?;
         let last = replica.partitions();
         let partitions = match self.partition {
             None => 0..=last,
