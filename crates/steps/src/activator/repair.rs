@@ -118,7 +118,11 @@ async fn repair_flow(
                 Home::Agrees => return Ok(true),
                 Home::Changes => return Ok(false),
                 Home::IsNewer => {
-                    HomeAnswer::Rejected("its copy is newer than the catalog's".into())
+                    let in_home = armed.map_or(0, |armed| armed.activation);
+                    let in_catalog = deployment.activation;
+                    HomeAnswer::Rejected(format!(
+                        "its copy is newer: it has activation {in_home}, and the catalog has {in_catalog}"
+                    ))
                 }
                 Home::LacksStart => {
                     // The workers were checked at the start, and may not have reconnected yet.
@@ -159,12 +163,13 @@ enum Home {
 
 /// Compares the rows of a flow. `owners` is the revision of its owners in the catalog.
 fn compare(deployment: &DeploymentRow, armed: Option<&ArmedFlowRow>, owners: u64) -> Home {
-    let is_active = match deployment.status {
-        FlowStatus::Starting | FlowStatus::Stopping => return Home::Changes,
-        status => status == FlowStatus::Active,
-    };
+    let status = deployment.status;
+    let is_active = matches!(status, FlowStatus::Starting | FlowStatus::Active);
+    let is_changing = matches!(status, FlowStatus::Starting | FlowStatus::Stopping);
     let Some(armed) = armed else {
-        return if is_active {
+        return if is_changing {
+            Home::Changes
+        } else if is_active {
             Home::LacksStart
         } else {
             Home::Agrees
@@ -173,8 +178,11 @@ fn compare(deployment: &DeploymentRow, armed: Option<&ArmedFlowRow>, owners: u64
     // A stop has the activation of its start, and comes after it.
     let in_home = (armed.activation, !armed.armed);
     let in_catalog = (deployment.activation, !is_active);
+    // A newer partition rejects the change in progress for ever, so the repair must not wait for its end.
     if in_home > in_catalog {
         Home::IsNewer
+    } else if is_changing {
+        Home::Changes
     } else if in_home < in_catalog && is_active {
         Home::LacksStart
     } else if in_home < in_catalog && armed.armed {
@@ -192,7 +200,7 @@ mod tests {
 
     #[test]
     fn partition_gets_only_the_changes_that_it_lacks() {
-        use FlowStatus::{Active, Inactive, Starting};
+        use FlowStatus::{Active, Inactive, Starting, Stopping};
 
         for (status, in_home, owners, expected) in [
             (Active, Some((2, true)), 0, Home::Agrees),
@@ -208,6 +216,13 @@ mod tests {
             (Inactive, Some((1, true)), 1, Home::LacksStop),
             (Inactive, Some((3, true)), 0, Home::IsNewer),
             (Starting, Some((1, true)), 0, Home::Changes),
+            (Starting, None, 0, Home::Changes),
+            (Starting, Some((2, true)), 0, Home::Changes),
+            (Starting, Some((2, false)), 0, Home::IsNewer),
+            (Starting, Some((3, true)), 0, Home::IsNewer),
+            (Stopping, Some((2, true)), 0, Home::Changes),
+            (Stopping, Some((2, false)), 0, Home::Changes),
+            (Stopping, Some((3, false)), 0, Home::IsNewer),
         ] {
             let deployment = DeploymentRow {
                 status,
