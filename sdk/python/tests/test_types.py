@@ -120,6 +120,12 @@ def circle() -> object:
         ({"a": "\ud800"}, "$.a: the text contains a lone surrogate, which UTF-8 does not allow"),
         ({(1, 2): 1}, "$: a key of the type tuple is no JSON"),
         ({Colour.RED: 1, "red": 2}, "$.red: two keys are the same in JSON"),
+        ({1: "a", "1": "b"}, '$["1"]: two keys are the same in JSON'),
+        ({"-1e+30": "a", -1e30: "b"}, '$["-1e+30"]: two keys are the same in JSON'),
+        ([{"true": 1, True: 2}], "$[0].true: two keys are the same in JSON"),
+        ({False: 1, "false": 2}, "$.false: two keys are the same in JSON"),
+        ({None: 1, "null": 2}, "$.null: two keys are the same in JSON"),
+        ({Decimal("0.1"): "a", 0.1: "b"}, '$["0.1"]: two keys are the same in JSON'),
         (circle(), "$: the value contains itself, or is nested too deeply"),
     ],
 )
@@ -127,6 +133,11 @@ def test_value_without_json_is_rejected_with_its_path(value: object, message: st
     with pytest.raises(NoJson) as caught:
         encode(value)
     assert str(caught.value) == message
+
+
+def test_keys_that_differ_in_json_are_kept() -> None:
+    assert encode({1: {"1": 0}, "1.0": 0, None: 0}) == b'{"1":{"1":0},"1.0":0,"null":0}'
+    assert encode({Colour.RED: 0, 1: 0, "1.0": 0, None: 0}) == b'{"red":0,"1":0,"1.0":0,"null":0}'
 
 
 def test_parameters_are_found_by_type_in_any_order(tidemill: Tidemill) -> None:

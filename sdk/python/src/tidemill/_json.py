@@ -6,10 +6,13 @@ import decimal
 import enum
 import json
 import math
+import re
 import uuid
 from collections import deque
 from collections.abc import Mapping
 from typing import Any
+
+_CONVERTED_KEY = re.compile(r'"(?:[-0-9][-+.e0-9]*|true|false|null)":')
 
 
 class NoJson(ValueError):
@@ -20,7 +23,11 @@ def encode(value: object) -> bytes:
     """Returns a value as JSON in UTF-8."""
     try:
         try:
-            return _encoder.encode(value).encode()
+            text = _encoder.encode(value)
+            # The encoder writes both keys of `{1: "a", "1": "b"}`. Only a key that looks converted can be there twice.
+            if _CONVERTED_KEY.search(text):
+                json.loads(text, object_pairs_hook=_check_unique_keys)
+            return text.encode()
         except (TypeError, ValueError):
             # The fast encoder neither converts keys nor knows paths.
             return _encoder.encode(_plain(value, "$")).encode()
@@ -38,6 +45,12 @@ def member(key: object) -> str:
     if isinstance(key, str):
         return f".{key}" if key.isidentifier() else f"[{json.dumps(key)}]"
     return f"[{key}]"
+
+
+def _check_unique_keys(members: list[tuple[str, object]]) -> None:
+    if len(dict(members)) < len(members):
+        # `encode` then calls `_plain`, which names the key.
+        raise ValueError
 
 
 def _simpler(value: Any) -> object:
@@ -88,9 +101,10 @@ def _plain_dict(value: dict[object, object], path: str) -> dict[object, object]:
         key = _plain(given, path)
         if isinstance(key, list | dict):
             raise NoJson(f"{path}: a key of the type {type(given).__name__} is no JSON")
-        if key in result:
-            raise NoJson(f"{path}{member(key)}: two keys are the same in JSON")
-        result[key] = _plain(content, path + member(key))
+        name = key if isinstance(key, str) else _encoder.encode(key)
+        if name in result:
+            raise NoJson(f"{path}{member(name)}: two keys are the same in JSON")
+        result[name] = _plain(content, path + member(key))
     return result
 
 
