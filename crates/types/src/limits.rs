@@ -930,6 +930,7 @@ pub const FILES_LISTED_MAX: usize = 10_000;
 /// Maximum number of entries of a folder that `file, list` looks at, whether they match or not.
 pub const FOLDER_ENTRIES_MAX: usize = 100_000;
 /// Maximum size of the part of a file that a copy holds in memory, and of one answer of a bucket.
+/// A bucket for backups or for the journal's archive may exceed it only with the content of a file.
 pub const FILE_PART_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Maximum number of parts of a file that is copied to a bucket. S3 accepts no more.
 pub const FILE_PARTS_MAX: u64 = 10_000;

@@ -1,5 +1,5 @@
 //! Checks the answers of a bucket before `object_store` reads them. With an incomplete list of files, an old backup would
-//! count as the newest one, and stored files as deleted.
+//! count as the newest one, and stored files as deleted. An endless answer would use up the memory.
 
 use std::fmt::Display;
 
@@ -9,10 +9,11 @@ use object_store::{
     ClientOptions,
     client::{
         HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
-        HttpService, ReqwestConnector,
+        HttpResponseBody, HttpService, ReqwestConnector,
     },
 };
-use tidemill_http::{check_listing, check_range};
+use tidemill_http::{check_listing, check_range, limit_body};
+use tidemill_types::limits::FILE_PART_BYTES_MAX;
 
 /// Creates the library's usual client, and adds the checks to it.
 #[derive(Debug)]
@@ -32,7 +33,11 @@ impl CheckingClient {
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let query = request.uri().query().unwrap_or_default();
         let is_listing = query.contains("list-type=");
-        let answer = self.0.execute(request).await?;
+        let asks_for_content = request.method() == "GET" && query.is_empty();
+        let mut answer = self.0.execute(request).await?;
+        if !(asks_for_content && answer.status().is_success()) {
+            answer = answer.map(limited);
+        }
         if !answer.status().is_success() {
             return Ok(answer);
         }
@@ -51,6 +56,16 @@ impl CheckingClient {
         }
         Ok(answer)
     }
+}
+
+/// Limits a body that the library may read into memory as a whole. The body is not read here, because the library repeats
+/// a request after a 503 even if its body breaks off.
+fn limited(body: HttpResponseBody) -> HttpResponseBody {
+    HttpResponseBody::new(limit_body(body, FILE_PART_BYTES_MAX, || {
+        unusable(format!(
+            "its answer has more than {FILE_PART_BYTES_MAX} bytes"
+        ))
+    }))
 }
 
 /// Returns an error after which the library does not repeat the request.

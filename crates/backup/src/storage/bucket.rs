@@ -225,6 +225,7 @@ impl NewFile {
 
 #[cfg(test)]
 mod tests {
+    use tidemill_types::limits::FILE_PART_BYTES_MAX;
     use tokio::{
         io::{AsyncReadExt as _, AsyncWriteExt as _},
         net::TcpListener,
@@ -356,6 +357,25 @@ mod tests {
                 let error = list("200 OK", &bodies).await.expect_err(body);
                 assert!(error.to_string().contains(says), "{error}");
             }
+        }
+    }
+
+    #[tokio::test]
+    async fn only_the_content_of_a_file_may_be_huge() {
+        let huge = "a".repeat(FILE_PART_BYTES_MAX + 1);
+        let rest = format!("content-length: {}\r\n\r\n{huge}", huge.len());
+        let parts = read(&[("200 OK", rest.as_str())]).await;
+        assert_eq!(parts.expect("a file").concat().len(), huge.len());
+
+        let (bucket, store) = serve(vec![format!("HTTP/1.1 200 OK\r\n{rest}")]).await;
+        let mut file = bucket.create("a").expect("a name");
+        let (begun, ()) = futures::future::join(file.send(Bytes::new()), store).await;
+        let page = list("200 OK", &[huge.as_str()]).await;
+        let refusal = read(&[("403 Forbidden", rest.as_str())]).await;
+        let says = format!("its answer has more than {FILE_PART_BYTES_MAX} bytes");
+        for result in [begun, page.map(drop), refusal.map(drop)] {
+            let error = result.expect_err("too large").to_string();
+            assert!(error.contains(&says), "{error:.300}");
         }
     }
 
