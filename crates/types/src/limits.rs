@@ -932,6 +932,9 @@ pub const FOLDER_ENTRIES_MAX: usize = 100_000;
 /// Maximum size of the part of a file that a copy holds in memory, and of one answer of a bucket.
 /// A bucket for backups or for the journal's archive may exceed it only with the content of a file.
 pub const FILE_PART_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Maximum size of one list of the files of backups or of the journal's archive in a bucket. Each file counts with its
+/// name and 40 bytes, so about 9 million files fit.
+pub const BACKUP_LIST_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// Maximum number of parts of a file that is copied to a bucket. S3 accepts no more.
 pub const FILE_PARTS_MAX: u64 = 10_000;
 /// Maximum number of connections to file stores that a node or an agent uses at the same time.

@@ -9,6 +9,7 @@ use object_store::{
     aws::{AmazonS3Builder, AmazonS3ConfigKey, Checksum},
     path::Path,
 };
+use tidemill_types::limits::BACKUP_LIST_BYTES_MAX;
 
 use super::{Parts, StoredFile, answers::CheckedAnswers, used_keys::UsedKeys};
 use crate::BackupError;
@@ -111,13 +112,23 @@ impl Bucket {
     }
 
     pub async fn list(&self, folder: &str) -> Result<Vec<StoredFile>, BackupError> {
+        self.list_within(folder, BACKUP_LIST_BYTES_MAX).await
+    }
+
+    /// Fails if the list needs more than `bytes_max` of memory. A number of files would be no bound, because the store
+    /// chooses the length of their names.
+    async fn list_within(
+        &self,
+        folder: &str,
+        bytes_max: usize,
+    ) -> Result<Vec<StoredFile>, BackupError> {
         let below = self.path(folder)?;
         // The prefix may be empty. Then the names have no slash at their beginning.
         let start = match self.prefix.len() {
             0 => 0,
             len => len + 1,
         };
-        let files = self.store.list(Some(&below)).map_ok(|file| {
+        let mut listed = self.store.list(Some(&below)).map_ok(|file| {
             let name: &str = file.location.as_ref();
             StoredFile {
                 name: name.get(start..).unwrap_or_default().to_owned(),
@@ -125,10 +136,23 @@ impl Bucket {
                 modified: file.last_modified.timestamp(),
             }
         });
-        files
-            .try_collect()
-            .await
-            .map_err(failed(&self.keys, "list", &below))
+        let failed = failed(&self.keys, "list", &below);
+        let (mut files, mut bytes) = (Vec::new(), 0);
+        while let Some(file) = listed.try_next().await.map_err(&failed)? {
+            bytes += size_of::<StoredFile>() + file.name.len();
+            if bytes > bytes_max {
+                let count = files.len();
+                let reason = format!(
+                    "the store lists more than {count} files, which need more than {bytes_max} bytes of memory"
+                );
+                return Err(BackupError::storage(
+                    format!("cannot list {below}"),
+                    &reason,
+                ));
+            }
+            files.push(file);
+        }
+        Ok(files)
     }
 
     pub async fn has(&self, name: &str) -> Result<bool, BackupError> {
@@ -377,6 +401,22 @@ mod tests {
             let error = result.expect_err("too large").to_string();
             assert!(error.contains(&says), "{error:.300}");
         }
+    }
+
+    #[tokio::test]
+    async fn list_fails_when_it_needs_too_much_memory() {
+        let bucket = Bucket::in_memory();
+        for name in ["tables/a", "tables/b"] {
+            let file = bucket.create(name).expect("a name");
+            file.finish().await.expect("written");
+        }
+        let bytes = 2 * (size_of::<StoredFile>() + "tables/a".len());
+        let files = bucket.list_within("tables", bytes).await.expect("a list");
+        assert_eq!(files.len(), 2);
+
+        let listed = bucket.list_within("tables", bytes - 1).await;
+        let error = listed.expect_err("too long");
+        assert!(error.to_string().contains("bytes of memory"), "{error}");
     }
 
     #[tokio::test]
