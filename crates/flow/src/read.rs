@@ -3,6 +3,8 @@
 //! This file knows the keys of a document, their types, and the keys that an OIH server adds. After a problem it
 //! continues with a default value, so that all problems are reported at once. [`validate()`](super::validate()) checks
 //! the values themselves.
+//!
+//! console/src/lib/document/stored.ts repeats the defaults and short forms. Add a new one there too.
 
 pub(super) mod fields;
 mod schedule;

@@ -29,9 +29,14 @@ export function differences(before: unknown, after: unknown): Difference[] {
 
 /** Same as `differences` for two JSON texts. Compares all digits of large integers, if the browser provides them. */
 export function jsonDifferences(before: string, after: string): Difference[] {
+  return differences(parseExactly(before), parseExactly(after))
+}
+
+/** Parses JSON. Large integers are of type `bigint`, if the browser provides their digits. */
+export function parseExactly(json: string): unknown {
   const exact = (_: string, value: unknown, { source = '' } = {}) =>
     !Number.isSafeInteger(value) && /^-?\d+$/.test(source) ? BigInt(source) : value
-  return differences(JSON.parse(before, exact), JSON.parse(after, exact))
+  return JSON.parse(json, exact)
 }
 
 /** Returns the name of each node or edge of a list, such as `push` or `price → push on error`. */

@@ -6,7 +6,7 @@ import { isObject, listOf } from './graph'
 const UNITS: Record<string, number> = { w: 604_800_000, d: 86_400_000, h: 3_600_000, m: 60_000, s: 1000, ms: 1 }
 
 /** Returns a duration such as `1h30m` in ms, or `undefined` if the text is none. */
-function readDuration(text: string): number | undefined {
+export function readDuration(text: string): number | undefined {
   if (!/^\s*(\d+(ms|[wdhms]))+\s*$/.test(text)) return undefined
   return [...text.matchAll(/(\d+)(ms|[wdhms])/g)].reduce(
     (sum, [, number, unit]) => sum + Number(number) * UNITS[unit],

@@ -1,9 +1,10 @@
 <script lang="ts">
   import { conflictsOf, merged } from '../../lib/document/merge'
+  import { textOf } from '../../lib/document/stored'
   import { ms } from '../../lib/time'
   import Dialog from '../../ui/Dialog.svelte'
   import Time from '../../ui/Time.svelte'
-  import { type Draft, textOf } from './draft.svelte'
+  import type { Draft } from './draft.svelte'
 
   interface Props {
     draft: Draft

@@ -31,6 +31,14 @@
     <span title={draft.reason}>Not saved yet, trying again</span>
   {:else if draft.saving === 'refused' || draft.saving === 'invalid'}
     <span class="wrong">Not saved: {draft.reason}</span>
+  {:else if draft.isMisread && draft.saving === 'saved'}
+    <span class="wrong">
+      {#if draft.text === draft.flow?.source}
+        Saved, but the server reads this YAML differently. Reload to see how.
+      {:else}
+        The stored YAML is ambiguous. This is how the server reads it.
+      {/if}
+    </span>
   {:else if !draft.canWrite}
     Read only
   {:else if draft.saving === 'saved'}

@@ -7,6 +7,7 @@
   import { ask } from '../../lib/ask.svelte'
   import { action, load } from '../../lib/data.svelte'
   import { jsonDifferences } from '../../lib/document/difference'
+  import { isMisread, textOf } from '../../lib/document/stored'
   import { DEFAULT, reference } from '../../lib/environment'
   import { route } from '../../lib/route.svelte'
   import { ms } from '../../lib/time'
@@ -19,7 +20,7 @@
   import Time from '../../ui/Time.svelte'
   import CodeEditor from './CodeEditor.svelte'
   import Differences from './Differences.svelte'
-  import { type Draft, textOf } from './draft.svelte'
+  import type { Draft } from './draft.svelte'
 
   interface Props {
     flow: Flow
@@ -135,6 +136,9 @@
             />
             <div class="content">
               {#if view === 'text'}
+                {#if isMisread(found.own)}
+                  <p class="quiet">The stored YAML is ambiguous. This is how the server reads it.</p>
+                {/if}
                 <CodeEditor label="Version {chosen}" value={found.text} language="yaml" readonly onchange={() => {}} />
               {:else if found.changes}
                 <Differences differences={found.changes} />

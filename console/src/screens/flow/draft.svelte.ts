@@ -9,7 +9,7 @@ import { Action } from '../../lib/data.svelte'
 import { setValue } from '../../lib/document/edit'
 import { readText } from '../../lib/document/flow-text'
 import { History } from '../../lib/document/history'
-import { yamlOfJson } from '../../lib/document/style'
+import { isMisread, textOf } from '../../lib/document/stored'
 import { plainName, reference, seenIn, sharedId } from '../../lib/environment'
 import { type FlowGraph, isObject, readGraph } from '../../lib/graph/graph'
 import { writeJson } from '../../lib/json/write'
@@ -59,6 +59,8 @@ export class Draft {
   theirs = $state.raw<Flow>()
   /** The draft as the server stores it. */
   flow = $state.raw<Flow>()
+  /** The server has read another flow from the stored YAML than the console does. */
+  readonly isMisread = $derived.by(() => this.flow !== undefined && isMisread(this.flow))
   /** The last revision of somebody else that has replaced the text without a conflict. 0 if there was none. */
   receivedRevision = $state.raw(0n)
   canUndo = $state.raw(false)
@@ -333,9 +335,4 @@ function nameOf(text: string): string | undefined {
 
 export function unfinishedWords({ node, label }: Unfinished): string {
   return `${label}${node && ` of ${node}`} is not JSON yet`
-}
-
-/** Returns the text of a stored draft: as somebody wrote it, or as readable YAML. */
-export function textOf(flow: { source: string; document: string }): string {
-  return flow.source || yamlOfJson(flow.document)
 }

@@ -272,3 +272,14 @@ it('draft with a hidden line break is never taken for the same change', async ()
   await vi.advanceTimersByTimeAsync(5000)
   expect(draft.saving).toBe('conflict')
 })
+
+it('draws the flow that the server has read, if the console reads another one', async () => {
+  const graph = (id: string) => `{nodes: [{id: ${id}, componentId: log, function: write}]}`
+  stored.source = `name: orders\nlabels: {x: &k <<}\n!!merge flowSettings: {graph: ${graph('shown')}}\n*k : {graph: ${graph('runs')}}\n`
+  stored.document = JSON.stringify({
+    name: 'orders',
+    graph: { nodes: [{ id: 'runs', componentId: 'log', function: 'write' }], edges: [] },
+  })
+  const draft = await open()
+  expect([draft.graph.nodes.map(({ id }) => id), draft.isMisread, draft.saving]).toEqual([['runs'], true, 'saved'])
+})
