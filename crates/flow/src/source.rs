@@ -3,6 +3,7 @@
 //! This file finds the problems that are not specific to flows: size, syntax, depth, repeated keys, and YAML that JSON
 //! cannot express. YAML aliases can make a text expand enormously, so the limits are checked while reading.
 
+mod plain;
 mod precheck;
 mod tokens;
 
@@ -71,8 +72,11 @@ pub(super) fn read(text: &str) -> Result<(Vec<Located>, Vec<Problem>), Vec<Probl
 /// Writes a document as YAML that Tidemill does not misread. If the library for YAML cannot do that, the text is JSON.
 #[must_use]
 pub fn to_yaml(document: &Value) -> String {
-    // The library neither escapes these line breaks nor quotes a key that would merge.
-    let is_safe = |yaml: &String| !yaml.contains(HIDDEN_LINE_BREAKS) && !yaml.contains("<<:");
+    // The library neither escapes these line breaks nor quotes a key that would merge. It writes a key with
+    // several lines as a block.
+    let is_safe = |yaml: &String| {
+        !yaml.contains(HIDDEN_LINE_BREAKS) && !yaml.contains("<<:") && plain::reject(yaml).is_none()
+    };
     let yaml = yaml_serde::to_string(document).ok().filter(is_safe);
     yaml.unwrap_or_else(|| {
         let escape = |json: String, letter: char| {
@@ -170,6 +174,9 @@ fn read_values(text: &str) -> Result<(Vec<Value>, Vec<Problem>), Vec<Problem>> {
         if values.len() > FLOW_DOCUMENTS_PER_TEXT_MAX {
             break;
         }
+    }
+    if let Some(problem) = plain::reject(text) {
+        return Err(vec![problem]);
     }
     // If there is only one document, pointers do not contain its position.
     if values.len() <= 1 {
@@ -466,6 +473,7 @@ mod tests {
         for document in [
             json!({ "a": "b\u{2028}c\n\u{85}" }),
             json!({ "<<": { "a": 1 } }),
+            json!({ "a\nb": 1 }),
         ] {
             let (documents, _) = read(&to_yaml(&document)).expect("valid");
             assert_eq!(documents, [(String::new(), document)]);

@@ -30,7 +30,6 @@ pub(super) fn reject(text: &str) -> Option<Problem> {
     }
     let mut definitions = BTreeMap::<&str, usize>::new();
     let mut tag = None;
-    let mut before = "";
     for token in Tokens::new(text) {
         let problem = |code, reason: &str| {
             let message = format!("line {}: {reason}", token.line);
@@ -59,17 +58,11 @@ pub(super) fn reject(text: &str) -> Option<Problem> {
                 );
                 return problem(code::LIMIT, &reason);
             }
-            // In YAML, only `<<` without quotes merges. The parser does not tell the difference.
-            Kind::Punctuation if token.text == ":" && ["\"<<\"", "'<<'"].contains(&before) => {
-                let reason = "a key cannot be called `<<` in YAML: remove the quotes to merge mappings, or write the file as JSON";
-                return problem(code::SYNTAX, reason);
-            }
             Kind::DocumentMarker => (definitions, tag) = (BTreeMap::new(), None),
             Kind::Anchor => *definitions.entry(&token.text[1..]).or_default() += 1,
             Kind::Tag => tag = Some(token.text),
             _ => tag = None,
         }
-        before = token.text;
     }
     None
 }
@@ -115,14 +108,6 @@ mod tests {
             assert!(problem.expect("rejected").message.starts_with("line 2: "));
         }
         assert_eq!(reject("a: \"\\u2028\"\r\n# b\r\n"), None);
-    }
-
-    #[test]
-    fn quoted_merge_key_is_rejected() {
-        for text in ["'<<': {a: 1}", "b: {\"<<\" : {a: 1}}", "? '<<'\n: {a: 1}"] {
-            assert!(reject(text).is_some(), "{text}");
-        }
-        assert_eq!(reject("<<: {a: '<<'}\nb: \"<<\"\nc: ['<<']"), None);
     }
 
     #[test]

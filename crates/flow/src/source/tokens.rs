@@ -10,6 +10,8 @@ pub(super) struct Token<'t> {
     pub kind: Kind,
     /// The token as written, including signs and quotes.
     pub text: &'t str,
+    /// The rest of the text. After a scalar, spaces may be missing at its start.
+    pub after: &'t str,
     /// The line on which the token begins, counted from 1.
     pub line: usize,
     /// The number of brackets and indented blocks that are open after the token.
@@ -52,6 +54,7 @@ impl<'t> Iterator for Tokens<'t> {
         Some(Token {
             kind,
             text: start[..start.len() - self.rest.len()].trim_end_matches(is_space),
+            after: self.rest,
             line,
             depth: self.brackets + self.blocks.len(),
         })
@@ -207,7 +210,7 @@ pub(super) fn is_name(letter: char) -> bool {
     letter.is_ascii_alphanumeric() || matches!(letter, '_' | '-')
 }
 
-fn ends_word(rest: &str) -> bool {
+pub(super) fn ends_word(rest: &str) -> bool {
     rest.chars().next().is_none_or(is_space)
 }
 
