@@ -1,6 +1,11 @@
-//! Checks the files in `cluster/monitoring` against the metrics of the server, and the alert rules with promtool.
+//! Checks the files in `cluster/monitoring` against the metrics of the server, and their queries with promtool.
 
-use std::{collections::BTreeSet, io::ErrorKind, path::PathBuf, process::Command};
+use std::{
+    collections::BTreeSet,
+    io::ErrorKind,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use serde_json::Value;
 use tidemill_node::metrics::Metrics;
@@ -8,6 +13,7 @@ use tidemill_node::metrics::Metrics;
 const RULES: &str = "cluster/monitoring/alerts.yml";
 const TESTS: &str = "cluster/monitoring/alerts.test.yml";
 const DASHBOARD: &str = "cluster/monitoring/dashboard.json";
+const DASHBOARD_TESTS: &str = "cluster/monitoring/dashboard.test.yml";
 const SCRAPING: &str = "cluster/monitoring/prometheus.yml";
 const GUIDE: &str = "docs/operations.md";
 
@@ -18,6 +24,25 @@ fn path(file: &str) -> PathBuf {
 
 fn read(file: &str) -> String {
     std::fs::read_to_string(path(file)).unwrap_or_else(|error| panic!("{file}: {error}"))
+}
+
+/// Runs promtool on a file, and panics with its output if it fails.
+fn promtool(args: &[&str], file: &Path) {
+    let output = match Command::new("promtool").args(args).arg(file).output() {
+        Ok(output) => output,
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            panic!("promtool is missing; install it with: .ci/deps.sh test")
+        }
+        Err(error) => panic!("promtool: {error}"),
+    };
+    let (out, error) = (&output.stdout, &output.stderr);
+    assert!(
+        output.status.success(),
+        "{}:\n{}{}",
+        file.display(),
+        String::from_utf8_lossy(out),
+        String::from_utf8_lossy(error)
+    );
 }
 
 /// Returns the names of all series that the server can have.
@@ -47,7 +72,7 @@ fn metrics_in(text: &str) -> BTreeSet<&str> {
 #[test]
 fn monitoring_uses_only_metrics_that_exist() {
     let series = series();
-    for file in [RULES, TESTS, DASHBOARD, GUIDE] {
+    for file in [RULES, TESTS, DASHBOARD, DASHBOARD_TESTS, GUIDE] {
         let text = read(file);
         let metrics = metrics_in(&text);
         assert!(!metrics.is_empty(), "{file} names no metric");
@@ -121,19 +146,24 @@ fn promtool_accepts_the_rules_and_their_tests() {
         (&["test", "rules"], TESTS),
         (&["check", "config", "--syntax-only"], SCRAPING),
     ] {
-        let output = match Command::new("promtool").args(args).arg(path(file)).output() {
-            Ok(output) => output,
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                panic!("promtool is missing; install it with: .ci/deps.sh test")
-            }
-            Err(error) => panic!("promtool: {error}"),
-        };
-        let (out, error) = (&output.stdout, &output.stderr);
-        assert!(
-            output.status.success(),
-            "{file}:\n{}{}",
-            String::from_utf8_lossy(out),
-            String::from_utf8_lossy(error)
-        );
+        promtool(args, &path(file));
     }
+}
+
+#[test]
+fn panels_count_the_first_events_of_a_counter() {
+    let dashboard: Value = serde_json::from_str(&read(DASHBOARD)).expect("JSON");
+    let mut tests = read(DASHBOARD_TESTS);
+    for panel in dashboard["panels"].as_array().expect("panels") {
+        let title = panel["title"].as_str().expect("a title");
+        for target in panel["targets"].as_array().into_iter().flatten() {
+            let id = target["refId"].as_str().expect("a refId");
+            // A string of JSON is also one of YAML.
+            tests = tests.replace(&format!("<{title}: {id}>"), &target["expr"].to_string());
+        }
+    }
+    let folder = tempfile::tempdir().expect("a folder");
+    let file = folder.path().join("dashboard.test.yml");
+    std::fs::write(&file, tests).expect("the tests are written");
+    promtool(&["test", "rules"], &file);
 }
