@@ -5,6 +5,7 @@
 mod columns;
 mod dates;
 mod fields;
+mod growth;
 mod kept;
 mod misread;
 mod numbers;
@@ -29,6 +30,7 @@ use tidemill_types::{
 
 use self::{
     fields::Fields,
+    growth::Growth,
     kept::Kept,
     page::{Page, Position},
     unpack::{Digest, MAGIC_BYTES, Unpacked},
@@ -154,6 +156,7 @@ impl<P: Pieces> Files<P> {
             };
             Page::first(Arc::clone(&fields), format, call.bytes_max)
         };
+        let growth = Growth::of_file(source.size());
         if let Some((_, bytes)) = &unpacked {
             source.origin = Origin::Memory(bytes.clone());
         }
@@ -177,7 +180,20 @@ impl<P: Pieces> Files<P> {
             is_last = source.fetch(offset, piece_bytes, &mut window).await?;
         }
 
+        growth.check(&page)?;
         let (rows, position) = page.finish();
+        if let (None, Origin::Memory(table), Some(position)) =
+            (&call.page, &source.origin, &position)
+            && growth.can_check_rest()
+        {
+            let (table, position, bytes_max) = (table.clone(), position.clone(), call.bytes_max);
+            let fields = Arc::clone(&fields);
+            threads
+                .run(call.tier, move |stop| {
+                    growth.check_rest(&table, &fields, position, bytes_max, stop)
+                })
+                .await?;
+        }
         match (&unpacked, &position) {
             (Some((digest, bytes)), Some(_)) => {
                 self.kept.put(call.tier.tenant, *digest, bytes.clone())

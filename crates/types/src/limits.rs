@@ -900,6 +900,12 @@ pub const TABLE_ROW_BYTES_MAX: usize = 1024 * 1024;
 pub const TABLE_HEADER_BYTES_MAX: usize = 32 * 1024;
 /// Maximum size of an Excel, gzip or zip file: packed, unpacked, and as rows in memory.
 pub const TABLE_UNPACKED_BYTES_MAX: usize = 100 * 1000 * 1000;
+/// Maximum size of all rows that `table` reads from a file, as a multiple of the file's size before unpacking.
+pub const TABLE_GROWTH_MAX: u64 = 200;
+/// Size that the rows of a table may always have together, however small its file is.
+pub const TABLE_GROWTH_FREE_BYTES: u64 = 10 * 1000 * 1000;
+/// Size that each row of a table counts in addition to its JSON, because it may become a message and a step.
+pub const TABLE_ROW_OVERHEAD_BYTES: u64 = 200;
 /// Maximum number of entries in an Excel or zip file.
 pub const TABLE_ZIP_ENTRIES_MAX: usize = 10_000;
 /// Maximum number of bytes that are read to find and list the entries of an Excel or zip file.

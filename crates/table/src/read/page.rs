@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use tidemill_connector::Fault;
 use tidemill_types::limits::{
-    CONNECTOR_PAGE_ITEMS_MAX, TABLE_HEADER_BYTES_MAX, TABLE_ROW_BYTES_MAX,
+    CONNECTOR_PAGE_ITEMS_MAX, TABLE_HEADER_BYTES_MAX, TABLE_ROW_BYTES_MAX, TABLE_ROW_OVERHEAD_BYTES,
 };
 
 use super::{
@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// Everything that a page needs to know about the file before it.
-#[derive(Deserialize, Serialize)]
+#[derive(Clone, Deserialize, Serialize)]
 pub struct Position {
     pub offset: u64,
     line: u64,
@@ -37,6 +37,9 @@ pub struct Position {
     delimiter: Option<Delimiter>,
     /// A column without a name has an empty one.
     header: Vec<String>,
+    /// The size of all earlier rows, with their overhead. An older release ignores it, and leaves it out.
+    #[serde(default)]
+    total_bytes: u64,
 }
 
 /// The part of the file that comes next.
@@ -78,6 +81,7 @@ impl Page {
             charset: charset.unwrap_or_default(),
             delimiter: fields.delimiter,
             header: Vec::new(),
+            total_bytes: 0,
         };
         Self {
             stage,
@@ -101,6 +105,11 @@ impl Page {
     /// Returns the offset of the first byte that is not used yet.
     pub const fn offset(&self) -> u64 {
         self.position.offset
+    }
+
+    /// Returns the size of the rows of this page and of all earlier ones, with their overhead.
+    pub const fn total_bytes(&self) -> u64 {
+        self.position.total_bytes
     }
 
     /// Returns true once a row of the next page was seen. So the last page is never empty, unless it is the only one.
@@ -380,6 +389,9 @@ impl Page {
         let bytes = row.len() + 1;
         if bytes <= self.bytes_left {
             self.bytes_left -= bytes;
+            self.position.total_bytes = self
+                .total_bytes()
+                .saturating_add(bytes as u64 + TABLE_ROW_OVERHEAD_BYTES);
             self.rows
                 .extend([if self.count > 0 { "," } else { "" }, &row]);
             self.count += 1;

@@ -2,6 +2,7 @@
 
 mod bombs;
 mod excel;
+mod growth;
 mod pages;
 mod store;
 mod text;

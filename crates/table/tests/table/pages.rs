@@ -177,7 +177,7 @@ async fn slow_servers_leave_room_for_the_packed_files_of_others() {
 
 #[tokio::test]
 async fn more_large_packed_tables_than_places_are_read_one_after_the_other() {
-    let file = gzip((numbers(1) + &"0,x\n".repeat(2_200_000)).as_bytes());
+    let file = gzip(numbers(1_000_000).as_bytes());
     let table = Arc::new(Table::new(Store::new(file, usize::MAX)));
     let mut steps = tokio::task::JoinSet::new();
     for _ in 0..3 * TABLE_UNPACKING_MAX {
