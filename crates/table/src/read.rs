@@ -2,6 +2,7 @@
 //!
 //! A page is found by its byte offset. Excel, gzip and zip files cannot seek, so they are unpacked first.
 
+mod amounts;
 mod columns;
 mod dates;
 mod fields;

@@ -12,6 +12,7 @@ use tidemill_connector::Fault;
 use tidemill_types::limits::{TABLE_ROW_BYTES_MAX, TABLE_UNPACKED_BYTES_MAX};
 
 use super::{
+    amounts,
     columns::Cell,
     misread::{Misread, Search},
     page::row_too_large,
@@ -26,8 +27,8 @@ use crate::{
 /// The number of a row, and its cells with the indexes of their columns.
 pub type SheetRow = (u64, Vec<(usize, Cell)>);
 
-/// Returns the rows of the named sheet, or of the first visible one.
-pub fn rows(mut zip: Zip, name: Option<&str>, stop: &Stop) -> Result<Vec<u8>, Fault> {
+/// Returns the rows of the named sheet, or of the first visible one, and whether calamine took an amount for a date.
+pub fn rows(mut zip: Zip, name: Option<&str>, stop: &Stop) -> Result<(Vec<u8>, bool), Fault> {
     let parts = inspect(&mut zip, stop)?;
     let file = zip.into_inner();
     let read_until = file.read_until.clone();
@@ -48,12 +49,14 @@ pub fn rows(mut zip: Zip, name: Option<&str>, stop: &Stop) -> Result<Vec<u8>, Fa
         )));
     };
     let is_1904 = workbook.has_1904_epoch();
+    let amounts = amounts::find(&mut workbook, &name, stop)?;
+    let mut has_amounts = false;
     // A `Range` would allocate for all empty cells between the first and the last one.
     let mut cells = workbook.worksheet_cells_reader(&name).map_err(damaged)?;
     // calamine does not reveal which part holds the sheet, but it has just read from that part.
     let part = parts.range(..read_until.get()).next_back();
     let misread = part.and_then(|(_, misread)| *misread);
-    let (mut lines, mut previous, mut count) = (Vec::new(), None, 0);
+    let (mut lines, mut previous, mut count) = (Vec::new(), None, 0_usize);
     let (mut row, mut row_bytes): (SheetRow, usize) = Default::default();
     while let Some(record) = cells.next_cell_with_formula_metadata().map_err(damaged)? {
         stop.check()?;
@@ -65,12 +68,19 @@ pub fn rows(mut zip: Zip, name: Option<&str>, stop: &Stop) -> Result<Vec<u8>, Fa
             append(&mut lines, &row)?;
             (row, row_bytes) = ((line, Vec::new()), 0);
         }
+        let value = match record.value {
+            DataRef::DateTime(date) if amounts.get(count) == Some(&true) => {
+                has_amounts = true;
+                DataRef::Float(date.as_f64())
+            }
+            other => other,
+        };
         count += 1;
         if let Some(misread) = misread.filter(|misread| misread.number == count) {
             let fault = faults::cell(misread.reason);
             return Err(at(fault, line, Some(record.pos.1 as usize + 1)));
         }
-        let Some(cell) = cell(record.value, record.formula.is_some(), is_1904) else {
+        let Some(cell) = cell(value, record.formula.is_some(), is_1904) else {
             continue;
         };
         // One row can repeat a long shared text thousands of times.
@@ -85,7 +95,7 @@ pub fn rows(mut zip: Zip, name: Option<&str>, stop: &Stop) -> Result<Vec<u8>, Fa
         row.1.push((record.pos.1 as usize, cell));
     }
     append(&mut lines, &row)?;
-    Ok(lines)
+    Ok((lines, has_amounts))
 }
 
 fn append(lines: &mut Vec<u8>, row: &SheetRow) -> Result<(), Fault> {

@@ -68,7 +68,7 @@ pub fn unpack(
     stop: &Stop,
 ) -> Result<Unpacked, Fault> {
     let choice = serde_json::json!([fields.format, fields.sheet]).to_string();
-    let digest = Sha256::new_with_prefix(choice)
+    let mut digest: Digest = Sha256::new_with_prefix(choice)
         .chain_update(&bytes)
         .finalize()
         .into();
@@ -89,7 +89,12 @@ pub fn unpack(
             ));
         }
         format = Some(Format::Xlsx);
-        bytes = sheet::rows(zip, fields.sheet.as_deref(), stop)?;
+        let (rows, has_amounts) = sheet::rows(zip, fields.sheet.as_deref(), stop)?;
+        bytes = rows;
+        // An older release has dates in these rows, so its offsets differ. Neither may continue a page of the other.
+        if has_amounts {
+            digest = Sha256::digest(digest).into();
+        }
     } else {
         text_format(format, &bytes)?;
     }

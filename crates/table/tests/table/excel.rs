@@ -182,3 +182,46 @@ async fn unusual_cell_is_right_or_fails() {
         }
     }
 }
+
+#[tokio::test]
+async fn format_with_digits_is_a_number_whatever_its_unit() {
+    let amounts = [
+        "#,##0.00 EUR",
+        "#,##0.00 USD",
+        "CHF 0.00",
+        "0 kg",
+        "0 Stk",
+        "?/? h",
+        "Rs.0",
+        "[Red]0.0 m;0",
+        "General EUR",
+        "G/標準",
+    ];
+    let dates = [
+        "dd.mm.yyyy",
+        "hh:mm:ss.000",
+        "mmss,0",
+        r"h:mm:ss\.00",
+        "[$-409]d mmm yy;0",
+        "&quot;#0&quot; d",
+        r"\0d",
+    ];
+    let cases = amounts
+        .map(|code| (code, json!(1234.5)))
+        .into_iter()
+        .chain(dates.map(|code| (code, json!("1903-05-18T12:00:00"))))
+        .chain([("[ss].00", json!("PT29628H0M0S"))]);
+    for (code, expected) in cases {
+        let styles = format!(
+            r#"<styleSheet><numFmts><numFmt numFmtId="164" formatCode="{code}"/></numFmts><cellXfs><xf numFmtId="14"/><xf numFmtId="164"/></cellXfs></styleSheet>"#
+        );
+        let row = r#"<row><c/><c s="1"><f>1</f><v>1234.5</v></c><c s="0"><v>1234</v></c></row>"#;
+        let file = workbook(row, &[("xl/styles.xml", &styles)]);
+        let rows = read("a.xlsx", file, json!({"header": ["a", "b", "c"]})).await;
+        assert_eq!(
+            rows,
+            Ok(json!([{"a": null, "b": expected, "c": "1903-05-18"}])),
+            "{code}"
+        );
+    }
+}
