@@ -105,6 +105,23 @@ async fn assistant_reaches_only_the_flows_that_are_tools() -> Result<()> {
         "{answers:?}"
     );
 
+    let deep = format!("{}{}", "[".repeat(200), "]".repeat(200));
+    let mut lines = vec![r#"{"id": 7, "method": "tools/call", "params": {"na"#.to_owned()];
+    for bad in ["1e400", r#""\ud800""#, deep.as_str()] {
+        let params =
+            format!(r#"{{"name": "gross-price", "arguments": {{"id": 1, "net": {bad}}}}}"#);
+        lines.push(format!(
+            r#"{{"method": "tools/call", "params": {params}, "id": 7}}"#
+        ));
+    }
+    let output = cli.run_with_input(&["mcp"], &lines.join("\n")).await?;
+    let answers = output.success()?.documents()?;
+    assert_eq!(answers.len(), lines.len());
+    for answer in &answers {
+        assert_eq!(answer["id"], 7, "{answer}");
+        assert_eq!(answer["error"]["code"], -32700, "{answer}");
+    }
+
     let early = ask(&cli, "2m", &[call("early", json!({}))]).await?;
     assert_eq!(text(&early[0]), "7");
     assert_eq!(early[0]["result"]["isError"], true);

@@ -5,10 +5,14 @@
 
 mod tools;
 
-use std::io::{BufRead as _, Read as _};
+use std::{
+    fmt,
+    io::{BufRead as _, Read as _},
+};
 
 use clap::Args;
 use futures::{Stream, StreamExt as _};
+use serde::de::{Deserializer as _, IgnoredAny, MapAccess, Visitor};
 use serde_json::{Value, json};
 use tidemill_expression::lost_integer;
 use tidemill_types::{environment, flow::FlowDuration, limits::MESSAGE_BYTES_MAX};
@@ -89,7 +93,7 @@ async fn answer(tools: &Tools, line: Vec<u8>) -> Option<Value> {
         return None;
     }
     let (id, result) = match serde_json::from_slice::<Value>(&line) {
-        Err(reason) => (Value::Null, Err(error(PARSE_ERROR, reason.to_string()))),
+        Err(reason) => (id_of(&line), Err(error(PARSE_ERROR, reason.to_string()))),
         Ok(request) => match request["method"].as_str() {
             Some(method) => (
                 request.get("id")?.clone(),
@@ -105,6 +109,36 @@ async fn answer(tools: &Tools, line: Vec<u8>) -> Option<Value> {
         Ok(result) => json!({ "jsonrpc": "2.0", "id": id, "result": result }),
         Err(error) => json!({ "jsonrpc": "2.0", "id": id, "error": error }),
     })
+}
+
+/// Returns the id of a request that cannot be parsed, or null. Without its id, the client would wait forever.
+fn id_of(line: &[u8]) -> Value {
+    struct Id<'a>(&'a mut Value);
+
+    impl<'de> Visitor<'de> for Id<'_> {
+        type Value = ();
+
+        fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+            formatter.write_str("a request")
+        }
+
+        fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<(), A::Error> {
+            while let Some(name) = members.next_key::<String>()? {
+                if name == "id" {
+                    *self.0 = members.next_value()?;
+                } else {
+                    // Skipping checks neither the depth, nor the range of numbers, nor the pairs of surrogates.
+                    members.next_value::<IgnoredAny>()?;
+                }
+            }
+            Ok(())
+        }
+    }
+
+    let mut id = Value::Null;
+    // An id before the error still counts, such as at the start of a line that was cut.
+    let _ = serde_json::Deserializer::from_slice(line).deserialize_map(Id(&mut id));
+    id
 }
 
 async fn result(tools: &Tools, method: &str, params: &Value, line: &[u8]) -> Result<Value, Value> {
