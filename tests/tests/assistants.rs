@@ -97,13 +97,17 @@ async fn assistant_reaches_only_the_flows_that_are_tools() -> Result<()> {
         assert_eq!(refused["error"]["code"], -32602, "{refused}");
     }
 
-    let long = r#"{"id": 1, "method": "tools/call", "params": {"name": "gross-price", "arguments": {"net": 10000000000000000000001}}}"#;
-    let output = cli.run_with_input(&["mcp"], long).await?;
-    let answers = output.success()?.documents()?;
-    assert!(
-        text(&answers[0]).contains("would lose digits, so nothing"),
-        "{answers:?}"
-    );
+    let long = r#"{"id": 1, "method": "tools/call", "params": {"name": "gross-price", "arguments": {"net": NET}}}"#;
+    for net in ["10000000000000000000001", "9007199254740993.0"] {
+        let output = cli
+            .run_with_input(&["mcp"], &long.replace("NET", net))
+            .await?;
+        let answers = output.success()?.documents()?;
+        assert!(
+            text(&answers[0]).contains("would lose digits, so nothing"),
+            "{answers:?}"
+        );
+    }
 
     let deep = format!("{}{}", "[".repeat(200), "]".repeat(200));
     let mut lines = vec![r#"{"id": 7, "method": "tools/call", "params": {"na"#.to_owned()];

@@ -43,7 +43,7 @@ pub use error::{EvaluateError, ParseError};
 use evaluator::PANICKED;
 pub use functions::names as function_names;
 pub use limits::Limits;
-pub use number::{lost_integer, text_of_number};
+pub use number::{lost_integer, lost_number, text_of_number};
 pub use template::{Part, Template};
 
 /// A parsed expression. It is cheap to clone and can be shared between threads.

@@ -1,5 +1,7 @@
 //! Writes, rounds and reads numbers like JavaScript.
 
+use crate::value::EXACT_INTEGER_MAX;
+
 /// Writes a number like `String(number)` in JavaScript: with the fewest digits that give the same number when read.
 pub(crate) fn to_text(number: f64) -> String {
     // This is exact, and writing an integer is much faster.
@@ -173,6 +175,18 @@ pub fn lost_integer(json: &[u8]) -> Option<&str> {
     if !has_many_digits {
         return None;
     }
+    find_number(json, is_lost)
+}
+
+/// Like [`lost_integer`], but also finds a float of 2^53 or more that loses digits, such as `9007199254740993.0`.
+/// It can take 50 µs for each number, so the server must not call it.
+#[must_use]
+pub fn lost_number(json: &[u8]) -> Option<&str> {
+    find_number(json, |text| is_lost(text) || is_lost_float(text))
+}
+
+/// Returns the first number in a JSON text that `is_wanted` accepts.
+fn find_number(json: &[u8], is_wanted: impl Fn(&str) -> bool) -> Option<&str> {
     let mut rest = json;
     while let Some(start) = rest
         .iter()
@@ -187,8 +201,9 @@ pub fn lost_integer(json: &[u8]) -> Option<&str> {
             rest.iter().take_while(|byte| is_number(byte)).count()
         };
         let (token, after) = rest.split_at(length);
-        if let Ok(text) = std::str::from_utf8(token)
-            && is_lost(text)
+        if rest[0] != b'"'
+            && let Ok(text) = std::str::from_utf8(token)
+            && is_wanted(text)
         {
             return Some(text);
         }
@@ -217,6 +232,21 @@ fn is_lost(text: &str) -> bool {
         && !digits.parse::<u128>().is_ok_and(|exact| {
             let double = exact as f64;
             exact < u128::MAX && (double as u128 == exact || to_text(double) == digits)
+        })
+}
+
+fn is_lost_float(text: &str) -> bool {
+    let significant = |number: &str| {
+        let mantissa = number.split(['e', 'E']).next().unwrap_or_default();
+        let digits = mantissa.replace(['-', '.'], "");
+        digits.trim_matches('0').to_owned()
+    };
+    text.contains(['.', 'e', 'E'])
+        && text.parse::<f64>().is_ok_and(|double| {
+            // A double keeps both its shortest form, such as 6.022e23, and its form with all digits.
+            double.abs() >= EXACT_INTEGER_MAX as f64
+                && significant(text) != significant(&to_text(double))
+                && significant(text) != significant(&format!("{double:.0}"))
         })
 }
 
@@ -258,6 +288,30 @@ mod tests {
                 let json = format!("{}{json}{}", " ".repeat(blanks), " ".repeat(blanks % 7));
                 assert_eq!(lost_integer(json.as_bytes()), lost, "{json}");
             }
+        }
+    }
+
+    #[test]
+    fn large_floats_that_lose_digits_are_found() {
+        for lost in [
+            "9007199254740993.0",
+            "-9.007199254740993E+15",
+            "9007199254740992.5",
+            "18446744073709551617",
+        ] {
+            let json = format!("[true, 1.5, {lost}]");
+            assert_eq!(lost_number(json.as_bytes()), Some(lost));
+        }
+        for kept in [
+            "9007199254740993",
+            "9007199254740992.0",
+            "18446744073709551616.0",
+            "-6.0220e23",
+            "1e30",
+            "0.12345678901234567891",
+            r#""9007199254740993.0""#,
+        ] {
+            assert_eq!(lost_number(kept.as_bytes()), None);
         }
     }
 

@@ -14,7 +14,7 @@ use clap::Args;
 use futures::{Stream, StreamExt as _};
 use serde::de::{Deserializer as _, IgnoredAny, MapAccess, Visitor};
 use serde_json::{Value, json};
-use tidemill_expression::lost_integer;
+use tidemill_expression::lost_number;
 use tidemill_types::{environment, flow::FlowDuration, limits::MESSAGE_BYTES_MAX};
 use tokio::sync::mpsc;
 
@@ -168,7 +168,7 @@ async fn result(tools: &Tools, method: &str, params: &Value, line: &[u8]) -> Res
         }
         "tools/call" => {
             let name = params["name"].as_str().unwrap_or_default();
-            let called = match lost_integer(line) {
+            let called = match lost_number(line) {
                 Some(number) => Some(tools::too_many_digits(number)),
                 None => tools.call(name, &params["arguments"]).await,
             };

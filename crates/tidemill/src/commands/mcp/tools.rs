@@ -248,7 +248,7 @@ pub fn explain(error: &ClientError) -> String {
     }
 }
 
-/// Returns the result of a call with an integer that the parser has rounded.
+/// Returns the result of a call with a number that the parser has rounded.
 pub fn too_many_digits(number: &str) -> Value {
     let advice =
         format!("{number} would lose digits, so nothing has started. Send it as a string.");
