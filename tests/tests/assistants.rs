@@ -96,6 +96,8 @@ async fn assistant_reaches_only_the_flows_that_are_tools() -> Result<()> {
     for refused in &answers[5..] {
         assert_eq!(refused["error"]["code"], -32602, "{refused}");
     }
+    let reason = answers[6]["error"]["message"].to_string();
+    assert!(reason.contains("does not belong to a tool"), "{reason}");
 
     let long = r#"{"id": 1, "method": "tools/call", "params": {"name": "gross-price", "arguments": {"net": NET}}}"#;
     for net in ["10000000000000000000001", "9007199254740993.0"] {

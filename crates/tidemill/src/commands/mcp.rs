@@ -172,7 +172,7 @@ async fn result(tools: &Tools, method: &str, params: &Value, line: &[u8]) -> Res
                 Some(number) => Some(tools::too_many_digits(number)),
                 None => tools.call(name, &params["arguments"]).await,
             };
-            called.ok_or_else(|| error(INVALID_PARAMS, format!("there is no tool {name:?}")))?
+            called.ok_or_else(|| error(INVALID_PARAMS, tools::not_found(name)))?
         }
         _ => return Err(error(METHOD_NOT_FOUND, "this server has only tools")),
     };

@@ -117,7 +117,8 @@ impl Tools {
         Ok(tool.map(|_| flow.id))
     }
 
-    /// Calls a tool. Returns `None` if there is no such tool. Other errors are results, so that the assistant reads them.
+    /// Calls a tool. Returns `None` if there is no such tool, or if the execution is not that of a tool.
+    /// Other errors are results, so that the assistant reads them.
     pub async fn call(&self, name: &str, arguments: &Value) -> Option<Value> {
         let execution = match name {
             OWN_TOOL => {
@@ -245,6 +246,14 @@ pub fn explain(error: &ClientError) -> String {
             error.code
         ),
         _ => error.message.replace("message.data.", "the argument "),
+    }
+}
+
+/// Returns the reason why [`Tools::call`] has returned `None`.
+pub fn not_found(name: &str) -> String {
+    match name {
+        OWN_TOOL => "this execution does not belong to a tool of this environment: send the id that an earlier call has returned".to_owned(),
+        _ => format!("there is no tool {name:?}"),
     }
 }
 
