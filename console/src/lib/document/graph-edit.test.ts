@@ -1,5 +1,14 @@
 import { expect, it } from 'vitest'
-import { addNode, changeEdge, changeNode, copyNodes, pasteNodes, removeNodes, renameNode } from './graph-edit'
+import {
+  addNode,
+  changeEdge,
+  changeNode,
+  copyNodes,
+  pasteNodes,
+  removeNodes,
+  renameNode,
+  switchWait,
+} from './graph-edit'
 import { readGraph } from '../graph/graph'
 import { readText } from './flow-text'
 import { placeOf } from './places'
@@ -120,4 +129,21 @@ it('keeps the signal and the key when another member of `waitFor` changes', () =
   const longer = changeNode(text, node, ['waitFor', 'within'], '3d')
   expect(readText(longer).value).toEqual({ graph: { nodes: [{ id: 'a', waitFor: { ...waitFor, within: '3d' } }] } })
   expect(readText(changeNode(longer, node, ['waitFor', 'within'], undefined)).value).toEqual(readText(text).value)
+})
+
+it('restores the form, the roles and the signal when the kind of the answer is switched back', () => {
+  const approval = { form: { amount: 'number' }, from: [{ role: 'finance' }], within: '3d' }
+  const signal = switchWait(approval, 'signal', {})
+  expect(signal.wait).toStrictEqual({ signal: 'done', within: '3d' })
+
+  const paid = { signal: 'paid', key: '{% order %}', within: '3d' }
+  const json = switchWait(paid, 'json', signal.aside)
+  expect(json.wait).toStrictEqual({ from: approval.from, within: '3d' })
+  const form = switchWait(json.wait, 'form', json.aside)
+  expect(form.wait).toStrictEqual(approval)
+
+  const withoutRoles = { form: approval.form, within: '3d' }
+  const again = switchWait(withoutRoles, 'signal', form.aside)
+  expect(again.wait).toStrictEqual(paid)
+  expect(switchWait(again.wait, 'form', again.aside).wait).toStrictEqual(withoutRoles)
 })

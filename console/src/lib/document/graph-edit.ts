@@ -23,6 +23,25 @@ export interface NewNode {
 /** The `waitFor` with which a node begins to wait. */
 export const APPROVAL = { form: { approved: 'boolean' } }
 
+type Members = Record<string, unknown>
+
+/**
+ * Returns `waitFor` for another kind of answer. A signal has no form and no roles, and the others have no key.
+ * Pass the returned `aside` to the next call, so that switching back restores these members.
+ */
+export function switchWait(wait: Members, kind: string, before: Members): { wait: Members; aside: Members } {
+  const { form, from, signal, key, ...others } = wait
+  // Missing members of the present kind count too, so that removed roles do not return.
+  const aside: Members = { ...before, ...(signal === undefined ? { from } : { signal, key }) }
+  if (form !== undefined) aside.form = form
+  const own =
+    kind === 'signal'
+      ? { signal: aside.signal ?? 'done', key: aside.key }
+      : { form: kind === 'form' ? (aside.form ?? APPROVAL.form) : undefined, from: from ?? aside.from }
+  const present = Object.entries(own).filter(([, value]) => value !== undefined)
+  return { wait: { ...Object.fromEntries(present), ...others }, aside }
+}
+
 /** The place of a new node: in an edge, behind a node, or without any edge. */
 export type Where = { edge: FlowEdge } | { after: string; on?: Outcome; condition?: string } | undefined
 

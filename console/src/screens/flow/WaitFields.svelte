@@ -4,7 +4,7 @@
   import { load } from '../../lib/data.svelte'
   import { setValue } from '../../lib/document/edit'
   import type { Path } from '../../lib/document/flow-text'
-  import { APPROVAL } from '../../lib/document/graph-edit'
+  import { APPROVAL, switchWait } from '../../lib/document/graph-edit'
   import { type FlowNode, isObject } from '../../lib/graph/graph'
   import Field from '../../ui/Field.svelte'
   import Icon from '../../ui/Icon.svelte'
@@ -46,11 +46,12 @@
     else change('form', form)
   }
   const isSignal = $derived(wait.signal !== undefined)
-  /** A signal has no form and no roles, and the others have no key. */
+  /** The members of the other kinds of answers, which the document must not have. */
+  let aside: Record<string, unknown> = {}
   function setKind(kind: string) {
-    const { form: _, signal: __, key: ___, from, ...others } = wait
-    const own = kind === 'signal' ? { signal: 'done' } : { ...(kind === 'form' && APPROVAL), ...(from ? { from } : {}) }
-    onchange(['waitFor'], { ...own, ...others })
+    const switched = switchWait(wait, kind, aside)
+    aside = switched.aside
+    onchange(['waitFor'], switched.wait)
   }
   function addRole() {
     const name = role.trim()
