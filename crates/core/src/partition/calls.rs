@@ -4,11 +4,13 @@
 //! delayed and repeated, and both partitions may come from different moments of a backup. See docs/adr/0023-calls.md.
 //!
 //! `caller` has the side of the `subflow` step, `each` its lists, and `called` the side of the called execution.
+//! `order` keeps the items of a list from overtaking each other.
 
 mod called;
 mod caller;
 mod each;
 mod notice;
+mod order;
 mod outbox;
 
 use tidemill_rows::{
@@ -42,6 +44,7 @@ impl Partition {
             let to = after_prefix(&prefix);
             if !self.writes.scan(rows, &prefix, &to, 1)?.is_empty() {
                 self.outbox.unread.push_back((prefix.to_vec(), to));
+                self.outbox.lacks_calls |= matches!(table, Table::Call);
             }
         }
         Ok(())
@@ -170,13 +173,17 @@ impl Partition {
         let Some((from, to)) = self.outbox.unread.pop_front() else {
             return Ok(());
         };
-        let are_calls = from.starts_with(&key::prefix(self.writes.partition(), Table::Call));
+        let calls = key::prefix(self.writes.partition(), Table::Call);
+        let are_calls = from.starts_with(&calls);
         let most = match are_calls {
             true => CALLS_READ_AT_ONCE,
             false => RESULTS_READ_AT_ONCE,
         };
         let part = self.writes.scan(rows, &from, &to, most)?;
         self.spend(fuel_of_rows(1 + part.len()));
+        if part.len() < most && to == after_prefix(&calls) {
+            self.outbox.lacks_calls = false;
+        }
         if let Some((last, _)) = part.last().filter(|_| part.len() == most) {
             self.outbox.unread.push_back((after(last), to));
         }

@@ -213,6 +213,9 @@ stored! {
         started_at: Option<Timestamp> = 13,
         /// In `Ended`: whether the output may contain items from `new`, which no other execution gets.
         has_new_items: bool = 14,
+        /// In `Start`: the nearest earlier item of the list whose start may not have arrived. In `Busy`: the start must wait
+        /// for this item. No row has this field. An older leader ignores it, and accepts the starts in any order.
+        after_item: Option<u32> = 15,
     }
 }
 

@@ -97,6 +97,9 @@ impl Partition {
                 return Ok(());
             }
             Some(ExecutionState::Failed) if is_new_round => {
+                if self.refuse_if_early(flow, start, rows)? {
+                    return Ok(());
+                }
                 let redrive = RedriveExecution {
                     scope: scope_of(start),
                     execution: id,
@@ -158,6 +161,9 @@ impl Partition {
         earlier: Option<(Key, RequestRow)>,
         rows: &dyn Rows,
     ) -> Result<(), Damage> {
+        if self.refuse_if_early(flow, start, rows)? {
+            return Ok(());
+        }
         let request_id = start.parent.call.request_id();
         let command = StartExecution {
             scope: scope_of(start),
@@ -212,11 +218,7 @@ impl Partition {
             && self.outbox.has_deeper(flow, start.parent.depth);
         (!has_too_many_calls && !self.held.contains(Owner { tenant, flow })).then(|| {
             // The flow may have become private since the step found it. Older releases send no account, which sees all flows.
-            let caller = Scope {
-                actor: start.account.clone(),
-                ..scope_of(start)
-            };
-            self.flow_seen_by(&caller, flow, rows)?
+            self.flow_seen_by(&scope_of_account(start), flow, rows)?
                 .ok_or(Rejection::FlowNotActive(flow))?;
             begin(self)
         })
@@ -535,7 +537,7 @@ fn result_of(
 }
 
 /// Returns whether a request only marks its id as used, and has started nothing.
-fn is_mark(request: &RequestRow) -> bool {
+pub(super) fn is_mark(request: &RequestRow) -> bool {
     request.fingerprint == tidemill_rows::Hash::default()
 }
 
@@ -558,6 +560,14 @@ fn scope_of(message: &CallMessage) -> Scope {
         tenant: message.tenant,
         actor: SYSTEM.into(),
         ..Scope::open()
+    }
+}
+
+/// Returns the scope of the account that has started the calling flow.
+pub(super) fn scope_of_account(start: &CallMessage) -> Scope {
+    Scope {
+        actor: start.account.clone(),
+        ..scope_of(start)
     }
 }
 

@@ -310,6 +310,7 @@ impl Partition {
             Some(_) => CallKind::Signal,
             None => CallKind::Start,
         };
+        message.after_item = self.outbox.item_before(call);
         message.parent.depth = row.depth;
         message.parent.is_of_notice = execution
             .parent
@@ -399,6 +400,10 @@ impl Partition {
                     .clone()
                     .map_or(Ok(message.message.clone()), Err);
                 return self.end_call(call, message.execution, end, rows);
+            }
+            CallKind::Busy if message.after_item.is_some() => {
+                self.outbox.wait_behind(call, now);
+                return Ok(());
             }
             CallKind::Busy => {
                 self.outbox.pause(item, now);

@@ -67,6 +67,8 @@ struct Entry {
     pauses: u32,
     /// How often the called flow was not active.
     refusals: u32,
+    /// Whether it is paused only because an earlier item of its list has not started.
+    is_behind: bool,
 }
 
 /// The messages for one partition.
@@ -99,6 +101,8 @@ pub(in crate::partition) struct Outbox {
     last: Option<PartitionId>,
     /// Ranges of keys whose rows must be added.
     pub(super) unread: VecDeque<(Vec<u8>, Vec<u8>)>,
+    /// Whether a new leader has not yet read all calls of its predecessor.
+    pub(super) lacks_calls: bool,
 }
 
 impl Outbox {
@@ -124,12 +128,13 @@ impl Outbox {
 
     /// Lets a row be sent as soon as possible, because it is new or says something else now.
     pub(super) fn add(&mut self, item: Item, route: Route) {
-        self.remove(item);
+        self.forget(item);
         let entry = Entry {
             route,
             state: State::Ready,
             pauses: 0,
             refusals: 0,
+            is_behind: false,
         };
         self.entries.insert(item, entry);
         *self
@@ -139,8 +144,56 @@ impl Outbox {
         self.set(item, State::Ready);
     }
 
-    /// Stops sending a row.
+    /// Stops sending a row. The starts that have waited behind it are sent again at once, in the order of their list.
     pub(super) fn remove(&mut self, item: Item) {
+        self.forget(item);
+        let Item::Call(call) = item else {
+            return;
+        };
+        let last = Item::Call(CallId {
+            item: u32::MAX,
+            ..call
+        });
+        let later = self.entries.range(item..=last);
+        let behind = later.take_while(|(_, entry)| entry.is_behind);
+        let behind: Vec<Item> = behind.map(|(next, _)| *next).collect();
+        for next in behind {
+            self.set(next, State::Ready);
+        }
+    }
+
+    /// Returns the nearest earlier item of the same list whose start may not have arrived.
+    pub(super) fn item_before(&self, call: CallId) -> Option<u32> {
+        if self.lacks_calls {
+            return call.item.checked_sub(1);
+        }
+        let first = Item::Call(CallId { item: 0, ..call });
+        match self.entries.range(first..Item::Call(call)).next_back()? {
+            (Item::Call(earlier), _) => Some(earlier.item),
+            (Item::Result(_), _) => None,
+        }
+    }
+
+    /// Lets a start wait until the item before it is answered. The pause still ends by itself, because the called flow may
+    /// have accepted that item, or may have been stopped.
+    pub(super) fn wait_behind(&mut self, call: CallId, now: Timestamp) {
+        let item = Item::Call(call);
+        let state = self.entries.get(&item).map(|entry| entry.state);
+        // A repeated answer must not shorten another pause.
+        if !matches!(state, Some(State::Sent { .. })) {
+            return;
+        }
+        if self.item_before(call).is_none() {
+            self.set(item, State::Ready);
+            return;
+        }
+        self.pause(item, now);
+        if let Some(entry) = self.entries.get_mut(&item) {
+            entry.is_behind = true;
+        }
+    }
+
+    fn forget(&mut self, item: Item) {
         self.leave_state(item);
         if let Some(entry) = self.entries.remove(&item)
             && let Some(count) = self
@@ -219,6 +272,7 @@ impl Outbox {
             return;
         };
         entry.state = state;
+        entry.is_behind = false;
         let window = self.windows.entry(entry.route.to).or_default();
         match state {
             State::Ready => window.ready.push(entry.route.owner, item),

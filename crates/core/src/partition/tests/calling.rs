@@ -5,6 +5,7 @@ mod damaged;
 mod disk_use;
 mod each;
 mod new_items;
+mod order;
 mod seeds;
 mod trials;
 
