@@ -12,6 +12,7 @@ mod each;
 mod notice;
 mod order;
 mod outbox;
+mod result;
 
 use tidemill_rows::{
     Stored as _,

@@ -1,6 +1,6 @@
 //! Runs `subflow` steps. Such a step is `running` without a lease: its calls are rows.
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tidemill_expression::lost_integer;
 use tidemill_flow::{Response, Subflow};
 use tidemill_rows::{
@@ -147,17 +147,18 @@ impl Partition {
         })
     }
 
-    /// Returns a message with the data that a field computes from it. `body` is the JSON for `$response.body`.
+    /// Returns a message with the data that a field computes from it. `response` has the JSON for `$response.body`, and
+    /// `$response.status`.
     pub(super) fn mapped(
         &mut self,
         (pointer, field): (&str, &tidemill_flow::Mapping),
         message: &Message,
-        body: Option<&[u8]>,
+        response: Option<(&[u8], Value)>,
     ) -> Result<Message, ErrorRow> {
         let mut fuel = super::fuel_of_bytes(message.data.len());
-        let response = body.map(|body| {
+        let response = response.map(|(body, status)| {
             Ok::<_, ErrorRow>(Response {
-                value: json!({ "body": parse(body, &mut fuel)? }),
+                value: Value::from_iter([("body", parse(body, &mut fuel)?), ("status", status)]),
                 is_rounded: lost_integer(body).is_some(),
             })
         });
@@ -513,7 +514,8 @@ impl Partition {
             (Ok(Some(result)), None) => Ok(result),
             (Ok(None), _) => self.builtin_input(id, rows)?.map(|input| input.row),
             (Ok(Some(result)), Some(output)) => self.builtin_input(id, rows)?.and_then(|input| {
-                self.mapped(("/fields/output", &output), &input.row, Some(&result.data))
+                let response = (&result.data[..], Value::from(self.status_of(&result)));
+                self.mapped(("/fields/output", &output), &input.row, Some(response))
             }),
         };
         self.finish_calls(id, message);

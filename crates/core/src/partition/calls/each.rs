@@ -23,6 +23,7 @@ use super::{
     called::OUTPUT_TOO_LARGE,
     caller::{CallEnd, FIELD_INVALID, NOT_ACTIVE},
     fuel_of_bytes, fuel_of_rows,
+    result::stated_status,
 };
 use crate::{
     partition::{Partition, cut, steps::error},
@@ -36,6 +37,14 @@ const PIECE_BYTES: usize = 16 * 1024;
 const CROWDED_PART: usize = 10;
 /// Number of failures that the error of the step lists.
 const FAILURES_LISTED: usize = 10;
+
+/// The results of a step, in the order of its items.
+struct Results {
+    /// Their data as a JSON list.
+    list: Vec<u8>,
+    /// `None` for a failed item, and for a result that a leader of an older release has stored without its status.
+    statuses: Vec<Option<u64>>,
+}
 
 impl Partition {
     /// Computes the list of a step and stores it.
@@ -113,17 +122,26 @@ impl Partition {
             // A former leader reads the calls that its successor has opened.
             return Err(Damage::Missing(format!("an open call of {id}")));
         }
-        let (number, data) = match end {
-            Ok(result) => (calls.first_result, result.map(|result| result.data)),
+        let (results, failures) = (calls.first_result, first_failure(calls));
+        let (number, message) = match end {
+            Ok(None) => (results, None),
+            Ok(Some(result)) => {
+                let status = self.status_of(&result);
+                let message = Message {
+                    metadata: json!({ "status": status }).to_string().into(),
+                    ..of_data(result.data)
+                };
+                (results, Some(message))
+            }
             Err(reason) => {
                 let failure = failure_of(call.item, called, reason).to_string();
-                (first_failure(calls), Some(failure.into()))
+                (failures, Some(of_data(failure)))
             }
         };
-        let bytes = data.as_ref().map_or(0, Bytes::len);
-        if let Some(data) = data {
+        let bytes = message.as_ref().map_or(0, |message| message.data.len());
+        if let Some(message) = message {
             let number = Some(number + call.item);
-            self.put_unread_message(id.execution, number, &of_data(data), rows)?;
+            self.put_unread_message(id.execution, number, &message, rows)?;
         }
         self.change_calls(id, |calls| {
             calls.open -= 1;
@@ -334,17 +352,20 @@ impl Partition {
             return Ok(Ok(message));
         };
         Ok(match self.list_of_results(id, rows)? {
-            Some(list) => self.mapped(("/fields/output", &output), &message, Some(&list)),
+            Some(Results { list, statuses }) => {
+                let response = (&list[..], Value::from(statuses));
+                self.mapped(("/fields/output", &output), &message, Some(response))
+            }
             None => Err(self.results_too_large()),
         })
     }
 
-    /// Returns the results as a JSON list in the order of the items, or `None` if it would be larger than a message.
-    fn list_of_results(&mut self, id: StepId, rows: &dyn Rows) -> Result<Option<Vec<u8>>, Damage> {
+    /// Returns the results of all items, or `None` if their list would be larger than a message.
+    fn list_of_results(&mut self, id: StepId, rows: &dyn Rows) -> Result<Option<Results>, Damage> {
         const PART: u32 = 1_000;
         let calls = self.calls(id);
         let (total, results, failures) = (calls.total, calls.first_result, first_failure(calls));
-        let mut list = vec![b'['];
+        let (mut list, mut statuses) = (vec![b'['], Vec::new());
         for from in (0..total).step_by(PART as usize) {
             let to = total.min(from + PART);
             let mut part = Vec::new();
@@ -354,11 +375,14 @@ impl Partition {
                 part.extend(
                     found
                         .into_iter()
-                        .map(|(number, end)| (number - first, open, end.data, close)),
+                        .map(|(number, end)| (number - first, open, end, close)),
                 );
             }
             part.sort_unstable_by_key(|(item, ..)| *item);
-            for (item, open, data, close) in part {
+            for (item, open, end, close) in part {
+                self.spend(fuel_of_bytes(end.metadata.len()));
+                statuses.push(stated_status(&end));
+                let data = end.data;
                 let comma = if item == 0 { "" } else { "," };
                 let data = if data.is_empty() { &b"null"[..] } else { &data };
                 for bytes in [comma.as_bytes(), open.as_bytes(), data, close.as_bytes()] {
@@ -370,7 +394,7 @@ impl Partition {
             }
         }
         list.push(b']');
-        Ok(Some(list))
+        Ok(Some(Results { list, statuses }))
     }
 }
 

@@ -6,6 +6,7 @@ mod disk_use;
 mod each;
 mod new_items;
 mod order;
+mod results;
 mod seeds;
 mod trials;
 

@@ -1,0 +1,55 @@
+//! Tests of what a caller sees of the result of a called flow.
+
+use super::*;
+
+/// Answers with its data as status and as body.
+const ANSWERING: &str = r#"{name: child, graph: {nodes: [
+    {id: a, componentId: respond, function: reply, fields: {expression: "{'status': $}"}}]}}"#;
+const EACH: &str = r#"flow: child, each: "{% $ %}""#;
+const RESPONSE: &str = r#"output: "{% $response %}""#;
+
+#[test]
+fn output_sees_the_status_of_a_call() {
+    let parent = calling(&format!("flow: child, {RESPONSE}"), "");
+    let mut pair = Pair::new(&parent, ANSWERING);
+    let id = pair.start(json!(500));
+    assert_eq!(
+        pair.caller.outputs(id, 0),
+        [json!({"body": 500, "status": 500})]
+    );
+
+    let mut pair = Pair::new(&parent, CHILD);
+    let id = pair.start(json!(1));
+    pair.finish(&[json!(2)]);
+    assert_eq!(
+        pair.caller.outputs(id, 0),
+        [json!({"body": 2, "status": 200})]
+    );
+}
+
+#[test]
+fn output_sees_the_status_of_each_item_and_null_for_a_failed_one() {
+    let fields = format!("{EACH}, maxFailures: 1, {RESPONSE}");
+    let mut pair = Pair::new(&calling(&fields, ""), ANSWERING);
+    // 99 is no status, so this execution fails.
+    let id = pair.start(json!([201, 99, 500]));
+    let response = pair.caller.outputs(id, 0).remove(0);
+    assert_eq!(response["status"], json!([201, null, 500]));
+    assert_eq!(response["body"][2], 500);
+}
+
+#[test]
+fn expression_of_the_guide_fails_the_step_on_a_status() {
+    let output = r#"output: "{% $exists($response.status[$ >= 400]) ? $error('the called flow has reported an error') : $response.body %}""#;
+    for (fields, good, bad) in [
+        ("flow: child", json!(201), json!(500)),
+        (EACH, json!([200, 201]), json!([200, 404])),
+    ] {
+        let mut pair = Pair::new(&calling(&format!("{fields}, {output}"), ""), ANSWERING);
+        let (succeeded, failed) = (pair.start(good.clone()), pair.start(bad));
+        assert_eq!(pair.caller.outputs(succeeded, 0), [good]);
+        let error = pair.error(failed);
+        assert_eq!(error.code, "SUBFLOW_FIELD_INVALID");
+        assert!(error.message.contains("has reported an error"), "{error:?}");
+    }
+}
