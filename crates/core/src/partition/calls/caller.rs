@@ -499,6 +499,7 @@ impl Partition {
         rows: &dyn Rows,
     ) -> Result<(), Damage> {
         let id = call.step_id();
+        let end = end.map(|result| result.map(|result| self.with_json_body(result)));
         if self.subflow(id).each.is_some() {
             self.note_end_of_item(call, called, end, rows)?;
             return self.continue_each(id, rows);

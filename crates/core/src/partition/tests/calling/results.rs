@@ -53,3 +53,66 @@ fn expression_of_the_guide_fails_the_step_on_a_status() {
         assert!(error.message.contains("has reported an error"), "{error:?}");
     }
 }
+
+/// Returns the data of a step with these fields, whose called flow answers with an attachment, as pushed code does.
+fn data_for_attachment(fields: &str, content_type: &str, body: &str) -> Value {
+    let child = json!({"name": "child", "graph": {
+        "nodes": [
+            {"id": "work", "componentId": "w", "function": "f"},
+            {"id": "answer", "componentId": "respond", "function": "reply",
+             "fields": {"attachment": "payload", "headers": {"content-type": content_type}}},
+        ],
+        "edges": [{"source": "work", "target": "answer"}],
+    }});
+    let config = PartitionConfig {
+        message_bytes_max: 10_000,
+        ..PartitionConfig::default()
+    };
+    let mut pair = Pair::with_config(&calling(fields, ""), &child.to_string(), &config);
+    let id = pair.start(json!([1]));
+    let mut returned = output(json!(null));
+    returned
+        .message
+        .attachments
+        .insert("payload".to_owned(), Bytes::from(body.to_owned()));
+    let outcome = Outcome::Success {
+        messages: vec![returned],
+        node_state: None,
+    };
+    let task = pair.called.take().task;
+    assert_eq!(
+        pair.called.complete(task, outcome),
+        CompletionStatus::Accepted
+    );
+    pair.exchange();
+    pair.caller.outputs(id, 0).remove(0)
+}
+
+#[test]
+fn json_that_is_returned_as_a_text_reaches_the_caller_as_data() {
+    let output = r#"output: "{% $response.body %}""#;
+    // The second body fits into a message only once.
+    for body in [json!({"id": 7}), json!({"id": "x".repeat(6_000)})] {
+        for (fields, expected) in [
+            ("flow: child".to_owned(), body.clone()),
+            (format!("flow: child, {output}"), body.clone()),
+            (format!("{EACH}, {output}"), json!([body])),
+        ] {
+            let data = data_for_attachment(&fields, "Application/JSON", &body.to_string());
+            assert_eq!(data, expected, "{fields}");
+        }
+    }
+}
+
+#[test]
+fn invalid_json_stays_a_text_and_a_file_has_no_data() {
+    for (content_type, body, expected) in [
+        ("application/json", "{oops", json!("{oops")),
+        ("application/octet-stream", "[1]", json!(null)),
+    ] {
+        assert_eq!(
+            data_for_attachment("flow: child", content_type, body),
+            expected
+        );
+    }
+}
