@@ -21,6 +21,7 @@ mod cancel;
 mod checkpoints;
 mod complete;
 mod concurrency;
+mod copies;
 mod delete;
 mod disk_use;
 mod ending;

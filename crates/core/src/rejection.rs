@@ -44,6 +44,11 @@ pub enum Rejection {
         /// Its current state.
         state: ExecutionState,
     },
+    /// A person has started the message anew, as this execution. So no redrive or further start may repeat it.
+    #[error(
+        "the message was started anew as {0}, so its work would happen twice; look at that execution"
+    )]
+    StartedAnew(ExecutionId),
     /// A step in a redrive request is not dead.
     #[error("step {step} of execution {execution} is not dead")]
     StepNotDead {
@@ -370,6 +375,7 @@ impl Rejection {
             Self::NoSecretsKey(_) => "TM0145",
             Self::SealReplaced => "TM0146",
             Self::AccessChanged => "TM0125",
+            Self::StartedAnew(_) => "TM0126",
             Self::CodeArchived(_) => "TM0147",
             Self::CodeNotLoaded { .. } => "TM0148",
             Self::Damaged(_) => "TM0149",
@@ -401,6 +407,7 @@ impl Rejection {
             Self::FlowNotActive(_)
             | Self::RequestIdReused(_)
             | Self::NotRedrivable { .. }
+            | Self::StartedAnew(_)
             | Self::StepNotDead { .. }
             | Self::AlreadyAnswered { .. }
             | Self::NotWaiting(_)

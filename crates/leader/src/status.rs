@@ -75,6 +75,7 @@ pub fn status(error: AskError) -> Status {
                 | Rejection::RequestIdReused(_)
                 | Rejection::ExecutionNotFound(_)
                 | Rejection::NotRedrivable { .. }
+                | Rejection::StartedAnew(_)
                 | Rejection::StepNotDead { .. }
                 | Rejection::AlreadyAnswered { .. }
                 | Rejection::NotWaiting(_)

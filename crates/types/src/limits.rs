@@ -437,6 +437,8 @@ pub const TRANSFORM_FUEL_MAX: u64 = 1_000_000;
 pub const ROUTING_FUEL_MAX: u64 = 2_000_000;
 /// Maximum number of steps in one redrive request. A request without steps redrives all dead steps.
 pub const REDRIVE_STEPS_MAX: usize = 1_000;
+/// Maximum number of copies of an execution that are examined before it is redriven or started anew.
+pub const COPIES_EXAMINED_MAX: usize = 100;
 /// Maximum number of executions in memory. All executions are also in rows.
 pub const EXECUTIONS_HYDRATED_MAX: usize = 20_000;
 /// Number of steps whose rows a partition's leader keeps in memory. It may have twice as many for a while.

@@ -58,7 +58,7 @@
     const verb = version ? `Start ${count} anew` : `Run ${count} again`
     const text = version
       ? `Version ${version} of ${cause.flowName} runs for real, once with the first message of each. All steps run, also ` +
-        'those that had succeeded. The failed executions stay in the list.'
+        'those that had succeeded. The failed executions stay in the list. Those that were already started anew are left out.'
       : 'Each one continues with its dead steps and the same input, on its own version: later changes of the flow do not ' +
         'count. Those that were already started anew are left out.'
     const warning = isUnknown(cause.errorCode) ? twiceWarning(cause.failedNode) : undefined

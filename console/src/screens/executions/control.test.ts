@@ -1,10 +1,15 @@
 import { create } from '@bufbuild/protobuf'
 import { expect, test, vi } from 'vitest'
+import { ApiError } from '../../api/error'
 import { ExecutionSchema, StepSchema, StepState } from '../../api/generated/tidemill/v1/execution_pb'
-import { startAnew, twiceWarning } from './control'
+import { anewId, startAnew, twiceWarning } from './control'
 
-const { ask, listSteps } = vi.hoisted(() => ({ ask: vi.fn(), listSteps: vi.fn() }))
-vi.mock('../../api/client', () => ({ executions: { listSteps } }))
+const { ask, listSteps, startExecution } = vi.hoisted(() => ({
+  ask: vi.fn(),
+  listSteps: vi.fn(),
+  startExecution: vi.fn(),
+}))
+vi.mock('../../api/client', () => ({ executions: { listSteps, startExecution } }))
 vi.mock('../../api/session.svelte', () => ({}))
 vi.mock('../../lib/ask.svelte', () => ({ ask, askHere: () => ask }))
 vi.mock('../flow/play', () => ({ firstMessage: () => ({}), shownData: () => '' }))
@@ -19,4 +24,16 @@ test('starting anew warns of a cancelled step that a worker has had', async () =
   })
   await startAnew('request', create(ExecutionSchema), 1)
   expect(ask).toHaveBeenCalledWith(expect.objectContaining({ warning: twiceWarning('pay') }))
+})
+
+test('message that another version has completed starts after a second question, and keeps its link', async () => {
+  listSteps.mockReturnValue({ steps: [], nextToken: '' })
+  ask.mockReset().mockResolvedValue(true)
+  startExecution
+    .mockRejectedValueOnce(Object.assign(new ApiError('rejected', ''), { code: 'TM0126' }))
+    .mockResolvedValueOnce({ created: true, executionId: 'exe_c' })
+  expect(await startAnew('sure', create(ExecutionSchema, { id: 'exe_a' }), 3)).toBe('exe_c')
+  expect(ask).toHaveBeenCalledTimes(2)
+  expect(startExecution).toHaveBeenLastCalledWith(expect.objectContaining({ requestId: 'anew-exe_a-3-sure' }))
+  expect(anewId({ id: 'exe_c', requestId: 'anew-exe_a-3-sure' }, 4)).toBe('anew-exe_a-4')
 })

@@ -7,7 +7,7 @@ import { type Execution, ExecutionState, type Step, StepState } from '../../api/
 import type { Flow } from '../../api/generated/tidemill/v1/flow_pb'
 import { session } from '../../api/session.svelte'
 import { ask, askHere } from '../../lib/ask.svelte'
-import { clock, moment, ms } from '../../lib/time'
+import { clock, ms } from '../../lib/time'
 import { firstMessage, shownData } from '../flow/play'
 
 /** Copies of an execution are looked for among this number of the newest versions. */
@@ -84,9 +84,10 @@ export async function redrive(requestId: string, execution: Execution, only?: nu
   const executionId = execution.id
   const [unknown, flow] = await Promise.all([unknownStep(executionId, only), flowOf(execution)])
   const copy = await laterCopy(execution, flow)
+  // The server would reject it, so there is nothing to ask.
+  if (copy) throw new ApiError('rejected', `Its message was started anew as ${copy.id}. Continue with that execution.`)
   const warning = [
     unknown && twiceWarning(unknown.node),
-    copy && `Its message was started anew at ${moment(ms(copy.startedAt) ?? 0)}, so the work may happen twice.`,
     oldVersionWarning(execution.flowVersion, flow?.activeVersion ?? 0),
   ]
     .filter(Boolean)
@@ -121,23 +122,31 @@ export async function startAnew(requestId: string, execution: Execution, version
   if (!agreed) return undefined
   const start = (id: string) =>
     executions.startExecution({ flow: execution.flowId, message, requestId: id, byHand: true })
-  const { created, executionId } = await start(anewId(execution, version))
-  if (created) return executionId
+  const id = anewId(execution, version)
+  const first = await start(id).catch(unlessStartedAnew)
+  if (first?.created) return first.executionId
   const again = await ask({
     title: 'Start it once more?',
-    warning: `Version ${version} was already started anew with this message.`,
+    warning: `${first ? 'This' : 'Another'} version was already started anew with this message.`,
     verb: 'Start once more',
-    refusal: 'Show that execution',
+    refusal: first && 'Show that execution',
   })
-  return again ? (await start(requestId)).executionId : executionId
+  // The longer id confirms the start, and still tells the server which execution it replaces.
+  return (again ? await start(`${id}-${requestId}`) : first)?.executionId
+}
+
+/** Throws an error again, unless the server has rejected a request because its message was started anew. */
+export function unlessStartedAnew(reason: unknown): undefined {
+  if (apiError(reason).code !== 'TM0126') throw reason
+  return undefined
 }
 
 /**
  * Returns the request id that starts an execution anew. An execution and its copies share it, so that a version gets their
- * message only once, from any person and any button. The server remembers request ids for 24 hours.
+ * message only once, from any person and any button. The server finds the copies by it: see copies.rs in the core.
  */
 export function anewId({ id, requestId }: Pick<Execution, 'id' | 'requestId'>, version: number): string {
-  return `anew-${/^anew-(exe_\w+)-\d+$/.exec(requestId)?.[1] ?? id}-${version}`
+  return `anew-${/^anew-(exe_\w+)-\d/.exec(requestId)?.[1] ?? id}-${version}`
 }
 
 export async function cancel(requestId: string, executionId: string) {

@@ -8,7 +8,7 @@ import { announce } from '../../lib/announce.svelte'
 import { Action } from '../../lib/data.svelte'
 import { counted } from '../../lib/run/time-words'
 import { firstMessage } from '../flow/play'
-import { anewId, flowOf, isUnknown, laterCopy, unknownStep } from './control'
+import { anewId, flowOf, isUnknown, laterCopy, unknownStep, unlessStartedAnew } from './control'
 import type { Query } from './query'
 
 /** Number of requests at the same time. Browsers open six connections to a server, and the page needs some of them. */
@@ -89,15 +89,20 @@ class RunAgain {
   async #one(requestId: string, one: Execution): Promise<Outcome> {
     // The question has warned only if this is the error of the first dead step.
     if (one.stepsDead > 1 && !isUnknown(one.errorCode) && (await unknownStep(one.id))) return 'unknown'
+    // The server lets a message start anew after its copy has failed. But only the cause of that copy tells whether this
+    // is safe: its outcome may be unknown.
+    const copy = await laterCopy(one, this.#flow)
+    if (copy) return copy.flowVersion === this.#version ? 'skipped' : 'copied'
     if (!this.#version) {
-      if (await laterCopy(one, this.#flow)) return 'copied'
-      await executions.redriveExecution({ executionId: one.id, requestId })
-      return 'done'
+      const redriven = await executions.redriveExecution({ executionId: one.id, requestId }).catch(unlessStartedAnew)
+      return redriven ? 'done' : 'copied'
     }
     const message = await firstMessage(one.id)
     if (!message) return 'skipped'
     const request = { flow: one.flowId, message, requestId: anewId(one, this.#version), byHand: true }
-    return (await executions.startExecution(request)).created ? 'done' : 'skipped'
+    const started = await executions.startExecution(request).catch(unlessStartedAnew)
+    if (!started) return 'copied'
+    return started.created ? 'done' : 'skipped'
   }
 }
 

@@ -73,6 +73,10 @@ impl Partition {
                 "the execution has been redriven since, and has failed again: look at it again";
             return Err(Rejection::invalid("expected_ended_at", reason).into());
         }
+        // A skip without a result runs nothing, and is the way to close a replaced execution.
+        if !matches!(repair, Some(Repair::Skip { result: None, .. })) {
+            self.check_not_replaced(id, rows)?;
+        }
         self.hydrate(id, rows)?;
         let execution = &self.executions[id];
         let is_dead = |number: &u32| {

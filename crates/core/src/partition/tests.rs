@@ -11,6 +11,7 @@ mod calling;
 mod checkpoints;
 mod concurrency;
 mod controlling;
+mod copies;
 mod defaults;
 mod deleting;
 mod disk_use;

@@ -1,6 +1,7 @@
 //! Tests of sub-flows, with the caller and the called flow in two partitions.
 
 mod accounts;
+mod copies;
 mod damaged;
 mod disk_use;
 mod each;

@@ -111,6 +111,8 @@ enum Redriven {
     },
     /// Somebody else has redriven or deleted it after the search.
     Changed,
+    /// Its message was started anew in the console.
+    Replaced,
     /// The server has refused it for another reason.
     Refused(Problem),
 }
@@ -216,6 +218,7 @@ fn refusal(id: String, error: ClientError) -> Result<Redriven, Failure> {
     const CHANGED: [&str; 5] = ["TM0101", "TM0103", "TM0104", "TM0105", "TM0106"];
     match &error.kind {
         _ if CHANGED.contains(&error.code.as_str()) => Ok(Redriven::Changed),
+        _ if error.code == "TM0126" => Ok(Redriven::Replaced),
         ErrorKind::Invalid { problems }
             if problems.iter().any(|one| one.field == "expected_ended_at") =>
         {
@@ -238,6 +241,8 @@ struct Total {
     steps: u64,
     /// Number of executions that had changed after the search.
     skipped: u64,
+    /// Number of executions that stay failed because their message was started anew.
+    replaced: u64,
     /// Number of steps that stay dead because their outcome is unknown, by error code.
     unknown: BTreeMap<String, u64>,
     /// Number of executions that the server has refused.
@@ -258,6 +263,7 @@ impl Total {
                 }
             }
             Redriven::Changed => self.skipped += 1,
+            Redriven::Replaced => self.replaced += 1,
             Redriven::Refused(problem) => {
                 self.refused += 1;
                 self.refusals.entry(problem.code.clone()).or_insert(problem);
@@ -272,6 +278,13 @@ impl Total {
             "redriven": self.steps,
             "skipped": self.skipped,
         });
+        if self.replaced > 0 {
+            value["started_anew"] = json!(self.replaced);
+            let executions = counted(self.replaced, "execution");
+            context.output.note(format!(
+                "Left out {executions} whose message was started anew."
+            ));
+        }
         for (code, count) in &self.unknown {
             value["outcome_unknown"][code] = json!(count);
             let (steps, code) = (counted(*count, "step"), printable(&shell_word(code)));
@@ -326,6 +339,7 @@ mod tests {
             refusal("exe_1".to_owned(), error)
         };
         assert!(matches!(outcome("TM0105"), Ok(Redriven::Changed)));
+        assert!(matches!(outcome("TM0126"), Ok(Redriven::Replaced)));
         assert!(matches!(outcome("TM0149"), Ok(Redriven::Refused(_))));
     }
 

@@ -1,0 +1,115 @@
+//! Tests of executions whose message a person has started anew.
+
+use tidemill_types::limits::COPIES_EXAMINED_MAX;
+
+use super::{repairing::repair, *};
+
+/// Starts a copy as the console does. `rest` is the version, perhaps with a confirmation.
+pub(super) fn start_anew(
+    bench: &mut Bench,
+    flow: FlowId,
+    original: ExecutionId,
+    rest: &str,
+) -> Result<ExecutionId, Rejection> {
+    bench.advance(1);
+    let request_id = format!("anew-{original}-{rest}");
+    let PartitionCommand::Start(mut start) = bench.start_command(flow, json!(1), &request_id)
+    else {
+        panic!("not a start")
+    };
+    start.trigger = ExecutionTrigger::Manual;
+    match bench.ask(PartitionCommand::Start(start))? {
+        PartitionReply::Started { execution, .. } => Ok(execution),
+        other => panic!("not started: {other:?}"),
+    }
+}
+
+fn try_redrive(bench: &mut Bench, execution: ExecutionId) -> Result<(), Rejection> {
+    let redrive = RedriveExecution {
+        scope: Scope::open(),
+        execution,
+        steps: Vec::new(),
+        request_id: "redrive".into(),
+        expected_ended_at: None,
+    };
+    bench.ask(PartitionCommand::Redrive(redrive)).map(|_| ())
+}
+
+fn fail_next(bench: &mut Bench) {
+    let task = bench.take().task;
+    bench.fail(task, true);
+}
+
+fn failed() -> (Bench, FlowId, ExecutionId) {
+    let mut bench = Bench::with_worker(1_000);
+    let flow = bench.arm(&chain(1));
+    let id = bench.start(flow, json!(1));
+    fail_next(&mut bench);
+    (bench, flow, id)
+}
+
+#[test]
+fn replaced_execution_can_only_be_dropped() {
+    let (mut bench, flow, id) = failed();
+    let copy = start_anew(&mut bench, flow, id, "2").expect("a copy");
+    let replaced = Rejection::StartedAnew(copy);
+    assert_eq!(try_redrive(&mut bench, id), Err(replaced.clone()));
+    bench.echo_all();
+    bench.fail_over();
+    assert_eq!(try_redrive(&mut bench, id), Err(replaced.clone()));
+    for change in [Repair::Data("7".into()), Repair::skip(Some("7".into()))] {
+        assert_eq!(bench.ask(repair(id, 0, change)), Err(replaced.clone()));
+    }
+    bench.send(repair(id, 0, Repair::skip(None)));
+    assert_eq!(bench.step_states(id), [StepState::Skipped]);
+}
+
+#[test]
+fn only_the_newest_copy_is_redriven() {
+    let (mut bench, flow, id) = failed();
+    let first = start_anew(&mut bench, flow, id, "9").expect("a copy");
+    fail_next(&mut bench);
+    let second = start_anew(&mut bench, flow, id, "10").expect("a copy");
+    fail_next(&mut bench);
+    for older in [id, first] {
+        let reply = try_redrive(&mut bench, older);
+        assert!(matches!(reply, Err(Rejection::StartedAnew(_))), "{reply:?}");
+    }
+    assert_eq!(try_redrive(&mut bench, second), Ok(()));
+}
+
+#[test]
+fn later_version_gets_a_completed_message_only_after_a_confirmation() {
+    let (mut bench, flow, id) = failed();
+    let copy = start_anew(&mut bench, flow, id, "2").expect("a copy");
+    let replaced = Err(Rejection::StartedAnew(copy));
+    assert_eq!(start_anew(&mut bench, flow, id, "3"), replaced);
+    bench.echo_all();
+    assert_eq!(start_anew(&mut bench, flow, id, "3"), replaced);
+    assert_eq!(start_anew(&mut bench, flow, id, "2"), Ok(copy));
+    let confirmed = start_anew(&mut bench, flow, id, "3-sure");
+    assert_ne!(confirmed.expect("a copy"), copy);
+}
+
+#[test]
+fn cancelled_copy_and_other_starts_replace_nothing() {
+    let (mut bench, flow, id) = failed();
+    let copy = start_anew(&mut bench, flow, id, "2").expect("a copy");
+    bench.cancel_by_hand(copy);
+    let other = bench.arm(&chain(1));
+    start_anew(&mut bench, other, id, "3").expect("an execution");
+    let by_program = bench.start_command(flow, json!(1), &format!("anew-{id}-4"));
+    bench.send(by_program);
+    assert_eq!(try_redrive(&mut bench, id), Ok(()));
+}
+
+#[test]
+fn limited_number_of_copies_is_examined() {
+    let (mut bench, flow, id) = failed();
+    for number in 0..COPIES_EXAMINED_MAX {
+        let copy = start_anew(&mut bench, flow, id, &format!("2-{number}"));
+        bench.cancel_by_hand(copy.expect("a copy"));
+    }
+    start_anew(&mut bench, flow, id, "3").expect("a copy");
+    assert_eq!(try_redrive(&mut bench, id), Ok(()));
+}
