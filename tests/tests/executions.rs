@@ -149,6 +149,20 @@ async fn executions_are_listed_and_counted_after_the_loss_of_a_leader() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn redrive_of_many_executions_leaves_trials_out() -> Result<()> {
+    let cluster = Cluster::start(1).await?;
+    let client = cluster.client().await?;
+    client.apply_and_start(BAD).await?;
+    run(&client, "bad", 1).await?;
+    let cli = cluster.cli();
+    cli.run(&["flow", "try", "bad", "--wait"]).await?;
+    let all = ["execution", "redrive", "--failed", "--since", "1h"];
+    let total = cli.json(&all).await?;
+    ensure!(total["executions"] == 1 && total["trials"] == 1, "{total}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn draft_is_played_without_publishing_it() -> Result<()> {
     let cluster = Cluster::start(1).await?;
     let client = cluster.client().await?;

@@ -1,6 +1,7 @@
 //! Redrives many failed executions: all of their dead steps, or only those that died of one error or at one flow node.
 //!
 //! A step whose outcome is unknown may have taken effect, so it runs again only if the command names its error.
+//! Trials are left out, because their drafts and test data may act on real systems.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -9,8 +10,8 @@ use tidemill_proto::convert::timestamp;
 use tidemill_sdk::{
     Client, ClientError, ErrorKind, Pages,
     api::{
-        Execution, ExecutionState, ListExecutionsRequest, ListStepsRequest, PageRequest,
-        RedriveExecutionRequest, Step, StepState,
+        Execution, ExecutionState, ExecutionTrigger, ListExecutionsRequest, ListStepsRequest,
+        PageRequest, RedriveExecutionRequest, Step, StepState,
     },
 };
 use tidemill_types::{
@@ -111,6 +112,8 @@ enum Redriven {
     },
     /// Somebody else has redriven or deleted it after the search.
     Changed,
+    /// It is a trial with a chosen step.
+    Trial,
     /// Its message was started anew in the console.
     Replaced,
     /// The server has refused it for another reason.
@@ -122,14 +125,18 @@ async fn redrive_one(
     choice: &Choice,
     execution: Execution,
 ) -> Result<Redriven, Failure> {
+    let is_trial = execution.trigger() == ExecutionTrigger::Trial;
     let id = execution.id;
     let (mut steps, mut unknown) = (Vec::new(), Vec::new());
     let may_be_unknown = execution.steps_dead > 1 || is_outcome_unknown(&execution.error_code);
-    if choice.error.is_some() || choice.node.is_some() || may_be_unknown {
+    if choice.error.is_some() || choice.node.is_some() || may_be_unknown || is_trial {
         let chosen = match chosen_steps(client, choice, &id).await {
             Ok(steps) => steps,
             Err(error) => return refusal(id, error),
         };
+        if is_trial && !chosen.is_empty() {
+            return Ok(Redriven::Trial);
+        }
         for (number, code) in chosen {
             match choice.error.is_none() && is_outcome_unknown(&code) {
                 true => unknown.push(code),
@@ -243,6 +250,8 @@ struct Total {
     skipped: u64,
     /// Number of executions that stay failed because their message was started anew.
     replaced: u64,
+    /// Number of trials that were left out.
+    trials: u64,
     /// Number of steps that stay dead because their outcome is unknown, by error code.
     unknown: BTreeMap<String, u64>,
     /// Number of executions that the server has refused.
@@ -263,6 +272,7 @@ impl Total {
                 }
             }
             Redriven::Changed => self.skipped += 1,
+            Redriven::Trial => self.trials += 1,
             Redriven::Replaced => self.replaced += 1,
             Redriven::Refused(problem) => {
                 self.refused += 1;
@@ -278,6 +288,13 @@ impl Total {
             "redriven": self.steps,
             "skipped": self.skipped,
         });
+        if self.trials > 0 {
+            value["trials"] = json!(self.trials);
+            let trials = counted(self.trials, "trial");
+            context.output.note(format!(
+                "Left out {trials}. To redrive a trial, name its id."
+            ));
+        }
         if self.replaced > 0 {
             value["started_anew"] = json!(self.replaced);
             let executions = counted(self.replaced, "execution");
