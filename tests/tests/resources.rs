@@ -297,3 +297,32 @@ async fn closed_output_ends_a_list_but_no_changes() -> Result<()> {
     ensure!(unread(&["get", "environment"]).await? == Some(141));
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn unknown_and_repeated_query_parameters_are_rejected() -> Result<()> {
+    let cluster = Cluster::start(1).await?;
+    let json = [("content-type", "application/json")];
+    for (route, known, allowed) in [
+        ("POST /v1/signals/orders/paid", "key", "`key` and `keep`"),
+        ("GET /v1/deployments", "size", "`size` and `token`"),
+        ("GET /v1/role", "size", "`size` and `token`"),
+        (
+            "DELETE /v1/role/reader",
+            "expectedRevision",
+            "`expectedRevision`",
+        ),
+    ] {
+        for (second, fault) in [("tpyo", "unknown"), (known, "repeated")] {
+            let line = format!("{route}?{known}=1&{second}=2");
+            let answer = send(&cluster.node(1).http, &line, &json, b"").await?;
+            let message = format!(
+                "the parameter `{second}` is {fault}: the query may have {allowed} at most once"
+            );
+            ensure!(
+                answer.status == 400 && answer.json().to_string().contains(&message),
+                "{line}: {answer:?}"
+            );
+        }
+    }
+    Ok(())
+}

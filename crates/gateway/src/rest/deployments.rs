@@ -15,13 +15,13 @@ use super::{
     Answer, body, check,
     query::Query,
     request_id,
-    resources::{list_body, page, reject_empty, wrong},
+    resources::{PAGE_PARAMETERS, list_body, page, reject_empty, wrong},
 };
 use crate::{Caller, answer, json::Json};
 
 /// `GET /v1/deployments`: lists the flows by name, each with all its deployments. `size` and `token` select the page.
 pub(super) async fn list(caller: Caller, RawQuery(query): RawQuery) -> Answer {
-    let query = Query::parse(&query.unwrap_or_default())?;
+    let query = Query::parse_strictly(query.as_deref(), &PAGE_PARAMETERS)?;
     let request = ListFlowsRequest {
         page: Some(page(&query)?),
         ..ListFlowsRequest::default()

@@ -1,4 +1,5 @@
-//! Reads query parameters: `page[size]`, `page[number]`, `filter[…]`, `sort` and `search`. Others are ignored.
+//! Reads query parameters: `page[size]`, `page[number]`, `filter[…]`, `sort` and `search`. The API of OIH ignores others,
+//! and the routes below `/v1` reject the ones that they do not know.
 
 use serde_json::{Value, json};
 use tidemill_types::limits::{FLOW_NAME_CHARS_MAX, PAGE_SIZE_MAX, REST_PARAMETERS_MAX};
@@ -70,6 +71,27 @@ impl Query {
             pairs.push((name, decode(value)?));
         }
         Ok(Self { pairs })
+    }
+
+    /// Parses a query that may have only the parameters in `allowed`, each at most once. Otherwise, a misspelt option
+    /// would silently get its default.
+    pub fn parse_strictly(text: Option<&str>, allowed: &[&str]) -> Result<Self, HttpError> {
+        let query = Self::parse(text.unwrap_or_default())?;
+        for (index, (name, _)) in query.pairs.iter().enumerate() {
+            let mut earlier = query.pairs.iter().take(index);
+            let fault = if !allowed.contains(&name.as_str()) {
+                "is unknown"
+            } else if earlier.any(|(other, _)| other == name) {
+                "is repeated"
+            } else {
+                continue;
+            };
+            return Err(HttpError::bad(format!(
+                "the parameter `{name}` {fault}: the query may have `{}` at most once",
+                allowed.join("` and `")
+            )));
+        }
+        Ok(query)
     }
 
     /// Rejects a query for a request whose options are in its body.

@@ -27,13 +27,16 @@ use crate::{
     json::{Json, JsonList},
 };
 
+/// The query parameters that [`page`] reads.
+pub(super) const PAGE_PARAMETERS: [&str; 2] = ["size", "token"];
+
 /// `GET /v1/{kind}`: lists resources by name. `size` and `token` select the page.
 pub(super) async fn list(
     caller: Caller,
     Path(kind): Path<String>,
     RawQuery(query): RawQuery,
 ) -> Answer {
-    let query = Query::parse(&query.unwrap_or_default())?;
+    let query = Query::parse_strictly(query.as_deref(), &PAGE_PARAMETERS)?;
     let page = Some(page(&query)?);
     let found = answer(&caller, ListResourcesRequest { kind, page }).await?;
     Ok(list_body("resources", &found.resources, &found.next_token))
@@ -106,7 +109,7 @@ pub(super) async fn delete(
     RawQuery(query): RawQuery,
     headers: HeaderMap,
 ) -> Answer {
-    let query = Query::parse(&query.unwrap_or_default())?;
+    let query = Query::parse_strictly(query.as_deref(), &["expectedRevision"])?;
     let request = DeleteResourceRequest {
         kind,
         name,

@@ -22,7 +22,7 @@ pub(super) async fn send(
     content: Body,
 ) -> Answer {
     check::<SendSignalRequest>(&caller)?;
-    let query = Query::parse(&query.unwrap_or_default())?;
+    let query = Query::parse_strictly(query.as_deref(), &["key", "keep"])?;
     let request = SendSignalRequest {
         flow,
         name,
