@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 use serde_json::json;
 use tidemill_sdk::api::{DeleteExecutionsRequest, SendSignalRequest};
+use tidemill_types::duration::FlowDuration;
 
 use crate::{
     commands::flow::RequestId, context::Context, failure::Failure, input::read_json,
@@ -94,13 +95,7 @@ impl Signal {
             request_id: send.request.request_id,
         };
         let sent = context.send(request).await?;
-        let outcome = match sent.delivered {
-            true => "delivered".to_owned(),
-            false => format!(
-                "no step waits for this key, so it is kept for {}",
-                send.keep
-            ),
-        };
+        let outcome = outcome(sent.delivered, &send.keep);
         let repeated = if sent.changed {
             ""
         } else {
@@ -111,5 +106,27 @@ impl Signal {
             value,
             printable(&format!("{}: {outcome}{repeated}", send.name)),
         )
+    }
+}
+
+fn outcome(is_delivered: bool, keep: &str) -> String {
+    if is_delivered {
+        "delivered".to_owned()
+    } else if keep.parse::<FlowDuration>().is_ok_and(|keep| keep.ms == 0) {
+        "no step waits for this key, so it is dropped".to_owned()
+    } else {
+        format!("no step waits for this key, so it is kept for {keep}")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn signal_that_is_not_kept_is_reported_as_dropped() {
+        assert!(outcome(false, "0s").ends_with("it is dropped"));
+        assert!(outcome(false, "2d").ends_with("it is kept for 2d"));
+        assert_eq!(outcome(true, "0s"), "delivered");
     }
 }
