@@ -18,6 +18,7 @@
   import { ALERT_LABEL, notifier } from './alerts'
   import type { Draft } from './draft.svelte'
   import { namesOf } from './fields/forms'
+  import { privateOwners } from './private-owners'
 
   interface Props {
     flow: Flow
@@ -39,6 +40,7 @@
   let start = $state(stored?.start ?? '')
   let failed = $state<number | null>(stored?.failed || 1)
   let silent = $state(stored?.silent ?? '')
+  const isPrivate = $derived(privateOwners(flow).length > 0)
   const isReady = $derived(
     how === 'flow' ? start.trim() !== '' : connection !== '' && (how === 'http' || to.trim() !== ''),
   )
@@ -63,7 +65,8 @@
 
   const save = action(async (requestId) => {
     // After an `await`, the properties may be those of another flow or alert.
-    const [{ environment }, flowName, own, before] = [flow, plainName(flow), draft, resource]
+    const [opened, flowName, own, before] = [flow, plainName(flow), draft, resource]
+    const { environment } = opened
     if (chosen.requestId !== requestId) {
       const base = which === 'all' ? 'all-flows' : flowName.slice(0, 40)
       const name = before ? split(before.name, environments.names).name : await freeName(base, environment)
@@ -77,9 +80,10 @@
       if (target === flowName || !found.flow?.activeVersion)
         throw new ApiError('invalid', 'Choose another flow than this one, and deploy it first.')
     } else {
-      const document = yamlOfJson(JSON.stringify(notifier(name, connection, how === 'mail' ? namesOf(to) : undefined)))
+      const { content, owners } = notifier(opened, name, connection, how === 'mail' ? namesOf(to) : undefined)
       await flows.applyFlow({
-        document,
+        document: yamlOfJson(JSON.stringify(content)),
+        owners,
         createOnly: created !== name,
         requestId: `${requestId}-${created && 'again-'}flow`,
       })
@@ -150,6 +154,9 @@
     <Field label="Flow that gets the notices" error={save.error} pointer="/alert/start">
       {#snippet children(field)}<input {...field} bind:value={start} />{/snippet}
     </Field>
+    {#if isPrivate || which === 'all'}
+      <p class="quiet">Notices name your private flows. Everybody who sees the flow that gets them can read them.</p>
+    {/if}
   {:else}
     <ConnectionChoice
       component={how}
@@ -166,6 +173,10 @@
     <p class="quiet">
       {how === 'http' ? 'The connection has the address of an incoming webhook, such as one of Slack.' : ''}
       The alert gets a small flow of its own that sends the notices. You can change it like any other.
+      {isPrivate ? 'It is private, with the same owners as this flow.' : ''}
+      {which === 'all'
+        ? `Notices name all your private flows too, and ${isPrivate ? 'these owners' : 'the whole tenant'} can read them.`
+        : ''}
     </p>
   {/if}
   <Field label="Failures in a row" hint="You get one notice for each cause." error={save.error} pointer="/alert/failed">

@@ -10,6 +10,7 @@
   import Field from '../../ui/Field.svelte'
   import { create } from '../flows/create'
   import type { Draft } from './draft.svelte'
+  import { privateOwners } from './private-owners'
 
   interface Props {
     flow: Flow
@@ -31,7 +32,7 @@
     if (!(await own.flush())) throw new ApiError('invalid', `The draft is not saved: ${own.reason}`)
     const saved = own.flow ?? opened
     // The copy of a private flow is private too.
-    const owners = saved.owners.some((owner) => owner.type === 'tenant') ? [] : saved.owners
+    const owners = privateOwners(saved)
     if (!renames) await create(requestId, own.text, wanted, saved.environment, owners)
     else {
       const document = setValue(own.text, ['name'], wanted)

@@ -1,7 +1,9 @@
 // Alerts, as the settings of a flow show them.
 
 import type { Alert } from '../../api/generated/tidemill/v1/alert_pb'
+import type { Flow } from '../../api/generated/tidemill/v1/flow_pb'
 import { isObject } from '../../lib/graph/graph'
+import { privateOwners } from './private-owners'
 
 /** The label by which an alert watches a single flow. Its value is the alert's name. */
 export const ALERT_LABEL = 'alert'
@@ -11,8 +13,11 @@ export function watches({ flows, start }: Pick<Alert, 'flows' | 'start'>, flow: 
   return start !== flow && Object.entries(flows).every(([key, value]) => isObject(labels) && labels[key] === value)
 }
 
-/** Returns the flow that passes notices on: by mail, or without recipients to the incoming webhook of a chat. */
-export function notifier(name: string, connection: string, to?: string[]): unknown {
+/**
+ * Returns the flow that passes notices on: by mail, or without recipients to the incoming webhook of a chat. Notices name
+ * the watched flow and its nodes, so the new flow is as private as that one.
+ */
+export function notifier(watched: Pick<Flow, 'owners'>, name: string, connection: string, to?: string[]) {
   const node = to
     ? { componentId: 'mail', function: 'send', fields: { to, subject: '{% subject %}', text: '{% text %}' } }
     : { componentId: 'http', function: 'request', fields: { method: 'POST', body: { text: '{% text %}' } } }
@@ -24,10 +29,11 @@ export function notifier(name: string, connection: string, to?: string[]): unkno
     retry: { maxAttempts: 20, maxDelay: '30m' },
     fields: { ...node.fields, idempotent: true },
   }
-  return {
+  const content = {
     name,
     description: 'Passes on the notices of an alert',
     trigger: { webhook: false },
     graph: { nodes: [tell] },
   }
+  return { content, owners: privateOwners(watched) }
 }

@@ -1,0 +1,16 @@
+import { create } from '@bufbuild/protobuf'
+import { expect, test } from 'vitest'
+import { FlowSchema } from '../../api/generated/tidemill/v1/flow_pb'
+import { notifier } from './alerts'
+
+const ADA = { type: 'user', id: 'ada' }
+
+test('flow for the notices of a private flow has the same owners', () => {
+  const flow = create(FlowSchema, { owners: [ADA, { type: 'user', id: 'bob' }] })
+  expect(notifier(flow, 'payroll-alert', 'chat').owners).toEqual(flow.owners)
+})
+
+test('flow for the notices has the default owners if the tenant owns the watched flow', () => {
+  const flow = create(FlowSchema, { owners: [ADA, { type: 'tenant' }] })
+  expect(notifier(flow, 'orders-alert', 'chat').owners).toEqual([])
+})
