@@ -1,11 +1,17 @@
 //! Lets the disk of a leader hang, with a preloaded library. The other nodes must take over, and the node must say what is wrong.
 
-use std::time::{Duration, Instant};
+use std::{
+    path::PathBuf,
+    time::{Duration, Instant},
+};
 
-use anyhow::Result;
+use anyhow::{Context as _, Result, ensure};
+use futures::future::try_join_all;
+use serde_json::json;
 use tidemill_tests::{
-    Cluster, Load,
+    Cluster, Load, Node,
     campaign::tools::{Switches, Tools},
+    http::Http,
     within,
 };
 use tokio::task::JoinSet;
@@ -13,6 +19,15 @@ use tokio::task::JoinSet;
 const PATIENCE: Duration = Duration::from_secs(90);
 /// After this number of starts, the files have rows that are in no cache.
 const STARTS_THAT_FILL_FILES: usize = 500;
+/// Number of runs at the same time. They are enough to give each worker some.
+const RUNS: usize = 24;
+/// Answers with the folder of its run, which is in the data directory of its node.
+const SOURCE: &str = r#"
+import os
+
+def workflow(_request, settings):
+    return {"status_code": 200, "headers": {"X-Folder": os.getcwd()}, "body": b"ok"}
+"#;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_continues_while_the_disk_of_its_leader_hangs() -> Result<()> {
@@ -22,6 +37,81 @@ async fn cluster_continues_while_the_disk_of_its_leader_hangs() -> Result<()> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_continues_while_reads_of_its_leader_hang() -> Result<()> {
     continues(Hang::Reads).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_runs_no_code_while_its_disk_hangs() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let tools = Tools::build(folder.path())?;
+    let disk = Switches::create(folder.path().join("1"))?;
+    let builder = Cluster::builder(3).settings("[python]\nenabled = true");
+    let mut cluster = builder.prepare()?;
+    cluster.node_mut(1).preload(&tools, &disk);
+    for node in &mut cluster.nodes {
+        node.launch()?;
+    }
+    for node in &mut cluster.nodes {
+        node.await_ready().await?;
+    }
+    let client = cluster.client().await?;
+    client.apply_and_start(&document()).await?;
+    // The node notices the hang only if it has something to write.
+    let load = Load::start(&cluster, 2).await?;
+    let (hanging, healthy) = (cluster.node(1), cluster.node(2));
+    within(PATIENCE, "the node runs code", async || {
+        runs_on(hanging, healthy).await.ok()?.then_some(())
+    })
+    .await?;
+
+    disk.sync_delay(Duration::from_secs(3_600))?;
+    within(PATIENCE, "the node withholds tasks", async || {
+        let text = "gets no tasks until the disk works again";
+        hanging.log_text().contains(text).then_some(())
+    })
+    .await?;
+    let has_run = within(PATIENCE, "the other nodes run code", async || {
+        runs_on(hanging, healthy).await.ok()
+    });
+    ensure!(!has_run.await?, "the node has run code");
+
+    disk.sync_delay(Duration::ZERO)?;
+    within(PATIENCE, "the node runs code again", async || {
+        runs_on(hanging, healthy).await.ok()?.then_some(())
+    })
+    .await?;
+    cluster.node_mut(1).await_ready().await?;
+    load.finish(&cluster).await?;
+    Ok(())
+}
+
+fn document() -> String {
+    let fields = json!({ "file": "folder.py", "source": SOURCE });
+    let answer = r#"{"status": $metadata.status, "headers": $headers}"#;
+    let document = json!({
+        "name": "folder",
+        "trigger": { "webhook": { "reply": "wait", "timeout": "65s" } },
+        "graph": {
+            "nodes": [
+                { "id": "python", "componentId": "python", "function": "workflow", "fields": fields },
+                { "id": "respond", "componentId": "respond", "function": "reply",
+                  "fields": { "expression": answer } },
+            ],
+            "edges": [{ "source": "python", "target": "respond" }],
+        },
+    });
+    document.to_string()
+}
+
+/// Calls the code [`RUNS`] times through `gateway`. Returns whether `node` has run it at least once.
+async fn runs_on(node: &Node, gateway: &Node) -> Result<bool> {
+    let (http, headers) = (Http::default(), [("content-type", "application/json")]);
+    let calls = (0..RUNS).map(|_| http.send(&gateway.http, "POST /hook/folder", &headers, b"{}"));
+    let (data_dir, mut has_run) = (node.data_dir.canonicalize()?, false);
+    for answer in try_join_all(calls).await? {
+        let folder = answer.header("x-folder").context("no header")?;
+        has_run |= PathBuf::from(folder).starts_with(&data_dir);
+    }
+    Ok(has_run)
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]

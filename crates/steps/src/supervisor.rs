@@ -195,12 +195,12 @@ impl Start {
         let folder = config.data_dir.join(kind.name());
         Self {
             workers: Arc::clone(workers),
+            instance: workers.own_instance(kind.name()),
             kind,
             endpoint: format!("{scheme}://{address}"),
             ports,
             folder: std::path::absolute(&folder).unwrap_or(folder),
             token,
-            instance: format!("{:032x}", rand::random::<u128>()),
         }
     }
 

@@ -36,6 +36,7 @@ mod sink;
 mod stream;
 mod translate;
 mod window;
+mod withhold;
 
 pub use self::sink::PartitionSink;
 pub(crate) use self::translate::NO_SPACE;

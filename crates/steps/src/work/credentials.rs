@@ -1,8 +1,6 @@
 //! Adds the credentials of a connection, and the settings of Python code, to the tasks for a user's worker, just before
 //! it receives them. So they are in no row, and each attempt gets the current ones.
 
-use std::{convert::Infallible, time::Duration};
-
 use tidemill_access::secrets::{CredentialsError, FLOW_UNKNOWN, UNREADABLE};
 use tidemill_flow::python;
 use tidemill_node::config::Config;
@@ -10,7 +8,6 @@ use tidemill_proto::v1::{
     Completion, Rebound, StepError, Task, TaskCredentials, WorkResponse, completion::Outcome,
 };
 use tidemill_types::{TenantId, limits::REBOUNDS_MAX};
-use tokio::time::sleep;
 
 use super::{
     added::added_bytes,
@@ -29,8 +26,6 @@ use crate::{
 const TOKEN_PAUSE_MS: u64 = 2_000;
 /// Maximum number of such pauses. After them, the `retry` policy of the flow node decides.
 const TOKEN_PAUSES_MAX: u32 = 5;
-/// How often a node that is behind the catalog returns the tasks that have still arrived.
-const RETURN_EVERY: Duration = Duration::from_millis(200);
 /// Code of the error for a connection that does not exist.
 const NOT_FOUND: &str = "CONNECTION_NOT_FOUND";
 
@@ -107,21 +102,6 @@ fn add_secrets(
         task.credentials = credentials(node, tenant, connection, task)?;
     }
     add_settings(node, tenant, task)
-}
-
-/// Leaves new tasks to other workers while this node may have missed that a secret was revoked. Runs until it is dropped.
-///
-/// Streams with a token end then. The node's own workers have no other node, and keep their stream for their running steps.
-pub(super) async fn withhold_while_behind(node: &Node, hub: &Hub, session: &Session) -> Infallible {
-    loop {
-        node.access.left_behind().await;
-        hub.send_limits(session, session.fall_behind());
-        while !node.access.is_current() {
-            hub.return_tasks(session, session.take_unsent()).await;
-            sleep(RETURN_EVERY).await;
-        }
-        hub.send_limits(session, session.caught_up());
-    }
 }
 
 /// Returns what a worker needs to use a connection. Returns `None` if there is no such connection: flows from the Open

@@ -48,6 +48,8 @@ pub struct Hub {
     places: Shares<Party>,
     /// The open sessions, by their ids.
     taken: Mutex<BTreeMap<u64, Taken>>,
+    /// The instances of the workers that this node starts begin with this text. It is random, so no other worker has it.
+    pub(super) own_prefix: String,
     pub(super) metrics: Arc<Metrics>,
     pub(super) cut_off: CutOff,
     pub(super) added: AddedMemory,
@@ -67,6 +69,7 @@ impl Hub {
             sessions: watch::Sender::new(0),
             places: places(WORKER_SESSIONS_MAX),
             taken: Mutex::default(),
+            own_prefix: format!("{:032x}", rand::random::<u128>()),
             metrics: Arc::clone(&node.metrics),
             cut_off: CutOff::default(),
             added: AddedMemory::default(),
@@ -323,6 +326,7 @@ mod tests {
             sessions: watch::Sender::new(0),
             places: places(sessions_max),
             taken: Mutex::default(),
+            own_prefix: "own".to_owned(),
             metrics: Arc::new(Metrics::new()),
             cut_off: CutOff::default(),
             added: AddedMemory::default(),

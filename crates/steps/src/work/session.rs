@@ -90,7 +90,7 @@ struct State {
     wanted: u32,
     /// The worker has not answered a ping in time, so it has no credits.
     is_silent: bool,
-    /// The node may have missed that a secret was revoked, so the worker has no credits.
+    /// The node may have missed that a secret was revoked, or the worker needs a disk that hangs. So it has no credits.
     is_behind: bool,
 }
 

@@ -40,6 +40,7 @@ use super::{
     hub::Hub,
     linger, ping, reported, revoked,
     session::Session,
+    withhold,
 };
 use crate::Node;
 
@@ -75,6 +76,11 @@ impl WorkerGateway {
     /// Returns the node that the gateway belongs to.
     pub fn node(&self) -> &Arc<Node> {
         &self.node
+    }
+
+    /// Returns the instance for a worker that this node starts. Such a worker gets no tasks while the node's disk hangs.
+    pub(crate) fn own_instance(&self, name: &str) -> String {
+        format!("{}-{name}", self.hub.own_prefix)
     }
 
     /// Returns true if a worker with this instance is connected to this node.
@@ -122,7 +128,7 @@ impl WorkerGateway {
             let (hub, session) = (&connected.hub, &connected.session);
             let ended = tokio::select! {
                 never = ping::keep_asking(hub, session, send_ping) => match never {},
-                never = credentials::withhold_while_behind(&node, hub, session) => match never {},
+                never = withhold::while_unfit(&node, hub, session) => match never {},
                 never = connected.return_overdue() => match never {},
                 ended = connected.read(&node, first, inbound) => ended,
                 ended = connected.write(&node, &sender) => ended,
