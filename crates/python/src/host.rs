@@ -310,6 +310,12 @@ impl Host {
                 let message = format!("the run took longer than {:?}", call.time);
                 Err(Failure::new("PYTHON_TIMEOUT", message))
             }
+            Outcome::NotBegun => {
+                self.0.unload(&workflow);
+                let message =
+                    "the run has not begun, because the process that starts it does not answer";
+                Err(lost(message.into()))
+            }
             Outcome::Refused(failure) => Err(failure),
             Outcome::Loud => Err(Failure::new(LIMIT, format!("the run {LOUD}"))),
             Outcome::Ended(end) => {

@@ -293,6 +293,8 @@ pub(crate) enum Outcome<T> {
     Ended(Option<End>),
     /// The process took too long, and was killed.
     Late(Option<End>),
+    /// The parent has not reported the process in time, nor its end afterwards. The process has not got the question.
+    NotBegun,
     /// The process printed too much, and was killed.
     Loud,
     /// A checkpoint of the process was not stored, so the process was killed.
@@ -311,16 +313,17 @@ impl Process {
         let mut outcome = match timeout(question.time, self.leash.begin()).await {
             Ok(true) => self.talk(question, log, &mut printed).await,
             Ok(false) => Outcome::Ended(None),
-            Err(_) => Outcome::Late(None),
+            Err(_) => Outcome::NotBegun,
         };
         if matches!(
             outcome,
-            Outcome::Late(_) | Outcome::Loud | Outcome::Refused(_)
+            Outcome::Late(_) | Outcome::NotBegun | Outcome::Loud | Outcome::Refused(_)
         ) {
             self.leash.kill();
             let killed = timeout(GRACE, self.leash.end()).await.ok().flatten();
-            if let Outcome::Late(end) = &mut outcome {
-                *end = killed;
+            // A parent that reports the end works, so the time was only too short.
+            if killed.is_some() && matches!(outcome, Outcome::Late(_) | Outcome::NotBegun) {
+                outcome = Outcome::Late(killed);
             }
         }
         // The process has printed this before it has answered or ended. tokio may not know yet that it is there.

@@ -289,6 +289,10 @@ impl Workflows {
                 }
                 return Err(late(file, end.map(|end| end.cpu)));
             }
+            Outcome::NotBegun => {
+                give_up();
+                return Err(late(file, None));
+            }
             Outcome::Loud => {
                 let message = format!("{file}: the process {LOUD}, while it loaded this file");
                 return Err(Failure::new("PYTHON_LOAD", message));

@@ -343,7 +343,7 @@ async fn workflow_is_loaded_again_if_its_process_was_stopped() {
     let mut call = request(Value::Null);
     call.time = Duration::from_millis(1);
     let report = workshop.call(&code, call).await;
-    assert_eq!(failure(&report).0, "PYTHON_TIMEOUT");
+    assert_eq!(failure(&report).0, "PYTHON_LOST");
     let other = workshop.run(&code, Value::Null).await;
     assert_ne!(data(&other), process);
     wait_for_end(&process).await;
