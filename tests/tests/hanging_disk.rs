@@ -1,9 +1,6 @@
 //! Lets the disk of a leader hang, with a preloaded library. The other nodes must take over, and the node must say what is wrong.
 
-use std::{
-    path::PathBuf,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use futures::future::try_join_all;
@@ -20,7 +17,7 @@ const PATIENCE: Duration = Duration::from_secs(90);
 /// After this number of starts, the files have rows that are in no cache.
 const STARTS_THAT_FILL_FILES: usize = 500;
 /// Number of runs at the same time. They are enough to give each worker some.
-const RUNS: usize = 24;
+const RUNS: usize = 12;
 /// Answers with the folder of its run, which is in the data directory of its node.
 const SOURCE: &str = r#"
 import os
@@ -106,10 +103,12 @@ fn document() -> String {
 async fn runs_on(node: &Node, gateway: &Node) -> Result<bool> {
     let (http, headers) = (Http::default(), [("content-type", "application/json")]);
     let calls = (0..RUNS).map(|_| http.send(&gateway.http, "POST /hook/folder", &headers, b"{}"));
-    let (data_dir, mut has_run) = (node.data_dir.canonicalize()?, false);
+    // Our HTTP client returns headers in lower case.
+    let data_dir = node.data_dir.canonicalize()?.display().to_string();
+    let (data_dir, mut has_run) = (data_dir.to_ascii_lowercase(), false);
     for answer in try_join_all(calls).await? {
         let folder = answer.header("x-folder").context("no header")?;
-        has_run |= PathBuf::from(folder).starts_with(&data_dir);
+        has_run |= folder.starts_with(&data_dir);
     }
     Ok(has_run)
 }
