@@ -34,6 +34,10 @@ const WITH_OWN_DEBUG: [&str; 17] = [
     "tidemill.v1.TaskSettings",
 ];
 
+/// The fields of requests that contain the id or the name of a flow. `crates/proto/tests/environments.rs` fails if one is
+/// missing.
+const FLOW_FIELDS: [&str; 2] = ["flow", "kept_signals_of"];
+
 fn main() -> Result<(), Box<dyn Error>> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../proto");
     println!("cargo:rerun-if-changed={}", root.display());
@@ -75,6 +79,7 @@ fn methods(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
     let mut table =
         String::from("/// All methods of the public API.\npub const METHODS: &[MethodInfo] = &[\n");
     let mut impls = String::new();
+    let mut in_environment = Vec::new();
     for service in pool.services() {
         for method in service.methods() {
             let path = format!("/{}/{}", service.full_name(), method.name());
@@ -111,19 +116,34 @@ fn methods(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
             } else {
                 "None"
             };
-            let text_field = |name| match request.get_field_by_name(name) {
-                Some(field) if matches!(field.kind(), Kind::String) => {
-                    format!("Some(&mut self.{name})")
+            let mut text_field = |message: &MessageDescriptor, name: &str| {
+                let field = message.get_field_by_name(name);
+                let is_text = field.is_some_and(|field| matches!(field.kind(), Kind::String));
+                if is_text {
+                    in_environment.push(format!("{}.{name}", message.name()));
                 }
-                _ => "None".to_owned(),
+                is_text
             };
-            let (flow, environment) = (text_field("flow"), text_field("environment"));
+            let mut flows = Vec::new();
+            for name in FLOW_FIELDS {
+                if text_field(&request, name) {
+                    flows.push(format!("&mut self.{name}"));
+                }
+            }
+            let flows = flows.join(", ");
+            let environment = match request.get_field_by_name("hello").map(|field| field.kind()) {
+                Some(Kind::Message(hello)) if text_field(&hello, "environment") => {
+                    "self.hello.as_mut().map(|hello| &mut hello.environment)"
+                }
+                _ if text_field(&request, "environment") => "Some(&mut self.environment)",
+                _ => "None",
+            };
             writeln!(
                 impls,
                 "impl Method for v1::{} {{\n    type Answer = v1::{};\n    const RPC: &'static str = {:?};\n    \
                  const PATH: &'static str = {path:?};\n    const PERMISSION: &'static str = {permission:?};\n    \
                  const IS_WRITE: bool = {is_write};\n    fn request_id_mut(&mut self) -> Option<&mut String> {{ {id} }}\n    \
-                 fn flow_mut(&mut self) -> Option<&mut String> {{ {flow} }}\n    \
+                 fn flows_mut(&mut self) -> Vec<&mut String> {{ vec![{flows}] }}\n    \
                  fn environment_mut(&mut self) -> Option<&mut String> {{ {environment} }}\n}}",
                 request.name(),
                 answer.name(),
@@ -132,6 +152,11 @@ fn methods(pool: &DescriptorPool) -> Result<String, Box<dyn Error>> {
         }
     }
     table.push_str("];\n");
+    writeln!(
+        table,
+        "/// The fields that [`Method::flows_mut`] and [`Method::environment_mut`] return, such as `GetFlowRequest.flow`.\n\
+         pub const FIELDS_IN_ENVIRONMENT: &[&str] = &{in_environment:?};"
+    )?;
     Ok(table + &impls)
 }
 

@@ -65,10 +65,10 @@ pub trait Method: prost::Name + Default + Clone + 'static {
     /// Returns the request id with which the request can be repeated. `None` if the method only reads.
     fn request_id_mut(&mut self) -> Option<&mut String>;
 
-    /// Returns the field `flow`, with the id or the name of a flow. `None` if the request has no such field.
-    fn flow_mut(&mut self) -> Option<&mut String>;
+    /// Returns all fields with the id or the name of a flow.
+    fn flows_mut(&mut self) -> Vec<&mut String>;
 
-    /// Returns the field `environment`. `None` if the request has no such field.
+    /// Returns the field `environment` of the request or of its `hello`. `None` if the request has no such field.
     fn environment_mut(&mut self) -> Option<&mut String>;
 }
 

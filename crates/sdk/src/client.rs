@@ -124,8 +124,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets the environment of flows whose names do not end with one, and of lists. With `staging`, the flow `orders` means
-    /// `orders@staging`. Ids and the names of resources stay as they are. Default: none.
+    /// Sets the environment of flows whose names do not end with one, of lists and of polls for tasks. With `staging`, the
+    /// flow `orders` means `orders@staging`. Ids and the names of resources stay as they are. Default: none.
     #[must_use]
     pub fn environment(mut self, name: impl Into<String>) -> Self {
         self.environment = name.into();

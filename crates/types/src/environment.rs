@@ -3,7 +3,7 @@
 //! Rows, commands and messages have an empty text for the environment `default`. So nothing changes for tenants that have
 //! no other one.
 
-use crate::limits::ENVIRONMENT_NAME_CHARS_MAX;
+use crate::{FlowId, limits::ENVIRONMENT_NAME_CHARS_MAX};
 
 /// The name of the environment that always exists.
 pub const DEFAULT: &str = "default";
@@ -51,6 +51,16 @@ pub fn by_default(name: &str, environment: &str) -> String {
     match split(name) {
         Some((_, end)) if end.is_empty() || end == environment => name.to_owned(),
         _ => qualified(name, environment),
+    }
+}
+
+/// Does the same as [`by_default`] for the id or the name of a flow. An id stays, because it names its own environment.
+#[must_use]
+pub fn flow_by_default(flow: &str, environment: &str) -> String {
+    if flow.is_empty() || flow.parse::<FlowId>().is_ok() {
+        flow.to_owned()
+    } else {
+        by_default(flow, environment)
     }
 }
 

@@ -20,7 +20,7 @@ use tidemill_proto::{
         StopFlowRequest, TestConnectionRequest, WaitExecutionRequest,
     },
 };
-use tidemill_types::{FlowId, environment};
+use tidemill_types::environment;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{Request, Response, Status};
 
@@ -184,11 +184,8 @@ fn set_environment(request: &mut impl Method, name: &str) {
     if name.is_empty() {
         return;
     }
-    if let Some(flow) = request.flow_mut()
-        && !flow.is_empty()
-        && flow.parse::<FlowId>().is_err()
-    {
-        *flow = environment::by_default(flow, name);
+    for flow in request.flows_mut() {
+        *flow = environment::flow_by_default(flow, name);
     }
     if let Some(given) = request.environment_mut().filter(|given| given.is_empty()) {
         name.clone_into(given);
@@ -357,5 +354,33 @@ impl Shared {
     fn leaders(&self) -> MutexGuard<'_, HashMap<String, String>> {
         // Every change leaves the map consistent, so a panic in another thread does no harm.
         self.leaders.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidemill_proto::v1::{DeleteExecutionsRequest, Hello};
+
+    use super::*;
+
+    #[test]
+    fn environment_applies_to_the_flow_whose_signals_are_dropped() {
+        let mut request = DeleteExecutionsRequest {
+            kept_signals_of: "orders".to_owned(),
+            ..DeleteExecutionsRequest::default()
+        };
+        set_environment(&mut request, "staging");
+        assert_eq!(request.kept_signals_of, "orders@staging");
+        assert_eq!(request.flow, "");
+    }
+
+    #[test]
+    fn environment_applies_to_a_poll_for_tasks() {
+        let mut request = PollTasksRequest {
+            hello: Some(Hello::default()),
+            ..PollTasksRequest::default()
+        };
+        set_environment(&mut request, "staging");
+        assert_eq!(request.hello.unwrap().environment, "staging");
     }
 }
