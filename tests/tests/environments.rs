@@ -559,3 +559,21 @@ async fn start_warns_if_the_newest_version_was_reverted() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn client_and_commands_for_staging_leave_production_alone() -> Result<()> {
+    let team = Team::start(1).await?;
+    team.run("apply -f staging.yaml").await?.success()?;
+    let document = "{name: f, graph: {nodes: [{id: a, componentId: wait, function: message, waitFor: {signal: paid, key: a}}]}}";
+    let client = tidemill_sdk::Client::builder(team.cluster.endpoints());
+    for (name, stored) in [("default", ""), ("staging", "staging")] {
+        let client = client.clone().environment(name).connect().await?;
+        let flow = client.apply_and_start(document).await?;
+        assert_eq!(flow.environment, stored);
+    }
+    team.expect("signal send f paid --key a", "kept").await?;
+    let line = "signal drop f --environment staging";
+    team.expect(line, "signals dropped: 0").await?;
+    team.expect("signal drop f", "signals dropped: 1").await?;
+    Ok(())
+}

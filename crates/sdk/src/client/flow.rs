@@ -3,6 +3,7 @@
 use tidemill_proto::v1::{
     ApplyFlowRequest, ApplyFlowResponse, Flow, PublishFlowRequest, StartFlowRequest,
 };
+use tidemill_types::environment;
 
 use super::Client;
 use crate::error::ClientError;
@@ -20,8 +21,8 @@ impl Client {
         .await
     }
 
-    /// Applies a document, publishes it and starts the new version, even if no worker serves the flow yet. If another
-    /// version is active, the new one replaces it without a gap. Returns the flow.
+    /// Applies a document, publishes it and starts the new version in the client's environment, even if no worker serves
+    /// the flow yet. If another version is active, the new one replaces it without a gap. Returns the flow.
     ///
     /// # Errors
     /// See [`Client::apply`]. TM0112 if somebody has changed the draft before it was published.
@@ -35,7 +36,8 @@ impl Client {
         };
         let published = self.send(request).await?.version.unwrap_or_default();
         let request = StartFlowRequest {
-            flow,
+            // The id alone means the flow in `default`.
+            flow: environment::qualified(&flow, &self.shared.options.environment),
             version: published.version,
             without_workers: true,
             ..StartFlowRequest::default()
