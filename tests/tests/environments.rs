@@ -573,7 +573,11 @@ async fn client_and_commands_for_staging_leave_production_alone() -> Result<()> 
     }
     team.expect("signal send f paid --key a", "kept").await?;
     let line = "signal drop f --environment staging";
-    team.expect(line, "signals dropped: 0").await?;
+    team.expect(line, "f@staging: signals dropped: 0").await?;
     team.expect("signal drop f", "signals dropped: 1").await?;
+    for command in ["execution delete --flow", "flow stop", "flow delete"] {
+        let line = format!("{command} f --environment staging");
+        team.expect(&line, "f@staging: ").await?;
+    }
     Ok(())
 }

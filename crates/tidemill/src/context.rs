@@ -66,6 +66,11 @@ impl Context {
         environment::qualified(name, &self.environment)
     }
 
+    /// Returns a flow as the client sends it. Commands that destroy something print this, so that people see the environment.
+    pub fn flow_as_sent(&self, flow: &str) -> String {
+        environment::flow_by_default(flow, &self.environment)
+    }
+
     /// Returns the caller's token: from the file if there is one, otherwise from `TIDEMILL_TOKEN`, otherwise from
     /// `tidemill login`.
     pub fn token(&self) -> Result<Option<Token>, Failure> {

@@ -57,6 +57,7 @@ pub struct DropKept {
 
 impl DropKept {
     async fn run(self, context: &Context) -> Result<(), Failure> {
+        let flow = context.flow_as_sent(&self.flow);
         let mut request = DeleteExecutionsRequest {
             kept_signals_of: self.flow,
             ..DeleteExecutionsRequest::default()
@@ -75,8 +76,10 @@ impl DropKept {
             }
             request.token = answer.next_token;
         }
-        let text = format!("signals dropped: {dropped}");
-        context.output.answer(json!({ "dropped": dropped }), text)
+        let text = format!("{}: signals dropped: {dropped}", printable(&flow));
+        context
+            .output
+            .answer(json!({ "flow": flow, "dropped": dropped }), text)
     }
 }
 

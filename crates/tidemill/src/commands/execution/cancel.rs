@@ -46,7 +46,11 @@ impl Cancel {
             true => "",
             false => " (it had already ended; nothing changed)",
         };
-        let text = format!("{}: {word}{already}", run.id);
+        let place = match run.environment.as_str() {
+            "" => String::new(),
+            environment => format!(" in {environment}"),
+        };
+        let text = format!("{}{place}: {word}{already}", run.id);
         context.output.answer(value, text)
     }
 }

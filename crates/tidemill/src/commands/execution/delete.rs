@@ -7,7 +7,7 @@ use tidemill_sdk::api::DeleteExecutionsRequest;
 use tidemill_types::Timestamp;
 
 use super::{filter::since, redrive::counted};
-use crate::{commands::flow::RequestId, context::Context, failure::Failure};
+use crate::{commands::flow::RequestId, context::Context, failure::Failure, table::printable};
 
 /// Delete finished executions before their retention ends. The journal keeps its records.
 #[derive(Args, Debug)]
@@ -45,7 +45,9 @@ impl Delete {
                 ..DeleteExecutionsRequest::default()
             })
             .collect();
+        let mut subject = String::new();
         if let Some(flow) = self.flow {
+            subject = format!("{}: ", printable(&context.flow_as_sent(&flow)));
             requests.push(DeleteExecutionsRequest {
                 flow,
                 started_before: self.before.map(timestamp),
@@ -78,7 +80,7 @@ impl Delete {
                 counted(running, "execution")
             ),
         };
-        let text = format!("{} deleted{stay}", counted(deleted, "execution"));
+        let text = format!("{subject}{} deleted{stay}", counted(deleted, "execution"));
         let value = json!({ "deleted": deleted, "running": running });
         context.output.answer(value, text)
     }

@@ -19,16 +19,17 @@ pub struct Delete {
 
 impl Delete {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
+        // Also for an id, which alone may mean the flow in all environments.
+        let flow = environment::by_default(&self.flow, &context.environment);
         context
             .send(DeleteFlowRequest {
-                // Also for an id, which alone may mean the flow in all environments.
-                flow: environment::by_default(&self.flow, &context.environment),
+                flow: flow.clone(),
                 request_id: self.request.request_id,
             })
             .await?;
         context.output.answer(
             json!({ "flow": self.flow, "deleted": true }),
-            format!("{}: deleted", self.flow),
+            format!("{flow}: deleted"),
         )
     }
 }

@@ -105,6 +105,11 @@ pub fn show(context: &Context, name: &str, flow: &Flow, changed: bool) -> Result
         version => format!(", version {version}"),
     };
     let already = if changed { "" } else { " (no change)" };
+    let name = if flow.environment.is_empty() {
+        name
+    } else {
+        flow.name.as_str()
+    };
     let text = format!("{name}: {word}{version}{already}");
     context.output.answer(value, text)
 }

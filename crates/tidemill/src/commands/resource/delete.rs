@@ -34,12 +34,16 @@ impl Delete {
             name,
             request,
         } = self;
-        let name = context.resource_name(&kind, name);
+        let name = if kind == FLOW {
+            // Also for an id, which alone may mean the flow in all environments.
+            environment::by_default(&name, &context.environment)
+        } else {
+            context.resource_name(&kind, name)
+        };
         let request_id = request.request_id;
         let client = context.client().await?;
         let deleted = if kind == FLOW {
-            // Also for an id, which alone may mean the flow in all environments.
-            let flow = environment::by_default(&name, &context.environment);
+            let flow = name.clone();
             match client.send(DeleteFlowRequest { flow, request_id }).await {
                 Ok(_) => true,
                 Err(error) if matches!(error.kind, ErrorKind::NotFound) => false,
