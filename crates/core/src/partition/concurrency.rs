@@ -194,6 +194,10 @@ impl Partition {
             });
             return Ok(());
         };
+        if next.successor.is_some() && !is_replaceable(&self.executions[id].plan, &turn) {
+            self.lines.spare(next);
+            return Ok(());
+        }
         self.lines.note(next);
         let known = self.known_flow(flow, rows)?;
         let cancelling = known.filter(|known| known.row.cancel_at.is_some());
@@ -224,5 +228,15 @@ impl Partition {
         } else {
             self.add_roots(id);
         }
+    }
+}
+
+/// Returns true if the version of an execution lets a newer one cancel it. The successor may have another version, whose
+/// `overlap` must not drop a message that was accepted under `queue`.
+fn is_replaceable(plan: &Plan, turn: &TurnRow) -> bool {
+    match plan.concurrency.as_ref().map(|own| own.overlap) {
+        None | Some(Overlap::Queue) => false,
+        Some(Overlap::QueueOne) => turn.waits,
+        Some(Overlap::CancelPrevious) => true,
     }
 }

@@ -35,6 +35,9 @@ struct Line {
     places: VecDeque<Place>,
     /// The first executions have their turn. This is their number.
     running: usize,
+    /// Number of waiting executions, from the first one on, that are known to have a version that lets no successor cancel
+    /// them. The rows of turns do not say this, so a new leader finds it out again.
+    spared: usize,
     /// The newest waiting execution that cancels earlier ones.
     successor: Option<Place>,
     /// Whether the line is in [`Lines::due`].
@@ -51,6 +54,8 @@ struct Place {
     cancels_running: bool,
     /// Whether a successor has cancelled the execution. A large one ends some batches later.
     is_cancelled: bool,
+    /// Whether the execution runs, and is known to have a version that lets no successor cancel it.
+    is_spared: bool,
 }
 
 /// The next thing to do for a line.
@@ -81,13 +86,15 @@ impl Line {
             return Some((first, None));
         };
         let successor = self.successor?;
-        let cancelled = if successor.number != first.number {
-            Some(first).filter(|first| !first.is_cancelled)
-        } else if successor.cancels_running {
+        let waiting = self.places.get(self.running + self.spared)?;
+        let cancelled = if successor.number != waiting.number {
+            Some(waiting).filter(|waiting| !waiting.is_cancelled)
+        } else if successor.cancels_running && self.spared == 0 {
+            // Behind a spared execution, the successor would not get the place that becomes free.
             let mut oldest = self
                 .places
                 .range(..=excess.min(self.running.checked_sub(1)?));
-            oldest.find(|place| !place.is_cancelled)
+            oldest.find(|place| !place.is_cancelled && !place.is_spared)
         } else {
             None
         };
@@ -175,6 +182,7 @@ impl Lines {
             max: turn.max,
             cancels_running: turn.cancels_running,
             is_cancelled: false,
+            is_spared: false,
         };
         line.places.push_back(place);
         if !turn.waits {
@@ -199,6 +207,7 @@ impl Lines {
             return;
         };
         line.places.remove(at);
+        line.spared -= usize::from((line.running..line.running + line.spared).contains(&at));
         line.running -= usize::from(at < line.running);
         line.successor.take_if(|place| place.number == number);
         let (flow, _) = id;
@@ -242,11 +251,25 @@ impl Lines {
         };
         if made.successor.is_none() {
             line.running += 1;
+            line.spared = line.spared.saturating_sub(1);
             line.successor.take_if(|place| place.number == made.number);
         } else if let Some(at) = line.position(made.number) {
             line.places[at].is_cancelled = true;
         }
         self.wake(made.line);
+    }
+
+    /// Notes that the caller does not make a move, because the successor must not cancel this execution.
+    pub(super) fn spare(&mut self, refused: Move) {
+        let Some(line) = self.lines.get_mut(&refused.line) else {
+            return;
+        };
+        match line.position(refused.number) {
+            Some(at) if at < line.running => line.places[at].is_spared = true,
+            Some(at) => line.spared = at + 1 - line.running,
+            None => {}
+        }
+        self.wake(refused.line);
     }
 
     fn wake(&mut self, id: LineId) {

@@ -252,6 +252,59 @@ fn executions_keep_the_rules_of_their_version() {
 }
 
 #[test]
+fn new_overlap_replaces_no_execution_that_was_accepted_under_queue() {
+    for overlap in ["queueOne", "cancelPrevious"] {
+        let mut bench = with_small_batches();
+        let flow = bench.arm(&flow_with("concurrency: 1"));
+        let old = start(&mut bench, flow, ["a"; 4]);
+        let changed = flow_with(&format!("concurrency: {{overlap: {overlap}}}"));
+        bench.arm_version(flow, 2, &changed);
+        let [first, second] = start(&mut bench, flow, ["a"; 2]);
+        rest(&mut bench);
+        assert_eq!(old.map(|id| bench.state(id)), [Running; 4], "{overlap}");
+        assert_eq!(bench.state(first), Cancelled, "{overlap}");
+
+        bench.fail_over();
+        rest(&mut bench);
+        // A spared execution leaves the line, and another one begins. Neither may hide `second` from its successor.
+        bench.send(cancel(old[2]));
+        bench.worker(1, 10);
+        rest(&mut bench);
+        finish_oldest(&mut bench);
+        let [third] = start(&mut bench, flow, ["a"]);
+        rest(&mut bench);
+        assert_eq!(bench.state(second), Cancelled, "{overlap}");
+        for next in [old[1], old[3], third] {
+            assert_eq!(working(&bench), [next], "{overlap}");
+            finish_oldest(&mut bench);
+            rest(&mut bench);
+            assert_eq!(bench.state(next), Succeeded, "{overlap}");
+        }
+        assert_eq!(bench.count(Table::Turn), 0);
+    }
+}
+
+#[test]
+fn cancel_previous_replaces_only_the_waiting_executions_of_a_version_with_queue_one() {
+    let mut bench = Bench::with_worker(10);
+    let flow = bench.arm(&flow_with("concurrency: {overlap: queueOne}"));
+    let [running, waiting] = start(&mut bench, flow, ["a"; 2]);
+    bench.arm_version(
+        flow,
+        2,
+        &flow_with("concurrency: {overlap: cancelPrevious}"),
+    );
+    let [new] = start(&mut bench, flow, ["a"]);
+    rest(&mut bench);
+    assert_eq!(
+        [running, waiting].map(|id| bench.state(id)),
+        [Running, Cancelled]
+    );
+    finish_oldest(&mut bench);
+    assert_eq!(working(&bench), [new]);
+}
+
+#[test]
 fn occurrences_take_turns_even_without_a_key_and_trials_take_none() {
     let mut bench = Bench::with_worker(10);
     let text = flow_with(&format!("{BY_KEY}\ntrigger: {{schedule: {{every: 1s}}}}"));
