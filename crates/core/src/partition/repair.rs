@@ -122,10 +122,19 @@ impl Partition {
                 ));
             }
             (Repair::Data(data), [input]) if node.join == Join::Each => {
-                let before = match self.message(id.execution, step.message_of(input), rows) {
-                    Err(Damage::Missing(_) | Damage::Row(_)) => Message::default(),
-                    before => before?,
+                let read = |number: u32| match self.message(id.execution, number, rows) {
+                    Err(Damage::Missing(_) | Damage::Row(_)) => Ok(Message::default()),
+                    found => found,
                 };
+                let before = read(step.message_of(input))?;
+                let original = step.replaced_input.map(|_| read(input.message));
+                let original = original.transpose()?;
+                // The idempotency key follows from the bytes, so the same JSON must keep those that the step has had.
+                let data = std::iter::once(&before)
+                    .chain(&original)
+                    .find(|known| is_same_json(&known.data, &data))
+                    .map(|known| known.data.clone())
+                    .unwrap_or(data);
                 Some(Message { data, ..before })
             }
             (Repair::Data(_), _) => {
@@ -216,6 +225,41 @@ impl Partition {
             self.deliver(id, result, &[edges]);
         }
     }
+}
+
+/// Returns true if two JSON texts differ at most in white space and in the escapes of their strings.
+///
+/// A comparison of parsed values would drop real repairs. It ignores the order of members, which matters in XML and forms, and
+/// it rounds long numbers.
+fn is_same_json(mut one: &[u8], mut other: &[u8]) -> bool {
+    loop {
+        let tokens = (take_token(&mut one), take_token(&mut other));
+        let text = |token: &[u8]| serde_json::from_slice::<String>(token).ok();
+        match tokens {
+            ([], []) => return true,
+            (left, right) if left == right => {}
+            (left, right) if text(left).is_some_and(|left| Some(left) == text(right)) => {}
+            _ => return false,
+        }
+    }
+}
+
+/// Removes the next string from a JSON text, or else the next byte that is not white space. Returns no bytes at the end.
+fn take_token<'a>(json: &mut &'a [u8]) -> &'a [u8] {
+    let whole: &'a [u8] = json;
+    let rest = whole.trim_ascii_start();
+    let mut end = 1;
+    if rest.starts_with(b"\"") {
+        while let Some(&byte) = rest.get(end) {
+            end += if byte == b'\\' { 2 } else { 1 };
+            if byte == b'"' {
+                break;
+            }
+        }
+    }
+    let (token, rest) = rest.split_at(end.min(rest.len()));
+    *json = rest;
+    token
 }
 
 /// Returns true if a step may have made a change that must not be repeated, and nobody was asked about it.

@@ -95,6 +95,36 @@ fn step_runs_again_with_other_data_and_another_idempotency_key() {
 }
 
 #[test]
+fn same_json_in_another_layout_keeps_the_idempotency_key() {
+    let mut bench = Bench::with_worker(10);
+    let flow = bench.arm(&chain(1));
+    let id = bench.start(flow, json!({"a": "é\" b", "n": 1}));
+    let first = bench.take();
+    bench.fail(first.task, true);
+    let mut requests = 0;
+    let mut key_with = |text: &'static str| {
+        let mut command = repair(id, 0, data(text));
+        if let PartitionCommand::Repair(redrive, _) = &mut command {
+            requests += 1;
+            redrive.request_id = format!("repair-{requests}");
+        }
+        assert_eq!(bench.ask(command), ONE);
+        let again = bench.take();
+        bench.fail(again.task, true);
+        again.idempotency_key
+    };
+    let spaced = "{\n  \"a\": \"\\u00e9\\\" b\",\n  \"n\": 1\n}\n";
+    assert_eq!(key_with(spaced), first.idempotency_key);
+    for other in [r#"{"a":"é\"b","n":1}"#, r#"{"n":1,"a":"é\" b"}"#] {
+        assert_ne!(key_with(other), first.idempotency_key, "{other}");
+    }
+    let long = key_with("[100000000000000000001]");
+    assert_eq!(key_with("[ 100000000000000000001 ]"), long);
+    assert_ne!(key_with("[100000000000000000002]"), long);
+    assert_eq!(key_with(spaced), first.idempotency_key);
+}
+
+#[test]
 fn built_in_step_gets_other_data() {
     let mut bench = Bench::new();
     let flow = bench.arm(
