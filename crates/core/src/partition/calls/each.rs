@@ -3,6 +3,8 @@
 //! The list is computed once and stored in pieces. Only the items in flight have calls, and each result or failure is written
 //! once. All of these are messages of the execution, so they count for its size and are removed with it.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use serde_json::{Value, json};
 use tidemill_flow::Each;
@@ -104,6 +106,30 @@ impl Partition {
         Ok(of_data(line.ok_or_else(missing)?.to_owned()))
     }
 
+    /// Returns the positions in the list of the items that a call gets.
+    fn positions_of(
+        &mut self,
+        call: CallId,
+        rows: &dyn Rows,
+    ) -> Result<RangeInclusive<u32>, Damage> {
+        let id = call.step_id();
+        let Some(batch) = self.subflow(id).each.as_ref().and_then(|each| each.batch) else {
+            return Ok(call.item..=call.item);
+        };
+        let mut count = batch;
+        // The last batch may be shorter, and no row has the length of the list.
+        if call.item + 1 == self.calls(id).total {
+            let data = self.read_item(id, call.item, rows)?.data;
+            self.spend(fuel_of_bytes(data.len()));
+            let last: Value = serde_json::from_slice(&data).unwrap_or_default();
+            count = last["items"]
+                .as_array()
+                .map_or(batch, |items| items.len() as u32);
+        }
+        let first = call.item * batch;
+        Ok(first..=first + count.saturating_sub(1))
+    }
+
     /// Counts the end of an item's call, and stores its result or its error.
     pub(super) fn note_end_of_item(
         &mut self,
@@ -134,7 +160,8 @@ impl Partition {
                 (results, Some(message))
             }
             Err(reason) => {
-                let failure = failure_of(call.item, called, reason).to_string();
+                let positions = self.positions_of(call, rows)?;
+                let failure = failure_of(call.item, positions, called, reason).to_string();
                 (failures, Some(of_data(failure)))
             }
         };
@@ -285,10 +312,15 @@ impl Partition {
         let parse = |(_, failure): (u32, Message)| serde_json::from_slice(&failure.data).ok();
         let failures: Vec<Value> = failures.into_iter().filter_map(parse).collect();
         let first = failures.first().unwrap_or(&Value::Null);
+        let subject = match (first["firstItem"].as_u64(), first["lastItem"].as_u64()) {
+            (Some(from), Some(to)) if from < to => format!("Items {from} to {to}"),
+            (Some(only), _) => format!("Item {only}"),
+            // A leader of an older release has stored only the number of the call.
+            (None, _) => format!("Call {}", first["item"]),
+        };
         let reason = format!(
             "{failed} of {total} calls have failed, and `maxFailures` allows {allowed}{exception}; {succeeded} have \
-             succeeded, and a redrive does not repeat them. Item {}: {}",
-            first["item"],
+             succeeded, and a redrive does not repeat them. {subject}: {}",
             first["message"].as_str().unwrap_or_default()
         );
         let details = json!({
@@ -410,10 +442,17 @@ pub(super) fn of_data(data: impl Into<Bytes>) -> Message {
 }
 
 /// Describes the failure of an item, for the list of results and for the error of the step.
-fn failure_of(item: u32, called: Option<ExecutionId>, reason: ErrorRow) -> Value {
+fn failure_of(
+    item: u32,
+    positions: RangeInclusive<u32>,
+    called: Option<ExecutionId>,
+    reason: ErrorRow,
+) -> Value {
     let details: Value = serde_json::from_slice(&reason.details).unwrap_or_default();
     json!({
         "item": item,
+        "firstItem": positions.start(),
+        "lastItem": positions.end(),
         "code": reason.code,
         "message": cut(reason.message, ATTEMPT_MESSAGE_BYTES_MAX),
         "execution": called.map(|id| id.to_string()),

@@ -5,6 +5,7 @@ mod copies;
 mod damaged;
 mod disk_use;
 mod each;
+mod failed_items;
 mod new_items;
 mod order;
 mod results;

@@ -1,0 +1,59 @@
+//! Tests of how a step with `each` reports the items that have not succeeded.
+
+use super::*;
+
+const EACH: &str = r#"flow: child, each: "{% customers %}""#;
+/// The expression of docs/subflows.md that returns the failed items.
+const FAILED_ITEMS: &str =
+    "[$response.body.error.($at := [firstItem..lastItem]; $$.customers[$at])]";
+
+fn customers() -> Value {
+    json!({"customers": ["a", "b", "c", "d", "e"]})
+}
+
+/// Runs the calls one after the other. Those with a number in `failing` fail.
+fn run_calls(pair: &mut Pair, calls: usize, failing: &[usize]) {
+    for call in 0..calls {
+        match failing.contains(&call) {
+            true => pair.fail(),
+            false => pair.finish(&[json!({})]),
+        }
+    }
+}
+
+#[test]
+fn documented_expression_returns_the_failed_items_with_and_without_batch() {
+    for (batch, calls, failing, expected) in [
+        ("", 5, vec![1, 4], json!(["b", "e"])),
+        (", batch: 2", 3, vec![], json!([])),
+        (", batch: 2", 3, vec![1], json!(["c", "d"])),
+        (", batch: 2", 3, vec![0, 2], json!(["a", "b", "e"])),
+    ] {
+        let fields =
+            format!(r#"{EACH}{batch}, maxFailures: 100%, output: "{{% {FAILED_ITEMS} %}}""#);
+        let mut pair = Pair::new(&calling(&fields, "concurrency: 1"), CHILD);
+        let id = pair.start(customers());
+        run_calls(&mut pair, calls, &failing);
+        assert_eq!(
+            pair.caller.outputs(id, 0),
+            [expected],
+            "{batch} {failing:?}"
+        );
+    }
+}
+
+#[test]
+fn error_names_the_items_of_a_short_last_batch() {
+    let fields = format!("{EACH}, batch: 3");
+    let mut pair = Pair::new(&calling(&fields, "concurrency: 1"), CHILD);
+    let id = pair.start(customers());
+    run_calls(&mut pair, 2, &[1]);
+    let error = pair.error(id);
+    assert!(error.message.contains("Items 3 to 4:"), "{error:?}");
+    let details: Value = serde_json::from_slice(&error.details).expect("JSON");
+    let failure = &details["failures"][0];
+    assert_eq!(
+        ["item", "firstItem", "lastItem"].map(|key| failure[key].as_u64()),
+        [Some(1), Some(3), Some(4)]
+    );
+}
