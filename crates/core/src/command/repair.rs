@@ -11,7 +11,7 @@ pub enum Repair {
     Skip {
         /// The data of the message that the step returns, if any.
         result: Option<Bytes>,
-        /// Whether the person accepts that the rest of a list is never read.
+        /// Whether the person accepts that later pages are never read, or that the remaining items of `each` never run.
         later_pages: bool,
     },
 }

@@ -71,9 +71,21 @@ impl Partition {
             .is_some_and(|wait_for| !wait_for.roles.is_empty());
         // With `new`, the next execution reads the rest.
         let continues_list = !step.place.is_empty() && !node.keeps_place;
+        let has_each = node
+            .subflow
+            .as_ref()
+            .is_some_and(|subflow| subflow.each.is_some());
+        let calls = step.calls.as_ref().filter(|_| has_each);
+        let not_begun = calls.map_or(0, |calls| calls.total - calls.next);
         let message = match (repair, step.inputs.as_slice()) {
             (Repair::Skip { later_pages, .. }, _) if continues_list && !later_pages => {
                 let reason = "would also drop all pages after this one: redrive the step, or confirm this with `later_pages` (--later-pages)";
+                return Err(Rejection::invalid("repair.skip", reason).into());
+            }
+            (Repair::Skip { later_pages, .. }, _) if not_begun > 0 && !later_pages => {
+                let reason = format!(
+                    "would also drop the calls of `each` that have not begun ({not_begun}), so their items would never run: redrive the step, or confirm this with `later_pages` (--later-pages)"
+                );
                 return Err(Rejection::invalid("repair.skip", reason).into());
             }
             (Repair::Skip { result: None, .. }, _) => None,

@@ -307,6 +307,10 @@ impl Partition {
             0 => "",
             _ => ", but none while the called flow is not active: start it first",
         };
+        let rest = match total - calls.next {
+            0 => String::new(),
+            not_begun => format!("{not_begun} have not begun, and only a redrive starts them. "),
+        };
         let (failed, first) = (calls.failed + calls.to_retry, first_failure(calls));
         let failures = self.messages_between(id, first..first + total, FAILURES_LISTED, rows)?;
         let parse = |(_, failure): (u32, Message)| serde_json::from_slice(&failure.data).ok();
@@ -320,7 +324,7 @@ impl Partition {
         };
         let reason = format!(
             "{failed} of {total} calls have failed, and `maxFailures` allows {allowed}{exception}; {succeeded} have \
-             succeeded, and a redrive does not repeat them. {subject}: {}",
+             succeeded, and a redrive does not repeat them. {rest}{subject}: {}",
             first["message"].as_str().unwrap_or_default()
         );
         let details = json!({

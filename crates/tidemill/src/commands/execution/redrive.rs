@@ -58,7 +58,7 @@ pub struct Redrive {
     /// With one --step: do not run it again. Without --data, its path ends.
     #[arg(long, requires = "steps", conflicts_with_all = ["failed", "error"])]
     skip: bool,
-    /// With --skip of a step that reads a page: confirm that the pages after it are never read.
+    /// With --skip: confirm that the pages after the step are never read, or that its items that have not begun never run.
     #[arg(long, requires = "skip")]
     later_pages: bool,
     /// Redrive all failed executions that match the other options. Needs --since or --error. Leaves out steps

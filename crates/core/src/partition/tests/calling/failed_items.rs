@@ -1,6 +1,6 @@
 //! Tests of how a step with `each` reports the items that have not succeeded.
 
-use super::*;
+use super::{super::repairing::repair, *};
 
 const EACH: &str = r#"flow: child, each: "{% customers %}""#;
 /// The expression of docs/subflows.md that returns the failed items.
@@ -56,4 +56,38 @@ fn error_names_the_items_of_a_short_last_batch() {
         ["item", "firstItem", "lastItem"].map(|key| failure[key].as_u64()),
         [Some(1), Some(3), Some(4)]
     );
+}
+
+#[test]
+fn list_is_skipped_only_if_the_person_gives_up_the_items_that_have_not_begun() {
+    let mut pair = Pair::new(&calling(EACH, "concurrency: 1"), CHILD);
+    let id = pair.start(customers());
+    run_calls(&mut pair, 2, &[1]);
+    let error = pair.error(id);
+    assert!(error.message.contains("3 have not begun"), "{error:?}");
+    for result in [None, Some("7".into())] {
+        let reply = pair.caller.ask(repair(id, 0, Repair::skip(result)));
+        let reason = reply.expect_err("a rejection").to_string();
+        assert!(
+            reason.contains("not begun (3)") && reason.contains("--later-pages"),
+            "{reason}"
+        );
+    }
+    let confirmed = Repair::Skip {
+        result: None,
+        later_pages: true,
+    };
+    pair.caller.send(repair(id, 0, confirmed));
+    assert_eq!(pair.caller.state(id), ExecutionState::Succeeded);
+}
+
+#[test]
+fn skip_needs_no_confirmation_when_all_calls_have_begun() {
+    for (fields, calls) in [(EACH, 5), ("flow: child", 1)] {
+        let mut pair = Pair::new(&calling(fields, "concurrency: 1"), CHILD);
+        let id = pair.start(customers());
+        run_calls(&mut pair, calls, &[calls - 1]);
+        pair.caller.send(repair(id, 0, Repair::skip(None)));
+        assert_eq!(pair.caller.state(id), ExecutionState::Succeeded);
+    }
 }
