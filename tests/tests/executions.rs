@@ -163,6 +163,35 @@ async fn redrive_of_many_executions_leaves_trials_out() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn executions_that_take_turns_are_redriven_oldest_first() -> Result<()> {
+    const COUNT: usize = 20;
+    let cluster = Cluster::start(1).await?;
+    let client = cluster.client().await?;
+    let document = format!("{BAD}concurrency: 1\n");
+    client.apply_and_start(&document).await?;
+    run(&client, "bad", COUNT).await?;
+    let cli = cluster.cli();
+    let all = ["execution", "redrive", "--failed", "--since", "1h"];
+    let total = cli.json(&all).await?;
+    ensure!(total["executions"] == COUNT, "{total}");
+    let failed = until("the executions have failed again", async || {
+        let request = ListExecutionsRequest {
+            states: vec![ExecutionState::Failed as i32],
+            ..ListExecutionsRequest::default()
+        };
+        let failed = list(&client, 50, request).await.ok()?;
+        (failed.len() == COUNT).then_some(failed)
+    })
+    .await?;
+    let ends = failed
+        .iter()
+        .rev()
+        .map(|run| run.ended_at.map(|at| (at.seconds, at.nanos)));
+    ensure!(ends.is_sorted(), "{failed:?}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn draft_is_played_without_publishing_it() -> Result<()> {
     let cluster = Cluster::start(1).await?;
     let client = cluster.client().await?;

@@ -1,6 +1,6 @@
 // Runs many failed executions again, or starts them anew. It continues while somebody looks at other pages of the console.
 
-import { executions } from '../../api/client'
+import { executions, flows } from '../../api/client'
 import { type ApiError, apiError } from '../../api/error'
 import { type Execution, ExecutionState } from '../../api/generated/tidemill/v1/execution_pb'
 import type { Flow } from '../../api/generated/tidemill/v1/flow_pb'
@@ -9,11 +9,11 @@ import { Action } from '../../lib/data.svelte'
 import { counted } from '../../lib/run/time-words'
 import { firstMessage } from '../flow/play'
 import { anewId, flowOf, isUnknown, laterCopy, unknownStep, unlessStartedAnew } from './control'
+import { oldestFirst } from './oldest-first'
 import type { Query } from './query'
 
 /** Number of requests at the same time. Browsers open six connections to a server, and the page needs some of them. */
 const PARALLEL = 3
-const PAGE = 200
 
 type Outcome = 'done' | 'skipped' | 'unknown' | 'copied'
 
@@ -28,6 +28,8 @@ class RunAgain {
   #counts = $state<Record<Outcome, number>>({ done: 0, skipped: 0, unknown: 0, copied: 0 })
   /** The flow of the cause. */
   #flow: Flow | undefined
+  /** Whether a version of that flow has `concurrency`, by its number. */
+  #turns = new Map<number, boolean>()
 
   /** Says what has happened so far. */
   get words(): string {
@@ -44,7 +46,7 @@ class RunAgain {
   }
 
   /**
-   * Handles all failed executions of a query, from new to old. So it does not return to one that fails once more, and
+   * Handles all failed executions of a query, from old to new. It does not return to one that fails once more, and
    * a second call continues where the first one has stopped.
    */
   async start(cause: string, { request, keep }: Query, version = 0): Promise<void> {
@@ -52,16 +54,14 @@ class RunAgain {
     Object.assign(this, { cause, running: true, error: undefined })
     this.#version = version
     this.#counts = { done: 0, skipped: 0, unknown: 0, copied: 0 }
+    this.#flow = undefined
+    this.#turns.clear()
     try {
-      let token = ''
-      do {
-        const page = { size: PAGE, token }
-        const answer = await executions.listExecutions({ ...request, states: [ExecutionState.FAILED], page })
-        if (token === '' && answer.executions.length > 0) this.#flow = await flowOf(answer.executions[0])
+      for await (const found of oldestFirst({ ...request, states: [ExecutionState.FAILED] })) {
+        if (found.length > 0) this.#flow ??= await flowOf(found[0])
         // The number on the button does not count trials, and their messages may be invented.
-        await this.#each(answer.executions.filter((one) => one.flowVersion > 0 && (keep?.(one) ?? true)))
-        token = answer.nextToken
-      } while (token !== '')
+        await this.#each(found.filter((one) => one.flowVersion > 0 && (keep?.(one) ?? true)))
+      }
     } catch (reason) {
       this.error = apiError(reason)
     }
@@ -71,7 +71,7 @@ class RunAgain {
 
   async #each(found: Execution[]): Promise<void> {
     const work = async () => {
-      for (let one = found.pop(); one !== undefined; one = found.pop()) {
+      for (let one = found.shift(); one !== undefined; one = found.shift()) {
         const change = new Action((requestId, execution: Execution) => this.#one(requestId, execution))
         const outcome = await change.run(one)
         // Somebody else has run it again, or deleted it. A rejected start would be rejected for all others too.
@@ -83,7 +83,19 @@ class RunAgain {
         }
       }
     }
-    await Promise.all(Array.from({ length: PARALLEL }, work))
+    // Executions take turns in the order of these requests, and the API does not show their keys.
+    const length = (await this.#takeTurns(found)) ? 1 : PARALLEL
+    await Promise.all(Array.from({ length }, work))
+  }
+
+  /** Returns whether any of these executions will run on a version with `concurrency`. */
+  async #takeTurns(found: Execution[]): Promise<boolean> {
+    for (const { flowId, flowVersion } of found) {
+      const version = this.#version || flowVersion
+      if (!this.#turns.has(version)) this.#turns.set(version, !this.#flow || (await hasConcurrency(flowId, version)))
+      if (this.#turns.get(version)) return true
+    }
+    return false
   }
 
   async #one(requestId: string, one: Execution): Promise<Outcome> {
@@ -103,6 +115,16 @@ class RunAgain {
     const started = await executions.startExecution(request).catch(unlessStartedAnew)
     if (!started) return 'copied'
     return started.created ? 'done' : 'skipped'
+  }
+}
+
+/** Also returns true if the version cannot be read: the order costs only time. */
+async function hasConcurrency(flow: string, version: number): Promise<boolean> {
+  try {
+    const answer = await flows.getFlowVersion({ flow, version })
+    return Boolean(JSON.parse(answer.version?.document ?? '').concurrency)
+  } catch {
+    return true
   }
 }
 

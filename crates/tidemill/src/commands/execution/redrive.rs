@@ -1,6 +1,7 @@
 //! `tidemill execution redrive`
 
 mod many;
+mod oldest_first;
 
 use clap::{ArgGroup, Args};
 use serde_json::json;

@@ -5,13 +5,13 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use serde_json::json;
+use serde_json::{Value, json};
 use tidemill_proto::convert::timestamp;
 use tidemill_sdk::{
     Client, ClientError, ErrorKind, Pages,
     api::{
-        Execution, ExecutionState, ExecutionTrigger, ListExecutionsRequest, ListStepsRequest,
-        PageRequest, RedriveExecutionRequest, Step, StepState,
+        Execution, ExecutionState, ExecutionTrigger, GetFlowVersionRequest, ListExecutionsRequest,
+        ListStepsRequest, PageRequest, RedriveExecutionRequest, Step, StepState,
     },
 };
 use tidemill_types::{
@@ -19,6 +19,7 @@ use tidemill_types::{
 };
 use tokio::task::{JoinError, JoinSet};
 
+use super::oldest_first::OldestFirst;
 use crate::{
     context::Context,
     failure::{Failure, Problem},
@@ -51,33 +52,86 @@ impl Choice {
     }
 }
 
-/// Searches page by page and redrives what it finds. The search goes from new to old, so it does not return to an
-/// execution that fails again.
 pub(super) async fn redrive(context: &Context, choice: Choice) -> Result<(), Failure> {
     let client = context.client().await?;
-    let choice = Arc::new(choice);
     let mut total = Total::default();
+    let redriven = redrive_all(&client, &Arc::new(choice), &mut total).await;
+    redriven.map_err(|failure| match total.executions {
+        0 => failure,
+        done => failure.hint(format!(
+            "{} redriven so far; repeat the command to continue",
+            counted(done, "execution")
+        )),
+    })?;
+    total.show(context)
+}
+
+/// Searches page by page and redrives what it finds. Neither search returns to an execution that fails again.
+async fn redrive_all(
+    client: &Client,
+    choice: &Arc<Choice>,
+    total: &mut Total,
+) -> Result<(), Failure> {
+    let request = |token: String| ListExecutionsRequest {
+        flow: choice.flow.clone(),
+        states: vec![ExecutionState::Failed as i32],
+        from: choice.since.map(timestamp),
+        page: Some(PageRequest { size: PAGE, token }),
+        ..ListExecutionsRequest::default()
+    };
+    let mut versions = Versions::default();
+    // Executions take turns in the order of their redrives, and the API does not show their keys. They come before
+    // the others, because callers that are redriven side by side would redrive them in any order.
+    let mut search = OldestFirst::new(request(String::new()));
+    while let Some(next) = search.next_request() {
+        for execution in search.add(client.send(next).await?) {
+            if versions.takes_turns(client, &execution).await {
+                total.add(Ok(redrive_one(client, choice, execution).await))?;
+            }
+        }
+    }
     let mut token = String::new();
     loop {
-        let request = ListExecutionsRequest {
-            flow: choice.flow.clone(),
-            states: vec![ExecutionState::Failed as i32],
-            from: choice.since.map(timestamp),
-            page: Some(PageRequest { size: PAGE, token }),
-            ..ListExecutionsRequest::default()
-        };
-        let answer = client.send(request).await?;
-        let redriven = redrive_each(&client, &choice, answer.executions, &mut total).await;
-        redriven.map_err(|failure| {
-            let done = counted(total.executions, "execution");
-            failure.hint(format!(
-                "{done} redriven so far; repeat the command to continue"
-            ))
-        })?;
+        let answer = client.send(request(token)).await?;
+        let mut others = Vec::new();
+        for execution in answer.executions {
+            if !versions.takes_turns(client, &execution).await {
+                others.push(execution);
+            }
+        }
+        redrive_each(client, choice, others, total).await?;
         token = answer.next_token;
         if token.is_empty() {
-            return total.show(context);
+            return Ok(());
         }
+    }
+}
+
+/// Remembers whether a version has `concurrency`, by the id of its flow and its number.
+#[derive(Default)]
+struct Versions(BTreeMap<(String, u32), bool>);
+
+impl Versions {
+    /// Also returns true if the version cannot be read, for example without `flows.read`: the order costs only time.
+    async fn takes_turns(&mut self, client: &Client, execution: &Execution) -> bool {
+        if execution.trigger() == ExecutionTrigger::Trial {
+            return false;
+        }
+        let key = (execution.flow_id.clone(), execution.flow_version);
+        if let Some(known) = self.0.get(&key) {
+            return *known;
+        }
+        let request = GetFlowVersionRequest {
+            flow: execution.flow_id.clone(),
+            version: execution.flow_version,
+        };
+        let answer = client.send(request).await.ok();
+        let takes_turns = answer
+            .and_then(|answer| answer.version)
+            .and_then(|version| serde_json::from_str::<Value>(&version.document).ok())
+            .is_none_or(|document| !document["concurrency"].is_null());
+        self.0.insert(key, takes_turns);
+        takes_turns
     }
 }
 
