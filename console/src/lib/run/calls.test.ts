@@ -35,12 +35,12 @@ describe('loop', () => {
     const execution = `exe_${'1'.repeat(26)}`
     const failures = [
       { item: 3, code: 'SUBFLOW_FAILED', message: 'm', execution, cause: { node: 'push', code: 'HTTP_500' } },
-      { item: 4, code: 'SUBFLOW_REJECTED', message: 'n', execution: null, cause: null },
+      { item: 4, firstItem: 8, lastItem: 9, code: 'SUBFLOW_REJECTED', message: 'n', execution: null, cause: null },
     ]
     const error = { code: 'SUBFLOW_ITEMS_FAILED', message: '', details: JSON.stringify({ failures }), fatal: true }
     expect(failedItems(error)).toEqual([
-      { item: 3, execution, cause: 'push: HTTP_500', message: 'm' },
-      { item: 4, execution: undefined, cause: 'SUBFLOW_REJECTED', message: 'n' },
+      { items: 'Item 3', execution, cause: 'push: HTTP_500', message: 'm' },
+      { items: 'Items 8 to 9', execution: undefined, cause: 'SUBFLOW_REJECTED', message: 'n' },
     ])
     expect(failedItems({ ...error, details: '' })).toEqual([])
   })

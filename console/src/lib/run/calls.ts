@@ -6,8 +6,8 @@ import type { StepError } from './step'
 
 /** A call of a step with `each` that has failed. */
 export interface FailedItem {
-  /** Position of the item or batch, from 0. */
-  item: number
+  /** The positions in the list, from 0, such as `Item 3` or `Items 4 to 5`. */
+  items: string
   /** Missing if no execution has started. */
   execution?: string
   /** Such as `push: HTTP_500`. */
@@ -26,8 +26,9 @@ export function failedItems(error: StepError | undefined): FailedItem[] {
     return []
   }
   const failures: unknown[] = isObject(details) && Array.isArray(details.failures) ? details.failures : []
-  return failures.filter(isObject).map(({ item, execution, code, message, cause }) => ({
-    item: Number(item),
+  // Older releases have stored only `item`, which is the number of the call.
+  return failures.filter(isObject).map(({ item, firstItem, lastItem, execution, code, message, cause }) => ({
+    items: firstItem === lastItem ? `Item ${firstItem ?? item}` : `Items ${firstItem} to ${lastItem}`,
     execution: wholeId(String(execution)),
     cause: isObject(cause) && cause.node && cause.code ? `${cause.node}: ${cause.code}` : String(code),
     message: String(message ?? ''),

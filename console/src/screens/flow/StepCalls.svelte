@@ -43,9 +43,9 @@
   {#if failures.length > 0}
     <h3>{failures.length < calls.failed ? `The first ${failures.length} failed items` : 'Failed items'}</h3>
     <ul>
-      {#each failures as { item, execution, cause, message }, index (index)}
+      {#each failures as { items, execution, cause, message }, index (index)}
         <li>
-          <span>Item {item}</span>
+          <span>{items}</span>
           <code class="failed one-line" title={message}>{cause}</code>
           {#if execution}<a class="mono" href={href(`executions/${execution}`)}>{shortId(execution)}</a>{/if}
         </li>
