@@ -57,3 +57,13 @@ test('schedule is not saved into a document with a syntax error', async ({ page 
   await expect(page.getByRole('button', { name: 'Save schedule' })).toBeDisabled()
   await expect(page.getByRole('dialog')).toContainText('syntax error')
 })
+
+test('flow whose schedule is set to manual gets no webhook', async ({ page }) => {
+  await page.goto('flows/orders-to-crm/settings')
+  await page.getByRole('button', { name: /^Every 15 min, Mon–Fri/ }).click()
+  const dialog = page.getByRole('dialog', { name: 'Schedule' })
+  await dialog.getByText('Manual', { exact: true }).click()
+  await expect(dialog).toContainText('Its webhook is closed.')
+  await dialog.getByRole('button', { name: 'Save schedule' }).click()
+  await expect(page.getByLabel('Accept webhook requests')).not.toBeChecked()
+})

@@ -4,9 +4,11 @@
   import type { Flow } from '../../api/generated/tidemill/v1/flow_pb'
   import { load } from '../../lib/data.svelte'
   import { removeValue, setValue } from '../../lib/document/edit'
+  import { readText } from '../../lib/document/flow-text'
   import { plainName } from '../../lib/environment'
   import { clockChange } from '../../lib/schedule/clock-change'
   import { EVERY_DAY, WEEKDAYS, formProblem, readForm, repeated, writeForm, zoneOf } from '../../lib/schedule/form'
+  import { withoutSchedule } from '../../lib/schedule/remove'
   import { scheduleOf } from '../../lib/schedule/spec'
   import { ordinal } from '../../lib/schedule/words'
   import { fieldTime, ms } from '../../lib/time'
@@ -110,10 +112,13 @@
     return Number.isNaN(at) ? '' : fieldTime(at)
   })
 
+  /** The document that *Manual* saves. */
+  const manual = $derived(isBroken ? draft.text : withoutSchedule(draft.text))
+
   function save() {
     if (wrong) return
     let text = draft.text
-    if (spec === undefined) text = removeValue(removeValue(text, ['trigger', 'schedule']), ['cron'])
+    if (spec === undefined) text = manual
     else if (spec !== original) text = setValue(removeValue(text, ['cron']), ['trigger', 'schedule'], spec)
     draft.change(text)
     onclose()
@@ -302,7 +307,7 @@
               />{/snippet}
           </Field>
         </details>
-      {:else if webhookOf(draft.source.value) === false}
+      {:else if webhookOf(readText(manual).value) === false}
         <p class="manual">
           The flow runs when somebody plays it, or when a program or another flow starts it. Its webhook is closed.
         </p>
