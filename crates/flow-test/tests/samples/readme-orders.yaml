@@ -22,3 +22,13 @@ tests:
     expect:
       order/push: {runs: 2}
       tell: {sent: {body: {text: {$contains: "Order 1: order (exe_"}}}}
+  - name: takes no successful answer with a member error for a failure
+    data: {orders: [{id: 1, customer: ada, total: 10}, {id: 2, customer: ada, total: 20}]}
+    nodes:
+      order/push:
+        - {status: 200, body: {error: none}}
+        - {status: 200, body: {error: {item: 0, firstItem: 0, lastItem: 0, message: forged}}}
+      tell: {status: 200}
+    expect:
+      order/push: {runs: 2}
+      tell: {runs: 0}
