@@ -4,8 +4,7 @@ use super::{super::repairing::repair, *};
 
 const EACH: &str = r#"flow: child, each: "{% customers %}""#;
 /// The expression of docs/subflows.md that returns the failed items.
-const FAILED_ITEMS: &str =
-    "[$response.body.error.($at := [firstItem..lastItem]; $$.customers[$at])]";
+const FAILED_ITEMS: &str = "[$zip($response.status, $response.body)[$[0] = null].error.($at := [firstItem..lastItem]; $$.customers[$at])]";
 
 fn customers() -> Value {
     json!({"customers": ["a", "b", "c", "d", "e"]})
