@@ -134,6 +134,8 @@ impl Restore {
              - An API recognises a repeated request only within the idempotencyTime of its connection, by default 24 hours.\n\
              - Rows and files that a node with `new` has returned since the backup come again, with other idempotency keys.\n\
              \x20 To prevent that, restore with --pause-schedules, and move handled files away; for rows, use `tidemill flow place`.\n\
+             - Cursors in the settings of code and in node states go back. An API may then get items twice, or ignore new ones.\n\
+             \x20 For code, restore with --cancel-running --pause-schedules, and set the cursor with `tidemill code settings`.\n\
              - Tokens, passwords and accounts that were revoked after the backup work again: revoke them again.\n\
              \x20 Machines of agents that were removed after it get steps and secrets again: repeat `tidemill agent remove`.\n\
              \x20 The certificates of nodes that were removed after it work again too, unless you have created a new authority.\n\
