@@ -84,8 +84,10 @@ pub(super) const LISTS: &[&str] = &[
 pub(super) const MEMBER_KEYS: &[&str] = &["id", "peer", "grpc", "http"];
 
 /// The options whose values must be the same on all nodes: the leader of a partition uses its own, and the leaders move.
-const OF_CLUSTER: [&str; 13] = [
+/// Also, any node may run a file step or create a link. `docs/operations.md` lists these options for operators.
+const OF_CLUSTER: [&str; 15] = [
     "access.required",
+    "listen.public_url",
     "raft.heartbeat",
     "raft.election_min",
     "raft.election_max",
@@ -98,6 +100,7 @@ const OF_CLUSTER: [&str; 13] = [
     "limits.flow_backlog",
     "limits.backlog",
     "limits.http_pause",
+    "files.folders",
 ];
 
 impl Config {
@@ -105,7 +108,15 @@ impl Config {
     #[must_use]
     pub fn of_cluster(&self) -> Vec<(String, String)> {
         let text = self.to_string();
-        let options = text.lines().filter_map(|line| line.split_once(" = "));
+        let options = text.lines().filter_map(|line| {
+            // An option that is not set needs a value too. The nodes ignore a missing one, because older releases omit it.
+            let unset = line
+                .strip_prefix("# ")
+                .and_then(|rest| rest.strip_suffix(" is not set"));
+            unset
+                .map(|key| (key, "not set"))
+                .or_else(|| line.split_once(" = "))
+        });
         let options = options.filter(|(key, _)| OF_CLUSTER.contains(key));
         options
             .map(|(key, value)| (key.to_owned(), value.to_owned()))
@@ -187,5 +198,21 @@ mod tests {
         assert_eq!(of_cluster.len(), OF_CLUSTER.len());
         let message = ("limits.message".to_owned(), "\"4MiB\"".to_owned());
         assert!(of_cluster.contains(&message), "{of_cluster:?}");
+    }
+
+    #[test]
+    fn folders_and_public_url_are_compared_even_if_they_are_not_set() {
+        let has = |config: &Config, key: &str, value: &str| {
+            let option = (key.to_owned(), value.to_owned());
+            config.of_cluster().contains(&option)
+        };
+        let mut config = Config::dev("data");
+        assert!(has(&config, "files.folders", "\"\""));
+        assert!(has(&config, "listen.public_url", "not set"));
+
+        config.folders = vec!["/srv/exchange".into()];
+        config.public_url = Some("https://a.example".to_owned());
+        assert!(has(&config, "files.folders", "\"/srv/exchange\""));
+        assert!(has(&config, "listen.public_url", "\"https://a.example\""));
     }
 }
