@@ -201,12 +201,14 @@ impl Partition {
                 });
                 let mut live = asking.clone().filter(|(_, step)| step.state.is_live());
                 let first = live.next();
-                let is_answered = |step: &StepRow| !step.state.is_live() && step.answer.is_some();
+                // A redrive with other data asks a new question in the same step. Without, it repeats the old one.
+                let has_ended =
+                    |step: &StepRow| !step.state.is_live() || step.replaced_input.is_some();
                 if live.next().is_some() {
                     doubt = Some("several steps wait");
-                } else if first.is_some() && asking.clone().any(|(_, step)| is_answered(step)) {
-                    // The caller may have read the earlier question, which somebody else has answered since.
-                    doubt = Some("an earlier step has its answer, and another one waits now");
+                } else if first.is_some() && asking.clone().any(|(_, step)| has_ended(step)) {
+                    // The caller may have read the earlier question, whichever way it has ended since.
+                    doubt = Some("an earlier question has ended, and another one waits now");
                 }
                 let found = first.or_else(|| asking.clone().next_back());
                 found.map(|(number, _)| *number)

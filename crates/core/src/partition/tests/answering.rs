@@ -453,6 +453,40 @@ fn repeated_request_that_changed_nothing_does_not_answer_the_next_question() {
 }
 
 #[test]
+fn late_answer_needs_the_step_after_a_question_has_ended_without_an_answer() {
+    let (then, on_error) = (
+        "{source: a, target: b}",
+        "{source: a, target: b, on: error}",
+    );
+    for (edge, repair, waiting) in [
+        (on_error, None, 1),
+        (then, Some(Repair::skip(Some("1".into()))), 1),
+        (then, Some(Repair::Data("2".into())), 0),
+    ] {
+        let mut bench = Bench::new();
+        let node = |id| format!("{{id: {id}, {ONLY_WAIT}, waitFor: {{within: 1s}}}}");
+        let nodes = ["a", "b"].map(node).join(", ");
+        let flow = bench.arm(&format!("graph: {{nodes: [{nodes}], edges: [{edge}]}}"));
+        let execution = bench.start(flow, json!({}));
+        bench.advance(1_000);
+        if let Some(repair) = repair {
+            bench.send(repairing::repair(execution, 0, repair));
+        }
+        let step = StepId {
+            execution,
+            step: waiting,
+        };
+        let late = AnswerStep {
+            step: ChosenStep::OfNode(String::new()),
+            ..bench.answer_command(step, &json!(true))
+        };
+        let unclear = bench.give(late);
+        assert!(matches!(unclear, Err(Rejection::Invalid { field, .. }) if field == "step"));
+        assert_eq!(bench.answer(step, json!(true)), Ok(true));
+    }
+}
+
+#[test]
 fn step_whose_output_fails_takes_another_answer_after_a_redrive() {
     let mut bench = Bench::new();
     let step = bench.asking(ONLY_WAIT, "output: '{% $response.body.id %}'");

@@ -25,7 +25,7 @@ pub struct Answer {
     /// The answer: JSON, @FILE, or - for stdin.
     #[arg(long, value_name = "JSON|@FILE|-")]
     data: String,
-    /// The step to answer; needed if several steps wait, or if an earlier one has its answer.
+    /// The step to answer; needed if several steps wait, or if an earlier one has ended.
     #[arg(long, value_name = "NUMBER")]
     step: Option<u32>,
     /// Answer the step of this node.
