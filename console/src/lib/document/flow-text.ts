@@ -2,7 +2,6 @@
 // what it says, and changes it through `edit.ts`.
 
 import { type Document, type Node, isScalar, parseDocument, visit } from 'yaml'
-import { HIDDEN_BREAKS } from '../json/write'
 import { SCHEMA } from './schema'
 
 export type Path = (string | number)[]
@@ -25,6 +24,8 @@ export interface FlowText {
 /** The last texts. A change reads the text before it and the one after it, and a large text takes a while. */
 const recent: FlowText[] = []
 const RECENT_MAX = 3
+/** The server's YAML parser ends a line at these characters. The console's parser does not. */
+const HIDDEN_BREAKS = /[\u0085\u2028\u2029]|\r(?!\n)/g
 /** A text can have thousands of hidden line breaks, and each problem gets a row on the page. */
 const BREAKS_LISTED_MAX = 20
 

@@ -14,7 +14,7 @@ import {
   parseDocument,
   visit,
 } from 'yaml'
-import { escapeBreaks, HIDDEN_BREAKS, writeJson } from '../json/write'
+import { escapeUnprintable, UNPRINTABLE, writeJson } from '../json/write'
 import { SCHEMA } from './schema'
 
 // Without `doubleQuotedAsJSON`, a long text with line breaks takes several lines, also inside of brackets.
@@ -197,14 +197,23 @@ function write(node: YAMLMap | YAMLSeq): string {
   return textOf(document).replace(/\n$/, '')
 }
 
-/** Returns the text of a document. The server accepts hidden line breaks only as escapes, which need double quotes. */
+/** Returns the text of a document. */
 function textOf(document: Document): string {
   visit(document, {
     Scalar: (_, scalar) => {
-      if (typeof scalar.value === 'string' && scalar.value.search(HIDDEN_BREAKS) >= 0) scalar.type = 'QUOTE_DOUBLE'
+      if (typeof scalar.value === 'string' && needsQuotes(scalar.value)) scalar.type = 'QUOTE_DOUBLE'
     },
   })
-  return escapeBreaks(document.toString(WRITE))
+  return escapeUnprintable(document.toString(WRITE))
+}
+
+/** Returns whether the server could misread or reject a text in the form that the library would choose. */
+function needsQuotes(text: string): boolean {
+  // In brackets, the server takes these signs for punctuation.
+  const hasPunctuation = /^[?:]|:\?/.test(text)
+  // The first line with content sets the indent of a literal block. It must exist, and a tab cannot begin it.
+  const hasNoIndent = /^[ \n]*(\t|$)/.test(text)
+  return hasPunctuation || hasNoIndent || text.search(UNPRINTABLE) >= 0
 }
 
 function nodeOf(value: unknown, { flow, column }: Place): Node {

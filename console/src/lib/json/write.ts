@@ -1,7 +1,7 @@
 // Writes JSON without losing digits.
 
-/** The server's YAML parser ends a line at these characters. The console's parser does not. */
-export const HIDDEN_BREAKS = /[\u0085\u2028\u2029]|\r(?!\n)/g
+/** JSON allows these characters in a text, but the server's YAML parser rejects them or gives them a meaning. */
+export const UNPRINTABLE = /[\x7f-\x9f\u2028\u2029\ufeff\ufffe\uffff]/g
 
 /** Returns JSON on one line, with all digits of large integers. It is valid in a YAML document too. */
 export function writeJson(value: unknown, space = ''): string {
@@ -16,11 +16,11 @@ export function writeJson(value: unknown, space = ''): string {
     space,
   )
   // `JSON.stringify` returns no text for `undefined`.
-  const text = json && escapeBreaks(json)
+  const text = json && escapeUnprintable(json)
   return digits.length === 0 ? text : text.replace(/"\\u0000(\d+)"/g, (_, index: string) => digits[Number(index)])
 }
 
-/** Escapes the hidden line breaks of a text. They must stand in double quotes. */
-export function escapeBreaks(text: string): string {
-  return text.replace(HIDDEN_BREAKS, (sign) => `\\u${sign.charCodeAt(0).toString(16).padStart(4, '0')}`)
+/** Escapes the unprintable characters of a text. They must stand in double quotes. */
+export function escapeUnprintable(text: string): string {
+  return text.replace(UNPRINTABLE, (sign) => `\\u${sign.charCodeAt(0).toString(16).padStart(4, '0')}`)
 }
