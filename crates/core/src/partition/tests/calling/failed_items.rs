@@ -82,8 +82,8 @@ fn list_is_skipped_only_if_the_person_gives_up_the_items_that_have_not_begun() {
 
 #[test]
 fn skip_needs_no_confirmation_when_all_calls_have_begun() {
-    for (fields, calls) in [(EACH, 5), ("flow: child", 1)] {
-        let mut pair = Pair::new(&calling(fields, "concurrency: 1"), CHILD);
+    for (fields, more, calls) in [(EACH, "concurrency: 1", 5), ("flow: child", "", 1)] {
+        let mut pair = Pair::new(&calling(fields, more), CHILD);
         let id = pair.start(customers());
         run_calls(&mut pair, calls, &[calls - 1]);
         pair.caller.send(repair(id, 0, Repair::skip(None)));
