@@ -9,6 +9,8 @@ import type { Query } from './query'
 const PAGE = 200
 
 const start = ({ startedAt }: Execution) => ms(startedAt) ?? 0
+/** The items of a list can have the same time, and their request ids differ only in the number at the end. */
+const call = ({ requestId }: Execution) => (requestId.startsWith('call/') ? requestId : '')
 
 /**
  * Yields the executions of a search, oldest first and about one page at a time.
@@ -33,7 +35,7 @@ export async function* oldestFirst(request: Query['request']): AsyncGenerator<Ex
       // Executions that have started since, such as the copies, could keep the search from ever ending.
       const old = found.filter((one) => Math.floor(start(one)) <= (newest ?? 0))
       // The server sorts by id, and the ids of one millisecond are in random order.
-      yield old.reverse().sort((a, b) => start(a) - start(b))
+      yield old.reverse().sort((a, b) => start(a) - start(b) || call(a).localeCompare(call(b), 'en', { numeric: true }))
       if (old.length < found.length) return
       found = []
       from = ends.pop()

@@ -2,6 +2,7 @@ import { create } from '@bufbuild/protobuf'
 import { type Timestamp, timestampFromMs, timestampMs } from '@bufbuild/protobuf/wkt'
 import { expect, test, vi } from 'vitest'
 import { ExecutionSchema, ExecutionState } from '../../api/generated/tidemill/v1/execution_pb'
+import { oldestFirst } from './oldest-first'
 import type { Query } from './query'
 import { runAgain } from './run-again.svelte'
 
@@ -33,6 +34,13 @@ test('later version gets only the messages that have still failed', async () => 
   await runAgain.start('cause', { request: {} } as Query, 3)
   expect(executions.startExecution.mock.calls).toEqual([[expect.objectContaining({ requestId: 'anew-exe_b-3' })]])
   expect(runAgain.words).toBe('1 execution started anew, 2 left out because the message was already started anew')
+})
+
+test('items with the same time are sent in the order of their list', async () => {
+  const item = (number: number) => create(ExecutionSchema, { requestId: `call/exe_1/0/5/7/${number}` })
+  executions.listExecutions.mockReturnValue({ executions: [9, 11, 2, 10].map(item), nextToken: '' })
+  const { value } = await oldestFirst({} as Query['request']).next()
+  expect(value).toEqual([2, 9, 10, 11].map(item))
 })
 
 test.each([

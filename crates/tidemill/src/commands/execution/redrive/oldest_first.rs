@@ -68,11 +68,19 @@ impl OldestFirst {
         found.retain(|one| Some(&one.id) <= self.newest.as_ref());
         found.reverse();
         // The server sorts by id, and the ids of one millisecond are in random order.
-        found.sort_by_key(|one| one.started_at.as_ref().map(timestamp_from));
+        found.sort_by(|one, other| place_of(one).cmp(&place_of(other)));
         self.request.from = self.ends.pop().map(timestamp);
         self.is_done = self.request.from.is_none() || found.len() < count;
         found
     }
+}
+
+/// Returns the place of an execution in the order of starts. The items of a list can have the same time, and their request ids
+/// differ only in the number at the end.
+fn place_of(execution: &Execution) -> (Option<Timestamp>, usize, &str) {
+    let call = execution.request_id.strip_prefix("call/").unwrap_or("");
+    let started_at = execution.started_at.as_ref().map(timestamp_from);
+    (started_at, call.len(), call)
 }
 
 #[cfg(test)]
@@ -118,5 +126,19 @@ mod tests {
             }
         }
         assert_eq!(returned, all);
+    }
+
+    #[test]
+    fn items_with_the_same_time_are_returned_in_the_order_of_their_list() {
+        let item = |number: u32| Execution {
+            request_id: format!("call/exe_1/0/5/7/{number}"),
+            ..Execution::default()
+        };
+        let answer = ListExecutionsResponse {
+            executions: [9, 11, 2, 10].map(item).into(),
+            ..ListExecutionsResponse::default()
+        };
+        let found = OldestFirst::new(ListExecutionsRequest::default()).add(answer);
+        assert_eq!(found, [2, 9, 10, 11].map(item));
     }
 }
