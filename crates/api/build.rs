@@ -34,7 +34,7 @@ const WITH_OWN_DEBUG: [&str; 17] = [
     "tidemill.v1.TaskSettings",
 ];
 
-/// The fields of requests that contain the id or the name of a flow. `crates/proto/tests/environments.rs` fails if one is
+/// The fields of requests that contain the id or the name of a flow. `crates/proto/tests/requests.rs` fails if one is
 /// missing.
 const FLOW_FIELDS: [&str; 2] = ["flow", "kept_signals_of"];
 

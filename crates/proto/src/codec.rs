@@ -166,109 +166,10 @@ fn count(
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
     use crate::v1::{
         ApplyResourceRequest, Message as FlowMessage, Resource, Role, StartExecutionRequest,
     };
-
-    /// All lists and maps in public requests. The limit of the codec protects only memory, so each one needs another limit.
-    const LISTS: &[&str] = &[
-        // Limited by `Checks::short_list`.
-        "ApplyFlowRequest.owners",
-        "ChangeCodeSettingsRequest.remove",
-        "ChangeFlowOwnersRequest.add",
-        "ChangeFlowOwnersRequest.remove",
-        "ListExecutionsRequest.states",
-        "ListStepsRequest.states",
-        "PatchFlowRequest.owners",
-        "PushCodeRequest.owners",
-        // Limited by `RESOURCE_ITEMS_MAX`.
-        "Alert.flows",
-        "CodeSettings.settings",
-        "Connection.expired_status",
-        "Connection.headers",
-        "Connection.networks",
-        "ConnectionAuth.parameters",
-        "ConnectionAuth.scopes",
-        "ExternalIdentity.grants",
-        "Grant.environments",
-        "Resource.labels",
-        "Resource.sealed",
-        "Role.permissions",
-        "ServiceAccount.components",
-        "ServiceAccount.grants",
-        "Token.permissions",
-        "User.grants",
-        // The gateway drops these, because only the server sets them.
-        "Agent.invitations",
-        "Agent.machines",
-        "User.password_permissions",
-        // Limited by `CODE_SETTINGS_MAX`.
-        "ChangeCodeSettingsRequest.set",
-        "PushCodeRequest.settings",
-        // Limited by `COMPLETION_ITEMS_MAX`.
-        "OutputMessage.targets",
-        "Success.messages",
-        // Limited by `MESSAGE_HEAD_BYTES_MAX`.
-        "Message.attachments",
-        "Message.headers",
-        // Limited by `WORK_ITEMS_PER_MESSAGE_MAX`.
-        "PollTasksRequest.completions",
-        "PollTasksRequest.renewals",
-        "RunAgentRequest.answers",
-        "RunAgentRequest.completions",
-        "RunAgentRequest.renewals",
-        "WorkRequest.completions",
-        "WorkRequest.renewals",
-        // Limited by `WORKER_HOLDS_MAX`.
-        "Hello.holds",
-        "MachineHello.holds",
-        // Limited by `WORKER_FUNCTIONS_MAX`.
-        "Hello.serves",
-        // Limited by `PAGE_SIZE_MAX`.
-        "ListSchedulesRequest.flow_ids",
-        // Limited by `EXECUTION_STEPS_MAX`.
-        "RedriveExecutionRequest.steps",
-        // Limited by `STARTS_PER_MESSAGE_MAX`.
-        "StartExecutionsRequest.starts",
-        // The gateway drops a large answer.
-        "AgentAnswer.headers",
-        // A node makes one backup at a time, and sends one file after the other.
-        "ReadBackupRequest.files",
-    ];
-
-    #[test]
-    fn each_list_in_a_request_has_a_known_limit() {
-        let pool = descriptor::<FlowMessage>().parent_pool().clone();
-        let mut open = Vec::new();
-        for service in pool.services() {
-            if service.package_name() == "tidemill.v1" {
-                open.extend(service.methods().map(|method| method.input()));
-            }
-        }
-        let (mut seen, mut lists) = (BTreeSet::new(), BTreeSet::new());
-        while let Some(message) = open.pop() {
-            if !seen.insert(message.full_name().to_owned()) {
-                continue;
-            }
-            for field in message.fields() {
-                if field.is_list() || field.is_map() {
-                    lists.insert(format!("{}.{}", message.name(), field.name()));
-                }
-                if let Kind::Message(inner) = field.kind() {
-                    open.push(inner);
-                }
-            }
-        }
-        let known: BTreeSet<String> = LISTS.iter().map(ToString::to_string).collect();
-        let wrong: Vec<_> = lists.symmetric_difference(&known).collect();
-        assert!(
-            wrong.is_empty(),
-            "limit these at the gateway, and update LISTS: {wrong:?}"
-        );
-    }
 
     #[test]
     fn message_does_not_keep_its_padding_in_memory() {

@@ -1,10 +1,77 @@
-//! A client for `staging` must never act on production. So somebody has to decide, for each text in a request, whether the
-//! client adds its environment.
+//! Goes over all fields of the requests of the public API, so that somebody decides about each new one.
+//!
+//! A list needs a limit. A text may need the client's environment: a client for `staging` must never act on production.
 
 use std::collections::BTreeSet;
 
-use prost_reflect::{DescriptorPool, Kind};
+use prost_reflect::{DescriptorPool, FieldDescriptor, Kind};
 use tidemill_api::FIELDS_IN_ENVIRONMENT;
+
+/// All lists and maps in public requests. The limit of the codec protects only memory, so each one needs another limit.
+const LISTS: &[&str] = &[
+    // Limited by `Checks::short_list`.
+    "ApplyFlowRequest.owners",
+    "ChangeCodeSettingsRequest.remove",
+    "ChangeFlowOwnersRequest.add",
+    "ChangeFlowOwnersRequest.remove",
+    "ListExecutionsRequest.states",
+    "ListStepsRequest.states",
+    "PatchFlowRequest.owners",
+    "PushCodeRequest.owners",
+    // Limited by `RESOURCE_ITEMS_MAX`.
+    "Alert.flows",
+    "CodeSettings.settings",
+    "Connection.expired_status",
+    "Connection.headers",
+    "Connection.networks",
+    "ConnectionAuth.parameters",
+    "ConnectionAuth.scopes",
+    "ExternalIdentity.grants",
+    "Grant.environments",
+    "Resource.labels",
+    "Resource.sealed",
+    "Role.permissions",
+    "ServiceAccount.components",
+    "ServiceAccount.grants",
+    "Token.permissions",
+    "User.grants",
+    // The gateway drops these, because only the server sets them.
+    "Agent.invitations",
+    "Agent.machines",
+    "User.password_permissions",
+    // Limited by `CODE_SETTINGS_MAX`.
+    "ChangeCodeSettingsRequest.set",
+    "PushCodeRequest.settings",
+    // Limited by `COMPLETION_ITEMS_MAX`.
+    "OutputMessage.targets",
+    "Success.messages",
+    // Limited by `MESSAGE_HEAD_BYTES_MAX`.
+    "Message.attachments",
+    "Message.headers",
+    // Limited by `WORK_ITEMS_PER_MESSAGE_MAX`.
+    "PollTasksRequest.completions",
+    "PollTasksRequest.renewals",
+    "RunAgentRequest.answers",
+    "RunAgentRequest.completions",
+    "RunAgentRequest.renewals",
+    "WorkRequest.completions",
+    "WorkRequest.renewals",
+    // Limited by `WORKER_HOLDS_MAX`.
+    "Hello.holds",
+    "MachineHello.holds",
+    // Limited by `WORKER_FUNCTIONS_MAX`.
+    "Hello.serves",
+    // Limited by `PAGE_SIZE_MAX`.
+    "ListSchedulesRequest.flow_ids",
+    // Limited by `EXECUTION_STEPS_MAX`.
+    "RedriveExecutionRequest.steps",
+    // Limited by `STARTS_PER_MESSAGE_MAX`.
+    "StartExecutionsRequest.starts",
+    // The gateway drops a large answer.
+    "AgentAnswer.headers",
+    // A node makes one backup at a time, and sends one file after the other.
+    "ReadBackupRequest.files",
+];
 
 /// Reasons, each with the fields that the client leaves as they are for this reason.
 const EXEMPT: &[(&str, &str)] = &[
@@ -69,8 +136,8 @@ const UNRELATED: &str = "\
     service_account session_token set settings silent source state subject targets tenant token token_url \
     traceparent tracestate type updated_by used_by user username username_field value webhook_guard worker";
 
-/// Returns all texts and maps that a request of the public API can contain at any depth, such as `Hello.worker`.
-fn texts_of_requests() -> BTreeSet<String> {
+/// Returns the wanted fields that a request of the public API can contain at any depth, such as `Hello.worker`.
+fn fields_of_requests(is_wanted: impl Fn(&FieldDescriptor) -> bool) -> BTreeSet<String> {
     let pool = DescriptorPool::decode(tidemill_proto::DESCRIPTORS).unwrap();
     let mut pending = Vec::new();
     for service in pool.services() {
@@ -78,27 +145,38 @@ fn texts_of_requests() -> BTreeSet<String> {
             pending.extend(service.methods().map(|method| method.input()));
         }
     }
-    let (mut seen, mut texts) = (BTreeSet::new(), BTreeSet::new());
+    let (mut seen, mut fields) = (BTreeSet::new(), BTreeSet::new());
     while let Some(message) = pending.pop() {
         if !seen.insert(message.full_name().to_owned()) {
             continue;
         }
         for field in message.fields() {
-            let is_text = field.is_map() || matches!(field.kind(), Kind::String);
-            if is_text && !message.is_map_entry() {
-                texts.insert(format!("{}.{}", message.name(), field.name()));
+            if is_wanted(&field) && !message.is_map_entry() {
+                fields.insert(format!("{}.{}", message.name(), field.name()));
             }
             if let Kind::Message(inner) = field.kind() {
                 pending.push(inner);
             }
         }
     }
-    texts
+    fields
+}
+
+#[test]
+fn each_list_in_a_request_has_a_known_limit() {
+    let lists = fields_of_requests(|field| field.is_list() || field.is_map());
+    let known: BTreeSet<String> = LISTS.iter().map(ToString::to_string).collect();
+    let wrong: Vec<_> = lists.symmetric_difference(&known).collect();
+    assert!(
+        wrong.is_empty(),
+        "limit these at the gateway, and update LISTS: {wrong:?}"
+    );
 }
 
 #[test]
 fn every_text_of_a_request_gets_the_environment_or_is_exempt() {
-    let mut texts = texts_of_requests();
+    let mut texts =
+        fields_of_requests(|field| field.is_map() || matches!(field.kind(), Kind::String));
     for field in FIELDS_IN_ENVIRONMENT {
         texts.remove(*field);
     }
