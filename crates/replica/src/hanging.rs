@@ -5,13 +5,22 @@ use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
-use tidemill_store::reads_in_progress;
+use tidemill_store::{LOG_QUEUE_COMMANDS_MAX, reads_in_progress};
 
-use crate::{Replica, directory::Directory, space::INTERVAL};
+use crate::{
+    Replica,
+    directory::Directory,
+    limits::{BACKLOG_APPENDS_MAX, PARTITIONS_MAX},
+    space::INTERVAL,
+};
 
 /// The disk hangs if one write or read has not ended during this many checks, which take 10 s. Checks are counted instead of
 /// seconds, so that a pause of the whole process does not look like it.
 const HANGS_AFTER_CHECKS: u32 = 20;
+
+// A full queue of the store would block the thread of Raft, on which the checks run.
+const _: () =
+    assert!(BACKLOG_APPENDS_MAX + (PARTITIONS_MAX as u64) < LOG_QUEUE_COMMANDS_MAX as u64);
 
 impl Replica {
     /// Returns whether a write to the log or a read of a state has not ended for 10 s. While this is true, the node transfers

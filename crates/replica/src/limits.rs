@@ -26,6 +26,15 @@ pub(crate) const APPENDS_IN_FLIGHT_MAX: usize = 64;
 /// Maximum size of these messages together, in bytes. A single larger message is allowed. All partitions of a node write to one log,
 /// so the others wait behind this much of a follower that catches up.
 pub(crate) const APPENDS_IN_FLIGHT_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// A leader proposes nothing while this many requests of its node wait for the disk. Its followers would commit without it.
+pub(crate) const BACKLOG_COMMANDS_MAX: u64 = 1_024;
+/// A leader proposes nothing while this many bytes of its node wait for the disk.
+pub(crate) const BACKLOG_BYTES_MAX: u64 = 64 * 1024 * 1024;
+/// No partition appends entries while this many requests of its node wait for the disk. The rest of the store's queue is for
+/// votes, truncations and purges, of which each partition has one at a time.
+pub(crate) const BACKLOG_APPENDS_MAX: u64 = 2_048;
+/// How often a partition that waits for the disk checks the backlog.
+pub(crate) const BACKLOG_POLL: Duration = Duration::from_millis(5);
 /// Snapshot files are sent in parts of this size, in bytes.
 pub(crate) const SNAPSHOT_CHUNK_BYTES: usize = 1024 * 1024;
 /// Maximum number of heartbeats that wait to be sent to one node. Each partition has one at a time.

@@ -14,12 +14,15 @@ use openraft::{
     alias::{LogIdOf, VoteOf},
     storage::{IOFlushed, RaftLogStorage},
 };
-use tidemill_store::{LogEntry, LogStore, StoreError};
+use tidemill_store::{LogBacklog, LogEntry, LogStore, StoreError};
 use tokio::sync::oneshot;
 
 use crate::{
     codec, history,
-    limits::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX, APPLY_READ_BYTES_MAX},
+    limits::{
+        APPEND_BYTES_MAX, APPEND_ENTRIES_MAX, APPLY_READ_BYTES_MAX, BACKLOG_APPENDS_MAX,
+        BACKLOG_BYTES_MAX, BACKLOG_COMMANDS_MAX, BACKLOG_POLL,
+    },
     platform::run_blocking,
     raft::{Entry, Types},
     shared::Shared,
@@ -53,6 +56,21 @@ impl Log {
             .await
             .unwrap_or(Err(StoreError::Stopped))
             .map_err(io_error)
+    }
+
+    /// Waits until the disk is near enough for another proposal. Proposals wait here and not in [`Self::append`], because
+    /// openraft's core must stay free to transfer the leadership.
+    pub async fn room_for_proposal(&self) {
+        self.wait_for_disk(|backlog| {
+            backlog.commands < BACKLOG_COMMANDS_MAX && backlog.bytes < BACKLOG_BYTES_MAX
+        })
+        .await;
+    }
+
+    async fn wait_for_disk(&self, has_room: impl Fn(LogBacklog) -> bool) {
+        while !has_room(self.store.backlog()) {
+            tokio::time::sleep(BACKLOG_POLL).await;
+        }
     }
 
     fn decode(entry: LogEntry) -> Result<Entry, io::Error> {
@@ -282,6 +300,9 @@ impl RaftLogStorage<Types> for Log {
                 bytes: codec::encode_entry(&entry),
             })
             .collect();
+        // A full queue would block the thread that all partitions share, and with it the check for a hanging disk.
+        self.wait_for_disk(|backlog| backlog.commands < BACKLOG_APPENDS_MAX)
+            .await;
         if let Some(last) = entries.last() {
             self.shared.set_appended(last.index);
         }

@@ -69,7 +69,9 @@ pub(crate) use rows::{
     journal, key,
 };
 // Names that the shared files import from `tidemill_store`.
-pub(crate) use store::{Done, LocalReplica, LogEntry, LogStore, NodeStore, Space, StateStore};
+pub(crate) use store::{
+    Done, LocalReplica, LogBacklog, LogEntry, LogStore, NodeStore, Space, StateStore,
+};
 #[cfg(test)]
 pub(crate) use store::{StoreIdentity, StoreOptions};
 pub(crate) use store_error::StoreError;

@@ -40,6 +40,13 @@ pub(crate) struct LogEntry {
     pub bytes: Bytes,
 }
 
+/// The requests that wait for the log's writer.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LogBacklog {
+    pub commands: u64,
+    pub bytes: u64,
+}
+
 /// The last replica of a partition on a disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LocalReplica {

@@ -26,7 +26,7 @@ pub use error::{OpenError, StoreError};
 pub use file::sync_dir;
 pub use identity::{FORMAT, StoreIdentity};
 pub use local_replica::LocalReplica;
-pub use log::{Done, LogEntry, LogStore};
+pub use log::{Done, LOG_QUEUE_COMMANDS_MAX, LogBacklog, LogEntry, LogStore};
 pub use node::NodeStore;
 pub use options::{OnFailStop, StoreOptions};
 pub use reads::{ReadId, reads_in_progress};

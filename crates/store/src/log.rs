@@ -45,9 +45,18 @@ use crate::{
 /// be quick. It must not send requests to the log, because only this thread empties the log's queue.
 pub type Done = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
 
-/// Maximum number of commands in the writer's queue. Further callers wait. This happens only when the disk stalls,
-/// because openraft has at most a few appends in progress for each partition.
-const QUEUE_COMMANDS_MAX: usize = 4096;
+/// Maximum number of commands in the writer's queue. Further callers block, so async callers must first check
+/// [`LogStore::backlog`].
+pub const LOG_QUEUE_COMMANDS_MAX: usize = 4096;
+
+/// The requests of all partitions that are not synced yet.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LogBacklog {
+    /// Number of requests.
+    pub commands: u64,
+    /// Total size of their entries, in bytes.
+    pub bytes: u64,
+}
 
 /// A log entry. The caller defines its content.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,7 +114,7 @@ impl LogShared {
                 Arc::new(Group::recovered(id, found, Arc::clone(&tail_bytes))),
             );
         }
-        let (queue, commands) = sync_channel(QUEUE_COMMANDS_MAX);
+        let (queue, commands) = sync_channel(LOG_QUEUE_COMMANDS_MAX);
         let committed = Arc::new(WaitingPositions::default());
         let writer = Writer {
             database: Arc::clone(&database),
@@ -186,6 +195,8 @@ impl LogShared {
 
     fn send(&self, command: Command) {
         let queue = self.queue.as_ref().expect("taken only when dropped");
+        add(&self.counters.backlog_commands, 1);
+        add(&self.counters.backlog_bytes, command.bytes() as u64);
         if let Err(unsent) = queue.send(command) {
             // The writer thread ends early only after a panic.
             self.stop.stop("the log's writer thread ended");
@@ -301,6 +312,20 @@ impl LogStore {
         }
         let _in_order = self.group.tail();
         self.shared.send(Command::Barrier { done });
+    }
+
+    /// Returns the requests that wait for the disk, including those of other partitions. Never waits itself.
+    #[must_use]
+    pub fn backlog(&self) -> LogBacklog {
+        let counters = &self.shared.counters;
+        // A stopped store rejects requests at once, so nobody needs to wait for its writer.
+        if self.check().is_err() {
+            return LogBacklog::default();
+        }
+        LogBacklog {
+            commands: counters.backlog_commands.load(Ordering::Relaxed),
+            bytes: counters.backlog_bytes.load(Ordering::Relaxed),
+        }
     }
 
     /// Checks that the log still accepts writes.

@@ -55,6 +55,8 @@ pub struct StoreStats {
 #[derive(Default)]
 pub struct Counters {
     pub writer_turns: AtomicU64,
+    pub backlog_commands: AtomicU64,
+    pub backlog_bytes: AtomicU64,
     pub syncs: AtomicU64,
     pub sync_micros: AtomicU64,
     pub sync_micros_max: AtomicU64,

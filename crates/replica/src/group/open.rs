@@ -154,7 +154,7 @@ impl Group {
             .run(tasks.interval(config.heartbeat)),
         );
         let (proposals, queue) = mpsc::channel(config.proposals_waiting_max);
-        tasks.spawn(proposal::submit(raft.clone(), queue));
+        tasks.spawn(proposal::submit(raft.clone(), log.clone(), queue));
         Ok(Self {
             inner: Arc::new(Inner {
                 id,

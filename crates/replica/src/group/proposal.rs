@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::{
     ProposeError,
+    log::Log,
     progress::Attempt,
     raft::{Applied, Command, Raft, Types, WriteReceiver, WriteResponder, WriteResult},
     replica_id::node_of,
@@ -109,8 +110,9 @@ pub(super) struct Queued {
 
 /// Passes proposals to openraft one after the other, because only this keeps their order. Ends when all handles of the
 /// partition are dropped or openraft has stopped.
-pub(super) async fn submit(raft: Raft, mut queue: mpsc::Receiver<Queued>) {
+pub(super) async fn submit(raft: Raft, log: Log, mut queue: mpsc::Receiver<Queued>) {
     while let Some(queued) = queue.recv().await {
+        log.room_for_proposal().await;
         let write = raft
             .write(queued.command)
             .with_leader(queued.term)

@@ -3,6 +3,7 @@
 mod clones;
 mod copies;
 mod faults;
+mod hanging;
 mod histories;
 mod identity;
 mod interrupted;

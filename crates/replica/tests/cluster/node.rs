@@ -18,7 +18,7 @@ use tidemill_replica::{
     SnapshotPolicy, StartError,
 };
 use tidemill_rows::{Batch, EncodedBatch, Epoch, Key, Mutation, Table, journal::JournalHead, key};
-use tidemill_store::{NodeStore, StateStore, StoreIdentity, StoreOptions};
+use tidemill_store::{LogStore, NodeStore, StateStore, StoreIdentity, StoreOptions};
 use tidemill_types::{NodeId, PartitionId, Timestamp};
 use tokio::{runtime::Handle, time::timeout};
 use tonic::service::Routes;
@@ -85,6 +85,16 @@ impl Node {
     pub async fn start(&mut self) {
         let started = start(self.config(), self.dir.path()).await;
         self.running = Some(started.expect("start"));
+    }
+
+    /// Starts the node, and returns its log of [`GROUP`]. The store stays open until the log is dropped.
+    pub async fn start_with_log(&mut self) -> LogStore {
+        let config = self.config();
+        let store = open(&config, self.dir.path()).await;
+        let log = store.log(GROUP);
+        let started = Replica::start(config, store, Routes::default(), Handle::current()).await;
+        self.running = Some(started.expect("start"));
+        log
     }
 
     pub async fn stop(&mut self) {

@@ -13,7 +13,7 @@ use tidemill_types::PartitionId;
 use tokio::{sync::Notify, time::timeout};
 
 use super::{
-    Done, FailStop, LogEntry,
+    Done, FailStop, LogBacklog, LogEntry,
     disk::{Disk, Record},
 };
 use crate::{
@@ -333,6 +333,20 @@ impl LogStore {
             is_more.then_some(Record::Purge(self.group.id, index, marker)),
             done,
         );
+    }
+
+    pub fn backlog(&self) -> LogBacklog {
+        let mut backlog = LogBacklog::default();
+        for command in self.shared.queue.commands().iter() {
+            backlog.commands += 1;
+            if let Some(Record::Entries(_, entries)) = &command.record {
+                backlog.bytes += entries
+                    .iter()
+                    .map(|entry| entry.bytes.len() as u64)
+                    .sum::<u64>();
+            }
+        }
+        backlog
     }
 
     /// Returns an error if the log accepts no further writes.

@@ -7,6 +7,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc,
+        atomic::Ordering::Relaxed,
         mpsc::{Receiver, RecvTimeoutError},
     },
     time::{Duration, Instant},
@@ -80,7 +81,7 @@ impl Command {
         }
     }
 
-    fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         match self {
             Self::Append { entries, .. } => entries.iter().map(|entry| entry.bytes.len()).sum(),
             _ => 0,
@@ -163,6 +164,11 @@ impl Writer {
             stopped => stopped,
         };
         for command in commands {
+            let counters = &self.counters;
+            counters.backlog_commands.fetch_sub(1, Relaxed);
+            counters
+                .backlog_bytes
+                .fetch_sub(command.bytes() as u64, Relaxed);
             if let (
                 Ok(()),
                 Command::Append {

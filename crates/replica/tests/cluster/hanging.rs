@@ -1,0 +1,85 @@
+//! The disk of a leader hangs, while its followers still commit.
+
+use std::sync::mpsc::sync_channel;
+
+use tidemill_replica::{SPACE_POLL, SnapshotPolicy};
+use tidemill_rows::{Batch, Mutation, journal::JournalHead};
+use tidemill_store::LogBacklog;
+use tidemill_types::Timestamp;
+use tokio::time::{sleep, timeout};
+
+use crate::node::{
+    GROUP, PATIENCE, cluster, leader, leadership, replicas_are_equal, row_key, stop,
+};
+
+const MIB: usize = 1024 * 1024;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_with_a_hanging_disk_queues_few_commands() {
+    let backlog = backlog_at_the_transfer(8).await;
+    // The node may also have received a vote and 64 messages of the next leader.
+    assert!(backlog.commands <= 1_024 + 70, "{backlog:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_with_a_hanging_disk_queues_few_bytes() {
+    let backlog = backlog_at_the_transfer(MIB).await;
+    // The last proposal passes the limit, and the next leader may have sent 4 MiB.
+    assert!(backlog.bytes <= 70 * MIB as u64, "{backlog:?}");
+}
+
+/// Proposes rows of this size until another node leads. Returns the backlog of the former leader.
+async fn backlog_at_the_transfer(row_bytes: usize) -> LogBacklog {
+    let mut nodes = cluster(1, SnapshotPolicy::default()).await;
+    stop(&mut nodes).await;
+    let mut logs = Vec::new();
+    for node in &mut nodes {
+        logs.push(node.start_with_log().await);
+    }
+    let at = leader(&nodes, GROUP).await;
+    let (hanging, other) = (nodes[at].group(GROUP), nodes[(at + 1) % 3].group(GROUP));
+    let epoch = hanging.start_epoch().await.expect("epoch");
+    let (release, released) = sync_channel::<()>(0);
+    logs[at].barrier(Box::new(move |_| released.recv().unwrap_or_default()));
+
+    let proposing = async {
+        for seq in 1.. {
+            let batch = Batch {
+                epoch,
+                seq,
+                time: Timestamp(1),
+                journal: JournalHead::default(),
+                mutations: vec![Mutation::Put {
+                    key: row_key(GROUP, 0),
+                    value: vec![0; row_bytes].into(),
+                }],
+            };
+            if hanging.propose(batch.encoded()).await.is_err() {
+                break;
+            }
+        }
+        std::future::pending::<()>().await;
+    };
+    let led_by_another = leadership(&other, |seen| {
+        seen.term > epoch.term && seen.leader.is_some()
+    });
+    tokio::select! {
+        () = proposing => {}
+        _ = led_by_another => {}
+    }
+    let backlog = logs[at].backlog();
+    // An election may have come before the check, which needs the thread of Raft.
+    let reported = async {
+        while !nodes[at].replica().disk_hangs() {
+            sleep(SPACE_POLL).await;
+        }
+    };
+    timeout(PATIENCE, reported).await.expect("hang is reported");
+
+    drop(release);
+    leadership(&hanging, |seen| seen.term > epoch.term).await;
+    drop((logs, hanging, other));
+    replicas_are_equal(&nodes, GROUP).await;
+    stop(&mut nodes).await;
+    backlog
+}
