@@ -163,17 +163,26 @@ impl Load {
             .unwrap_or_default()
     }
 
+    /// Starts no more executions. The worker continues.
+    ///
+    /// # Errors
+    /// If a starter has failed.
+    pub async fn stop_starts(&mut self) -> Result<()> {
+        self.stop.store(true, Relaxed);
+        for starter in self.starters.drain(..) {
+            starter.await??;
+        }
+        Ok(())
+    }
+
     /// Stops the load and checks its results. Each acknowledged start must have exactly one execution, which must have
     /// succeeded. Each step must have exactly one completion that took effect. The journal must be complete, and
     /// identical on all running nodes. Returns the number of acknowledged starts.
     ///
     /// # Errors
     /// If one of these checks fails.
-    pub async fn finish(self, cluster: &Cluster) -> Result<usize> {
-        self.stop.store(true, Relaxed);
-        for starter in self.starters {
-            starter.await??;
-        }
+    pub async fn finish(mut self, cluster: &Cluster) -> Result<usize> {
+        self.stop_starts().await?;
         let started = std::mem::take(&mut lock(&self.seen).started);
         for execution in started.values() {
             // Retry errors, because the client may reach a node that is stopping.

@@ -53,7 +53,7 @@ async fn node_runs_no_code_while_its_disk_hangs() -> Result<()> {
     let client = cluster.client().await?;
     client.apply_and_start(&document()).await?;
     // The node notices the hang only if it has something to write. `Load::finish` would reject the other flow's executions.
-    let _load = Load::start(&cluster, 2).await?;
+    let mut load = Load::start(&cluster, 2).await?;
     let (hanging, healthy) = (cluster.node(1), cluster.node(2));
     within(PATIENCE, "the node runs code", async || {
         runs_on(hanging, healthy).await.ok()?.then_some(())
@@ -77,6 +77,8 @@ async fn node_runs_no_code_while_its_disk_hangs() -> Result<()> {
     })
     .await?;
     cluster.node_mut(1).await_ready().await?;
+    // The journals of the nodes are equal only when nothing is written.
+    load.stop_starts().await?;
     cluster.verified_journal().await?;
     Ok(())
 }
