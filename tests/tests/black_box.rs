@@ -39,6 +39,7 @@ mod leader_hint;
 mod leaving_nodes;
 mod membership;
 mod moves;
+mod named_environment;
 mod oauth;
 mod oih_components;
 mod oih_sign_in;

@@ -5,7 +5,7 @@ use clap::{Args, Subcommand};
 use crate::{context::Context, failure::Failure};
 
 mod apply;
-mod delete;
+pub mod delete;
 mod deployments;
 mod get;
 pub mod list;

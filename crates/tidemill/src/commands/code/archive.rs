@@ -8,6 +8,7 @@ use tidemill_node::clock;
 use tidemill_sdk::api::{
     ApplyResourceRequest, CodeSettings, Resource, StopFlowRequest, resource::Spec,
 };
+use tidemill_types::environment::DEFAULT;
 
 use super::{document, flow, is_code, settings_of, stored};
 use crate::{context::Context, failure::Failure, input, table::printable};
@@ -43,6 +44,15 @@ impl Archive {
                 "to remove it from one, run `tidemill flow delete {}`",
                 tidemill_types::text::shell_word(&flow.name)
             );
+            return Err(Failure::usage(message).hint(hint));
+        }
+        let has_others = flow
+            .deployments
+            .iter()
+            .any(|one| one.environment != DEFAULT);
+        if context.environment == DEFAULT && has_others {
+            let message = "a flow can only be archived in all environments together";
+            let hint = "`tidemill flow stop` stops it only in default; to archive it in all, leave out --environment and TIDEMILL_ENVIRONMENT";
             return Err(Failure::usage(message).hint(hint));
         }
         let stored = stored(&client, &flow.name).await?;

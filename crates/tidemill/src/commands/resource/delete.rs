@@ -6,10 +6,17 @@ use tidemill_sdk::{
     ErrorKind,
     api::{DeleteFlowRequest, DeleteResourceRequest},
 };
-use tidemill_types::environment;
 
 use super::{FLOW, kind};
-use crate::{commands::flow::RequestId, context::Context, failure::Failure, table::printable};
+use crate::{
+    commands::flow::{
+        RequestId,
+        delete::{name_to_delete, not_deleted},
+    },
+    context::Context,
+    failure::Failure,
+    table::printable,
+};
 
 /// Delete an inactive flow, or a resource that no other one uses. An account is deleted with its tokens.
 #[derive(Args, Debug)]
@@ -35,8 +42,7 @@ impl Delete {
             request,
         } = self;
         let name = if kind == FLOW {
-            // Also for an id, which alone may mean the flow in all environments.
-            environment::by_default(&name, &context.environment)
+            name_to_delete(&name, context)?
         } else {
             context.resource_name(&kind, name)
         };
@@ -47,7 +53,7 @@ impl Delete {
             match client.send(DeleteFlowRequest { flow, request_id }).await {
                 Ok(_) => true,
                 Err(error) if matches!(error.kind, ErrorKind::NotFound) => false,
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(not_deleted(error, &name)),
             }
         } else {
             let request = DeleteResourceRequest {

@@ -1,0 +1,43 @@
+//! A command for one environment does not change another one: docs/environments.md.
+
+use anyhow::{Result, ensure};
+use tidemill_tests::{Cli, Cluster, cli::CliOutput};
+
+const DOCUMENTS: &str = "name: staging
+environment: {description: For tests}
+---
+{name: f, graph: {nodes: [{id: a, componentId: wait, function: message, waitFor: {signal: paid, key: a}}]}}
+";
+
+/// Starts a node on which the flow `f` runs in `staging` and in `default`.
+async fn start() -> Result<Cluster> {
+    let cluster = Cluster::builder(1).start().await?;
+    let cli = cluster.cli();
+    let apply = ["apply", "-f", "-", "--start", "--environment", "staging"];
+    cli.run_with_input(&apply, DOCUMENTS).await?.success()?;
+    run(&cli, "deploy --from staging").await?.success()?;
+    Ok(cluster)
+}
+
+async fn run(cli: &Cli, line: &str) -> Result<CliOutput> {
+    cli.run(&line.split(' ').collect::<Vec<_>>()).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deletion_in_default_is_rejected_while_another_environment_has_the_flow() -> Result<()> {
+    let cluster = start().await?;
+    let cli = cluster.cli();
+    for line in ["flow stop f", "flow stop f@staging"] {
+        run(&cli, line).await?.success()?;
+    }
+    for command in ["flow delete", "delete flow"] {
+        let rejected = run(&cli, &format!("{command} f --environment default")).await?;
+        let has_hint = rejected.stderr.contains("`tidemill flow delete f` without");
+        ensure!(rejected.code == 1 && has_hint, "{rejected}");
+    }
+    for name in ["staging", "default"] {
+        let line = format!("flow delete f --environment {name}");
+        run(&cli, &line).await?.success()?;
+    }
+    Ok(())
+}
