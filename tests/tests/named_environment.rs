@@ -1,6 +1,6 @@
 //! A command for one environment does not change another one: docs/environments.md.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use tidemill_tests::{Cli, Cluster, cli::CliOutput};
 
 const DOCUMENTS: &str = "name: staging
@@ -39,5 +39,36 @@ async fn deletion_in_default_is_rejected_while_another_environment_has_the_flow(
         let line = format!("flow delete f --environment {name}");
         run(&cli, &line).await?.success()?;
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn change_by_id_is_rejected_if_the_option_names_another_environment() -> Result<()> {
+    let cluster = start().await?;
+    let cli = cluster.cli();
+    let started = run(&cli, "execution start f").await?.success()?;
+    let execution = started.stdout.trim();
+    let found = cli.json(&["execution", "get", execution]).await?;
+    let flow = found["flow_id"].as_str().context("the id of the flow")?;
+    let note = "belongs to the environment default, not to staging";
+    for line in [
+        format!("--environment staging signal drop {flow}"),
+        format!("flow stop {flow} --environment staging"),
+        format!("deploy {flow} --back --environment staging"),
+        format!("execution cancel {execution} --environment staging"),
+    ] {
+        let rejected = run(&cli, &line).await?;
+        ensure!(rejected.code == 2 && rejected.stderr.contains(note), "{rejected}");
+    }
+    for line in [
+        format!("signal drop {flow} --environment default"),
+        format!("execution get {execution} --environment staging"),
+    ] {
+        run(&cli, &line).await?.success()?;
+    }
+    let mut cancel = cli.command(&["execution", "cancel", execution]);
+    let output = cancel.env("TIDEMILL_ENVIRONMENT", "staging").output().await?;
+    let stderr = String::from_utf8(output.stderr)?;
+    ensure!(output.status.success() && stderr.contains(note), "{stderr}");
     Ok(())
 }

@@ -8,7 +8,7 @@ use clap::{
 };
 use tidemill_types::{duration::FlowDuration, environment};
 
-use crate::{commands, output::Format};
+use crate::{commands, output::Format, targets::Targets};
 
 /// The server that commands connect to by default.
 pub const ENDPOINT_DEFAULT: &str = "127.0.0.1:7450";
@@ -42,6 +42,8 @@ pub struct Cli {
     pub global: Global,
     #[command(subcommand)]
     pub command: Command,
+    #[arg(skip)]
+    pub targets: Targets,
 }
 
 /// Options that every command accepts.
@@ -153,7 +155,10 @@ impl Cli {
             let message = format!("{name} is empty: give it a value, or leave it out");
             return Err(command.error(ErrorKind::InvalidValue, message));
         }
-        Self::from_arg_matches(&matches)
+        Ok(Self {
+            targets: Targets::new(&matches),
+            ..Self::from_arg_matches(&matches)?
+        })
     }
 }
 

@@ -2,7 +2,7 @@
 
 use tidemill_types::environment;
 
-use crate::{cli::Command, context::Context, failure::Failure};
+use crate::{cli::Command, context::Context, failure::Failure, targets::Targets};
 
 pub mod access;
 pub mod admin;
@@ -33,12 +33,13 @@ pub mod user;
 pub mod whoami;
 pub mod worker;
 
-pub async fn run(command: Command, context: &Context) -> Result<(), Failure> {
+pub async fn run(command: Command, targets: &Targets, context: &Context) -> Result<(), Failure> {
     if context.environment == environment::ALL && !matches!(command, Command::Worker(_)) {
         return Err(Failure::usage(
             "--environment: only workers can have all environments",
         ));
     }
+    targets.check(context).await?;
     match command {
         Command::Dev(dev) => dev.run(context).await,
         Command::Server(server) => server.run(context).await,

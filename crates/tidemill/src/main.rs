@@ -16,6 +16,7 @@ mod local_python;
 mod logins;
 mod output;
 mod settings;
+mod targets;
 
 use tidemill::{journal, table, views};
 
@@ -75,7 +76,7 @@ fn main() -> ExitCode {
         .build()
         .map_err(|error| Failure::failed("RUNTIME", format!("cannot start: {error}")))
         .and_then(|runtime| {
-            let result = runtime.block_on(commands::run(cli.command, &context));
+            let result = runtime.block_on(commands::run(cli.command, &cli.targets, &context));
             // Do not wait for background tasks that the command left behind.
             runtime.shutdown_background();
             result
