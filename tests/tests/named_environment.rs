@@ -58,7 +58,10 @@ async fn change_by_id_is_rejected_if_the_option_names_another_environment() -> R
         format!("execution cancel {execution} --environment staging"),
     ] {
         let rejected = run(&cli, &line).await?;
-        ensure!(rejected.code == 2 && rejected.stderr.contains(note), "{rejected}");
+        ensure!(
+            rejected.code == 2 && rejected.stderr.contains(note),
+            "{rejected}"
+        );
     }
     for line in [
         format!("signal drop {flow} --environment default"),
@@ -67,7 +70,10 @@ async fn change_by_id_is_rejected_if_the_option_names_another_environment() -> R
         run(&cli, &line).await?.success()?;
     }
     let mut cancel = cli.command(&["execution", "cancel", execution]);
-    let output = cancel.env("TIDEMILL_ENVIRONMENT", "staging").output().await?;
+    let output = cancel
+        .env("TIDEMILL_ENVIRONMENT", "staging")
+        .output()
+        .await?;
     let stderr = String::from_utf8(output.stderr)?;
     ensure!(output.status.success() && stderr.contains(note), "{stderr}");
     Ok(())

@@ -400,3 +400,20 @@ async fn node_with_another_ca_is_reported_while_the_old_connections_work() -> Re
     })
     .await
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_that_is_down_does_not_hide_a_rejected_certificate() -> Result<()> {
+    let secured = Secured::start(1).await?;
+    // Its node never starts, and its authority has not signed the certificate of the other node.
+    let down = Secured::prepare(1).await?;
+    let endpoints = [secured.endpoints(), down.endpoints()].concat().join(",");
+    let ca = down.file("ca.pem").display().to_string();
+    for command in [["cluster", "status"], ["flow", "list"]] {
+        let mut args = command.to_vec();
+        args.extend(["--endpoint", &endpoints, "--ca", &ca, "--timeout", "2s"]);
+        let failed = secured.cluster.cli().run(&args).await?;
+        let names_cause = failed.stderr.contains("invalid peer certificate");
+        ensure!(failed.code == 3 && names_cause, "{failed}");
+    }
+    Ok(())
+}

@@ -161,7 +161,7 @@ impl ClientBuilder {
         let client = self
             .lazy()
             .map_err(|error| ClientError::invalid("endpoint", error.to_string()))?;
-        let mut last = None;
+        let mut errors = Vec::new();
         for _ in 0..client.shared.nodes.len() {
             let node = client.shared.nodes.current();
             match client.refresh_members(&node).await {
@@ -170,14 +170,15 @@ impl ClientBuilder {
                 Err((Reached::Answered, _)) => return Ok(client),
                 Err((_, error)) => {
                     client.shared.nodes.leave(&node.address);
-                    last = Some(ClientError {
+                    errors.push(ClientError {
                         kind: ErrorKind::Unreachable,
                         ..error
                     });
                 }
             }
         }
-        Err(last.expect("there is at least one node, and none answered"))
+        let error = ClientError::most_telling(errors);
+        Err(error.expect("there is at least one node, and none answered"))
     }
 }
 

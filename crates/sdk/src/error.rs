@@ -135,6 +135,19 @@ impl ClientError {
             endpoint: String::new(),
         }
     }
+
+    /// Chooses among the errors of several nodes, so that a node that is down does not hide why the others fail. An answer
+    /// comes first, then a problem with a certificate. Of equal errors, it returns the last one.
+    #[must_use]
+    pub fn most_telling(errors: impl IntoIterator<Item = Self>) -> Option<Self> {
+        errors.into_iter().max_by_key(|error| {
+            // The cause of a failed connection is only known as a text.
+            let says = |text: &str| error.message.contains(text);
+            let is_silent = says("Connection refused") || error.code == "DEADLINE_EXCEEDED";
+            let is_answer = error.kind != ErrorKind::Unreachable;
+            (is_answer, says("certificate"), !is_silent)
+        })
+    }
 }
 
 /// How far an attempt got.
@@ -284,6 +297,26 @@ mod tests {
         assert_eq!(problems.len(), 2);
         assert_eq!(problems[1].field, "/cron");
         assert!(error.to_string().contains("/cron: can never fire"));
+    }
+
+    #[test]
+    fn node_that_is_down_does_not_hide_the_errors_of_others() {
+        let error = |kind, message: &str| ClientError {
+            kind,
+            ..ClientError::invalid("endpoint", message)
+        };
+        let rising = [
+            error(ErrorKind::Unreachable, "Connection refused (os error 111)"),
+            error(ErrorKind::Unreachable, "frame with invalid size"),
+            error(ErrorKind::Unreachable, "certificate expired"),
+            error(ErrorKind::NotSignedIn, "the token has expired"),
+        ];
+        for pair in rising.windows(2) {
+            for errors in [[&pair[0], &pair[1]], [&pair[1], &pair[0]]] {
+                let chosen = ClientError::most_telling(errors.into_iter().cloned());
+                assert_eq!(chosen.as_ref(), Some(&pair[1]));
+            }
+        }
     }
 
     #[test]

@@ -109,6 +109,8 @@ impl Client {
         let mut unreachable_in_a_row = 0;
         // The last error that came from a node, and the number of failed connections before it.
         let mut answered: Option<(ClientError, usize)> = None;
+        // The errors of the nodes whose last connection has failed, by their addresses.
+        let mut unreachable: HashMap<String, ClientError> = HashMap::new();
         loop {
             let node = shared.leader(flow);
             let node = node.unwrap_or_else(|| shared.nodes.current());
@@ -147,6 +149,7 @@ impl Client {
             } else {
                 pause
             };
+            unreachable.remove(&error.endpoint);
             if Instant::now() + pause >= deadline {
                 let error = match answered {
                     // A node has just said why it cannot do this. That helps more than the address of one that is down.
@@ -156,6 +159,10 @@ impl Client {
                     {
                         said
                     }
+                    _ if reached == Reached::NotSent => {
+                        let errors = unreachable.into_values().chain([error]);
+                        ClientError::most_telling(errors).expect("the last attempt has an error")
+                    }
                     _ => error,
                 };
                 return Err(outcome(error, M::IS_WRITE, perhaps_done));
@@ -164,7 +171,9 @@ impl Client {
             match reached {
                 Reached::Answered => answered = Some((error, unreachable_in_a_row)),
                 Reached::Perhaps => answered = None,
-                Reached::NotSent => {}
+                Reached::NotSent => {
+                    unreachable.insert(error.endpoint.clone(), error);
+                }
             }
             sleep(pause).await;
         }

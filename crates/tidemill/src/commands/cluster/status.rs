@@ -11,7 +11,7 @@ use std::{
 use clap::Args;
 use tidemill_node::clock;
 use tidemill_sdk::{
-    Client, ClientError, ErrorKind,
+    Client, ClientError,
     api::{GetStatusRequest, GetStatusResponse},
 };
 use tokio::task::JoinSet;
@@ -126,12 +126,10 @@ pub(super) async fn ask_all(context: &Context) -> Result<Answers, Failure> {
         }
         answers.push(status);
     }
-    if answers.is_empty() {
-        // An answer says more than silence, for example that the token has expired.
-        errors.sort_by_key(|error| error.kind == ErrorKind::Unreachable);
-        if let Some(error) = errors.into_iter().next() {
-            return Err(error.into());
-        }
+    if answers.is_empty()
+        && let Some(error) = ClientError::most_telling(errors)
+    {
+        return Err(error.into());
     }
     Ok(Answers::new(answers, silent))
 }
