@@ -16,7 +16,7 @@ use tidemill_sdk::{
     api::{
         Execution, ExecutionState, ExecutionTrigger, GetActivityRequest, GetActivityResponse,
         GetFlowRequest, ListComponentsRequest, ListExecutionsRequest, PageRequest,
-        PublishFlowRequest, RedriveExecutionRequest, StartFlowRequest,
+        PublishFlowRequest, RedriveExecutionRequest, StartExecutionRequest, StartFlowRequest,
     },
 };
 use tidemill_tests::{Cluster, until};
@@ -159,6 +159,58 @@ async fn redrive_of_many_executions_leaves_trials_out() -> Result<()> {
     let all = ["execution", "redrive", "--failed", "--since", "1h"];
     let total = cli.json(&all).await?;
     ensure!(total["executions"] == 1 && total["trials"] == 1, "{total}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn redrive_of_many_executions_leaves_out_calls_that_no_caller_wants() -> Result<()> {
+    let cluster = Cluster::start(1).await?;
+    let client = cluster.client().await?;
+    client.apply_and_start(BAD).await?;
+    for (name, called) in [("middle", "bad"), ("top", "middle")] {
+        let node = format!(
+            "{{id: call, componentId: subflow, function: run, fields: {{flow: {called}}}}}"
+        );
+        let document = format!("name: {name}\ngraph:\n  nodes: [{node}]\n");
+        client.apply_and_start(&document).await?;
+    }
+    let fail = async |request_id: String| -> Result<String> {
+        let request = StartExecutionRequest {
+            flow: "top".to_owned(),
+            request_id,
+            by_hand: true,
+            wait_ms: 30_000,
+            ..StartExecutionRequest::default()
+        };
+        let started = client.send(request).await?;
+        ensure!(started.ended, "{started:?}");
+        Ok(started.execution_id)
+    };
+    let cli = cluster.cli();
+    let skipped = fail("skipped".to_owned()).await?;
+    cli.json(&["execution", "redrive", &skipped, "--step", "0", "--skip"])
+        .await?;
+    let replaced = fail("replaced".to_owned()).await?;
+    // Only this copy still wants its call.
+    fail(format!("anew-{replaced}-1")).await?;
+    cli.run(&["flow", "try", "top", "--call-apis", "--wait"])
+        .await?;
+
+    let all = [
+        "execution",
+        "redrive",
+        "--failed",
+        "--since",
+        "1h",
+        "--flow",
+        "bad",
+    ];
+    let total = cli.json(&all).await?;
+    let left_out = json!({ "skipped": 1, "started_anew": 1, "trial": 1 });
+    ensure!(
+        total["executions"] == 1 && total["caller"] == left_out,
+        "{total}"
+    );
     Ok(())
 }
 

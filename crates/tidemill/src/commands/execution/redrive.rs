@@ -1,5 +1,6 @@
 //! `tidemill execution redrive`
 
+mod callers;
 mod many;
 mod oldest_first;
 

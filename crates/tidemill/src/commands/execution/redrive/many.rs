@@ -1,7 +1,8 @@
 //! Redrives many failed executions: all of their dead steps, or only those that died of one error or at one flow node.
 //!
 //! A step whose outcome is unknown may have taken effect, so it runs again only if the command names its error.
-//! Trials are left out, because their drafts and test data may act on real systems.
+//! Trials are left out, because their drafts and test data may act on real systems. So are called executions whose
+//! callers no longer want their work.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -19,7 +20,10 @@ use tidemill_types::{
 };
 use tokio::task::{JoinError, JoinSet};
 
-use super::oldest_first::OldestFirst;
+use super::{
+    callers::{Callers, Unwanted},
+    oldest_first::OldestFirst,
+};
 use crate::{
     context::Context,
     failure::{Failure, Problem},
@@ -84,9 +88,10 @@ async fn redrive_all(
     // the others, because callers that are redriven side by side would redrive them in any order.
     let mut search = OldestFirst::new(request(String::new()));
     while let Some(next) = search.next_request() {
+        let callers = Callers::default();
         for execution in search.add(client.send(next).await?) {
             if versions.takes_turns(client, &execution).await {
-                total.add(Ok(redrive_one(client, choice, execution).await))?;
+                total.add(Ok(redrive_one(client, choice, &callers, execution).await))?;
             }
         }
     }
@@ -142,14 +147,15 @@ async fn redrive_each(
     total: &mut Total,
 ) -> Result<(), Failure> {
     let mut running = JoinSet::new();
+    let callers = Arc::new(Callers::default());
     for execution in executions {
         if running.len() >= PARALLEL
             && let Some(ended) = running.join_next().await
         {
             total.add(ended)?;
         }
-        let (client, choice) = (client.clone(), Arc::clone(choice));
-        running.spawn(async move { redrive_one(&client, &choice, execution).await });
+        let (client, choice, callers) = (client.clone(), Arc::clone(choice), Arc::clone(&callers));
+        running.spawn(async move { redrive_one(&client, &choice, &callers, execution).await });
     }
     while let Some(ended) = running.join_next().await {
         total.add(ended)?;
@@ -170,6 +176,8 @@ enum Redriven {
     Trial,
     /// Its message was started anew in the console.
     Replaced,
+    /// One of its callers no longer wants its work.
+    Unwanted(Unwanted),
     /// The server has refused it for another reason.
     Refused(Problem),
 }
@@ -177,10 +185,11 @@ enum Redriven {
 async fn redrive_one(
     client: &Client,
     choice: &Choice,
+    callers: &Callers,
     execution: Execution,
 ) -> Result<Redriven, Failure> {
     let is_trial = execution.trigger() == ExecutionTrigger::Trial;
-    let id = execution.id;
+    let id = execution.id.clone();
     let (mut steps, mut unknown) = (Vec::new(), Vec::new());
     let may_be_unknown = execution.steps_dead > 1 || is_outcome_unknown(&execution.error_code);
     if choice.error.is_some() || choice.node.is_some() || may_be_unknown || is_trial {
@@ -210,6 +219,11 @@ async fn redrive_one(
         if let Some(refused) = too_many_steps(&id, &steps, &unknown) {
             return Ok(refused);
         }
+    }
+    match callers.unwanted(client, &execution).await {
+        Ok(None) => {}
+        Ok(Some(reason)) => return Ok(Redriven::Unwanted(reason)),
+        Err(error) => return refusal(id, error),
     }
     let request_id = match choice.request_id.as_str() {
         "" => String::new(),
@@ -306,6 +320,8 @@ struct Total {
     replaced: u64,
     /// Number of trials that were left out.
     trials: u64,
+    /// Number of called executions that were left out because of a caller.
+    unwanted: BTreeMap<Unwanted, u64>,
     /// Number of steps that stay dead because their outcome is unknown, by error code.
     unknown: BTreeMap<String, u64>,
     /// Number of executions that the server has refused.
@@ -328,6 +344,7 @@ impl Total {
             Redriven::Changed => self.skipped += 1,
             Redriven::Trial => self.trials += 1,
             Redriven::Replaced => self.replaced += 1,
+            Redriven::Unwanted(reason) => *self.unwanted.entry(reason).or_default() += 1,
             Redriven::Refused(problem) => {
                 self.refused += 1;
                 self.refusals.entry(problem.code.clone()).or_insert(problem);
@@ -354,6 +371,14 @@ impl Total {
             let executions = counted(self.replaced, "execution");
             context.output.note(format!(
                 "Left out {executions} whose message was started anew."
+            ));
+        }
+        for (reason, count) in &self.unwanted {
+            let (key, words) = reason.words();
+            value["caller"][key] = json!(count);
+            let executions = counted(*count, "execution");
+            context.output.note(format!(
+                "Left out {executions} whose caller {words}. To redrive such an execution, name its id."
             ));
         }
         for (code, count) in &self.unknown {
