@@ -43,8 +43,9 @@ pub use error::{EvaluateError, ParseError};
 use evaluator::PANICKED;
 pub use functions::names as function_names;
 pub use limits::Limits;
-pub use number::{lost_integer, lost_number, text_of_number};
+pub use number::{lost_integer, lost_number, string_length, text_of_number};
 pub use template::{Part, Template};
+pub use value::EXACT_INTEGER_MAX;
 
 /// A parsed expression. It is cheap to clone and can be shared between threads.
 #[derive(Clone)]

@@ -213,7 +213,8 @@ fn find_number(json: &[u8], is_wanted: impl Fn(&str) -> bool) -> Option<&str> {
 }
 
 /// Returns the length of the JSON string at the start of `json`, including its quotes.
-fn string_length(json: &[u8]) -> usize {
+#[must_use]
+pub fn string_length(json: &[u8]) -> usize {
     let mut at = 1;
     while at < json.len() && json[at] != b'"' {
         at += if json[at] == b'\\' { 2 } else { 1 };

@@ -13,7 +13,7 @@ use crate::pattern::Pattern;
 use crate::work;
 
 /// Integers up to this size fit a double exactly.
-pub(crate) const EXACT_INTEGER_MAX: u64 = 1 << 53;
+pub const EXACT_INTEGER_MAX: u64 = 1 << 53;
 
 /// Integers of the input from this size on may have been rounded when the input was parsed. See
 /// [`Limits::input_is_rounded`](crate::Limits::input_is_rounded).

@@ -7,14 +7,13 @@ use std::fmt;
 
 use bytes::Bytes;
 use serde_json::{Map, Value};
+use tidemill_expression::EXACT_INTEGER_MAX;
 use tidemill_types::limits::{FLOW_DESCRIPTION_CHARS_MAX, FORM_FIELDS_MAX, FORM_NAME_CHARS_MAX};
 
 use crate::problem::code;
 use crate::read::fields::{Object, Reader, quoted};
 
 const FIELD_KEYS: &[&str] = &["type", "default", "optional", "description"];
-/// From 2^53 on, parsing rounds a float to another whole number: 2^53 + 1 becomes 2^53.
-const FIRST_ROUNDED_FLOAT: f64 = 9_007_199_254_740_992.0;
 const TYPES: &[(&str, FieldType)] = &[
     ("string", FieldType::String),
     ("number", FieldType::Number),
@@ -271,7 +270,8 @@ impl FieldType {
 
     /// Returns whether this type needs an integer, and the value is a float that is too large to keep a fraction.
     fn may_be_rounded(self, value: &Value) -> bool {
-        let is_large = |number: f64| number.abs() >= FIRST_ROUNDED_FLOAT;
+        // From 2^53 on, parsing rounds a float to another whole number: 2^53 + 1 becomes 2^53.
+        let is_large = |number: f64| number.abs() >= EXACT_INTEGER_MAX as f64;
         self == Self::Integer && value.is_f64() && value.as_f64().is_some_and(is_large)
     }
 

@@ -3,6 +3,7 @@
 //! Everything is checked before the execution changes, so a person can try again with better data.
 
 use bytes::Bytes;
+use tidemill_expression::string_length;
 use tidemill_flow::{
     Builtin, EdgeIndex, HTTP_SUCCEEDED, HttpPlan, Join, On, PlanNode, connector::ConnectorPlan,
 };
@@ -260,16 +261,12 @@ fn is_same_json(mut one: &[u8], mut other: &[u8]) -> bool {
 fn take_token<'a>(json: &mut &'a [u8]) -> &'a [u8] {
     let whole: &'a [u8] = json;
     let rest = whole.trim_ascii_start();
-    let mut end = 1;
-    if rest.starts_with(b"\"") {
-        while let Some(&byte) = rest.get(end) {
-            end += if byte == b'\\' { 2 } else { 1 };
-            if byte == b'"' {
-                break;
-            }
-        }
-    }
-    let (token, rest) = rest.split_at(end.min(rest.len()));
+    let length = match rest.first() {
+        Some(b'"') => string_length(rest),
+        Some(_) => 1,
+        None => 0,
+    };
+    let (token, rest) = rest.split_at(length);
     *json = rest;
     token
 }

@@ -9,10 +9,7 @@ use super::Evaluator;
 use crate::error::{EvaluateError, Result};
 use crate::limits::{BYTES_PER_FUEL, ELEMENT_BYTES, ENTRY_BYTES, OBJECT_BYTES, VALUE_DEPTH_MAX};
 use crate::number;
-use crate::value::Value;
-
-/// Integers up to this size are written without a fraction.
-const EXACT_INTEGER_MAX: f64 = 9_007_199_254_740_992.0;
+use crate::value::{EXACT_INTEGER_MAX, Value};
 
 impl<'a> Evaluator<'a> {
     /// Returns the result as JSON, or `None` if there is no result.
@@ -260,7 +257,7 @@ fn write_string(string: &str, text: &mut String) {
 }
 
 fn json_number(number: f64) -> Result<Number> {
-    if number.fract() == 0.0 && number.abs() <= EXACT_INTEGER_MAX {
+    if number.fract() == 0.0 && number.abs() <= EXACT_INTEGER_MAX as f64 {
         return Ok(Number::from(number as i64));
     }
     Number::from_f64(number).ok_or_else(EvaluateError::out_of_range)
