@@ -11,7 +11,7 @@ const PAGES = {
   'flows/orders-to-crm': 'warehouse.reserve',
   [FAILED]: 'Jonas Abel',
   [`${FAILED}&view=edit&node=price`]: '514.62',
-  [`${FAILED}&view=edit&edge=edge%206`]: 'Condition',
+  [`${FAILED}&view=edit&edge=edge%20price%20greet`]: 'Condition',
   'flows/orders-to-crm/document': 'transform',
   'flows/orders-to-crm/executions': 'INVALID_CONTACT',
   'flows/orders-to-crm/versions?version=7': 'Changes since 6',

@@ -144,7 +144,17 @@
     adding = { where: last === undefined ? undefined : { after: last, on, condition }, words }
   }
   function add(added: Choice['result']) {
-    const where = adding?.where
+    let where = adding?.where
+    if (where && 'edge' in where) {
+      // Somebody else may have moved or removed the edge while the dialog was open.
+      const { key } = where.edge
+      const present = graph.edges.find((each) => each.key === key)
+      if (!present) {
+        adding = undefined
+        return announce('Nothing was added: somebody else has changed this edge', { always: true })
+      }
+      where = { edge: present }
+    }
     if (added === 'condition' && where && 'after' in where) {
       adding = { where: { ...where, condition: UNFINISHED }, words: 'that runs if the condition holds' }
       return

@@ -35,7 +35,7 @@ export class Draft {
   #drawn: FlowGraph = { nodes: [], edges: [] }
   /** The graph of the text. While the text has syntax errors, it is the last one that could be read. */
   readonly graph: FlowGraph = $derived.by(() => {
-    if (this.source.problems.length === 0) this.#drawn = readGraph(this.source.value)
+    if (this.source.problems.length === 0) this.#drawn = withLastingKeys(readGraph(this.source.value))
     return this.#drawn
   })
   #serverProblems = $state.raw<Problem[]>([])
@@ -325,6 +325,24 @@ export class Draft {
     this.theirs = flow
     this.saving = 'conflict'
   }
+}
+
+/**
+ * Names each edge by its ends. With a key from its place in the list, a selection would jump to another edge when the
+ * list changes. Parallel edges differ only by their places, so they all get new keys when their number changes.
+ */
+function withLastingKeys({ nodes, edges }: FlowGraph): FlowGraph {
+  const parallel = new Map<string, number[]>()
+  const named = edges.map((edge) => {
+    const key = `edge ${edge.source} ${edge.target}`
+    parallel.set(key, [...(parallel.get(key) ?? []), edge.index])
+    return { ...edge, key }
+  })
+  for (const edge of named) {
+    const places = parallel.get(edge.key) ?? []
+    if (places.length > 1) edge.key += ` ${places.indexOf(edge.index) + 1} of ${places.length}`
+  }
+  return { nodes, edges: named }
 }
 
 /** Returns the name in a text. The server also accepts a list with one document. */

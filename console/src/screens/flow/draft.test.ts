@@ -283,3 +283,27 @@ it('draws the flow that the server has read, if the console reads another one', 
   const draft = await open()
   expect([draft.graph.nodes.map(({ id }) => id), draft.isMisread, draft.saving]).toEqual([['runs'], true, 'saved'])
 })
+
+/** Somebody else replaces the edges of the draft. */
+function receiveEdges(draft: Draft, ...edges: string[]): void {
+  const nodes = ['a', 'b', 'c'].map((id) => `{id: ${id}, componentId: log, function: write}`)
+  changeElsewhere(() => `name: orders\ngraph:\n  nodes: [${nodes.join(', ')}]\n  edges: [${edges.join(', ')}]\n`)
+  draft.receive(stored)
+}
+
+it('edge keeps its key when somebody else inserts an edge before it', async () => {
+  const draft = await open()
+  receiveEdges(draft, '{source: b, target: c}')
+  const [{ key }] = draft.graph.edges
+  receiveEdges(draft, '{source: a, target: b}', '{source: b, target: c, on: error, config: {condition: x}}')
+  expect(draft.graph.edges.find((edge) => edge.key === key)).toMatchObject({ source: 'b', target: 'c', index: 1 })
+})
+
+it('key of a removed edge does not pass to a parallel one', async () => {
+  const draft = await open()
+  receiveEdges(draft, '{source: a, target: b}', '{source: a, target: b, on: error}')
+  const [removed, other] = draft.graph.edges
+  expect(removed.key).not.toBe(other.key)
+  receiveEdges(draft, '{source: a, target: b, on: error}')
+  expect(draft.graph.edges[0].key).not.toBe(removed.key)
+})
