@@ -49,7 +49,15 @@ export async function play(
     throw new ApiError('invalid', `The draft cannot be played yet: ${draft.reason || 'it could not be saved.'}`)
   }
   const { draftRevision: expectedRevision, document } = draft?.flow ?? flow
-  const trial = { flow: reference(flow), message, requestId, expectedRevision, node: wish.node }
+  // The message may come from the check of `code push`. With its header, a trial only loads the code.
+  const { 'x-tidemill-install': _, ...headers } = message.headers
+  const trial = {
+    flow: reference(flow),
+    message: { ...message, headers },
+    requestId,
+    expectedRevision,
+    node: wish.node,
+  }
   // The server asks only about its own components, but workers do their real work too.
   const acting = readGraph(JSON.parse(document))
     .nodes.filter(({ id, component }) => (wish.node ?? id) === id && !HARMLESS.includes(component))
