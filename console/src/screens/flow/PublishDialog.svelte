@@ -13,6 +13,7 @@
   import ErrorNote from '../../ui/ErrorNote.svelte'
   import Differences from './Differences.svelte'
   import type { Draft } from './draft.svelte'
+  import { hasOpenWebhook } from './open-webhook'
   import { Review } from './review.svelte'
 
   interface Props {
@@ -115,6 +116,12 @@
     </p>
   {/if}
   {#if !review.isOutdated}
+    {#if isAllowed && hasOpenWebhook(draft.source.value)}
+      <p class="what">
+        This version has a webhook that is open to everybody: while it is active, anybody who knows the address can
+        start the flow without a token. You can protect or close the webhook under <b>Settings</b>.
+      </p>
+    {/if}
     <ErrorNote action={run} />
     {#if run.error?.code === NOT_SERVED}
       <button type="button" class="button" onclick={() => void go(true, true)}>Deploy without workers</button>
