@@ -70,7 +70,7 @@ pub(crate) struct Directory {
     /// See [`Replica::set_time`](crate::Replica::set_time).
     pub time_us: AtomicI64,
     /// See [`crate::hanging`].
-    pub disk_hangs: AtomicBool,
+    pub disk_hangs: watch::Sender<bool>,
     far_clocks: RwLock<Vec<(NodeId, i64)>>,
     /// Locked while a partition is being opened, because a store must not be opened twice.
     opening: tokio::sync::Mutex<()>,
@@ -129,7 +129,7 @@ impl Directory {
             awaits_clocks: AtomicBool::new(false),
             clock_may_be_behind: AtomicBool::new(false),
             time_us: AtomicI64::new(0),
-            disk_hangs: AtomicBool::new(false),
+            disk_hangs: watch::Sender::new(false),
             far_clocks: RwLock::default(),
             opening: tokio::sync::Mutex::new(()),
             is_opened: AtomicBool::new(false),
@@ -551,7 +551,7 @@ impl Directory {
             disk_low: self.space.is_low(),
             disk_tight: self.space.is_tight(),
             disk_used_percent: self.space.used_percent(),
-            disk_hangs: self.disk_hangs.load(Relaxed),
+            disk_hangs: *self.disk_hangs.borrow(),
             missing_bytes: self.shortages.missing_bytes(),
             stopped: self.stopped_ids(),
             wall_clock_us: clock::wall().0,

@@ -1,9 +1,6 @@
 //! Transfers leaderships to other nodes: when this node is drained, and while it is unfit to lead.
 
-use std::{
-    sync::{Arc, atomic::Ordering::Relaxed},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use futures::{
     StreamExt as _,
@@ -140,7 +137,7 @@ pub(crate) async fn while_unfit(directory: Arc<Directory>) {
 
 async fn give_up_if_unfit(directory: &Directory, group: &Group) {
     let disk_low = directory.space().is_low();
-    let disk_hangs = directory.disk_hangs.load(Relaxed);
+    let disk_hangs = *directory.disk_hangs.borrow();
     let clock_wrong = directory.is_clock_wrong();
     if !disk_hangs {
         // This also detects damage that no read has found yet.

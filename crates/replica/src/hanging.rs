@@ -1,9 +1,6 @@
 //! Detects a disk that hangs. It reports no error, and a node needs no disk for its heartbeats, so nothing else notices it.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, atomic::Ordering::Relaxed},
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use tidemill_store::{LOG_QUEUE_COMMANDS_MAX, reads_in_progress};
 
@@ -27,7 +24,18 @@ impl Replica {
     /// its leaderships.
     #[must_use]
     pub fn disk_hangs(&self) -> bool {
-        self.directory.disk_hangs.load(Relaxed)
+        *self.directory.disk_hangs.borrow()
+    }
+
+    /// Completes when [`Self::disk_hangs`] is true.
+    pub async fn until_disk_hangs(&self) {
+        // The wait cannot fail, because this replica keeps the sender.
+        let _ = self
+            .directory
+            .disk_hangs
+            .subscribe()
+            .wait_for(|hangs| *hangs)
+            .await;
     }
 }
 
@@ -54,11 +62,14 @@ pub(crate) async fn watch(directory: Arc<Directory>) {
         before = turns;
         let read_hangs = count_reads(&mut reads, reads_in_progress());
         let hangs = read_hangs || checks == HANGS_AFTER_CHECKS;
-        match (directory.disk_hangs.swap(hangs, Relaxed), hangs) {
-            (false, true) if read_hangs => {
+        let has_changed = directory
+            .disk_hangs
+            .send_if_modified(|before| std::mem::replace(before, hangs) != hangs);
+        match (has_changed, hangs) {
+            (true, true) if read_hangs => {
                 tracing::error!("the disk hangs: a read has not ended for 10 s");
             }
-            (false, true) => tracing::error!("the disk hangs: a write has not ended for 10 s"),
+            (true, true) => tracing::error!("the disk hangs: a write has not ended for 10 s"),
             (true, false) => tracing::info!("the disk works again"),
             _ => {}
         }

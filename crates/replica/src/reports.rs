@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError, atomic::Ordering::Relaxed},
+    sync::{Mutex, MutexGuard, PoisonError},
 };
 
 use tidemill_proto::peer::v1::StatusResponse;
@@ -36,7 +36,7 @@ impl Directory {
     /// Returns whether a partition is known to have stopped on a node.
     pub fn has_stopped(&self, node: NodeId, id: PartitionId) -> bool {
         if node == self.node() {
-            return self.fault(id).is_some() || self.disk_hangs.load(Relaxed);
+            return self.fault(id).is_some() || *self.disk_hangs.borrow();
         }
         let has = |status: &StatusResponse| !can_store(status, id);
         self.reports.all().get(&node).is_some_and(has)

@@ -2,11 +2,11 @@
 
 use std::sync::mpsc::sync_channel;
 
-use tidemill_replica::{SPACE_POLL, SnapshotPolicy};
+use tidemill_replica::SnapshotPolicy;
 use tidemill_rows::{Batch, Mutation, journal::JournalHead};
 use tidemill_store::LogBacklog;
 use tidemill_types::Timestamp;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::node::{
     GROUP, PATIENCE, cluster, leader, leadership, replicas_are_equal, row_key, stop,
@@ -69,11 +69,7 @@ async fn backlog_at_the_transfer(row_bytes: usize) -> LogBacklog {
     }
     let backlog = logs[at].backlog();
     // An election may have come before the check, which needs the thread of Raft.
-    let reported = async {
-        while !nodes[at].replica().disk_hangs() {
-            sleep(SPACE_POLL).await;
-        }
-    };
+    let reported = nodes[at].replica().until_disk_hangs();
     timeout(PATIENCE, reported).await.expect("hang is reported");
 
     drop(release);

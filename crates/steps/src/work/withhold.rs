@@ -7,7 +7,7 @@ use tokio::time::sleep;
 use super::{hub::Hub, session::Session};
 use crate::Node;
 
-/// How often the node checks its disk, and returns the tasks that have still arrived.
+/// How often an unfit node checks whether it has recovered, and returns the tasks that have still arrived.
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 
 /// Withholds tasks while this node may have missed that a secret was revoked. Also withholds them from the workers that
@@ -19,14 +19,9 @@ pub(super) async fn while_unfit(node: &Node, hub: &Hub, session: &Session) -> In
     let is_own = session.hello.instance.starts_with(&hub.own_prefix);
     let lacks_disk = || is_own && node.replica.disk_hangs();
     loop {
-        let disk_hangs = async {
-            while !lacks_disk() {
-                sleep(CHECK_EVERY).await;
-            }
-        };
         tokio::select! {
             () = node.access.left_behind() => {}
-            () = disk_hangs, if is_own => {
+            () = node.replica.until_disk_hangs(), if is_own => {
                 let worker = &session.hello.worker;
                 tracing::warn!(worker, "the worker gets no tasks until the disk works again");
             }
