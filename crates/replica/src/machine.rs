@@ -333,7 +333,7 @@ impl Machine {
     /// Writes committed rows. While the disk is full, this waits: new work is rejected, and reads still work.
     ///
     /// Small writes go to memory on this thread, which is Raft's own. That is faster than a switch of threads for each
-    /// commit. Large writes, and writes that wait for a flush, would delay heartbeats, so they use another thread.
+    /// commit. Large writes, and writes that wait for the disk, would delay heartbeats, so they use another thread.
     async fn write_rows(&self, rows: Rowset) -> Result<(), io::Error> {
         if rows.bytes <= APPLY_WRITE_SMALL_BYTES_MAX {
             match rows.with_changes(|changes| self.state.write_unless_stalled(changes)) {

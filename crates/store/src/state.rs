@@ -125,7 +125,7 @@ impl StateStore {
     }
 
     /// Writes all changes, in this order, or none of them. They go to memory, so this waits for the disk only if
-    /// flushes are too slow. They are durable only after [`Self::flush`].
+    /// flushes are too slow, or if they remove journal records. They are durable only after [`Self::flush`].
     ///
     /// # Errors
     /// [`StoreError::NoSpace`]: nothing was written. Write the same changes again when there is space.

@@ -75,10 +75,10 @@ impl AddAssign for Verified {
     }
 }
 
-/// What a write does if flushes are too slow.
+/// Decides whether a write may wait for the disk. It must wait if flushes are too slow, or if it removes journal records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stall {
-    /// Wait until there is space in memory.
+    /// Wait for the disk.
     Wait,
     /// Write nothing and return.
     Return,
@@ -303,6 +303,11 @@ impl StateDatabase {
         changes: &[C],
         stall: Stall,
     ) -> Result<Option<u64>, StoreError> {
+        // After a removal, `free_journal` reads files and syncs the manifest.
+        let frees_journal = self.removes_journal_records(changes);
+        if frees_journal && stall == Stall::Return {
+            return Ok(None);
+        }
         let handles = Family::ALL.map(|family| self.family(family));
         let of = |key: &[u8]| handles[self.families.of(key) as usize];
         let sizes = changes.iter().map(|change| change.as_change().bytes());
@@ -329,7 +334,9 @@ impl StateDatabase {
         match self.db().write_opt(batch, options) {
             Ok(()) => {
                 self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
-                self.free_journal(changes)?;
+                if frees_journal {
+                    self.free_journal()?;
+                }
                 Ok(Some(bytes))
             }
             Err(error) if error.kind() == ErrorKind::Incomplete => Ok(None),
@@ -344,16 +351,16 @@ impl StateDatabase {
         kept.unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Deletes the files that have only removed journal records. RocksDB never merges these files, so it would keep them
-    /// for long.
-    fn free_journal<C: AsChange>(&self, changes: &[C]) -> Result<(), StoreError> {
-        let is_removal = |change: &C| match change.as_change() {
+    fn removes_journal_records<C: AsChange>(&self, changes: &[C]) -> bool {
+        changes.iter().any(|change| match change.as_change() {
             Change::DeleteRange { from, .. } => self.families.of(from) == Family::Journal,
             Change::Put { .. } | Change::Delete { .. } => false,
-        };
-        if !changes.iter().any(is_removal) {
-            return Ok(());
-        }
+        })
+    }
+
+    /// Deletes the files that have only removed journal records. RocksDB never merges these files, so it would keep them
+    /// for long.
+    fn free_journal(&self) -> Result<(), StoreError> {
         // A write must not wait for a checkpoint. The next removal deletes the files.
         let Ok(_deleting) = self.journal_files.try_lock() else {
             return Ok(());

@@ -233,3 +233,21 @@ fn range_deletion_covers_several_families() {
     let left = Family::ALL.map(|family| in_family(&database, family));
     assert_eq!(left, [each, each, 0, 0, 0, 0, 0, each]);
 }
+
+#[test]
+fn write_that_must_not_wait_removes_no_journal_records() {
+    let dir = tempfile::tempdir().expect("dir");
+    let store = StoreOptions::default();
+    let memory = SharedMemory::new(&store).expect("memory");
+    let database = open(dir.path().to_owned(), true, &store, &memory).expect("opened");
+    let record = [Mutation::Put {
+        key: journal_key(GROUP, 1),
+        value: Bytes::new(),
+    }];
+    let written = database.write(&record, Stall::Return);
+    assert!(written.expect("no error").is_some());
+    let (from, to) = (journal_key(GROUP, 1), journal_key(GROUP, 2));
+    let removal = [Mutation::DeleteRange { from, to }];
+    assert_eq!(database.write(&removal, Stall::Return), Ok(None));
+    assert_eq!(in_family(&database, Family::Journal), 1);
+}
