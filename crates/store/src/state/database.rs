@@ -13,7 +13,7 @@ use std::{
 use bytes::Bytes;
 use rocksdb::{
     ColumnFamily, ColumnFamilyDescriptor, DB, DBCompressionType, DBPinnableSlice, ErrorKind,
-    FlushOptions, IteratorMode, Options, ReadOptions, ReadTier, WriteBatch, WriteOptions,
+    FlushOptions, IteratorMode, LogLevel, Options, ReadOptions, ReadTier, WriteBatch, WriteOptions,
     properties,
 };
 use tidemill_rows::{AsChange, Change};
@@ -109,6 +109,9 @@ fn database_options(store: &StoreOptions, memory: &SharedMemory) -> Options {
     // the whole batch or nothing.
     options.set_atomic_flush(true);
     options.set_avoid_unnecessary_blocking_io(true);
+    // RocksDB warns of a stall on the thread that writes, and holds the database's mutex meanwhile. The warning goes to a file
+    // on the disk that has caused the stall, so even a write with `Stall::Return` would wait for that disk.
+    options.set_log_level(LogLevel::Error);
     options
 }
 

@@ -251,3 +251,26 @@ fn write_that_must_not_wait_removes_no_journal_records() {
     assert_eq!(database.write(&removal, Stall::Return), Ok(None));
     assert_eq!(in_family(&database, Family::Journal), 1);
 }
+
+#[test]
+fn stall_writes_no_warning_to_the_disk() {
+    let dir = tempfile::tempdir().expect("dir");
+    let store = StoreOptions::default();
+    let memory = SharedMemory::new(&store).expect("memory");
+    let database = open(dir.path().to_owned(), true, &store, &memory).expect("opened");
+    // The first file stops all writes, and is too little for a compaction.
+    let options = [("level0_stop_writes_trigger", "1")];
+    let family = database.family(Family::Others);
+    let set = database.db().set_options_cf(family, &options);
+    set.expect("RocksDB knows this option");
+    let row = [Mutation::Put {
+        key: Key::from(b"key"),
+        value: Bytes::new(),
+    }];
+    database.write(&row, Stall::Wait).expect("written");
+    database.flush().expect("flushed");
+    assert_eq!(database.write(&row, Stall::Return), Ok(None));
+    drop(database);
+    let log = fs::read_to_string(dir.path().join("LOG")).expect("read");
+    assert!(!log.contains("Stopping writes"), "{log}");
+}
