@@ -64,7 +64,7 @@ pub struct StateShared {
     stop: Arc<FailStop>,
     counters: Arc<Counters>,
     /// The current database. An install replaces it. Writers hold the lock in shared mode, so that no write goes to a
-    /// replaced state.
+    /// replaced state. The thread of Raft takes this lock, so an install must not wait for the disk while it holds it.
     current: RwLock<Arc<StateDatabase>>,
     /// Allows only one install or checkpoint at a time.
     exclusive: std::sync::Mutex<()>,
@@ -170,7 +170,12 @@ impl StateStore {
     /// Reports errors of RocksDB's background threads, such as damage that a compaction found. After such an error,
     /// RocksDB rejects all writes, but returns the cause only to the next write. Never waits for the disk.
     pub fn look_for_background_errors(&self) {
-        let errors = self.current().background_errors();
+        // A clone could become the last handle of a replaced database, and would then close it and delete its files.
+        let errors = {
+            let current = self.shared.current.read();
+            let current = current.unwrap_or_else(PoisonError::into_inner);
+            current.background_errors()
+        };
         let seen = &self.shared.background_errors;
         // An empty write returns the error too.
         if errors != seen.load(Relaxed) && self.write_unless_stalled::<Change<'_>>(&[]).is_ok() {
@@ -318,14 +323,15 @@ impl StateStore {
             &shared.memory,
             &shared.damage,
         )?;
-        {
+        // After a failed switch, it is unknown which state a restart would find.
+        install::switch(&shared.dir, &installed).map_err(|error| shared.stop.failed(error))?;
+        let replaced = {
             let current = shared.current.write();
             let mut current = current.unwrap_or_else(PoisonError::into_inner);
-            // After a failed switch, it is unknown which state a restart would find.
-            install::switch(&shared.dir, &installed).map_err(|error| shared.stop.failed(error))?;
-            let replaced = std::mem::replace(&mut *current, Arc::new(installed));
-            replaced.delete_when_closed();
-        }
+            std::mem::replace(&mut *current, Arc::new(installed))
+        };
+        replaced.delete_when_closed();
+        drop(replaced);
         add(&shared.counters.installs, 1);
         Ok(())
     }

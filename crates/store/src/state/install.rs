@@ -214,20 +214,24 @@ mod faults {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
+    use std::sync::{Arc, OnceLock, Weak};
 
     use bytes::Bytes;
     use tidemill_rows::{Key, Mutation};
     use tidemill_types::PartitionId;
 
     use super::*;
-    use crate::{StateStore, stats::Counters, stop::FailStop};
+    use crate::{OnFailStop, StateStore, state::StateShared, stats::Counters, stop::FailStop};
 
     fn open(dir: &Path) -> StateStore {
         try_open(dir).expect("open")
     }
 
     fn try_open(dir: &Path) -> Result<StateStore, StoreError> {
+        open_with(dir, None)
+    }
+
+    fn open_with(dir: &Path, on_stop: Option<OnFailStop>) -> Result<StateStore, StoreError> {
         let options = StoreOptions::default();
         let memory = SharedMemory::new(&options).expect("memory");
         StateStore::open(
@@ -235,7 +239,7 @@ mod tests {
             dir.to_owned(),
             &options,
             &memory,
-            Arc::new(FailStop::new(None)),
+            Arc::new(FailStop::new(on_stop)),
             Arc::new(Counters::default()),
         )
     }
@@ -281,6 +285,36 @@ mod tests {
             assert!(error.to_string().contains(name), "{error}");
             assert!(path.is_symlink(), "{name} was deleted");
         }
+    }
+
+    #[test]
+    fn state_is_not_locked_during_the_switch() {
+        let dir = tempfile::tempdir().expect("dir");
+        let shared = Arc::new(OnceLock::<Weak<StateShared>>::new());
+        let was_free = Arc::new(OnceLock::<bool>::new());
+        // Only a failed switch stops the store, so this runs at the place of the switch.
+        let on_stop: OnFailStop = Arc::new({
+            let (shared, was_free) = (Arc::clone(&shared), Arc::clone(&was_free));
+            move |_: &str| {
+                let shared = shared.get().and_then(Weak::upgrade).expect("open");
+                let is_free = shared.current.try_read().is_ok();
+                was_free.set(is_free).expect("the first stop");
+            }
+        });
+        let state = open_with(&dir.path().join("state"), Some(on_stop)).expect("open");
+        shared.get_or_init(|| Arc::downgrade(&state.shared));
+        let checkpoint = dir.path().join("checkpoint");
+        write(&state, b"new");
+        state.checkpoint(&checkpoint).expect("checkpoint");
+        for step in 0.. {
+            fail_at(Some(step));
+            let installed = state.install(&checkpoint);
+            fail_at(None);
+            if installed.is_ok() || was_free.get().is_some() {
+                break;
+            }
+        }
+        assert_eq!(was_free.get(), Some(&true));
     }
 
     #[test]
