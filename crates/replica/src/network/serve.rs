@@ -25,7 +25,7 @@ use crate::{
     directory::Directory,
     elsewhere,
     group::Group,
-    limits::{APPENDS_IN_FLIGHT_MAX, PARTITIONS_MAX},
+    limits::{APPEND_TIMEOUT, APPENDS_IN_FLIGHT_MAX, PARTITIONS_MAX},
     members,
     raft::Types,
     replica_id::{generation_of, node_of},
@@ -129,6 +129,18 @@ impl PeerServer {
     }
 }
 
+/// Waits until openraft's core has taken all earlier messages of this partition.
+async fn core_is_free(group: &Group) -> Result<(), Status> {
+    let (sender, reached) = tokio::sync::oneshot::channel::<()>();
+    // `with_raft_state` would log an error for each caller that has given up.
+    let sent = group.raft().external_request(move |_| {
+        let _ = sender.send(());
+    });
+    sent.await.map_err(|error| fatal(&error))?;
+    let reached = reached.await;
+    reached.map_err(|_| Status::unavailable("the partition has stopped on this node"))
+}
+
 /// Keeps requests back until the next check of the disk, if the logs have taken their part of the space.
 ///
 /// It reads all that the leader has in flight meanwhile, so that nothing waits in the connection, which all partitions share.
@@ -171,6 +183,9 @@ impl PeerService for PeerServer {
         }
         let group = self.replica(group, generation).await?;
         let (directory, sender) = (Arc::clone(&self.directory), Sender::of(&request)?);
+        // The core takes no messages while it waits for the disk, for example to save a vote. The leader opens one stream after
+        // another meanwhile, and the entries of each would stay in memory.
+        within(APPEND_TIMEOUT / 2, core_is_free(&group)).await?;
         let replica = group.clone();
         // An invalid request ends the stream. The leader then opens another one.
         let requests = paced(request.into_inner(), Arc::clone(directory.space()))

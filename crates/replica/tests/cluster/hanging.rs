@@ -1,12 +1,14 @@
-//! The disk of a leader hangs, while its followers still commit.
+//! The disk of one node hangs, while the others still work.
 
-use std::sync::mpsc::sync_channel;
+use std::{sync::mpsc::sync_channel, time::Duration};
 
+use tidemill_proto::peer::v1::peer_service_client::PeerServiceClient;
 use tidemill_replica::SnapshotPolicy;
 use tidemill_rows::{Batch, Mutation, journal::JournalHead};
 use tidemill_store::LogBacklog;
 use tidemill_types::Timestamp;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
+use tonic::{Code, Request};
 
 use crate::node::{
     GROUP, PATIENCE, cluster, leader, leadership, replicas_are_equal, row_key, stop,
@@ -26,6 +28,43 @@ async fn leader_with_a_hanging_disk_queues_few_bytes() {
     let backlog = backlog_at_the_transfer(MIB).await;
     // The last proposal passes the limit, and the next leader may have sent 4 MiB.
     assert!(backlog.bytes <= 70 * MIB as u64, "{backlog:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn follower_accepts_no_new_stream_while_its_vote_waits_for_the_disk() {
+    let mut nodes = cluster(1, SnapshotPolicy::default()).await;
+    stop(&mut nodes).await;
+    let mut logs = Vec::new();
+    for node in &mut nodes {
+        logs.push(node.start_with_log().await);
+    }
+    let at = leader(&nodes, GROUP).await;
+    let (hanging, other) = ((at + 1) % 3, (at + 2) % 3);
+    let channel = nodes[other].replica().peer_channel(nodes[hanging].id);
+    let mut client = PeerServiceClient::new(channel.expect("a member"));
+    let (release, released) = sync_channel::<()>(0);
+    logs[hanging].barrier(Box::new(move |_| released.recv().unwrap_or_default()));
+    // The next leader needs the vote of the hanging node.
+    nodes[at].stop().await;
+
+    let rejected = async {
+        loop {
+            let mut empty = Request::new(futures::stream::empty());
+            empty.metadata_mut().insert("tidemill-group", 1.into());
+            let opened = client.append(empty).await;
+            if opened.is_err_and(|status| status.code() == Code::DeadlineExceeded) {
+                break;
+            }
+            sleep(Duration::from_millis(50)).await; // between two checks
+        }
+    };
+    timeout(PATIENCE, rejected).await.expect("in time");
+
+    drop(release);
+    let at = leader(&nodes, GROUP).await;
+    nodes[at].group(GROUP).start_epoch().await.expect("epoch");
+    drop(logs);
+    stop(&mut nodes).await;
 }
 
 /// Proposes rows of this size until another node leads. Returns the backlog of the former leader.
