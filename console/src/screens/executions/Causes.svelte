@@ -56,11 +56,12 @@
     if (!found) return
     const count = counted(Number(cause.executions), 'execution')
     const verb = version ? `Start ${count} anew` : `Run ${count} again`
-    const text = version
+    const effect = version
       ? `Version ${version} of ${cause.flowName} runs for real, once with the first message of each. All steps run, also ` +
-        'those that had succeeded. The failed executions stay in the list. Those that were already started anew are left out.'
+        'those that had succeeded. The failed executions stay in the list.'
       : 'Each one continues with its dead steps and the same input, on its own version: later changes of the flow do not ' +
-        'count. Those that were already started anew are left out.'
+        'count.'
+    const text = `${effect} Those that were already started anew, or whose callers no longer want their work, are left out.`
     const warning = isUnknown(cause.errorCode) ? twiceWarning(cause.failedNode) : undefined
     if (!(await ask({ title: `${verb}?`, text, warning, verb }))) return
     await runAgain.start(wanted, found, version)

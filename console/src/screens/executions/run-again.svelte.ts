@@ -8,6 +8,7 @@ import { announce } from '../../lib/announce.svelte'
 import { Action } from '../../lib/data.svelte'
 import { counted } from '../../lib/run/time-words'
 import { firstMessage } from '../flow/play'
+import type { Unwanted } from './callers'
 import { anewId, flowOf, isUnknown, laterCopy, unknownStep, unlessStartedAnew } from './control'
 import { oldestFirst } from './oldest-first'
 import type { Query } from './query'
@@ -15,7 +16,7 @@ import type { Query } from './query'
 /** Number of requests at the same time. Browsers open six connections to a server, and the page needs some of them. */
 const PARALLEL = 3
 
-type Outcome = 'done' | 'skipped' | 'unknown' | 'copied'
+type Outcome = 'done' | 'skipped' | 'unknown' | 'copied' | Unwanted
 
 class RunAgain {
   /** The cause that the failed executions share, as in the address. */
@@ -25,7 +26,7 @@ class RunAgain {
   error = $state.raw<ApiError>()
   /** The version with which the executions start anew. 0 if they continue with their dead steps. */
   #version = $state.raw(0)
-  #counts = $state<Record<Outcome, number>>({ done: 0, skipped: 0, unknown: 0, copied: 0 })
+  #counts = $state<Partial<Record<Outcome, number>>>({})
   /** The flow of the cause. */
   #flow: Flow | undefined
   /** Whether a version of that flow has `concurrency`, by its number. */
@@ -33,13 +34,14 @@ class RunAgain {
 
   /** Says what has happened so far. */
   get words(): string {
-    const { done, skipped, unknown, copied } = this.#counts
+    const { done = 0, skipped = 0, unknown = 0, copied = 0, ...unwanted } = this.#counts
     const number = (count: number) => count.toLocaleString('en-US')
     return [
       `${counted(done, 'execution')} ${this.#version ? 'started anew' : 'run again'}${this.running ? ' so far' : ''}`,
       skipped > 0 && `${number(skipped)} ${this.#version ? 'started before, or gone' : 'did not have to'}`,
       copied > 0 && `${number(copied)} left out because the message was already started anew`,
       unknown > 0 && `${number(unknown)} left out because the outcome of a step is unknown`,
+      ...Object.entries(unwanted).map(([reason, count]) => `${number(count)} left out because a caller ${reason}`),
     ]
       .filter(Boolean)
       .join(', ')
@@ -53,7 +55,7 @@ class RunAgain {
     if (this.running) return
     Object.assign(this, { cause, running: true, error: undefined })
     this.#version = version
-    this.#counts = { done: 0, skipped: 0, unknown: 0, copied: 0 }
+    this.#counts = {}
     this.#flow = undefined
     this.#turns.clear()
     try {
@@ -70,13 +72,16 @@ class RunAgain {
   }
 
   async #each(found: Execution[]): Promise<void> {
+    // Each page has its own answers, so that they stay few and fresh.
+    const replaced = new Map<string, boolean>()
     const work = async () => {
       for (let one = found.shift(); one !== undefined; one = found.shift()) {
-        const change = new Action((requestId, execution: Execution) => this.#one(requestId, execution))
+        const change = new Action((requestId, execution: Execution) => this.#one(requestId, execution, replaced))
         const outcome = await change.run(one)
         // Somebody else has run it again, or deleted it. A rejected start would be rejected for all others too.
         const isLate = change.error?.kind === 'not_found' || (change.error?.kind === 'rejected' && !this.#version)
-        if (outcome || isLate) this.#counts[outcome ?? 'skipped'] += 1
+        const key = outcome ?? 'skipped'
+        if (outcome || isLate) this.#counts[key] = (this.#counts[key] ?? 0) + 1
         else {
           found.length = 0
           throw change.error
@@ -98,13 +103,18 @@ class RunAgain {
     return false
   }
 
-  async #one(requestId: string, one: Execution): Promise<Outcome> {
+  async #one(requestId: string, one: Execution, replaced: Map<string, boolean>): Promise<Outcome> {
     // The question has warned only if this is the error of the first dead step.
     if (one.stepsDead > 1 && !isUnknown(one.errorCode) && (await unknownStep(one.id))) return 'unknown'
     // The server lets a message start anew after its copy has failed. But only the cause of that copy tells whether this
     // is safe: its outcome may be unknown.
     const copy = await laterCopy(one, this.#flow)
     if (copy) return copy.flowVersion === this.#version ? 'skipped' : 'copied'
+    if (one.parentExecutionId) {
+      const { unwanted } = await import('./callers')
+      const reason = await unwanted(one, replaced)
+      if (reason) return reason
+    }
     if (!this.#version) {
       const redriven = await executions.redriveExecution({ executionId: one.id, requestId }).catch(unlessStartedAnew)
       return redriven ? 'done' : 'copied'

@@ -1,18 +1,32 @@
 import { create } from '@bufbuild/protobuf'
 import { type Timestamp, timestampFromMs, timestampMs } from '@bufbuild/protobuf/wkt'
 import { expect, test, vi } from 'vitest'
-import { ExecutionSchema, ExecutionState } from '../../api/generated/tidemill/v1/execution_pb'
+import { ApiError } from '../../api/error'
+import {
+  type Execution,
+  ExecutionSchema,
+  ExecutionState,
+  ExecutionTrigger,
+  StepState,
+} from '../../api/generated/tidemill/v1/execution_pb'
 import { oldestFirst } from './oldest-first'
 import type { Query } from './query'
 import { runAgain } from './run-again.svelte'
 
-const executions = vi.hoisted(() => ({ listExecutions: vi.fn(), startExecution: vi.fn(), redriveExecution: vi.fn() }))
+const executions = vi.hoisted(() => ({
+  listExecutions: vi.fn(),
+  startExecution: vi.fn(),
+  redriveExecution: vi.fn(),
+  getExecution: vi.fn(),
+  listSteps: vi.fn(),
+}))
 const getFlowVersion = vi.hoisted(() => vi.fn())
+const can = vi.hoisted(() => vi.fn((_permission: string) => true))
 vi.mock('../../api/client', () => ({
   executions,
   flows: { getFlowVersion, getFlow: () => ({ flow: { activeVersion: 3, latestVersion: 3 } }) },
 }))
-vi.mock('../../api/session.svelte', () => ({ session: { can: () => true } }))
+vi.mock('../../api/session.svelte', () => ({ session: { can } }))
 vi.mock('../../lib/announce.svelte', () => ({ announce: vi.fn() }))
 vi.mock('../../lib/ask.svelte', () => ({}))
 vi.mock('../flow/play', () => ({ firstMessage: () => ({}) }))
@@ -94,3 +108,78 @@ test.each([
     expect([runAgain.error, sent, most]).toEqual([undefined, all, atOnce])
   },
 )
+
+/** A caller has failed at its calling step, unless it says otherwise. */
+type Caller = Partial<Pick<Execution, 'state' | 'trigger'>> & {
+  step?: StepState | 'missing'
+  error?: ApiError
+  hasCopy?: boolean
+}
+
+/** Handles one failed execution with these callers, the nearest first. Returns the number of executions that then run. */
+async function runCalled(callers: Caller[], version: number): Promise<number> {
+  const link = (index: number) => (index < callers.length ? { parentExecutionId: `exe_${index}`, parentStep: 7 } : {})
+  const indexOf = (id: string) => Number(/exe_(\d)/.exec(id)?.[1])
+  const called = create(ExecutionSchema, { id: 'exe_called', flowVersion: 1, ...link(0) })
+  const copy = create(ExecutionSchema, { startedAt: timestampFromMs(1) })
+  let runs = 0
+  executions.listExecutions.mockImplementation(({ requestId }) => ({
+    executions: requestId ? (callers[indexOf(requestId)]?.hasCopy ? [copy] : []) : [called],
+    nextToken: '',
+  }))
+  executions.getExecution.mockImplementation(({ executionId: id }) => {
+    const { state = ExecutionState.FAILED, trigger, error } = callers[indexOf(id)]
+    if (error) throw error
+    return { execution: create(ExecutionSchema, { id, state, trigger, ...link(indexOf(id) + 1) }) }
+  })
+  executions.listSteps.mockImplementation(({ executionId, number }) => {
+    const { step = StepState.DEAD } = callers[indexOf(executionId)]
+    if (step === 'missing' || number !== 7) throw new ApiError('invalid', '')
+    return { steps: [{ state: step }] }
+  })
+  executions.redriveExecution.mockImplementation(async ({ executionId, steps }) => {
+    if (!can('executions.control')) throw new ApiError('not_allowed', '')
+    if (steps?.[0] !== 2 ** 32 - 1) return { redriven: ++runs }
+    throw new ApiError('rejected', '', callers[indexOf(executionId)].hasCopy ? 'TM0126' : 'TM0106')
+  })
+  executions.startExecution.mockImplementation(async () => ({ created: ++runs > 0 }))
+  await runAgain.start('cause', { request: {} } as Query, version)
+  return runs
+}
+
+test.each<[string, Caller]>([
+  ['is a trial', { trigger: ExecutionTrigger.TRIAL, step: StepState.SUCCEEDED }],
+  ['has skipped the call', { state: ExecutionState.SUCCEEDED, step: StepState.SKIPPED }],
+  ['was cancelled or has timed out', { state: ExecutionState.CANCELLED, step: StepState.CANCELLED }],
+  ['was cancelled or has timed out', { state: ExecutionState.TIMED_OUT, step: 'missing' }],
+  ['was started anew', { hasCopy: true }],
+])('called execution is left out and counted if a caller %s', async (reason, caller) => {
+  expect(await runCalled([caller], 0)).toBe(0)
+  expect(runAgain.words).toBe(`0 executions run again, 1 left out because a caller ${reason}`)
+  expect(await runCalled([{}, caller], 3)).toBe(0)
+  expect(runAgain.words).toBe(`0 executions started anew, 1 left out because a caller ${reason}`)
+})
+
+test.each<[string, Caller]>([
+  ['has failed', {}],
+  ['was cancelled after the step had succeeded', { state: ExecutionState.CANCELLED, step: StepState.SUCCEEDED }],
+  ['lacks the step', { step: 'missing' }],
+  ['is gone', { error: new ApiError('not_found', '') }],
+])('called execution runs again if its caller %s', async (_, caller) => {
+  expect([await runCalled([caller], 0), runAgain.words]).toEqual([1, '1 execution run again'])
+})
+
+test('nothing runs if a caller cannot be examined', async () => {
+  const error = new ApiError('corrupt', '')
+  expect([await runCalled([{ error }], 0), runAgain.error]).toEqual([0, error])
+})
+
+test('copy of a caller is found without the permission to redrive', async () => {
+  await can.withImplementation(
+    (permission) => permission !== 'executions.control',
+    async () => {
+      expect([await runCalled([{ hasCopy: true }], 3), runAgain.error]).toEqual([0, undefined])
+      expect(await runCalled([{}], 3)).toBe(1)
+    },
+  )
+})
