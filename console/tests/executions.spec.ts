@@ -36,7 +36,7 @@ test('cause filters the list and runs all of its executions again', async ({ pag
   await page.getByRole('button', { name: `Run all ${count} again` }).click()
   await page
     .getByRole('dialog')
-    .getByRole('button', { name: `Run ${count} executions again` })
+    .getByRole('button', { name: `Run up to ${count} executions again` })
     .click()
   await expect(page.getByText(`${count} executions run again`, { exact: true }).first()).toBeVisible()
   await expect(page.getByText(/^No .*execution matches/)).toBeVisible()

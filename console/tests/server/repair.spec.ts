@@ -66,12 +66,12 @@ test('failed orders are repaired, and each reaches the shop only after a questio
   await page.getByRole('button', { name: /post HTTP_STATUS/ }).click()
   for (const said of ['2 executions started anew', '0 executions started anew, 2 started before, or gone']) {
     await button(page, 'Start all 2 anew with version 2').click()
-    await button(page, 'Start 2 executions anew').click()
+    await button(page, 'Start up to 2 executions anew').click()
     await expect(page.getByRole('main').getByText(said, { exact: true })).toBeVisible()
   }
   await expect.poll(() => accepted.toSorted()).toEqual([101, 102])
   await button(page, 'Run all 2 again').click()
-  await button(page, 'Run 2 executions again').click()
+  await button(page, 'Run up to 2 executions again').click()
   await expect(
     page.getByRole('main').getByText(/^0 executions run again, 2 left out because the message/),
   ).toBeVisible()

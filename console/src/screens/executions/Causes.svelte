@@ -54,7 +54,8 @@
   async function run(cause: FailureCause, version = 0) {
     const [found, wanted] = [query(), chosen]
     if (!found) return
-    const count = counted(Number(cause.executions), 'execution')
+    // Only the run finds out which executions it leaves out.
+    const count = `${cause.executions > 1n ? 'up to ' : ''}${counted(Number(cause.executions), 'execution')}`
     const verb = version ? `Start ${count} anew` : `Run ${count} again`
     const effect = version
       ? `Version ${version} of ${cause.flowName} runs for real, once with the first message of each. All steps run, also ` +
