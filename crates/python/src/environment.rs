@@ -355,7 +355,7 @@ impl Built {
             is_temporary: true,
             ..cannot("lock", error)
         })?;
-        let usable = self.usable(language, folder).await;
+        let usable = self.usable(folder).await;
         let usable = usable.map_err(|error| Failure {
             is_of_machine: true,
             ..cannot("read", error)
@@ -402,18 +402,11 @@ impl Built {
     }
 
     /// Returns the time of an environment's installation if it is complete and intact. The caller has locked it.
-    async fn usable(&self, language: Language, folder: &Path) -> io::Result<Option<SystemTime>> {
+    async fn usable(&self, folder: &Path) -> io::Result<Option<SystemTime>> {
         if !folder::is_ready(folder)? {
             return Ok(None);
         }
-        let installed_at = self.checks.verify(folder).await?;
-        if installed_at.is_none() && language == Language::Python {
-            // The files are hard links into uv's cache, which would pass the damage on to new environments.
-            let all = self.folder.path().to_owned();
-            let deleted = spawn_blocking(move || folder::delete_cache(&all)).await;
-            deleted.map_err(io::Error::other)??;
-        }
-        Ok(installed_at)
+        self.checks.verify(folder).await
     }
 
     /// Creates a virtual environment and installs the packages. The programs inherit the lock: if this process is

@@ -196,7 +196,7 @@ fn take_unused(folder: &Path) -> io::Result<()> {
         }
     }
     if is_any_unused {
-        // uv's cache would grow for ever.
+        // Earlier releases have left packages in uv's cache.
         move_cache(folder)?;
     }
     Ok(())

@@ -49,7 +49,7 @@ pub(super) fn make(
     };
     let mut installed = list(folder)?;
     if room(&installed) < wanted {
-        // This only costs the next one a download.
+        // Earlier releases have left packages there.
         delete_cache(folder)?;
     }
     loop {

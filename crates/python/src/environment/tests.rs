@@ -157,6 +157,27 @@ async fn failed_installation_leaves_no_files() {
 }
 
 #[tokio::test]
+async fn uv_leaves_no_package_anywhere_when_its_installation_fails() {
+    let index = Index::new();
+    let uv = index.folder.path().join("uv");
+    let script = fs::read_to_string(&uv).expect("read");
+    let script = script.replace(" exec ", " ") + "test $? = 0 && echo unpacked >&2\nexit 1\n";
+    fs::write(&uv, script).expect("written");
+    let data = index.folder.path().join("data");
+    // Another call of uv keeps the shared cache from being deleted.
+    let _running = folder::hold_cache(&data.join("environments")).expect("a lock");
+    let built = index.environments();
+    let found = built.get(Language::Python, "", &index.requirements, "user:eve");
+    let failure = found.await.expect_err("the installation fails");
+    assert!(failure.message.contains("unpacked"), "{}", failure.message);
+    let walked = walk::walk(&data, |name, _| {
+        assert!(!name.ends_with("tide_tiny.py"), "{}", name.display());
+        Ok(())
+    });
+    walked.expect("read");
+}
+
+#[tokio::test]
 async fn account_does_not_get_the_failure_of_another() {
     let root = tempfile::tempdir().expect("a folder");
     let (built, locked) = failing(root.path());
@@ -175,9 +196,11 @@ async fn cache_is_locked_only_while_its_program_runs() {
         "#!/bin/sh\nflock -n \"$UV_CACHE_DIR/../../locks/uv\" true || echo in use >&2\nexit 1\n";
     fs::write(&uv, script).expect("written");
     fs::set_permissions(&uv, fs::Permissions::from_mode(0o755)).expect("executable");
-    let locked = format!("a==1 --hash=sha256:{}", "0".repeat(64));
-    let environments = environments(root.path(), &uv);
-    let failure = environments.get(Language::Python, "", &locked, "").await;
+    let environments = Environments::new(EnvironmentOptions {
+        downloads: true,
+        ..environments(root.path(), &uv).0.uv.options.clone()
+    });
+    let failure = environments.get(Language::Python, ">=99", "", "").await;
     assert!(failure.expect_err("it fails").message.contains("in use"));
     let running = folder::hold_cache(&all).expect("a lock");
     folder::delete_cache(&all).expect("no error");
@@ -391,7 +414,7 @@ async fn uv_does_not_take_a_damaged_package_from_its_cache() {
     let file = printed(Command::new(python).args(["-I", "-c", question]));
     let original = fs::read(file.trim()).expect("read");
     fs::write(file.trim(), "WORD = 'tinx'").expect("written");
-    // Another installation keeps the cache from being deleted.
+    // Another call of uv keeps the cache from being deleted.
     let all = index.folder.path().join("data/environments");
     let _running = folder::hold_cache(&all).expect("a lock");
     restart().await;

@@ -2,7 +2,7 @@
 //!
 //! Packages can contain code that runs when Python starts (`.pth` files), and those that exist only as source run their
 //! author's code when they are built. So uv and everything that it starts are in the sandbox too. They can write only
-//! the environment and the cache, and cannot read the files of the server.
+//! the environment, and cannot read the files of the server.
 
 use std::{
     env,
@@ -17,7 +17,7 @@ use rustix::fs::OFlags;
 use tidemill_types::limits::{PYTHON_BUILD_MS_MAX, PYTHON_BUILD_WRITTEN_BYTES_MAX};
 
 use super::{
-    EnvironmentOptions, digest, failure,
+    EnvironmentOptions, failure,
     folder::{Folder, cache_in, hold_cache},
     interpreter::Interpreter,
     lock_of, program, programs, python_in,
@@ -62,6 +62,7 @@ const SETTINGS: [&str; 3] = ["uv.toml", "pyproject.toml", ".python-version"];
 pub(super) struct Uv {
     pub(super) options: EnvironmentOptions,
     environments: PathBuf,
+    /// Only for calls that handle no packages.
     cache: PathBuf,
     /// Contains the versions of Python that uv has downloaded.
     pythons: PathBuf,
@@ -161,7 +162,7 @@ impl Uv {
         bytes_max: u64,
         lock: Stdio,
     ) -> Result<(), Failure> {
-        // To compile, uv would start Python with the `.pth` files of the packages, while it may write the cache.
+        // To compile, uv would start Python with the `.pth` files of the packages.
         let words = [
             "pip",
             "sync",
@@ -171,26 +172,18 @@ impl Uv {
         ];
         let mut arguments: Vec<OsString> = words.map(OsString::from).to_vec();
         arguments.extend([python_in(folder), requirements.to_owned()].map(OsString::from));
-        // Symbolic links would lead into the cache, which code may not read.
+        // Symbolic links would lead into the cache, which uv deletes at its end.
         arguments.push("--link-mode=hardlink".into());
-        let both = [folder, self.cache.as_path()];
-        let writes = if self.options.source_packages {
-            // Code of a package that is built here must not change packages of other environments in the cache.
-            arguments.push("--no-cache".into());
-            &both[..1]
-        } else {
+        // uv then has a temporary cache in TMPDIR, which is the environment. In a shared cache, packages would count for no
+        // account and outlive a failed installation. A build or damage could also reach other environments through it.
+        arguments.push("--no-cache".into());
+        if !self.options.source_packages {
             // With `--no-build`, a setting could still make an exception for a package.
             arguments.extend(["--only-binary=:all:", "--no-binary=:none:"].map(OsString::from));
-            // A digest remains from a damaged installation, whose files were hard links into the cache. That cache may still
-            // exist: it may be the operator's own, or another uv may have used it.
-            if digest::file_of(folder).exists() {
-                arguments.push("--no-cache".into());
-            }
-            &both
-        };
+        }
         let files = Files {
             reads: &python.reads,
-            writes,
+            writes: &[folder],
             bytes_max,
             // A process that outlives the build could change the complete environment.
             is_kept: self.options.source_packages,
@@ -271,8 +264,9 @@ impl Uv {
             ))
         };
         let path = find_program(named).ok_or_else(missing)?;
+        let uses_cache = files.writes.contains(&self.cache.as_path());
         // If the folder cannot be written, uv says so itself.
-        let _cache = hold_cache(&self.environments);
+        let _cache = uses_cache.then(|| hold_cache(&self.environments));
         for folder in files.writes {
             // The sandbox can allow only what exists.
             let cannot = |error: io::Error| failure(format!("{}: {error}", folder.display()));

@@ -1,7 +1,6 @@
 //! Limits the files that an installation creates. Empty files need no bytes, but a disk has room for only a number of them.
 //!
-//! The numbers are those of the whole disk. uv unpacks packages in a cache that all installations share, so no folder shows
-//! what one of them has created.
+//! The numbers are those of the whole disk. One system call returns them, whereas a folder with packages takes seconds to walk.
 
 use std::path::{Path, PathBuf};
 
