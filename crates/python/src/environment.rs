@@ -220,10 +220,12 @@ impl Environments {
         result
     }
 
-    /// Deletes unused environments whenever others need the disk, and checks the used ones for damage. Never returns.
+    /// Deletes abandoned installations, and unused environments whenever others need the disk. Checks the used ones for
+    /// damage. Never returns.
     pub async fn maintain(&self) {
         loop {
             sleep(LOOK_EVERY).await;
+            self.0.delete_abandoned(None).await;
             if self.0.free() == 0
                 && let Err(error) = self.0.room("", 1).await
             {
@@ -279,6 +281,17 @@ impl Built {
             return 0;
         }
         free(self.folder.path(), self.uv.options.keep_free)
+    }
+
+    /// Deletes the files of cancelled and killed installations. `locked` is an id that the caller has locked, with its lock.
+    async fn delete_abandoned(&self, locked: Option<(String, File)>) {
+        let all = self.folder.path().to_owned();
+        // The thread keeps the lock, because it continues if the caller is cancelled.
+        let deleted = spawn_blocking(move || {
+            folder::delete_abandoned(&all, locked.as_ref().map(|(id, _)| id.as_str()));
+        });
+        // It logs its own errors.
+        let _ = deleted.await;
     }
 
     /// Returns how many bytes an account may install. If that is less than `wanted`, deletes unused environments first.
@@ -355,6 +368,8 @@ impl Built {
             is_temporary: true,
             ..cannot("lock", error)
         })?;
+        let held = lock.try_clone().map_err(|error| cannot("lock", error))?;
+        self.delete_abandoned(Some((id.to_owned(), held))).await;
         let usable = self.usable(folder).await;
         let usable = usable.map_err(|error| Failure {
             is_of_machine: true,
@@ -372,11 +387,16 @@ impl Built {
             _ => room(ROOM_BYTES).await?,
         };
         loop {
+            // No package has been touched yet, so only the disk of this machine can be at fault.
+            folder::set_unfinished(folder, owner).map_err(|error| Failure {
+                is_of_machine: true,
+                ..cannot("create", error)
+            })?;
             let created = self.create(language, interpreter, folder, requirements, bytes, &lock);
             let Err(mut failure) = created.await else {
                 break;
             };
-            // Its files would count for no account, and each later installation would have to measure them.
+            // Its files would take room, and each later installation would have to measure them.
             let deleted = delete(folder).await;
             let deleted = deleted.and_then(|()| folder::forget_unfinished(folder));
             if !failure.message.contains(WROTE) {
@@ -393,6 +413,8 @@ impl Built {
         let (complete, owner) = (folder.to_owned(), owner.to_owned());
         let checks = self.checks.clone();
         let marked = spawn_blocking(move || {
+            // If the caller is cancelled now, the environment must not look abandoned.
+            let _lock = lock;
             let installed_at = checks.record(&complete)?;
             folder::set_ready(&complete, &owner).map(|()| installed_at)
         });
@@ -427,7 +449,6 @@ impl Built {
             is_of_machine: true,
             ..failed(error)
         };
-        folder::set_unfinished(folder).map_err(of_machine)?;
         // Somebody may have been killed while creating it, or it is damaged.
         delete(folder).await.map_err(of_machine)?;
         if language == Language::JavaScript {

@@ -12,14 +12,14 @@ use rustix::fs::OFlags;
 use tidemill_types::limits::PYTHON_BUILD_MS_MAX;
 use tokio::time::sleep;
 
-use super::{digest, room, uv::base};
+use super::{Checks, digest, room, uv::base};
 use crate::{own_file, remove::remove};
 
 /// Marks an environment that is complete, and contains its size in bytes and its owner. Its time is that of the last use.
 /// Runners have locked it.
 pub(super) const READY: &str = "ready";
 /// The extension of a file beside an environment that is incomplete. Packages can install a file [`READY`] themselves, but
-/// cannot write beside their environment.
+/// cannot write beside their environment. It contains the account for which the environment is installed.
 pub(super) const UNFINISHED: &str = "unfinished";
 /// Contains the files of uv, unless it has a place of its own.
 const UV: &str = "uv";
@@ -117,15 +117,44 @@ fn delete_unused(folder: &Path) {
 fn open_lock(folder: &Path, id: &str) -> io::Result<File> {
     let locks = folder.join(LOCKS);
     fs::create_dir_all(&locks)?;
-    let name: String = id.chars().take(2).collect();
     let mut options = File::options();
     options.read(true).write(true).create(true).truncate(false);
-    options.open(locks.join(name))
+    options.open(locks.join(lock_name(id)))
+}
+
+fn lock_name(id: &str) -> String {
+    id.chars().take(2).collect()
 }
 
 /// Marks an environment as incomplete until [`set_ready`]. The caller has locked it.
-pub(super) fn set_unfinished(environment: &Path) -> io::Result<()> {
-    fs::write(environment.with_extension(UNFINISHED), "")
+pub(super) fn set_unfinished(environment: &Path, owner: &str) -> io::Result<()> {
+    fs::write(environment.with_extension(UNFINISHED), owner)
+}
+
+/// Deletes the environments of installations that were cancelled or killed. `locked` is an id that the caller has locked.
+pub(super) fn delete_abandoned(folder: &Path, locked: Option<&str>) {
+    let delete = |mark: &Path| -> io::Result<()> {
+        let id = mark.file_stem().unwrap_or_default().to_string_lossy();
+        let lock = open_lock(folder, &id)?;
+        // Environments share locks, so the caller's installation would protect these files for as long as it runs.
+        let is_own = locked.is_some_and(|locked| lock_name(locked) == lock_name(&id));
+        // The installation may have succeeded since the mark was listed.
+        if (is_own || lock.try_lock().is_ok()) && mark.is_file() {
+            let environment = mark.with_extension("");
+            Checks::delete(&environment)?;
+            forget_unfinished(&environment)?;
+        }
+        Ok(())
+    };
+    // There may be no folder yet.
+    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+        let path = entry.path();
+        if path.extension().is_some_and(|end| end == UNFINISHED)
+            && let Err(error) = delete(&path)
+        {
+            tracing::warn!(mark = %path.display(), %error, "cannot delete an unfinished installation of packages");
+        }
+    }
 }
 
 /// Removes the mark of [`set_unfinished`] after the environment was deleted. The caller has locked it.

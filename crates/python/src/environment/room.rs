@@ -14,7 +14,7 @@ use std::{
 use tidemill_types::sharing::HELD_PER_FREE;
 
 use super::{
-    folder::{ID_CHARS, delete, delete_cache, last_use, ready_file},
+    folder::{ID_CHARS, UNFINISHED, delete, delete_cache, last_use, ready_file},
     walk::walk,
 };
 use crate::own_file;
@@ -100,10 +100,16 @@ fn list(folder: &Path) -> io::Result<Vec<Installed>> {
             continue;
         }
         let path = entry.path();
-        let text = ready_file(&path).and_then(|ready| own_file::read(&ready).ok());
-        let text = text.unwrap_or_default();
-        // An earlier release wrote neither, and an unfinished environment has no such file.
-        let (bytes, owner) = text.split_once(' ').unwrap_or_default();
+        let ready = ready_file(&path);
+        let is_ready = ready.is_some();
+        let mark = ready.unwrap_or_else(|| path.with_extension(UNFINISHED));
+        let text = own_file::read(&mark).unwrap_or_default();
+        let (bytes, owner) = if is_ready {
+            // An earlier release wrote neither.
+            text.split_once(' ').unwrap_or_default()
+        } else {
+            ("", text.as_str())
+        };
         installed.push(Installed {
             owner: owner.to_owned(),
             bytes: bytes.parse().unwrap_or_else(|_| size(&path)),
@@ -132,7 +138,7 @@ mod tests {
     use std::time::Duration;
 
     use super::{
-        super::folder::{READY, hold},
+        super::folder::{READY, hold, set_unfinished},
         *,
     };
 
@@ -179,6 +185,17 @@ mod tests {
         // There is still room for somebody else.
         assert!(make_room(folder, "user:new", 50) >= 50);
         assert!(own[47].exists());
+    }
+
+    #[test]
+    fn running_installation_counts_for_its_account() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let folder = folder.path();
+        let running = install(folder, 1, "user:ada", 1);
+        set_unfinished(&running, "user:eve").expect("marked");
+        let room = |owner: &str| make(folder, owner, 0, || 1_000_000).expect("read");
+        assert!(room("user:eve") < room("user:ben"));
+        assert_eq!(room("user:ada"), room("user:ben"));
     }
 
     #[test]

@@ -177,6 +177,39 @@ async fn uv_leaves_no_package_anywhere_when_its_installation_fails() {
     walked.expect("read");
 }
 
+/// Creates the files that a killed installation leaves behind.
+fn abandon(built: &Environments, id: &str) -> PathBuf {
+    let (_, path) = built.0.folder.of(id);
+    fs::create_dir_all(path.join("lib")).expect("created");
+    folder::set_unfinished(&path, "user:eve").expect("marked");
+    path
+}
+
+#[tokio::test(start_paused = true)]
+async fn maintenance_deletes_a_killed_installation_while_another_one_runs() {
+    let root = tempfile::tempdir().expect("a folder");
+    let built = environments(root.path(), Path::new("/no/such/uv"));
+    let [killed, running] = ["a", "b"].map(|digit| digit.repeat(folder::ID_CHARS));
+    let _lock = built.0.folder.lock(&running).await.expect("a lock");
+    let (killed, running) = (abandon(&built, &killed), abandon(&built, &running));
+    let maintained = tokio::time::timeout(LOOK_EVERY * 3, built.maintain());
+    maintained.await.expect_err("it never returns");
+    assert!(!killed.exists() && !killed.with_extension(folder::UNFINISHED).exists());
+    assert!(running.exists());
+}
+
+#[tokio::test]
+async fn installation_deletes_a_killed_one_that_has_the_same_lock() {
+    let root = tempfile::tempdir().expect("a folder");
+    let built = environments(root.path(), Path::new("/no/such/uv"));
+    // There is one for each lock.
+    let ids = (0..=u8::MAX).map(|lock| format!("{lock:02x}").repeat(folder::ID_CHARS / 2));
+    let killed: Vec<_> = ids.map(|id| abandon(&built, &id)).collect();
+    let found = built.get(Language::Python, "", "", "user:ada").await;
+    found.expect("an environment");
+    assert!(killed.iter().all(|path| !path.exists()));
+}
+
 #[tokio::test]
 async fn account_does_not_get_the_failure_of_another() {
     let root = tempfile::tempdir().expect("a folder");
