@@ -38,6 +38,19 @@ with gzip.open(name, 'wt') as file:
 print(name, end='')
 ";
 
+/// Adds a file with only the first record of a given file, as a restored cluster can write it. Prints its name.
+const PREFIX: &str = "
+import gzip, json, os, sys
+header, text, *_ = gzip.open(sys.argv[1])
+header, line = json.loads(header), json.loads(text)
+header['heads'][0].update(seq=line['seq'], hash=line['hash'])
+name = '%012d-%012d-%s-%s.jsonl.gz' % (line['seq'], line['seq'], line['at'][:10], line['hash'][:16])
+name = os.path.join(os.path.dirname(sys.argv[1]), name)
+with gzip.open(name, 'wb') as file:
+    file.write(json.dumps(header, separators=(',', ':')).encode() + bytes([10]) + text)
+print(name, end='')
+";
+
 /// Returns where the journal of a partition begins on a node.
 async fn cut(cluster: &Cluster, node: u64, partition: u32) -> Option<JournalCut> {
     let client = cluster.client_of(node).await.ok()?;
@@ -154,7 +167,24 @@ async fn archive_and_nodes_have_all_records_although_leaders_are_killed() -> Res
         "{fork}: {}",
         wrong.stderr
     );
+    ensure!(
+        wrong.stderr.contains("abandoned restore"),
+        "{}",
+        wrong.stderr
+    );
     fs::remove_file(&fork)?;
+    // The nodes have removed the first record, so only the longer file can prove it.
+    let prefix = Command::new("python3")
+        .args(["-c", PREFIX, files[0].as_str()])
+        .output()?;
+    let prefix = String::from_utf8(prefix.stdout)?;
+    let verified = cli.run(&["journal", "verify"]).await?.success()?;
+    ensure!(
+        !verified.stderr.contains("NOT verified"),
+        "{}",
+        verified.stderr
+    );
+    fs::remove_file(&prefix)?;
     let moved = archive.join("journal/999");
     fs::create_dir_all(&moved)?;
     let moved = moved.join(Path::new(file).file_name().context("a name")?);

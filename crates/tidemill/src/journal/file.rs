@@ -5,7 +5,7 @@
 
 use std::{
     collections::BTreeMap,
-    io::{BufRead, BufReader, Error, ErrorKind, Read},
+    io::{self, BufRead, BufReader, Error, ErrorKind, Read},
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
@@ -108,15 +108,16 @@ impl Verdict {
 }
 
 /// Verifies a file that may be compressed with gzip. All members of the gzip file count, as for `zcat`.
+/// `visit` gets the partition and the place of each record that continues its chain.
 ///
 /// # Errors
 /// Fails if the file cannot be read.
-pub fn unpack_and_verify(file: impl Read) -> std::io::Result<Verdict> {
+pub fn unpack_and_verify(file: impl Read, visit: impl FnMut(u32, Place)) -> io::Result<Verdict> {
     let mut file = BufReader::new(file);
     if !file.fill_buf()?.starts_with(&GZIP) {
-        return verify(file);
+        return verify_lines(file, visit);
     }
-    let mut verdict = verify(BufReader::new(MultiGzDecoder::new(file)))?;
+    let mut verdict = verify_lines(BufReader::new(MultiGzDecoder::new(file)), visit)?;
     verdict.is_compressed = true;
     Ok(verdict)
 }
@@ -126,7 +127,11 @@ pub fn unpack_and_verify(file: impl Read) -> std::io::Result<Verdict> {
 ///
 /// # Errors
 /// Fails if the file cannot be read.
-pub fn verify(mut file: impl BufRead) -> std::io::Result<Verdict> {
+pub fn verify(file: impl BufRead) -> io::Result<Verdict> {
+    verify_lines(file, |_, _| ())
+}
+
+fn verify_lines(mut file: impl BufRead, mut visit: impl FnMut(u32, Place)) -> io::Result<Verdict> {
     let mut verdict = Verdict::default();
     let mut heads = BTreeMap::new();
     // Stop checking a chain at its break: otherwise every later record would be reported too.
@@ -178,7 +183,7 @@ pub fn verify(mut file: impl BufRead) -> std::io::Result<Verdict> {
             continue;
         }
         verdict.records += 1;
-        match check(&line, &text, &mut verdict.chains, &broken) {
+        match check(&line, &text, &mut verdict.chains, &broken, &mut visit) {
             Ok(()) => verdict.hidden += u64::from(line["record"].is_null()),
             Err(LineError::Invalid(message)) => verdict.problem(number, message),
             Err(LineError::BrokenChain(found)) => {
@@ -304,6 +309,7 @@ fn check(
     text: &[u8],
     chains: &mut BTreeMap<u32, Chain>,
     broken: &BTreeMap<u32, u64>,
+    visit: &mut impl FnMut(u32, Place),
 ) -> Result<(), LineError> {
     let wrong = |message: &str| LineError::Invalid(message.to_owned());
     let partition = line["partition"]
@@ -338,6 +344,7 @@ fn check(
             hidden_line(partition, chain.seq(), &entry)
         }
     };
+    visit(partition, chain.end());
     if expected.to_string().as_bytes() == text {
         return Ok(());
     }
@@ -497,7 +504,7 @@ mod tests {
         for index in 0..sound.len() {
             let mut file = sound.clone();
             file[index] ^= 1;
-            let found = unpack_and_verify(file.as_slice()).expect("readable");
+            let found = unpack_and_verify(file.as_slice(), |_, _| ()).expect("readable");
             assert!(found.problems.len() <= 2, "byte {index}: {found:?}");
         }
     }
@@ -507,7 +514,7 @@ mod tests {
         let sound = pack(&(sample_lines().join("\n") + "\n"));
         for tail in [vec![], pack("user:eve"), b"user:eve".to_vec(), vec![0]] {
             let file = [sound.as_slice(), tail.as_slice()].concat();
-            let found = unpack_and_verify(file.as_slice()).expect("readable");
+            let found = unpack_and_verify(file.as_slice(), |_, _| ()).expect("readable");
             assert_eq!(found.problems.is_empty(), tail.is_empty(), "{tail:?}");
         }
     }

@@ -63,6 +63,9 @@ pub struct History {
     pub detached: Vec<String>,
     /// The files among `others` whose last record is not known to belong to this history.
     pub forks: Vec<Piece>,
+    /// The files from which a chain leads to the last record, and inside of which forks end, each with these ends. The
+    /// numbers alone prove nothing: only the content of the file shows whether it has the same hashes.
+    pub overlaps: BTreeMap<Piece, BTreeSet<Place>>,
     /// The ends of files from which a chain leads to the last record.
     pub proven: BTreeSet<Place>,
     /// The restores in the files from which a chain leads to the last record.
@@ -124,11 +127,14 @@ impl Joined {
             others: Vec::new(),
             detached: Vec::new(),
             forks: Vec::new(),
+            overlaps: BTreeMap::new(),
             proven: BTreeSet::new(),
             restores: Vec::new(),
         };
         let mut used = BTreeSet::new();
         let mut proven = BTreeSet::from([end]);
+        // The proven files, by the number of their last record.
+        let mut linked: BTreeMap<u64, &Piece> = BTreeMap::new();
         let mut next = end;
         // The file after the present place, for messages.
         let mut after: Option<&Piece> = None;
@@ -154,6 +160,7 @@ impl Joined {
             }
             if proven.contains(&piece.end) {
                 proven.insert(piece.start);
+                linked.insert(piece.end.0, piece);
                 history.restores.extend_from_slice(&piece.restores);
             }
             used.insert((piece.start, piece.end));
@@ -167,6 +174,12 @@ impl Joined {
         for piece in pieces.iter().filter(|piece| !proven.contains(&piece.end)) {
             if is_other(&piece) {
                 history.forks.push(piece.clone());
+                if let Some((_, &longer)) = linked.range(piece.end.0 + 1..).next()
+                    && longer.start.0 < piece.end.0
+                {
+                    let ends = history.overlaps.entry(longer.clone()).or_default();
+                    ends.insert(piece.end);
+                }
             } else {
                 history.detached.push(piece.file.clone());
             }

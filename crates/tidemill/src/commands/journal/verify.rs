@@ -209,9 +209,15 @@ impl Verify {
             return Ok(());
         }
         let message = "the cluster's journal failed verification";
-        Err(Failure::invalid("NOT_VERIFIED", message, problems).hint(
-        "--reachable-only skips unreachable nodes, --archive names the place of the archive, and --without-archive skips it",
-    ))
+        let hint = if problems
+            .iter()
+            .any(|found| found.message == archive::FOREIGN)
+        {
+            archive::FOREIGN_HINT
+        } else {
+            "--reachable-only skips unreachable nodes, --archive names the place of the archive, and --without-archive skips it"
+        };
+        Err(Failure::invalid("NOT_VERIFIED", message, problems).hint(hint))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Verifies the archive of a running cluster, and that the journals of the nodes continue it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidemill_sdk::api::{JournalCut, ReadJournalRequest};
 
@@ -9,10 +9,18 @@ use crate::{
     failure::{Failure, Problem},
     journal::{
         chain::Place,
-        joined::{Joined, Piece},
+        joined::{History, Piece},
         restore::Restore,
     },
 };
+
+/// The problem of a file whose records are in no verified history.
+pub const FOREIGN: &str =
+    "the file is not part of the cluster's history, and no restore from a backup explains it";
+/// The hint for such a file.
+pub const FOREIGN_HINT: &str = "a file outside the history is probably from an abandoned restore, a start from copies of \
+    disks, or another cluster with the same archive. It could also be forged. Read it, then move it out of the archive and keep \
+    it, or verify a copy without it (--archive). docs/journal.md, \"Files of an abandoned history\", explains it";
 
 /// Verifies all files of the archive. Returns notes about records that no archive has.
 ///
@@ -81,6 +89,7 @@ pub async fn verify(
             continue;
         };
         problems.extend(files::broken(partition, &history));
+        forks.extend(foreign(&archive, nodes, partition, &history, problems).await?);
         let before_first = (history.first > 1).then(|| (1, history.first - 1));
         let gaps: Vec<_> = before_first.into_iter().chain(history.gaps).collect();
         missing.insert(partition, gaps);
@@ -89,8 +98,6 @@ pub async fn verify(
         for file in history.detached {
             unverified.push((file, why.to_owned()));
         }
-        let foreign = foreign(&archive, nodes, partition, end, history.forks).await?;
-        forks.extend(foreign);
     }
     // No hash covers the name of the cluster in a header. Only a restore changes it.
     let own = nodes.iter().find(|node| !node.cluster.is_empty());
@@ -114,15 +121,13 @@ pub async fn verify(
         {
             Some(restore) => {
                 let why = format!(
-                    "it is not part of the cluster's history. It may be from the one that the restore of backup {:?} has abandoned",
+                    "it is not part of the cluster's history. It may be from one that the restore of backup {:?} has abandoned: \
+                     see docs/journal.md, \"Files of an abandoned history\"",
                     restore.backup
                 );
                 unverified.push((fork.file, why));
             }
-            None => {
-                let why = "the file is not part of the cluster's history, and no restore from a backup explains it";
-                problems.push(files::problem(&fork.file, why.to_owned()));
-            }
+            None => problems.push(files::problem(&fork.file, FOREIGN.to_owned())),
         }
     }
     cuts.retain(|_, cut| cut.archived_seq > 0);
@@ -163,19 +168,22 @@ fn anchor(cut: &JournalCut) -> Place {
     }
 }
 
-/// Returns the files whose records the cluster does not have. The others only lie after `end`, because the cluster
-/// continues to archive during the verification.
+/// Returns the forks of a history whose records the cluster does not have. The other forks are newer, because the cluster
+/// continues to archive during the verification. Or they repeat true records: a cluster that is restored from a backup
+/// ends a file with the last record of the backup, if its next one has another day.
 async fn foreign(
     archive: &str,
     nodes: &[Node],
     partition: u32,
-    end: Place,
-    files: Vec<Piece>,
+    history: &History,
+    problems: &mut Vec<Problem>,
 ) -> Result<Vec<Piece>, Failure> {
+    let end = history.end;
+    let inner = proven_inside(archive, partition, history, problems).await;
     let mut foreign = Vec::new();
-    for file in files {
-        if !has_record(nodes, partition, file.end).await {
-            foreign.push(file);
+    for file in &history.forks {
+        if !inner.contains(&file.end) && !has_record(nodes, partition, file.end).await {
+            foreign.push(file.clone());
         }
     }
     for node in nodes {
@@ -189,16 +197,32 @@ async fn foreign(
         let is_removed = |file: &Piece| file.end.0 > end.0 && file.end.0 <= now.removed_seq;
         if foreign.iter().any(is_removed) {
             let (joined, _) = files::verified(&[archive.to_owned()], true).await?;
-            foreign.retain(|file| !is_proven(&joined, partition, anchor(&now), file));
+            if let Some(newer) = joined.history(partition, Some(anchor(&now))) {
+                let inner = proven_inside(archive, partition, &newer, problems).await;
+                foreign
+                    .retain(|file| !newer.proven.contains(&file.end) && !inner.contains(&file.end));
+            }
         }
     }
     Ok(foreign)
 }
 
-/// Returns whether a chain leads from the last record of a file to the record `end`.
-fn is_proven(joined: &Joined, partition: u32, end: Place, file: &Piece) -> bool {
-    let history = joined.history(partition, Some(end));
-    history.is_some_and(|history| history.proven.contains(&file.end))
+/// Returns the ends of forks that are records inside the proven files of a history. The hash of such a record stands for
+/// all records before it, so the whole fork is true. Reads each file at most once, however many forks end in it.
+async fn proven_inside(
+    archive: &str,
+    partition: u32,
+    history: &History,
+    problems: &mut Vec<Problem>,
+) -> BTreeSet<Place> {
+    let mut proven = BTreeSet::new();
+    for (file, ends) in &history.overlaps {
+        match files::find_in(archive, partition, file, ends.clone()).await {
+            Ok(found) => proven.extend(found),
+            Err(error) => problems.push(files::problem(&file.file, error.to_string())),
+        }
+    }
+    proven
 }
 
 /// Returns whether a node has this record. Its hash stands for all records before it.
@@ -229,7 +253,129 @@ fn whole_from(gaps: &[(u64, u64)], last: u64) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
+    use prost::Message as _;
+    use tidemill_sdk::api::{Head, JournalEntry, JournalRecord};
+
     use super::*;
+    use crate::journal::{chain::next_hash, file};
+
+    /// The bytes of a record, and its hash in the chain.
+    type Record = (Vec<u8>, [u8; 32]);
+
+    /// Returns a valid chain whose last record has this actor.
+    fn chain_to(count: u64, last_actor: &str) -> Vec<Record> {
+        let (mut records, mut hash) = (Vec::new(), [0; 32]);
+        for seq in 1..=count {
+            let actor = if seq == count { last_actor } else { "user:ada" };
+            let record = JournalRecord {
+                seq,
+                partition: 1,
+                actor: actor.to_owned(),
+                ..JournalRecord::default()
+            };
+            let record = record.encode_to_vec();
+            hash = next_hash(&hash, &record);
+            records.push((record, hash));
+        }
+        records
+    }
+
+    fn sound(count: u64) -> Vec<Record> {
+        chain_to(count, "user:ada")
+    }
+
+    fn forged(count: u64) -> Vec<Record> {
+        chain_to(count, "user:eve")
+    }
+
+    /// Writes a file with the records after number `from`.
+    fn write(folder: &Path, name: &str, records: &[Record], from: usize) {
+        let cut = from.checked_sub(1).map(|before| JournalCut {
+            removed_seq: from as u64,
+            removed_hash: records[before].1.to_vec().into(),
+            ..JournalCut::default()
+        });
+        let head = Head {
+            partition: 1,
+            seq: records.len() as u64,
+            hash: records.last().expect("a record").1.to_vec().into(),
+            cut,
+        };
+        let mut lines = vec![file::header("c", 1, "", &[head]).to_string()];
+        for (record, hash) in &records[from..] {
+            let decoded = JournalRecord::decode(record.as_slice()).expect("a record");
+            let entry = JournalEntry {
+                record: record.clone().into(),
+                hash: hash.to_vec().into(),
+                ..JournalEntry::default()
+            };
+            lines.push(file::line(&decoded, &entry).to_string());
+        }
+        let path = folder.join(format!("{name}.jsonl"));
+        std::fs::write(path, lines.join("\n")).expect("written");
+    }
+
+    /// Returns the history that ends with the true record 9. The names of the files do not matter here.
+    async fn history_in(folder: &Path) -> History {
+        let places = [folder.display().to_string()];
+        let (joined, _) = files::verified(&places, true).await.expect("readable");
+        let end = (9, sound(9)[8].1);
+        joined.history(1, Some(end)).expect("records")
+    }
+
+    /// Returns the names of the foreign files and the problems, if the nodes have removed all records.
+    async fn foreign_in(folder: &Path, history: &History) -> (Vec<String>, Vec<Problem>) {
+        let (archive, mut problems) = (folder.display().to_string(), Vec::new());
+        let found = foreign(&archive, &[], 1, history, &mut problems).await;
+        let mut names = Vec::new();
+        for piece in found.expect("readable") {
+            let name = Path::new(&piece.file).file_stem().expect("a name");
+            names.push(name.to_string_lossy().into_owned());
+        }
+        names.sort_unstable();
+        (names, problems)
+    }
+
+    #[tokio::test]
+    async fn file_outside_the_chain_is_accepted_only_when_all_its_records_are_true() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let folder = dir.path();
+        write(folder, "first", &sound(3), 0);
+        write(folder, "second", &sound(9), 3);
+        write(folder, "prefix", &sound(6), 3);
+        write(folder, "across", &sound(5), 1);
+        write(folder, "forged", &forged(6), 3);
+        write(folder, "longer", &sound(10), 3);
+        let (names, problems) = foreign_in(folder, &history_in(folder).await).await;
+        assert_eq!(names, ["forged", "longer"]);
+        assert_eq!(problems, []);
+    }
+
+    #[tokio::test]
+    async fn file_before_a_gap_proves_no_other_file() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let folder = dir.path();
+        write(folder, "detached", &sound(4), 0);
+        write(folder, "prefix", &sound(2), 0);
+        write(folder, "last", &sound(9), 6);
+        let (names, _) = foreign_in(folder, &history_in(folder).await).await;
+        assert_eq!(names, ["prefix"]);
+    }
+
+    #[tokio::test]
+    async fn file_that_is_replaced_during_the_verification_proves_nothing() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let folder = dir.path();
+        write(folder, "whole", &sound(9), 0);
+        write(folder, "forged", &forged(6), 0);
+        let history = history_in(folder).await;
+        write(folder, "whole", &forged(6), 0);
+        let (names, problems) = foreign_in(folder, &history).await;
+        assert_eq!(names, ["forged"]);
+        assert!(problems[0].message.contains("has changed"), "{problems:?}");
+    }
 
     #[test]
     fn archive_is_whole_only_after_its_last_gap() {

@@ -1,6 +1,6 @@
 //! Verifies files of the journal, and whether they join.
 
-use std::{fs::File, io, path::Path, sync::Arc};
+use std::{collections::BTreeSet, fs::File, io, path::Path, sync::Arc};
 
 use data_encoding::HEXLOWER;
 use futures::{StreamExt as _, stream};
@@ -12,8 +12,9 @@ use crate::{
     context::Context,
     failure::{Failure, Problem},
     journal::{
+        chain::Place,
         file::{self, Verdict},
-        joined::{History, Joined},
+        joined::{History, Joined, Piece},
         name::{check_found, check_named, is_numbered},
     },
     table::{Style, Table},
@@ -58,6 +59,15 @@ impl Source {
     }
 
     async fn verify(self) -> io::Result<Verdict> {
+        Ok(self.verify_and_find(0, BTreeSet::new()).await?.0)
+    }
+
+    /// Verifies the file. Also returns the records among `sought` that it has in this partition.
+    async fn verify_and_find(
+        self,
+        partition: u32,
+        sought: BTreeSet<Place>,
+    ) -> io::Result<(Verdict, Vec<Place>)> {
         let content = match &self {
             Self::Path(_) | Self::InFolder(..) => None,
             Self::InBucket(archive, name) => {
@@ -66,9 +76,18 @@ impl Source {
                 Some(content.ok_or(io::ErrorKind::NotFound)?)
             }
         };
-        let verify = move || match content {
-            Some(content) => file::unpack_and_verify(&*content),
-            None => file::unpack_and_verify(File::open(self.name())?),
+        let verify = move || -> io::Result<(Verdict, Vec<Place>)> {
+            let mut found = Vec::new();
+            let visit = |of: u32, place: Place| {
+                if of == partition && sought.contains(&place) {
+                    found.push(place);
+                }
+            };
+            let verdict = match content {
+                Some(content) => file::unpack_and_verify(&*content, visit)?,
+                None => file::unpack_and_verify(File::open(self.name())?, visit)?,
+            };
+            Ok((verdict, found))
         };
         spawn_blocking(verify).await?
     }
@@ -184,6 +203,34 @@ pub async fn verified(
         }
     }
     Ok((joined, problems))
+}
+
+/// Reads a verified file of an archive again, and returns the records among `sought` that it has. Keeping the hashes of
+/// all records from the first reading would need too much memory.
+///
+/// # Errors
+/// Fails if the file cannot be read, or no longer leads to the same last record.
+pub async fn find_in(
+    archive: &str,
+    partition: u32,
+    file: &Piece,
+    sought: BTreeSet<Place>,
+) -> io::Result<Vec<Place>> {
+    let source = if is_bucket(archive) {
+        let archive = Archive::open(archive).map_err(io::Error::other)?;
+        Source::InBucket(Arc::new(archive), file.file.clone())
+    } else {
+        Source::Path(file.file.clone())
+    };
+    let (verdict, found) = source.verify_and_find(partition, sought).await?;
+    // Somebody could have replaced the file by one with the sought records since the first reading.
+    let chain = verdict.chains.get(&partition);
+    if verdict.problems.is_empty() && chain.is_some_and(|chain| chain.end() == file.end) {
+        return Ok(found);
+    }
+    Err(io::Error::other(
+        "the file has changed during the verification",
+    ))
 }
 
 /// Returns a problem if a file has hidden records although it may belong to an archive, which may have the only copy.
