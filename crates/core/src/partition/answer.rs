@@ -29,8 +29,8 @@ use crate::{
     write_buffer::{Damage, Rows},
 };
 
-/// The permission to answer a step without its address, if its flow node names no roles.
-const CONTROL: &str = "executions.control";
+/// The permission to cancel executions. Also to answer a step without its address, if its flow node names no roles.
+pub(super) const CONTROL: &str = "executions.control";
 /// An answer up to this size is taken even if disk space is scarce. Its step is about as large, and its sender may not retry.
 const SMALL_BYTES: usize = 4 * 1024;
 

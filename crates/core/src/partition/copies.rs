@@ -3,18 +3,28 @@
 //! The console starts a copy of an execution by hand, with the request id `anew-ORIGINAL-VERSION`. A copy of a copy names
 //! the same original. This request id is the only link between them, and one scan finds all copies of an original. If the
 //! person confirms that the work may happen twice, the request id has a further part after the version.
+//!
+//! Callers choose their request ids freely, so such an id is checked when its start arrives. Later readers, the console among
+//! them, rely on it.
+
+use std::collections::BTreeSet;
 
 use tidemill_rows::{
-    Stored as _,
+    Hash, Stored as _,
     key::after_prefix,
     table::{
-        ExecutionRow, ExecutionState, ExecutionTrigger, RequestRow, execution_key,
-        start_request_key,
+        ExecutionRow, ExecutionState, ExecutionTrigger, Message, RequestRow, StepRow,
+        execution_key, message_key, start_request_key, step_key,
     },
 };
-use tidemill_types::{ExecutionId, limits::COPIES_EXAMINED_MAX};
+use tidemill_types::{ExecutionId, FlowId, StepId, limits::COPIES_EXAMINED_MAX};
 
-use super::{Partition, budget::fuel_of_rows, disk_use::owner_of};
+use super::{
+    Partition,
+    answer::CONTROL,
+    budget::{fuel_of_bytes, fuel_of_rows},
+    disk_use::owner_of,
+};
 use crate::{DecideError, Owner, Rejection, command::StartExecution, write_buffer::Rows};
 
 const PREFIX: &str = "anew-";
@@ -56,6 +66,99 @@ impl Partition {
         })
     }
 
+    /// Rejects a start with the request id of a copy, unless it does the work of the execution that it replaces, or its
+    /// caller could cancel that execution anyway. Otherwise, the permission to start would be enough to suppress any work.
+    pub(super) fn check_claim_of_copy(
+        &mut self,
+        command: &StartExecution,
+        rows: &dyn Rows,
+    ) -> Result<(), DecideError> {
+        let Some((original, _)) = parts_of(&command.request_id) else {
+            return Ok(());
+        };
+        if command.scope.has(CONTROL) || self.is_true_copy(command, original, rows)? {
+            return Ok(());
+        }
+        // The answer is the same if the original does not exist, because the caller may not see it.
+        Err(Rejection::PermissionMissing {
+            actor: command.scope.actor.to_string(),
+            what: "use a request id `anew-EXECUTION-…`, except to start that execution anew with its own message",
+            permission: CONTROL,
+        }
+        .into())
+    }
+
+    /// Returns whether a start may replace `original` and its copies. The person may have chosen any of them. Their messages
+    /// can differ in the defaults of the flow's input, and the original may have been removed.
+    fn is_true_copy(
+        &mut self,
+        command: &StartExecution,
+        original: ExecutionId,
+        rows: &dyn Rows,
+    ) -> Result<bool, DecideError> {
+        if command.trigger != ExecutionTrigger::Manual
+            || original.partition() != self.writes.partition()
+        {
+            return Ok(false);
+        }
+        let mut sources = Vec::new();
+        if self
+            .facts_of(original, rows)?
+            .is_some_and(|facts| facts.flow == command.flow)
+        {
+            sources.push((original, true));
+        }
+        // Many copies of a large message must not make the leader read it many times.
+        let mut seen = BTreeSet::new();
+        let owner = Owner::of(&command.scope, command.flow);
+        for (copy, Hash(fingerprint), facts) in self.copies_of(owner, original, rows)? {
+            if let Some(facts) = facts {
+                sources.push((copy, seen.insert((facts.version, fingerprint))));
+            }
+        }
+        // Without a source, a caller could claim the id of a future occurrence, or hide the copies of another flow among its own.
+        if sources.is_empty() {
+            return Ok(false);
+        }
+        let environment = self.environment_of(command.flow, rows)?;
+        if command.scope.has_in(CONTROL, &environment) {
+            return Ok(true);
+        }
+        for (id, is_unseen) in sources {
+            // The console sends the input of the first step, which a repair may have replaced.
+            let repaired = self.repaired_input(id, rows)?;
+            for number in repaired.into_iter().chain(is_unseen.then_some(0)) {
+                let message = self.writes.read::<Message>(rows, &message_key(id, number));
+                let Some(message) = message.map_err(damaged)? else {
+                    continue;
+                };
+                self.spend(fuel_of_rows(1) + fuel_of_bytes(message.payload_len()));
+                if message == command.message {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns the number of the message that a repair has given to the first step of an execution.
+    fn repaired_input(
+        &self,
+        execution: ExecutionId,
+        rows: &dyn Rows,
+    ) -> Result<Option<u32>, Rejection> {
+        if let Some(step) = self
+            .executions
+            .get(&execution)
+            .and_then(|own| own.steps.get(&0))
+        {
+            return Ok(step.replaced_input);
+        }
+        let key = step_key(StepId { execution, step: 0 });
+        let step = self.writes.read::<StepRow>(rows, &key).map_err(damaged)?;
+        Ok(step.and_then(|step| step.replaced_input))
+    }
+
     /// Rejects a command if one of the copies of `original` counts. A copy that was removed has no state.
     fn check_copies(
         &mut self,
@@ -64,36 +167,68 @@ impl Partition {
         rows: &dyn Rows,
         counts: impl Fn(ExecutionId, Option<ExecutionState>) -> bool,
     ) -> Result<(), DecideError> {
-        let prefix = format!("{PREFIX}{original}-");
-        let from = start_request_key(self.writes.partition(), owner.tenant, &prefix);
-        let to = after_prefix(&from);
-        let requests = self.writes.scan(rows, &from, &to, COPIES_EXAMINED_MAX)?;
-        self.spend(fuel_of_rows(requests.len()));
-        for (_, value) in requests {
-            // The damage of a copy must not stop the partition.
-            let request = RequestRow::from_bytes(value).map_err(damaged)?;
-            let copy = request.execution;
-            let facts = |row: &ExecutionRow| (row.flow, row.trigger, row.state);
-            // The row in memory may have changes that are not written yet.
-            let found = match self.executions.get(&copy) {
-                Some(execution) => Some(facts(&execution.row)),
-                None => {
-                    let row = self.writes.read::<ExecutionRow>(rows, &execution_key(copy));
-                    row.map_err(damaged)?.as_ref().map(facts)
-                }
-            };
-            let is_copy = match found {
-                Some((flow, trigger, _)) => {
-                    flow == owner.flow && trigger == ExecutionTrigger::Manual
-                }
-                None => request.flow == Some(owner.flow),
-            };
-            if is_copy && counts(copy, found.map(|(_, _, state)| state)) {
+        for (copy, _, facts) in self.copies_of(owner, original, rows)? {
+            if counts(copy, facts.map(|facts| facts.state)) {
                 return Err(Rejection::StartedAnew(copy).into());
             }
         }
         Ok(())
     }
+
+    /// Returns the copies of `original`, with the fingerprints of their requests. A copy that was removed has no facts.
+    fn copies_of(
+        &mut self,
+        owner: Owner,
+        original: ExecutionId,
+        rows: &dyn Rows,
+    ) -> Result<Vec<(ExecutionId, Hash, Option<Facts>)>, DecideError> {
+        let prefix = format!("{PREFIX}{original}-");
+        let from = start_request_key(self.writes.partition(), owner.tenant, &prefix);
+        let to = after_prefix(&from);
+        let requests = self.writes.scan(rows, &from, &to, COPIES_EXAMINED_MAX)?;
+        self.spend(fuel_of_rows(requests.len()));
+        let mut copies = Vec::new();
+        for (_, value) in requests {
+            // The damage of a copy must not stop the partition.
+            let request = RequestRow::from_bytes(value).map_err(damaged)?;
+            let found = self.facts_of(request.execution, rows)?;
+            let is_copy = match found {
+                Some(facts) => {
+                    facts.flow == owner.flow && facts.trigger == ExecutionTrigger::Manual
+                }
+                None => request.flow == Some(owner.flow),
+            };
+            if is_copy {
+                copies.push((request.execution, request.fingerprint, found));
+            }
+        }
+        Ok(copies)
+    }
+
+    /// Returns `None` if the execution does not exist.
+    fn facts_of(&self, id: ExecutionId, rows: &dyn Rows) -> Result<Option<Facts>, Rejection> {
+        let facts = |row: &ExecutionRow| Facts {
+            flow: row.flow,
+            version: row.version,
+            trigger: row.trigger,
+            state: row.state,
+        };
+        // The row in memory may have changes that are not written yet.
+        if let Some(execution) = self.executions.get(&id) {
+            return Ok(Some(facts(&execution.row)));
+        }
+        let row = self.writes.read::<ExecutionRow>(rows, &execution_key(id));
+        Ok(row.map_err(damaged)?.as_ref().map(facts))
+    }
+}
+
+/// The fields of an execution's row that the checks of copies need.
+#[derive(Clone, Copy)]
+struct Facts {
+    flow: FlowId,
+    version: u32,
+    trigger: ExecutionTrigger,
+    state: ExecutionState,
 }
 
 /// Returns the original that the request id of a copy names, and the text after it.

@@ -57,6 +57,7 @@ impl Partition {
         let Some(version) = version else {
             return Err(Rejection::FlowNotActive(command.flow).into());
         };
+        self.check_claim_of_copy(&command, rows)?;
         self.check_new_copy(&command, rows)?;
         self.check_start(&command)?;
         self.start_version(command, version, identity, rows)

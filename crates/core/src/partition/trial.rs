@@ -73,6 +73,7 @@ impl Partition {
         else {
             return Err(Rejection::FlowNotFound(id.to_string()).into());
         };
+        self.check_claim_of_copy(&start, rows)?;
         self.check_start(&start)?;
         self.spend(fuel_of_bytes(document.len()));
         let plan = compile(&document, &flow.row.environment)

@@ -1,6 +1,6 @@
 //! Tests of executions whose message a person has started anew.
 
-use tidemill_types::limits::COPIES_EXAMINED_MAX;
+use tidemill_types::{Permissions, limits::COPIES_EXAMINED_MAX};
 
 use super::{repairing::repair, *};
 
@@ -11,6 +11,17 @@ pub(super) fn start_anew(
     original: ExecutionId,
     rest: &str,
 ) -> Result<ExecutionId, Rejection> {
+    start_changed(bench, flow, original, rest, |_| {})
+}
+
+/// Like [`start_anew`], but changes the command before it is sent.
+fn start_changed(
+    bench: &mut Bench,
+    flow: FlowId,
+    original: ExecutionId,
+    rest: &str,
+    change: impl FnOnce(&mut StartExecution),
+) -> Result<ExecutionId, Rejection> {
     bench.advance(1);
     let request_id = format!("anew-{original}-{rest}");
     let PartitionCommand::Start(mut start) = bench.start_command(flow, json!(1), &request_id)
@@ -18,6 +29,7 @@ pub(super) fn start_anew(
         panic!("not a start")
     };
     start.trigger = ExecutionTrigger::Manual;
+    change(&mut start);
     match bench.ask(PartitionCommand::Start(start))? {
         PartitionReply::Started { execution, .. } => Ok(execution),
         other => panic!("not started: {other:?}"),
@@ -112,4 +124,71 @@ fn limited_number_of_copies_is_examined() {
     }
     start_anew(&mut bench, flow, id, "3").expect("a copy");
     assert_eq!(try_redrive(&mut bench, id), Ok(()));
+}
+
+/// Returns a caller that may start executions everywhere, and control them in one environment.
+fn starter(controlled: &str) -> Scope {
+    let named = |name: &str| Permissions::named(name).expect("a permission");
+    let control = (controlled.to_owned(), named("executions.control"));
+    Scope {
+        permissions: named("executions.start"),
+        environments: Some(std::sync::Arc::new([control].into())),
+        needed: named("executions.start"),
+        ..Scope::open()
+    }
+}
+
+#[test]
+fn starter_cannot_replace_an_execution_with_other_work() {
+    let (mut bench, flow, id) = failed();
+    let other = bench.arm(&chain(1));
+    let future = ExecutionId::new(bench.now.as_millis() + 1_000, bench.home, 77);
+    bench.scope = starter("staging");
+    let replies = [
+        start_changed(&mut bench, flow, id, "2", |start| {
+            start.message = message(json!(2))
+        }),
+        start_changed(&mut bench, flow, id, "2-sure", |start| {
+            start.message.headers.insert("dry".into(), "true".into());
+        }),
+        start_changed(&mut bench, flow, id, "2", |start| {
+            start.trigger = ExecutionTrigger::Request
+        }),
+        start_anew(&mut bench, other, id, "2"),
+        start_anew(&mut bench, flow, future, "2"),
+    ];
+    for reply in replies {
+        assert!(
+            matches!(reply, Err(Rejection::PermissionMissing { .. })),
+            "{reply:?}"
+        );
+    }
+    bench.scope = Scope::open();
+    assert_eq!(try_redrive(&mut bench, id), Ok(()));
+}
+
+#[test]
+fn starter_replaces_an_execution_with_the_message_of_it_or_of_a_copy() {
+    let (mut bench, flow, id) = failed();
+    let other_data = |start: &mut StartExecution| start.message = message(json!(2));
+    bench.scope = starter("staging");
+    let copy = start_anew(&mut bench, flow, id, "2").expect("the same message");
+    assert_eq!(
+        try_redrive(&mut bench, id),
+        Err(Rejection::StartedAnew(copy))
+    );
+    bench.scope = starter("");
+    start_changed(&mut bench, flow, id, "2-a", other_data).expect("the caller could cancel it");
+    bench.scope = starter("staging");
+    start_changed(&mut bench, flow, id, "2-b", other_data).expect("the message of a copy");
+}
+
+#[test]
+fn starter_replaces_an_execution_with_its_repaired_message() {
+    let (mut bench, flow, id) = failed();
+    bench.send(repair(id, 0, Repair::Data("7".into())));
+    fail_next(&mut bench);
+    bench.scope = starter("staging");
+    let repaired = |start: &mut StartExecution| start.message = message(json!(7));
+    start_changed(&mut bench, flow, id, "2", repaired).expect("a copy");
 }
