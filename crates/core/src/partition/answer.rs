@@ -19,6 +19,7 @@ use tidemill_types::{Scope, StepId, environment, limits::STEP_ANSWER_BYTES_MAX, 
 use super::{
     Partition, SYSTEM,
     budget::{fuel_of_bytes, fuel_of_rows},
+    calls::ROUND_PREFIX,
     cancel::fingerprint,
     steps::error,
     wait_for::awaits_answer,
@@ -71,6 +72,13 @@ impl Partition {
         };
         let roles = found.as_ref().map(|(_, wait_for, _)| &wait_for.roles[..]);
         self.check_answerer(&command, roles.unwrap_or_default(), rows)?;
+        // Answers and redrives of an execution share their request ids, so this answer could block a later redrive.
+        let is_called = self.executions[execution].row.parent.is_some();
+        if is_called && command.request_id.starts_with(ROUND_PREFIX) {
+            let reason =
+                format!("must not begin with `{ROUND_PREFIX}`: the server creates such ids");
+            return Err(Rejection::invalid("request_id", reason).into());
+        }
         let is_repeated = earlier?.is_some();
         let (id, wait_for, doubt) = found?;
         if let Some(doubt) = doubt {

@@ -33,6 +33,9 @@ use crate::{
     write_buffer::{Damage, Rows},
 };
 
+/// Begins the request id with which a caller redrives the execution that it has called. The round follows.
+pub(super) const ROUND_PREFIX: &str = "call/";
+
 /// Number of calls that are read at once. A result may be as large as a message, so fewer of these are.
 const CALLS_READ_AT_ONCE: usize = 256;
 const RESULTS_READ_AT_ONCE: usize = 8;

@@ -18,7 +18,9 @@ use tidemill_types::{
     limits::MESSAGE_HEAD_BYTES_MAX,
 };
 
-use super::{caller::TIMED_OUT, each::of_data, fuel_of_rows, outbox::Item, route_of_result};
+use super::{
+    ROUND_PREFIX, caller::TIMED_OUT, each::of_data, fuel_of_rows, outbox::Item, route_of_result,
+};
 use crate::{
     DecideError, Owner, Rejection,
     command::{NotifyEnd, PartitionReply, RedriveExecution, SendSignal, StartExecution},
@@ -104,7 +106,7 @@ impl Partition {
                     scope: scope_of(start),
                     execution: id,
                     steps: Vec::new(),
-                    request_id: format!("call/{round}"),
+                    request_id: format!("{ROUND_PREFIX}{round}"),
                     expected_ended_at: None,
                 };
                 let redriven = self.begin_if_allowed(flow, start, rows, |partition| {
