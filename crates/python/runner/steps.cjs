@@ -2,6 +2,8 @@
 // The `ctx` of a workflow: steps whose results survive a crash, and pauses in which no process waits. See convert.cjs.
 
 const { AsyncLocalStorage } = require('node:async_hooks')
+// The code may replace the global one, for example with fake timers.
+const { setImmediate } = require('node:timers')
 
 const UNITS = { ms: 1, seconds: 1000, minutes: 60_000, hours: 3_600_000, days: 86_400_000 }
 const PAUSE = / \(retry \d+\)$/
@@ -92,8 +94,8 @@ class Steps {
     // A step that nobody has awaited may need another try.
     const [pause] = this.#pauses
     if (pause && !ending.sleep) ending = { sleep: { name: pause[0], ms: pause[1] } }
-    // Lets Node.js report the error of a step that nobody has awaited.
-    if (!ending.sleep && this.#uses.size > 0) await new Promise(setImmediate)
+    // Node.js reports a rejected promise or step that nobody has awaited only when this turn of the event loop ends.
+    if (!ending.sleep) await new Promise(setImmediate)
     if (ending.sleep && this.#givenUp) {
       const advice = 'catch its error inside the step'
       this.#warn(`the step ${inspect(this.#givenUp)} has failed, and runs again after this sleep: ${advice}`)

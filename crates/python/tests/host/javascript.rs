@@ -134,6 +134,11 @@ async fn each_way_to_fail_has_its_code() {
             "Error: late",
         ),
         (
+            "const book = async () => { throw new Error('no total') }; book(); return 1",
+            "EXCEPTION",
+            "Error: no total",
+        ),
+        (
             "await new Promise(() => {})",
             "EXCEPTION",
             "a promise that nothing will settle",
