@@ -125,7 +125,9 @@ function encode(value, root = '$', code = 'PYTHON_RESULT') {
   return JSON.stringify(value ?? null, function (key, part) {
     while (around.length > 0 && around.at(-1).part !== this) around.pop()
     around.push({ key: Array.isArray(this) ? Number(key) : key, part })
-    const flaw = flawOf(key) ?? flawOf(part) ?? flawOfNesting(around)
+    // `toJSON` has already turned an invalid Date into null.
+    const isInvalidDate = part === null && this[key] instanceof Date
+    const flaw = isInvalidDate ? 'an invalid Date is no JSON' : (flawOf(key) ?? flawOf(part) ?? flawOfNesting(around))
     if (flaw === undefined) return part
     throw new Refused(`${around.slice(1).reduce((path, { key }) => member(path, key), root)}: ${flaw}`, code)
   })
@@ -145,10 +147,20 @@ function flawOf(value) {
     case 'object': {
       // Such as `Map`, `Promise` and `Error`, whose content is in no property
       const kind = Object.prototype.toString.call(value).slice('[object '.length, -1)
-      if (['Object', 'Array', 'Null'].includes(kind)) return undefined
+      if (kind === 'Object') return flawOfInstance(value)
+      if (kind === 'Array' || kind === 'Null') return undefined
       return `${/^[AEIO]/.test(kind) ? 'an' : 'a'} ${kind} is no JSON`
     }
   }
+}
+
+/** Rejects an instance that JSON would turn into `{}`. Unlike the SDK, accepts an instance that has public data. */
+function flawOfInstance(value) {
+  // No comparison with `Object.prototype`: each context of `node:vm` has its own.
+  const prototype = Object.getPrototypeOf(value)
+  if (!prototype || !Object.getPrototypeOf(prototype) || Object.keys(value).length > 0) return undefined
+  const advice = 'convert it to a plain object, or give the class a method `toJSON`'
+  return `an instance of ${value.constructor?.name || 'a class'} has no public data, so its JSON would be empty: ${advice}`
 }
 
 function flawOfNesting(around) {

@@ -179,6 +179,44 @@ async fn each_way_to_fail_has_its_code() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn instance_is_rejected_only_if_its_json_would_be_empty() {
+    let workshop = node().await;
+    let run = async |body: &str| {
+        let code = workflow(&format!(
+            "class Receipt {{ #id = 1; get id() {{ return this.#id }} }}
+             class Paid extends Receipt {{ total = 2 }}
+             class Shown extends Receipt {{ toJSON() {{ return this.id }} }}
+             const ids = new WeakMap()
+             class Compiled {{ constructor() {{ ids.set(this, 1) }} get id() {{ return ids.get(this) }} }}
+             class Open {{ a = 1; color = '#fff'; #twice() {{ return 2 * this.a }} get b() {{ return this.#twice() }} }}
+             {body}"
+        ));
+        let mut call = request(Value::Null);
+        call.durable.save = Some(std::sync::Arc::new(|_, _| Box::pin(async { Ok(()) })));
+        workshop.call(&code, call).await
+    };
+    for (body, message) in [
+        ("return [new Receipt()]", "$[0]: an instance of Receipt"),
+        ("return new Compiled()", "$: an instance of Compiled"),
+        ("return { at: new Date('x') }", "$.at: an invalid Date"),
+        (
+            "await ctx.step('a', () => new Receipt())",
+            "the result of 'a': an instance of Receipt",
+        ),
+    ] {
+        let report = run(body).await;
+        let found = failure(&report);
+        assert!(
+            found.0 == "JAVASCRIPT_RESULT" && found.1.contains(message),
+            "{body}: {found:?}"
+        );
+    }
+    let report = run("return [new Shown(), new Open(), new Paid(), {}, null]").await;
+    let expected = json!([1, {"a": 1, "color": "#fff"}, {"total": 2}, {}, null]);
+    assert_eq!(data(&report), expected);
+}
+
 /// Half a letter beside the marker would keep the mask from finding a secret that was cut.
 #[tokio::test(flavor = "multi_thread")]
 async fn long_error_is_cut_between_letters() {
