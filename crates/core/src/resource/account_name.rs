@@ -31,11 +31,14 @@ fn is_invisible(letter: char) -> bool {
 
 /// Checks the name of a new account.
 pub(super) fn check(name: &str) -> Result<(), DecideError> {
-    if visible(name) == name {
+    let message = if visible(name) != name {
+        "must have no invisible characters, and no spaces at its ends: it would look like another name"
+    } else if matches!(name, "." | "..") {
+        "must not be `.` or `..`, because no URL can name such an account: choose another name"
+    } else {
         return Ok(());
-    }
+    };
     let mut problems = Problems::default();
-    let message = "must have no invisible characters, and no spaces at its ends: it would look like another name";
     problems.error("/name", code::INVALID_VALUE, message);
     Err(Rejection::InvalidDocument(problems.0).into())
 }

@@ -67,6 +67,11 @@ impl Resource for User {
             problems.error("/name", code::INVALID_VALUE, message);
             return Err(Rejection::InvalidDocument(problems.0).into());
         }
+        if change.before.is_none() && change.name == "me" {
+            let reason =
+                "must not be `me`, because /api/v1/users/me is the caller: choose another name";
+            return Err(Rejection::invalid("/name", reason).into());
+        }
         if change.before.is_none() && change.name == TAKEOVER && &*change.scope.actor != SYSTEM {
             let reason = "is reserved for `tidemill tenant admin`: choose another name";
             return Err(Rejection::invalid("/name", reason).into());

@@ -1,5 +1,6 @@
 //! Tests of the rules for resources: those of all kinds, then those of each kind.
 
+mod account_names;
 mod account_tokens;
 mod agents;
 mod connections;
