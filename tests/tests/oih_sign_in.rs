@@ -123,6 +123,29 @@ async fn repeat_patch(oih: &mut Oih, token: &str) -> Result<()> {
     Ok(())
 }
 
+/// A user with the role `reader` gets the last name Ross. A request that would change more is rejected.
+async fn change_own_name(oih: &mut Oih, token: &str) -> Result<()> {
+    let line = "PATCH /api/v1/users/me";
+    for body in [
+        json!({ "lastname": "Ross", "roles": ["admin"] }),
+        json!({ "roles": [] }),
+        json!({ "roleEnvironments": { "reader": ["staging"] } }),
+        json!({ "permissions": ["all"] }),
+        json!({ "username": "me" }),
+        json!({ "phone": "1" }),
+        json!({ "lastname": 1 }),
+    ] {
+        let (status, error) = oih.call(line, token, body.clone()).await?;
+        ensure!(status == 400, "{body}: {status} {error}");
+    }
+    let mut own = oih.ok("GET /api/v1/users/me", token, json!({})).await?;
+    own["lastname"] = "Ross".into();
+    oih.ok(line, token, own.clone()).await?;
+    own["roles"] = json!(["reader"]);
+    oih.ok(line, token, own).await?;
+    Ok(())
+}
+
 /// A user who keeps changing their name cannot make a lock-out fail.
 async fn lock_out_during_renames(oih: &mut Oih, token: &str) -> Result<()> {
     let user = json!({ "username": "dee", "password": PASSWORD, "roles": ["reader"] });
@@ -297,8 +320,7 @@ async fn oih_client_logs_in_manages_accounts_and_logs_out() -> Result<()> {
         let (status, error) = oih.call(line, &ada, body).await?;
         ensure!(status == 400, "{line}: {status} {error}");
     }
-    let name = json!({ "lastname": "Ross", "roles": ["admin"] });
-    oih.ok("PATCH /api/v1/users/me", &bob, name).await?;
+    change_own_name(&mut oih, &bob).await?;
     let shown = oih
         .ok("GET /api/v1/users/bob@example.com", &ada, json!({}))
         .await?;

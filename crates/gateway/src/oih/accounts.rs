@@ -414,7 +414,7 @@ fn show(resource: &Resource, tenant: &str) -> Value {
 }
 
 /// Returns true if a document does not ask for a lock-out.
-pub(super) fn stays_active(body: &Value) -> bool {
+fn stays_active(body: &Value) -> bool {
     let is_active = body["status"].is_null() || body["status"] == "ACTIVE";
     is_active && body["disabled"] != true && body["canLogin"] != false
 }

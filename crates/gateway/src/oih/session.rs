@@ -78,8 +78,7 @@ pub(super) async fn account(caller: &Caller) -> Result<Value, HttpError> {
     Ok(shown)
 }
 
-/// `PATCH /api/v1/users/me`: changes the caller's own name. Like OIH, ignores the other keys of a user, unless the caller
-/// would believe that somebody is locked out.
+/// `PATCH /api/v1/users/me`: changes the caller's own name. Rejects a change of any other key, which OIH would ignore.
 pub(super) async fn change_me(
     caller: Caller,
     query: Query,
@@ -90,15 +89,49 @@ pub(super) async fn change_me(
     let Some(user) = caller.scope.actor.strip_prefix(USER) else {
         return Err(HttpError::bad("only users can change their names"));
     };
-    if !body["password"].is_null() || !accounts::stays_active(&body) {
-        return Err(HttpError::bad(
-            "only firstname and lastname can be changed here: administrators change password and status at /api/v1/users/NAME",
-        ));
-    }
     let names = json!({ "firstname": body["firstname"], "lastname": body["lastname"] });
     let mut named = parts::resource(&caller, "user", user).await?;
     accounts::check_keys(&named, &body)?;
+    require_only_names(&body, &account(&caller).await?)?;
     accounts::update(&mut named, &names, &tenant(&caller))?;
     parts::rename_self(&caller, named).await?;
     Ok(reply(&query, "OK".into()))
+}
+
+/// Rejects a body that asks for more than new names. Clients may send the rest of their `own` document back.
+fn require_only_names(body: &Value, own: &Value) -> Result<(), HttpError> {
+    let Some(body) = body.as_object() else {
+        return Err(HttpError::bad("the body must be an object"));
+    };
+    for (key, sent) in body.iter().filter(|(_, sent)| !sent.is_null()) {
+        let held = &own[key.as_str()];
+        let is_accepted = match key.as_str() {
+            "firstname" | "lastname" if !sent.is_string() => {
+                return Err(HttpError::bad(format!("{key} must be a text")));
+            }
+            // The last two count changes, so they are outdated as soon as the client has sent its document once.
+            "firstname" | "lastname" | "updatedAt" | "__v" => true,
+            "roles" => are_same_roles(sent, held),
+            "disabled" => *sent == false,
+            "canLogin" => *sent == true,
+            "phone" | "avatar" if held.is_null() => sent.as_str().is_some_and(str::is_empty),
+            _ => sent == held,
+        };
+        if !is_accepted {
+            return Err(HttpError::bad(format!(
+                "only firstname and lastname can be changed here: leave {key:?} out; administrators change users at \
+                 /api/v1/users/NAME"
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether a list has exactly the `held` roles, each as a document or as its id.
+fn are_same_roles(sent: &Value, held: &Value) -> bool {
+    let (Some(sent), Some(held)) = (sent.as_array(), held.as_array()) else {
+        return false;
+    };
+    let is_sent = |role: &Value| sent.contains(role) || sent.contains(&role["_id"]);
+    sent.len() == held.len() && held.iter().all(is_sent)
 }
