@@ -172,7 +172,9 @@ fn id_of_recorded(request_id: &str) -> String {
 
 /// Sets who has caused an event. Clients cannot choose this. `payload` must be an object.
 fn add_caller(payload: &mut Value, actor: &str, tenant: &str) {
-    payload["user"] = actor.strip_prefix("user:").unwrap_or(actor).into();
+    // Without its prefix, the user `system` would look like the server.
+    let name = actor.strip_prefix("user:").filter(|name| *name != "system");
+    payload["user"] = name.unwrap_or(actor).into();
     payload["tenant"] = tenant.into();
 }
 
@@ -249,6 +251,15 @@ fn matches(shown: &Value, query: &Query) -> bool {
 mod tests {
     use super::*;
     use crate::journal::record::RESERVED;
+
+    #[test]
+    fn user_named_system_does_not_look_like_the_server() {
+        for actor in ["system", "user:system"] {
+            let mut payload = json!({});
+            add_caller(&mut payload, actor, "default");
+            assert_eq!(payload["user"], actor);
+        }
+    }
 
     #[test]
     fn record_is_shown_as_an_event_and_found_by_its_payload() {
