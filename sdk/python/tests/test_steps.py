@@ -227,10 +227,10 @@ def test_mistake_fails_the_task_for_good(
 
 
 def test_long_mismatch_marks_its_cut_for_the_host(tidemill: Tidemill) -> None:
-    def process(data: dict[str, int] | list[int]) -> None: ...
+    def process(data: dict[str, int] | dict[str, bool] | dict[str, str] | dict[str, float]) -> None: ...
 
     with pytest.raises(Fatal, match=r"a\n… [0-9,]+ bytes left out …\n"):
-        tidemill.run(process, {"a" * 2000: None})
+        tidemill.run(process, {"a" * 256: None})
 
 
 def test_number_of_steps_is_limited(tidemill: Tidemill) -> None:

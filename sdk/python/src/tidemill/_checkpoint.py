@@ -13,7 +13,7 @@ from typing import Any
 from ._ending import Output, result_json
 from ._errors import Fatal
 from ._hints import Converter, Instance, Mismatch, class_name
-from ._json import decode, encode, member
+from ._json import below, decode, encode
 from ._limits import SAVED_MESSAGES_BYTES_MAX
 
 _MARK = "$tidemill"
@@ -97,16 +97,16 @@ def _differences(made: Any, back: Any, path: str) -> Iterator[tuple[str, str]]:
         if (kind.__module__, class_name(kind)) != (other.__module__, class_name(other)):
             yield path, _CHANGED if isinstance(made, other) else _OTHER_CLASS
         for name, value in _fields(back).items():
-            yield from _differences(getattr(made, name, value), value, path + member(name))
+            yield from _differences(getattr(made, name, value), value, below(path, name))
     elif isinstance(made, dict) and isinstance(back, dict):
         if len(made) != len(back) or (other is Instance and made.keys() != back.keys()):
             yield path, _CHANGED
         for key in made:
             if key in back:
-                yield from _differences(made[key], back[key], path + member(key))
+                yield from _differences(made[key], back[key], below(path, key))
     elif isinstance(made, list | tuple) and isinstance(back, list | tuple) and len(made) == len(back):
         for index, item in enumerate(made):
-            yield from _differences(item, back[index], path + member(index))
+            yield from _differences(item, back[index], below(path, index))
     elif (kind is other or made is None or back is None) and (made == back) is False:
         yield path, _SECRET if hasattr(other, "get_secret_value") else _CHANGED
 

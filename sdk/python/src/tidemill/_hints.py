@@ -13,6 +13,7 @@ import functools
 import inspect
 import json
 import re
+import sys
 import threading
 import types
 import typing
@@ -22,6 +23,7 @@ from typing import Any
 
 from ._ending import cut
 from ._json import encode, member
+from ._limits import KEY_COLLISIONS_MAX
 
 Converter = Callable[[Any], Any]
 
@@ -354,15 +356,42 @@ def _mapping(key: Converter, content: Converter) -> Converter:
     def convert(value: Any) -> Any:
         if not isinstance(value, dict):
             raise _expected("an object", value)
+        keys = [_at(name, convert_key, name) for name in value]
+        _check_collisions(keys)
         found = {}
-        for name, one in value.items():
-            converted = _at(name, convert_key, name)
+        for converted, (name, one) in zip(keys, value.items(), strict=True):
             if converted in found:
                 raise Mismatch("two keys are the same after conversion", member(name))
             found[converted] = _at(name, content, one)
         return found
 
     return convert
+
+
+def _check_collisions(keys: list[Any]) -> None:
+    """Rejects keys that would take quadratic time to insert into a dict.
+
+    Python randomizes the hashes of strings, but not those of numbers and of types that consist of numbers. Counting
+    equal hashes is not enough, because different hashes can also lead through the same slots. So this function repeats
+    the search of CPython's `dictobject.c` in each table that the growing dict will have, and counts the collisions.
+    """
+    if len(keys) <= KEY_COLLISIONS_MAX or all(type(key) is str for key in keys):
+        return
+    hashes = [hash(key) % 2**sys.hash_info.width for key in keys]
+    slots, inserted = 8, 0
+    while inserted < len(hashes):
+        inserted = min(len(hashes), slots * 2 // 3)
+        is_taken, mask, left = bytearray(slots), slots - 1, inserted * KEY_COLLISIONS_MAX
+        for perturb in hashes[:inserted]:
+            slot = perturb & mask
+            while is_taken[slot]:
+                left -= 1
+                if left < 0:
+                    raise Mismatch("too many keys collide in a dict of Python: use `str` as the type of the keys")
+                perturb >>= 5
+                slot = (slot * 5 + perturb + 1) & mask
+            is_taken[slot] = True
+        slots *= 2
 
 
 def _members(value: Any, members: dict[str, Converter], required: set[str]) -> dict[str, Any]:

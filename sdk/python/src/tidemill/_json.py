@@ -12,6 +12,8 @@ from collections import deque
 from collections.abc import Mapping
 from typing import Any
 
+from ._limits import PATH_CHARS_MAX, PATH_KEY_CHARS_MAX
+
 _CONVERTED_KEY = re.compile(r'"(?:[-0-9][-+.e0-9]*|true|false|null)":')
 
 
@@ -43,8 +45,17 @@ def decode(text: bytes) -> Any:
 def member(key: object) -> str:
     """Returns the part of a path that selects a key or an index."""
     if isinstance(key, str):
+        if len(key) > PATH_KEY_CHARS_MAX:
+            # The host could not hide a secret of which only the beginning is left.
+            return "[…]"
         return f".{key}" if key.isidentifier() else f"[{json.dumps(key)}]"
     return f"[{key}]"
+
+
+def below(path: str, key: object) -> str:
+    """Returns the path of a member. Each item of a value copies the path, so a long one would take quadratic time."""
+    longer = path + member(key)
+    return longer if len(longer) <= PATH_CHARS_MAX else path.removesuffix("…") + "…"
 
 
 def _check_unique_keys(members: list[tuple[str, object]]) -> None:
@@ -85,7 +96,7 @@ def _plain(value: object, path: str) -> object:
     if value is None or isinstance(value, str | int | float):
         return value
     if isinstance(value, list | tuple):
-        return [_plain(item, path + member(index)) for index, item in enumerate(value)]
+        return [_plain(item, below(path, index)) for index, item in enumerate(value)]
     if isinstance(value, dict):
         return _plain_dict(value, path)
     try:
@@ -104,7 +115,7 @@ def _plain_dict(value: dict[object, object], path: str) -> dict[object, object]:
         name = key if isinstance(key, str) else _encoder.encode(key)
         if name in result:
             raise NoJson(f"{path}{member(name)}: two keys are the same in JSON")
-        result[name] = _plain(content, path + member(key))
+        result[name] = _plain(content, below(path, key))
     return result
 
 

@@ -13,6 +13,12 @@ CHECKPOINT_BYTES_MAX = 4 * 1024 * 1024
 SAVED_MESSAGES_BYTES_MAX = 1024 * 1024
 PAUSE_SECONDS_MAX = 30 * 24 * 3600
 REBOUNDS_MAX = 20
+# The average number of occupied slots that a key of a dict may meet. Random keys meet 1, and multiples of a large power
+# of two about 12.
+KEY_COLLISIONS_MAX = 32
+# A path in an error leaves out a longer key, and the parts that would make it longer.
+PATH_KEY_CHARS_MAX = 256
+PATH_CHARS_MAX = 1000
 # Time for cancelled functions to clean up when the worker ends.
 CLEANUP_SECONDS = 5.0
 # An unused thread or connection ends after this time.
