@@ -255,6 +255,9 @@ fn give_up_privileges() -> io::Result<()> {
 /// Lets code start at most half of the processes and threads that this user may have, so that the server can always start
 /// its own. All code together shares this number. The kernel does not enforce it for root.
 ///
+/// The kernel also counts queued signals and POSIX timers for each user, so code gets half of them too. A smaller limit
+/// would not protect other runs: the kernel would compare it with the count of all runs together.
+///
 /// Some systems let users raise priorities. Code may not, because the host lowers those of greedy runs.
 ///
 /// Programs that run users' code cannot write larger files than a run may write in all.
@@ -270,6 +273,9 @@ fn limit_resources(runs_code: bool) {
     let of_user = getrlimit(Resource::Nproc).current;
     if let Some(most) = of_user.into_iter().chain(processes_of_service()).min() {
         lower(Resource::Nproc, most / 2);
+    }
+    if let Some(most) = getrlimit(Resource::Sigpending).current {
+        lower(Resource::Sigpending, most / 2);
     }
 }
 

@@ -91,6 +91,26 @@ def workflow(_request, settings):
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn run_leaves_half_of_the_queued_signals_to_the_node() {
+    use rustix::process::{Resource, getrlimit};
+
+    let workshop = Workshop::new();
+    // Using them up would disturb the other tests, which have the same user.
+    let code = code(
+        r"
+import resource
+
+def workflow(_request, settings):
+    limits = resource.getrlimit(resource.RLIMIT_SIGPENDING)
+    return [None if limit == resource.RLIM_INFINITY else limit for limit in limits]
+",
+    );
+    let half = getrlimit(Resource::Sigpending).current.map(|most| most / 2);
+    let answer = data(&workshop.run(&code, Value::Null).await);
+    assert_eq!(answer, json!([half, half]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn eight_runs_at_once_do_not_notice_that_one_is_killed() {
     let workshop = Workshop::new();
     let code = code(
