@@ -240,6 +240,24 @@ impl<D: Decider, C, P> Proposer<D, C, P> {
         Ok(())
     }
 
+    /// Proposes a batch with the time `now` even if nothing has changed, provided that a batch may be sent. The fence keeps
+    /// this time, so the next leader does not take idle days for a jump of the clock.
+    ///
+    /// # Errors
+    /// If the decider has failed.
+    pub fn record_time(
+        &mut self,
+        now: Timestamp,
+        io: &mut impl LeaderIo<D, C, P>,
+    ) -> Result<(), Failure> {
+        if self.decider.has_batch() || !io.may_propose(self.batches_in_flight) {
+            return Ok(());
+        }
+        // A batch has the time of the last decision.
+        guarded(TICK, || self.decider.tick(now, io.rows()))?;
+        self.propose_batch(io)
+    }
+
     fn propose_batch(&mut self, io: &mut impl LeaderIo<D, C, P>) -> Result<(), Failure> {
         let (seq, rows) = (self.seq + 1, self.decider.batch_len());
         let (batch, effects) = guarded("take_batch", || {

@@ -122,6 +122,8 @@ pub const CLOCK_HEARD_MS_MAX: u64 = 10_000;
 /// If the last batch is older than this, a new leader treats the time since then as a jump of the clock. It cannot
 /// distinguish a jump from a long outage.
 pub const OUTAGE_MS_MAX: u64 = 24 * 60 * 60 * 1_000;
+/// A leader that has proposed nothing for this time proposes an empty batch, which records its time: 2 hours.
+pub const WITHOUT_BATCH_MS_MAX: u64 = 2 * 60 * 60 * 1_000;
 /// Number of clock jumps that a partition remembers. It extends retention times by them. With more jumps, the two
 /// oldest are combined.
 pub const CLOCK_JUMPS_KEPT_MAX: usize = 16;

@@ -28,7 +28,7 @@ impl GroupClock {
     /// Continues from the time of the partition's last batch.
     #[must_use]
     pub fn new(last: Timestamp, steady: Duration) -> Self {
-        // The first step may be long: the partition may have had no leader, or nothing to do.
+        // The first step may be long: the partition may have had no leader, and an idle leader records its time rarely.
         let is_new = last == Timestamp::default();
         Self {
             time: last,

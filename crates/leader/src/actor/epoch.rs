@@ -12,7 +12,7 @@ use tidemill_rows::Epoch;
 use tidemill_types::{
     Timestamp,
     level::Feature,
-    limits::{COMMANDS_PER_TURN_MAX, MAILBOX_COMMANDS_MAX},
+    limits::{COMMANDS_PER_TURN_MAX, MAILBOX_COMMANDS_MAX, WITHOUT_BATCH_MS_MAX},
 };
 use tokio::{sync::oneshot, time::Instant};
 
@@ -31,6 +31,9 @@ use super::{
 /// Timers are checked at least this often, because the clock may jump.
 const TIMER_CHECK: Duration = Duration::from_secs(1);
 const LEVEL_CHECK: Duration = Duration::from_secs(1);
+const WITHOUT_BATCH_MAX: Duration = Duration::from_millis(WITHOUT_BATCH_MS_MAX);
+/// An idle leader that could not record its time tries again after this pause.
+const RECORD_RETRY: Duration = Duration::from_secs(60);
 /// After this time, a turn decides no further commands. A longer turn is reported to the decider. Most turns take less
 /// than 1 ms.
 pub(super) const BUSY: Duration = Duration::from_millis(20);
@@ -59,6 +62,9 @@ pub(super) struct EpochRun<'a, D: Supervised> {
     one_item_until: Option<Instant>,
     /// When to look whether the level of the cluster has risen.
     level_due: Instant,
+    /// When to record the time, unless a batch is proposed before. A new epoch waits the full time too, however old the last
+    /// batch is: its node may have started with a wrong clock, which should be corrected before an idle partition stores it.
+    record_due: Instant,
 }
 
 impl<'a, D: Supervised> EpochRun<'a, D> {
@@ -85,6 +91,7 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
             incoming: Vec::with_capacity(COMMANDS_PER_TURN_MAX),
             ends_with: None,
             level_due: now,
+            record_due: now + WITHOUT_BATCH_MAX,
         }
     }
 
@@ -214,7 +221,16 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
         }
         let backlog = self.proposer.decider.backlog();
         self.gauges.show(backlog, now, node_time);
-        self.proposer.propose(&mut self.io)
+        let seq = self.proposer.seq;
+        // A time that is ahead of the node's may be wrong. A full disk would reject the batch, which ends the epoch.
+        if begun >= self.record_due && turn.may_tick && now <= node_time && !is_near_reserve {
+            self.proposer.record_time(now, &mut self.io)?;
+        }
+        self.proposer.propose(&mut self.io)?;
+        if self.proposer.seq != seq {
+            self.record_due = begun + WITHOUT_BATCH_MAX;
+        }
+        Ok(())
     }
 
     /// Sets the partition's time back to the node's time, and ends the epoch after that: everything in the decider's memory
@@ -251,7 +267,9 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
         let due = can_decide.then(|| {
             let rested = self.io.rests.next_end();
             let rested = rested.map(|end| end.saturating_duration_since(Instant::now()));
-            self.until_due().into_iter().chain(rested).min()
+            let record = self.record_due.saturating_duration_since(Instant::now());
+            let waits = [self.until_due(), rested, Some(record.max(RECORD_RETRY))];
+            waits.into_iter().flatten().min()
         });
         // Only the disk keeps a batch back while nothing is in flight, and no event reports the end of that wait.
         let is_kept_back = self.proposer.is_idle() && self.proposer.decider.has_batch();

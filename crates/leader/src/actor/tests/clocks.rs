@@ -1,7 +1,61 @@
 //! The node's time jumps forward or is set back. The leader reports the jump, and timers still fire. Tokio's own clock
 //! is paused in these tests and advances automatically.
 
+use tidemill_types::limits::{OUTAGE_MS_MAX, WITHOUT_BATCH_MS_MAX};
+
 use super::*;
+
+/// Lets the time pass after which an idle leader records its time, on the node's clock and on the steady one.
+async fn pass_idle_time(fixture: &Fixture) {
+    let idle = Duration::from_millis(WITHOUT_BATCH_MS_MAX);
+    fixture.advance(idle);
+    tokio::time::sleep(idle + Duration::from_millis(100)).await; // the paused clock passes this time
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_days_are_no_jump_for_the_next_leader() {
+    let fixture = Fixture::leader();
+    assert_eq!(fixture.handle.ask(Add::one("a")).await, Ok(1));
+    let periods = 2 * OUTAGE_MS_MAX / WITHOUT_BATCH_MS_MAX;
+    for _ in 0..periods {
+        pass_idle_time(&fixture).await;
+    }
+    assert_eq!(fixture.log.proposed() as u64, 1 + periods);
+    fixture.log.lead(false, None);
+    settled(|| fixture.epochs_ended() == 1).await;
+    fixture.log.lead(true, None);
+    assert_eq!(fixture.handle.ask(Add::one("a")).await, Ok(2));
+    settled(|| fixture.effects().len() >= 2).await;
+    assert_eq!(fixture.effects(), ["a=1", "a=2"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_leader_does_not_record_a_clock_that_was_ahead_at_its_start() {
+    let fixture = Fixture::leader();
+    assert_eq!(fixture.handle.ask(Add::one("a")).await, Ok(1));
+    fixture.log.lead(false, None);
+    settled(|| fixture.epochs_ended() == 1).await;
+    let wrong = Duration::from_millis(OUTAGE_MS_MAX / 2);
+    fixture.advance(wrong);
+    fixture.log.lead(true, None);
+    // The leader takes a turn with the wrong time, but changes nothing.
+    assert!(fixture.handle.ask(Add::one("reject")).await.is_err());
+    fixture.set_back(wrong);
+    pass_idle_time(&fixture).await;
+    assert_eq!(fixture.log.proposed(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_leader_does_not_record_its_time_on_a_full_disk() {
+    let fixture = Fixture::leader();
+    assert_eq!(fixture.handle.ask(Add::one("a")).await, Ok(1));
+    fixture.log.is_near_reserve.store(true, SeqCst);
+    pass_idle_time(&fixture).await;
+    assert_eq!(fixture.log.proposed(), 1);
+    fixture.log.is_near_reserve.store(false, SeqCst);
+    pass_idle_time(&fixture).await;
+    assert!(fixture.log.proposed() > 1);
+}
 
 #[tokio::test(start_paused = true)]
 async fn timer_fires_after_the_clock_was_set_back() {
