@@ -215,6 +215,8 @@ impl Packages {
         launch
             .reads
             .extend(npm.ancestors().nth(2).map(Path::to_owned));
+        // With Node in `/usr/bin`, this file may name the registry. It may also contain a token, so components cannot read it.
+        launch.reads.push("/usr/etc/npmrc".into());
         launch.current = work.join(BUILT);
         let registry = ["npm_config_registry", "NPM_CONFIG_REGISTRY"].into_iter();
         launch

@@ -16,9 +16,7 @@ const INSTALLED: [&str; 9] = [
     "bin", "include", "lib", "lib32", "lib64", "libexec", "libx32", "sbin", "share",
 ];
 /// Other system files and folders that programs read.
-const SYSTEM: [&str; 6] = [
-    // The defaults for `/etc` in openSUSE.
-    "/usr/etc",
+const SYSTEM: [&str; 5] = [
     "/nix/store",
     "/dev/zero",
     "/dev/random",
@@ -26,8 +24,10 @@ const SYSTEM: [&str; 6] = [
     // Often the target of the link /etc/resolv.conf.
     "/run/systemd/resolve",
 ];
-/// Files and folders that programs read in `/etc`. It also contains secrets: the whole of `/etc/ssl` would include
-/// `/etc/ssl/private`.
+/// The places with the settings of the system. openSUSE keeps the defaults for `/etc` in `/usr/etc`.
+const SETTINGS: [&str; 2] = ["/etc", "/usr/etc"];
+/// Files and folders that programs read in each of these places. They also contain secrets, such as `/etc/ssl/private`, or the
+/// token for a registry in `/usr/etc/npmrc`.
 const ETC: [&str; 23] = [
     "ca-certificates",
     "crypto-policies",
@@ -75,7 +75,8 @@ pub(super) fn readable(program: &Program) -> Vec<PathBuf> {
 fn of_system() -> impl Iterator<Item = PathBuf> {
     let installed = |prefix| INSTALLED.map(|name| Path::new(prefix).join(name));
     let installed = PREFIXES.into_iter().flat_map(installed);
-    let etc = ETC.iter().map(|name| Path::new("/etc").join(name));
+    let etc = |place| ETC.map(|name| Path::new(place).join(name));
+    let etc = SETTINGS.into_iter().flat_map(etc);
     installed.chain(SYSTEM.map(PathBuf::from)).chain(etc)
 }
 
@@ -133,6 +134,19 @@ mod tests {
             readable(&program).contains(&program.path)
         };
         assert!(has_rule("/opt/uv") && !has_rule("/data/environment/bin/python"));
+    }
+
+    #[test]
+    fn only_listed_settings_of_the_system_are_readable() {
+        for place in ["/etc", "/usr/etc"] {
+            let is_readable = |name: &str| {
+                let file = Path::new(place).join(name);
+                of_system().any(|read| file.starts_with(read))
+            };
+            assert!(is_readable("nsswitch.conf"), "{place}");
+            assert!(!is_readable("npmrc"), "{place}");
+            assert!(!is_readable("ssl/private/server.key"), "{place}");
+        }
     }
 
     #[test]
