@@ -4,6 +4,8 @@
 //! none. Otherwise, a colleague who applies the same files would hide flows from an alert, or break calls.
 //!
 //! An edit of an alert must not send notices of the caller's private flows to a flow that somebody else has chosen.
+//!
+//! A push, a promotion and a rollback start a graph that the caller has not named. They must not give it new calls of private flows.
 
 use std::collections::BTreeSet;
 
@@ -87,22 +89,88 @@ impl Catalog {
         if gained.is_empty() || row.status != FlowStatus::Active {
             return Ok(false);
         }
-        let version: Option<FlowVersionRow> = self
-            .writes
-            .read(rows, &flow_version_key(flow, row.version))?;
-        let Some(Ok(document)) = version.map(|version| parse_draft(flow, &version.document)) else {
-            return Ok(false);
-        };
         let mut called = BTreeSet::new();
+        for name in self.called_names(flow, row.version, rows)? {
+            called.extend(self.flow_by_name(scope.tenant, &name, rows)?);
+        }
+        Ok(!called.is_disjoint(&gained) && called.is_disjoint(&lost))
+    }
+
+    /// Describes a call for which a version would get the caller's rights, although `trusted` does not have them.
+    ///
+    /// `trusted` is the deployment of the same flow that the caller continues. If it is not active, no call is trusted: its
+    /// account may come from a failed start of another version. A missing flow counts like a private one, because the caller
+    /// may own it later, and because the answer must not reveal the private flows of others.
+    pub(super) fn unchecked_call(
+        &self,
+        scope: &Scope,
+        version: u32,
+        trusted: &DeploymentRow,
+        rows: &dyn Rows,
+    ) -> Result<Option<String>, Damage> {
+        if !scope.is_account() {
+            return Ok(None);
+        }
+        let (caller, starter) = (&*scope.actor, &*trusted.started_by);
+        let exists = self.exists_since(scope.tenant, starter, trusted.updated_at, rows)?;
+        let known = match exists && trusted.status == FlowStatus::Active {
+            true => self.called_names(trusted.flow, trusted.version, rows)?,
+            false => BTreeSet::new(),
+        };
+        for name in self.called_names(trusted.flow, version, rows)? {
+            let owners = match self.flow_by_name(scope.tenant, &name, rows)? {
+                Some(id) => self.flow(id, rows)?.map(|row| row.owners),
+                None => None,
+            };
+            let is_public = owners.as_ref().is_some_and(|owners| !owners.is_private);
+            let accounts = owners.map(|owners| owners.accounts).unwrap_or_default();
+            let owns = |account: &str| accounts.iter().any(|owner| owner == account);
+            let has_same_rights = caller == starter || (owns(caller) && owns(starter));
+            if is_public || (has_same_rights && known.contains(&name)) {
+                continue;
+            }
+            return Ok(Some(format!(
+                "the graph would call or signal {name:?} with your rights. That flow is private or does not exist, and \
+                 somebody else may have added the node"
+            )));
+        }
+        Ok(None)
+    }
+
+    /// Returns the names of the flows that a version calls or signals.
+    fn called_names(
+        &self,
+        flow: FlowId,
+        version: u32,
+        rows: &dyn Rows,
+    ) -> Result<BTreeSet<String>, Damage> {
+        let mut names = BTreeSet::new();
+        let version: Option<FlowVersionRow> =
+            self.writes.read(rows, &flow_version_key(flow, version))?;
+        let Some(Ok(document)) = version.map(|version| parse_draft(flow, &version.document)) else {
+            return Ok(names);
+        };
         for node in &document.graph.nodes {
             if let Some(Builtin::Subflow | Builtin::Signal) =
                 Builtin::from_component(&node.component_id)
                 && let Some(name) = node.fields.get("flow").and_then(|name| name.as_str())
             {
-                called.extend(self.flow_by_name(scope.tenant, name, rows)?);
+                names.insert(name.to_owned());
             }
         }
-        Ok(!called.is_disjoint(&gained) && called.is_disjoint(&lost))
+        Ok(names)
+    }
+
+    /// Returns whether an account exists, and has existed at this time. A new account can have the name of a deleted one.
+    fn exists_since(
+        &self,
+        tenant: TenantId,
+        account: &str,
+        since: Timestamp,
+        rows: &dyn Rows,
+    ) -> Result<bool, Damage> {
+        let created_at = self.created_at(tenant, account, rows)?;
+        Ok(created_at.is_some_and(|at| at <= since))
     }
 
     /// Compares the private flows of the caller with those of the account that has acted since this time.
@@ -113,9 +181,7 @@ impl Catalog {
         since: Timestamp,
         rows: &dyn Rows,
     ) -> Result<Difference, Damage> {
-        // A new account can have the name of a deleted one.
-        let created_at = self.created_at(scope.tenant, account, rows)?;
-        let exists = created_at.is_some_and(|at| at <= since);
+        let exists = self.exists_since(scope.tenant, account, since, rows)?;
         if !scope.is_account() || (exists && *scope.actor == *account) {
             return Ok(Difference::default());
         }

@@ -52,6 +52,9 @@ impl Catalog {
             row.taken_back.retain(|back| back.version != version);
         }
         let changed = self.check_start(scope, &found, id, &row, version, rows)?;
+        if changed {
+            self.require_checked_choice(scope, &found, &row, request, version, rows)?;
+        }
         let reply = CatalogReply {
             flow: id,
             version,
@@ -109,6 +112,40 @@ impl Catalog {
         // Also if nothing has changed: the other environment may have another version when the request is repeated.
         self.remember(scope, request_id, fingerprint, &reply);
         Ok(reply)
+    }
+
+    /// Rejects a promotion or a rollback that would lend the caller's private flows to a version that others have chosen.
+    fn require_checked_choice(
+        &self,
+        scope: &Scope,
+        found: &FlowIn,
+        row: &DeploymentRow,
+        request: &DeployFlowRequest,
+        version: u32,
+        rows: &dyn Rows,
+    ) -> Result<(), DecideError> {
+        let (field, call, remedy) = if !request.from.is_empty() {
+            // `force` is no consent here, because clients set it for versions that were taken back.
+            let from = environment::stored(&request.from);
+            let id = found.row.deployment_in(found.flow, from);
+            let source = Resources::new(found.row.tenant, &self.writes, rows).deployment(id)?;
+            let call = self.unchecked_call(scope, version, &source, rows)?;
+            ("from", call, format!("--flow-version {version}"))
+        } else if request.back && !request.force {
+            let call = self.unchecked_call(scope, version, row, rows)?;
+            ("back", call, "--back --force".to_owned())
+        } else {
+            return Ok(());
+        };
+        let Some(call) = call else {
+            return Ok(());
+        };
+        let name = found.name();
+        let reason = format!(
+            "{call}: check it with `tidemill flow get {name} --document --flow-version {version}`, and start it with \
+             `tidemill deploy {name} {remedy}`"
+        );
+        Err(Rejection::invalid(field, reason).into())
     }
 
     /// Returns the version that a request means.

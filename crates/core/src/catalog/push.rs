@@ -142,6 +142,7 @@ impl Catalog {
         let mut flow = found.deployment_id().unwrap_or(id);
         if !request.no_start {
             require_in(scope, CONTROL, &found.environment)?;
+            self.require_checked_calls(scope, &found, version, rows)?;
         }
         // A start also changes memory that cannot be taken back, so it is the last part.
         if !(request.no_start || request.check_only) {
@@ -212,6 +213,27 @@ impl Catalog {
              with --no-start, check the version with `tidemill flow get`, and start it with `tidemill flow start` or `tidemill deploy`"
         );
         Err(Rejection::invalid("flow", reason).into())
+    }
+
+    /// Rejects a push that would lend the caller's private flows to the other nodes of the graph. To keep the earlier account
+    /// instead would lend that account's private flows to the pushed code.
+    fn require_checked_calls(
+        &self,
+        scope: &Scope,
+        found: &FlowIn,
+        version: u32,
+        rows: &dyn Rows,
+    ) -> Result<(), DecideError> {
+        let (id, deployment) = self.deployment_or_new(found, rows)?;
+        if let Some(call) = self.unchecked_call(scope, version, &deployment, rows)?
+            && self.check_start(scope, found, id, &deployment, version, rows)?
+        {
+            let reason = format!(
+                "{call}: push with --no-start, check the version with `tidemill flow get`, and start it with `tidemill flow start`"
+            );
+            return Err(Rejection::invalid("flow", reason).into());
+        }
+        Ok(())
     }
 
     /// Creates a flow that runs only this code.

@@ -41,7 +41,7 @@ fn allowed(caller: &Caller) -> Result<(), HttpError> {
 }
 
 /// `POST /flows/{id}/start`: publishes the draft, if that is necessary, and starts the flow.
-/// If the flow is already active or starting, nothing changes.
+/// If the flow is already active or starting, its version stays.
 pub(super) async fn start(
     caller: Caller,
     Path(id): Path<String>,
@@ -158,7 +158,7 @@ async fn switch_on(
         };
         return Ok(answer(caller, request).await?.flow);
     }
-    // A start of the running version changes nothing. But the catalog learns both ids, so a late repeat neither publishes nor starts.
+    // A start of the running version keeps that version. But the catalog learns both ids, so a late repeat neither publishes nor starts.
     if !publish_id.is_empty()
         && let Err(error) = answer(caller, start(flow.active_version, publish_id)).await
         && !is_request_id_reused(&error)

@@ -53,8 +53,8 @@ pub struct Deploy {
     /// With --back: why. Everybody sees it whose pipeline skips the version.
     #[arg(long, conflicts_with_all = ["from", "flow_version"], value_name = "TEXT")]
     reason: Option<String>,
-    /// Start versions even if they were taken back.
-    #[arg(long, conflicts_with = "back")]
+    /// Start versions even if they were taken back. With --back: even if the version gains calls of private flows.
+    #[arg(long)]
     force: bool,
     /// Start even if no worker serves a flow's components.
     #[arg(long)]

@@ -1,6 +1,9 @@
 //! Tests of the account for which an alert or an active version acts.
 
-use tidemill_api::v1::{Alert, ApplyResourceRequest, Resource, resource::Spec};
+use tidemill_api::v1::{
+    Alert, ApplyResourceRequest, DeployFlowRequest, Environment, PushCodeRequest, Resource,
+    resource::Spec,
+};
 
 use super::*;
 
@@ -54,6 +57,133 @@ impl Bench {
         }
         reply.changed
     }
+
+    /// Sends a command that may start a version, and lets the home partition accept it.
+    fn ask_and_arm(&mut self, command: CatalogCommand) -> Result<(), Rejection> {
+        let reply = self.ask(command)?;
+        let row = self.catalog.deployment(reply.flow, &self.rows);
+        self.armed(reply.flow, row.expect("a deployment").activation);
+        Ok(())
+    }
+
+    fn push_orders_as(&mut self, name: &str, result: u32) -> Result<(), Rejection> {
+        let request = PushCodeRequest {
+            flow: "orders".into(),
+            request_id: self.request(),
+            file: "orders.py".into(),
+            source: format!("def workflow(_request): return {result}"),
+            new_flow_id: FlowId::new(1, PartitionId(1), 7).to_string(),
+            ..PushCodeRequest::default()
+        };
+        let scope = user(name);
+        self.ask_and_arm(CatalogCommand::PushCode { scope, request })
+    }
+
+    fn deploy_orders_as(&mut self, name: &str, wish: &DeployFlowRequest) -> Result<(), Rejection> {
+        let request = DeployFlowRequest {
+            flow: format!("orders{}", wish.flow),
+            request_id: self.request(),
+            ..wish.clone()
+        };
+        let scope = user(name);
+        self.ask_and_arm(CatalogCommand::Deploy { scope, request })
+    }
+
+    /// Publishes `orders` with a node that calls `payroll`, behind its first node.
+    fn plant_call(&mut self) {
+        let draft = self.catalog.draft(self.found().0, &self.rows);
+        let mut draft: serde_json::Value =
+            serde_json::from_slice(&draft.expect("a draft")).expect("JSON");
+        let nodes = draft["graph"]["nodes"].as_array_mut().expect("nodes");
+        let edge = serde_json::json!({"source": nodes[0]["id"], "target": "call"});
+        nodes.push(serde_json::json!({
+            "id": "call", "componentId": "subflow", "function": "run", "fields": {"flow": "payroll"},
+        }));
+        match draft["graph"]["edges"].as_array_mut() {
+            Some(edges) => edges.push(edge),
+            None => draft["graph"]["edges"] = serde_json::json!([edge]),
+        }
+        self.apply(&draft.to_string());
+        self.publish().expect("published");
+    }
+}
+
+fn assert_lends_nothing(result: Result<(), Rejection>) {
+    let error = result.expect_err("rejected").to_string();
+    assert!(error.contains("\"payroll\" with your rights"), "{error}");
+}
+
+#[test]
+fn push_does_not_lend_private_flows_to_a_planted_call() {
+    let mut bench = Bench::with_users();
+    bench.push_orders_as("ada", 1).expect("created");
+    bench.plant_call();
+    assert!(bench.activate_as("bob"));
+    // She could create the flow after her push.
+    assert_lends_nothing(bench.push_orders_as("ada", 2));
+    bench.add_private_flow("payroll", "ada");
+    // The unchanged file would start the active version again.
+    for result in [1, 2] {
+        assert_lends_nothing(bench.push_orders_as("ada", result));
+    }
+    bench.push_orders_as("bob", 3).expect("he gains nothing");
+    assert_eq!(*bench.deployment().started_by, *"user:bob");
+
+    assert!(bench.activate_as("ada"));
+    bench.push_orders_as("ada", 4).expect("she has started it");
+    assert_lends_nothing(bench.push_orders_as("bob", 5));
+}
+
+#[test]
+fn colleagues_push_in_turn_if_both_see_the_called_flow() {
+    for owners in [&[][..], &["user:ada", "user:bob"][..]] {
+        let mut bench = Bench::with_users();
+        let payroll = DOCUMENT.replace("orders", "payroll");
+        let created = bench.apply_for(&user("ada"), &payroll, None, owners);
+        created.expect("created");
+        bench.push_orders_as("ada", 1).expect("created");
+        bench.plant_call();
+        assert!(bench.activate_as("bob"));
+        bench.push_orders_as("ada", 2).expect("pushed");
+        bench.push_orders_as("bob", 3).expect("pushed");
+    }
+}
+
+#[test]
+fn promotion_and_rollback_do_not_lend_private_flows_to_a_planted_call() {
+    let mut bench = Bench::with_users();
+    let staging = bench.store("staging", Environment::default());
+    staging.expect("created");
+    bench.add_private_flow("payroll", "ada");
+    bench.apply(DOCUMENT);
+    bench.publish().expect("published");
+    bench.plant_call();
+    let start = |environment: &str, version: u32| DeployFlowRequest {
+        flow: environment.into(),
+        version,
+        ..DeployFlowRequest::default()
+    };
+    let promote = DeployFlowRequest {
+        from: "staging".into(),
+        force: true,
+        ..DeployFlowRequest::default()
+    };
+    let in_staging = start("@staging", 2);
+    bench.deploy_orders_as("bob", &in_staging).expect("started");
+    assert_lends_nothing(bench.deploy_orders_as("ada", &promote));
+    bench.deploy_orders_as("ada", &in_staging).expect("started");
+    bench.deploy_orders_as("ada", &promote).expect("promoted");
+
+    let first = start("", 1);
+    bench.deploy_orders_as("ada", &first).expect("started");
+    let mut back = DeployFlowRequest {
+        back: true,
+        ..DeployFlowRequest::default()
+    };
+    assert_lends_nothing(bench.deploy_orders_as("ada", &back));
+    back.force = true;
+    bench.deploy_orders_as("ada", &back).expect("she insists");
+    assert_eq!(bench.deployment().version, 2);
 }
 
 #[test]
