@@ -159,7 +159,8 @@ options! {
         "journal.lost_until" "" "A day, such as 2027-01-31: the files of the archive up to this day are lost for good, so the nodes begin a new one.";
     /// Maximum size of a message. Must be the same on all nodes.
     message_bytes_max: usize = size(1024..=MESSAGE_BYTES_MAX), "limits.message" "4MiB";
-    /// How long finished executions are kept, unless the flow sets its own retention.
+    /// How long finished executions are kept, unless the flow sets its own retention. A change applies only to
+    /// executions that end after it.
     retention: Duration = duration(0..=FLOW_DURATION_MS_MAX), "limits.retention" "7d";
     /// How long the ledgers of schedules keep an occurrence. The journal keeps its record.
     ledger_retention: Duration = duration(0..=FLOW_DURATION_MS_MAX),
