@@ -443,7 +443,7 @@ impl Partition {
                 detail: &format!("{}: {}", alert.name, notice.state.name()),
                 ..NewRecord::of(kind::ALERT_NOTICED, SYSTEM)
             });
-            let data = text::message(&notice, alert, &name, &self.alerts.console);
+            let data = text::message(&notice, alert, flow, &name, &self.alerts.console);
             self.send_notice(alert, data.to_string().into());
         }
         Ok(())

@@ -2,15 +2,23 @@
 
 use serde_json::{Value, json};
 use tidemill_rows::table::{AlertRow, CauseRow};
-use tidemill_types::{error::is_outcome_unknown, limits::MAIL_HEADER_BYTES_MAX, text::truncated};
+use tidemill_types::{
+    FlowId, Timestamp, error::is_outcome_unknown, limits::MAIL_HEADER_BYTES_MAX, text::truncated,
+};
 
 use super::{
     ITEMS_DROPPED, TIMED_OUT,
     watch::{Notice, OTHER, SILENT, State},
 };
 
-/// Returns the data for the flow of an alert. `flow` is the name of the watched one, and `console` may be empty.
-pub(super) fn message(notice: &Notice, alert: &AlertRow, flow: &str, console: &str) -> Value {
+/// Returns the data for the flow of an alert. `flow_id` and the name `flow` are those of the watched one, and `console` may be empty.
+pub(super) fn message(
+    notice: &Notice,
+    alert: &AlertRow,
+    flow_id: FlowId,
+    flow: &str,
+    console: &str,
+) -> Value {
     let CauseRow {
         node,
         code,
@@ -58,6 +66,22 @@ pub(super) fn message(notice: &Notice, alert: &AlertRow, flow: &str, console: &s
             None => "It was cancelled or has timed out. Look which items the other system lacks. To get them again, set the place back with `tidemill flow place`.".to_owned(),
         });
     }
+    if let Some(id) = first.filter(|_| notice.state == State::StillFailing) {
+        lines.push(
+            "Executions are removed when their retention ends, so the first one may be gone."
+                .to_owned(),
+        );
+        // `--since` counts from the start of an execution, so the time of the first failure would leave that one out.
+        let started = Timestamp::from_millis(id.created_ms());
+        // With `TIDEMILL_ENVIRONMENT`, a name could mean the flow of another environment.
+        let options = format!("--flow {flow_id} --since {started}");
+        // `redrive --failed` leaves out steps whose outcome is unknown.
+        lines.push(if redrive.is_some() && !is_outcome_unknown(code) {
+            format!("To run all failed executions of the flow since then again: tidemill execution redrive --failed {options}")
+        } else {
+            format!("To list the executions that are left: tidemill execution list {options} --state failed --state timed-out --state cancelled")
+        });
+    }
     // The subject leaves room for a prefix.
     json!({
         "alert": &*alert.name,
@@ -89,7 +113,9 @@ mod tests {
             state: State::Failing,
             cause,
         };
-        let subject = |flow| message(&notice, &AlertRow::default(), flow, "")["subject"].clone();
+        let subject = |flow| {
+            message(&notice, &AlertRow::default(), FlowId::default(), flow, "")["subject"].clone()
+        };
         assert_eq!(subject("orders"), "orders fails with A  B ");
         let long = "🌊".repeat(250);
         assert_eq!(subject(&long), "🌊".repeat(112));

@@ -172,6 +172,36 @@ fn thousand_failures_with_one_cause_make_one_notice_and_one_when_it_is_over() {
 }
 
 #[test]
+fn repeated_notice_has_a_command_that_works_without_the_first_execution() {
+    for (code, command) in [
+        ("DOWN", "redrive --failed"),
+        ("HTTP_OUTCOME_UNKNOWN", "list"),
+    ] {
+        let mut watched = Watched::new(Alert::default());
+        let orders = watched.orders;
+        let first = watched.bench.start(orders, json!(1));
+        let task = watched.bench.take().task;
+        // The command must include the first execution, which starts before it fails.
+        watched.bench.advance(1_000);
+        watched.end(task, code);
+        let text = watched.notices(0)[0]["text"].to_string();
+        assert!(!text.contains("--since"), "{text}");
+
+        watched.run(orders, code);
+        let notice = watched.notices(4 * HOUR_MS).remove(0);
+        let started = Timestamp::from_millis(first.created_ms());
+        let expected = format!("tidemill execution {command} --flow {orders} --since {started}");
+        let text = notice["text"].to_string();
+        assert!(text.contains(&expected), "{text}");
+        assert!(text.contains("may be gone"), "{text}");
+        assert_eq!(
+            notice["redrive"],
+            format!("tidemill execution redrive {first}")
+        );
+    }
+}
+
+#[test]
 fn new_leader_knows_the_alerts_and_sends_each_notice_once() {
     let mut watched = Watched::new(Alert::default());
     watched.fail_over();
