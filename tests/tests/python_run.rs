@@ -416,3 +416,32 @@ async fn namespaces_code_leaves_two_thirds_of_the_ports() -> Result<()> {
     );
     Ok(())
 }
+
+/// Runs a file on a machine that seems to have 800 as this setting of the kernel.
+async fn run_with_few_threads(setting: &str, source: &str) -> Result<std::process::Output> {
+    let user = User::new()?;
+    let file = user.write("threads.py", source)?;
+    let limit = user.write("limit", "800\n")?;
+    let script = "mount --bind \"$2\" \"/proc/sys/kernel/$3\"; exec \"$0\" run \"$1\"";
+    let mut command = tokio::process::Command::new("unshare");
+    command.args(["--mount", "sh", "-ec", script]);
+    command.arg(tidemill_binary()?).arg(file);
+    command.arg(limit).arg(setting);
+    command.env("XDG_CACHE_HOME", user.home.path());
+    Ok(command.output().await?)
+}
+
+#[tokio::test]
+async fn namespaces_code_leaves_half_of_the_threads_of_the_kernel() -> Result<()> {
+    let source = "import resource\ndef workflow(settings):\n    \
+                  return f'limits {resource.getrlimit(resource.RLIMIT_NPROC)}'\n";
+    for setting in ["pid_max", "threads-max"] {
+        let output = run_with_few_threads(setting, source).await?;
+        let printed = String::from_utf8_lossy(&output.stdout);
+        ensure!(
+            printed.contains("limits (400, 400)"),
+            "{setting}: {output:?}"
+        );
+    }
+    Ok(())
+}

@@ -53,6 +53,7 @@ pub(crate) use self::{
     inodes::lacks_files,
     machine::{cpu_ms_of_children, parent_of},
     priority::STEPS_BELOW_NODE,
+    total::threads_max,
 };
 use self::{
     disk::Used,

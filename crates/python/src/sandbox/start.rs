@@ -25,7 +25,7 @@ use rustix::{
 use tidemill_types::limits::{PYTHON_PROCESS_FILES_MAX, PYTHON_WRITTEN_BYTES_MAX};
 
 use super::{KEEPER, NAME, Program, calls, files, keeper};
-use crate::watch::STEPS_BELOW_NODE;
+use crate::watch::{STEPS_BELOW_NODE, threads_max};
 
 /// If memory runs out, the kernel ends these processes before the server, which starts them with its own value.
 const OOM_SCORE: &str = "500";
@@ -252,7 +252,7 @@ fn give_up_privileges() -> io::Result<()> {
 /// Limits the open files of each process. The kernel counts descriptors that are on their way through sockets for each
 /// user, and compares their number with this limit. So code cannot use up the higher number of the server.
 ///
-/// Lets code start at most half of the processes and threads that this user may have, so that the server can always start
+/// Lets code start at most half of the processes and threads that the system allows, so that the server can always start
 /// its own. All code together shares this number. The kernel does not enforce it for root.
 ///
 /// The kernel also counts queued signals and POSIX timers for each user, so code gets half of them too. A smaller limit
@@ -270,10 +270,7 @@ fn limit_resources(runs_code: bool) {
     if runs_code {
         lower(Resource::Fsize, PYTHON_WRITTEN_BYTES_MAX);
     }
-    let of_user = getrlimit(Resource::Nproc).current;
-    if let Some(most) = of_user.into_iter().chain(processes_of_service()).min() {
-        lower(Resource::Nproc, most / 2);
-    }
+    lower(Resource::Nproc, threads_max());
     if let Some(most) = getrlimit(Resource::Sigpending).current {
         lower(Resource::Sigpending, most / 2);
     }
@@ -286,14 +283,6 @@ fn lower(kind: Resource, most: u64) {
     };
     // An error means that there is a lower limit already.
     let _ = setrlimit(kind, limit);
-}
-
-/// Returns how many processes and threads the service or container may have to which this process belongs.
-fn processes_of_service() -> Option<u64> {
-    let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
-    let group = groups.lines().find_map(|line| line.strip_prefix("0::/"))?;
-    let most = fs::read_to_string(Path::new("/sys/fs/cgroup").join(group).join("pids.max"));
-    most.ok()?.trim().parse().ok()
 }
 
 /// Lets the kernel kill this process when the thread that has started it ends.

@@ -7,6 +7,8 @@
 
 use std::{collections::BTreeMap, fs, path::Path, time::Instant};
 
+use rustix::process::{Resource, getrlimit};
+
 use super::{
     Excess, MIB, PAUSE_PER_LOOK,
     machine::{Machine, memory, network_sockets, open_files, page_tables, shown_by},
@@ -19,6 +21,23 @@ const QUARTERS: u64 = 3;
 const PORTS_PER_SOCKET: u64 = 3;
 /// The default of Linux. Our systemd unit hides the setting.
 const USUAL_PORTS: u64 = 28_232;
+/// The default of Linux on small machines. Our systemd unit hides this setting too.
+const USUAL_PROCESS_IDS: u64 = 32_768;
+
+/// The name of a controller of control groups, and the files with its limit in versions 1 and 2.
+struct Controller {
+    name: &'static str,
+    files: [&'static str; 2],
+}
+
+const MEMORY: Controller = Controller {
+    name: "memory",
+    files: ["memory.limit_in_bytes", "memory.max"],
+};
+const PIDS: Controller = Controller {
+    name: "pids",
+    files: ["pids.max", "pids.max"],
+};
 
 pub(super) struct Total {
     bytes: Limit,
@@ -29,8 +48,7 @@ impl Total {
     pub(super) fn new() -> Self {
         let system = rustix::system::sysinfo();
         let of_machine = system.totalram.saturating_mul(system.mem_unit.into());
-        let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-        let of_container = limit_of_groups(Path::new("/sys/fs/cgroup"), &groups);
+        let of_container = limit_of_container(&MEMORY);
         Self {
             bytes: Limit::new(of_machine.min(of_container.unwrap_or(u64::MAX)) / 4 * QUARTERS),
             sockets: Limit::new(ports().unwrap_or(USUAL_PORTS) / PORTS_PER_SOCKET),
@@ -108,6 +126,18 @@ impl Limit {
     }
 }
 
+/// Returns the maximum number of processes and threads of all code. The node and the system keep the other half of the smallest
+/// limit.
+pub(crate) fn threads_max() -> u64 {
+    let others = [
+        getrlimit(Resource::Nproc).current,
+        limit_of_container(&PIDS),
+        number_in("/proc/sys/kernel/threads-max"),
+    ];
+    let ids = number_in("/proc/sys/kernel/pid_max").unwrap_or(USUAL_PROCESS_IDS);
+    others.into_iter().flatten().fold(ids, u64::min) / 2
+}
+
 /// Returns the number of ports that the kernel hands out.
 fn ports() -> Option<u64> {
     let range = fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range").ok()?;
@@ -142,13 +172,20 @@ fn largest(sizes: impl Iterator<Item = (u64, u64)>, most: u64) -> Vec<usize> {
     order.into_iter().map(|(_, _, index)| index).collect()
 }
 
-/// Returns the smallest limit of memory of these control groups and of those above them, in version 1 or 2.
-fn limit_of_groups(root: &Path, groups: &str) -> Option<u64> {
+/// Returns the limit of the service or container to which this process belongs.
+fn limit_of_container(controller: &Controller) -> Option<u64> {
+    let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
+    limit_of_groups(Path::new("/sys/fs/cgroup"), &groups, controller)
+}
+
+/// Returns the smallest limit of these control groups and of those above them, in version 1 or 2.
+fn limit_of_groups(root: &Path, groups: &str, controller: &Controller) -> Option<u64> {
+    let (name, [of_version_1, of_version_2]) = (controller.name, controller.files);
     let files = groups.lines().flat_map(|line| {
         let place = match line.split_once(":/") {
-            Some(("0:", group)) => Some((root.to_owned(), group, "memory.max")),
-            Some((kind, group)) if kind.ends_with(":memory") => {
-                Some((root.join("memory"), group, "memory.limit_in_bytes"))
+            Some(("0:", group)) => Some((root.to_owned(), group, of_version_2)),
+            Some((kind, group)) if kind.rsplit(':').next() == Some(name) => {
+                Some((root.join(name), group, of_version_1))
             }
             _ => None,
         };
@@ -157,8 +194,11 @@ fn limit_of_groups(root: &Path, groups: &str) -> Option<u64> {
             groups.map(move |group| root.join(group).join(file))
         })
     });
-    let limits = files.filter_map(|file| fs::read_to_string(file).ok()?.trim().parse().ok());
-    limits.min()
+    files.filter_map(number_in).min()
+}
+
+fn number_in(file: impl AsRef<Path>) -> Option<u64> {
+    fs::read_to_string(file).ok()?.trim().parse().ok()
 }
 
 #[cfg(test)]
@@ -190,13 +230,21 @@ mod tests {
             ("a/memory.max", "300\n"),
             ("memory/memory.limit_in_bytes", "200\n"),
             ("memory/c/memory.limit_in_bytes", "9223372036854771712\n"),
+            ("a/b/pids.max", "max\n"),
+            ("a/pids.max", "30\n"),
+            ("pids/c/pids.max", "20\n"),
         ] {
             let file = root.join(file);
             fs::create_dir_all(file.parent().expect("a folder")).expect("created");
             fs::write(file, limit).expect("written");
         }
-        assert_eq!(limit_of_groups(root, "0::/a/b\n"), Some(300));
-        assert_eq!(limit_of_groups(root, "4:memory:/c\n0::/\n"), Some(200));
-        assert_eq!(limit_of_groups(root, "8:pids:/a\n0::/\n"), None);
+        assert_eq!(limit_of_groups(root, "0::/a/b\n", &MEMORY), Some(300));
+        assert_eq!(
+            limit_of_groups(root, "4:memory:/c\n0::/\n", &MEMORY),
+            Some(200)
+        );
+        assert_eq!(limit_of_groups(root, "8:pids:/a\n0::/\n", &MEMORY), None);
+        assert_eq!(limit_of_groups(root, "0::/a/b\n", &PIDS), Some(30));
+        assert_eq!(limit_of_groups(root, "8:pids:/c\n0::/\n", &PIDS), Some(20));
     }
 }
