@@ -445,3 +445,16 @@ async fn namespaces_code_leaves_half_of_the_threads_of_the_kernel() -> Result<()
     }
     Ok(())
 }
+
+#[tokio::test]
+async fn namespaces_code_is_ended_before_the_kernel_refuses_threads() -> Result<()> {
+    let source = "import threading, time\ndef workflow(settings):\n    threading.stack_size(65536)\n    \
+                  for _ in range(300): threading.Thread(target=time.sleep, args=(20,), daemon=True).start()\n    \
+                  time.sleep(20)\n";
+    let error = String::from_utf8(run_with_few_threads("pid_max", source).await?.stderr)?;
+    ensure!(
+        error.contains("all code on this machine had more than 300"),
+        "{error}"
+    );
+    Ok(())
+}

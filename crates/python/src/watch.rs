@@ -15,8 +15,8 @@
 //!   a [`Watched`] kills its process.
 //! - What the top of a file has started before may live on, but nobody pays for its work (`watch/rest.rs`).
 //!
-//! Runs with many busy processes get a lower priority (`watch/priority.rs`). All code together has limits of memory and
-//! sockets too (`watch/total.rs`).
+//! Runs with many busy processes get a lower priority (`watch/priority.rs`). All code together has limits of memory,
+//! sockets and threads too (`watch/total.rs`).
 
 #![allow(
     clippy::disallowed_methods,

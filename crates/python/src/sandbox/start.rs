@@ -253,7 +253,7 @@ fn give_up_privileges() -> io::Result<()> {
 /// user, and compares their number with this limit. So code cannot use up the higher number of the server.
 ///
 /// Lets code start at most half of the processes and threads that the system allows, so that the server can always start
-/// its own. All code together shares this number. The kernel does not enforce it for root.
+/// its own. All code together shares this number. The kernel does not enforce it for root, but `watch/total.rs` does.
 ///
 /// The kernel also counts queued signals and POSIX timers for each user, so code gets half of them too. A smaller limit
 /// would not protect other runs: the kernel would compare it with the count of all runs together.

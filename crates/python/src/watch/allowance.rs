@@ -22,7 +22,7 @@ pub(crate) struct Allowance {
     pub(super) starts_runs: bool,
     /// Whether the process only keeps the others. It is not killed with them, because it ends those that have escaped.
     pub(super) keeps: bool,
-    /// Stands for the group of files whose share of the machine's memory and ports it uses. All installations have 0.
+    /// Stands for the group of files whose share of the machine's memory, ports and threads it uses. All installations have 0.
     pub(super) group: u64,
 }
 

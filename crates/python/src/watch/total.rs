@@ -1,17 +1,25 @@
-//! Limits the memory and the sockets of all code together.
+//! Limits the memory, the sockets and the threads of all code together.
 //!
 //! Each file chooses its own limit. Without this one, the kernel would end processes when the machine runs out of memory: a
 //! single large one instead of the many small ones of a run, and in a container of Kubernetes all of them, also the node.
 //!
 //! Each socket can occupy one of the ports that the kernel hands out. The node needs them too, for connections and to look up names.
+//!
+//! The kernel refuses a thread to the next process that asks, not to the one with the most, and it refuses none to root. So code
+//! is ended here before it reaches the kernel's limit.
 
-use std::{collections::BTreeMap, fs, path::Path, time::Instant};
+use std::{
+    collections::{BTreeMap, HashSet},
+    fs,
+    path::Path,
+    time::Instant,
+};
 
 use rustix::process::{Resource, getrlimit};
 
 use super::{
     Excess, MIB, PAUSE_PER_LOOK,
-    machine::{Machine, memory, network_sockets, open_files, page_tables, shown_by},
+    machine::{Machine, Seen, memory, network_sockets, open_files, page_tables, shown_by},
 };
 
 /// Code gets this many quarters of the memory. The rest is for the node and the system.
@@ -23,6 +31,11 @@ const PORTS_PER_SOCKET: u64 = 3;
 const USUAL_PORTS: u64 = 28_232;
 /// The default of Linux on small machines. Our systemd unit hides this setting too.
 const USUAL_PROCESS_IDS: u64 = 32_768;
+/// Code keeps this many quarters of [`threads_max`]. The rest is for runs that begin between two looks, and for the threads of the
+/// node, which the kernel counts too.
+const THREAD_QUARTERS: u64 = 3;
+/// A program that this process starts needs up to two threads here, and a keeper. They count for the program.
+const THREADS_PER_PROGRAM: u64 = 3;
 
 /// The name of a controller of control groups, and the files with its limit in versions 1 and 2.
 struct Controller {
@@ -42,6 +55,7 @@ const PIDS: Controller = Controller {
 pub(super) struct Total {
     bytes: Limit,
     sockets: Limit,
+    threads: Limit,
 }
 
 impl Total {
@@ -52,34 +66,46 @@ impl Total {
         Self {
             bytes: Limit::new(of_machine.min(of_container.unwrap_or(u64::MAX)) / 4 * QUARTERS),
             sockets: Limit::new(ports().unwrap_or(USUAL_PORTS) / PORTS_PER_SOCKET),
+            threads: Limit::new(threads_max() / 4 * THREAD_QUARTERS),
         }
     }
 
     /// Returns the indexes of the entries that must end, each with its reason.
     pub(super) fn too_much(&mut self, machine: &Machine) -> BTreeMap<usize, Excess> {
-        let (sockets, mib) = (self.sockets.most, self.bytes.most / MIB);
         let mut ended = BTreeMap::new();
-        let mut end = |indexes: Vec<usize>, is_memory: bool| {
+        let mut end = |indexes: Vec<usize>, is_memory: bool, subject: &str, amount: String| {
             for index in indexes {
-                let message = if is_memory {
-                    format!(
-                        "had the most memory of the account with the most, when all code on this machine needed more than {mib} MiB"
-                    )
-                } else {
-                    format!(
-                        "had the most sockets of the account with the most, when all code on this machine had more than {sockets}"
-                    )
-                };
+                let message = format!(
+                    "had the most {subject} of the account with the most, when all code on this machine {amount}"
+                );
                 ended.insert(index, Excess { is_memory, message });
             }
         };
-        let rough = |id: u32, _: u64| open_files(id);
-        let exact = |id: u32, _: u64| network_sockets(id);
-        end(self.sockets.too_much(machine, &rough, &exact), false);
+
+        let entries = machine.entries.iter();
+        let watched: HashSet<u32> = entries
+            .filter_map(|entry| entry.process.get().copied())
+            .collect();
+        let threads = |id: u32, seen: &Seen| {
+            let is_program = watched.contains(&id) && !watched.contains(&seen.parent);
+            seen.tasks + if is_program { THREADS_PER_PROGRAM } else { 0 }
+        };
+        let indexes = self.threads.too_much(machine, &threads, &threads);
+        let amount = format!("had more than {}", self.threads.most);
+        end(indexes, false, "processes and threads", amount);
+
+        let rough = |id: u32, _: &Seen| open_files(id);
+        let exact = |id: u32, _: &Seen| network_sockets(id);
+        let indexes = self.sockets.too_much(machine, &rough, &exact);
+        let amount = format!("had more than {}", self.sockets.most);
+        end(indexes, false, "sockets", amount);
+
         // Forks share most of their memory, so the resident bytes are too many.
-        let rough = |_: u32, resident: u64| resident;
-        let exact = |id: u32, resident: u64| memory(id).unwrap_or(resident) + page_tables(id);
-        end(self.bytes.too_much(machine, &rough, &exact), true);
+        let rough = |_: u32, seen: &Seen| seen.resident;
+        let exact = |id: u32, seen: &Seen| memory(id).unwrap_or(seen.resident) + page_tables(id);
+        let indexes = self.bytes.too_much(machine, &rough, &exact);
+        let amount = format!("needed more than {} MiB", self.bytes.most / MIB);
+        end(indexes, true, "memory", amount);
         ended
     }
 }
@@ -97,19 +123,20 @@ impl Limit {
         Self { most, next }
     }
 
-    /// Returns the indexes of the entries that must end. Both functions get the id of a process and its bytes in memory. `exact` is
+    /// Returns the indexes of the entries that must end. Both functions get a process with the id from [`shown_by`]. `exact` is
     /// called only if the sum of `rough` exceeds the limit.
     fn too_much(
         &mut self,
         machine: &Machine,
-        rough: &dyn Fn(u32, u64) -> u64,
-        exact: &dyn Fn(u32, u64) -> u64,
+        rough: &dyn Fn(u32, &Seen) -> u64,
+        exact: &dyn Fn(u32, &Seen) -> u64,
     ) -> Vec<usize> {
         let begun = Instant::now();
-        let sums = |of: &dyn Fn(u32, u64) -> u64| -> Vec<u64> {
+        let sums = |of: &dyn Fn(u32, &Seen) -> u64| -> Vec<u64> {
             let of_process = |id: &u32| {
-                let (id, resident) = shown_by(*id, &machine.seen[id]);
-                of(id, resident)
+                let seen = machine.seen[id].clone();
+                let (id, resident) = shown_by(*id, &seen);
+                of(id, &Seen { resident, ..seen })
             };
             let members = machine.members.iter();
             members
@@ -203,7 +230,45 @@ fn number_in(file: impl AsRef<Path>) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use std::{collections::HashMap, sync::Arc};
+
     use super::*;
+    use crate::watch::{Allowance, Entry};
+
+    #[test]
+    fn account_with_the_most_threads_loses_its_largest_files() {
+        let (mut seen, mut entries) = (HashMap::new(), Vec::new());
+        // Each account has a runner. Production has the largest process, and staging has the most threads.
+        for (id, parent, threads, group) in [
+            (10, 1, 1, "default"),
+            (11, 10, 50, "default"),
+            (20, 1, 1, "staging"),
+            (21, 20, 30, "staging"),
+            (22, 20, 40, "staging"),
+            (23, 20, 35, "staging"),
+        ] {
+            let stat = format!(
+                "{id} (a) S {parent} 7 7 0 -1 0 0 0 0 0 0 0 0 0 20 5 {threads} 0 5 1000 2 0"
+            );
+            seen.insert(id, Seen::parse(&stat).expect("complete"));
+            let entry = Entry::new(parent, Allowance::run(512).of_group(group), None);
+            entry.process.set(id).expect("empty");
+            entries.push(Arc::new(entry));
+        }
+        let machine = Machine::new(seen, entries);
+        let ended = |most: u64| {
+            let mut total = Total {
+                bytes: Limit::new(u64::MAX),
+                sockets: Limit::new(u64::MAX),
+                threads: Limit::new(most),
+            };
+            total.too_much(&machine).into_keys().collect::<Vec<_>>()
+        };
+        let all = 157 + 2 * THREADS_PER_PROGRAM;
+        assert_eq!(ended(all), [0; 0]);
+        assert_eq!(ended(all - 1), [4]);
+        assert_eq!(ended(all - 41), [4, 5]);
+    }
 
     #[test]
     fn code_with_the_most_memory_ends_until_the_rest_fits() {
