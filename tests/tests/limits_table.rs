@@ -15,6 +15,10 @@ const SKIPPED: [&str; 2] = ["shares/", "tidemill/"];
 /// callers share needs `tidemill_shares`.
 const SEMAPHORES: &[(&str, &str)] = &[
     (
+        "backup/src/storage/folder/threads.rs",
+        "only the node itself and other nodes use the archive, and a command has one caller",
+    ),
+    (
         "leader/src/turns/debts.rs",
         "each account and each tenant has its own",
     ),
@@ -271,7 +275,10 @@ fn files_of(list: &[(&str, &str)]) -> BTreeSet<String> {
 
 #[test]
 fn only_listed_files_serve_callers_in_the_order_of_arrival() {
-    assert_eq!(files_with(&["Semaphore::new("]), files_of(SEMAPHORES));
+    assert_eq!(
+        files_with(&["Semaphore::new(", "Semaphore::const_new("]),
+        files_of(SEMAPHORES)
+    );
 }
 
 #[test]

@@ -106,7 +106,7 @@ impl Storage {
 impl NewFile {
     pub async fn write(&mut self, part: Bytes) -> Result<(), BackupError> {
         match self {
-            Self::Folder(file) => file.write(&part).await,
+            Self::Folder(file) => file.write(part).await,
             Self::Bucket(file) => file.write(part).await,
         }
     }

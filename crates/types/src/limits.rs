@@ -945,6 +945,9 @@ pub const FILE_PART_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Maximum size of one list of the files of backups or of the journal's archive in a bucket. Each file counts with its
 /// name and 40 bytes, so about 9 million files fit.
 pub const BACKUP_LIST_BYTES_MAX: usize = 1024 * 1024 * 1024;
+/// Maximum number of threads of one process that wait for a folder with backups or with the journal's archive. An open file
+/// counts as one. Further calls wait without a thread.
+pub const BACKUP_FOLDER_THREADS_MAX: usize = 16;
 /// Maximum number of parts of a file that is copied to a bucket. S3 accepts no more.
 pub const FILE_PARTS_MAX: u64 = 10_000;
 /// Maximum number of connections to file stores that a node or an agent uses at the same time.

@@ -1,26 +1,28 @@
 //! A folder with backups. Only its owner can read new files, because they have the data of all tenants.
 
 mod entry;
+mod threads;
 
 use std::{
-    fs::{self, DirBuilder, Metadata},
+    fs::{self, DirBuilder, File, Metadata},
     hash::{BuildHasher as _, RandomState},
-    io,
+    io::{self, Read as _, Write as _},
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
     time::UNIX_EPOCH,
 };
 
-use bytes::BytesMut;
+use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use tokio::{
-    fs::File,
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
     runtime::{Handle, RuntimeFlavor},
-    task::{block_in_place, spawn_blocking},
+    task::block_in_place,
 };
 
-use self::entry::{Entry, is_missing};
+use self::{
+    entry::{Entry, is_missing},
+    threads::{Held, Threads},
+};
 use super::{Parts, StoredFile};
 use crate::BackupError;
 
@@ -31,11 +33,15 @@ const PARTIAL: &str = ".partial";
 /// Number of attempts to create a file. Another command may remove its folder while that is still empty.
 const CREATE_ATTEMPTS: u32 = 5;
 
-pub struct Folder(PathBuf);
+pub struct Folder {
+    root: PathBuf,
+    threads: Threads,
+}
 
 pub struct NewFile {
-    file: File,
-    partial: Partial,
+    /// A running write owns the file, so its thread deletes the file if the caller has gone. `None` after a write that has not
+    /// succeeded.
+    open: Option<Held<(Partial, File)>>,
     path: PathBuf,
 }
 
@@ -47,7 +53,7 @@ struct Partial {
 
 impl Partial {
     /// Creates the file with its folders.
-    fn create(root: &Path, name: &str) -> io::Result<(Self, fs::File)> {
+    fn create(root: &Path, name: &str) -> io::Result<(Self, File)> {
         DirBuilder::new().recursive(true).mode(0o700).create(root)?;
         let mut partial = Self {
             entry: Entry::new(root, name),
@@ -74,19 +80,12 @@ impl Drop for Partial {
         if self.is_renamed {
             return;
         }
-        // The journal's archive drops the file when its disk hangs. The other tasks of this thread must not wait for that disk.
+        // The other tasks of this thread must not wait for a disk that hangs.
         let _ = match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
             Ok(RuntimeFlavor::MultiThread) => block_in_place(|| self.entry.delete()),
             _ => self.entry.delete(),
         };
     }
-}
-
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> io::Result<T> + Send + 'static,
-) -> io::Result<T> {
-    let done = spawn_blocking(work).await;
-    done.unwrap_or_else(|error| Err(error.into()))
 }
 
 fn failed(doing: &str, path: &Path) -> impl Fn(io::Error) -> BackupError + use<> {
@@ -96,59 +95,68 @@ fn failed(doing: &str, path: &Path) -> impl Fn(io::Error) -> BackupError + use<>
 
 impl Folder {
     pub fn new(path: &str) -> Self {
-        Self(path.into())
+        Self {
+            root: path.into(),
+            threads: Threads::of_process(),
+        }
     }
 
     pub async fn list(&self, folder: &str) -> Result<Vec<StoredFile>, BackupError> {
-        let (root, below) = (self.0.clone(), self.0.join(folder));
+        let (root, below) = (self.root.clone(), self.root.join(folder));
         let failed = failed("list", &below);
-        let listed = blocking(move || {
+        let listed = self.threads.run(move || {
             let mut found = Vec::new();
             collect(&root, &below, &mut found)?;
             Ok(found)
         });
-        listed.await.map_err(failed)
+        Ok(listed.await.map_err(failed)?.value)
     }
 
     pub async fn read(&self, name: &str) -> Result<Option<Parts>, BackupError> {
-        let path = self.0.join(name);
-        let file = match File::open(&path).await {
+        let path = self.root.join(name);
+        let opened = path.clone();
+        let file = match self.threads.run(move || File::open(opened)).await {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(failed("read", &path)(error)),
         };
-        let parts = stream::try_unfold((file, path), |(mut file, path)| async move {
-            let mut part = BytesMut::with_capacity(PART_BYTES);
-            let read = file.read_buf(&mut part).await;
-            let read = read.map_err(failed("read", &path))?;
-            Ok::<_, BackupError>((read > 0).then(|| (part.freeze(), (file, path))))
+        let parts = stream::try_unfold((file, path), |(file, path)| async move {
+            let read = file.run(read_part).await;
+            let (file, part) = read.map_err(failed("read", &path))?.split();
+            Ok::<_, BackupError>((!part.is_empty()).then_some((part, (file, path))))
         });
         Ok(Some(parts.boxed()))
     }
 
     pub async fn create(&self, name: &str) -> Result<NewFile, BackupError> {
-        let path = self.0.join(name);
+        let path = self.root.join(name);
         // Backups that overlap may write the same table file.
         let random = RandomState::new().hash_one(name);
         let partial = format!("{name}.{random:x}{PARTIAL}");
-        let root = self.0.clone();
-        let mounted = blocking(move || tidemill_mounts::check(&root)).await;
-        mounted.map_err(failed("write to", &self.0))?;
-        let root = self.0.clone();
-        let created = blocking(move || Partial::create(&root, &partial)).await;
-        let (partial, file) = created.map_err(failed("create", &path))?;
-        Ok(NewFile {
-            file: File::from_std(file),
-            partial,
-            path,
-        })
+        let root = self.root.clone();
+        let mounted = self
+            .threads
+            .run(move || tidemill_mounts::check(&root).map(|()| root));
+        let mounted = mounted.await.map_err(failed("write to", &self.root))?;
+        let created = mounted.run(move |root| Partial::create(&root, &partial));
+        let open = Some(created.await.map_err(failed("create", &path))?);
+        Ok(NewFile { open, path })
     }
 
     pub async fn delete(&self, name: &str) -> Result<(), BackupError> {
-        let mut entry = Entry::new(&self.0, name);
-        let deleted = blocking(move || entry.delete()).await;
-        deleted.map_err(failed("delete", &self.0.join(name)))
+        let mut entry = Entry::new(&self.root, name);
+        let deleted = self.threads.run(move || entry.delete()).await;
+        deleted
+            .map(drop)
+            .map_err(failed("delete", &self.root.join(name)))
     }
+}
+
+/// Reads the next part of a file. The part is empty at the end.
+fn read_part(file: File) -> io::Result<(File, Bytes)> {
+    let mut part = Vec::with_capacity(PART_BYTES);
+    (&file).take(PART_BYTES as u64).read_to_end(&mut part)?;
+    Ok((file, part.into()))
 }
 
 /// Adds all files below `folder`, with names relative to `root`. A missing folder has none.
@@ -189,24 +197,65 @@ fn modified(metadata: &Metadata) -> i64 {
 }
 
 impl NewFile {
-    pub async fn write(&mut self, part: &[u8]) -> Result<(), BackupError> {
-        let written = self.file.write_all(part).await;
-        written.map_err(failed("write", &self.path))
+    pub async fn write(&mut self, part: Bytes) -> Result<(), BackupError> {
+        let written = self.take()?.run(move |(partial, mut file)| {
+            file.write_all(&part)?;
+            Ok((partial, file))
+        });
+        self.open = Some(written.await.map_err(failed("write", &self.path))?);
+        Ok(())
     }
 
-    pub async fn finish(self) -> Result<(), BackupError> {
-        let Self {
-            mut file,
-            partial,
-            path,
-        } = self;
-        let written = file.flush().await;
-        written.map_err(failed("write", &path))?;
-        let synced = file.sync_all().await;
-        synced.map_err(failed("sync", &path))?;
-        let failed = failed("rename to", &path);
-        blocking(move || partial.rename(&path))
-            .await
-            .map_err(failed)
+    pub async fn finish(mut self) -> Result<(), BackupError> {
+        let synced = self
+            .take()?
+            .run(|(partial, file)| file.sync_all().map(|()| partial));
+        let synced = synced.await.map_err(failed("sync", &self.path))?;
+        let failed = failed("rename to", &self.path);
+        let path = self.path;
+        let renamed = synced.run(move |partial| partial.rename(&path));
+        renamed.await.map(drop).map_err(failed)
+    }
+
+    fn take(&mut self) -> Result<Held<(Partial, File)>, BackupError> {
+        let open = self.open.take();
+        let open = open.ok_or_else(|| io::Error::other("an earlier write has failed"));
+        open.map_err(failed("write", &self.path))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::poll;
+    use rustix::fs::{CWD, Mode, mkfifoat};
+    use tidemill_types::limits::BACKUP_FOLDER_THREADS_MAX;
+    use tokio::sync::Semaphore;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn hanging_calls_keep_their_permits_when_their_callers_have_gone() {
+        static PERMITS: Semaphore = Semaphore::const_new(BACKUP_FOLDER_THREADS_MAX);
+        let dir = tempfile::tempdir().expect("a folder");
+        let folder = Folder {
+            root: dir.path().to_owned(),
+            threads: Threads(&PERMITS),
+        };
+        // Opening a pipe hangs until it has a writer.
+        let pipe = dir.path().join("pipe");
+        mkfifoat(CWD, pipe.as_path(), Mode::RUSR | Mode::WUSR).expect("a pipe");
+        for _ in 0..BACKUP_FOLDER_THREADS_MAX {
+            let mut reading = Box::pin(folder.read("pipe"));
+            assert!(poll!(&mut reading).is_pending());
+        }
+        let mut next = Box::pin(folder.create("file"));
+        let (waits, free) = (poll!(&mut next).is_pending(), PERMITS.available_permits());
+        let _writer = File::options().write(true).open(&pipe).expect("opened");
+        assert!(waits && free == 0);
+        let file = next.await.expect("created");
+        assert_eq!(file.finish().await, Ok(()));
+        // All threads must have opened the pipe before its writer is closed.
+        let all = PERMITS.acquire_many(BACKUP_FOLDER_THREADS_MAX as u32).await;
+        drop(all.expect("never closed"));
     }
 }
