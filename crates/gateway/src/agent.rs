@@ -15,6 +15,7 @@ use tidemill_leader::{
     actor::AskError,
     checks::{CheckResult, Checks, invalid},
 };
+use tidemill_node::engine::OneThread;
 use tidemill_proto::{
     convert::timestamp,
     peer::v1::{MachineJoins, MachineRenews, change_agent_request::Change},
@@ -63,11 +64,13 @@ pub fn require(node: &Node, feature: Feature) -> CheckResult<()> {
 
 /// Returns the certificates of the authorities that this node trusts. Empty if it has no certificate.
 async fn authority(node: &Node) -> CheckResult<String> {
+    static THREAD: OneThread = OneThread::new();
     let Some(files) = &node.config.tls else {
         return Ok(String::new());
     };
-    let text = tokio::fs::read_to_string(&files.ca).await;
-    let text = text.map_err(|_| {
+    let file = files.ca.clone();
+    let text = THREAD.run(move || std::fs::read_to_string(file).ok()).await;
+    let text = text.ok().flatten().ok_or_else(|| {
         AskError::Unavailable("the node cannot read the file of its authority".to_owned())
     })?;
     Ok(certificates(&text))

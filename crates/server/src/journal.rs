@@ -20,7 +20,10 @@ use tidemill_leader::{
     actor::{AskError, PartitionHandle, Supervised},
     rows::get,
 };
-use tidemill_node::{config::JournalArchive, engine::spawn_until};
+use tidemill_node::{
+    config::JournalArchive,
+    engine::{OneThread, spawn_until},
+};
 use tidemill_rows::{
     journal::{JournalHead, journal_key},
     table::JournalCutRow,
@@ -454,13 +457,10 @@ fn record_bytes(
 
 /// Returns whether both folders exist on the same disk. A network drive that hangs counts as another disk.
 async fn is_same_disk(one: &Path, other: &Path) -> bool {
-    let both = async {
-        (
-            tokio::fs::metadata(one).await,
-            tokio::fs::metadata(other).await,
-        )
-    };
-    matches!(timeout(LOOKED_EVERY, both).await, Ok((Ok(one), Ok(other))) if one.dev() == other.dev())
+    static THREAD: OneThread = OneThread::new();
+    let paths = [one, other].map(Path::to_owned);
+    let both = THREAD.run(move || paths.map(std::fs::metadata));
+    matches!(timeout(LOOKED_EVERY, both).await, Ok(Ok([Ok(one), Ok(other)])) if one.dev() == other.dev())
 }
 
 /// Returns the record after which the next file begins. Records that were removed without an archive are missing there.

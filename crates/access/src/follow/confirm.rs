@@ -6,12 +6,10 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use tidemill_leader::peer::PeerCall as _;
+use tidemill_node::engine::OneThread;
 use tidemill_proto::peer::v1::GetAccessRevisionRequest;
 use tidemill_types::TenantId;
-use tokio::{
-    task::spawn_blocking,
-    time::{Instant, sleep, sleep_until, timeout},
-};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::{PAUSE, SILENCE_MAX};
 use crate::{Access, Node, rows};
@@ -50,8 +48,9 @@ impl Revisions for Arc<Node> {
     }
 
     async fn changed_after(&self, known: u64) -> Option<BTreeSet<TenantId>> {
+        static THREAD: OneThread = OneThread::new();
         let catalog = rows::applied(&self.catalog);
-        let changed = spawn_blocking(move || {
+        let changed = THREAD.run(move || {
             let revision = rows::revision(&catalog).ok()?;
             rows::changed_tenants(&catalog, known, revision).ok()?
         });
