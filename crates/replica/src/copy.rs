@@ -42,7 +42,8 @@ impl StateCopy {
             let dir = Arc::new(dir);
             Ok::<_, StoreError>(Self { dir, checkpoint })
         };
-        run_blocking(link).await.unwrap_or_else(panicked)
+        let linked = group.shared().copying.run(link).await;
+        linked.unwrap_or_else(panicked)
     }
 
     /// Verifies the copy, and returns the list of its files. Call it once. Reads everything twice.

@@ -121,10 +121,20 @@ impl Log {
         Ok(entries)
     }
 
-    /// Returns the entries after this index, as many as fit into one message.
+    /// Returns the entries after this index, as many as fit into one message. Reads from the disk take turns, because
+    /// other nodes repeat their comparisons when they get no answer.
     pub async fn after(&self, index: u64) -> Result<Vec<Entry>, io::Error> {
         let [from, to] = [1, APPEND_ENTRIES_MAX + 1].map(|more| index.saturating_add(more));
-        Self::entries(self.read(from, to, APPEND_BYTES_MAX).await)
+        if let Some(recent) = self
+            .store
+            .read_recent(from, to, APPEND_BYTES_MAX)
+            .transpose()
+        {
+            return Self::entries(recent);
+        }
+        let store = self.store.clone();
+        let read = move || store.read(from, to, APPEND_BYTES_MAX);
+        Self::entries(self.shared.comparing.run(read).await?)
     }
 
     /// Stores what the members have acknowledged and who leads, if that has changed. Does not wait for the disk.

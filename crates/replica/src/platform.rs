@@ -38,7 +38,7 @@ mod tests {
     use futures::poll;
     use tokio::sync::oneshot;
 
-    use crate::tasks::Tasks;
+    use crate::tasks::{Tasks, Turns};
 
     // This test is not in `tasks.rs`, because the simulation compiles that file and has no blocking threads.
     #[tokio::test]
@@ -56,5 +56,26 @@ mod tests {
         drop(release);
         assert_eq!(next.await.expect("no panic"), 1);
         ended.await;
+    }
+
+    #[test]
+    fn retries_of_a_hanging_call_leave_threads_for_other_work() {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.max_blocking_threads(2).build().expect("a runtime");
+        runtime.block_on(async {
+            let turns = Turns::default();
+            let mut releases = Vec::new();
+            for _ in 0..3 {
+                let (release, released) = oneshot::channel::<()>();
+                let mut hanging = Box::pin(turns.run(move || released.blocking_recv()));
+                assert!(poll!(&mut hanging).is_pending());
+                releases.push(release);
+            }
+            // The later calls were dropped before they got a thread.
+            assert!(releases[1..].iter().all(oneshot::Sender::is_closed));
+            assert_eq!(super::run_blocking(|| 1).await.expect("no panic"), 1);
+            drop(releases);
+            assert_eq!(turns.run(|| 2).await.expect("no panic"), 2);
+        });
     }
 }

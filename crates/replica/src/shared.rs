@@ -26,6 +26,7 @@ use crate::{
     plan::Plan,
     progress::Progress,
     raft::{LogId, SnapshotMeta, Vote},
+    tasks::Turns,
 };
 
 /// An election takes less time, unless `[raft]` has longer times than usual: with the default settings, less than 2 s.
@@ -121,6 +122,12 @@ pub(crate) struct Shared {
     pub snapshots_sent: AtomicU64,
     missed_snapshots: Mutex<BTreeMap<u64, MissedSnapshots>>,
     pub snapshots_installed: AtomicU64,
+    /// For the reads that compare the log or the journal with those of another node.
+    pub comparing: Turns,
+    /// For checkpoints. The store makes only one at a time, so further threads would only wait there.
+    pub copying: Turns,
+    /// For storing the files of a snapshot that arrives.
+    pub receiving: Turns,
 }
 
 /// The snapshots that did not reach one member since the last one that did.
@@ -177,6 +184,9 @@ impl Shared {
             snapshots_sent: AtomicU64::new(0),
             missed_snapshots: Mutex::default(),
             snapshots_installed: AtomicU64::new(0),
+            comparing: Turns::default(),
+            copying: Turns::default(),
+            receiving: Turns::default(),
         }
     }
 

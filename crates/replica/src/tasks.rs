@@ -13,7 +13,7 @@ use tokio::{
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::platform::run_probe;
+use crate::platform::{run_blocking, run_probe};
 
 /// Spawns tasks that end when the replica stops, even if some code still has a handle that depends on them.
 #[derive(Clone, Default)]
@@ -80,5 +80,25 @@ impl Tasks {
     /// Completes when all tasks have ended.
     pub async fn ended(&self) {
         self.tracker.wait().await;
+    }
+}
+
+/// Runs blocking calls of one kind one at a time, even if their callers have gone. So a hanging disk blocks one thread, however
+/// often the callers try again. Unlike [probes](Tasks::probe), the calls may take long.
+#[derive(Default)]
+pub(crate) struct Turns(Arc<Mutex<()>>);
+
+impl Turns {
+    /// Waits until the earlier calls have ended, and runs `call` on a thread that may block.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        call: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, io::Error> {
+        let turn = Arc::clone(&self.0).lock_owned().await;
+        let call = move || {
+            let _turn = turn;
+            call()
+        };
+        run_blocking(call).await
     }
 }

@@ -261,8 +261,16 @@ impl RaftNetworkV2<Types> for Client {
                 .await
                 .inspect_err(|_| set_fault(None))?;
             let installing = self.shared.catching_up.install(self.target);
-            let sent =
-                snapshot::send(&self.link, self.receiver(), vote, snapshot, &self.dir, part).await;
+            let sent = snapshot::send(
+                &self.link,
+                &self.shared,
+                self.receiver(),
+                vote,
+                snapshot,
+                &self.dir,
+                part,
+            )
+            .await;
             let lasting = sent
                 .as_ref()
                 .err()

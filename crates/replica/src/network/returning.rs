@@ -22,7 +22,6 @@ use crate::{
     directory::Directory,
     group::Group,
     history::{self, Report},
-    platform::run_blocking,
     raft::{Command, LogId, Payload, Vote},
     replica_id::node_of,
 };
@@ -187,7 +186,8 @@ pub(super) async fn differs(group: &Group, request: CompareJournalRequest) -> Re
     }
     let state = group.state();
     let [from, to] = [other.seq, u64::MAX].map(|seq| journal_key(group.id(), seq));
-    match run_blocking(move || state.scan(&from, &to, 1, false)).await {
+    let scan = move || state.scan(&from, &to, 1, false);
+    match group.shared().comparing.run(scan).await {
         Ok(Ok(mut first)) => Ok(!history::continues(other, first.pop())),
         _ => Err(Status::unavailable("the journal cannot be read")),
     }

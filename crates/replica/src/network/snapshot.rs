@@ -1,6 +1,13 @@
 //! Transfers snapshots between nodes: the files of a checkpoint, sent in parts, each file with a checksum.
 
-use std::{collections::BTreeSet, io, path::Path, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    fs,
+    io::{self, Write as _},
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::{Bytes, BytesMut};
 use openraft::{
@@ -11,12 +18,7 @@ use openraft::{
 use tidemill_proto::peer::v1::{self as peer, snapshot_part::Part};
 use tidemill_store::CheckpointFile;
 use tidemill_types::PartitionId;
-use tokio::{
-    fs::File,
-    io::{AsyncReadExt, AsyncWriteExt},
-    sync::mpsc,
-    time::timeout,
-};
+use tokio::{fs::File, io::AsyncReadExt, sync::mpsc, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status, Streaming};
 
@@ -51,6 +53,7 @@ fn refused(why: &str) -> Status {
 /// Creates the files of a snapshot and sends them. Returns when the other node has installed them.
 pub(super) async fn send(
     link: &Arc<Link>,
+    shared: &Shared,
     (group, generation): (PartitionId, u32),
     vote: VoteOf<Types>,
     snapshot: SnapshotOf<Types, SnapshotSource>,
@@ -61,7 +64,9 @@ pub(super) async fn send(
         return Err(Status::internal("a received snapshot is not passed on"));
     };
     let dir = Arc::clone(dir);
-    let (made, files) = run_blocking(move || SnapshotSource::checkpoint(&state, &dir))
+    let (made, files) = shared
+        .copying
+        .run(move || SnapshotSource::checkpoint(&state, &dir))
         .await
         .and_then(|made| made)
         .map_err(|error| {
@@ -204,16 +209,15 @@ impl Incoming {
         check_room: impl Fn(u64) -> F,
     ) -> Result<SnapshotOf<Types, SnapshotSource>, Status> {
         let made = SnapshotDir::temporary(dir);
-        tokio::fs::create_dir_all(made.path())
-            .await
-            .map_err(|error| io_status(&error))?;
+        let folder = made.path().to_owned();
+        on_disk(shared, move || fs::create_dir_all(folder)).await?;
         let mut left = Bytes::new();
         let mut remaining = self.bytes();
         for file in &self.files {
             check_room(remaining).await?;
             remaining = remaining.saturating_sub(file.len);
             let path = made.path().join(&file.name);
-            let mut writer = File::create_new(&path).await.map_err(|e| io_status(&e))?;
+            let mut writer = on_disk(shared, move || fs::File::create_new(path)).await?;
             let mut checksum = 0;
             let mut missing = file.len;
             while missing > 0 {
@@ -230,16 +234,14 @@ impl Incoming {
                     .min(left.len());
                 let bytes = left.split_to(take);
                 checksum = crc32c::crc32c_append(checksum, &bytes);
-                writer.write_all(&bytes).await.map_err(|e| io_status(&e))?;
+                writer = on_disk(shared, move || writer.write_all(&bytes).map(|()| writer)).await?;
                 missing -= take as u64;
             }
             if checksum != file.checksum {
                 return Err(refused("a file's checksum does not match"));
             }
-            // `sync_all` does not return the error of the last write.
-            writer.flush().await.map_err(|error| io_status(&error))?;
             // The installed state contains a link to this file, so the file must be durable first.
-            writer.sync_all().await.map_err(|error| io_status(&error))?;
+            on_disk(shared, move || writer.sync_all()).await?;
         }
         if !left.is_empty() || next(&mut self.parts, self.part_timeout).await?.is_some() {
             return Err(refused("there are more bytes than files"));
@@ -266,6 +268,15 @@ impl Incoming {
             snapshot: SnapshotSource::Received(made),
         })
     }
+}
+
+/// Runs a call that stores a snapshot. The threads of `tokio::fs` would pile up on a hanging disk, one for each attempt of the leader.
+async fn on_disk<T: Send + 'static>(
+    shared: &Shared,
+    call: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, Status> {
+    let done = shared.receiving.run(call).await;
+    done.flatten().map_err(|error| io_status(&error))
 }
 
 async fn next(
