@@ -3,7 +3,7 @@
 mod list;
 mod upgrade;
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use data_encoding::HEXLOWER;
 use sha2::{Digest as _, Sha256};
@@ -15,7 +15,7 @@ use tidemill_leader::{
     actor::AskError,
     checks::{CheckResult, Checks, invalid},
 };
-use tidemill_node::engine::OneThread;
+use tidemill_node::engine::Turns;
 use tidemill_proto::{
     convert::timestamp,
     peer::v1::{MachineJoins, MachineRenews, change_agent_request::Change},
@@ -64,12 +64,12 @@ pub fn require(node: &Node, feature: Feature) -> CheckResult<()> {
 
 /// Returns the certificates of the authorities that this node trusts. Empty if it has no certificate.
 async fn authority(node: &Node) -> CheckResult<String> {
-    static THREAD: OneThread = OneThread::new();
+    static TURNS: LazyLock<Turns> = LazyLock::new(Turns::default);
     let Some(files) = &node.config.tls else {
         return Ok(String::new());
     };
     let file = files.ca.clone();
-    let text = THREAD.run(move || std::fs::read_to_string(file).ok()).await;
+    let text = TURNS.run(move || std::fs::read_to_string(file).ok()).await;
     let text = text.ok().flatten().ok_or_else(|| {
         AskError::Unavailable("the node cannot read the file of its authority".to_owned())
     })?;

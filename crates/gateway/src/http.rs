@@ -6,7 +6,10 @@ mod grpc_web;
 mod headers;
 mod hosts;
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{
+    net::SocketAddr,
+    sync::{Arc, LazyLock},
+};
 
 use axum::{
     Router,
@@ -19,7 +22,7 @@ use axum::{
 use serde::Serialize;
 use tidemill_access::{self as access, Access, WITHOUT_DATA};
 use tidemill_api::Method as _;
-use tidemill_node::{engine::OneThread, metrics::Metrics};
+use tidemill_node::{engine::Turns, metrics::Metrics};
 use tidemill_proto::v1::{ClusterProblem, GetStatusRequest};
 use tidemill_replica::{NO_DATA, Replica};
 use tokio_util::sync::CancellationToken;
@@ -246,7 +249,7 @@ async fn healthcheck(State(monitor): State<Arc<Monitor>>, mut headers: HeaderMap
 }
 
 async fn metrics(State(monitor): State<Arc<Monitor>>, mut headers: HeaderMap) -> Response {
-    static THREAD: OneThread = OneThread::new();
+    static TURNS: LazyLock<Turns> = LazyLock::new(Turns::default);
     if let Err(error) = monitor.check(&mut headers).await {
         let status = match error.code() {
             Code::Unauthenticated => StatusCode::UNAUTHORIZED,
@@ -257,7 +260,7 @@ async fn metrics(State(monitor): State<Arc<Monitor>>, mut headers: HeaderMap) ->
     }
     monitor.health.measure().await;
     // RocksDB looks up file sizes here and may wait for the disk.
-    let text = THREAD.run(move || {
+    let text = TURNS.run(move || {
         let store = monitor.replica.store_stats().unwrap_or_default();
         let space = monitor.replica.space();
         let stats = monitor.replica.stats();

@@ -11,10 +11,10 @@
 
 use std::{io, thread::available_parallelism, time::Duration};
 
+pub use tidemill_replica::Turns;
 use tokio::{
     runtime::{Builder, Handle, Runtime},
-    sync::Mutex,
-    task::{JoinError, JoinHandle},
+    task::JoinHandle,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -108,56 +108,4 @@ pub fn spawn_until(stop: CancellationToken, task: impl Future + Send + 'static) 
     tokio::spawn(async move {
         stop.run_until_cancelled(task).await;
     })
-}
-
-/// Runs blocking calls one at a time, even if their callers have gone. So a disk that hangs blocks one thread, however often
-/// the callers time out and try again.
-#[derive(Default)]
-pub struct OneThread(Mutex<()>);
-
-impl OneThread {
-    #[must_use]
-    pub const fn new() -> Self {
-        Self(Mutex::const_new(()))
-    }
-
-    /// Waits until the earlier calls have ended, and runs `call` on a thread that may block.
-    ///
-    /// # Errors
-    /// `call` has panicked, or the runtime is stopping.
-    pub async fn run<T: Send + 'static>(
-        &'static self,
-        call: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, JoinError> {
-        let turn = self.0.lock().await;
-        let ended = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
-            call()
-        });
-        ended.await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tokio::sync::oneshot;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn hanging_call_keeps_the_thread_when_its_caller_has_gone() {
-        static THREAD: OneThread = OneThread::new();
-        let (release, released) = oneshot::channel::<()>();
-        let (begin, begun) = oneshot::channel();
-        let caller = tokio::spawn(THREAD.run(move || {
-            let _ = begin.send(());
-            released.blocking_recv()
-        }));
-        begun.await.expect("the call has begun");
-        caller.abort();
-        assert!(caller.await.is_err());
-        assert!(THREAD.0.try_lock().is_err());
-        drop(release);
-        assert_eq!(THREAD.run(|| 1).await.expect("no panic"), 1);
-    }
 }

@@ -93,3 +93,4 @@ pub use space::SPACE_POLL;
 pub use standing::{KEEP_ONE_CLUSTER, NO_DATA};
 pub use stats::{GroupStats, PeerStats, ReplicaStats, Stall, Whereabouts};
 pub use stopping::Stopping;
+pub use tasks::Turns;

@@ -86,10 +86,13 @@ impl Tasks {
 /// Runs blocking calls of one kind one at a time, even if their callers have gone. So a hanging disk blocks one thread, however
 /// often the callers try again. Unlike [probes](Tasks::probe), the calls may take long.
 #[derive(Default)]
-pub(crate) struct Turns(Arc<Mutex<()>>);
+pub struct Turns(Arc<Mutex<()>>);
 
 impl Turns {
     /// Waits until the earlier calls have ended, and runs `call` on a thread that may block.
+    ///
+    /// # Errors
+    /// `call` has panicked, or the runtime is stopping.
     pub async fn run<T: Send + 'static>(
         &self,
         call: impl FnOnce() -> T + Send + 'static,

@@ -7,7 +7,11 @@
 mod file;
 
 use std::{
-    collections::BTreeMap, os::unix::fs::MetadataExt as _, path::Path, sync::Arc, time::Duration,
+    collections::BTreeMap,
+    os::unix::fs::MetadataExt as _,
+    path::Path,
+    sync::{Arc, LazyLock},
+    time::Duration,
 };
 
 use tidemill_backup::Archive;
@@ -22,7 +26,7 @@ use tidemill_leader::{
 };
 use tidemill_node::{
     config::JournalArchive,
-    engine::{OneThread, spawn_until},
+    engine::{Turns, spawn_until},
 };
 use tidemill_rows::{
     journal::{JournalHead, journal_key},
@@ -457,9 +461,9 @@ fn record_bytes(
 
 /// Returns whether both folders exist on the same disk. A network drive that hangs counts as another disk.
 async fn is_same_disk(one: &Path, other: &Path) -> bool {
-    static THREAD: OneThread = OneThread::new();
+    static TURNS: LazyLock<Turns> = LazyLock::new(Turns::default);
     let paths = [one, other].map(Path::to_owned);
-    let both = THREAD.run(move || paths.map(std::fs::metadata));
+    let both = TURNS.run(move || paths.map(std::fs::metadata));
     matches!(timeout(LOOKED_EVERY, both).await, Ok(Ok([Ok(one), Ok(other)])) if one.dev() == other.dev())
 }
 

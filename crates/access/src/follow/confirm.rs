@@ -3,10 +3,14 @@
 //! A tenant's deadline moves only if the table has all its changes that were committed before the leader was asked. The
 //! deadline counts from that question, so no delay makes a revoked token work for more than [`UNCONFIRMED_MAX`].
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
 use tidemill_leader::peer::PeerCall as _;
-use tidemill_node::engine::OneThread;
+use tidemill_node::engine::Turns;
 use tidemill_proto::peer::v1::GetAccessRevisionRequest;
 use tidemill_types::TenantId;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -48,9 +52,9 @@ impl Revisions for Arc<Node> {
     }
 
     async fn changed_after(&self, known: u64) -> Option<BTreeSet<TenantId>> {
-        static THREAD: OneThread = OneThread::new();
+        static TURNS: LazyLock<Turns> = LazyLock::new(Turns::default);
         let catalog = rows::applied(&self.catalog);
-        let changed = THREAD.run(move || {
+        let changed = TURNS.run(move || {
             let revision = rows::revision(&catalog).ok()?;
             rows::changed_tenants(&catalog, known, revision).ok()?
         });
