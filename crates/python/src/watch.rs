@@ -16,7 +16,7 @@
 //! - What the top of a file has started before may live on, but nobody pays for its work (`watch/rest.rs`).
 //!
 //! Runs with many busy processes get a lower priority (`watch/priority.rs`). All code together has limits of memory,
-//! sockets and threads too (`watch/total.rs`).
+//! sockets and threads too (`watch/total.rs`), and of the disk (`watch/disk/share.rs`).
 
 #![allow(
     clippy::disallowed_methods,

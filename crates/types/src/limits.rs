@@ -772,8 +772,14 @@ pub const PYTHON_BUILD_WRITTEN_BYTES_MAX: u64 = 32 * 1024 * 1024 * 1024;
 pub const PYTHON_BUILD_FILES_MAX: u64 = 500_000;
 /// Free space on the disk that Python code and its packages leave to others, besides `storage.reserve` of the node: 1 GiB.
 pub const PYTHON_FREE_BYTES_MIN: u64 = 1024 * 1024 * 1024;
-/// However full the disk is, a run may always write this number of bytes.
+/// However full the disk is, a run may write this number of bytes, unless all code together has too much.
 pub const PYTHON_WRITTEN_BYTES_MIN: u64 = 16 * 1024 * 1024;
+/// However full the disk is, all runs and loaded files of a worker together may keep this number of bytes.
+pub const PYTHON_ALL_BYTES_MIN: u64 = 64 * 1024 * 1024;
+/// However full the disk is, all runs and loaded files of a worker together may keep this number of files and folders.
+pub const PYTHON_ALL_FILES_MIN: u64 = 5_000;
+/// Maximum number of files and folders of all runs and loaded files of a worker together.
+pub const PYTHON_ALL_FILES_MAX: u64 = 1_000_000;
 /// Maximum time to load a file with Python code, including its imports.
 pub const PYTHON_LOAD_MS_MAX: u64 = 60_000;
 /// Maximum duration of each call of uv, which creates the environments: 10 minutes.

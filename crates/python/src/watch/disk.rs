@@ -6,6 +6,8 @@
 //! When a process has ended, its folder is moved to a place where the sandbox lets nobody write. So no process can add
 //! files faster than this one deletes them.
 
+mod share;
+
 use std::{
     collections::HashSet,
     ffi::{CStr, CString, OsStr},
@@ -15,10 +17,10 @@ use std::{
     },
     path::{Path, PathBuf},
     sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
+        Arc, OnceLock,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
-    thread,
+    thread::{self, Thread},
     time::{Duration, Instant},
 };
 
@@ -30,6 +32,7 @@ use tidemill_types::limits::{
     PYTHON_FOLDER_FILES_MAX, PYTHON_FREE_BYTES_MIN, PYTHON_WORKFLOW_WRITTEN_BYTES_MAX,
 };
 
+use self::share::Free;
 use super::{CHANGED, machine::written, present, wait};
 use crate::remove::{each, open, remove_at};
 
@@ -42,8 +45,14 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 const PAUSE_PER_LOOK: u32 = 10;
 /// Additional time while all code waits for its next run.
 const IDLE_PAUSE: Duration = Duration::from_secs(10);
+/// How often a pause is interrupted to read the free space, which is much cheaper than a look.
+const GLANCE_EVERY: Duration = Duration::from_millis(100);
+const IDLE_GLANCE_EVERY: Duration = Duration::from_secs(1);
 /// Maximum number of folders inside each other.
 const DEPTH_MAX: usize = 100;
+
+/// The thread that deletes folders.
+static CLEANER: OnceLock<Thread> = OnceLock::new();
 
 /// The folder of a process, which creates it.
 #[derive(Clone, Debug)]
@@ -76,7 +85,12 @@ impl Place {
 
     /// Returns how many bytes can still be written here.
     pub(super) fn room(&self) -> u64 {
-        free(self.waste.as_deref().unwrap_or(&self.path), self.keep_free)
+        free(self.on_disk(), self.keep_free)
+    }
+
+    /// Returns a folder on the same disk. The folder of a fork may not exist yet.
+    fn on_disk(&self) -> &Path {
+        self.waste.as_deref().unwrap_or(&self.path)
     }
 
     /// Returns the folder for a child of the process.
@@ -112,6 +126,8 @@ pub(super) fn available(folder: &Path) -> u64 {
 pub(super) struct Used {
     bytes: AtomicU64,
     files: AtomicU64,
+    /// Whether the process was killed to make room. Its folder must not wait until the host has noticed that.
+    is_given_up: AtomicBool,
 }
 
 impl Used {
@@ -127,11 +143,14 @@ impl Used {
 
 /// Counts files until this process ends.
 pub(super) fn watch() {
-    let mut pause = PAUSE;
+    let mut pause = Some(PAUSE);
+    let mut free = Free::default();
     loop {
-        wait(IDLE_PAUSE);
-        thread::sleep(pause);
+        if let Some(pause) = pause {
+            rest(pause, &free);
+        }
         let begun = Instant::now();
+        free = Free::now();
         for entry in present() {
             let Some(place) = &entry.place else {
                 continue;
@@ -153,15 +172,36 @@ pub(super) fn watch() {
                 entry.is_worn.store(true, Relaxed);
             }
         }
-        pause = (begun.elapsed() * PAUSE_PER_LOOK).clamp(PAUSE, PAUSE_MAX);
+        // The next look moves the folders of killed code away, so it follows at once.
+        let has_killed = share::end_largest();
+        pause = (!has_killed).then(|| (begun.elapsed() * PAUSE_PER_LOOK).clamp(PAUSE, PAUSE_MAX));
+    }
+}
+
+/// Waits until the next look is due. Code can fill a small disk within one pause, so the pause ends early then.
+fn rest(pause: Duration, free: &Free) {
+    let begun = Instant::now();
+    while begun.elapsed() < IDLE_PAUSE && !free.has_shrunk() {
+        let glanced = Instant::now();
+        wait(IDLE_GLANCE_EVERY);
+        if glanced.elapsed() < IDLE_GLANCE_EVERY {
+            // Code runs, or has just run.
+            break;
+        }
+    }
+    let begun = Instant::now();
+    thread::sleep(GLANCE_EVERY);
+    while begun.elapsed() < pause && !free.has_shrunk() {
+        thread::sleep(GLANCE_EVERY);
     }
 }
 
 /// Deletes what is not needed any more until this process ends.
 pub(super) fn clean() {
+    CLEANER.get_or_init(thread::current);
     loop {
         wait(IDLE_PAUSE);
-        thread::sleep(PAUSE);
+        thread::park_timeout(PAUSE);
         let places = present()
             .into_iter()
             .filter_map(|entry| entry.place.clone());
@@ -203,8 +243,9 @@ fn look(place: &Place, starts_runs: bool, sum: &mut Sum) -> Result<(), Errno> {
         && !of_children.is_empty()
     {
         // These are known before they are created. So what was there and is unknown now is left over.
-        let places = present();
-        let places = places.iter().filter_map(|entry| entry.place.as_ref());
+        let mut entries = present();
+        entries.retain(|entry| !entry.used.is_given_up.load(Relaxed));
+        let places = entries.iter().filter_map(|entry| entry.place.as_ref());
         let known: HashSet<&Path> = places.map(|place| &*place.path).collect();
         let names = of_children
             .iter()
@@ -214,6 +255,9 @@ fn look(place: &Place, starts_runs: bool, sum: &mut Sum) -> Result<(), Errno> {
             renameat(&root, name, CWD, waste.join(place.next().name()))?;
             // The thread that deletes it may wait.
             CHANGED.notify_all();
+            if let Some(cleaner) = CLEANER.get() {
+                cleaner.unpark();
+            }
         }
     }
     counted

@@ -9,18 +9,18 @@ use tidemill_types::limits::{PYTHON_BUILD_FILES_MAX, PYTHON_FREE_BYTES_MIN};
 
 use super::disk::{available, free};
 
-/// Installations leave one in this number of files to others, but at most as many as one of them may create.
+/// Code and installations leave one in this number of files to others, but at most as many as one installation may create.
 const ALL_PER_RESERVED: u64 = 10;
 
 /// The files of a disk. Both numbers are 0 if it does not count them, as with Btrfs.
 #[derive(Default)]
-struct Disk {
+pub(super) struct Disk {
     used: u64,
     free: u64,
 }
 
 impl Disk {
-    fn of(folder: &Path) -> Self {
+    pub(super) fn of(folder: &Path) -> Self {
         statvfs(folder).map_or_else(
             |_| Self::default(),
             |disk| Self {
@@ -30,12 +30,19 @@ impl Disk {
         )
     }
 
+    /// Returns the number of free files. `None` if the disk does not count them.
+    pub(super) fn free(&self) -> Option<u64> {
+        (self.used > 0 || self.free > 0).then_some(self.free)
+    }
+
+    /// Returns the number of files that must stay free for others.
+    pub(super) fn reserved(&self) -> u64 {
+        (self.used.saturating_add(self.free) / ALL_PER_RESERVED).min(PYTHON_BUILD_FILES_MAX)
+    }
+
     /// Returns how many files an installation may create. `None` if others need all that are left.
     fn room(&self) -> Option<u64> {
-        let reserved = self.used.saturating_add(self.free) / ALL_PER_RESERVED;
-        let room = self
-            .free
-            .checked_sub(reserved.min(PYTHON_BUILD_FILES_MAX))?;
+        let room = self.free.checked_sub(self.reserved())?;
         Some(room.min(PYTHON_BUILD_FILES_MAX))
     }
 }

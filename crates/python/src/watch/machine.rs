@@ -419,14 +419,19 @@ pub(super) fn has_more_watches(ids: impl Iterator<Item = u32>, most: u64) -> boo
 /// Returns the size on the disk of the deleted files that these processes keep open. [`written`] may lack it: the kernel forgets
 /// the count of a child whose parent ignores `SIGCHLD`.
 pub(super) fn deleted_bytes(ids: impl Iterator<Item = u32>) -> u64 {
+    deleted_blocks(ids).iter().sum::<u64>() * 512
+}
+
+/// Returns the number of blocks of each deleted file or folder that these processes keep open. A block has 512 bytes.
+pub(super) fn deleted_blocks(ids: impl Iterator<Item = u32>) -> Vec<u64> {
     let files = ids
         .flat_map(descriptors)
         .filter_map(|(_, file)| fs::metadata(file.path()).ok());
-    let deleted = files.filter(|file| file.is_file() && file.nlink() == 0);
+    let deleted = files.filter(|file| file.nlink() == 0);
     let blocks: HashMap<_, _> = deleted
         .map(|file| ((file.dev(), file.ino()), file.blocks()))
         .collect();
-    blocks.values().sum::<u64>() * 512
+    blocks.into_values().collect()
 }
 
 /// Returns whether a process keeps files whose size nobody can measure: they wait in a socket, or they are deleted from this

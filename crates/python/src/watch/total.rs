@@ -75,9 +75,7 @@ impl Total {
         let mut ended = BTreeMap::new();
         let mut end = |indexes: Vec<usize>, is_memory: bool, subject: &str, amount: String| {
             for index in indexes {
-                let message = format!(
-                    "had the most {subject} of the account with the most, when all code on this machine {amount}"
-                );
+                let message = reason(subject, &amount);
                 ended.insert(index, Excess { is_memory, message });
             }
         };
@@ -108,6 +106,13 @@ impl Total {
         end(indexes, true, "memory", amount);
         ended
     }
+}
+
+/// Returns why a process was ended for the sum of all code. It follows the name of the process in a sentence.
+pub(super) fn reason(subject: &str, amount: &str) -> String {
+    format!(
+        "had the most {subject} of the account with the most, when all code on this machine {amount}"
+    )
 }
 
 /// The maximum of a sum over all processes of code.
@@ -175,7 +180,7 @@ fn ports() -> Option<u64> {
 
 /// Returns the indexes of the sizes without which the others fit. Each is the largest one of the group that has the most then,
 /// so that many small runs of one account cannot end the large run of another.
-fn largest(sizes: impl Iterator<Item = (u64, u64)>, most: u64) -> Vec<usize> {
+pub(super) fn largest(sizes: impl Iterator<Item = (u64, u64)>, most: u64) -> Vec<usize> {
     let mut groups: BTreeMap<u64, Vec<(u64, usize)>> = BTreeMap::new();
     for (index, (group, size)) in sizes.enumerate() {
         groups.entry(group).or_default().push((size, index));

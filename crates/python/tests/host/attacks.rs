@@ -211,6 +211,39 @@ async fn run_with_many_files_ends_when_the_disk_is_nearly_full() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn loaded_files_cannot_fill_the_disk_together() {
+    // Hosts in one process share a limit if they leave the same space free, so no other test has this number.
+    let workshop = Workshop::with(false, env!("CARGO_BIN_EXE_python-unconfined"), u64::MAX - 1);
+    let file = |group: &str, number: u32, open: &str, mib: u32| Code {
+        group: group.into(),
+        ..code(&format!(
+            "import os, tempfile  # {number}\nFOLDER = os.getcwd()\nFILE = {open}\n\
+             FILE.write(b'x' * ({mib} << 20)); FILE.flush()\n\
+             def workflow(settings): return [os.getppid(), FOLDER]"
+        ))
+    };
+    let innocent = file("default", 0, "open('file', 'wb')", 1);
+    let before = data(&workshop.run(&innocent, Value::Null).await);
+    let largest = file("staging", 1, "open('file', 'wb')", 15);
+    let ended = data(&workshop.run(&largest, Value::Null).await);
+    for number in 2..6 {
+        let other = file("staging", number, "tempfile.TemporaryFile(dir='.')", 13);
+        let loaded = workshop
+            .host
+            .load(&workshop.environment, &other, MEMORY_MIB);
+        loaded.await.expect("it is not the largest");
+    }
+    wait_for_end(&ended[0]).await;
+    let folder = Path::new(ended[1].as_str().expect("a path"));
+    let since = Instant::now();
+    while folder.exists() {
+        assert!(since.elapsed().as_secs() < 30, "the folder stays");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    assert_eq!(data(&workshop.run(&innocent, Value::Null).await), before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn run_that_hides_files_ends_when_the_disk_is_nearly_full() {
     for hide in [
         "pair = socket.socketpair(); socket.send_fds(pair[0], [b'x'], [file.fileno()])",

@@ -1,0 +1,232 @@
+//! Limits the bytes and the files that all code together keeps on a disk.
+//!
+//! The limits of one run do not protect the node, because a worker has hundreds of loaded files, each with a folder. So code
+//! is ended as in `watch/total.rs`: the account with the most loses its largest run or loaded file.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
+
+use tidemill_types::limits::{
+    PYTHON_ALL_BYTES_MIN, PYTHON_ALL_FILES_MAX, PYTHON_ALL_FILES_MIN, PYTHON_FREE_BYTES_MIN,
+};
+
+use super::{Sum, available};
+use crate::watch::{
+    Entry, Excess, MIB,
+    inodes::Disk,
+    machine::{self, Machine, deleted_blocks, shown_by},
+    present,
+    total::{largest, reason},
+};
+
+/// Code keeps this many quarters of the room that it could use. The rest is for the next run of another account, and for the
+/// writes between two looks.
+const QUARTERS: u64 = 3;
+/// The next look is due when a disk has lost one in this number of its free bytes or files.
+const FREE_PER_LOST: u64 = 8;
+
+/// The free bytes and files of the disks with code, at one time.
+#[derive(Default)]
+pub(super) struct Free(Vec<(PathBuf, Space)>);
+
+impl Free {
+    pub(super) fn now() -> Self {
+        let entries = present();
+        let disks = by_disk(&entries).into_iter();
+        let free = disks
+            .map(|((_, keep_free), (folder, _))| (folder.to_owned(), Space::of(folder, keep_free)));
+        Self(free.collect())
+    }
+
+    /// Returns whether a disk has filled up so much since then that the next look must not wait.
+    pub(super) fn has_shrunk(&self) -> bool {
+        let mut disks = self.0.iter();
+        disks.any(|(folder, then)| Space::of(folder, then.keep_free).is_far_below(then))
+    }
+}
+
+/// Kills code until the rest fits on its disk, and marks its folders for deletion. Returns whether it has killed any.
+pub(super) fn end_largest() -> bool {
+    let machine = Machine::look();
+    let mut ended = Vec::new();
+    for ((_, keep_free), (folder, indexes)) in by_disk(&machine.entries) {
+        let held = indexes.iter().map(|&index| {
+            let group = machine.entries[index].allowance.group;
+            (group, held_by(index, &machine))
+        });
+        let held: Vec<(u64, Sum)> = held.collect();
+        for (position, message) in Space::of(folder, keep_free).too_much(&held) {
+            let entry = &machine.entries[indexes[position]];
+            // It counts until its folder is gone, so that no other code ends in its place.
+            if entry.used.is_given_up.swap(true, Relaxed) {
+                continue;
+            }
+            tracing::warn!(
+                process = entry.process.get(),
+                reason = message,
+                "killing Python code"
+            );
+            let is_memory = false;
+            let _ = entry.excess.set(Excess { is_memory, message });
+            entry.is_worn.store(true, Relaxed);
+            ended.push(entry);
+        }
+    }
+    if !ended.is_empty() {
+        machine::end(Machine::look, |machine| {
+            let members = ended.iter().flat_map(|entry| machine.members_of(entry));
+            members.collect()
+        });
+    }
+    !ended.is_empty()
+}
+
+/// A device, and the bytes that others need on it.
+type Key = (u64, u64);
+
+/// Returns a folder on each disk, and the indexes of the entries that write to this disk.
+fn by_disk(entries: &[Arc<Entry>]) -> BTreeMap<Key, (&Path, Vec<usize>)> {
+    let mut disks = BTreeMap::new();
+    for (index, entry) in entries.iter().enumerate() {
+        if let Some(place) = &entry.place
+            && let Ok(folder) = fs::metadata(place.on_disk())
+        {
+            let disk = disks.entry((folder.dev(), place.keep_free));
+            let (_, indexes) = disk.or_insert_with(|| (place.on_disk(), Vec::new()));
+            indexes.push(index);
+        }
+    }
+    disks
+}
+
+/// Returns the files in the folder of an entry, together with the deleted ones that it keeps open.
+fn held_by(index: usize, machine: &Machine) -> Sum {
+    let members = machine.members[index].iter();
+    let deleted = deleted_blocks(members.map(|id| shown_by(*id, &machine.seen[id]).0));
+    let used = &machine.entries[index].used;
+    Sum {
+        bytes: used.bytes() + deleted.iter().sum::<u64>() * 512,
+        files: used.files() + deleted.len() as u64,
+    }
+}
+
+/// The free bytes and files of a disk.
+struct Space {
+    bytes: u64,
+    keep_free: u64,
+    files: u64,
+    /// The files that others need.
+    reserved: u64,
+}
+
+impl Space {
+    fn of(folder: &Path, keep_free: u64) -> Self {
+        let disk = Disk::of(folder);
+        Self {
+            bytes: available(folder),
+            keep_free,
+            files: disk.free().unwrap_or(u64::MAX),
+            reserved: disk.reserved(),
+        }
+    }
+
+    fn is_far_below(&self, earlier: &Self) -> bool {
+        let is_below = |now: u64, then: u64| now < then - then / FREE_PER_LOST;
+        is_below(self.bytes, earlier.bytes) || is_below(self.files, earlier.files)
+    }
+
+    /// Gets the group and the files of each entry. Returns the positions of those that must end, each with its reason.
+    fn too_much(&self, held: &[(u64, Sum)]) -> BTreeMap<usize, String> {
+        let share = |held: u64, free: u64, of_others: u64| {
+            held.saturating_add(free).saturating_sub(of_others) / 4 * QUARTERS
+        };
+        let mut ended = BTreeMap::new();
+
+        let files = held.iter().map(|(group, sum)| (*group, sum.files));
+        let all: u64 = files.clone().map(|(_, files)| files).sum();
+        let most = share(all, self.files, self.reserved);
+        let most = most.clamp(PYTHON_ALL_FILES_MIN, PYTHON_ALL_FILES_MAX);
+        for position in largest(files, most) {
+            let amount = format!("had more than {most}");
+            ended.insert(position, reason("files and folders", &amount));
+        }
+
+        let bytes = held.iter().map(|(group, sum)| (*group, sum.bytes));
+        let all: u64 = bytes.clone().map(|(_, bytes)| bytes).sum();
+        let of_others = self.keep_free.saturating_add(PYTHON_FREE_BYTES_MIN);
+        let most = share(all, self.bytes, of_others).max(PYTHON_ALL_BYTES_MIN);
+        for position in largest(bytes, most) {
+            let amount = format!("had more than {} MiB", most / MIB);
+            ended.insert(position, reason("data on the disk", &amount));
+        }
+        ended
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const EMPTY: Space = Space {
+        bytes: u64::MAX,
+        keep_free: 256 * MIB,
+        files: u64::MAX,
+        reserved: 26_000,
+    };
+
+    fn ended(space: &Space, held: &[(u64, u64, u64)]) -> Vec<usize> {
+        let held = held.iter().map(|&(group, mib, files)| {
+            let bytes = mib * MIB;
+            (group, Sum { bytes, files })
+        });
+        let held: Vec<(u64, Sum)> = held.collect();
+        space.too_much(&held).into_keys().collect()
+    }
+
+    #[test]
+    fn account_with_the_most_bytes_leaves_a_quarter_of_the_room() {
+        // The first account has the largest folder, and the second has the most.
+        let held = [(1, 50, 1), (2, 30, 1), (2, 40, 1), (2, 30, 1)];
+        let with_room = |mib: u64| Space {
+            bytes: EMPTY.keep_free + PYTHON_FREE_BYTES_MIN + mib * MIB,
+            ..EMPTY
+        };
+        assert_eq!(ended(&with_room(50), &held), [0; 0]);
+        assert_eq!(ended(&with_room(49), &held), [2]);
+        let full = Space { bytes: 0, ..EMPTY };
+        assert_eq!(ended(&full, &[(1, 1, 1), (2, 63, 1)]), [0; 0]);
+        assert_eq!(ended(&full, &[(1, 1, 1), (2, 64, 1)]), [1]);
+    }
+
+    #[test]
+    fn account_with_the_most_files_leaves_a_quarter_of_the_room() {
+        let held = [(1, 0, 50_000), (2, 0, 30_000), (2, 0, 40_000)];
+        let with_free = |files: u64| Space { files, ..EMPTY };
+        assert_eq!(ended(&with_free(66_000), &held), [0; 0]);
+        assert_eq!(ended(&with_free(65_999), &held), [2]);
+        for (space, most) in [
+            (with_free(0), PYTHON_ALL_FILES_MIN),
+            (EMPTY, PYTHON_ALL_FILES_MAX),
+        ] {
+            assert_eq!(ended(&space, &[(1, 0, 1), (2, 0, most - 1)]), [0; 0]);
+            assert_eq!(ended(&space, &[(1, 0, 1), (2, 0, most)]), [1]);
+        }
+    }
+
+    #[test]
+    fn disk_that_fills_up_fast_is_noticed() {
+        let space = |bytes: u64, files: u64| Space {
+            bytes,
+            files,
+            ..EMPTY
+        };
+        assert!(!space(700, 70).is_far_below(&space(800, 80)));
+        assert!(space(699, 80).is_far_below(&space(800, 80)));
+        assert!(space(800, 69).is_far_below(&space(800, 80)));
+    }
+}
