@@ -404,16 +404,21 @@ pub(super) fn network_sockets(id: u32) -> u64 {
 /// Returns whether these processes wait for more events with epoll than this. The kernel has one limit for all processes of a
 /// user, and without a free watch the node could accept no connection.
 pub(super) fn has_more_watches(ids: impl Iterator<Item = u32>, most: u64) -> bool {
+    let mut sum = 0;
+    ids.flat_map(watches).any(|count| {
+        sum += count;
+        sum > most
+    })
+}
+
+/// Returns the number of watches of each epoll that a process has open.
+pub(super) fn watches(id: u32) -> impl Iterator<Item = u64> {
     let is_epoll = |link: &fs::DirEntry| {
         fs::read_link(link.path()).is_ok_and(|to| to == Path::new("anon_inode:[eventpoll]"))
     };
-    let mut watches = 0;
-    ids.flat_map(descriptors)
-        .filter(|(_, link)| is_epoll(link))
-        .any(|(id, link)| {
-            watches += description(id, &link).matches("tfd:").count() as u64;
-            watches > most
-        })
+    descriptors(id)
+        .filter(move |(_, link)| is_epoll(link))
+        .map(|(id, link)| description(id, &link).matches("tfd:").count() as u64)
 }
 
 /// Returns the size on the disk of the deleted files that these processes keep open. [`written`] may lack it: the kernel forgets

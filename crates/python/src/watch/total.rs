@@ -1,4 +1,4 @@
-//! Limits the memory, the sockets and the threads of all code together.
+//! Limits the memory, the sockets, the threads, the open files and the watches of epoll of all code together.
 //!
 //! Each file chooses its own limit. Without this one, the kernel would end processes when the machine runs out of memory: a
 //! single large one instead of the many small ones of a run, and in a container of Kubernetes all of them, also the node.
@@ -16,10 +16,11 @@ use std::{
 };
 
 use rustix::process::{Resource, getrlimit};
+use tidemill_types::limits::PYTHON_FILES_MAX;
 
 use super::{
-    Excess, MIB, PAUSE_PER_LOOK,
-    machine::{Machine, Seen, memory, network_sockets, open_files, page_tables, shown_by},
+    Excess, MIB, PAUSE_PER_LOOK, WATCHES_PER_FILE,
+    machine::{Machine, Seen, memory, network_sockets, open_files, page_tables, shown_by, watches},
 };
 
 /// Code gets this many quarters of the memory. The rest is for the node and the system.
@@ -36,6 +37,10 @@ const USUAL_PROCESS_IDS: u64 = 32_768;
 const THREAD_QUARTERS: u64 = 3;
 /// A program that this process starts needs up to two threads here, and a keeper. They count for the program.
 const THREADS_PER_PROGRAM: u64 = 3;
+/// Code gets one in this number of the open files and of the watches that the kernel allows. A node has up to two workers.
+const ALLOWED_PER_USED: u64 = 3;
+/// By default, Linux allows a user at least one watch for this number of bytes of memory. Our systemd unit hides the setting.
+const USUAL_BYTES_PER_WATCH: u64 = 6_000;
 
 /// The name of a controller of control groups, and the files with its limit in versions 1 and 2.
 struct Controller {
@@ -56,6 +61,8 @@ pub(super) struct Total {
     bytes: Limit,
     sockets: Limit,
     threads: Limit,
+    files: Limit,
+    watches: Limit,
 }
 
 impl Total {
@@ -63,10 +70,16 @@ impl Total {
         let system = rustix::system::sysinfo();
         let of_machine = system.totalram.saturating_mul(system.mem_unit.into());
         let of_container = limit_of_container(&MEMORY);
+        // Our systemd unit hides this setting, but systemd also removes the limit.
+        let files = number_in("/proc/sys/fs/file-max").unwrap_or(u64::MAX);
+        let watches = number_in("/proc/sys/fs/epoll/max_user_watches")
+            .unwrap_or(of_machine / USUAL_BYTES_PER_WATCH);
         Self {
             bytes: Limit::new(of_machine.min(of_container.unwrap_or(u64::MAX)) / 4 * QUARTERS),
             sockets: Limit::new(ports().unwrap_or(USUAL_PORTS) / PORTS_PER_SOCKET),
             threads: Limit::new(threads_max() / 4 * THREAD_QUARTERS),
+            files: Limit::new(files / ALLOWED_PER_USED),
+            watches: Limit::new(watches / ALLOWED_PER_USED),
         }
     }
 
@@ -92,9 +105,20 @@ impl Total {
         let amount = format!("had more than {}", self.threads.most);
         end(indexes, false, "processes and threads", amount);
 
-        let rough = |id: u32, _: &Seen| open_files(id);
+        let files = |id: u32, _: &Seen| open_files(id);
+        let indexes = self.files.too_much(machine, &files, &files);
+        let amount = format!("had more than {}", self.files.most);
+        end(indexes, false, "open files", amount);
+
+        // A process with more watches is ended by the limit of its run.
+        let rough = |_: u32, _: &Seen| WATCHES_PER_FILE * PYTHON_FILES_MAX;
+        let exact = |id: u32, _: &Seen| watches(id).sum::<u64>();
+        let indexes = self.watches.too_much(machine, &rough, &exact);
+        let amount = format!("had more than {}", self.watches.most);
+        end(indexes, false, "watches of epoll", amount);
+
         let exact = |id: u32, _: &Seen| network_sockets(id);
-        let indexes = self.sockets.too_much(machine, &rough, &exact);
+        let indexes = self.sockets.too_much(machine, &files, &exact);
         let amount = format!("had more than {}", self.sockets.most);
         end(indexes, false, "sockets", amount);
 
@@ -266,6 +290,8 @@ mod tests {
                 bytes: Limit::new(u64::MAX),
                 sockets: Limit::new(u64::MAX),
                 threads: Limit::new(most),
+                files: Limit::new(u64::MAX),
+                watches: Limit::new(u64::MAX),
             };
             total.too_much(&machine).into_keys().collect::<Vec<_>>()
         };
@@ -273,6 +299,31 @@ mod tests {
         assert_eq!(ended(all), [0; 0]);
         assert_eq!(ended(all - 1), [4]);
         assert_eq!(ended(all - 41), [4, 5]);
+    }
+
+    #[tokio::test]
+    async fn open_files_and_watches_of_all_code_are_limited() {
+        // This process stands for code. The runtime watches both sockets with epoll.
+        let _sockets = tokio::net::UnixStream::pair().expect("sockets");
+        let id = std::process::id();
+        let seen = Seen::read(id).expect("it is shown");
+        let entry = Entry::new(seen.parent, Allowance::run(512), None);
+        entry.process.set(id).expect("empty");
+        let machine = Machine::new(HashMap::from([(id, seen)]), vec![Arc::new(entry)]);
+        let reason = |files: u64, watches: u64| {
+            let mut total = Total {
+                bytes: Limit::new(u64::MAX),
+                sockets: Limit::new(u64::MAX),
+                threads: Limit::new(u64::MAX),
+                files: Limit::new(files),
+                watches: Limit::new(watches),
+            };
+            let excess = total.too_much(&machine).remove(&0);
+            excess.map(|excess| excess.message).unwrap_or_default()
+        };
+        assert_eq!(reason(10_000, 10_000), "");
+        assert!(reason(1, 10_000).contains("the most open files"));
+        assert!(reason(10_000, 1).contains("the most watches of epoll"));
     }
 
     #[test]
