@@ -393,12 +393,23 @@ fn descriptors(id: u32) -> impl Iterator<Item = (u32, fs::DirEntry)> {
 
 /// Returns the number of TCP and UDP sockets of a process. Unix sockets, such as those of each run, need no port.
 pub(super) fn network_sockets(id: u32) -> u64 {
-    let needs_port = |link: &fs::DirEntry| {
+    sockets(id, &["TCP", "UDP"])
+}
+
+/// Returns the number of sockets of a process whose protocol has a name that begins with one of these.
+pub(super) fn sockets(id: u32, protocols: &[&str]) -> u64 {
+    let is_meant = |link: &fs::DirEntry| {
         let mut name = [0_u8; 32];
         let found = getxattr(link.path(), "system.sockprotoname", &mut name[..]);
-        found.is_ok() && (name.starts_with(b"TCP") || name.starts_with(b"UDP"))
+        found.is_ok() && protocols.iter().any(|it| name.starts_with(it.as_bytes()))
     };
-    descriptors(id).filter(|(_, link)| needs_port(link)).count() as u64
+    descriptors(id).filter(|(_, link)| is_meant(link)).count() as u64
+}
+
+/// Returns the number of ends of pipes that a process has open, with or without a name.
+pub(super) fn pipes(id: u32) -> u64 {
+    let files = descriptors(id).filter_map(|(_, link)| fs::metadata(link.path()).ok());
+    files.filter(|file| file.file_type().is_fifo()).count() as u64
 }
 
 /// Returns whether these processes wait for more events with epoll than this. The kernel has one limit for all processes of a

@@ -20,7 +20,10 @@ use tidemill_types::limits::PYTHON_FILES_MAX;
 
 use super::{
     Excess, MIB, PAUSE_PER_LOOK, WATCHES_PER_FILE,
-    machine::{Machine, Seen, memory, network_sockets, open_files, page_tables, shown_by, watches},
+    machine::{
+        Machine, Seen, memory, network_sockets, open_files, page_tables, pipes, shown_by, sockets,
+        watches,
+    },
 };
 
 /// Code gets this many quarters of the memory. The rest is for the node and the system.
@@ -41,6 +44,16 @@ const THREADS_PER_PROGRAM: u64 = 3;
 const ALLOWED_PER_USED: u64 = 3;
 /// By default, Linux allows a user at least one watch for this number of bytes of memory. Our systemd unit hides the setting.
 const USUAL_BYTES_PER_WATCH: u64 = 6_000;
+/// The default of Linux for the buffer of a socket. Our systemd unit hides the setting.
+const USUAL_BUFFER_BYTES: u64 = 212_992;
+/// Code cannot enlarge a buffer (`sandbox/calls.rs`), but the kernel adds a whole message to one that is nearly full. We measured
+/// 2.5 buffers in one socket.
+const BUFFERS_PER_SOCKET: u64 = 3;
+/// The size of a pipe, which code cannot change either.
+const PAGES_PER_PIPE: u64 = 16;
+/// Each run and loaded file needs up to this number of Unix sockets, and of ends of pipes, to talk to the host. They are nearly
+/// empty, so they do not count. Otherwise, idle files would seem to fill a small machine.
+const OWN_ENDS: u64 = 4;
 
 /// The name of a controller of control groups, and the files with its limit in versions 1 and 2.
 struct Controller {
@@ -63,6 +76,8 @@ pub(super) struct Total {
     threads: Limit,
     files: Limit,
     watches: Limit,
+    /// The most memory that can wait in one Unix socket.
+    socket_bytes: u64,
 }
 
 impl Total {
@@ -74,7 +89,9 @@ impl Total {
         let files = number_in("/proc/sys/fs/file-max").unwrap_or(u64::MAX);
         let watches = number_in("/proc/sys/fs/epoll/max_user_watches")
             .unwrap_or(of_machine / USUAL_BYTES_PER_WATCH);
+        let buffer = number_in("/proc/sys/net/core/wmem_default").unwrap_or(USUAL_BUFFER_BYTES);
         Self {
+            socket_bytes: buffer * BUFFERS_PER_SOCKET,
             bytes: Limit::new(of_machine.min(of_container.unwrap_or(u64::MAX)) / 4 * QUARTERS),
             sockets: Limit::new(ports().unwrap_or(USUAL_PORTS) / PORTS_PER_SOCKET),
             threads: Limit::new(threads_max() / 4 * THREAD_QUARTERS),
@@ -122,9 +139,22 @@ impl Total {
         let amount = format!("had more than {}", self.sockets.most);
         end(indexes, false, "sockets", amount);
 
+        // `/proc` does not show how much waits in a Unix socket or a pipe, so each counts as full.
+        let socket_bytes = self.socket_bytes;
+        let pipe_bytes = PAGES_PER_PIPE * rustix::param::page_size() as u64;
+        let buffers = |id: u32| {
+            let own = if watched.contains(&id) { OWN_ENDS } else { 0 };
+            // A process keeps one socket for each run or loaded file that it has forked.
+            let leashes = machine.children.get(&id).copied().unwrap_or_default();
+            sockets(id, &["UNIX"]).saturating_sub(own + leashes) * socket_bytes
+                + pipes(id).saturating_sub(own) * pipe_bytes
+        };
         // Forks share most of their memory, so the resident bytes are too many.
-        let rough = |_: u32, seen: &Seen| seen.resident;
-        let exact = |id: u32, seen: &Seen| memory(id).unwrap_or(seen.resident) + page_tables(id);
+        let rough =
+            |id: u32, seen: &Seen| seen.resident + open_files(id) * socket_bytes.max(pipe_bytes);
+        let exact = |id: u32, seen: &Seen| {
+            memory(id).unwrap_or(seen.resident) + page_tables(id) + buffers(id)
+        };
         let indexes = self.bytes.too_much(machine, &rough, &exact);
         let amount = format!("needed more than {} MiB", self.bytes.most / MIB);
         end(indexes, true, "memory", amount);
@@ -259,7 +289,13 @@ fn number_in(file: impl AsRef<Path>) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use std::{collections::HashMap, sync::Arc};
+    use std::{
+        collections::HashMap,
+        io::{Read as _, Write as _},
+        os::{fd::OwnedFd, unix::net::UnixStream},
+        process::Command,
+        sync::Arc,
+    };
 
     use super::*;
     use crate::watch::{Allowance, Entry};
@@ -292,6 +328,7 @@ mod tests {
                 threads: Limit::new(most),
                 files: Limit::new(u64::MAX),
                 watches: Limit::new(u64::MAX),
+                socket_bytes: 0,
             };
             total.too_much(&machine).into_keys().collect::<Vec<_>>()
         };
@@ -317,6 +354,7 @@ mod tests {
                 threads: Limit::new(u64::MAX),
                 files: Limit::new(files),
                 watches: Limit::new(watches),
+                socket_bytes: 0,
             };
             let excess = total.too_much(&machine).remove(&0);
             excess.map(|excess| excess.message).unwrap_or_default()
@@ -324,6 +362,44 @@ mod tests {
         assert_eq!(reason(10_000, 10_000), "");
         assert!(reason(1, 10_000).contains("the most open files"));
         assert!(reason(10_000, 1).contains("the most watches of epoll"));
+    }
+
+    #[test]
+    fn unix_sockets_count_as_memory_except_those_that_all_code_needs() {
+        let (mut here, there) = UnixStream::pair().expect("sockets");
+        let end = || OwnedFd::from(there.try_clone().expect("a copy"));
+        // The shell has three sockets at first, and six after it has read a line.
+        let script = "echo; read line; exec 3<&0 4<&0 5<&0; echo; read line";
+        let mut shell = Command::new("/bin/sh");
+        shell
+            .args(["-c", script])
+            .stdin(end())
+            .stdout(end())
+            .stderr(end());
+        let mut child = shell.spawn().expect("started");
+        let id = child.id();
+        let is_ended = || {
+            let seen = Seen::read(id).expect("it is shown");
+            let entry = Entry::new(seen.parent, Allowance::run(512), None);
+            entry.process.set(id).expect("empty");
+            let machine = Machine::new(HashMap::from([(id, seen)]), vec![Arc::new(entry)]);
+            let mut total = Total {
+                bytes: Limit::new(100 * MIB),
+                socket_bytes: 100 * MIB,
+                ..Total::new()
+            };
+            total
+                .too_much(&machine)
+                .remove(&0)
+                .is_some_and(|excess| excess.is_memory)
+        };
+        here.read_exact(&mut [0]).expect("it runs");
+        assert!(!is_ended());
+        here.write_all(b"\n").expect("it reads");
+        here.read_exact(&mut [0]).expect("it has more sockets");
+        assert!(is_ended());
+        drop(here);
+        child.wait().expect("it ends");
     }
 
     #[test]
