@@ -188,12 +188,19 @@ async fn lock_out_during_renames(oih: &mut Oih, token: &str) -> Result<()> {
 /// A flow gets another owner, and lists find it by its owners.
 async fn change_owners(oih: &mut Oih, token: &str) -> Result<()> {
     let node = json!({ "id": "a", "componentId": "log", "function": "write" });
-    let flow = json!({
+    let mut flow = json!({
         "name": "owned",
+        "tenant": "acme",
         "graph": { "nodes": [node] },
         // An exported flow has owners that do not exist here.
         "owners": [{ "id": "5f5e1000aabbccddeeff0011", "type": "user" }],
     });
+    let (status, error) = oih.call("POST /flows", token, flow.clone()).await?;
+    ensure!(
+        status == 400,
+        "only an export may name another tenant: {error}"
+    );
+    flow["id"] = "5ca5c44c187c040010a9bb8b".into();
     let (status, created) = oih.call("POST /flows", token, flow).await?;
     ensure!(status == 201, "{status} {created}");
     let own = json!([{ "id": "ada", "type": "user" }, { "id": "default", "type": "tenant" }]);
@@ -206,6 +213,8 @@ async fn change_owners(oih: &mut Oih, token: &str) -> Result<()> {
     let line = format!("PATCH /flows/{id}");
     let (status, error) = oih.call(&line, token, wrong).await?;
     ensure!(status == 400, "{status} {error}");
+    let (status, error) = oih.call(&line, token, json!({ "tenant": "acme" })).await?;
+    ensure!(status == 400, "a flow stays in its tenant: {error}");
     let owners = json!({ "owners": [bob, { "id": "default", "type": "tenant" }] });
     let changed = oih.ok(&line, token, owners).await?;
     let owners = changed["data"]["owners"].as_array();

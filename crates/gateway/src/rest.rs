@@ -50,7 +50,7 @@ use tokio::time::timeout;
 
 pub(super) use self::{
     answer::HttpError,
-    owners::tenant,
+    owners::{require_own, tenant},
     query::Query,
     shape::{flow_id, time},
 };

@@ -26,7 +26,7 @@ use crate::{
     Caller, answer,
     json::JsonList,
     parts,
-    rest::{Answer, HttpError, Query, body, keep, part_id, request_id, tenant, time},
+    rest::{Answer, HttpError, Query, body, keep, part_id, request_id, require_own, tenant, time},
 };
 
 /// What OIH knows about a person. Tidemill keeps it as labels of the user.
@@ -498,10 +498,7 @@ pub(super) fn update(resource: &mut Resource, body: &Value, tenant: &str) -> Res
     check_types(body)?;
     let key = spec.as_ref().map_or("name", name_key);
     for (key, own) in [(key, name.as_str()), ("tenant", tenant)] {
-        let text = body[key].as_str().unwrap_or_default();
-        if !text.is_empty() && text.to_lowercase() != own.to_lowercase() {
-            return Err(HttpError::bad(format!("{key} must be {own:?}")));
-        }
+        require_own(key, body.get(key), own)?;
     }
     match spec {
         Some(Spec::User(user)) => {

@@ -30,7 +30,7 @@ use crate::{
     Caller, answer,
     json::{Json, JsonList},
     parts,
-    rest::{Answer, HttpError, Query, body, keep, request_id, tenant, time},
+    rest::{Answer, HttpError, Query, body, keep, request_id, require_own, tenant, time},
 };
 
 const KIND: &str = "connection";
@@ -142,7 +142,7 @@ pub(super) async fn create(caller: Caller, uri: Uri, headers: HeaderMap, content
         spec: Some(Connection::default().into()),
         ..Resource::default()
     };
-    update(&mut resource, &body, Collection::of(&uri))?;
+    update(&mut resource, &body, Collection::of(&uri), &tenant(&caller))?;
     let request = ApplyResourceRequest {
         resource: Some(resource),
         request_id,
@@ -178,7 +178,7 @@ pub(super) async fn change(
     if !Collection::of(&uri).has(&resource) {
         return Err(not_in_collection());
     }
-    update(&mut resource, &body, Collection::of(&uri))?;
+    update(&mut resource, &body, Collection::of(&uri), &tenant(&caller))?;
     let changed = replace(&caller, resource, request_id(&headers), 1).await?;
     reply(&caller, &uri, &changed)
 }
@@ -273,13 +273,19 @@ fn show(resource: &Resource, collection: Collection, tenant: &str) -> Option<Val
 }
 
 /// Changes a connection as a document says.
-fn update(resource: &mut Resource, body: &Value, collection: Collection) -> Result<(), HttpError> {
+fn update(
+    resource: &mut Resource,
+    body: &Value,
+    collection: Collection,
+    tenant: &str,
+) -> Result<(), HttpError> {
     // Clients may send the document itself, or within `data`.
     let body = body
         .get("data")
         .filter(|data| data.is_object())
         .unwrap_or(body);
     check_secrets(body)?;
+    require_own("tenant", body.get("tenant"), tenant)?;
     let Some(Spec::Connection(connection)) = &mut resource.spec else {
         return Ok(());
     };
@@ -409,7 +415,7 @@ mod tests {
         body: &Value,
         collection: Collection,
     ) -> Result<ConnectionAuth, StatusCode> {
-        update(resource, body, collection).map_err(|error| error.status())?;
+        update(resource, body, collection, "acme").map_err(|error| error.status())?;
         match &resource.spec {
             Some(Spec::Connection(connection)) => Ok(connection.auth.clone().unwrap_or_default()),
             other => panic!("{other:?}"),
@@ -491,6 +497,20 @@ mod tests {
         updated(&mut resource, &body, Collection::Clients).expect("valid");
         let shown = show(&resource, Collection::Clients, "acme").expect("a client");
         updated(&mut resource, &shown, Collection::Clients).expect("clients may send it back");
+    }
+
+    #[test]
+    fn document_for_another_tenant_is_rejected() {
+        for (kind, collection) in [
+            ("SIMPLE", Collection::Secrets),
+            ("OA2_AUTHORIZATION_CODE", Collection::Clients),
+        ] {
+            let body = json!({ "type": kind, "tenant": "other" });
+            for body in [json!({ "data": body }), body] {
+                let answer = updated(&mut empty(), &body, collection);
+                assert_eq!(answer, Err(StatusCode::BAD_REQUEST), "{body}");
+            }
+        }
     }
 
     #[test]

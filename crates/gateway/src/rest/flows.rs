@@ -102,6 +102,11 @@ pub(super) async fn create_one(
     let Value::Object(mut document) = item else {
         return Err(HttpError::bad("a flow must be a JSON object"));
     };
+    // A flow with an id is an export. It names the tenant that it comes from, and must be accepted unmodified.
+    let has = |key: &str| document.get(key).is_some_and(Value::is_string);
+    if !has("id") && !has("_id") {
+        owners::require_own("tenant", document.get("tenant"), &owners::tenant(caller))?;
+    }
     let has_name = document
         .get("name")
         .is_some_and(|name| !matches!(name, Value::Null) && name != "");
@@ -167,6 +172,7 @@ pub(super) async fn change_one(
     mut changes: Map<String, Value>,
     request_id: String,
 ) -> Result<Flow, HttpError> {
+    owners::require_own("tenant", changes.get("tenant"), &owners::tenant(caller))?;
     let new_owners = match changes.get("owners") {
         None | Some(Value::Null) => None,
         Some(Value::Array(new)) => Some(owners::of_change(caller, new)?),

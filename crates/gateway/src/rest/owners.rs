@@ -18,6 +18,15 @@ pub fn tenant(caller: &Caller) -> String {
     table.tenant_name(caller.scope.tenant)
 }
 
+/// Rejects a document whose `key` names something else than `own`, such as another tenant. The key may be missing or empty.
+pub fn require_own(key: &str, given: Option<&Value>, own: &str) -> Result<(), HttpError> {
+    let text = given.and_then(Value::as_str).unwrap_or_default();
+    if !text.is_empty() && text.to_lowercase() != own.to_lowercase() {
+        return Err(HttpError::bad(format!("{key} must be {own:?}")));
+    }
+    Ok(())
+}
+
 /// Converts owners to OIH's format.
 pub(super) fn show(owners: &[FlowOwner], tenant: &str) -> Value {
     let shown = owners.iter().map(|owner| match owner.r#type.as_str() {
