@@ -22,6 +22,7 @@ use tidemill_node::{
     build_id::build_id,
     clock,
     config::KeySource,
+    engine::Turns,
     metrics::Metrics,
     tls::{Summary, WARNING_DAYS},
 };
@@ -62,6 +63,8 @@ pub struct Health {
     pub certificate_fault: Option<watch::Receiver<String>>,
     /// Where the keys for the secrets of the cluster come from.
     pub key_source: Option<KeySource>,
+    /// For reading the permissions of the key file, whose folder may hang.
+    pub key_file_turns: Turns,
     /// Set when the node has joined its cluster.
     pub gateway: Arc<OnceLock<Arc<GatewayState>>>,
     pub shutdown: CancellationToken,
@@ -365,7 +368,7 @@ impl Health {
                 format!("it still uses its old certificate, because of the new files: {why}");
             found.here(Kind::CertificateUnused, text);
         }
-        if let Some(why) = exposed(self.key_source.as_ref()).await {
+        if let Some(why) = exposed(self.key_source.as_ref(), &self.key_file_turns).await {
             let text = format!("others can read its keys for secrets: {why}");
             found.here(Kind::KeyExposed, text);
         }

@@ -165,7 +165,7 @@ pub async fn start_unless(
     let copied = Copied::read(&config.data_dir, &disk)?;
     let restore = restored::read_unrecorded(&config.data_dir)?;
     let root_keys = RootKeys::load(config.secrets.as_ref(), &config.data_dir).await?;
-    if let Some(why) = secrets::exposed(config.secrets.as_ref()).await {
+    if let Some(why) = secrets::exposed(config.secrets.as_ref(), &Default::default()).await {
         tracing::warn!("others can read the keys for secrets: {why}");
     }
     let metrics = Arc::new(Metrics::new());
@@ -230,6 +230,7 @@ pub async fn start_unless(
         faults: Arc::clone(&faults),
         certificate: certificates.as_ref().map(Certificates::own),
         certificate_fault: certificates.as_ref().map(Certificates::fault),
+        key_file_turns: Default::default(),
         key_source: config.secrets.clone(),
         paused: Default::default(),
         gateway: Arc::clone(&callers.gateway),

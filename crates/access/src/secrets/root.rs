@@ -9,7 +9,10 @@ use aws_lc_rs::hmac;
 use data_encoding::{HEXLOWER, HEXLOWER_PERMISSIVE};
 use secrecy::zeroize::Zeroizing;
 use sha2::{Digest as _, Sha256};
-use tidemill_node::config::{KeySource, SecretText};
+use tidemill_node::{
+    config::{KeySource, SecretText},
+    engine::Turns,
+};
 use tidemill_rows::table::Seal;
 use tidemill_types::TenantId;
 use tokio::{
@@ -30,16 +33,26 @@ const OWN_FILE: &str = "secrets.key";
 const TEXT_BYTES_MAX: u64 = 64 * 1024;
 /// Maximum time for the command that prints the keys.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum time to read the permissions of the key file. `/ready` waits for it, and Kubernetes gives a probe 1 s by default.
+const PERMISSIONS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Returns why other users of the machine can read the keys, or `None` if they cannot.
-pub async fn exposed(source: Option<&KeySource>) -> Option<String> {
+/// Returns why other users of the machine can read the keys, or `None` if they cannot or if that is unknown. If the folder
+/// hangs, all calls with the same `turns` block one thread together.
+pub async fn exposed(source: Option<&KeySource>, turns: &Turns) -> Option<String> {
     /// The permission of all users to read a file.
     const READ_BY_OTHERS: u32 = 0o004;
     let Some(KeySource::File(file)) = source else {
         return None;
     };
-    let mode = fs::metadata(file).await.ok()?.permissions().mode();
+    let path = file.clone();
     let file = file.display();
+    let read = turns.run(move || std::fs::metadata(path));
+    let Ok(read) = timeout(PERMISSIONS_TIMEOUT, read).await else {
+        // A busy machine can cause this too, so it raises no alert.
+        tracing::warn!(%file, "the folder of the key file does not answer in time");
+        return None;
+    };
+    let mode = read.flatten().ok()?.permissions().mode();
     let why = format!("every user of the machine may read {file}: run `chmod o-rwx {file}`");
     (mode & READ_BY_OTHERS != 0).then_some(why)
 }

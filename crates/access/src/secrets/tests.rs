@@ -3,7 +3,10 @@
 use std::os::unix::fs::PermissionsExt as _;
 
 use secrecy::ExposeSecret as _;
-use tidemill_node::config::{KeySource, SecretText};
+use tidemill_node::{
+    config::{KeySource, SecretText},
+    engine::Turns,
+};
 use tidemill_types::TenantId;
 
 use super::*;
@@ -108,7 +111,8 @@ async fn keys_come_from_a_file_a_command_or_the_data_directory() {
     assert_ne!(created, expected);
 }
 
-#[tokio::test]
+// A paused clock stands still during blocking calls, so a slow machine causes no timeout.
+#[tokio::test(start_paused = true)]
 async fn key_file_that_everybody_may_read_is_reported() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("secrets.key");
@@ -117,11 +121,30 @@ async fn key_file_that_everybody_may_read_is_reported() {
     for (mode, is_exposed) in [(0o600, false), (0o640, false), (0o644, true), (0o604, true)] {
         let mode = std::fs::Permissions::from_mode(mode);
         std::fs::set_permissions(&file, mode).expect("changed");
-        let why = exposed(Some(&source)).await;
+        let why = exposed(Some(&source), &Turns::default()).await;
         let names_it = why.is_some_and(|why| why.contains(&file.display().to_string()));
         assert_eq!(names_it, is_exposed);
     }
-    assert_eq!(exposed(None).await, None);
+    assert_eq!(exposed(None, &Turns::default()).await, None);
+}
+
+#[tokio::test]
+async fn key_file_is_not_read_again_while_an_earlier_call_hangs() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let mode = std::fs::Permissions::from_mode(0o644);
+    std::fs::set_permissions(&file, mode).expect("changed");
+    let source = KeySource::File(file.path().to_owned());
+    let turns = Turns::default();
+    let (release, released) = tokio::sync::oneshot::channel::<()>();
+    // The call keeps its turn although its caller has gone.
+    let hanging = turns.run(move || released.blocking_recv());
+    let _ = futures::poll!(Box::pin(hanging));
+    assert_eq!(exposed(Some(&source), &turns).await, None);
+
+    drop(release);
+    turns.run(|| ()).await.expect("the call has ended");
+    tokio::time::pause();
+    assert!(exposed(Some(&source), &turns).await.is_some());
 }
 
 #[tokio::test]
