@@ -9,6 +9,7 @@ mod hosts;
 use std::{
     net::SocketAddr,
     sync::{Arc, LazyLock},
+    time::Duration,
 };
 
 use axum::{
@@ -25,6 +26,7 @@ use tidemill_api::Method as _;
 use tidemill_node::{engine::Turns, metrics::Metrics};
 use tidemill_proto::v1::{ClusterProblem, GetStatusRequest};
 use tidemill_replica::{NO_DATA, Replica};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
@@ -50,6 +52,8 @@ pub struct Monitor {
 const MONITORING: [&str; 4] = ["/live", "/ready", "/metrics", "/healthcheck"];
 /// `Retry-After` while the only node stops. A restart usually takes less time.
 const RESTART_SECONDS: u64 = 5;
+/// Maximum time for which `/metrics` waits for the disk. Prometheus gives a scrape 10 s by default.
+const DISK_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Serialize)]
 struct Ready {
@@ -249,6 +253,7 @@ async fn healthcheck(State(monitor): State<Arc<Monitor>>, mut headers: HeaderMap
 }
 
 async fn metrics(State(monitor): State<Arc<Monitor>>, mut headers: HeaderMap) -> Response {
+    static STORE_TURNS: LazyLock<Turns> = LazyLock::new(Turns::default);
     static TURNS: LazyLock<Turns> = LazyLock::new(Turns::default);
     if let Err(error) = monitor.check(&mut headers).await {
         let status = match error.code() {
@@ -260,11 +265,13 @@ async fn metrics(State(monitor): State<Arc<Monitor>>, mut headers: HeaderMap) ->
     }
     monitor.health.measure().await;
     // RocksDB looks up file sizes here and may wait for the disk.
+    let replica = Arc::clone(&monitor.replica);
+    let store = move || replica.store_stats().unwrap_or_default();
+    let store = unless_hanging(&STORE_TURNS, store).await;
     let text = TURNS.run(move || {
-        let store = monitor.replica.store_stats().unwrap_or_default();
         let space = monitor.replica.space();
         let stats = monitor.replica.stats();
-        monitor.metrics.sources.read(&store, space, &stats);
+        monitor.metrics.sources.read(store.as_ref(), space, &stats);
         monitor.metrics.render()
     });
     match text.await {
@@ -280,9 +287,26 @@ async fn metrics(State(monitor): State<Arc<Monitor>>, mut headers: HeaderMap) ->
     }
 }
 
+/// Returns the result of `read`, or `None` if it takes too long. The other metrics must still report a disk that hangs.
+async fn unless_hanging<T: Send + 'static>(
+    turns: &Turns,
+    read: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
+    timeout(DISK_TIMEOUT, turns.run(read)).await.ok()?.ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn metrics_give_up_on_a_hanging_disk_and_begin_no_second_read() {
+        let turns = Turns::default();
+        let (_release, released) = tokio::sync::oneshot::channel::<()>();
+        let hanging = unless_hanging(&turns, move || released.blocking_recv());
+        assert!(hanging.await.is_none());
+        assert_eq!(unless_hanging(&turns, || 1).await, None);
+    }
 
     #[test]
     fn caller_without_permission_learns_how_to_get_the_reasons() {

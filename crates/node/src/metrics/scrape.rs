@@ -241,14 +241,16 @@ impl Sources {
         self.start.set(seconds);
     }
 
-    /// Copies the current values of all counters.
+    /// Copies the current values of all counters. Without `store`, those of the store keep their last values.
     #[allow(clippy::cast_precision_loss)] // values above 2^53 may be off by one
-    pub fn read(&self, store: &StoreStats, space: Option<Space>, replica: &ReplicaStats) {
-        for (gauge, read) in &self.store {
-            gauge.set(read(store) as f64);
+    pub fn read(&self, store: Option<&StoreStats>, space: Option<Space>, replica: &ReplicaStats) {
+        if let Some(store) = store {
+            for (gauge, read) in &self.store {
+                gauge.set(read(store) as f64);
+            }
+            let sync_seconds = store.sync_micros as f64 / 1e6;
+            self.syncs.mirror(&store.sync_buckets, sync_seconds);
         }
-        let sync_seconds = store.sync_micros as f64 / 1e6;
-        self.syncs.mirror(&store.sync_buckets, sync_seconds);
         if let Some(space) = space {
             self.disk_free.set(space.free as f64);
             self.disk_size.set(space.size as f64);
