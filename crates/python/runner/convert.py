@@ -1,7 +1,7 @@
 """Converts messages into what workflows receive, and their results into messages.
 
-The runner has five files: convert.py, durable.py, run.py, parallel.py and main.py. The host joins them in this order, so each
-may use names of the files before it. It supports Python 3.9 and later, and uses only the standard library.
+The runner has six files: convert.py, durable.py, run.py, parallel.py, descriptors.py and main.py. The host joins them in this
+order, so each may use names of the files before it. It supports Python 3.9 and later, and uses only the standard library.
 """
 
 import base64

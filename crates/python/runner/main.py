@@ -18,7 +18,6 @@ A frame has the length of the rest and the length of the head (4 bytes each, big
 """
 
 import atexit
-import fcntl
 import gc
 import os
 import resource
@@ -30,7 +29,7 @@ import warnings
 # Packages such as gevent replace these functions in their modules when a workflow imports them.
 from os import fork
 from select import POLLIN, poll
-from socket import AF_INET, AF_INET6, SOCK_STREAM, recv_fds, send_fds, socket as Socket, socketpair
+from socket import recv_fds, send_fds, socket as Socket, socketpair
 
 try:
     import ctypes
@@ -84,7 +83,7 @@ def main():
         provide_multiprocessing()
     send(control, {"is_clean": preload(modules), "process": os.getpid()})
     share_memory()
-    serve(control, os.getcwd(), lambda *place: serve_workflow(*place, sandbox, readable if confines else None), OWN)
+    serve(control, os.getcwd(), lambda *place: serve_workflow(*place, host, sandbox, readable if confines else None), OWN)
 
 
 def preload(modules):
@@ -109,7 +108,7 @@ def preload(modules):
     return (threading is None or threading.active_count() == 1) and files() == before
 
 
-def serve_workflow(connection, folder, sandbox, readable):
+def serve_workflow(connection, folder, host, sandbox, readable):
     """Loads a file, and then starts runs until the host closes the socket."""
     confines = readable is not None
     # Other files may belong to other people. Their runs have files with secrets, and trust what is in their folders.
@@ -139,8 +138,10 @@ def serve_workflow(connection, folder, sandbox, readable):
         # The file has forked when it was loaded. Only the original process answers.
         return
     limit(resource.RLIMIT_DATA, memory + REPORT_BYTES, memory + REPORT_BYTES)
-    opened = [descriptor for descriptor in range(3, limits["files"]) if kind_of(descriptor)]
-    if workflow and "connection" in map(kind_of, opened):
+    # All runs ask for signals through the same socket of the host.
+    opened = kinds_of(set(range(3, limits["files"])) - {connection.fileno(), host.fileno()})
+    watching = open_selectors() if opened else []
+    if workflow and "connection" in opened.values():
         print(f"{file}: runs cannot use the connections that the top of the file has left open: connect in `workflow`")
     flush()
     if workflow:
@@ -148,13 +149,16 @@ def serve_workflow(connection, folder, sandbox, readable):
         share_memory()
     send(connection, loaded)
     if workflow:
-        serve(connection, folder, lambda *place: serve_run(*place, shared, opened, workflow, file, limits))
+        serve(connection, folder, lambda *place: serve_run(*place, shared, opened, watching, workflow, file, limits))
 
 
-def serve_run(connection, folder, readable, opened, workflow, file, limits):
+def serve_run(connection, folder, readable, opened, watching, workflow, file, limits):
     """Calls the workflow once, and sends its result."""
     # Other runs of the file may have the data of other people.
-    separate(opened)
+    # If a thread of the top has closed a descriptor since, the socket of this run may have its number.
+    separate(opened.keys() - {connection.fileno()})
+    for selector in watching:
+        separate_selector(selector)
     isolate(folder if readable else None, readable)
     head, body = receive(connection)
     separate_multiprocessing()
@@ -180,58 +184,6 @@ def serve_run(connection, folder, readable, opened, workflow, file, limits):
         # The workflow has forked. Only the original process answers.
         return
     finish(connection, done, parts)
-
-
-def kind_of(descriptor):
-    """Returns "connection" for TCP, "pipe", or "file" for a file that can be read. Forks would disturb each other there."""
-    try:
-        mode = os.fstat(descriptor).st_mode
-        if stat.S_ISREG(mode):
-            return "file" if fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE != os.O_WRONLY else None
-        if stat.S_ISFIFO(mode):
-            return "pipe"
-        if stat.S_ISSOCK(mode):
-            is_blocking = os.get_blocking(descriptor)
-            with Socket(fileno=os.dup(descriptor)) as copy:
-                # A default timeout of the module `socket` has just changed this.
-                os.set_blocking(descriptor, is_blocking)
-                if copy.family in (AF_INET, AF_INET6) and copy.type == SOCK_STREAM and copy.getpeername():
-                    return "connection"
-    except OSError:
-        pass
-    return None
-
-
-def separate(descriptors):
-    """Gives this run its own pipes and positions in files, and closed connections: it could read the answers for other runs."""
-    pipes, spare = {}, []
-    for descriptor, kind in [(descriptor, kind_of(descriptor)) for descriptor in descriptors]:
-        flags = kind and fcntl.fcntl(descriptor, fcntl.F_GETFL)
-        if kind == "connection":
-            # Clients see that the other side has closed it. Those with a pool connect again.
-            own, other = (end.detach() for end in socketpair())
-            spare += [own, other]
-        elif kind == "pipe":
-            # If another program had the other end, nobody has it now.
-            pipe = os.fstat(descriptor).st_ino
-            if pipe not in pipes:
-                pipes[pipe] = os.pipe()
-                spare += pipes[pipe]
-            own = pipes[pipe][flags & os.O_ACCMODE == os.O_WRONLY]
-            os.set_blocking(own, not flags & os.O_NONBLOCK)
-        elif kind == "file":
-            try:
-                own = os.open(f"/proc/self/fd/{descriptor}", flags & (os.O_ACCMODE | os.O_APPEND))
-            except OSError:
-                # It is no file of a folder, such as shared memory.
-                continue
-            spare.append(own)
-            os.lseek(own, os.lseek(descriptor, 0, os.SEEK_CUR), os.SEEK_SET)
-        else:
-            continue
-        os.dup2(own, descriptor, os.get_inheritable(descriptor))
-    for descriptor in spare:
-        os.close(descriptor)
 
 
 def finish(connection, done, parts=()):

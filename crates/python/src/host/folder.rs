@@ -17,6 +17,7 @@ const RUNNER: &str = concat!(
     include_str!("../../runner/durable.py"),
     include_str!("../../runner/run.py"),
     include_str!("../../runner/parallel.py"),
+    include_str!("../../runner/descriptors.py"),
     include_str!("../../runner/main.py"),
 );
 /// The same for Node.js.

@@ -472,3 +472,35 @@ def workflow(settings):
         assert_eq!(report.log.contains("connect in `workflow`"), is_first);
     }
 }
+
+#[tokio::test]
+async fn runs_share_no_udp_sockets_or_socket_pairs() {
+    let workshop = Workshop::confined();
+    let code = code(
+        r#"
+import asyncio, multiprocessing, socket
+
+server, client = (socket.socket(type=socket.SOCK_DGRAM) for _ in range(2))
+server.bind(("127.0.0.1", 0))
+client.connect(server.getsockname())
+peer = client.getpeername()
+server.sendto(b"the answer for another run", client.getsockname())
+near, far = multiprocessing.Pipe()
+far.send("of another run")
+loop = asyncio.new_event_loop()
+
+def workflow(settings):
+    has_peer = client.getpeername() == peer
+    client.connect(client.getsockname())
+    client.send(b"own")
+    far.send("own")
+    woken = loop.run_until_complete(loop.run_in_executor(None, lambda: "woken"))
+    return [has_peer, client.recv(99).decode(), near.recv(), woken]
+"#,
+    );
+    for _ in 0..2 {
+        let report = workshop.run(&code, Value::Null).await;
+        assert_eq!(data(&report), json!([true, "own", "own", "woken"]));
+        assert!(!report.log.contains("connect in `workflow`"));
+    }
+}
