@@ -3,6 +3,8 @@
 //! They come from a flow, so people of other tenants may have written them. Addresses, paths and links could make npm read
 //! files or start git. So npm never gets the original text, but a new one that contains only what this module knows.
 
+use std::collections::HashSet;
+
 use serde_json::{Map, Value, json};
 use tidemill_types::limits::PYTHON_REQUIREMENTS_BYTES_MAX;
 
@@ -64,6 +66,7 @@ pub(super) fn check(text: &str) -> Result<String, String> {
         })?;
         checked.insert(place.clone(), package.into());
     }
+    check_names(&checked)?;
     let checked = format!("{:#}\n", json!({"lockfileVersion": 3, "packages": checked}));
     if checked.len() > PYTHON_REQUIREMENTS_BYTES_MAX {
         return Err(format!(
@@ -78,6 +81,43 @@ pub(super) fn check(text: &str) -> Result<String, String> {
 pub(super) fn declared(lock: &str) -> Value {
     let lock: Value = serde_json::from_str(lock).unwrap_or_default();
     lock["packages"][""]["dependencies"].clone()
+}
+
+/// Rejects a package that is installed under another name, unless an alias such as `npm:string-width@^4` asks for that.
+fn check_names(packages: &Map<String, Value>) -> Result<(), String> {
+    // npm lets an alias satisfy everything else that needs this name, so one declaration anywhere is enough.
+    let aliases: HashSet<(&str, &str)> = packages
+        .values()
+        .flat_map(|package| NEEDS.map(|key| package[key].as_object()))
+        .flatten()
+        .flatten()
+        .filter_map(|(name, versions)| Some((name.as_str(), aliased(versions)?)))
+        .collect();
+    let of_file = packages.get("").map(|file| &file[NEEDS[0]]);
+    for (place, package) in packages {
+        let Some(path) = place.strip_prefix(MODULES) else {
+            continue;
+        };
+        let name = path.rsplit("/node_modules/").next().unwrap_or(path);
+        let installed = package["name"].as_str().unwrap_or(name);
+        // The lock could invent an alias of another package, so only the file decides about its own dependencies.
+        let is_declared = match of_file.and_then(|needs| needs.get(path)) {
+            Some(versions) => installed == aliased(versions).unwrap_or(name),
+            None => installed == name || aliases.contains(&(name, installed)),
+        };
+        if !is_declared {
+            return Err(format!(
+                "the locked package {name}: it would install {installed}, which is not the declared package"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the name of the package that an alias installs.
+fn aliased(versions: &Value) -> Option<&str> {
+    let (name, _) = dependency(versions.as_str()?.strip_prefix("npm:")?).ok()?;
+    Some(name)
 }
 
 /// Returns the known parts of a package. The empty place is that of the file itself.
@@ -227,6 +267,33 @@ mod tests {
         );
         assert_eq!(declared(&checked), json!({"a": "^1"}));
         assert_eq!(check(&checked), Ok(checked));
+    }
+
+    #[test]
+    fn lock_installs_another_package_only_for_an_alias() {
+        let hash = format!("sha512-{}==", "A".repeat(86));
+        let (top, nested) = ("node_modules/a", "node_modules/b/node_modules/a");
+        let (plain, alias) = (json!({"a": "1"}), json!({"a": "npm:@c/d@1"}));
+        let none = json!({});
+        for (of_file, of_b, place, name, is_valid) in [
+            (&plain, &none, top, "a", true),
+            (&plain, &none, top, "@c/d", false),
+            (&plain, &alias, top, "@c/d", false),
+            (&plain, &alias, nested, "@c/d", true),
+            (&alias, &plain, top, "@c/d", true),
+            (&alias, &none, top, "a", false),
+            (&alias, &none, top, "evil", false),
+            (&none, &alias, top, "@c/d", true),
+            (&none, &alias, top, "evil", false),
+            (&none, &plain, nested, "@c/d", false),
+        ] {
+            let lock = json!({"packages": {
+                "": {"dependencies": of_file},
+                "node_modules/b": {"version": "1.0.0", "integrity": hash, "dependencies": of_b},
+                place: {"name": name, "version": "1.0.0", "integrity": hash},
+            }});
+            assert_eq!(check(&lock.to_string()).is_ok(), is_valid, "{lock}");
+        }
     }
 
     #[test]
