@@ -19,7 +19,8 @@ pub fn files(folder: &Path, begin: &str, end: &str) -> Result<Vec<PathBuf>> {
     for entry in fs::read_dir(folder).with_context(|| format!("no folder {}", folder.display()))? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        let size = entry.metadata()?.len();
+        // A running node may have deleted the file since it was listed.
+        let size = entry.metadata().map_or(0, |file| file.len());
         if name.starts_with(begin) && name.ends_with(end) && size > 0 {
             found.push((size, entry.path()));
         }
