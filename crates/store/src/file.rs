@@ -1,13 +1,26 @@
 //! Small files that survive a power cut completely or not at all.
 
 use std::{
+    ffi::OsStr,
     fs::{self, File, Metadata, Permissions},
     io::{self, Read, Write},
-    os::unix::fs::{DirBuilderExt as _, PermissionsExt as _},
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _},
     path::Path,
 };
 
 use crate::StoreError;
+
+/// The folder in a data directory where the node keeps pushed code and its packages.
+const CODE: &str = "python";
+
+/// Returns whether a new data directory may have this entry, because it comes from a mount. The directory can be the root of
+/// a file system, and pushed code can have a file system of its own in it.
+pub fn is_of_mount(dir: &Path, name: &OsStr) -> bool {
+    let device = |path: &Path| fs::metadata(path).map(|found| found.dev());
+    name == "lost+found"
+        || (name == CODE
+            && matches!((device(dir), device(&dir.join(CODE))), (Ok(own), Ok(other)) if own != other))
+}
 
 /// Syncs a directory, so that the names in it are durable. Waits for the disk.
 ///
@@ -73,7 +86,7 @@ pub fn repair_modes(dir: &Path) {
         for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
             let is_dir = entry.file_type().is_ok_and(|kind| kind.is_dir());
             // It contains many packages, and nothing that the node needs for its start.
-            if is_dir && entry.file_name() != "python" {
+            if is_dir && entry.file_name() != CODE {
                 repair_mode(&entry.path(), 0o700);
                 dirs.push(entry.path());
             }

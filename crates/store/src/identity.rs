@@ -96,15 +96,14 @@ impl StoreIdentity {
                 node: self.node,
             });
         }
-        // `lost+found` is allowed, so that a data directory can be the root of a file system. `IDENTITY.tmp` remains
-        // after a crash while the identity was first written.
+        // `IDENTITY.tmp` remains after a crash while the identity was first written.
         let not_listed = |error: std::io::Error| OpenError::Store {
             dir: dir.display().to_string(),
             error: StoreError::path("list", dir, &error),
         };
         for entry in dir.read_dir().map_err(not_listed)? {
             let name = entry.map_err(not_listed)?.file_name();
-            if name != "lost+found" && name != "IDENTITY.tmp" {
+            if !file::is_of_mount(dir, &name) && name != "IDENTITY.tmp" {
                 return Err(OpenError::NotOurs {
                     dir: dir.display().to_string(),
                 });

@@ -47,8 +47,7 @@ impl UnfinishedDirectory {
         let listed = |error: io::Error| failed(StoreError::path("list", dir, &error));
         for entry in fs::read_dir(dir).map_err(listed)? {
             let name = entry.map_err(listed)?.file_name();
-            // `lost+found` is allowed, so that a data directory can be the root of a file system.
-            if name != "lost+found" && name != FOLDER {
+            if !file::is_of_mount(dir, &name) && name != FOLDER {
                 return Err(OpenError::NotEmpty {
                     dir: dir.display().to_string(),
                 });

@@ -19,6 +19,20 @@ fn open_error(dir: &std::path::Path, identity: &StoreIdentity) -> OpenError {
 }
 
 #[test]
+fn new_directory_may_have_a_file_system_for_code() {
+    let dir = tempfile::tempdir().expect("dir");
+    let code = dir.path().join("python");
+    fs::create_dir(&code).expect("created");
+    let error = open_error(dir.path(), &identity());
+    assert!(matches!(error, OpenError::NotOurs { .. }), "{error}");
+    fs::remove_dir(&code).expect("removed");
+    // The link stands for a mount, which would need privileges.
+    std::os::unix::fs::symlink("/dev", &code).expect("linked");
+    drop(UnfinishedDirectory::begin(dir.path()).expect("a restore can begin"));
+    drop(open(dir.path()));
+}
+
+#[test]
 fn erased_partition_begins_empty_and_others_stay() {
     let dir = tempfile::tempdir().expect("dir");
     let (store, other) = (open(dir.path()), PartitionId(2));
