@@ -308,9 +308,9 @@ def start(folder, inner):
     """Forks a process with a new folder, which contains the folder `inner` if that is given. Returns its id, and 0 in
     the new process. Returns `None` if that fails, and the host then does not blame the code."""
     try:
-        os.mkdir(folder, 0o700)
+        make_folder(folder)
         if inner:
-            os.mkdir(os.path.join(folder, inner), 0o700)
+            make_folder(os.path.join(folder, inner))
         with warnings.catch_warnings():
             # Python 3.12 and later warn if the workflow has started threads.
             warnings.simplefilter("ignore")
@@ -318,6 +318,15 @@ def start(folder, inner):
     except OSError:
         # There are too many processes, or the disk is full.
         return None
+
+
+def make_folder(path):
+    """The call waits for the keeper (`gate.rs`), so the end of a child can interrupt it."""
+    while True:
+        try:
+            return os.mkdir(path, 0o700)
+        except InterruptedError:
+            pass
 
 
 def live(connection, output, folder, begin):

@@ -3,10 +3,11 @@
 //! A process can restrict only itself, so our own program starts first: [`enter`] confines it, and then it becomes the
 //! other program. Everything that this program starts stays confined. `files` uses Landlock, and leaves out rules that the
 //! kernel does not know. `calls` allows the system calls that programs need. `keeper` stays outside, and ends everything
-//! that the program has started.
+//! that the program has started. With `gate`, it also decides whether the program may create a file.
 
 mod calls;
 mod files;
+mod gate;
 mod keeper;
 mod kept;
 mod node;

@@ -50,7 +50,7 @@ use tidemill_types::limits::{
 pub(crate) use self::{
     allowance::Allowance,
     disk::{Place, free},
-    inodes::lacks_files,
+    inodes::{Supply, lacks_files},
     machine::{cpu_ms_of_children, parent_of},
     priority::STEPS_BELOW_NODE,
     total::threads_max,

@@ -185,8 +185,8 @@ impl Uv {
             reads: &python.reads,
             writes: &[folder],
             bytes_max,
-            // A process that outlives the build could change the complete environment.
-            is_kept: self.options.source_packages,
+            // A process that outlives a build could change the complete environment, and a wheel can have millions of files.
+            is_kept: true,
         };
         let installed = self.run(arguments, &files, lock, "install the packages");
         installed.await.map(drop)

@@ -157,6 +157,15 @@ const MAKE: &[(c_long, u8)] = &[
     #[cfg(target_arch = "x86_64")]
     (libc::SYS_creat, 1),
 ];
+/// Calls that create links. A symbolic one is a file too, and so is a hard one on a tmpfs.
+const LINK: &[c_long] = &[
+    libc::SYS_linkat,
+    libc::SYS_symlinkat,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_link,
+    #[cfg(target_arch = "x86_64")]
+    libc::SYS_symlink,
+];
 /// Bits that let everybody run a file as the user or the group of the node.
 const SET_ID: [u32; 2] = [libc::S_ISUID, libc::S_ISGID];
 /// Bits without which the node could not delete what is in a folder.
@@ -202,9 +211,44 @@ fn answer(
     these: SeccompAction,
     others: SeccompAction,
 ) -> Result<(), seccompiler::Error> {
+    apply_filter(&compile(rules, these, others)?)
+}
+
+fn compile(
+    rules: Rules,
+    these: SeccompAction,
+    others: SeccompAction,
+) -> Result<BpfProgram, BackendError> {
     let machine = TargetArch::try_from(std::env::consts::ARCH)?;
-    let filter: BpfProgram = SeccompFilter::new(rules, others, these, machine)?.try_into()?;
-    apply_filter(&filter)
+    SeccompFilter::new(rules, others, these, machine)?.try_into()
+}
+
+/// Returns a filter that hands all calls that may create a file to a listener (`gate.rs`).
+pub(super) fn creations() -> Result<Vec<libc::sock_filter>, BackendError> {
+    let mut rules = all(LINK);
+    let others = MAKE.iter().chain(MAKE_FOLDER);
+    rules.extend(others.map(|&(call, _)| (call, Vec::new())));
+    for &(call, flags, _) in OPEN {
+        for create in CREATE.map(|flag| u64::from(flag.cast_unsigned())) {
+            let has = SeccompCondition::new(flags, Dword, SeccompCmpOp::MaskedEq(create), create)?;
+            rules
+                .entry(call)
+                .or_default()
+                .push(SeccompRule::new(vec![has])?);
+        }
+    }
+    // The crate has no action for listeners, so another one stands in. No other operand of the filter has its value.
+    let filter = compile(rules, SeccompAction::Trace(0), SeccompAction::Allow)?;
+    let filter = filter.into_iter().map(|step| libc::sock_filter {
+        code: step.code,
+        jt: step.jt,
+        jf: step.jf,
+        k: match step.k {
+            libc::SECCOMP_RET_TRACE => libc::SECCOMP_RET_USER_NOTIF,
+            other => other,
+        },
+    });
+    Ok(filter.collect())
 }
 
 fn all(calls: &[c_long]) -> Rules {
@@ -359,6 +403,9 @@ fn forbidden(and_signals: bool) -> Result<Rules, BackendError> {
         }
         forbid(libc::SYS_umask, SeccompRule::new(vec![has(0, bit)?])?);
     }
+    // A whiteout is a new file, for which nobody would be asked (`gate.rs`).
+    let whiteout = has(4, libc::RENAME_WHITEOUT)?;
+    forbid(libc::SYS_renameat2, SeccompRule::new(vec![whiteout])?);
     if and_signals {
         rules.extend(all(&SIGNALS));
     }

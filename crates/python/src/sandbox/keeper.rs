@@ -32,7 +32,7 @@ use rustix::{
 };
 
 use super::{
-    NAME,
+    NAME, gate,
     start::{Start, close},
 };
 use crate::{
@@ -60,6 +60,7 @@ pub(super) fn keep(mut start: Start, inherited: &[RawFd]) -> io::Result<Infallib
     if is_run || start.program.installs {
         command.stdout(stderr());
     }
+    gate::guard(folders.clone())?;
     let child = command.arg(NAME).args(start.write()).spawn()?;
     thread::Builder::new().spawn(|| {
         has_host_ended(PollTimeout::NONE);

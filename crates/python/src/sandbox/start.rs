@@ -4,7 +4,8 @@ use std::{
     convert::Infallible,
     env,
     ffi::OsString,
-    fs, io,
+    fs,
+    io::{self, Write as _},
     os::{
         fd::{AsRawFd as _, RawFd},
         unix::process::CommandExt as _,
@@ -177,7 +178,11 @@ impl Start {
         // Code must not keep the node from its work.
         nice(STEPS_BELOW_NODE)?;
         // Not every system allows this, and the program works without it.
-        drop(fs::write("/proc/self/oom_score_adj", OOM_SCORE));
+        // Unlike `fs::write`, this cannot create a file, so the keeper does not hold it.
+        let score = fs::File::options()
+            .write(true)
+            .open("/proc/self/oom_score_adj");
+        drop(score.and_then(|mut score| score.write_all(OOM_SCORE.as_bytes())));
         limit_resources(program.is_kept && !program.installs);
         if program.is_run {
             lower(Resource::Nofile, PYTHON_PROCESS_FILES_MAX);

@@ -11,6 +11,23 @@ use super::disk::{available, free};
 
 /// Code and installations leave one in this number of files to others, but at most as many as one installation may create.
 const ALL_PER_RESERVED: u64 = 10;
+/// Code cannot create files if the disk has only half of the reserved ones left, or this number if it is smaller.
+const LAST_FILES: u64 = 10_000;
+
+/// How many files a disk has left for code.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Supply {
+    UsedUp,
+    /// The disk has less than twice the reserved files.
+    Scarce,
+    Plenty,
+}
+
+impl Supply {
+    pub(crate) fn of(folder: &Path) -> Self {
+        Disk::of(folder).supply()
+    }
+}
 
 /// The files of a disk. Both numbers are 0 if it does not count them, as with Btrfs.
 #[derive(Default)]
@@ -38,6 +55,17 @@ impl Disk {
     /// Returns the number of files that must stay free for others.
     pub(super) fn reserved(&self) -> u64 {
         (self.used.saturating_add(self.free) / ALL_PER_RESERVED).min(PYTHON_BUILD_FILES_MAX)
+    }
+
+    fn supply(&self) -> Supply {
+        let reserved = self.reserved();
+        if self.free >= 2 * reserved {
+            Supply::Plenty
+        } else if self.free > (reserved / 2).min(LAST_FILES) {
+            Supply::Scarce
+        } else {
+            Supply::UsedUp
+        }
     }
 
     /// Returns how many files an installation may create. `None` if others need all that are left.
@@ -116,6 +144,18 @@ mod tests {
                 .excess()
                 .is_some_and(|why| why.contains("nearly full"))
         );
+    }
+
+    #[test]
+    fn last_files_of_a_disk_are_not_for_code() {
+        let supply = |used, free| Disk { used, free }.supply();
+        assert_eq!(supply(800, 200), Supply::Plenty);
+        assert_eq!(supply(801, 199), Supply::Scarce);
+        assert_eq!(supply(949, 51), Supply::Scarce);
+        assert_eq!(supply(950, 50), Supply::UsedUp);
+        assert_eq!(supply(100_000_000, LAST_FILES + 1), Supply::Scarce);
+        assert_eq!(supply(100_000_000, LAST_FILES), Supply::UsedUp);
+        assert_eq!(supply(0, 0), Supply::Plenty);
     }
 
     #[test]

@@ -423,6 +423,51 @@ async fn mounted_installation_cannot_use_up_the_files_of_the_disk() {
     next.expect("installed");
 }
 
+/// Ten pushes at once had used them up before the host had counted them, and the node ended.
+#[tokio::test]
+async fn mounted_code_cannot_take_the_last_files_of_the_disk() {
+    let workshop = Workshop::confined();
+    let hosts = workshop.environment.folder.with_file_name("hosts");
+    fs::create_dir_all(&hosts).expect("a folder");
+    let mut mount = Command::new("mount");
+    mount.args(["-t", "tmpfs", "-o", "size=8g,nr_inodes=1000", "tmpfs"]);
+    assert!(mount.arg(&hosts).status().expect("it runs").success());
+    let source = r"
+import ctypes, errno, itertools, os, tempfile
+def whiteout(name):
+    libc = ctypes.CDLL(None, use_errno=True)
+    if libc.renameat2(-100, b'0', -100, name.encode(), 4): raise OSError(ctypes.get_errno(), '')
+def workflow(settings):
+    names, kept, errors = map(str, itertools.count()), [], []
+    for create in [
+        lambda name: open(name, 'w').close(), os.mkdir, os.mkfifo, lambda name: os.symlink('0', name),
+        lambda name: os.link('0', name), lambda name: kept.append(tempfile.TemporaryFile(dir='.')), whiteout,
+    ]:
+        try:
+            while True: create(next(names))
+        except OSError as error:
+            errors.append(errno.errorcode[error.errno])
+    return [os.statvfs('.').f_ffree, ' '.join(errors)]";
+    let report = workshop.run(&code(source), Value::Null).await;
+    let unmounted = Command::new("umount").arg("-l").arg(&hosts).status();
+    assert!(unmounted.expect("it runs").success());
+    let errors = "ENOSPC ENOSPC ENOSPC ENOSPC ENOSPC ENOSPC EPERM";
+    assert_eq!(data(&report), json!([50, errors]));
+}
+
+#[tokio::test]
+async fn signals_of_a_loaded_file_do_not_keep_its_runs_from_starting() {
+    let workshop = Workshop::confined();
+    let source = "import signal\n\
+                  signal.signal(signal.SIGALRM, lambda *_: None)\n\
+                  signal.setitimer(signal.ITIMER_REAL, 0.0002, 0.0002)\n\
+                  def workflow(settings): return 1";
+    for _ in 0..30 {
+        let report = workshop.run(&code(source), Value::Null).await;
+        assert_eq!(data(&report), json!(1));
+    }
+}
+
 #[tokio::test]
 async fn package_has_no_more_memory_than_its_file() {
     let mut workshop = Workshop::confined();
