@@ -18,6 +18,8 @@ pub struct GroupClock {
     time: Timestamp,
     /// The steady clock at that moment.
     steady: Duration,
+    /// The steady clock at the last call of [`follow`](Self::follow), or when the epoch began.
+    followed_at: Duration,
     /// A longer step to the node's time counts as a jump.
     step_ms_max: u64,
     /// Since when the partition's time is too far ahead of the node's time.
@@ -33,6 +35,7 @@ impl GroupClock {
         Self {
             time: last,
             steady,
+            followed_at: steady,
             step_ms_max: if is_new { u64::MAX } else { OUTAGE_MS_MAX },
             ahead_since: None,
         }
@@ -60,12 +63,17 @@ impl GroupClock {
     /// Moves the partition's time forward to the node's time. If that is a jump, returns its length in milliseconds.
     pub fn follow(&mut self, node: Timestamp, steady: Duration) -> Option<u64> {
         let step_ms_max = std::mem::replace(&mut self.step_ms_max, CLOCK_JUMP_MS_MAX);
+        let before = std::mem::replace(&mut self.followed_at, steady);
         if node < self.now(steady) {
             return None;
         }
-        let passed = steady.saturating_sub(self.steady).as_millis();
+        // The step counts from the last turn. If the time has run slowly, it now also makes up for that at once, and leases
+        // that were renewed by the slow time must not expire.
+        let passed = steady.saturating_sub(before).as_millis();
         let passed_ms = u64::try_from(passed).unwrap_or(u64::MAX);
-        let by_ms = node.millis_since(self.time).saturating_sub(passed_ms);
+        let by_ms = node
+            .millis_since(self.now(before))
+            .saturating_sub(passed_ms);
         (self.time, self.steady) = (node, steady);
         (by_ms > step_ms_max).then_some(by_ms)
     }
@@ -103,6 +111,19 @@ mod tests {
         );
         assert_eq!(follow(3 * HOUR_MS, 60_600), Some(3_529_500));
         assert_eq!(clock.now(at(60_600)), time(3 * HOUR_MS));
+    }
+
+    #[test]
+    fn step_that_makes_up_for_slow_time_is_a_jump() {
+        let mut clock = GroupClock::new(time(0), at(0));
+        assert_eq!(clock.follow(time(0), at(0)), None);
+        // The node's time is half an hour behind for 10 minutes, so the partition's time loses a minute.
+        for ms in (1_000..=600_000).step_by(1_000) {
+            assert_eq!(clock.follow(time(ms - HOUR_MS / 2), at(ms)), None);
+        }
+        assert_eq!(clock.now(at(600_000)), time(540_000));
+        assert_eq!(clock.follow(time(601_000), at(601_000)), Some(60_000));
+        assert_eq!(clock.follow(time(602_000), at(602_000)), None);
     }
 
     #[test]
