@@ -38,7 +38,10 @@ use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 pub use self::paused::{PAUSED_BY_RESTORE, PausedSchedules};
-use self::{kinds::Kind, wall_clock::check_clock};
+use self::{
+    kinds::Kind,
+    wall_clock::{check_clock, check_time},
+};
 use crate::GatewayState;
 
 /// How long a node may take to apply the entries that were committed when somebody asks. After that, it is behind.
@@ -47,8 +50,6 @@ const APPLIED_WAIT: Duration = Duration::from_secs(1);
 pub const STALLED_AFTER: Duration = Duration::from_secs(5);
 /// A member that does not answer for this time is unreachable. A busy node may miss a call.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
-/// The time of a partition may be ahead of the clocks by this.
-const TIME_AHEAD_MAX: Duration = Duration::from_secs(60);
 /// A panic is a problem for this time. It is longer than the bar of a flow, so the problem stays while the panics repeat.
 const PANIC_SHOWN: Duration = Duration::from_secs(600);
 
@@ -213,14 +214,14 @@ impl Health {
                 _ => found.here(kind, text),
             }
         }
+        let (is_wrong, jumped) = (
+            self.replica.is_clock_wrong(),
+            self.metrics.clock_ahead.get(),
+        );
         for group in groups {
             disk::add_snapshots(found, &group);
             let ahead = self.metrics.time_ahead.with(&[&group.id().to_string()]);
-            if ahead.get() >= TIME_AHEAD_MAX.as_secs_f64() {
-                let (id, ahead) = (group.id(), duration(ahead.get()));
-                let text = format!(
-                    "the time of partition {id} is {ahead} ahead of the clocks: they are behind now, or were ahead earlier"
-                );
+            if let Some(text) = check_time(group.id(), is_wrong, jumped, ahead.get()) {
                 found.everywhere(Kind::TimeAhead, text);
             }
         }

@@ -59,7 +59,7 @@ kinds! {
         "if the leader is the cause, move it with `tidemill cluster transfer` and repair that node; otherwise, repair the receiver or the network";
     ClockWrong "clock_wrong" false true "correct the clock (docs/operations.md, \"Clocks\")";
     ClockDiffers "clock_differs" false false "check the clocks of all nodes (docs/operations.md, \"Clocks\")";
-    ClockJumped "clock_jumped" false false "the node will follow it soon, so correct the clock if its new time is wrong";
+    ClockJumped "clock_jumped" false false "the node will follow it within 10 minutes: correct the clock if its new time is wrong, and otherwise wait";
     TimeAhead "time_ahead" false false "its schedules run early by that (docs/operations.md, \"Clocks\")";
     DiskLow "disk_low" true false "make space (docs/operations.md, \"If a disk is full\")";
     DiskScarce "disk_scarce" true false "make space (docs/operations.md, \"If a disk is full\")";

@@ -25,6 +25,19 @@ fn wrong_clock_is_reported_once_with_its_cause() {
 }
 
 #[test]
+fn partition_is_not_called_ahead_of_a_clock_that_was_corrected() {
+    let check = |is_wrong, jumped| check_time(PartitionId(1), is_wrong, jumped, 1_800.0);
+    let is_ahead_by = |text: Option<String>, by: &str| text.is_some_and(|text| text.contains(by));
+    assert!(is_ahead_by(check(false, 0.0), "is 30m ahead"));
+    // The node does not follow the correction yet.
+    assert_eq!(check(false, 1_830.0), None);
+    assert!(is_ahead_by(check(false, 600.0), "is 20m ahead"));
+    // A jump back and a clock that most nodes contradict are no corrections.
+    assert!(is_ahead_by(check(false, -600.0), "is 30m ahead"));
+    assert!(is_ahead_by(check(true, 1_830.0), "is 30m ahead"));
+}
+
+#[test]
 fn partition_needs_a_leader_that_makes_progress() {
     let mut stats = GroupStats {
         outdated: Some("node 2 has an old copy".to_owned()),
