@@ -179,7 +179,12 @@ async fn restore_warns_about_revoked_access_in_json_too() -> Result<()> {
     let config = new.node(1).config.display().to_string();
     let restore = ["backup", "restore", &place, "--config", &config];
     let notes = new.cli().json(&restore).await?["notes"].to_string();
-    for part in ["revoke them again", "agent remove", "code settings"] {
+    for part in [
+        "revoke them again",
+        "agent remove",
+        "code settings",
+        "new items with an old idempotency key",
+    ] {
         ensure!(notes.contains(part), "{notes}");
     }
     Ok(())

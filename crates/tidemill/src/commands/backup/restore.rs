@@ -136,6 +136,9 @@ impl Restore {
              \x20 To prevent that, restore with --pause-schedules, and move handled files away; for rows, use `tidemill flow place`.\n\
              - Cursors in the settings of code and in node states go back. An API may then get items twice, or ignore new ones.\n\
              \x20 For code, restore with --cancel-running --pause-schedules, and set the cursor with `tidemill code settings`.\n\
+             - Code and workers that fetch their own data may send new items with an old idempotency key, also without a cursor.\n\
+             \x20 The API then ignores these items, although the step succeeds. Unless the code makes its keys from the ids of\n\
+             \x20 the items (docs/durable-steps.md), restore with --cancel-running --pause-schedules, and compare with the API.\n\
              - Tokens, passwords and accounts that were revoked after the backup work again: revoke them again.\n\
              \x20 Machines of agents that were removed after it get steps and secrets again: repeat `tidemill agent remove`.\n\
              \x20 The certificates of nodes that were removed after it work again too, unless you have created a new authority.\n\
