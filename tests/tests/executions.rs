@@ -192,7 +192,9 @@ async fn redrive_of_many_executions_leaves_out_calls_that_no_caller_wants() -> R
         .await?;
     let replaced = fail("replaced".to_owned()).await?;
     // Only this copy still wants its call.
-    fail(format!("anew-{replaced}-1")).await?;
+    let copy = fail(format!("anew-{replaced}-1")).await?;
+    let shown = cli.json(&["execution", "get", &replaced]).await?;
+    ensure!(shown["replaced_by"] == json!(copy), "{shown}");
     cli.run(&["flow", "try", "top", "--call-apis", "--wait"])
         .await?;
 

@@ -101,6 +101,7 @@ pub use self::{
     backlog::Backlog,
     budget::BatchLimits,
     checkpoints::has_attempt,
+    copies::replacement_of,
     logs::attempt_log,
     subject::{Forecast, Subject},
     transform::{ExpressionProblem, try_expression},

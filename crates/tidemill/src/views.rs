@@ -215,6 +215,9 @@ pub fn execution(execution: &Execution) -> Value {
         value["parent"] =
             json!({ "execution_id": execution.parent_execution_id, "step": execution.parent_step });
     }
+    if !execution.replaced_by.is_empty() {
+        value["replaced_by"] = json!(execution.replaced_by);
+    }
     if execution.waits_for_turn {
         value["waits_for_turn"] = json!(true);
         value["waits_behind"] = json!(execution.waits_behind);

@@ -72,11 +72,9 @@ class RunAgain {
   }
 
   async #each(found: Execution[]): Promise<void> {
-    // Each page has its own answers, so that they stay few and fresh.
-    const replaced = new Map<string, boolean>()
     const work = async () => {
       for (let one = found.shift(); one !== undefined; one = found.shift()) {
-        const change = new Action((requestId, execution: Execution) => this.#one(requestId, execution, replaced))
+        const change = new Action((requestId, execution: Execution) => this.#one(requestId, execution))
         const outcome = await change.run(one)
         // Somebody else has run it again, or deleted it. A rejected start would be rejected for all others too.
         const isLate = change.error?.kind === 'not_found' || (change.error?.kind === 'rejected' && !this.#version)
@@ -103,7 +101,7 @@ class RunAgain {
     return false
   }
 
-  async #one(requestId: string, one: Execution, replaced: Map<string, boolean>): Promise<Outcome> {
+  async #one(requestId: string, one: Execution): Promise<Outcome> {
     // The question has warned only if this is the error of the first dead step.
     if (one.stepsDead > 1 && !isUnknown(one.errorCode) && (await unknownStep(one.id))) return 'unknown'
     // The server lets a message start anew after its copy has failed. But only the cause of that copy tells whether this
@@ -112,7 +110,7 @@ class RunAgain {
     if (copy) return copy.flowVersion === this.#version ? 'skipped' : 'copied'
     if (one.parentExecutionId) {
       const { unwanted } = await import('./callers')
-      const reason = await unwanted(one, replaced)
+      const reason = await unwanted(one)
       if (reason) return reason
     }
     if (!this.#version) {

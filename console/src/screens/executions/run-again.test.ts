@@ -121,26 +121,25 @@ async function runCalled(callers: Caller[], version: number): Promise<number> {
   const link = (index: number) => (index < callers.length ? { parentExecutionId: `exe_${index}`, parentStep: 7 } : {})
   const indexOf = (id: string) => Number(/exe_(\d)/.exec(id)?.[1])
   const called = create(ExecutionSchema, { id: 'exe_called', flowVersion: 1, ...link(0) })
-  const copy = create(ExecutionSchema, { startedAt: timestampFromMs(1) })
   let runs = 0
   executions.listExecutions.mockImplementation(({ requestId }) => ({
-    executions: requestId ? (callers[indexOf(requestId)]?.hasCopy ? [copy] : []) : [called],
+    executions: requestId ? [] : [called],
     nextToken: '',
   }))
   executions.getExecution.mockImplementation(({ executionId: id }) => {
-    const { state = ExecutionState.FAILED, trigger, error } = callers[indexOf(id)]
+    const { state = ExecutionState.FAILED, trigger, error, hasCopy } = callers[indexOf(id)]
     if (error) throw error
-    return { execution: create(ExecutionSchema, { id, state, trigger, ...link(indexOf(id) + 1) }) }
+    const replacedBy = hasCopy ? 'exe_copy' : ''
+    return { execution: create(ExecutionSchema, { id, state, trigger, replacedBy, ...link(indexOf(id) + 1) }) }
   })
   executions.listSteps.mockImplementation(({ executionId, number }) => {
     const { step = StepState.DEAD } = callers[indexOf(executionId)]
     if (step === 'missing' || number !== 7) throw new ApiError('invalid', '')
     return { steps: [{ state: step }] }
   })
-  executions.redriveExecution.mockImplementation(async ({ executionId, steps }) => {
+  executions.redriveExecution.mockImplementation(async () => {
     if (!can('executions.control')) throw new ApiError('not_allowed', '')
-    if (steps?.[0] !== 2 ** 32 - 1) return { redriven: ++runs }
-    throw new ApiError('rejected', '', callers[indexOf(executionId)].hasCopy ? 'TM0126' : 'TM0106')
+    return { redriven: ++runs }
   })
   executions.startExecution.mockImplementation(async () => ({ created: ++runs > 0 }))
   await runAgain.start('cause', { request: {} } as Query, version)

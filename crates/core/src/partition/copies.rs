@@ -10,14 +10,14 @@
 use std::collections::BTreeSet;
 
 use tidemill_rows::{
-    Hash, Stored as _,
+    Hash, Key, Stored as _,
     key::after_prefix,
     table::{
         ExecutionRow, ExecutionState, ExecutionTrigger, Message, RequestRow, StepRow,
         execution_key, message_key, start_request_key, step_key,
     },
 };
-use tidemill_types::{ExecutionId, FlowId, StepId, limits::COPIES_EXAMINED_MAX};
+use tidemill_types::{ExecutionId, FlowId, PartitionId, StepId, limits::COPIES_EXAMINED_MAX};
 
 use super::{
     Partition,
@@ -25,12 +25,41 @@ use super::{
     budget::{fuel_of_bytes, fuel_of_rows},
     disk_use::owner_of,
 };
-use crate::{DecideError, Owner, Rejection, command::StartExecution, write_buffer::Rows};
+use crate::{
+    DecideError, Owner, Rejection,
+    command::StartExecution,
+    write_buffer::{Damage, Rows},
+};
 
 const PREFIX: &str = "anew-";
 
+/// Returns the copy that makes the leader reject the redrive of an execution. Unlike the leader, it reads only applied rows.
+///
+/// # Errors
+/// [`Damage`] if a row of a copy cannot be read.
+pub fn replacement_of(
+    id: ExecutionId,
+    row: &ExecutionRow,
+    rows: &dyn Rows,
+) -> Result<Option<ExecutionId>, Damage> {
+    let (owner, original) = (owner_of(row), original_of(id, row));
+    let (from, to) = requests_of_copies(id.partition(), owner, original);
+    for (_, value) in rows.scan(&from, &to, COPIES_EXAMINED_MAX, false)? {
+        let request = RequestRow::from_bytes(value)?;
+        let copy = request.execution;
+        let found = rows.get(&execution_key(copy))?;
+        let found = found.map(ExecutionRow::from_bytes).transpose()?;
+        let facts = found.as_ref().map(Facts::of);
+        let state = facts.map(|facts| facts.state);
+        if is_copy(owner.flow, &request, facts) && replaces((copy, state), id, original) {
+            return Ok(Some(copy));
+        }
+    }
+    Ok(None)
+}
+
 impl Partition {
-    /// Rejects the redrive of an execution if a later copy has replaced it. A cancelled copy replaces nothing.
+    /// Rejects the redrive of an execution if a later copy has replaced it.
     pub(super) fn check_not_replaced(
         &mut self,
         id: ExecutionId,
@@ -38,10 +67,9 @@ impl Partition {
     ) -> Result<(), DecideError> {
         let row = &self.executions[id].row;
         let owner = owner_of(row);
-        let original = parts_of(&row.request_id).map_or(id, |(original, _)| original);
+        let original = original_of(id, row);
         self.check_copies(owner, original, rows, |copy, state| {
-            // The time of the partition may have been set back, so a copy can have a lower id than its original.
-            (id == original || copy > id) && state != Some(ExecutionState::Cancelled)
+            replaces((copy, state), id, original)
         })
     }
 
@@ -182,9 +210,7 @@ impl Partition {
         original: ExecutionId,
         rows: &dyn Rows,
     ) -> Result<Vec<(ExecutionId, Hash, Option<Facts>)>, DecideError> {
-        let prefix = format!("{PREFIX}{original}-");
-        let from = start_request_key(self.writes.partition(), owner.tenant, &prefix);
-        let to = after_prefix(&from);
+        let (from, to) = requests_of_copies(self.writes.partition(), owner, original);
         let requests = self.writes.scan(rows, &from, &to, COPIES_EXAMINED_MAX)?;
         self.spend(fuel_of_rows(requests.len()));
         let mut copies = Vec::new();
@@ -192,13 +218,7 @@ impl Partition {
             // The damage of a copy must not stop the partition.
             let request = RequestRow::from_bytes(value).map_err(damaged)?;
             let found = self.facts_of(request.execution, rows)?;
-            let is_copy = match found {
-                Some(facts) => {
-                    facts.flow == owner.flow && facts.trigger == ExecutionTrigger::Manual
-                }
-                None => request.flow == Some(owner.flow),
-            };
-            if is_copy {
+            if is_copy(owner.flow, &request, found) {
                 copies.push((request.execution, request.fingerprint, found));
             }
         }
@@ -207,18 +227,12 @@ impl Partition {
 
     /// Returns `None` if the execution does not exist.
     fn facts_of(&self, id: ExecutionId, rows: &dyn Rows) -> Result<Option<Facts>, Rejection> {
-        let facts = |row: &ExecutionRow| Facts {
-            flow: row.flow,
-            version: row.version,
-            trigger: row.trigger,
-            state: row.state,
-        };
         // The row in memory may have changes that are not written yet.
         if let Some(execution) = self.executions.get(&id) {
-            return Ok(Some(facts(&execution.row)));
+            return Ok(Some(Facts::of(&execution.row)));
         }
         let row = self.writes.read::<ExecutionRow>(rows, &execution_key(id));
-        Ok(row.map_err(damaged)?.as_ref().map(facts))
+        Ok(row.map_err(damaged)?.as_ref().map(Facts::of))
     }
 }
 
@@ -229,6 +243,51 @@ struct Facts {
     version: u32,
     trigger: ExecutionTrigger,
     state: ExecutionState,
+}
+
+impl Facts {
+    fn of(row: &ExecutionRow) -> Self {
+        Self {
+            flow: row.flow,
+            version: row.version,
+            trigger: row.trigger,
+            state: row.state,
+        }
+    }
+}
+
+/// Returns the range of the start requests whose ids name `original`. The end is exclusive.
+fn requests_of_copies(
+    partition: PartitionId,
+    owner: Owner,
+    original: ExecutionId,
+) -> (Key, Vec<u8>) {
+    let from = start_request_key(partition, owner.tenant, &format!("{PREFIX}{original}-"));
+    let to = after_prefix(&from);
+    (from, to)
+}
+
+/// Returns whether a request with the id of a copy has started one in this flow. An execution that was removed has no facts.
+fn is_copy(flow: FlowId, request: &RequestRow, facts: Option<Facts>) -> bool {
+    match facts {
+        Some(facts) => facts.flow == flow && facts.trigger == ExecutionTrigger::Manual,
+        None => request.flow == Some(flow),
+    }
+}
+
+/// Returns whether a copy of `original` replaces `id`, which is that original or another copy. A cancelled copy replaces nothing.
+fn replaces(
+    (copy, state): (ExecutionId, Option<ExecutionState>),
+    id: ExecutionId,
+    original: ExecutionId,
+) -> bool {
+    // The time of the partition may have been set back, so a copy can have a lower id than its original.
+    (id == original || copy > id) && state != Some(ExecutionState::Cancelled)
+}
+
+/// Returns the original of a copy, and otherwise the execution itself.
+fn original_of(id: ExecutionId, row: &ExecutionRow) -> ExecutionId {
+    parts_of(&row.request_id).map_or(id, |(original, _)| original)
 }
 
 /// Returns the original that the request id of a copy names, and the text after it.

@@ -74,7 +74,6 @@ impl Partition {
             return Err(Rejection::invalid("expected_ended_at", reason).into());
         }
         // A skip without a result runs nothing, and is the way to close a replaced execution.
-        // `redrive --failed` relies on this check coming before that of the steps: see callers.rs of the command line.
         if !matches!(repair, Some(Repair::Skip { result: None, .. })) {
             self.check_not_replaced(id, rows)?;
         }

@@ -65,10 +65,12 @@ impl Call for GetExecutionRequest {
             let missing = || damaged(format!("the first message of {id} is missing"));
             message = Some(first.ok_or_else(missing)?);
         }
+        let copy = rows.replaced_by(id, &row)?;
         Ok(GetExecutionResponse {
             execution: Some(Execution {
                 flow_name: flow.name,
                 waits_behind: waits_behind(&own, id, &row)?,
+                replaced_by: copy.map_or_else(String::new, |copy| copy.to_string()),
                 ..read::execution(leader.scope, id, row)
             }),
             document,

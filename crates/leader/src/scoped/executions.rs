@@ -8,7 +8,7 @@ use std::{
     sync::Arc,
 };
 
-use tidemill_core::Rows;
+use tidemill_core::{Rows, partition::replacement_of};
 use tidemill_rows::{
     Stored as _,
     key::after_prefix,
@@ -171,6 +171,18 @@ impl<R: Rows + Sync> Scoped<R> {
         }
         started.sort_by_key(|listed| std::cmp::Reverse(listed.id));
         Ok(started)
+    }
+
+    /// Returns the copy that has replaced an execution, if that has failed. A copy has the same flow, so the caller sees both.
+    pub fn replaced_by(
+        &self,
+        id: ExecutionId,
+        row: &ExecutionRow,
+    ) -> CheckResult<Option<ExecutionId>> {
+        if row.state != ExecutionState::Failed {
+            return Ok(None);
+        }
+        replacement_of(id, row, &self.rows).map_err(damaged)
     }
 
     /// Lists the executions that have failed, have timed out or were cancelled.

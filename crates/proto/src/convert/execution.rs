@@ -152,6 +152,7 @@ pub fn execution(id: ExecutionId, row: ExecutionRow, sees_data: bool) -> v1::Exe
         parent_step: call.map_or(0, |call| call.step),
         waits_for_turn: row.waits_for_turn(),
         waits_behind: Vec::new(),
+        replaced_by: String::new(),
         id: id.to_string(),
         flow_id: row.flow.to_string(),
         flow_version: published_version(row.version),

@@ -3,6 +3,7 @@
 use tidemill_types::{Permissions, limits::COPIES_EXAMINED_MAX};
 
 use super::{repairing::repair, *};
+use crate::partition::replacement_of;
 
 /// Starts a copy as the console does. `rest` is the version, perhaps with a confirmation.
 pub(super) fn start_anew(
@@ -36,7 +37,9 @@ fn start_changed(
     }
 }
 
+/// Also checks that readers find the same copy as the leader.
 fn try_redrive(bench: &mut Bench, execution: ExecutionId) -> Result<(), Rejection> {
+    let read = replacement_of(execution, &bench.execution(execution), &bench.rows).expect("rows");
     let redrive = RedriveExecution {
         scope: Scope::open(),
         execution,
@@ -44,7 +47,13 @@ fn try_redrive(bench: &mut Bench, execution: ExecutionId) -> Result<(), Rejectio
         request_id: "redrive".into(),
         expected_ended_at: None,
     };
-    bench.ask(PartitionCommand::Redrive(redrive)).map(|_| ())
+    let reply = bench.ask(PartitionCommand::Redrive(redrive)).map(|_| ());
+    match &reply {
+        Ok(()) => assert_eq!(read, None),
+        Err(Rejection::StartedAnew(copy)) => assert_eq!(read, Some(*copy)),
+        Err(_) => {}
+    }
+    reply
 }
 
 fn fail_next(bench: &mut Bench) {

@@ -2,16 +2,13 @@
 //!
 //! The server cannot check this during a redrive, because a caller may live in another partition.
 
-use std::collections::BTreeMap;
-
 use tidemill_sdk::{
     Client, ClientError, ErrorKind,
     api::{
         Execution, ExecutionState, ExecutionTrigger, GetExecutionRequest, ListStepsRequest,
-        RedriveExecutionRequest, StepState,
+        StepState,
     },
 };
-use tokio::sync::Mutex;
 
 /// The reason why a called execution must not be redriven with all the others.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,80 +31,44 @@ impl Unwanted {
     }
 }
 
-/// Remembers whether a failed caller was started anew, by its id. The server reads all steps of the caller for each answer.
-/// Use a new one for each page of a search, so that it stays small and its answers stay fresh.
-#[derive(Default)]
-pub(super) struct Callers(Mutex<BTreeMap<String, bool>>);
-
-impl Callers {
-    /// Examines the caller of an execution, then the caller of that one, and so on.
-    ///
-    /// A caller that is removed or private counts as one that wants the work. Otherwise, a short `retention` of the
-    /// caller would keep all of its failed items from being redriven.
-    pub async fn unwanted(
-        &self,
-        client: &Client,
-        called: &Execution,
-    ) -> Result<Option<Unwanted>, ClientError> {
-        match self.examine(client, called).await {
-            Err(error) if error.kind == ErrorKind::NotFound => Ok(None),
-            examined => examined,
-        }
+/// Examines the caller of an execution, then the caller of that one, and so on.
+///
+/// A caller that is removed or private counts as one that wants the work. Otherwise, a short `retention` of the
+/// caller would keep all of its failed items from being redriven.
+pub(super) async fn unwanted(
+    client: &Client,
+    called: &Execution,
+) -> Result<Option<Unwanted>, ClientError> {
+    match examine(client, called).await {
+        Err(error) if error.kind == ErrorKind::NotFound => Ok(None),
+        examined => examined,
     }
+}
 
-    async fn examine(
-        &self,
-        client: &Client,
-        called: &Execution,
-    ) -> Result<Option<Unwanted>, ClientError> {
-        let (mut id, mut number) = (called.parent_execution_id.clone(), called.parent_step);
-        while !id.is_empty() {
-            let request = GetExecutionRequest {
-                execution_id: id.clone(),
-                ..GetExecutionRequest::default()
-            };
-            let caller = client.send(request).await?.execution.unwrap_or_default();
-            let request = ListStepsRequest {
-                execution_id: id.clone(),
-                number: Some(number),
-                ..ListStepsRequest::default()
-            };
-            let steps = match client.send(request).await {
-                // After a restore, the caller may not have this step. That must not end the whole search.
-                Err(error) if matches!(error.kind, ErrorKind::Invalid { .. }) => Vec::new(),
-                answer => answer?.steps,
-            };
-            if let Some(reason) = reason_of(&caller, steps.first().map(|step| step.state())) {
-                return Ok(Some(reason));
-            }
-            if caller.state() == ExecutionState::Failed && self.is_replaced(client, id).await? {
-                return Ok(Some(Unwanted::Replaced));
-            }
-            (id, number) = (caller.parent_execution_id, caller.parent_step);
-        }
-        Ok(None)
-    }
-
-    /// Only the server knows all copies of an execution, and it reveals them only when it rejects a redrive. So this asks
-    /// for the redrive of a step that cannot exist. The server always rejects that, and it checks for copies first.
-    async fn is_replaced(&self, client: &Client, id: String) -> Result<bool, ClientError> {
-        if let Some(known) = self.0.lock().await.get(&id) {
-            return Ok(*known);
-        }
-        let request = RedriveExecutionRequest {
+async fn examine(client: &Client, called: &Execution) -> Result<Option<Unwanted>, ClientError> {
+    let (mut id, mut number) = (called.parent_execution_id.clone(), called.parent_step);
+    while !id.is_empty() {
+        let request = GetExecutionRequest {
             execution_id: id.clone(),
-            steps: vec![u32::MAX],
-            ..RedriveExecutionRequest::default()
+            ..GetExecutionRequest::default()
         };
-        let is_replaced = match client.send(request).await {
-            Err(error) if error.code == "TM0126" => true,
-            // These two codes mean that the caller runs again, and that the step is not dead.
-            Err(error) if !matches!(error.code.as_str(), "TM0105" | "TM0106") => return Err(error),
-            _ => false,
+        let caller = client.send(request).await?.execution.unwrap_or_default();
+        let request = ListStepsRequest {
+            execution_id: id.clone(),
+            number: Some(number),
+            ..ListStepsRequest::default()
         };
-        self.0.lock().await.insert(id, is_replaced);
-        Ok(is_replaced)
+        let steps = match client.send(request).await {
+            // After a restore, the caller may not have this step. That must not end the whole search.
+            Err(error) if matches!(error.kind, ErrorKind::Invalid { .. }) => Vec::new(),
+            answer => answer?.steps,
+        };
+        if let Some(reason) = reason_of(&caller, steps.first().map(|step| step.state())) {
+            return Ok(Some(reason));
+        }
+        (id, number) = (caller.parent_execution_id, caller.parent_step);
     }
+    Ok(None)
 }
 
 /// Judges a caller by itself and by the state of its calling step.
@@ -115,6 +76,7 @@ fn reason_of(caller: &Execution, step: Option<StepState>) -> Option<Unwanted> {
     match (caller.state(), step) {
         _ if caller.trigger() == ExecutionTrigger::Trial => Some(Unwanted::Trial),
         (_, Some(StepState::Skipped)) => Some(Unwanted::Skipped),
+        _ if !caller.replaced_by.is_empty() => Some(Unwanted::Replaced),
         // With `wait: false` or `maxFailures`, the step has left its failed calls to a later redrive.
         (_, Some(StepState::Succeeded)) => None,
         (ExecutionState::Cancelled | ExecutionState::TimedOut, _) => Some(Unwanted::Stopped),
@@ -125,6 +87,18 @@ fn reason_of(caller: &Execution, step: Option<StepState>) -> Option<Unwanted> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn replaced_caller_wants_no_call_even_of_a_step_that_has_succeeded() {
+        let caller = Execution {
+            state: ExecutionState::Failed as i32,
+            replaced_by: "exe_copy".to_owned(),
+            ..Execution::default()
+        };
+        for step in [StepState::Dead, StepState::Succeeded] {
+            assert!(reason_of(&caller, Some(step)) == Some(Unwanted::Replaced));
+        }
+    }
 
     #[test]
     fn stopped_caller_wants_only_the_calls_of_a_step_that_has_succeeded() {

@@ -21,7 +21,7 @@ use tidemill_types::{
 use tokio::task::{JoinError, JoinSet};
 
 use super::{
-    callers::{Callers, Unwanted},
+    callers::{Unwanted, unwanted},
     oldest_first::OldestFirst,
 };
 use crate::{
@@ -88,10 +88,9 @@ async fn redrive_all(
     // the others, because callers that are redriven side by side would redrive them in any order.
     let mut search = OldestFirst::new(request(String::new()));
     while let Some(next) = search.next_request() {
-        let callers = Callers::default();
         for execution in search.add(client.send(next).await?) {
             if versions.takes_turns(client, &execution).await {
-                total.add(Ok(redrive_one(client, choice, &callers, execution).await))?;
+                total.add(Ok(redrive_one(client, choice, execution).await))?;
             }
         }
     }
@@ -147,15 +146,14 @@ async fn redrive_each(
     total: &mut Total,
 ) -> Result<(), Failure> {
     let mut running = JoinSet::new();
-    let callers = Arc::new(Callers::default());
     for execution in executions {
         if running.len() >= PARALLEL
             && let Some(ended) = running.join_next().await
         {
             total.add(ended)?;
         }
-        let (client, choice, callers) = (client.clone(), Arc::clone(choice), Arc::clone(&callers));
-        running.spawn(async move { redrive_one(&client, &choice, &callers, execution).await });
+        let (client, choice) = (client.clone(), Arc::clone(choice));
+        running.spawn(async move { redrive_one(&client, &choice, execution).await });
     }
     while let Some(ended) = running.join_next().await {
         total.add(ended)?;
@@ -185,7 +183,6 @@ enum Redriven {
 async fn redrive_one(
     client: &Client,
     choice: &Choice,
-    callers: &Callers,
     execution: Execution,
 ) -> Result<Redriven, Failure> {
     let is_trial = execution.trigger() == ExecutionTrigger::Trial;
@@ -220,7 +217,7 @@ async fn redrive_one(
             return Ok(refused);
         }
     }
-    match callers.unwanted(client, &execution).await {
+    match unwanted(client, &execution).await {
         Ok(None) => {}
         Ok(Some(reason)) => return Ok(Redriven::Unwanted(reason)),
         Err(error) => return refusal(id, error),
