@@ -101,6 +101,7 @@ impl Partition {
     }
 
     pub(super) fn mark_dead_by(&mut self, id: StepId, error: ErrorRow, actor: &str) {
+        let error = self.with_used_answer(id, error);
         self.count_failure(id.execution, FlowFailure::Step);
         let now = self.writes.now();
         let code = error.code.clone();

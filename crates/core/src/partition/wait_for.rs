@@ -9,9 +9,9 @@ use tidemill_rows::{
     journal::{NewRecord, kind},
     table::{ErrorRow, StepRow, StepState, Timer, TimerKind},
 };
-use tidemill_types::{StepId, flow::FlowDuration};
+use tidemill_types::{StepId, flow::FlowDuration, limits::ERROR_MESSAGE_BYTES_MAX};
 
-use super::{Partition, SYSTEM, failure::bounded, steps::error};
+use super::{Partition, SYSTEM, cut, failure::bounded, steps::error};
 use crate::{
     command::{ADDRESS_KEY_PREFIX, CompleteTask, CompletionStatus, Outcome, ServedOutcome},
     write_buffer::{Damage, Rows},
@@ -149,6 +149,20 @@ impl Partition {
         };
         let reason = format!("no answer came within {within}{doubt}");
         self.fail_builtin(id, error(code, reason, true));
+    }
+
+    /// Adds a warning to the error of a step that has failed on its answer. The sender got a confirmation and will not repeat
+    /// it, but a redrive cannot use it again: the same expressions would fail on it forever.
+    pub(super) fn with_used_answer(&self, id: StepId, mut error: ErrorRow) -> ErrorRow {
+        const WARNING: &str = "; the step has used up its answer or signal, and a redrive drops it and waits for a new one: \
+            first copy it from `tidemill execution steps --messages`";
+        let step = self.executions.step(id).1;
+        // After a redrive with other data, the row keeps the old answer until the step has asked again.
+        if step.answer.is_some() && step.has_asked {
+            error.message = cut(error.message, ERROR_MESSAGE_BYTES_MAX - WARNING.len());
+            error.message.push_str(WARNING);
+        }
+        error
     }
 
     fn within_ms(&self, id: StepId) -> u64 {

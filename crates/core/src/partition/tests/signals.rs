@@ -314,6 +314,30 @@ fn signal_is_kept_if_its_step_is_set_aside() {
 }
 
 #[test]
+fn step_that_fails_on_its_signal_warns_that_a_redrive_drops_it() {
+    let mut bench = Bench::new();
+    let node = PAID.replace("within", "output: '{% $response.body.id %}', within");
+    let flow = bench.arm(&format!("{{name: orders, graph: {{nodes: [{node}]}}}}"));
+    let id = bench.await_payment(flow, 7);
+    let warns = |bench: &Bench| {
+        let error = bench.steps(id)[&0].error.clone().expect("an error");
+        error.message.contains("a redrive drops it")
+    };
+    assert_eq!(bench.signal(flow, ["paid", "7"], json!({}), "a"), Ok(true));
+    assert!(warns(&bench));
+    bench.send(PartitionCommand::Redrive(RedriveExecution {
+        scope: Scope::open(),
+        execution: id,
+        steps: Vec::new(),
+        request_id: "again".into(),
+        expected_ended_at: None,
+    }));
+    bench.advance(48 * HOUR_MS);
+    assert_eq!(bench.execution(id).error_code, "WAIT_TIMEOUT");
+    assert!(!warns(&bench));
+}
+
+#[test]
 fn step_without_a_usable_key_fails() {
     let (mut bench, flow) = bench();
     for order in [
