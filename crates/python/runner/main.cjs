@@ -2,8 +2,8 @@
 // Loads one file and runs its workflow once. See convert.cjs.
 //
 // Started in the sandbox as `node runner.cjs NODE_MODULES SANDBOX READABLE…`, with a Unix socket as standard input. There,
-// the host sends the frames of main.py: first the file, then perhaps the run. This process runs users' code, which can change
-// everything here. So it enforces nothing: the host and the keeper do (watch.rs, sandbox/keeper.rs).
+// the host sends the frames of main.py: an empty one, then the file, then perhaps the run. This process runs users' code, which
+// can change everything here. So it enforces nothing: the host and the keeper do (watch.rs, sandbox/keeper.rs).
 
 // The sandbox moves the socket, see sandbox/start.rs.
 const HOST = Number(process.env.TIDEMILL_HOST_SOCKET ?? 0)
@@ -15,6 +15,11 @@ let steps
 
 async function main() {
   const [modules, enforced] = process.argv.slice(2)
+  // The first asynchronous call starts more threads, and Node.js aborts if the kernel refuses one. Until the empty frame is
+  // answered, the host knows that the file is not at fault.
+  fs.stat('.', () => {})
+  receive()
+  send({})
   const [{ file: name, limits, is_strict: isStrict }, source] = receive()
   const file = new File(name, source.toString())
   let failure = 'PYTHON_LOAD'

@@ -8,6 +8,7 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
+use serde::Serialize;
 use tidemill_types::limits::{PYTHON_IDLE_MS, PYTHON_LOAD_MS_MAX, PYTHON_WORKFLOWS_MAX};
 use tokio::net::UnixStream;
 use tokio::sync::OnceCell;
@@ -279,40 +280,7 @@ impl Workflows {
             time: LOAD_TIME,
             save: None,
         };
-        let loaded: FileLoaded = match process.ask(question, log).await {
-            Outcome::Refused(failure) => return Err(failure),
-            Outcome::Answered(loaded, _) => loaded,
-            Outcome::Late(end) => {
-                if end.is_none() {
-                    // The runner has not reported the end of the killed process, so it may not start others either.
-                    give_up();
-                }
-                return Err(late(file, end.map(|end| end.cpu)));
-            }
-            Outcome::NotBegun => {
-                give_up();
-                return Err(late(file, None));
-            }
-            Outcome::Loud => {
-                let message = format!("{file}: the process {LOUD}, while it loaded this file");
-                return Err(Failure::new("PYTHON_LOAD", message));
-            }
-            Outcome::Ended(end) => {
-                let (code, message) = ended(end, process.leash.excess());
-                let code = if code == LOST { code } else { "PYTHON_LOAD" };
-                let mut message =
-                    format!("{file}: the process {message}, while it loaded this file");
-                // Nobody sees the log of a check.
-                if let Some(words) = log.last_words() {
-                    message += &format!(". It has printed: {words}");
-                }
-                return Err(Failure::new(code, message));
-            }
-        };
-        if let Some(error) = loaded.error {
-            return Err(error.into());
-        }
-        Ok(loaded)
+        ask(process, question, file, give_up, log).await
     }
 
     /// Starts Node.js for a single run, and lets it load the file.
@@ -340,6 +308,7 @@ impl Workflows {
         let process = Process::start_alone(command, work, packages, allowance).await;
         let mut process =
             process.map_err(|error| lost(format!("cannot start Node.js: {error}")))?;
+        wait_for_node(&mut process, &code.file, log).await?;
         let loaded = self.ask_to_load(&mut process, code, memory_mib, || (), log);
         Ok((loaded.await?.into(), process))
     }
@@ -451,6 +420,72 @@ impl From<FileLoaded> for Loaded {
             sandbox: loaded.sandbox,
         }
     }
+}
+
+/// Asks a process that is loading `file`. Calls `give_up` if the parent of the process does not respond.
+async fn ask(
+    process: &mut Process,
+    question: Question<'_, impl Serialize>,
+    file: &str,
+    give_up: impl FnOnce(),
+    log: &mut Log<'_>,
+) -> Result<FileLoaded, Failure> {
+    let loaded: FileLoaded = match process.ask(question, log).await {
+        Outcome::Refused(failure) => return Err(failure),
+        Outcome::Answered(loaded, _) => loaded,
+        Outcome::Late(end) => {
+            if end.is_none() {
+                // The runner has not reported the end of the killed process, so it may not start others either.
+                give_up();
+            }
+            return Err(late(file, end.map(|end| end.cpu)));
+        }
+        Outcome::NotBegun => {
+            give_up();
+            return Err(late(file, None));
+        }
+        Outcome::Loud => {
+            let message = format!("{file}: the process {LOUD}, while it loaded this file");
+            return Err(Failure::new("PYTHON_LOAD", message));
+        }
+        Outcome::Ended(end) => {
+            let (code, message) = ended(end, process.leash.excess());
+            let code = if code == LOST { code } else { "PYTHON_LOAD" };
+            let mut message = format!("{file}: the process {message}, while it loaded this file");
+            // Nobody sees the log of a check.
+            if let Some(words) = log.last_words() {
+                message += &format!(". It has printed: {words}");
+            }
+            return Err(Failure::new(code, message));
+        }
+    };
+    if let Some(error) = loaded.error {
+        return Err(error.into());
+    }
+    Ok(loaded)
+}
+
+/// Waits until Node.js has started its threads. It aborts if the kernel refuses one, as when other code has too many. It has
+/// not got the file yet, so a repetition is safe.
+async fn wait_for_node(
+    process: &mut Process,
+    file: &str,
+    log: &mut Log<'_>,
+) -> Result<(), Failure> {
+    let question = Question {
+        head: &serde_json::Map::new(),
+        parts: &[],
+        body_bytes_max: 0,
+        time: LOAD_TIME,
+        save: None,
+    };
+    let answer = ask(process, question, file, || (), log).await;
+    answer.map(drop).map_err(|failure| Failure {
+        message: format!("Node.js has not started: {}", failure.message),
+        // A limit that is too low for Node.js itself will be exceeded again.
+        is_temporary: process.leash.excess().is_none(),
+        ..failure
+    })
 }
 
 /// Returns the failure of a file that was not loaded in time. `cpu` is `None` if nobody has reported it.

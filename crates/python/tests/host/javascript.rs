@@ -535,6 +535,20 @@ async fn step_cannot_have_the_name_of_a_pause() {
     assert_eq!(data(&report), json!("CHECKPOINT_REJECTED"));
 }
 
+#[tokio::test]
+async fn end_of_node_is_temporary_only_before_the_file_has_begun() {
+    let mut workshop = node().await;
+    let code = file("signup.js", "process.reallyExit(1)");
+    let report = workshop.run(&code, Value::Null).await;
+    let begun = report.result.expect_err("the file ends its process");
+    assert!(begun.is_fatal() && !begun.is_temporary, "{begun:?}");
+    // This stands for a Node.js that gets no threads. The kernel would not refuse them to root.
+    workshop.environment.program = "/bin/false".into();
+    let report = workshop.run(&code, Value::Null).await;
+    let early = report.result.expect_err("nothing loads the file");
+    assert!(early.is_temporary, "{early:?}");
+}
+
 #[test]
 fn declarations_are_read_from_a_comment_of_javascript() {
     let source = "// /// script\n// dependencies = [\n//   \"zod@^4\",\n// ]\n//\n// [tool.tidemill]\n\
