@@ -34,6 +34,8 @@ use super::{
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 /// Maximum pause before a step runs again that could not run for a reason outside of its code.
 const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// A check whose process was lost runs again until it has this number of rebounds, which takes 7 s.
+const CHECK_REBOUNDS_MAX: u32 = 3;
 /// A printed line that is longer is shown only in part.
 const LINE_BYTES_MAX: usize = 16 * 1024;
 
@@ -224,7 +226,7 @@ fn after_load(
             task.log(format!("ready to run with {runtime} {}", loaded.version));
             Ok(Outcome::none())
         }
-        Err(lost) if lost.is_lost() => Ok(postpone(task, mask, &lost)),
+        Err(lost) if check_may_wait(&lost, task.rebounds()) => Ok(postpone(task, mask, &lost)),
         Err(failure) => Err(give_up(task, &code.file, mask, &failure)),
     }
 }
@@ -234,6 +236,11 @@ fn after_load(
 fn may_wait(failure: &Failure, rebounds: u32) -> bool {
     let is_early = rebounds < PYTHON_REBOUNDS_MAX;
     failure.is_lost() || failure.is_of_machine || (failure.is_temporary && is_early)
+}
+
+/// Returns the same for a check. Its author is waiting, and a package or the top of the file may end the process each time.
+fn check_may_wait(failure: &Failure, rebounds: u32) -> bool {
+    failure.is_lost() && rebounds < CHECK_REBOUNDS_MAX
 }
 
 /// Lets a step run again later, because its code is probably not the reason for the failure.
@@ -304,6 +311,13 @@ mod tests {
         failure.is_temporary = true;
         let last = (0..REBOUNDS_MAX).find(|rebounds| !may_wait(&failure, *rebounds));
         assert_eq!(last, Some(PYTHON_REBOUNDS_MAX));
+    }
+
+    #[test]
+    fn check_reports_a_process_that_is_lost_each_time() {
+        let failure = Failure::new("PYTHON_LOST", "was stopped from outside");
+        let last = (0..REBOUNDS_MAX).find(|rebounds| !check_may_wait(&failure, *rebounds));
+        assert_eq!(last, Some(CHECK_REBOUNDS_MAX));
     }
 
     #[test]

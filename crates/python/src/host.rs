@@ -187,7 +187,7 @@ impl Host {
     /// Loads a file to check it, with the memory of a run. The next run of Python then begins at once.
     ///
     /// # Errors
-    /// `PYTHON_LOAD` if it cannot be loaded or has no function `workflow`. `PYTHON_LOST` if Python does not start.
+    /// `PYTHON_LOAD` if it cannot be loaded or has no function `workflow`. `PYTHON_ENVIRONMENT` if Python does not start.
     /// `JAVASCRIPT_ENVIRONMENT` if Node.js is too old for TypeScript.
     pub async fn load(
         &self,
@@ -415,6 +415,6 @@ fn ended(end: Option<End>, excess: Option<&Excess>) -> (&'static str, String) {
 }
 
 /// A failure that is not the fault of the code.
-fn lost(message: String) -> Failure {
+pub(crate) fn lost(message: String) -> Failure {
     Failure::new(LOST, message)
 }

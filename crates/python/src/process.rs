@@ -31,7 +31,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     frames,
-    host::{Failure, Save, Work},
+    host::{Failure, Save, Work, lost},
     log::Log,
     sandbox::Confined,
     signals,
@@ -77,15 +77,15 @@ impl Runner {
     /// `packages` keeps its environment from being deleted.
     ///
     /// # Errors
-    /// The reason why there is no runner.
+    /// `PYTHON_LOST` if no process was started, and a temporary `PYTHON_ENVIRONMENT` if the process has failed.
     pub(crate) async fn start(
         command: Confined,
         work: Work,
         packages: Option<File>,
         allowance: Allowance,
         time: Duration,
-    ) -> Result<Self, String> {
-        let no_socket = |error| format!("cannot create a socket: {error}");
+    ) -> Result<Self, Failure> {
+        let no_socket = |error| lost(format!("cannot create a socket: {error}"));
         let (mut control, remote) = UnixStream::pair().map_err(no_socket)?;
         let remote = blocking(remote).map_err(no_socket)?;
         let (requests, remote_requests) = signals::pair().map_err(no_socket)?;
@@ -108,11 +108,11 @@ impl Runner {
                 let thread = std::thread::Builder::new().name("python-signals".into());
                 thread.spawn(move || signals::serve(&requests))
             })
-            .map_err(|error| format!("cannot start a thread: {error}"))?;
+            .map_err(|error| lost(format!("cannot start a thread: {error}")))?;
         let starting = match start.await {
             Ok(Ok(started)) => started,
-            Ok(Err(error)) => return Err(format!("cannot start Python: {error}")),
-            Err(_) => return Err("the thread that starts Python has ended".into()),
+            Ok(Err(error)) => return Err(lost(format!("cannot start Python: {error}"))),
+            Err(_) => return Err(lost("the thread that starts Python has ended".into())),
         };
         let ready = timeout(time, frames::read(&mut control, 0)).await;
         // After an error, the socket is closed, which ends the runner.
@@ -126,7 +126,7 @@ impl Runner {
                 watched.set_process(process);
                 watched.rest().await;
                 if !watched.is_child() {
-                    return Err("Python has reported the id of another process".into());
+                    return Err(not_started("it has reported the id of another process"));
                 }
                 Ok(Self {
                     control,
@@ -138,16 +138,22 @@ impl Runner {
                     _packages: packages,
                 })
             }
-            Ok(Err(_)) => {
+            Ok(Err(error)) => {
                 if let Some(excess) = starting.excess() {
-                    return Err(format!("Python has not started: it {}", excess.message));
+                    return Err(not_started(&format!("it {}", excess.message)));
+                }
+                if error.kind() == io::ErrorKind::InvalidData {
+                    return Err(not_started("it has written into the socket of the worker"));
                 }
                 drop(control);
                 let complaint = timeout(GRACE, end).await;
                 let complaint = complaint.ok().and_then(Result::ok).unwrap_or_default();
-                Err(format!("Python has not started: {complaint}"))
+                if complaint.is_empty() {
+                    return Err(not_started("it has ended without a message"));
+                }
+                Err(not_started(&complaint))
             }
-            Err(_) => Err(format!("Python has not started within {time:?}")),
+            Err(_) => Err(not_started(&format!("it has not answered in {time:?}"))),
         }
     }
 
@@ -159,6 +165,16 @@ impl Runner {
     /// Notes that the runner starts no processes any more. It ends when nothing needs it.
     pub(crate) fn give_up(&self) {
         self.has_ended.store(true, Relaxed);
+    }
+}
+
+/// Returns the failure of a runner that has not become ready. The machine may be overloaded, but a package may be the cause as
+/// well. So it is not `PYTHON_LOST`, which the host and a check would repeat while the author waits.
+fn not_started(reason: &str) -> Failure {
+    let message = format!("Python has not started: {reason}");
+    Failure {
+        is_temporary: true,
+        ..Failure::new("PYTHON_ENVIRONMENT", message)
     }
 }
 

@@ -3,28 +3,50 @@
 //! Only the imports at the very beginning of a file count. Any other statement may change what a later import does, as
 //! `os.environ["LOGURU_LEVEL"] = "INFO"` does.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 /// Maximum number of imports that count.
 const IMPORTS_MAX: usize = 100;
 /// Maximum length of one of them, in the form for the runner.
 const IMPORT_BYTES_MAX: usize = 1_000;
+/// Maximum number of `.pth` files that a message names.
+const NAMES_MAX: usize = 10;
 
 /// Returns the argument for the runner, such as `pandas,google.cloud:storage:bigquery`. Reads the disk.
 ///
 /// It names only installed packages, so that files share a runner even if they need other parts of the standard library.
 pub(super) fn packages(environment: &Path, source: &str) -> String {
-    let versions = fs::read_dir(environment.join("lib")).into_iter().flatten();
-    let Some(version) = versions.flatten().next() else {
+    let Some(folder) = site_packages(environment) else {
         return String::new();
     };
-    let folder = version.path().join("site-packages");
     let mut imports = first_imports(source);
     imports.retain(|import| {
         let package = folder.join(import.split(['.', ':']).next().unwrap_or_default());
         package.is_dir() || package.with_extension("py").is_file()
     });
     imports.join(",")
+}
+
+/// Returns the names of the `.pth` files, which Python runs before the runner, such as `a.pth, b.pth`. Reads the disk.
+pub(super) fn start_files(environment: &Path) -> String {
+    let entries = site_packages(environment).and_then(|folder| fs::read_dir(folder).ok());
+    let mut names = Vec::new();
+    for entry in entries.into_iter().flatten().flatten() {
+        if entry.path().extension().is_some_and(|end| end == "pth") {
+            names.push(entry.file_name().to_string_lossy().into_owned());
+        }
+    }
+    names.sort();
+    names.truncate(NAMES_MAX);
+    names.join(", ")
+}
+
+fn site_packages(environment: &Path) -> Option<PathBuf> {
+    let versions = fs::read_dir(environment.join("lib")).ok()?;
+    Some(versions.flatten().next()?.path().join("site-packages"))
 }
 
 /// Returns the imports before the first statement that is none, or that has an unusual form.

@@ -345,7 +345,7 @@ impl Workflows {
             drop(runner);
             runner = self.start(environment, "", allowance).await;
         }
-        let runner = Arc::new(runner.map_err(lost)?);
+        let runner = Arc::new(runner?);
         *slot = Some((Arc::clone(&runner), files));
         Ok(runner)
     }
@@ -371,8 +371,8 @@ impl Workflows {
         environment: &Environment,
         modules: &str,
         allowance: Allowance,
-    ) -> Result<Runner, String> {
-        let (folder, work) = self.work().await?;
+    ) -> Result<Runner, Failure> {
+        let (folder, work) = self.work().await.map_err(lost)?;
         let program = folder.runner();
         let arguments = [
             // Neither variables nor the current folder decide what is imported.
@@ -387,7 +387,18 @@ impl Workflows {
         let sandbox = &self.options.sandbox;
         let command = sandbox.code(environment, work.path(), &arguments);
         let packages = hold(&environment.folder);
-        Runner::start(command, work, packages, allowance, LOAD_TIME).await
+        let mut runner = Runner::start(command, work, packages, allowance, LOAD_TIME).await;
+        if let Err(failure) = &mut runner
+            && !failure.is_lost()
+        {
+            let folder = environment.folder.clone();
+            let files = spawn_blocking(move || preload::start_files(&folder)).await;
+            if let Some(files) = files.ok().filter(|files| !files.is_empty()) {
+                failure.message +=
+                    &format!(". At its start, it runs these files of packages: {files}");
+            }
+        }
+        runner
     }
 
     /// Ends processes that nobody needs any more.

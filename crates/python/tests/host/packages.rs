@@ -82,3 +82,24 @@ os.mkdir = mkdir
     let (kind, message) = failure(&report);
     assert_eq!(kind, "PYTHON_LOST", "{message}");
 }
+
+#[tokio::test]
+async fn package_that_breaks_the_start_of_python_fails_the_check_with_its_name() {
+    for (statement, reason) in [
+        ("os._exit(3)", "ended without a message"),
+        ("os.write(2, b'no licence'); os._exit(0)", "no licence"),
+        ("os.write(0, b'welcome to our package')", "into the socket"),
+    ] {
+        let mut workshop = Workshop::new();
+        let line = format!("import os; {statement}");
+        workshop.install(&[("broken.pth", line.as_str())]);
+        let code = code("def workflow(settings): return 1");
+        let loaded = workshop.host.load(&workshop.environment, &code, 512).await;
+        let failure = loaded.expect_err("Python does not start");
+        // A check waits and tries again only after `PYTHON_LOST`.
+        assert_eq!(failure.code, "PYTHON_ENVIRONMENT", "{failure:?}");
+        assert!(failure.is_temporary, "{failure:?}");
+        assert!(failure.message.contains(reason), "{failure:?}");
+        assert!(failure.message.ends_with("broken.pth"), "{failure:?}");
+    }
+}
