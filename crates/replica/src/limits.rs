@@ -33,8 +33,6 @@ pub(crate) const BACKLOG_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// No partition appends entries while this many requests of its node wait for the disk. The rest of the store's queue is for
 /// votes, truncations and purges, of which each partition has one at a time.
 pub(crate) const BACKLOG_APPENDS_MAX: u64 = 2_048;
-/// How often a partition that waits for the disk checks the backlog.
-pub(crate) const BACKLOG_POLL: Duration = Duration::from_millis(5);
 /// Snapshot files are sent in parts of this size, in bytes.
 pub(crate) const SNAPSHOT_CHUNK_BYTES: usize = 1024 * 1024;
 /// Maximum number of heartbeats that wait to be sent to one node. Each partition has one at a time.

@@ -21,7 +21,7 @@ use crate::{
     codec, history,
     limits::{
         APPEND_BYTES_MAX, APPEND_ENTRIES_MAX, APPLY_READ_BYTES_MAX, BACKLOG_APPENDS_MAX,
-        BACKLOG_BYTES_MAX, BACKLOG_COMMANDS_MAX, BACKLOG_POLL,
+        BACKLOG_BYTES_MAX, BACKLOG_COMMANDS_MAX,
     },
     platform::run_blocking,
     raft::{Entry, Types},
@@ -61,16 +61,10 @@ impl Log {
     /// Waits until the disk is near enough for another proposal. Proposals wait here and not in [`Self::append`], because
     /// openraft's core must stay free to transfer the leadership.
     pub async fn room_for_proposal(&self) {
-        self.wait_for_disk(|backlog| {
+        let has_room = |backlog: LogBacklog| {
             backlog.commands < BACKLOG_COMMANDS_MAX && backlog.bytes < BACKLOG_BYTES_MAX
-        })
-        .await;
-    }
-
-    async fn wait_for_disk(&self, has_room: impl Fn(LogBacklog) -> bool) {
-        while !has_room(self.store.backlog()) {
-            tokio::time::sleep(BACKLOG_POLL).await;
-        }
+        };
+        self.store.wait_for_room(has_room).await;
     }
 
     fn decode(entry: LogEntry) -> Result<Entry, io::Error> {
@@ -311,7 +305,8 @@ impl RaftLogStorage<Types> for Log {
             })
             .collect();
         // A full queue would block the thread that all partitions share, and with it the check for a hanging disk.
-        self.wait_for_disk(|backlog| backlog.commands < BACKLOG_APPENDS_MAX)
+        self.store
+            .wait_for_room(|backlog| backlog.commands < BACKLOG_APPENDS_MAX)
             .await;
         if let Some(last) = entries.last() {
             self.shared.set_appended(last.index);

@@ -45,8 +45,8 @@ use crate::{
 /// be quick. It must not send requests to the log, because only this thread empties the log's queue.
 pub type Done = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
 
-/// Maximum number of commands in the writer's queue. Further callers block, so async callers must first check
-/// [`LogStore::backlog`].
+/// Maximum number of commands in the writer's queue. Further callers block, so async callers must first call
+/// [`LogStore::wait_for_room`].
 pub const LOG_QUEUE_COMMANDS_MAX: usize = 4096;
 
 /// The requests of all partitions that are not synced yet.
@@ -325,6 +325,18 @@ impl LogStore {
         LogBacklog {
             commands: counters.backlog_commands.load(Ordering::Relaxed),
             bytes: counters.backlog_bytes.load(Ordering::Relaxed),
+        }
+    }
+
+    /// Waits until `has_room` accepts the [backlog](Self::backlog). Asks it again after each batch of the writer.
+    pub async fn wait_for_room(&self, has_room: impl Fn(LogBacklog) -> bool) {
+        loop {
+            // This comes before the check, so that a batch that ends between the check and the wait is not missed.
+            let shrunk = self.shared.stop.backlog_shrunk.notified();
+            if has_room(self.backlog()) {
+                return;
+            }
+            shrunk.await;
         }
     }
 

@@ -6,12 +6,16 @@
 
 use std::sync::OnceLock;
 
+use tokio::sync::Notify;
+
 use crate::{OnFailStop, StoreError};
 
 /// The fail-stop switch. All code that writes shares it.
 pub struct FailStop {
     why: OnceLock<String>,
     call: Option<OnFailStop>,
+    /// Wakes the callers that wait for a shorter backlog of the log. It is here because a stop must end their wait too.
+    pub backlog_shrunk: Notify,
 }
 
 impl FailStop {
@@ -19,6 +23,7 @@ impl FailStop {
         Self {
             why: OnceLock::new(),
             call,
+            backlog_shrunk: Notify::new(),
         }
     }
 
@@ -26,6 +31,7 @@ impl FailStop {
     pub fn stop(&self, why: &str) {
         if self.why.set(why.to_owned()).is_ok() {
             tracing::error!(why, "store stopped");
+            self.backlog_shrunk.notify_waiters();
             if let Some(call) = &self.call {
                 call(why);
             }

@@ -49,6 +49,7 @@ impl Command {
 struct Queue {
     commands: Mutex<VecDeque<Command>>,
     more: Notify,
+    emptied: Notify,
 }
 
 impl Queue {
@@ -62,6 +63,7 @@ impl Queue {
             let more = self.more.notified();
             let waiting: Vec<_> = self.commands().drain(..).collect();
             if !waiting.is_empty() {
+                self.emptied.notify_waiters();
                 return waiting;
             }
             more.await;
@@ -347,6 +349,16 @@ impl LogStore {
             }
         }
         backlog
+    }
+
+    pub async fn wait_for_room(&self, has_room: impl Fn(LogBacklog) -> bool) {
+        loop {
+            let emptied = self.shared.queue.emptied.notified();
+            if has_room(self.backlog()) {
+                return;
+            }
+            emptied.await;
+        }
     }
 
     /// Returns an error if the log accepts no further writes.

@@ -186,6 +186,7 @@ impl Writer {
                 self.stop.stop("a callback of the log panicked");
             }
         }
+        self.stop.backlog_shrunk.notify_waiters();
     }
 
     fn write(&mut self, commands: &[Command]) -> Result<(), StoreError> {

@@ -2,7 +2,11 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, mpsc::sync_channel},
+    sync::{
+        Arc, Mutex,
+        mpsc::{SyncSender, sync_channel},
+    },
+    task::{Context, Wake, Waker},
     time::Instant,
 };
 
@@ -344,4 +348,37 @@ fn panic_in_a_callback_stops_the_store_and_answers_all_callers() {
         Err(StoreError::Stopped)
     );
     assert!(read_all(&log, 0).len() >= 3, "reads still work");
+}
+
+/// A waker that sends a message when it is woken.
+struct Woken(SyncSender<()>);
+
+impl Wake for Woken {
+    fn wake(self: Arc<Self>) {
+        let _ = self.0.try_send(());
+    }
+}
+
+#[test]
+fn writer_wakes_a_caller_that_waits_for_room() {
+    let dir = tempfile::tempdir().expect("dir");
+    let store = open(dir.path());
+    let log = store.log(GROUP);
+    let (release, released) = sync_channel::<()>(0);
+    log.barrier(Box::new(move |_| released.recv().unwrap_or_default()));
+    log.barrier(Box::new(|_| {}));
+    let (sender, wakes) = sync_channel(1);
+    let waker = Waker::from(Arc::new(Woken(sender)));
+    let mut context = Context::from_waker(&waker);
+    let mut room = Box::pin(log.wait_for_room(|backlog| backlog.commands == 0));
+    assert!(room.as_mut().poll(&mut context).is_pending());
+
+    drop(release);
+    // The two requests may be in one batch or in two.
+    loop {
+        wakes.recv_timeout(DEADLINE).expect("woken");
+        if room.as_mut().poll(&mut context).is_ready() {
+            break;
+        }
+    }
 }
