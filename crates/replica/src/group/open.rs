@@ -154,7 +154,12 @@ impl Group {
             .run(tasks.interval(config.heartbeat)),
         );
         let (proposals, queue) = mpsc::channel(config.proposals_waiting_max);
-        tasks.spawn(proposal::submit(raft.clone(), log.clone(), queue));
+        tasks.spawn(proposal::submit(
+            raft.clone(),
+            log.clone(),
+            leadership.clone(),
+            queue,
+        ));
         Ok(Self {
             inner: Arc::new(Inner {
                 id,

@@ -5,15 +5,19 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use openraft::{errors::ClientWriteError, raft::ClientWriteResponse};
-use tokio::sync::{mpsc, oneshot};
+use openraft::{
+    errors::{ClientWriteError, ForwardToLeader},
+    raft::{ClientWriteResponse, responder::Responder},
+};
+use tokio::sync::{mpsc, oneshot, watch};
 
+use super::Leadership;
 use crate::{
     ProposeError,
     log::Log,
     progress::Attempt,
     raft::{Applied, Command, Raft, Types, WriteReceiver, WriteResponder, WriteResult},
-    replica_id::node_of,
+    replica_id::{node_of, replica_id},
 };
 
 /// A batch that was committed and applied.
@@ -110,9 +114,27 @@ pub(super) struct Queued {
 
 /// Passes proposals to openraft one after the other, because only this keeps their order. Ends when all handles of the
 /// partition are dropped or openraft has stopped.
-pub(super) async fn submit(raft: Raft, log: Log, mut queue: mpsc::Receiver<Queued>) {
+pub(super) async fn submit(
+    raft: Raft,
+    log: Log,
+    mut leadership: watch::Receiver<Leadership>,
+    mut queue: mpsc::Receiver<Queued>,
+) {
     while let Some(queued) = queue.recv().await {
-        log.room_for_proposal().await;
+        let lost = async {
+            let lost = leadership.wait_for(|now| !now.is_self).await;
+            lost.ok().map(|now| *now)
+        };
+        tokio::select! {
+            // While the log has room, only openraft decides whether this node leads.
+            biased;
+            () = log.room_for_proposal() => {}
+            Some(now) = lost => {
+                // openraft cannot reject the command itself, because its core may wait for the same disk.
+                reject(queued.responder, now);
+                continue;
+            }
+        }
         let write = raft
             .write(queued.command)
             .with_leader(queued.term)
@@ -122,4 +144,14 @@ pub(super) async fn submit(raft: Raft, log: Log, mut queue: mpsc::Receiver<Queue
             return;
         }
     }
+}
+
+/// Answers a proposal that openraft has never seen, like openraft does on a node that does not lead.
+fn reject(responder: WriteResponder, now: Leadership) {
+    let forward = ForwardToLeader::<Types> {
+        // `outcome` uses only the node of this id, so the generation does not matter.
+        leader_id: now.leader.map(|node| replica_id(node, 0)),
+        ..ForwardToLeader::empty()
+    };
+    responder.on_complete(Err(ClientWriteError::ForwardToLeader(forward)));
 }

@@ -3,15 +3,15 @@
 use std::{sync::mpsc::sync_channel, time::Duration};
 
 use tidemill_proto::peer::v1::peer_service_client::PeerServiceClient;
-use tidemill_replica::SnapshotPolicy;
+use tidemill_replica::{ProposeError, SnapshotPolicy};
 use tidemill_rows::{Batch, Mutation, journal::JournalHead};
-use tidemill_store::LogBacklog;
+use tidemill_store::{LogBacklog, LogStore};
 use tidemill_types::Timestamp;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Request};
 
 use crate::node::{
-    GROUP, PATIENCE, cluster, leader, leadership, replicas_are_equal, row_key, stop,
+    GROUP, Node, PATIENCE, cluster, leader, leadership, replicas_are_equal, row_key, stop,
 };
 
 const MIB: usize = 1024 * 1024;
@@ -32,12 +32,7 @@ async fn leader_with_a_hanging_disk_queues_few_bytes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_accepts_no_new_stream_while_its_vote_waits_for_the_disk() {
-    let mut nodes = cluster(1, SnapshotPolicy::default()).await;
-    stop(&mut nodes).await;
-    let mut logs = Vec::new();
-    for node in &mut nodes {
-        logs.push(node.start_with_log().await);
-    }
+    let (mut nodes, logs) = cluster_with_logs().await;
     let at = leader(&nodes, GROUP).await;
     let (hanging, other) = ((at + 1) % 3, (at + 2) % 3);
     let channel = nodes[other].replica().peer_channel(nodes[hanging].id);
@@ -67,14 +62,36 @@ async fn follower_accepts_no_new_stream_while_its_vote_waits_for_the_disk() {
     stop(&mut nodes).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn proposal_that_waits_for_the_disk_ends_with_the_leadership() {
+    let (mut nodes, logs) = cluster_with_logs().await;
+    let at = leader(&nodes, GROUP).await;
+    let hanging = nodes[at].group(GROUP);
+    let (release, released) = sync_channel::<()>(0);
+    logs[at].barrier(Box::new(move |_| released.recv().unwrap_or_default()));
+    for _ in 0..1_024 {
+        logs[at].barrier(Box::new(|_| {}));
+    }
+
+    let lose_majority = async {
+        nodes[(at + 1) % 3].stop().await;
+        nodes[(at + 2) % 3].stop().await;
+    };
+    let (outcome, ()) = tokio::join!(timeout(PATIENCE, hanging.start_epoch()), lose_majority);
+    let outcome = outcome.expect("in time");
+    assert!(
+        matches!(outcome, Err(ProposeError::NotLeader { .. })),
+        "{outcome:?}"
+    );
+
+    drop(release);
+    drop((logs, hanging));
+    stop(&mut nodes).await;
+}
+
 /// Proposes rows of this size until another node leads. Returns the backlog of the former leader.
 async fn backlog_at_the_transfer(row_bytes: usize) -> LogBacklog {
-    let mut nodes = cluster(1, SnapshotPolicy::default()).await;
-    stop(&mut nodes).await;
-    let mut logs = Vec::new();
-    for node in &mut nodes {
-        logs.push(node.start_with_log().await);
-    }
+    let (mut nodes, logs) = cluster_with_logs().await;
     let at = leader(&nodes, GROUP).await;
     let (hanging, other) = (nodes[at].group(GROUP), nodes[(at + 1) % 3].group(GROUP));
     let epoch = hanging.start_epoch().await.expect("epoch");
@@ -117,4 +134,15 @@ async fn backlog_at_the_transfer(row_bytes: usize) -> LogBacklog {
     replicas_are_equal(&nodes, GROUP).await;
     stop(&mut nodes).await;
     backlog
+}
+
+/// Starts three nodes, and returns a log of each, through which a test can block its writer.
+async fn cluster_with_logs() -> (Vec<Node>, Vec<LogStore>) {
+    let mut nodes = cluster(1, SnapshotPolicy::default()).await;
+    stop(&mut nodes).await;
+    let mut logs = Vec::new();
+    for node in &mut nodes {
+        logs.push(node.start_with_log().await);
+    }
+    (nodes, logs)
 }
