@@ -515,9 +515,23 @@ impl Directory {
             .collect()
     }
 
+    /// Returns the members from the log of the catalog. While the disk hangs, returns those of [`Self::membership`], because
+    /// openraft's core may wait for the disk, and the other nodes would take this one for unreachable.
+    async fn membership_for_status(&self) -> Result<Membership, StartError> {
+        let mut hangs = self.disk_hangs.subscribe();
+        let shown = async {
+            hangs.wait_for(|hangs| *hangs).await.ok()?;
+            self.membership()
+        };
+        tokio::select! {
+            biased;
+            Some(members) = shown => Ok(members),
+            stored = Box::pin(self.stored_membership()) => Ok(stored?.membership().clone()),
+        }
+    }
+
     pub async fn status(&self) -> Result<peer::StatusResponse, StartError> {
-        let stored = self.stored_membership().await?;
-        let members = stored.membership();
+        let members = self.membership_for_status().await?;
         let nodes = || members.nodes();
         Ok(peer::StatusResponse {
             offers_to_lead: self.wishes.offers_to_lead.load(Relaxed) && !self.space.lacks_room(),

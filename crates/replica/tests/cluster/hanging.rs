@@ -2,11 +2,11 @@
 
 use std::{sync::mpsc::sync_channel, time::Duration};
 
-use tidemill_proto::peer::v1::peer_service_client::PeerServiceClient;
+use tidemill_proto::peer::v1::{StatusRequest, peer_service_client::PeerServiceClient};
 use tidemill_replica::{ProposeError, SnapshotPolicy};
 use tidemill_rows::{Batch, Mutation, journal::JournalHead};
 use tidemill_store::{LogBacklog, LogStore};
-use tidemill_types::Timestamp;
+use tidemill_types::{PartitionId, Timestamp};
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Request};
 
@@ -86,6 +86,30 @@ async fn proposal_that_waits_for_the_disk_ends_with_the_leadership() {
 
     drop(release);
     drop((logs, hanging));
+    stop(&mut nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_reports_its_disk_while_its_vote_in_the_catalog_waits_for_it() {
+    let (mut nodes, logs) = cluster_with_logs().await;
+    let at = leader(&nodes, PartitionId::CATALOG).await;
+    let (hanging, other) = ((at + 1) % 3, (at + 2) % 3);
+    let channel = nodes[other].replica().peer_channel(nodes[hanging].id);
+    let mut client = PeerServiceClient::new(channel.expect("a member"));
+    let (release, released) = sync_channel::<()>(0);
+    logs[hanging].barrier(Box::new(move |_| released.recv().unwrap_or_default()));
+    // The next leader needs the vote of the hanging node.
+    nodes[at].stop().await;
+    let reported = nodes[hanging].replica().until_disk_hangs();
+    timeout(PATIENCE, reported).await.expect("hang is reported");
+
+    let status = timeout(PATIENCE, client.status(StatusRequest {})).await;
+    let status = status.expect("in time").expect("a status").into_inner();
+    assert!(status.disk_hangs);
+    assert_eq!(status.voters.len(), 3);
+
+    drop(release);
+    drop(logs);
     stop(&mut nodes).await;
 }
 
