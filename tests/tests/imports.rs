@@ -20,10 +20,10 @@ const SYSTEM_READERS: &[&str] = &[
     "access/src/secrets/rows.rs",
     // Makes the rows of one tenant from them.
     "gateway/src/call.rs",
-    // Names the executions that a leader has set aside.
-    "gateway/src/health.rs",
     // Counts the schedules that a restore has paused.
     "gateway/src/health/paused.rs",
+    // Names the executions that a leader has set aside.
+    "gateway/src/health/stored.rs",
     // The hash chain of the journal contains the records of all tenants.
     "gateway/src/journal/heads.rs",
     "gateway/src/journal/read.rs",

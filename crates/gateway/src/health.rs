@@ -8,6 +8,7 @@ mod election;
 mod kinds;
 mod membership;
 mod paused;
+mod stored;
 mod wall_clock;
 
 use std::{
@@ -16,10 +17,9 @@ use std::{
 };
 
 use tidemill_access::secrets::exposed;
-use tidemill_core::{Culprit, Decider, Rows};
-use tidemill_leader::{Faults, actor::PartitionHandle, rows::prefix_range};
+use tidemill_core::Decider;
+use tidemill_leader::{Faults, actor::PartitionHandle};
 use tidemill_node::{
-    build_id::build_id,
     clock,
     config::KeySource,
     engine::Turns,
@@ -28,11 +28,6 @@ use tidemill_node::{
 };
 use tidemill_proto::v1::ClusterProblem;
 use tidemill_replica::{Group, GroupStats, Replica, ReplicaStats};
-use tidemill_rows::{
-    Stored as _,
-    key::{self, Table},
-    table::QuarantineRow,
-};
 use tidemill_types::{NodeId, PartitionId, duration::FlowDuration};
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
@@ -69,7 +64,9 @@ pub struct Health {
     /// Set when the node has joined its cluster.
     pub gateway: Arc<OnceLock<Arc<GatewayState>>>,
     pub shutdown: CancellationToken,
-    pub paused: PausedSchedules,
+    pub paused: Arc<PausedSchedules>,
+    /// For searching the rows for problems, because the disk may hang.
+    pub row_turns: Turns,
 }
 
 /// The problems that were found so far.
@@ -148,9 +145,7 @@ impl Health {
         for partition in &node.partitions {
             add_actor(found, partition);
         }
-        for text in self.paused.texts(node).await {
-            found.everywhere(Kind::SchedulesPaused, text);
-        }
+        self.add_rows(found, gateway).await;
         // A node that has lost its data, or was restored from a backup, answers but cannot vote.
         let others = self.replica.others();
         let mut rejecting = others.displaced;
@@ -459,9 +454,6 @@ fn add_actor<D: Decider>(found: &mut Found, actor: &PartitionHandle<D>) {
     let id = actor.partition();
     add_fault(found, id, actor.fault());
     add_panic(found, id, actor.recent_panic(PANIC_SHOWN));
-    if let Some(text) = set_aside(id, &actor.system().stale()) {
-        found.everywhere(Kind::WorkSetAside, text);
-    }
 }
 
 fn add_fault(found: &mut Found, id: PartitionId, fault: Option<String>) {
@@ -488,30 +480,6 @@ fn add_panic(found: &mut Found, id: PartitionId, source: Option<String>) {
         );
         found.here(Kind::LogicPanicked, text);
     }
-}
-
-/// Names the executions and schedules that the leader of a partition leaves alone, because it has failed on them.
-fn set_aside(id: PartitionId, rows: &dyn Rows) -> Option<String> {
-    const NAMED_MAX: usize = 5;
-    let (from, to) = prefix_range(&key::prefix(id, Table::Quarantine));
-    // If the rows cannot be read, the partition stops, and that is reported.
-    let found = rows.scan(&from, &to, usize::MAX, false).ok()?;
-    let found = found.into_iter().filter_map(|(_, row)| {
-        let row = QuarantineRow::from_bytes(row).ok()?;
-        Culprit::of(&row).filter(|_| row.build == build_id())
-    });
-    let found: Vec<String> = found.map(|culprit| culprit.to_string()).collect();
-    if found.is_empty() {
-        return None;
-    }
-    let more = match found.len().saturating_sub(NAMED_MAX) {
-        0 => String::new(),
-        more => format!(" and {more} more"),
-    };
-    let named = found[..found.len().min(NAMED_MAX)].join(", ");
-    Some(format!(
-        "Tidemill has failed while it worked on {named}{more}, and leaves that alone; everything else in partition {id} continues"
-    ))
 }
 
 /// Returns what is wrong with a partition on this node. The caller has already reported the partitions that have stopped.

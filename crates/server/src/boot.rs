@@ -233,6 +233,7 @@ pub async fn start_unless(
         key_file_turns: Default::default(),
         key_source: config.secrets.clone(),
         paused: Default::default(),
+        row_turns: Default::default(),
         gateway: Arc::clone(&callers.gateway),
         shutdown: shutdown.clone(),
     });

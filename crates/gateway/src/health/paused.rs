@@ -1,6 +1,10 @@
 //! Finds the schedules that a restore has paused. Only their tenants can see and resume them, and these may not know of it.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 use tidemill_core::Rows;
 use tidemill_leader::rows::prefix_range;
@@ -11,7 +15,7 @@ use tidemill_rows::{
 };
 use tidemill_steps::Node;
 use tidemill_types::{FlowId, PartitionId, TenantId};
-use tokio::{sync::Mutex, task::block_in_place, time::Instant};
+use tokio::time::Instant;
 
 /// The reason of such a pause.
 pub const PAUSED_BY_RESTORE: &str = "restored from a backup";
@@ -25,12 +29,11 @@ const NAMED_MAX: usize = 10;
 pub struct PausedSchedules(Mutex<Option<(Instant, Vec<String>)>>);
 
 impl PausedSchedules {
-    /// Returns a text for each partition that has such schedules.
-    pub(super) async fn texts(&self, node: &Node) -> Vec<String> {
-        let mut last = self.0.lock().await;
+    /// Returns a text for each partition that has such schedules. May wait for the disk.
+    pub(super) fn texts(&self, node: &Node) -> Vec<String> {
+        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         last.take_if(|(at, _)| at.elapsed() >= KEPT);
-        let (_, texts) =
-            last.get_or_insert_with(|| (Instant::now(), block_in_place(|| search(node))));
+        let (_, texts) = last.get_or_insert_with(|| (Instant::now(), search(node)));
         texts.clone()
     }
 }

@@ -1,10 +1,17 @@
 use tidemill_core::memory::MemoryRows;
+use tidemill_node::build_id::build_id;
 use tidemill_replica::Stall;
-use tidemill_rows::{Hash, Mutation, table::quarantine_key};
+use tidemill_rows::{
+    Hash, Mutation, Stored as _,
+    table::{QuarantineRow, quarantine_key},
+};
 use tidemill_store::Space;
 use tidemill_types::ExecutionId;
 
-use super::*;
+use super::{
+    stored::{run_until, set_aside},
+    *,
+};
 
 #[test]
 fn wrong_clock_is_reported_once_with_its_cause() {
@@ -93,6 +100,24 @@ fn work_that_is_set_aside_is_named_until_another_build_runs() {
     let text = set_aside(id, &rows).expect("a problem");
     assert!(text.contains(&row("", 2).0.to_string()), "{text}");
     assert!(text.contains(" and 2 more"), "{text}");
+}
+
+#[tokio::test]
+async fn search_of_rows_blocks_no_async_thread_and_ends_when_the_disk_hangs() {
+    let turns = Turns::default();
+    let (begin, begun) = tokio::sync::oneshot::channel::<()>();
+    let (release, released) = tokio::sync::oneshot::channel::<()>();
+    let search = move || {
+        drop(begin);
+        released.blocking_recv()
+    };
+    let hang = async { begun.await.unwrap_or_default() };
+    assert!(run_until(hang, &turns, search).await.is_none());
+    drop(release);
+    assert_eq!(
+        run_until(std::future::pending(), &turns, || 1).await,
+        Some(1)
+    );
 }
 
 #[test]
