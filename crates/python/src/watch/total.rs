@@ -20,10 +20,8 @@ use tidemill_types::limits::PYTHON_FILES_MAX;
 
 use super::{
     Excess, MIB, PAUSE_PER_LOOK, WATCHES_PER_FILE,
-    machine::{
-        Machine, Seen, memory, network_sockets, open_files, page_tables, pipes, shown_by, sockets,
-        watches,
-    },
+    descriptors::{network_sockets, pipes, sockets, watches},
+    machine::{Machine, Seen, memory, open_files, page_tables, shown_by},
 };
 
 /// Code gets this many quarters of the memory. The rest is for the node and the system.

@@ -18,8 +18,9 @@ use tidemill_types::limits::{
 use super::{Sum, available};
 use crate::watch::{
     Entry, Excess, MIB,
+    descriptors::deleted_blocks,
     inodes::Disk,
-    machine::{self, Machine, deleted_blocks, shown_by},
+    machine::{self, Machine, shown_by},
     present,
     total::{largest, reason},
 };
