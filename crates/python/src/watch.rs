@@ -61,8 +61,7 @@ use self::{
     disk::Used,
     inodes::Quota,
     machine::{
-        Machine, Seen, has_hidden_child, is_unreadable, memory, open_files, page_tables, shown_by,
-        written,
+        Machine, Seen, has_hidden_child, is_unreadable, memory, page_tables, shown_by, written,
     },
     priority::Busy,
     rest::Work,
@@ -409,7 +408,10 @@ impl Entry {
         // A process that starts others holds a few descriptors for each one.
         let children = self.process.get().and_then(|id| machine.children.get(id));
         let of_children = 4 * children.copied().unwrap_or_default();
-        let opened: Vec<u64> = shown.iter().map(|(id, _)| open_files(*id)).collect();
+        let opened: Vec<u64> = shown
+            .iter()
+            .map(|(id, _)| machine.open_files(*id))
+            .collect();
         if opened.iter().sum::<u64>() > files + of_children {
             return excess(format!("had more than {files} open files at once"));
         }

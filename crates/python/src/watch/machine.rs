@@ -1,6 +1,7 @@
 //! The processes of this machine, and which of them run users' code.
 
 use std::{
+    cell::RefCell,
     collections::{HashMap, HashSet},
     fs,
     io::ErrorKind,
@@ -48,6 +49,8 @@ pub(super) struct Machine {
     pub(super) at: u64,
     /// Whether the system shows only processes that this one may read, as the systemd unit asks for.
     pub(super) hides: bool,
+    /// The results of [`Self::open_files`] so far.
+    opened: RefCell<HashMap<u32, u64>>,
 }
 
 /// Where a process belongs: to the entry with this index, and below this child of the entry's process.
@@ -129,7 +132,14 @@ impl Machine {
             youngest,
             at: now(),
             hides,
+            opened: RefCell::default(),
         }
+    }
+
+    /// Returns the number of open files of a process. Several limits need it, so it is read only once in each look.
+    pub(super) fn open_files(&self, id: u32) -> u64 {
+        let mut opened = self.opened.borrow_mut();
+        *opened.entry(id).or_insert_with(|| open_files(id))
     }
 
     /// Returns the processes that end if an entry exceeds a limit.
@@ -370,7 +380,7 @@ fn exists(id: u32) -> bool {
 }
 
 /// Returns the number of open files of a process.
-pub(super) fn open_files(id: u32) -> u64 {
+fn open_files(id: u32) -> u64 {
     let path = format!("/proc/{id}/fd");
     let path = Path::new(&path);
     match fs::metadata(path) {

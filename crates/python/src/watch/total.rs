@@ -21,7 +21,7 @@ use tidemill_types::limits::PYTHON_FILES_MAX;
 use super::{
     Excess, MIB, PAUSE_PER_LOOK, WATCHES_PER_FILE,
     descriptors::{network_sockets, pipes, sockets, watches},
-    machine::{Machine, Seen, memory, open_files, page_tables, shown_by},
+    machine::{Machine, Seen, memory, page_tables, shown_by},
 };
 
 /// Code gets this many quarters of the memory. The rest is for the node and the system.
@@ -120,7 +120,7 @@ impl Total {
         let amount = format!("had more than {}", self.threads.most);
         end(indexes, false, "processes and threads", amount);
 
-        let files = |id: u32, _: &Seen| open_files(id);
+        let files = |id: u32, _: &Seen| machine.open_files(id);
         let indexes = self.files.too_much(machine, &files, &files);
         let amount = format!("had more than {}", self.files.most);
         end(indexes, false, "open files", amount);
@@ -148,8 +148,9 @@ impl Total {
                 + pipes(id).saturating_sub(own) * pipe_bytes
         };
         // Forks share most of their memory, so the resident bytes are too many.
-        let rough =
-            |id: u32, seen: &Seen| seen.resident + open_files(id) * socket_bytes.max(pipe_bytes);
+        let rough = |id: u32, seen: &Seen| {
+            seen.resident + machine.open_files(id) * socket_bytes.max(pipe_bytes)
+        };
         let exact = |id: u32, seen: &Seen| {
             memory(id).unwrap_or(seen.resident) + page_tables(id) + buffers(id)
         };
