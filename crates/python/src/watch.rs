@@ -276,23 +276,41 @@ fn watch() {
             machine::end(Machine::look, |machine| machine.leftovers.clone());
         }
         let mut largest = total.too_much(&machine);
+        let mut for_total = Vec::new();
         for (index, entry) in machine.entries.iter().enumerate() {
             if !entry.is_idle() {
                 entry.share_processor(index, &machine);
             }
-            let of_total = || largest.remove(&index);
-            if let Some(excess) = entry.check(index, &machine).or_else(of_total) {
-                tracing::warn!(
-                    process = entry.process.get(),
-                    reason = excess.message,
-                    "killing Python code"
-                );
-                // This fails if something has survived the first time.
-                let _ = entry.excess.set(excess);
-                machine::end(Machine::look, |machine| machine.members_of(entry));
+            if let Some(excess) = entry.check(index, &machine) {
+                end(vec![(entry, excess)]);
+            } else if let Some(excess) = largest.remove(&index) {
+                for_total.push((entry, excess));
             }
         }
+        end(for_total);
         pause = (begun.elapsed() * PAUSE_PER_LOOK).clamp(PAUSE, PAUSE_MAX);
+    }
+}
+
+/// Kills the members of these entries together. Each call needs several looks at all processes, so hundreds of calls would
+/// take many seconds.
+fn end(ended: Vec<(&Arc<Entry>, Excess)>) {
+    let mut entries = Vec::new();
+    for (entry, excess) in ended {
+        tracing::warn!(
+            process = entry.process.get(),
+            reason = excess.message,
+            "killing Python code"
+        );
+        // This fails if something has survived the first time.
+        let _ = entry.excess.set(excess);
+        entries.push(entry);
+    }
+    if !entries.is_empty() {
+        machine::end(Machine::look, |machine| {
+            let members = entries.iter().flat_map(|entry| machine.members_of(entry));
+            members.collect()
+        });
     }
 }
 

@@ -18,25 +18,31 @@ fn descriptors(id: u32) -> impl Iterator<Item = (u32, fs::DirEntry)> {
     links.flatten().map(move |link| (id, link))
 }
 
-/// Returns the number of TCP and UDP sockets of a process. Unix sockets, such as those of each run, need no port.
-pub(super) fn network_sockets(id: u32) -> u64 {
-    sockets(id, &["TCP", "UDP"])
+/// The numbers of sockets and of ends of pipes that a process has open.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Ends {
+    /// TCP and UDP sockets, each of which can occupy a port.
+    pub(super) network: u64,
+    pub(super) unix: u64,
+    /// Pipes count with or without a name.
+    pub(super) pipes: u64,
 }
 
-/// Returns the number of sockets of a process whose protocol has a name that begins with one of these.
-pub(super) fn sockets(id: u32, protocols: &[&str]) -> u64 {
-    let is_meant = |link: &fs::DirEntry| {
-        let mut name = [0_u8; 32];
-        let found = getxattr(link.path(), "system.sockprotoname", &mut name[..]);
-        found.is_ok() && protocols.iter().any(|it| name.starts_with(it.as_bytes()))
-    };
-    descriptors(id).filter(|(_, link)| is_meant(link)).count() as u64
-}
-
-/// Returns the number of ends of pipes that a process has open, with or without a name.
-pub(super) fn pipes(id: u32) -> u64 {
-    let files = descriptors(id).filter_map(|(_, link)| fs::metadata(link.path()).ok());
-    files.filter(|file| file.file_type().is_fifo()).count() as u64
+impl Ends {
+    /// Counts all kinds in one pass, with one system call for each socket. All code together can have over 100,000.
+    pub(super) fn of(id: u32) -> Self {
+        let mut ends = Self::default();
+        for (_, link) in descriptors(id) {
+            let (path, mut name) = (link.path(), [0_u8; 32]);
+            if getxattr(&path, "system.sockprotoname", &mut name[..]).is_ok() {
+                ends.network += u64::from(name.starts_with(b"TCP") || name.starts_with(b"UDP"));
+                ends.unix += u64::from(name.starts_with(b"UNIX"));
+            } else if fs::metadata(&path).is_ok_and(|file| file.file_type().is_fifo()) {
+                ends.pipes += 1;
+            }
+        }
+        ends
+    }
 }
 
 /// Returns whether these processes wait for more events with epoll than this. The kernel has one limit for all processes of a

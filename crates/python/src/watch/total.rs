@@ -9,10 +9,11 @@
 //! is ended here before it reaches the kernel's limit.
 
 use std::{
-    collections::{BTreeMap, HashSet},
+    cell::RefCell,
+    collections::{BTreeMap, HashMap, HashSet},
     fs,
     path::Path,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use rustix::process::{Resource, getrlimit};
@@ -20,7 +21,7 @@ use tidemill_types::limits::PYTHON_FILES_MAX;
 
 use super::{
     Excess, MIB, PAUSE_PER_LOOK, WATCHES_PER_FILE,
-    descriptors::{network_sockets, pipes, sockets, watches},
+    descriptors::{Ends, watches},
     machine::{Machine, Seen, memory, page_tables, shown_by},
 };
 
@@ -52,6 +53,8 @@ const PAGES_PER_PIPE: u64 = 16;
 /// Each run and loaded file needs up to this number of Unix sockets, and of ends of pipes, to talk to the host. They are nearly
 /// empty, so they do not count. Otherwise, idle files would seem to fill a small machine.
 const OWN_ENDS: u64 = 4;
+/// Maximum pause between two exact sums. Code can make a sum slow, and must not gain much time by that.
+const EXACT_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// The name of a controller of control groups, and the files with its limit in versions 1 and 2.
 struct Controller {
@@ -132,7 +135,13 @@ impl Total {
         let amount = format!("had more than {}", self.watches.most);
         end(indexes, false, "watches of epoll", amount);
 
-        let exact = |id: u32, _: &Seen| network_sockets(id);
+        // The limits of sockets and of memory share one pass over the descriptors.
+        let counted = RefCell::new(HashMap::<u32, Ends>::new());
+        let ends_of = |id: u32| -> Ends {
+            let mut counted = counted.borrow_mut();
+            *counted.entry(id).or_insert_with(|| Ends::of(id))
+        };
+        let exact = |id: u32, _: &Seen| ends_of(id).network;
         let indexes = self.sockets.too_much(machine, &files, &exact);
         let amount = format!("had more than {}", self.sockets.most);
         end(indexes, false, "sockets", amount);
@@ -144,8 +153,9 @@ impl Total {
             let own = if watched.contains(&id) { OWN_ENDS } else { 0 };
             // A process keeps one socket for each run or loaded file that it has forked.
             let leashes = machine.children.get(&id).copied().unwrap_or_default();
-            sockets(id, &["UNIX"]).saturating_sub(own + leashes) * socket_bytes
-                + pipes(id).saturating_sub(own) * pipe_bytes
+            let ends = ends_of(id);
+            ends.unix.saturating_sub(own + leashes) * socket_bytes
+                + ends.pipes.saturating_sub(own) * pipe_bytes
         };
         // Forks share most of their memory, so the resident bytes are too many.
         let rough = |id: u32, seen: &Seen| {
@@ -205,10 +215,15 @@ impl Limit {
             return Vec::new();
         }
         let sizes = sums(exact);
-        self.next = begun + begun.elapsed() * PAUSE_PER_LOOK;
+        self.next = Instant::now() + pause_after(begun.elapsed());
         let groups = machine.entries.iter().map(|entry| entry.allowance.group);
         largest(groups.zip(sizes), self.most)
     }
+}
+
+/// Returns the pause after an exact sum that has taken this time.
+fn pause_after(sum: Duration) -> Duration {
+    (sum * PAUSE_PER_LOOK).min(EXACT_PAUSE_MAX)
 }
 
 /// Returns the maximum number of processes and threads of all code. The node and the system keep the other half of the smallest
@@ -289,7 +304,6 @@ fn number_in(file: impl AsRef<Path>) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use std::{
-        collections::HashMap,
         io::{Read as _, Write as _},
         os::{fd::OwnedFd, unix::net::UnixStream},
         process::Command,
@@ -399,6 +413,13 @@ mod tests {
         assert!(is_ended());
         drop(here);
         child.wait().expect("it ends");
+    }
+
+    #[test]
+    fn slow_sum_delays_the_next_one_by_at_most_two_seconds() {
+        let pause_ms = |sum_ms: u64| pause_after(Duration::from_millis(sum_ms)).as_millis();
+        assert_eq!(pause_ms(10), 200);
+        assert_eq!(pause_ms(3_000), 2_000);
     }
 
     #[test]

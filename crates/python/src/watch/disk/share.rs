@@ -19,8 +19,9 @@ use super::{Sum, available};
 use crate::watch::{
     Entry, Excess, MIB,
     descriptors::deleted_blocks,
+    end,
     inodes::Disk,
-    machine::{self, Machine, shown_by},
+    machine::{Machine, shown_by},
     present,
     total::{largest, reason},
 };
@@ -67,24 +68,14 @@ pub(super) fn end_largest() -> bool {
             if entry.used.is_given_up.swap(true, Relaxed) {
                 continue;
             }
-            tracing::warn!(
-                process = entry.process.get(),
-                reason = message,
-                "killing Python code"
-            );
-            let is_memory = false;
-            let _ = entry.excess.set(Excess { is_memory, message });
             entry.is_worn.store(true, Relaxed);
-            ended.push(entry);
+            let is_memory = false;
+            ended.push((entry, Excess { is_memory, message }));
         }
     }
-    if !ended.is_empty() {
-        machine::end(Machine::look, |machine| {
-            let members = ended.iter().flat_map(|entry| machine.members_of(entry));
-            members.collect()
-        });
-    }
-    !ended.is_empty()
+    let has_killed = !ended.is_empty();
+    end(ended);
+    has_killed
 }
 
 /// A device, and the bytes that others need on it.
