@@ -472,11 +472,7 @@ impl Entry {
         if !is_idle && let Some(place) = &self.place {
             // As the disk fills up, the runs that have written the most end first.
             let room = place.room();
-            if room == 0
-                && shown
-                    .iter()
-                    .any(|(id, _)| has_hidden_files(*id, place.name()))
-            {
+            if room == 0 && shown.iter().any(|(id, _)| has_hidden_files(*id, place)) {
                 return excess("kept files of unknown size, while the disk is nearly full".into());
             }
             let room = room.max(PYTHON_WRITTEN_BYTES_MIN);

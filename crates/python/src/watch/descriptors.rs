@@ -2,7 +2,6 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    ffi::OsStr,
     fs,
     os::unix::fs::{FileTypeExt as _, MetadataExt as _},
     path::Path,
@@ -10,7 +9,7 @@ use std::{
 
 use rustix::fs::getxattr;
 
-use super::machine::read_text;
+use super::{Place, machine::read_text};
 
 /// Returns the links to the open files of a process, each with the id of the process.
 fn descriptors(id: u32) -> impl Iterator<Item = (u32, fs::DirEntry)> {
@@ -85,7 +84,7 @@ pub(super) fn deleted_blocks(ids: impl Iterator<Item = u32>) -> Vec<u64> {
 
 /// Returns whether a process keeps files whose size nobody can measure: they wait in a socket, or they are deleted from this
 /// folder and only mapped.
-pub(super) fn has_hidden_files(id: u32, folder: &OsStr) -> bool {
+pub(super) fn has_hidden_files(id: u32, place: &Place) -> bool {
     let mut open = HashSet::new();
     for (_, link) in descriptors(id) {
         let Ok(file) = fs::metadata(link.path()) else {
@@ -101,9 +100,8 @@ pub(super) fn has_hidden_files(id: u32, folder: &OsStr) -> bool {
         }
     }
     let maps = read_text(format!("/proc/{id}/maps")).unwrap_or_default();
-    let folder = folder.to_string_lossy();
     maps.lines()
-        .filter(|line| line.ends_with(" (deleted)") && line.contains(&*folder))
+        .filter(|line| line.ends_with(" (deleted)") && place.is_named_in(line))
         .filter_map(|line| line.split_whitespace().nth(4)?.parse().ok())
         .any(|inode| !open.contains(&inode))
 }

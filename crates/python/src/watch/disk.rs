@@ -6,6 +6,7 @@
 //! When a process has ended, its folder is moved to a place where the sandbox lets nobody write. So no process can add
 //! files faster than this one deletes them.
 
+mod hidden;
 mod share;
 
 use std::{
@@ -102,6 +103,15 @@ impl Place {
             waste: self.waste.clone(),
             keep_free: self.keep_free,
         }
+    }
+
+    /// Returns whether this text names the folder, or the place to which folders are moved. A loaded file can have a folder of
+    /// its own moved there by naming it like that of a run.
+    pub(super) fn is_named_in(&self, text: &str) -> bool {
+        let names = [self.name(), self.on_disk().as_os_str()];
+        names
+            .iter()
+            .any(|name| text.contains(&*name.to_string_lossy()))
     }
 
     pub(crate) fn name(&self) -> &OsStr {

@@ -259,6 +259,40 @@ async fn run_that_hides_files_ends_when_the_disk_is_nearly_full() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn loaded_file_that_hides_files_ends_when_the_disk_is_nearly_full() {
+    let workshop = Workshop::with(false, env!("CARGO_BIN_EXE_python-unconfined"), u64::MAX - 2);
+    let innocent = code("import os\ndef workflow(settings): return os.getppid()");
+    let before = data(&workshop.run(&innocent, Value::Null).await);
+    let map = "ctypes.CDLL(None).mmap(None, 4096, 1, 2, file.fileno(), ctypes.c_long(0))";
+    let send = "socket.send_fds(PAIR[0], [b'x'], [file.fileno()])";
+    // The watch moves a folder with the last name away.
+    for (folder, hide) in [("own", map), ("own", send), ("run-own", map)] {
+        // It waits for the test, because it would be ended for another reason while it is loaded.
+        let file = format!(
+            "import ctypes, os, socket, tempfile, threading, time\n\
+             FOLDER, PAIR = os.getcwd(), socket.socketpair()\n\
+             def hide():\n    \
+                 while not os.path.exists('go'): time.sleep(0.05)\n    \
+                 os.mkdir('own')\n    \
+                 with tempfile.TemporaryFile(dir='own') as file:\n        \
+                     os.rename('own', '{folder}')\n        \
+                     while os.path.exists('run-own'): time.sleep(0.05)\n        \
+                     {hide}\n\
+             threading.Thread(target=hide, daemon=True).start()\n\
+             def workflow(settings): return [os.getppid(), FOLDER]"
+        );
+        let hiding = code(&file);
+        let loaded = data(&workshop.run(&hiding, Value::Null).await);
+        let path = Path::new(loaded[1].as_str().expect("a path"));
+        fs::write(path.join("go"), "").expect("written");
+        wait_for_end(&loaded[0]).await;
+        let log = workshop.run(&hiding, Value::Null).await.log;
+        assert!(log.contains("kept files of unknown size"), "{log}");
+    }
+    assert_eq!(data(&workshop.run(&innocent, Value::Null).await), before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn run_cannot_use_up_the_files_of_the_disk() {
     let attack =
         "    for number in range(51000): open(str(number), 'w').close()\n    time.sleep(1000)";

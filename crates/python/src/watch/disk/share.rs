@@ -4,7 +4,7 @@
 //! is ended as in `watch/total.rs`: the account with the most loses its largest run or loaded file.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, HashSet},
     fs,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
@@ -15,7 +15,7 @@ use tidemill_types::limits::{
     PYTHON_ALL_BYTES_MIN, PYTHON_ALL_FILES_MAX, PYTHON_ALL_FILES_MIN, PYTHON_FREE_BYTES_MIN,
 };
 
-use super::{Sum, available};
+use super::{Sum, available, hidden};
 use crate::watch::{
     Entry, Excess, MIB,
     descriptors::deleted_blocks,
@@ -62,7 +62,26 @@ pub(super) fn end_largest() -> bool {
             (group, held_by(index, &machine))
         });
         let held: Vec<(u64, Sum)> = held.collect();
-        for (position, message) in Space::of(folder, keep_free).too_much(&held) {
+        let space = Space::of(folder, keep_free);
+        let estimates = indexes
+            .iter()
+            .map(|&index| hidden::estimate(index, &machine));
+        let estimates: Vec<u64> = estimates.collect();
+        let hides = |position: usize| hidden::is_kept_by(indexes[position], &machine);
+        let mut reasons = BTreeMap::new();
+        for position in space.hides_too_much(&held, &estimates, &hides) {
+            let entry = &machine.entries[indexes[position]];
+            // It gets no further runs, and a later look ends it when the present ones have ended.
+            entry.is_worn.store(true, Relaxed);
+            if !hidden::has_runs(entry) && !entry.used.is_given_up.load(Relaxed) {
+                reasons.insert(position, hidden::EXCESS.to_owned());
+            }
+        }
+        // Hidden files may be the reason for the lack of room. So other code ends only if the next look still finds too much.
+        if reasons.is_empty() {
+            reasons = space.too_much(&held);
+        }
+        for (position, message) in reasons {
             let entry = &machine.entries[indexes[position]];
             // It counts until its folder is gone, so that no other code ends in its place.
             if entry.used.is_given_up.swap(true, Relaxed) {
@@ -134,9 +153,6 @@ impl Space {
 
     /// Gets the group and the files of each entry. Returns the positions of those that must end, each with its reason.
     fn too_much(&self, held: &[(u64, Sum)]) -> BTreeMap<usize, String> {
-        let share = |held: u64, free: u64, of_others: u64| {
-            held.saturating_add(free).saturating_sub(of_others) / 4 * QUARTERS
-        };
         let mut ended = BTreeMap::new();
 
         let files = held.iter().map(|(group, sum)| (*group, sum.files));
@@ -150,14 +166,68 @@ impl Space {
 
         let bytes = held.iter().map(|(group, sum)| (*group, sum.bytes));
         let all: u64 = bytes.clone().map(|(_, bytes)| bytes).sum();
-        let of_others = self.keep_free.saturating_add(PYTHON_FREE_BYTES_MIN);
-        let most = share(all, self.bytes, of_others).max(PYTHON_ALL_BYTES_MIN);
+        let most = self.bytes_max(all);
         for position in largest(bytes, most) {
             let amount = format!("had more than {} MiB", most / MIB);
             ended.insert(position, reason("data on the disk", &amount));
         }
         ended
     }
+
+    /// Returns the positions of the entries that must end for their hidden files. `hides` is expensive, so it is called only if
+    /// the estimates of all entries together are too large.
+    fn hides_too_much(
+        &self,
+        held: &[(u64, Sum)],
+        estimates: &[u64],
+        hides: &dyn Fn(usize) -> bool,
+    ) -> Vec<usize> {
+        let hiding = || -> Vec<usize> {
+            (0..held.len())
+                .filter(|&position| hides(position))
+                .collect()
+        };
+        if self.bytes <= self.bytes_of_others() {
+            // The estimates may be too small: the kernel forgets the writes of a child whose parent ignores `SIGCHLD`.
+            return hiding();
+        }
+        let groups_with_too_much = |is_estimated: &dyn Fn(usize) -> bool| -> HashSet<u64> {
+            let mut sizes = Vec::new();
+            for (position, (group, sum)) in held.iter().enumerate() {
+                let estimate = if is_estimated(position) {
+                    estimates[position]
+                } else {
+                    0
+                };
+                sizes.push((*group, sum.bytes.max(estimate)));
+            }
+            let most = self.bytes_max(sizes.iter().map(|(_, bytes)| *bytes).sum());
+            let positions = largest(sizes.into_iter(), most).into_iter();
+            positions.map(|position| held[position].0).collect()
+        };
+        if groups_with_too_much(&|_| true).is_empty() {
+            return Vec::new();
+        }
+        let mut positions = hiding();
+        let groups = groups_with_too_much(&|position| positions.contains(&position));
+        // All of them end. Otherwise, an account could protect them with a larger folder, which no estimate may end.
+        positions.retain(|&position| groups.contains(&held[position].0));
+        positions
+    }
+
+    /// Returns how many bytes all code may keep, if it keeps `held` now.
+    fn bytes_max(&self, held: u64) -> u64 {
+        share(held, self.bytes, self.bytes_of_others()).max(PYTHON_ALL_BYTES_MIN)
+    }
+
+    const fn bytes_of_others(&self) -> u64 {
+        self.keep_free.saturating_add(PYTHON_FREE_BYTES_MIN)
+    }
+}
+
+/// Returns how many bytes or files all code may keep on a disk.
+const fn share(held: u64, free: u64, of_others: u64) -> u64 {
+    held.saturating_add(free).saturating_sub(of_others) / 4 * QUARTERS
 }
 
 #[cfg(test)]
@@ -208,6 +278,25 @@ mod tests {
             assert_eq!(ended(&space, &[(1, 0, 1), (2, 0, most - 1)]), [0; 0]);
             assert_eq!(ended(&space, &[(1, 0, 1), (2, 0, most)]), [1]);
         }
+    }
+
+    #[test]
+    fn account_with_the_most_loses_its_idle_files_that_hide_data() {
+        // Both accounts have a file that hides data. The second has another, and a larger folder. The last file has written
+        // much, but keeps nothing.
+        let held = [(1, 0), (2, 0), (2, 0), (2, 50), (1, 0)].map(|(group, mib): (u64, u64)| {
+            let bytes = mib * MIB;
+            (group, Sum { bytes, files: 1 })
+        });
+        let estimates = [30 * MIB, 30 * MIB, 40 * MIB, 0, 9_000 * MIB];
+        let with_room = |mib: u64| {
+            let bytes = EMPTY.bytes_of_others() + mib * MIB;
+            let space = Space { bytes, ..EMPTY };
+            space.hides_too_much(&held, &estimates, &|position| position < 3)
+        };
+        assert_eq!(with_room(50), [0; 0]);
+        assert_eq!(with_room(49), [1, 2]);
+        assert_eq!(with_room(0), [0, 1, 2]);
     }
 
     #[test]
