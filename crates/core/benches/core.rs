@@ -94,6 +94,7 @@ impl Driver {
             without_workers: false,
             owners: Default::default(),
             started_by: Default::default(),
+            co_starters: Vec::new(),
             environment: Default::default(),
         }));
         driver

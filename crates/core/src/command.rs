@@ -366,6 +366,8 @@ pub struct ArmFlow {
     pub owners: FlowOwners,
     /// The account that has started the flow. Empty if no account has.
     pub started_by: Arc<str>,
+    /// The accounts that must also own the private flows that this version calls.
+    pub co_starters: Vec<String>,
     /// The environment of the deployment; empty for `default`.
     pub environment: Arc<str>,
 }

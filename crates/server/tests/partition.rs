@@ -55,6 +55,7 @@ async fn arm(running: &Running) -> FlowId {
         without_workers: true,
         owners: Default::default(),
         started_by: Default::default(),
+        co_starters: Vec::new(),
         environment: Default::default(),
     });
     let reply = running.node.partitions[0].ask(arm).await;

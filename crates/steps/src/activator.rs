@@ -315,6 +315,7 @@ async fn arm(
         tenant: row.tenant.0,
         owners: Some(message(&row.owners)),
         started_by: deployment.started_by.to_string(),
+        co_starters: deployment.co_starters.clone(),
         environment: deployment.environment.to_string(),
     };
     Ok(change_home(node, flow, request).await)

@@ -177,9 +177,12 @@ async fn find_flows(node: &Node, packet: &[CallMessage]) -> CheckResult<Vec<Call
             tenant: message.tenant,
             ..Scope::open()
         };
-        let is_gone = message
-            .started_at
-            .is_some_and(|at| accounts.is_newer(message.tenant, &message.account, at));
+        let is_newer = |account: &str| {
+            let started_at = message.started_at;
+            started_at.is_some_and(|at| accounts.is_newer(message.tenant, account, at))
+        };
+        let co_starters = &message.co_starters;
+        let is_gone = is_newer(&message.account) || co_starters.iter().any(|name| is_newer(name));
         if !message.account.is_empty() && !is_gone {
             scope.actor = message.account.clone();
         } else if node.access.needs_token() {
@@ -190,6 +193,7 @@ async fn find_flows(node: &Node, packet: &[CallMessage]) -> CheckResult<Vec<Call
         // If the row of one flow is damaged, only its callers wait.
         let flow = found
             .ok()?
+            .filter(|found| found.row.owners.admit_all(co_starters))
             .and_then(|found| found.row.deployment_in(found.flow, &message.environment));
         Some(message.found(flow))
     };

@@ -283,6 +283,7 @@ fn peers(seeds: &mut Vec<Seed>) {
     };
     let arm = peer::ArmRequest {
         started_by: "user:ada".into(),
+        co_starters: Vec::new(),
         flow_id: flow().to_string(),
         name: "orders".to_owned(),
         version: 2,

@@ -6,6 +6,7 @@
 //! An edit of an alert must not send notices of the caller's private flows to a flow that somebody else has chosen.
 //!
 //! A push, a promotion and a rollback start a graph that the caller has not named. They must not give it new calls of private flows.
+//! Any flow can become private later, so the graph keeps its earlier starters, and each call needs the rights of all of them.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +16,7 @@ use tidemill_rows::table::{
     DeploymentRow, FlowStatus, FlowVersionRow, flow_version_key, private_flow_of_key,
     private_flows_prefix,
 };
-use tidemill_types::{FlowId, Scope, TenantId, Timestamp};
+use tidemill_types::{FlowId, Scope, TenantId, Timestamp, limits::FLOW_OWNERS_MAX};
 
 use super::{Catalog, publish::parse_draft};
 use crate::{
@@ -84,8 +85,16 @@ impl Catalog {
         row: &DeploymentRow,
         rows: &dyn Rows,
     ) -> Result<bool, Damage> {
-        let Difference { gained, lost } =
-            self.difference(scope, &row.started_by, row.updated_at, rows)?;
+        let Difference {
+            mut gained,
+            mut lost,
+        } = self.difference(scope, &row.started_by, row.updated_at, rows)?;
+        // The version sees only the private flows that all of its starters own.
+        for account in &row.co_starters {
+            let other = self.difference(scope, account, row.updated_at, rows)?;
+            gained.extend(other.gained);
+            lost = &lost & &other.lost;
+        }
         if gained.is_empty() || row.status != FlowStatus::Active {
             return Ok(false);
         }
@@ -96,45 +105,75 @@ impl Catalog {
         Ok(!called.is_disjoint(&gained) && called.is_disjoint(&lost))
     }
 
-    /// Describes a call for which a version would get the caller's rights, although `trusted` does not have them.
+    /// Decides with which rights a version calls flows if the caller starts it without having chosen its graph.
     ///
-    /// `trusted` is the deployment of the same flow that the caller continues. If it is not active, no call is trusted: its
-    /// account may come from a failed start of another version. A missing flow counts like a private one, because the caller
-    /// may own it later, and because the answer must not reveal the private flows of others.
-    pub(super) fn unchecked_call(
+    /// `trusted` is the deployment of the same flow that the caller continues. A missing flow counts like a private one, because
+    /// the answer must not reveal the private flows of others.
+    pub(super) fn carry_over(
         &self,
         scope: &Scope,
         version: u32,
         trusted: &DeploymentRow,
         rows: &dyn Rows,
-    ) -> Result<Option<String>, Damage> {
+    ) -> Result<CarriedOver, Damage> {
         if !scope.is_account() {
-            return Ok(None);
+            return Ok(CarriedOver::default());
         }
-        let (caller, starter) = (&*scope.actor, &*trusted.started_by);
-        let exists = self.exists_since(scope.tenant, starter, trusted.updated_at, rows)?;
-        let known = match exists && trusted.status == FlowStatus::Active {
-            true => self.called_names(trusted.flow, trusted.version, rows)?,
-            false => BTreeSet::new(),
+        let names = self.called_names(trusted.flow, version, rows)?;
+        if names.is_empty() {
+            return Ok(CarriedOver::default());
+        }
+        // The account of a deployment that is not active may come from a failed start of another version.
+        let is_known = trusted.status == FlowStatus::Active
+            && (version == trusted.version
+                || names.is_subset(&self.called_names(trusted.flow, trusted.version, rows)?));
+        let co_starters = match is_known {
+            true => self.other_starters(scope, trusted, rows)?,
+            false => vec![String::new()],
         };
-        for name in self.called_names(trusted.flow, version, rows)? {
+        let mut objection = None;
+        for name in names {
             let owners = match self.flow_by_name(scope.tenant, &name, rows)? {
                 Some(id) => self.flow(id, rows)?.map(|row| row.owners),
                 None => None,
             };
-            let is_public = owners.as_ref().is_some_and(|owners| !owners.is_private);
-            let accounts = owners.map(|owners| owners.accounts).unwrap_or_default();
-            let owns = |account: &str| accounts.iter().any(|owner| owner == account);
-            let has_same_rights = caller == starter || (owns(caller) && owns(starter));
-            if is_public || (has_same_rights && known.contains(&name)) {
-                continue;
+            let is_shared = owners.is_some_and(|owners| {
+                owners.admit_all(&co_starters) && owners.admit_all(&[scope.actor.to_string()])
+            });
+            if !is_shared && !co_starters.is_empty() {
+                objection = Some(format!(
+                    "the graph would call or signal {name:?} with your rights. That flow is private or does not exist, and \
+                     somebody else may have added the node"
+                ));
+                break;
             }
-            return Ok(Some(format!(
-                "the graph would call or signal {name:?} with your rights. That flow is private or does not exist, and \
-                 somebody else may have added the node"
-            )));
         }
-        Ok(None)
+        Ok(CarriedOver {
+            co_starters,
+            objection,
+        })
+    }
+
+    /// Returns the starter and the co-starters of a deployment, except for the caller. Returns only an empty name if no
+    /// private flow can belong to all of them and to the caller.
+    fn other_starters(
+        &self,
+        scope: &Scope,
+        row: &DeploymentRow,
+        rows: &dyn Rows,
+    ) -> Result<Vec<String>, Damage> {
+        let mut accounts = row.co_starters.clone();
+        accounts.push(row.started_by.to_string());
+        for account in &accounts {
+            if !self.exists_since(scope.tenant, account, row.updated_at, rows)? {
+                return Ok(vec![String::new()]);
+            }
+        }
+        accounts.retain(|account| account.as_str() != &*scope.actor);
+        if accounts.len() >= FLOW_OWNERS_MAX {
+            return Ok(vec![String::new()]);
+        }
+        Ok(accounts)
     }
 
     /// Returns the names of the flows that a version calls or signals.
@@ -162,7 +201,7 @@ impl Catalog {
     }
 
     /// Returns whether an account exists, and has existed at this time. A new account can have the name of a deleted one.
-    fn exists_since(
+    pub(super) fn exists_since(
         &self,
         tenant: TenantId,
         account: &str,
@@ -211,6 +250,15 @@ impl Catalog {
         }
         Ok(flows)
     }
+}
+
+/// The rights of a graph that the caller starts without having chosen it.
+#[derive(Default)]
+pub(super) struct CarriedOver {
+    /// See [`DeploymentRow::co_starters`].
+    pub co_starters: Vec<String>,
+    /// Describes a call that would need more rights already now. A rejection is better than a version whose calls fail.
+    pub objection: Option<String>,
 }
 
 /// The private flows that only the caller owns, and those that only the present account owns.

@@ -52,9 +52,10 @@ impl Catalog {
             row.taken_back.retain(|back| back.version != version);
         }
         let changed = self.check_start(scope, &found, id, &row, version, rows)?;
-        if changed {
-            self.require_checked_choice(scope, &found, &row, request, version, rows)?;
-        }
+        let co_starters = match changed {
+            true => self.co_starters_of_choice(scope, &found, &row, request, version, rows)?,
+            false => Vec::new(),
+        };
         let reply = CatalogReply {
             flow: id,
             version,
@@ -104,6 +105,7 @@ impl Catalog {
             let wish = Wish {
                 version,
                 without_workers: request.without_workers,
+                co_starters,
             };
             self.begin_start(scope, id, row, wish, request_id, rows)?;
         } else if row != stored {
@@ -114,8 +116,9 @@ impl Catalog {
         Ok(reply)
     }
 
-    /// Rejects a promotion or a rollback that would lend the caller's private flows to a version that others have chosen.
-    fn require_checked_choice(
+    /// Returns the accounts that limit the calls of a version that others have chosen. Rejects a promotion or a rollback whose
+    /// calls need more rights.
+    fn co_starters_of_choice(
         &self,
         scope: &Scope,
         found: &FlowIn,
@@ -123,22 +126,22 @@ impl Catalog {
         request: &DeployFlowRequest,
         version: u32,
         rows: &dyn Rows,
-    ) -> Result<(), DecideError> {
-        let (field, call, remedy) = if !request.from.is_empty() {
+    ) -> Result<Vec<String>, DecideError> {
+        let (field, carried, remedy) = if !request.from.is_empty() {
             // `force` is no consent here, because clients set it for versions that were taken back.
             let from = environment::stored(&request.from);
             let id = found.row.deployment_in(found.flow, from);
             let source = Resources::new(found.row.tenant, &self.writes, rows).deployment(id)?;
-            let call = self.unchecked_call(scope, version, &source, rows)?;
-            ("from", call, format!("--flow-version {version}"))
+            let carried = self.carry_over(scope, version, &source, rows)?;
+            ("from", carried, format!("--flow-version {version}"))
         } else if request.back && !request.force {
-            let call = self.unchecked_call(scope, version, row, rows)?;
-            ("back", call, "--back --force".to_owned())
+            let carried = self.carry_over(scope, version, row, rows)?;
+            ("back", carried, "--back --force".to_owned())
         } else {
-            return Ok(());
+            return Ok(Vec::new());
         };
-        let Some(call) = call else {
-            return Ok(());
+        let Some(call) = carried.objection else {
+            return Ok(carried.co_starters);
         };
         let name = found.name();
         let reason = format!(

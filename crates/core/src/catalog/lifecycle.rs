@@ -26,11 +26,13 @@ use crate::{
 };
 
 /// The version that a caller wants to start.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct Wish {
     pub version: u32,
     /// Whether the flow starts even if no worker serves its components.
     pub without_workers: bool,
+    /// See [`DeploymentRow::co_starters`]. Empty if the caller has chosen the graph.
+    pub co_starters: Vec<String>,
 }
 
 impl Catalog {
@@ -61,6 +63,7 @@ impl Catalog {
         let wish = Wish {
             version,
             without_workers,
+            co_starters: Vec::new(),
         };
         let reply = self.start_version(scope, &found, wish, request_id, rows)?;
         // Also if nothing has changed: otherwise, a late repeat would start a flow that somebody has stopped since.
@@ -79,14 +82,15 @@ impl Catalog {
     ) -> Result<CatalogReply, DecideError> {
         require_in(scope, CONTROL, &found.environment)?;
         let (id, row) = self.deployment_or_new(found, rows)?;
-        let changed = self.check_start(scope, found, id, &row, wish.version, rows)?;
+        let version = wish.version;
+        let changed = self.check_start(scope, found, id, &row, version, rows)?;
         if changed {
             self.add_deployment(scope, found, id, request_id);
             self.begin_start(scope, id, row, wish, request_id, rows)?;
         }
         Ok(CatalogReply {
             flow: id,
-            version: wish.version,
+            version,
             created: false,
             changed,
         })
@@ -187,6 +191,11 @@ impl Catalog {
         if created_at.is_some_and(|at| at > row.updated_at) {
             row.started_by = "".into();
         }
+        for account in &mut row.co_starters {
+            if !self.exists_since(row.tenant, account, row.updated_at, rows)? {
+                account.clear();
+            }
+        }
         let deadline = self.writes.now().plus_millis(self.config.start_deadline_ms);
         // An inactive flow has version 0.
         row.previous = row.version;
@@ -197,6 +206,7 @@ impl Catalog {
         row.deadline = Some(deadline);
         row.without_workers = wish.without_workers;
         row.previous_started_by = std::mem::replace(&mut row.started_by, scope.account());
+        row.previous_co_starters = std::mem::replace(&mut row.co_starters, wish.co_starters);
         row.cancel_running = false;
         let actor = &scope.actor;
         self.update_uses(id, rows, |catalog| {
@@ -369,6 +379,7 @@ impl Catalog {
         row.version = row.previous;
         // Otherwise, the old version could call the private flows of the account whose start has failed.
         row.started_by = std::mem::take(&mut row.previous_started_by);
+        row.co_starters = std::mem::take(&mut row.previous_co_starters);
         row.previous = 0;
         row.reason = format!(
             "{reason}; version {} stays active instead of version {version}",

@@ -140,15 +140,18 @@ impl Catalog {
             environment,
         };
         let mut flow = found.deployment_id().unwrap_or(id);
-        if !request.no_start {
+        let co_starters = if request.no_start {
+            Vec::new()
+        } else {
             require_in(scope, CONTROL, &found.environment)?;
-            self.require_checked_calls(scope, &found, version, rows)?;
-        }
+            self.co_starters_of_push(scope, &found, version, rows)?
+        };
         // A start also changes memory that cannot be taken back, so it is the last part.
         if !(request.no_start || request.check_only) {
             let wish = Wish {
                 version,
                 without_workers: false,
+                co_starters,
             };
             flow = self
                 .start_version(scope, &found, wish, request_id, rows)?
@@ -215,17 +218,18 @@ impl Catalog {
         Err(Rejection::invalid("flow", reason).into())
     }
 
-    /// Rejects a push that would lend the caller's private flows to the other nodes of the graph. To keep the earlier account
-    /// instead would lend that account's private flows to the pushed code.
-    fn require_checked_calls(
+    /// Returns the accounts that limit the calls of a pushed version, and rejects a push whose calls need more rights. To keep
+    /// only the earlier account instead would lend that account's private flows to the pushed code.
+    fn co_starters_of_push(
         &self,
         scope: &Scope,
         found: &FlowIn,
         version: u32,
         rows: &dyn Rows,
-    ) -> Result<(), DecideError> {
+    ) -> Result<Vec<String>, DecideError> {
         let (id, deployment) = self.deployment_or_new(found, rows)?;
-        if let Some(call) = self.unchecked_call(scope, version, &deployment, rows)?
+        let carried = self.carry_over(scope, version, &deployment, rows)?;
+        if let Some(call) = carried.objection
             && self.check_start(scope, found, id, &deployment, version, rows)?
         {
             let reason = format!(
@@ -233,7 +237,7 @@ impl Catalog {
             );
             return Err(Rejection::invalid("flow", reason).into());
         }
-        Ok(())
+        Ok(carried.co_starters)
     }
 
     /// Creates a flow that runs only this code.

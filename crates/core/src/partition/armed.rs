@@ -224,6 +224,7 @@ impl Partition {
             owners,
             trials,
             started_by: command.started_by,
+            co_starters: command.co_starters,
             environment: command.environment,
             ..ArmedFlowRow::default()
         };

@@ -244,26 +244,26 @@ impl Partition {
     /// Returns the account whose share of the places for Python code an execution uses: the one that has started the flow,
     /// or the trial. Nobody can choose another one: everybody may change the flows of their tenant, and name its owners.
     /// The same account must see the flows that the execution calls.
-    /// Also returns when the account has started the flow.
-    fn account_of(
-        &mut self,
-        begin: &Begin<'_>,
-        rows: &dyn Rows,
-    ) -> Result<(Arc<str>, Option<Timestamp>), Damage> {
+    fn account_of(&mut self, begin: &Begin<'_>, rows: &dyn Rows) -> Result<Acting, Damage> {
         let needs_account =
             |node: &PlanNode| *node.component == *COMPONENT || node.subflow.is_some();
         if !begin.plan.nodes.iter().any(needs_account) {
-            return Ok(Default::default());
+            return Ok(Acting::default());
         }
         if begin.trigger == ExecutionTrigger::Trial {
             let account = account(begin.actor).map(|_| begin.actor.into());
-            return Ok((account.unwrap_or_default(), None));
+            return Ok(Acting {
+                account: account.unwrap_or_default(),
+                ..Acting::default()
+            });
         }
         Ok(match self.known_flow(begin.flow, rows)? {
-            Some(ArmedFlow { row }) if !row.started_by.is_empty() => {
-                (row.started_by.clone(), Some(row.armed_at))
-            }
-            _ => Default::default(),
+            Some(ArmedFlow { row }) if !row.started_by.is_empty() => Acting {
+                account: row.started_by.clone(),
+                armed_at: Some(row.armed_at),
+                co_starters: row.co_starters.clone(),
+            },
+            _ => Acting::default(),
         })
     }
 
@@ -301,7 +301,7 @@ impl Partition {
         let knows_starter = self.level >= Feature::RequestsOfAccounts.level();
         let starter = account(begin.actor).filter(|_| knows_starter);
         let starter = starter.map_or("", |_| begin.actor);
-        let (account, armed_at) = self.account_of(&begin, rows)?;
+        let acting = self.account_of(&begin, rows)?;
         let label = self.label_of(&begin);
         let row = ExecutionRow {
             flow,
@@ -315,8 +315,9 @@ impl Partition {
             tenant,
             trigger: begin.trigger,
             keys_follow_request: self.level >= Feature::RepeatableKeys.level(),
-            account,
-            armed_at,
+            account: acting.account,
+            armed_at: acting.armed_at,
+            co_starters: acting.co_starters,
             starter: starter.into(),
             environment: begin.environment,
             bytes: EXECUTION_BYTES + label.len() as u64,
@@ -444,6 +445,14 @@ impl Identity {
         };
         self.fingerprint == earlier.fingerprint && is_same_webhook
     }
+}
+
+/// The fields of an [`ExecutionRow`] that say for whom the execution acts.
+#[derive(Default)]
+struct Acting {
+    account: Arc<str>,
+    armed_at: Option<Timestamp>,
+    co_starters: Vec<String>,
 }
 
 /// Returns a hash of what a webhook request must repeat to get the answer to an earlier one: the caller's account, the

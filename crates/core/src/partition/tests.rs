@@ -281,6 +281,7 @@ impl Bench {
             without_workers: true,
             owners: Default::default(),
             started_by: self.scope.account(),
+            co_starters: Vec::new(),
             environment: Default::default(),
         }));
         assert_eq!(reply, Ok(PartitionReply::Done { changed: true }));

@@ -75,6 +75,7 @@ pub(super) fn arm(
         without_workers: true,
         owners: Default::default(),
         started_by: Arc::default(),
+        co_starters: Vec::new(),
         environment: Arc::default(),
     }))?;
     let refused = |reason: String| Difference::new(name, "a flow that can be started", reason);

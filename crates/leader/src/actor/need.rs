@@ -302,6 +302,7 @@ mod tests {
                 without_workers: false,
                 owners: Default::default(),
                 started_by: Arc::default(),
+                co_starters: Vec::new(),
                 environment: "staging".into(),
             };
             of_partition(&PartitionCommand::Arm(arm), "arm").room

@@ -48,6 +48,8 @@ stored! {
         started_by: Arc<str> = 14,
         /// The environment of this deployment; empty for `default`.
         environment: Arc<str> = 15,
+        /// The accounts that must also own the private flows that this version calls.
+        co_starters: Vec<String> = 16,
     }
 }
 

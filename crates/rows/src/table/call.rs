@@ -216,6 +216,8 @@ stored! {
         /// In `Start`: the nearest earlier item of the list whose start may not have arrived. In `Busy`: the start must wait
         /// for this item. No row has this field. An older leader ignores it, and accepts the starts in any order.
         after_item: Option<u32> = 15,
+        /// In `Find`, `Start` and `Signal`: the accounts that must see the called flow, in addition to `account`.
+        co_starters: Vec<String> = 16,
     }
 }
 
@@ -269,6 +271,7 @@ impl CallMessage {
         let error = self.error.as_ref();
         FIXED_BYTES
             + self.message.as_ref().map_or(0, Message::payload_len)
+            + self.co_starters.iter().map(String::len).sum::<usize>()
             + error.map_or(0, |error| error.message.len() + error.details.len())
     }
 }

@@ -171,6 +171,8 @@ stored! {
         /// When `account` has started the flow. A newer account with this name is somebody else. `None` without an account, for
         /// trials, and if an older leader has written the row.
         armed_at: Option<Timestamp> = 32,
+        /// The accounts that must own a called private flow, in addition to `account`.
+        co_starters: Vec<String> = 33,
         /// The call that has started the execution, if a `subflow` step has.
         parent: Option<Box<super::ParentRow>> = 40,
         /// Index of the first flow node to which a called flow has returned items from `new`. Only alerts depend on it, so an

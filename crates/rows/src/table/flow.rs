@@ -94,6 +94,17 @@ stored! {
     }
 }
 
+impl FlowOwners {
+    /// Returns whether each of these accounts sees the flow.
+    #[must_use]
+    pub fn admit_all(&self, accounts: &[String]) -> bool {
+        !self.is_private
+            || accounts
+                .iter()
+                .all(|account| self.accounts.contains(account))
+    }
+}
+
 stored! {
     /// A deployment: the version of a flow that runs in an environment, and its status.
     pub struct DeploymentRow {
@@ -132,6 +143,11 @@ stored! {
         group: String = 16,
         /// The account that has started the version [`previous`](Self::previous).
         previous_started_by: Arc<str> = 17,
+        /// The earlier starters whose nodes a push, a promotion or a rollback has carried over. The version can call a private
+        /// flow only if they own it too. An empty name stands for an unknown account, which owns nothing.
+        co_starters: Vec<String> = 18,
+        /// The co-starters of the version [`previous`](Self::previous).
+        previous_co_starters: Vec<String> = 19,
     }
 }
 

@@ -96,6 +96,7 @@ fn next(flow: FlowId, rows: &MemoryRows) -> Option<(HandOver, PartitionCommand)>
                 without_workers: row.without_workers,
                 owners,
                 started_by: row.started_by,
+                co_starters: row.co_starters,
                 environment: Default::default(),
             };
             (true, PartitionCommand::Arm(arm))

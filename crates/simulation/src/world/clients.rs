@@ -229,6 +229,7 @@ fn of_partition(request: &Request) -> PartitionCommand {
                 without_workers: true,
                 owners: Default::default(),
                 started_by: Default::default(),
+                co_starters: Vec::new(),
                 environment: Default::default(),
             })
         }

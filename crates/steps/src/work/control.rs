@@ -66,6 +66,7 @@ impl PeerCall<Node> for ArmRequest {
             without_workers: self.without_workers,
             owners: owners(self.owners),
             started_by: self.started_by.into(),
+            co_starters: self.co_starters,
             environment: self.environment.into(),
         };
         let changed = changed(home.ask(PartitionCommand::Arm(command)).await?);

@@ -50,6 +50,7 @@ fn next(flow: FlowId, rows: &MemoryRows) -> Option<(HandOver, PartitionCommand)>
                 without_workers: deployment.without_workers,
                 owners: row.owners,
                 started_by: deployment.started_by.clone(),
+                co_starters: deployment.co_starters.clone(),
                 environment: deployment.environment.clone(),
             };
             (HandOver::Arm(activation), PartitionCommand::Arm(arm))

@@ -1,8 +1,8 @@
 //! Tests of the account for which an alert or an active version acts.
 
 use tidemill_api::v1::{
-    Alert, ApplyResourceRequest, DeployFlowRequest, Environment, PushCodeRequest, Resource,
-    resource::Spec,
+    Alert, ApplyResourceRequest, ChangeFlowOwnersRequest, DeployFlowRequest, Environment,
+    FlowOwner, PushCodeRequest, Resource, resource::Spec,
 };
 
 use super::*;
@@ -184,6 +184,86 @@ fn promotion_and_rollback_do_not_lend_private_flows_to_a_planted_call() {
     back.force = true;
     bench.deploy_orders_as("ada", &back).expect("she insists");
     assert_eq!(bench.deployment().version, 2);
+}
+
+#[test]
+fn push_keeps_the_earlier_starter_of_a_call_whose_flow_is_still_public() {
+    let mut bench = Bench::with_users();
+    let payroll = DOCUMENT.replace("orders", "payroll");
+    let created = bench.apply_for(&user("ada"), &payroll, None, &[]);
+    created.expect("created");
+    bench.push_orders_as("ada", 1).expect("created");
+    bench.plant_call();
+    assert!(bench.activate_as("bob"));
+    // Her second push continues her own, and must not forget him.
+    for result in [2, 3] {
+        bench.push_orders_as("ada", result).expect("pushed");
+        assert_eq!(bench.deployment().co_starters, ["user:bob"]);
+    }
+    let request = ChangeFlowOwnersRequest {
+        flow: "payroll".into(),
+        add: Vec::new(),
+        remove: vec![FlowOwner {
+            r#type: "tenant".into(),
+            name: String::new(),
+        }],
+        request_id: bench.request(),
+    };
+    let scope = user("ada");
+    let hidden = bench.ask(CatalogCommand::ChangeOwners { scope, request });
+    hidden.expect("private");
+    assert_lends_nothing(bench.push_orders_as("ada", 4));
+
+    assert!(bench.activate_as("ada"), "she has checked the graph");
+    bench.push_orders_as("ada", 4).expect("pushed");
+    assert!(bench.deployment().co_starters.is_empty());
+}
+
+#[test]
+fn promotion_rollback_and_failed_start_keep_the_earlier_starters() {
+    let mut bench = Bench::with_users();
+    let staging = bench.store("staging", Environment::default());
+    staging.expect("created");
+    bench.apply(&DOCUMENT.replace("orders", "payroll"));
+    bench.apply(DOCUMENT);
+    bench.publish().expect("published");
+    bench.plant_call();
+    let start = |environment: &str, version: u32| DeployFlowRequest {
+        flow: environment.into(),
+        version,
+        ..DeployFlowRequest::default()
+    };
+    let in_staging = start("@staging", 2);
+    bench.deploy_orders_as("bob", &in_staging).expect("started");
+    let promote = DeployFlowRequest {
+        from: "staging".into(),
+        ..DeployFlowRequest::default()
+    };
+    bench.deploy_orders_as("ada", &promote).expect("promoted");
+    assert_eq!(bench.deployment().co_starters, ["user:bob"]);
+
+    bench.start(1).expect("starting");
+    let tidemill_rows::table::DeploymentRow {
+        flow, activation, ..
+    } = bench.deployment();
+    let refused = CatalogCommand::ArmRefused {
+        flow,
+        activation,
+        reason: "no worker".into(),
+    };
+    bench.ask(refused).expect("refused");
+    bench.armed(flow, activation + 1);
+    assert_eq!(bench.deployment().co_starters, ["user:bob"]);
+
+    bench
+        .deploy_orders_as("ada", &start("", 1))
+        .expect("started");
+    let back = DeployFlowRequest {
+        back: true,
+        ..DeployFlowRequest::default()
+    };
+    bench.deploy_orders_as("ada", &back).expect("taken back");
+    assert_eq!(bench.deployment().co_starters, [""], "no history names him");
 }
 
 #[test]

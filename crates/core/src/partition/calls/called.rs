@@ -9,8 +9,9 @@ use sha2::{Digest as _, Sha256};
 use tidemill_rows::{
     Key, Stored as _,
     table::{
-        CallKind, CallMessage, ErrorRow, ExecutionRow, ExecutionState, ExecutionTrigger,
-        KEPT_REQUEST_BYTES, Message, ParentRow, RequestRow, Timer, TimerKind, return_key,
+        ArmedFlowRow, CallKind, CallMessage, ErrorRow, ExecutionRow, ExecutionState,
+        ExecutionTrigger, KEPT_REQUEST_BYTES, Message, ParentRow, RequestRow, Timer, TimerKind,
+        return_key,
     },
 };
 use tidemill_types::{
@@ -220,10 +221,25 @@ impl Partition {
             && self.outbox.has_deeper(flow, start.parent.depth);
         (!has_too_many_calls && !self.held.contains(Owner { tenant, flow })).then(|| {
             // The flow may have become private since the step found it. Older releases send no account, which sees all flows.
-            self.flow_seen_by(&scope_of_account(start), flow, rows)?
+            self.flow_seen_by_call(start, flow, rows)?
                 .ok_or(Rejection::FlowNotActive(flow))?;
             begin(self)
         })
+    }
+
+    /// Returns the row of a flow, or `None` unless all accounts that have started the calling flow see it.
+    pub(super) fn flow_seen_by_call(
+        &mut self,
+        start: &CallMessage,
+        flow: FlowId,
+        rows: &dyn Rows,
+    ) -> Result<Option<&ArmedFlowRow>, DecideError> {
+        let scope = Scope {
+            actor: start.account.clone(),
+            ..scope_of(start)
+        };
+        let row = self.flow_seen_by(&scope, flow, rows)?.map(|seen| &seen.row);
+        Ok(row.filter(|row| row.owners.admit_all(&start.co_starters)))
     }
 
     /// Returns the reply if the work has begun. Otherwise tells the caller why it has not.
@@ -562,14 +578,6 @@ fn scope_of(message: &CallMessage) -> Scope {
         tenant: message.tenant,
         actor: SYSTEM.into(),
         ..Scope::open()
-    }
-}
-
-/// Returns the scope of the account that has started the calling flow.
-pub(super) fn scope_of_account(start: &CallMessage) -> Scope {
-    Scope {
-        actor: start.account.clone(),
-        ..scope_of(start)
     }
 }
 

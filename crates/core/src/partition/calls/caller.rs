@@ -293,6 +293,7 @@ impl Partition {
         let id = call.step_id();
         let (execution, subflow) = (&self.executions[id.execution].row, self.subflow(id));
         message.account = execution.account.clone();
+        message.co_starters.clone_from(&execution.co_starters);
         if row.flow.is_none() {
             message.kind = CallKind::Find;
             message.name = subflow.flow.clone();

@@ -9,7 +9,7 @@
 use tidemill_rows::table::{CallId, CallKind, CallMessage};
 use tidemill_types::FlowId;
 
-use super::called::{is_mark, scope_of_account};
+use super::called::is_mark;
 use crate::{
     partition::Partition,
     write_buffer::{Damage, Rows},
@@ -28,8 +28,8 @@ impl Partition {
         };
         // A start that fails anyway gets its answer at once. Otherwise, the items would use up their attempts one after
         // another. The start itself reports the errors that are ignored here.
-        let version = match self.flow_seen_by(&scope_of_account(start), flow, rows) {
-            Ok(Some(called)) if called.row.armed => called.row.version,
+        let version = match self.flow_seen_by_call(start, flow, rows) {
+            Ok(Some(called)) if called.armed => called.version,
             _ => return Ok(false),
         };
         let plan = match self.plan(flow, version, rows) {

@@ -231,6 +231,7 @@ fn deleted_flow_leaves_no_rows_after_its_executions_are_removed() {
         without_workers: true,
         owners: Default::default(),
         started_by: Default::default(),
+        co_starters: Vec::new(),
         environment: Default::default(),
     };
     assert!(matches!(

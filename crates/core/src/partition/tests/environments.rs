@@ -28,6 +28,7 @@ impl Bench {
             without_workers,
             owners: FlowOwners::default(),
             started_by: Arc::default(),
+            co_starters: Vec::new(),
             environment: environment.into(),
         }))?;
         Ok(flow)

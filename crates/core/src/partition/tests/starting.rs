@@ -188,6 +188,7 @@ fn delayed_arm_is_rejected_after_disarm() {
         without_workers: true,
         owners: Default::default(),
         started_by: Default::default(),
+        co_starters: Vec::new(),
         environment: Default::default(),
     };
     assert_eq!(
@@ -218,6 +219,7 @@ fn arm_is_rejected_when_no_worker_serves_the_flow() {
             without_workers,
             owners: Default::default(),
             started_by: Default::default(),
+            co_starters: Vec::new(),
             environment: Default::default(),
         })
     };

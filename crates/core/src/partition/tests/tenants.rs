@@ -210,6 +210,7 @@ fn flow_starts_only_if_workers_of_its_tenant_serve_it() {
             without_workers: false,
             owners: Default::default(),
             started_by: Default::default(),
+            co_starters: Vec::new(),
             environment: Default::default(),
         })
     };

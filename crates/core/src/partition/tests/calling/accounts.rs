@@ -24,6 +24,49 @@ fn call_keeps_the_time_of_its_account_when_the_flow_is_started_again() {
 }
 
 #[test]
+fn call_reaches_a_private_flow_only_if_all_starters_own_it() {
+    for (co_starter, is_private, started) in [
+        ("user:bob", false, 1),
+        ("user:bob", true, 0),
+        ("user:eve", true, 1),
+        ("", false, 1),
+        ("", true, 0),
+    ] {
+        let parent = calling("flow: child", "retry: {maxAttempts: 1}");
+        let mut pair = Pair::new(&parent, CHILD);
+        let documents = tidemill_flow::parse(&parent).expect("a valid document");
+        let armed = pair.caller.ask(PartitionCommand::Arm(ArmFlow {
+            tenant: TenantId::DEFAULT,
+            flow: pair.parent,
+            name: "parent".into(),
+            version: 1,
+            document: Bytes::from(tidemill_flow::canonical_json(&documents[0])),
+            content_hash: Hash([1; 32]),
+            activation: pair.caller.activation + 1,
+            without_workers: true,
+            owners: Default::default(),
+            started_by: "user:ada".into(),
+            co_starters: vec![co_starter.into()],
+            environment: Default::default(),
+        }));
+        armed.expect("armed");
+        pair.called.send(PartitionCommand::ChangeOwners {
+            flow: pair.names["child"],
+            tenant: TenantId::DEFAULT,
+            name: "child".into(),
+            owners: tidemill_rows::table::FlowOwners {
+                accounts: vec!["user:ada".into(), "user:eve".into()],
+                is_private,
+                revision: 2,
+            },
+            environment: Default::default(),
+        });
+        pair.start(json!(1));
+        assert_eq!(pair.children().len(), started, "{co_starter} {is_private}");
+    }
+}
+
+#[test]
 fn answer_cannot_take_the_request_id_of_a_redrive_by_the_caller() {
     let node = "id: a, componentId: wait, function: message, waitFor: {form: {ok: boolean}}";
     let child = format!("name: child\ngraph: {{nodes: [{{{node}}}]}}");
