@@ -1,10 +1,26 @@
-//! Finds the numbers that calamine takes for dates, because their format has a unit without quotes, as in `0.00 EUR`.
+//! Finds the numbers that calamine takes for dates, because their format has a unit without quotes, as in `0.00 EUR`,
+//! or is a translation of `General`.
 
 use calamine::Xlsx;
 use tidemill_connector::Fault;
 
 use super::unpack::Stoppable;
 use crate::{faults::damaged, threads::Stop};
+
+/// The translations of `General` that have letters of dates. A rule such as "an unknown word is no date" would be
+/// wrong for `hh:mm Uhr`.
+const GENERAL_NAMES: [&str; 10] = [
+    "standard",
+    "standaard",
+    "estándar",
+    "geral",
+    "genel",
+    "generelt",
+    "yleinen",
+    "allmänt",
+    "normál",
+    "všeobecný",
+];
 
 /// Returns for each cell of the sheet whether it has such a format. The list is empty if the workbook has none.
 ///
@@ -38,7 +54,8 @@ fn is_amount(format: &str) -> bool {
     // In East Asia, `General` has names such as `G/標準`.
     let is_general = rest
         .strip_prefix("g/")
-        .is_some_and(|name| name.starts_with(|one: char| !one.is_ascii()));
+        .is_some_and(|name| name.starts_with(|one: char| !one.is_ascii()))
+        || GENERAL_NAMES.iter().any(|name| rest.contains(*name));
     let has_digits = rest.contains(['#', '?'])
         || rest
             .match_indices('0')

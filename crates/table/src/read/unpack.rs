@@ -91,9 +91,13 @@ pub fn unpack(
         format = Some(Format::Xlsx);
         let (rows, has_amounts) = sheet::rows(zip, fields.sheet.as_deref(), stop)?;
         bytes = rows;
-        // An older release has dates in these rows, so its offsets differ. Neither may continue a page of the other.
+        // An older release has dates for some or all of these amounts, so its offsets differ. Neither may continue a
+        // page of the other.
         if has_amounts {
-            digest = Sha256::digest(digest).into();
+            digest = Sha256::new_with_prefix(digest)
+                .chain_update(&bytes)
+                .finalize()
+                .into();
         }
     } else {
         text_format(format, &bytes)?;

@@ -205,6 +205,8 @@ async fn format_with_digits_is_a_number_whatever_its_unit() {
         "[$-409]d mmm yy;0",
         "&quot;#0&quot; d",
         r"\0d",
+        "hh:mm Uhr",
+        "&quot;Standard&quot; d",
     ];
     let cases = amounts
         .map(|code| (code, json!(1234.5)))
@@ -223,5 +225,26 @@ async fn format_with_digits_is_a_number_whatever_its_unit() {
             Ok(json!([{"a": null, "b": expected, "c": "1903-05-18"}])),
             "{code}"
         );
+    }
+}
+
+#[tokio::test]
+async fn translation_of_general_is_a_number() {
+    for code in [
+        "Standard",
+        "STANDARD",
+        "[$-407]Standard;-Standard",
+        "Standard&quot; kg&quot;",
+        "Standaard",
+        "Estándar",
+        "Geral",
+    ] {
+        let styles = format!(
+            r#"<styleSheet><numFmts><numFmt numFmtId="164" formatCode="{code}"/></numFmts><cellXfs><xf numFmtId="164"/></cellXfs></styleSheet>"#
+        );
+        let row = r#"<row><c s="0"><v>1234.5</v></c></row>"#;
+        let file = workbook(row, &[("xl/styles.xml", &styles)]);
+        let rows = read("a.xlsx", file, json!({"header": ["a"]})).await;
+        assert_eq!(rows, Ok(json!([{"a": 1234.5}])), "{code}");
     }
 }
