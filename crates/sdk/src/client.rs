@@ -16,7 +16,9 @@ use tonic::Request;
 use crate::{
     CaFile,
     error::{ClientError, ErrorKind, Reached, read_status},
-    limits::{ATTEMPT_TIMEOUT, CALL_TIMEOUT, CONNECT_TIMEOUT, MEMBERS_REFRESH_INTERVAL},
+    limits::{
+        ATTEMPT_TIMEOUT, CALL_TIMEOUT, CONNECT_TIMEOUT, MEMBERS_REFRESH_INTERVAL, TIMEOUT_MAX,
+    },
     nodes::{InvalidEndpoint, Node, Nodes, Trust},
     token::Token,
 };
@@ -69,14 +71,14 @@ impl ClientBuilder {
     /// Sets the total time for a call, retries included. Default: [`CALL_TIMEOUT`].
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
-        self.call_timeout = timeout;
+        self.call_timeout = timeout.min(TIMEOUT_MAX);
         self
     }
 
     /// Sets the time for one attempt before the client tries another node. Default: [`ATTEMPT_TIMEOUT`].
     #[must_use]
     pub fn attempt_timeout(mut self, timeout: Duration) -> Self {
-        self.attempt_timeout = timeout;
+        self.attempt_timeout = timeout.min(TIMEOUT_MAX);
         self
     }
 

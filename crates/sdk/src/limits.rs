@@ -8,6 +8,8 @@ pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 pub const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Default time for connecting to one node.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longer timeouts count as this one, because the clock overflows when `Duration::MAX` is added to it.
+pub const TIMEOUT_MAX: Duration = Duration::from_secs(30 * 365 * 24 * 60 * 60);
 /// Interval of the probes on a connection with pending calls. The client notices a stopped node after this time plus
 /// [`KEEP_ALIVE_TIMEOUT`].
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);

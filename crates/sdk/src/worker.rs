@@ -15,7 +15,7 @@ use crate::{
     client::{Client, ClientBuilder},
     limits::{
         CONCURRENCY_DEFAULT, CONCURRENCY_MAX, DRAIN_TIMEOUT, LEASE_DEFAULT, LEASE_MAX, LEASE_MIN,
-        WORKER_NAME_CHARS_MAX,
+        TIMEOUT_MAX, WORKER_NAME_CHARS_MAX,
     },
     nodes::InvalidEndpoint,
     token::Token,
@@ -254,10 +254,11 @@ impl WorkerBuilder {
         self
     }
 
-    /// Sets how long a graceful stop waits for handlers.
+    /// Sets how long a graceful stop waits for handlers before it aborts them. With [`Duration::MAX`], it waits until they
+    /// end. Default: [`DRAIN_TIMEOUT`].
     #[must_use]
     pub fn drain_timeout(mut self, timeout: Duration) -> Self {
-        self.drain_timeout = timeout;
+        self.drain_timeout = timeout.min(TIMEOUT_MAX);
         self
     }
 

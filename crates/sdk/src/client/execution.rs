@@ -13,7 +13,7 @@ use tonic::{Extensions, Request, metadata::MetadataMap};
 use super::{Client, send::unary, stream::Resuming};
 use crate::{
     error::{ClientError, ErrorKind},
-    limits::ANSWER_BYTES_MAX,
+    limits::{ANSWER_BYTES_MAX, TIMEOUT_MAX},
     message::MessageJson as _,
     nodes::Channel,
 };
@@ -168,7 +168,7 @@ impl Client {
         at_most: Duration,
         or_reply: bool,
     ) -> Result<WaitExecutionResponse, ClientError> {
-        let deadline = tokio::time::Instant::now() + at_most;
+        let deadline = tokio::time::Instant::now() + at_most.min(TIMEOUT_MAX);
         loop {
             let left = deadline.saturating_duration_since(tokio::time::Instant::now());
             let poll = left.min(WAIT_POLL);

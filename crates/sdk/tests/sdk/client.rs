@@ -122,6 +122,18 @@ async fn failed_wait_after_a_start_is_no_refusal() {
 }
 
 #[tokio::test]
+async fn client_accepts_the_longest_duration_as_a_timeout() {
+    let node = Node::start();
+    let client = Client::builder([node.endpoint()])
+        .timeout(Duration::MAX)
+        .attempt_timeout(Duration::MAX);
+    let client = client.connect().await.expect("connected");
+    let ran = client.run(start_of(1), Duration::MAX).await;
+    let error = ran.expect_err("the node lacks `WaitExecution`");
+    assert_eq!(error.code, "UNIMPLEMENTED");
+}
+
+#[tokio::test]
 async fn permanent_rejections_are_not_retried() {
     let node = Node::start();
     let client = connect(&[node.endpoint()]).await;

@@ -446,6 +446,20 @@ async fn graceful_stop_waits_for_handlers_for_a_limited_time() {
 }
 
 #[tokio::test]
+async fn worker_with_the_longest_drain_timeout_stops_gracefully() {
+    let mut node = Node::start();
+    let (stop, running) = start(builder(&[&node]).drain_timeout(Duration::MAX));
+    let mut stream = node.stream().await;
+    stream.credits().await;
+    stream.say(push(vec![task("t/1", "echo")])).await;
+    let sent = stream.completions(1).await;
+    drop(stop);
+    stream.until(|message| message.credits == Some(0)).await;
+    stream.say(results(&sent, CompletionStatus::Accepted)).await;
+    assert_eq!(ended(running).await.accepted, 1);
+}
+
+#[tokio::test]
 async fn task_that_is_pushed_twice_runs_once() {
     let mut node = Node::start();
     let runs = Arc::new(AtomicUsize::new(0));
