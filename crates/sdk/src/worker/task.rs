@@ -1,6 +1,9 @@
 //! The input of a handler.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::{
+    fmt,
+    sync::{Arc, Mutex, OnceLock, PoisonError},
+};
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -80,7 +83,7 @@ impl Log {
 }
 
 /// One task: one attempt of one step. Cheap to clone.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct TaskContext {
     task: Arc<Task>,
     fields: Arc<OnceLock<Value>>,
@@ -88,6 +91,19 @@ pub struct TaskContext {
     log: Log,
     pub(super) lease: Lease,
     pub(super) durable: Arc<Durable>,
+}
+
+/// Only identifies the task. `#[tracing::instrument]` logs the argument of a handler, and anyone who reads the callback URL
+/// may be able to answer the step.
+impl fmt::Debug for TaskContext {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TaskContext")
+            .field("id", &self.task.id)
+            .field("component", &self.task.component)
+            .field("function", &self.task.function)
+            .field("node", &self.task.node)
+            .finish_non_exhaustive()
+    }
 }
 
 /// Runs a handler without a worker, and returns the completion with its log. Use it in tests, or for tasks that arrive in
@@ -347,6 +363,20 @@ mod tests {
         log.add("more");
         assert_eq!(log.take().len(), LOG_BYTES_MAX);
         assert_eq!(log.take(), "");
+    }
+
+    #[test]
+    fn debug_output_does_not_contain_the_callback_url() {
+        let task = Task {
+            id: "exe_1/2/3".into(),
+            callback_url: "https://a/secret".into(),
+            ..Task::default()
+        };
+        let (progress, log, lease) = Default::default();
+        let context = TaskContext::new(task, progress, log, lease, None);
+        let shown = format!("{:?}", context.expect("a task without fields"));
+        assert!(shown.contains("exe_1/2/3"), "{shown}");
+        assert!(!shown.contains("secret"), "{shown}");
     }
 
     #[test]
