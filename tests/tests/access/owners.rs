@@ -1,9 +1,9 @@
 //! Users who do not own a private flow must not notice that it exists.
 
 use tidemill_sdk::api::{
-    Alert, ApplyFlowRequest, ChangeFlowOwnersRequest, DeleteFlowRequest, FlowOwner,
-    GetExecutionRequest, GetFlowRequest, ListFlowsRequest, PushCodeRequest, StopFlowRequest,
-    WaitExecutionRequest,
+    Alert, ApplyFlowRequest, ChangeFlowOwnersRequest, DeleteFlowRequest, DeployFlowRequest,
+    Environment, FlowOwner, GetExecutionRequest, GetFlowRequest, ListFlowsRequest, Message,
+    PushCodeRequest, StopFlowRequest, WaitExecutionRequest,
 };
 use tidemill_types::{ExecutionId, FlowId};
 
@@ -288,6 +288,84 @@ async fn private_flow_can_only_be_called_by_flows_that_an_owner_has_started() ->
         ensure!(ran.ended, "{ran:?}");
         assert_eq!(ran.execution.unwrap_or_default().error_code, expected);
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn promoted_nodes_of_a_colleague_cannot_reach_a_flow_that_becomes_private() -> Result<()> {
+    const PAYROLL: &str = "{name: payroll, graph: {nodes: [\
+        {id: a, componentId: wait, function: message, waitFor: {signal: paid, within: 1h}}]}}";
+    const ORDERS: &str =
+        "{name: orders, graph: {nodes: [{id: a, componentId: log, function: write}]}}";
+    // Each execution takes only one edge, so that a failed call cannot hide a delivered signal.
+    const PLANTED: &str = "
+name: orders
+graph:
+  nodes:
+    - {id: a, componentId: log, function: write}
+    - {id: call, componentId: subflow, function: run, retry: {maxAttempts: 1}, fields: {flow: payroll, wait: false}}
+    - {id: tell, componentId: signal, function: send, retry: {maxAttempts: 1}, fields: {flow: payroll, name: paid}}
+  edges:
+    - {source: a, target: call, config: {condition: \"node = 'call'\"}}
+    - {source: a, target: tell, config: {condition: \"node = 'tell'\"}}
+";
+    let guarded = Guarded::start().await?;
+    let bob = Token::new(&guarded.user("bob", "developer").await?)?;
+    let bob = Client::builder(guarded.cluster.endpoints()).token(bob);
+    let (ada, bob) = (&guarded.admin, bob.connect().await?);
+    let error_codes = async || -> Result<Vec<String>> {
+        let mut codes = Vec::new();
+        for node in ["call", "tell"] {
+            let message = Message {
+                data: serde_json::json!({ "node": node }).to_string().into(),
+                ..Message::default()
+            };
+            let start = StartExecutionRequest {
+                flow: "orders".into(),
+                message: Some(message),
+                ..StartExecutionRequest::default()
+            };
+            let ran = bob.run(start, Duration::from_secs(120)).await?;
+            ensure!(ran.ended, "{ran:?}");
+            codes.push(ran.execution.context("an execution")?.error_code);
+        }
+        Ok(codes)
+    };
+    let start = |flow: &str| StartFlowRequest {
+        flow: flow.to_owned(),
+        ..StartFlowRequest::default()
+    };
+    guarded
+        .apply("staging", Environment::default().into())
+        .await?;
+    ada.apply_and_start(PAYROLL).await?;
+    ada.apply_and_start(ORDERS).await?;
+
+    bob.apply(PLANTED).await?;
+    let publish = PublishFlowRequest {
+        flow: "orders".into(),
+        ..PublishFlowRequest::default()
+    };
+    bob.send(publish).await?;
+    bob.send(start("orders@staging")).await?;
+    let promote = DeployFlowRequest {
+        flow: "orders".into(),
+        from: "staging".into(),
+        ..DeployFlowRequest::default()
+    };
+    ensure!(ada.send(promote).await?.changed);
+    assert_eq!(error_codes().await?, ["", ""]);
+
+    let hide = ChangeFlowOwnersRequest {
+        flow: "payroll".into(),
+        remove: vec![owner("tenant", "")],
+        ..ChangeFlowOwnersRequest::default()
+    };
+    assert_eq!(ada.send(hide).await?.owners, [owner("user", "ada")]);
+    assert_eq!(error_codes().await?, ["SUBFLOW_NOT_ACTIVE"; 2]);
+
+    ensure!(ada.send(start("orders")).await?.changed);
+    assert_eq!(error_codes().await?, ["", ""]);
     Ok(())
 }
 
