@@ -12,7 +12,7 @@ x-node: &node
   image: tidemill
   restart: on-failure
   stop_grace_period: 60s
-  read_only: true
+  # Do not add `read_only`: Compose then refuses to write the configuration below into the container.
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   ulimits: {nofile: 65536}

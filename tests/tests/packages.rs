@@ -1,5 +1,5 @@
-//! Builds the packages for operators, and checks what is in them: the Debian package and the Helm chart. They need
-//! `dpkg-deb` and Helm. `.ci/test.sh` fetches Helm, and leaves out the tests whose program is missing.
+//! Builds the packages for operators, and checks what is in them: the Debian package, the files for Docker and the Helm
+//! chart. They need `dpkg-deb` and Helm. `.ci/test.sh` fetches Helm, and leaves out the tests whose program is missing.
 
 use std::{env, fs, io::ErrorKind, path::Path, process::Command};
 
@@ -78,6 +78,15 @@ fn debian_package_has_everything_that_a_node_needs() -> Result<()> {
         }
         Err(error) => return Err(error.into()),
     }
+    Ok(())
+}
+
+#[test]
+fn compose_can_write_the_configuration_into_its_containers() -> Result<()> {
+    let text = fs::read_to_string(root().join("cluster/compose.yaml"))?;
+    let is_inline = text.contains(" content: |");
+    // Compose accepts such a file, but cannot create its containers: https://github.com/docker/compose/issues/12031
+    ensure!(!(is_inline && text.contains("read_only: true")), "{text}");
     Ok(())
 }
 
