@@ -26,7 +26,7 @@ RUN .ci/rocksdb.sh release > /dev/null \
 
 FROM debian:bookworm-slim
 RUN apt-get update \
-  && apt-get install -y --no-install-recommends ca-certificates libstdc++6 \
+  && apt-get install -y --no-install-recommends ca-certificates libstdc++6 tini \
   && rm -rf /var/lib/apt/lists/* \
   && useradd --system --uid 7450 --home-dir /var/lib/tidemill tidemill
 COPY --from=build /out/tidemill /usr/local/bin/tidemill
@@ -37,5 +37,6 @@ VOLUME /var/lib/tidemill
 EXPOSE 7450 7470 7480
 # `docker stop` sends SIGTERM, and the node then drains. Give it enough time: docker stop -t 60
 STOPSIGNAL SIGTERM
-ENTRYPOINT ["tidemill"]
+# The node must not be process 1. That process cannot kill itself when its exit hangs, and has to wait for all orphans.
+ENTRYPOINT ["tini", "--", "tidemill"]
 CMD ["server", "--config", "/etc/tidemill/node.toml"]

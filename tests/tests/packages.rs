@@ -90,6 +90,16 @@ fn compose_can_write_the_configuration_into_its_containers() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn image_does_not_run_the_node_as_process_1() -> Result<()> {
+    let text = fs::read_to_string(root().join("cluster/Dockerfile"))?;
+    let (_, image) = text.rsplit_once("\nFROM ").context("no second stage")?;
+    let start = r#"ENTRYPOINT ["tini", "--", "tidemill"]"#;
+    ensure!(image.lines().any(|line| line == start), "{image}");
+    ensure!(image.contains(" tini "), "the image does not install tini");
+    Ok(())
+}
+
 /// Runs Helm on the chart.
 fn helm(args: &[&str]) -> Result<String> {
     let program = env::var_os("TIDEMILL_HELM").filter(|path| !path.is_empty());
