@@ -100,6 +100,13 @@ fn image_does_not_run_the_node_as_process_1() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn image_is_built_without_the_keys_that_the_guide_creates() -> Result<()> {
+    let ignored = fs::read_to_string(root().join("cluster/Dockerfile.dockerignore"))?;
+    ensure!(ignored.lines().any(|line| line == "certs"), "{ignored}");
+    Ok(())
+}
+
 /// Runs Helm on the chart.
 fn helm(args: &[&str]) -> Result<String> {
     let program = env::var_os("TIDEMILL_HELM").filter(|path| !path.is_empty());
