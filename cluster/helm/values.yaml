@@ -46,6 +46,9 @@ storage:
   size: 20Gi
   # Default: the default class of your cluster.
   className: ""
+  # Size of a second volume of this class for pushed code and its packages, such as 10Gi. Each new pod gets an empty one.
+  # Read docs/operations.md, "Give code its own file system". Default: code uses the volume of the node.
+  codeSize: ""
 
 # The memory needs no limit if the machines have enough: a node that is killed loses its leaderships.
 resources:

@@ -264,3 +264,24 @@ fn helm_chart_gives_each_pod_only_its_own_private_key() -> Result<()> {
     ensure!(optional["optional"] == true, "{optional}");
     Ok(())
 }
+
+#[test]
+fn helm_chart_can_give_code_its_own_file_system() -> Result<()> {
+    let usual = objects(&[])?;
+    let usual = &find(&usual, "StatefulSet")?["spec"];
+    ensure!(usual["template"]["spec"]["volumes"][3].is_null());
+
+    let objects = objects(&["--set=storage.codeSize=10Gi,storage.className=fast"])?;
+    let nodes = &find(&objects, "StatefulSet")?["spec"];
+    let pod = &nodes["template"]["spec"];
+    let volume = &pod["volumes"][3];
+    let claim = &volume["ephemeral"]["volumeClaimTemplate"]["spec"];
+    ensure!(claim["resources"]["requests"]["storage"] == "10Gi", "{pod}");
+    ensure!(claim["storageClassName"] == "fast", "{claim}");
+    let folder = configurations(&objects)?[0].data_dir.join("python");
+    let mount = json!({"name": volume["name"], "mountPath": folder});
+    ensure!(pod["containers"][0]["volumeMounts"][4] == mount, "{pod}");
+    // Kubernetes would reject an upgrade that adds a template.
+    ensure!(nodes["volumeClaimTemplates"][1].is_null(), "{nodes}");
+    Ok(())
+}

@@ -86,6 +86,9 @@ spec:
             - {name: shared, mountPath: /etc/tidemill/secret, readOnly: true}
             # Only the key of this node. Kubernetes does not update such a mount, but a renewal keeps the key.
             - {name: keys, mountPath: /etc/tidemill/key.pem, subPathExpr: $(POD_NAME).pem, readOnly: true}
+            {{- if .Values.storage.codeSize }}
+            - {name: code, mountPath: /var/lib/tidemill/python}
+            {{- end }}
       volumes:
         - name: config
           configMap: {name: {{ .Release.Name }}}
@@ -128,6 +131,20 @@ spec:
               {{- range $index, $id := .Values.nodeIds }}
               - {key: node-{{ int64 $id }}-key.pem, path: {{ $.Release.Name }}-{{ add1 $index }}.pem}
               {{- end }}
+        {{- if .Values.storage.codeSize }}
+        # Not in volumeClaimTemplates, which no upgrade can change. The node needs nothing from an earlier volume.
+        - name: code
+          ephemeral:
+            volumeClaimTemplate:
+              spec:
+                accessModes: [ReadWriteOnce]
+                {{- with .Values.storage.className }}
+                storageClassName: {{ . }}
+                {{- end }}
+                resources:
+                  requests:
+                    storage: {{ .Values.storage.codeSize }}
+        {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data
