@@ -6,11 +6,11 @@ use tidemill_proto::json::{from_json, to_json};
 use tidemill_sdk::{
     Client, ErrorKind,
     api::{
-        ApplyResourceRequest, CreateTokenRequest, DeleteResourceRequest, GetResourceRequest,
-        Resource, resource::Spec,
+        ApplyResourceRequest, CreateTokenRequest, DeleteFlowRequest, DeleteResourceRequest,
+        GetFlowRequest, GetResourceRequest, Resource, resource::Spec,
     },
 };
-use tidemill_tests::{Cli, Cluster, http::send};
+use tidemill_tests::{Cli, Cluster, http::send, until};
 
 /// Each kind with a spec, and with another one.
 const KINDS: &[(&str, &str, &str)] = &[
@@ -323,6 +323,44 @@ async fn unknown_and_repeated_query_parameters_are_rejected() -> Result<()> {
                 "{line}: {answer:?}"
             );
         }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn apply_never_starts_another_flow_that_has_taken_the_name() -> Result<()> {
+    let cluster = Cluster::builder(1).start().await?;
+    let (cli, client) = (cluster.cli(), cluster.client().await?);
+    let logging = |name: &str, message: &str| {
+        let node =
+            format!("id: a, componentId: log, function: write, fields: {{message: {message}}}");
+        format!("name: {name}\ngraph: {{nodes: [{{{node}}}]}}\n")
+    };
+    // The command is busy with the other flows while the name changes hands.
+    let mut documents = vec![logging("pay", "reviewed")];
+    documents.extend((0..30).map(|number| logging(&format!("a{number}"), "reviewed")));
+    let documents = documents.join("---\n");
+    let pay = || client.send(GetFlowRequest { flow: "pay".into() });
+    let intruder = async {
+        until("the flow pay", || async { pay().await.ok() }).await?;
+        let delete = DeleteFlowRequest {
+            flow: "pay".into(),
+            request_id: String::new(),
+        };
+        // The server rejects this if the command has started the flow already.
+        let is_replaced = client.send(delete).await.is_ok();
+        if is_replaced {
+            client.apply(&logging("pay", "other")).await?;
+        }
+        anyhow::Ok(is_replaced)
+    };
+    let pipeline = cli.run_with_input(&["apply", "-f", "-", "--start"], &documents);
+    let (run, is_replaced) = tokio::try_join!(pipeline, intruder)?;
+    if is_replaced {
+        let flow = pay().await?.flow.context("the answer has no flow")?;
+        ensure!(run.code != 0 && flow.latest_version == 0, "{run}");
+    } else {
+        run.success()?;
     }
     Ok(())
 }

@@ -138,13 +138,8 @@ impl Deploy {
             is_dry_run: self.dry_run,
             skips_taken_back: self.from.is_some(),
         };
-        deploy_all(
-            &client,
-            context,
-            names.into_iter().map(request).collect(),
-            manner,
-        )
-        .await?;
+        let requests = names.into_iter().map(|name| (name.clone(), request(name)));
+        deploy_all(&client, context, requests.collect(), manner).await?;
         if self.flows.is_empty() {
             self.stop_gone(&client, context, &source).await?;
         }
@@ -241,39 +236,40 @@ pub struct Manner {
     pub skips_taken_back: bool,
 }
 
-/// Checks all requests. If none fails, sends one after the other, each for exactly the version that was checked.
+/// Checks all requests. If none fails, sends one after the other, each for exactly the version that was checked. Each request
+/// comes with the name of its flow for messages, because the request itself may have only an id.
 pub async fn deploy_all(
     client: &Client,
     context: &Context,
-    requests: Vec<DeployFlowRequest>,
+    requests: Vec<(String, DeployFlowRequest)>,
     Manner {
         is_dry_run,
         skips_taken_back,
     }: Manner,
 ) -> Result<(), Failure> {
     let count = requests.len();
-    let hint = match requests.iter().any(|request| request.back) {
+    let hint = match requests.iter().any(|(_, request)| request.back) {
         // Each repetition would take one more version back.
         true => "see what runs now: `tidemill flow deployments`",
         false => "run the same command again to continue",
     };
     let mut checked = Vec::new();
     let mut failed = Vec::new();
-    for request in requests {
+    for (name, request) in requests {
         let check = DeployFlowRequest {
             check_only: true,
             ..request.clone()
         };
         match client.send(check).await {
-            Ok(plan) => checked.push((request, plan)),
+            Ok(plan) => checked.push((name, request, plan)),
             Err(error) if error.code == TAKEN_BACK && skips_taken_back => {
-                show_skipped(context, shown(&request.flow), &error.message)?;
+                show_skipped(context, shown(&name), &error.message)?;
             }
-            Err(error) => note_failure(&mut failed, &request, error.into())?,
+            Err(error) => note_failure(&mut failed, &name, error.into())?,
         }
     }
     if is_dry_run {
-        for (_, plan) in &checked {
+        for (_, _, plan) in &checked {
             show(context, plan, "would start")?;
         }
     }
@@ -285,7 +281,7 @@ pub async fn deploy_all(
         return Err(together(message, failed));
     }
     let mut has_gone_back = false;
-    for (mut request, plan) in checked.into_iter().filter(|_| !is_dry_run) {
+    for (name, mut request, plan) in checked.into_iter().filter(|_| !is_dry_run) {
         request.expected_version = plan.flow.as_ref().map_or(0, |flow| flow.active_version);
         if !request.back {
             (request.version, request.from) = (plan.version, String::new());
@@ -297,7 +293,7 @@ pub async fn deploy_all(
             }
             Err(error) => {
                 has_gone_back |= request.back && !error.kind.is_refusal();
-                match note_failure(&mut failed, &request, error.into()) {
+                match note_failure(&mut failed, &name, error.into()) {
                     Err(failure) if has_gone_back => {
                         return Err(failure.after("some flows may already have gone back", hint));
                     }
@@ -320,14 +316,14 @@ pub async fn deploy_all(
 
 fn note_failure(
     failed: &mut Vec<(String, Failure)>,
-    request: &DeployFlowRequest,
+    name: &str,
     failure: Failure,
 ) -> Result<(), Failure> {
     // Without a server or a valid token, the remaining flows would fail in the same way.
     if matches!(failure.exit(), Exit::Unreachable | Exit::NotSignedIn) {
         return Err(failure);
     }
-    failed.push((shown(&request.flow).to_owned(), failure));
+    failed.push((shown(name).to_owned(), failure));
     Ok(())
 }
 

@@ -135,7 +135,7 @@ pub(super) async fn require_environment(
 }
 
 /// Returns whether the document was created, and whether it was changed. Adds what else the server says to `notes`, and the
-/// revision of a flow's draft to `revisions`.
+/// id of a flow with the revision of its draft to `revisions`.
 async fn apply(
     client: &Client,
     document: &Document,
@@ -158,8 +158,11 @@ async fn apply(
                 ..ApplyFlowRequest::default()
             };
             let answer = client.send(request).await?;
-            let revision = answer.flow.unwrap_or_default().draft_revision;
-            revisions.insert(document.name().to_owned(), revision);
+            let stored = answer.flow.unwrap_or_default();
+            revisions.insert(
+                document.name().to_owned(),
+                (stored.id, stored.draft_revision),
+            );
             Ok((answer.created, answer.changed))
         }
     }

@@ -19,9 +19,10 @@ use crate::{
 /// Why `--prune` stops a flow.
 pub const GONE: &str = "its file is gone";
 
-/// The revisions of the drafts that `apply` has stored, by the names of their flows. Everybody who may write flows can change
-/// a draft, also with access to only one environment. So only these revisions may be published and started.
-pub type Revisions = BTreeMap<String, u64>;
+/// The flow ids and the revisions of the drafts that `apply` has stored, by the names of their flows. Everybody who may write flows
+/// can change a draft, or give the name of a new flow to another one, also with access to only one environment. So only these
+/// revisions of these flows may be published and started.
+pub type Revisions = BTreeMap<String, (String, u64)>;
 
 #[derive(Args, Debug)]
 pub struct Starting {
@@ -67,22 +68,25 @@ impl Starting {
     ) -> Result<(), Failure> {
         let mut requests = Vec::new();
         let mut failed = Vec::new();
-        for (name, expected_revision) in revisions {
-            let flow = context.flow_name(&name);
+        for (name, (id, expected_revision)) in revisions {
+            let flow = context.flow_name(&id);
             let publish = PublishFlowRequest {
                 flow: flow.clone(),
                 expected_revision,
                 ..PublishFlowRequest::default()
             };
             match client.send(publish).await {
-                Ok(published) => requests.push(DeployFlowRequest {
-                    flow,
-                    version: published.version.unwrap_or_default().version,
-                    force: self.force,
-                    without_workers: self.without_workers,
-                    group: self.prune.clone().unwrap_or_default(),
-                    ..DeployFlowRequest::default()
-                }),
+                Ok(published) => {
+                    let request = DeployFlowRequest {
+                        flow,
+                        version: published.version.unwrap_or_default().version,
+                        force: self.force,
+                        without_workers: self.without_workers,
+                        group: self.prune.clone().unwrap_or_default(),
+                        ..DeployFlowRequest::default()
+                    };
+                    requests.push((context.flow_name(&name), request));
+                }
                 Err(error) => failed.push((name, error.into())),
             }
         }
