@@ -37,3 +37,27 @@ test('two tabs that edit one draft both keep their changes', async ({ page, cont
   await expect(text).toContainText('maxAttempts: 4')
   await expect(text).toContainText('maxAttempts: 5')
 })
+
+test.describe('new alert', () => {
+  // The server rejects the outdated revision.
+  test.use({ expected: /status of 4\d\d/ })
+
+  test('never starts a draft that somebody else has stored', async ({ page, server }) => {
+    const apply = (input: string) => server.command(['apply', '-f', '-'], { input })
+    const logging = (name: string) =>
+      `{name: ${name}, graph: {nodes: [{id: a, componentId: log, function: write, fields: {message: m}}]}}`
+    await apply('{name: chat, connection: {baseUrl: "https://chat.example"}}')
+    await apply(logging('orders'))
+    await page.route('**/tidemill.v1.FlowService/PublishFlow', async (route) => {
+      await apply(logging('orders-alert'))
+      await route.continue()
+    })
+
+    await page.goto('flows/orders/settings')
+    await page.getByRole('button', { name: 'New alert' }).click()
+    await page.getByText('In a chat').click()
+    await page.getByRole('combobox', { name: 'Connection' }).selectOption('chat')
+    await page.getByRole('button', { name: 'Save the alert' }).click()
+    await expect(page.getByRole('dialog').getByRole('alert')).toContainText('revision')
+  })
+})

@@ -81,16 +81,19 @@
         throw new ApiError('invalid', 'Choose another flow than this one, and deploy it first.')
     } else {
       const { content, owners } = notifier(opened, name, connection, how === 'mail' ? namesOf(to) : undefined)
-      await flows.applyFlow({
+      const applied = await flows.applyFlow({
         document: yamlOfJson(JSON.stringify(content)),
         owners,
         createOnly: created !== name,
         requestId: `${requestId}-${created && 'again-'}flow`,
       })
       created = name
-      const { version } = await flows.publishFlow({ flow: name, requestId: `${requestId}-publish` })
+      // Somebody who may not start flows here can change the draft meanwhile, or give its name to another flow.
+      const id = applied.flow?.id ?? ''
+      const expectedRevision = applied.flow?.draftRevision
+      const { version } = await flows.publishFlow({ flow: id, expectedRevision, requestId: `${requestId}-publish` })
       await flows.startFlow({
-        flow: qualified(name, environment),
+        flow: qualified(id, environment),
         version: version?.version,
         requestId: `${requestId}-start`,
       })
