@@ -266,7 +266,7 @@ async fn loaded_file_that_hides_files_ends_when_the_disk_is_nearly_full() {
     let map = "ctypes.CDLL(None).mmap(None, 4096, 1, 2, file.fileno(), ctypes.c_long(0))";
     let send = "socket.send_fds(PAIR[0], [b'x'], [file.fileno()])";
     // The watch moves a folder with the last name away.
-    for (folder, hide) in [("own", map), ("own", send), ("run-own", map)] {
+    for (folder, hide) in [("own", map), ("own", send), ("../run-own", map)] {
         // It waits for the test, because it would be ended for another reason while it is loaded.
         let file = format!(
             "import ctypes, os, socket, tempfile, threading, time\n\
@@ -276,7 +276,7 @@ async fn loaded_file_that_hides_files_ends_when_the_disk_is_nearly_full() {
                  os.mkdir('own')\n    \
                  with tempfile.TemporaryFile(dir='own') as file:\n        \
                      os.rename('own', '{folder}')\n        \
-                     while os.path.exists('run-own'): time.sleep(0.05)\n        \
+                     while os.path.exists('../run-own'): time.sleep(0.05)\n        \
                      {hide}\n\
              threading.Thread(target=hide, daemon=True).start()\n\
              def workflow(settings): return [os.getppid(), FOLDER]"
