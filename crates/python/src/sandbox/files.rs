@@ -96,6 +96,8 @@ pub fn system_folder_of(path: &Path) -> Option<PathBuf> {
 pub(super) fn confine(program: &Program) -> Result<bool, String> {
     let all = AccessFs::from_all(NEWEST);
     let read = AccessFs::from_read(NEWEST);
+    // `bind` would create a file without asking the keeper, who cannot see the address (`gate.rs`).
+    let write = all & !AccessFs::MakeSock;
     let reads = readable(program);
     let nothing = Path::new("/dev/null");
     let writes = program.writes.iter().map(PathBuf::as_path);
@@ -105,7 +107,7 @@ pub(super) fn confine(program: &Program) -> Result<bool, String> {
         .and_then(|rules| rules.scope(Scope::from_all(NEWEST)))
         .and_then(Ruleset::create)
         .and_then(|rules| rules.add_rules(path_beneath_rules(reads, read)))
-        .and_then(|rules| rules.add_rules(path_beneath_rules(writes.chain([nothing]), all)))
+        .and_then(|rules| rules.add_rules(path_beneath_rules(writes.chain([nothing]), write)))
         .and_then(|rules| rules.add_rule(NetPort::new(ANY_PORT, AccessNet::BindTcp)))
         .and_then(RulesetCreated::restrict_self)
         .map_err(|error| error.to_string())?;

@@ -433,7 +433,7 @@ async fn mounted_code_cannot_take_the_last_files_of_the_disk() {
     mount.args(["-t", "tmpfs", "-o", "size=8g,nr_inodes=1000", "tmpfs"]);
     assert!(mount.arg(&hosts).status().expect("it runs").success());
     let source = r"
-import ctypes, errno, itertools, os, tempfile
+import ctypes, errno, itertools, os, socket, tempfile
 def whiteout(name):
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.renameat2(-100, b'0', -100, name.encode(), 4): raise OSError(ctypes.get_errno(), '')
@@ -442,6 +442,7 @@ def workflow(settings):
     for create in [
         lambda name: open(name, 'w').close(), os.mkdir, os.mkfifo, lambda name: os.symlink('0', name),
         lambda name: os.link('0', name), lambda name: kept.append(tempfile.TemporaryFile(dir='.')), whiteout,
+        lambda name: socket.socketpair()[0].bind(name),
     ]:
         try:
             while True: create(next(names))
@@ -451,7 +452,7 @@ def workflow(settings):
     let report = workshop.run(&code(source), Value::Null).await;
     let unmounted = Command::new("umount").arg("-l").arg(&hosts).status();
     assert!(unmounted.expect("it runs").success());
-    let errors = "ENOSPC ENOSPC ENOSPC ENOSPC ENOSPC ENOSPC EPERM";
+    let errors = "ENOSPC ENOSPC ENOSPC ENOSPC ENOSPC ENOSPC EPERM EACCES";
     assert_eq!(data(&report), json!([50, errors]));
 }
 
