@@ -69,6 +69,9 @@ pub struct ClientBuilder {
 
 impl ClientBuilder {
     /// Sets the total time for a call, retries included. Default: [`CALL_TIMEOUT`].
+    ///
+    /// Slow methods, such as `PushCode` and waits, may take longer while a node works on them. If their attempts fail,
+    /// the client gives up this long after the first failure.
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.call_timeout = timeout.min(TIMEOUT_MAX);

@@ -29,8 +29,9 @@ use crate::{
     backoff::Backoff,
     error::{ClientError, ErrorKind, Reached, read_status, read_status_of_write},
     limits::{
-        ANSWER_BYTES_MAX, CODE_PUSH_TIMEOUT, CONNECTION_TEST_TIMEOUT, FLOW_SWITCH_TIMEOUT,
-        LEADERS_KEPT_MAX, LONG_POLL_SLACK, MEMBER_REMOVAL_ATTEMPT_TIMEOUT, MEMBER_REMOVAL_TIMEOUT,
+        ANSWER_BYTES_MAX, ATTEMPT_TIMEOUT, CODE_PUSH_TIMEOUT, CONNECTION_TEST_TIMEOUT,
+        FLOW_SWITCH_TIMEOUT, LEADERS_KEPT_MAX, LONG_POLL_SLACK, MEMBER_REMOVAL_ATTEMPT_TIMEOUT,
+        MEMBER_REMOVAL_TIMEOUT,
     },
     nodes::{Channel, Node},
     request_id,
@@ -102,6 +103,8 @@ impl Client {
         let flow = flow_of(request);
         let (attempt_timeout, call_timeout) = timeouts(&shared.options, request);
         let deadline = Instant::now() + call_timeout;
+        // A slow method has its extra time only for a node that works on it. Failures are repeated no longer than usual.
+        let mut failing_since = None;
         let mut retries = Retries::new(self);
         // If an attempt may have succeeded, a later rejection does not prove that nothing happened.
         let mut perhaps_done = false;
@@ -115,7 +118,8 @@ impl Client {
             let node = shared.leader(flow);
             let node = node.unwrap_or_else(|| shared.nodes.current());
             let answer = attempt(node.clone(), request.clone());
-            let until = deadline.min(Instant::now() + attempt_timeout);
+            let begun = Instant::now();
+            let until = deadline.min(begun + attempt_timeout);
             let (reached, error) = match timeout_at(until, answer).await {
                 Ok(Ok(response)) => {
                     if unreachable_in_a_row > 0 || perhaps_done {
@@ -150,7 +154,11 @@ impl Client {
                 pause
             };
             unreachable.remove(&error.endpoint);
-            if Instant::now() + pause >= deadline {
+            if was_worked_on(request, reached, begun.elapsed()) {
+                failing_since = None;
+            }
+            let since = *failing_since.get_or_insert_with(Instant::now);
+            if Instant::now() + pause >= deadline.min(since + shared.options.call_timeout) {
                 let error = match answered {
                     // A node has just said why it cannot do this. That helps more than the address of one that is down.
                     Some((said, before))
@@ -248,6 +256,17 @@ fn timeouts(options: &ClientBuilder, request: &dyn Any) -> (Duration, Duration) 
         )
     } else {
         (attempt, call)
+    }
+}
+
+/// Returns whether a node has worked on the request during a failed attempt that took this long.
+fn was_worked_on(request: &dyn Any, reached: Reached, took: Duration) -> bool {
+    match reached {
+        Reached::NotSent => false,
+        // The server expects the client to repeat a removal until the node has left.
+        Reached::Answered if request.is::<RemoveMemberRequest>() => true,
+        // The probes end the connection to a stopped node in less than this time.
+        Reached::Answered | Reached::Perhaps => took >= ATTEMPT_TIMEOUT,
     }
 }
 
@@ -369,8 +388,78 @@ impl Shared {
 #[cfg(test)]
 mod tests {
     use tidemill_proto::v1::{DeleteExecutionsRequest, Hello};
+    use tonic::Code;
+    use tonic_types::StatusExt as _;
 
     use super::*;
+
+    const TIMEOUT: Duration = Duration::from_secs(5);
+
+    /// Sends a request to a node that accepts it after `outage`. Until then, each attempt fails after `attempt`.
+    async fn send_during_outage<M: Method>(
+        request: M,
+        failure: Status,
+        attempt: Duration,
+        outage: Duration,
+    ) -> Result<(), ClientError> {
+        let client = Client::builder(["http://127.0.0.1:1".to_owned()]);
+        let client = client.discover(false).timeout(TIMEOUT).lazy().unwrap();
+        let back_at = Instant::now() + outage;
+        let answer = client.call(request, |_, _| {
+            let failure = failure.clone();
+            async move {
+                if Instant::now() >= back_at {
+                    return Ok(Response::new(M::Answer::default()));
+                }
+                sleep(attempt).await;
+                Err(failure)
+            }
+        });
+        answer.await.map(|_| ())
+    }
+
+    fn lost() -> Status {
+        Status::unknown("transport error")
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_methods_repeat_failures_only_until_the_timeout() {
+        let (at_once, outage) = (Duration::ZERO, TIMEOUT * 2);
+        for failure in [lost(), Status::unavailable("no leader")] {
+            let push = PushCodeRequest::default();
+            let pushed = send_during_outage(push, failure.clone(), at_once, outage).await;
+            assert_eq!(pushed.unwrap_err().kind, ErrorKind::Unknown);
+            let start = StartFlowRequest::default();
+            let started = send_during_outage(start, failure.clone(), at_once, outage).await;
+            assert_eq!(started.unwrap_err().kind, ErrorKind::Unknown);
+            let wait = WaitExecutionRequest::default();
+            let waited = send_during_outage(wait, failure, at_once, outage).await;
+            assert!(waited.is_err());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn push_outlasts_the_timeout_while_nodes_work_on_it() {
+        let installing = Duration::from_secs(60);
+        let push = PushCodeRequest::default();
+        let pushed = send_during_outage(push, lost(), installing, installing * 3).await;
+        pushed.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn removal_outlasts_the_timeout_only_while_a_node_answers() {
+        let details = tonic_types::ErrorDetails::with_error_info(
+            "TM0201",
+            "tidemill",
+            HashMap::<String, String>::new(),
+        );
+        let not_yet = Status::with_error_details(Code::Unavailable, "not yet", details);
+        for (failure, is_removed) in [(not_yet, true), (lost(), false)] {
+            let removal = RemoveMemberRequest::default();
+            let removed = send_during_outage(removal, failure, Duration::ZERO, TIMEOUT * 2).await;
+            assert_eq!(removed.is_ok(), is_removed);
+        }
+    }
 
     #[test]
     fn environment_applies_to_the_flow_whose_signals_are_dropped() {
