@@ -155,9 +155,22 @@ async fn archive_and_nodes_have_all_records_although_leaders_are_killed() -> Res
     ensure!(notes.contains("no longer have") && notes.contains("the journal of node "));
     cli.run(&["journal", "verify", &export]).await?.success()?;
     cli.run(&["journal", "verify", &place]).await?.success()?;
+    let offline = ["journal", "verify", &place, "--partitions", &number];
+    cli.run(&offline).await?.success()?;
 
     // Whatever happens to the archive, verification names it.
     let files = files(&archive, home)?;
+    let aside = folder.path().join("aside");
+    fs::rename(&files[0], &aside)?;
+    let wrong = cli.run(&offline).await?;
+    ensure!(
+        wrong.code == 1 && wrong.stderr.contains("the records 1 to "),
+        "{}",
+        wrong.stderr
+    );
+    let part = cli.run(&["journal", "verify", &place, "--partial"]).await?;
+    ensure!(part.success()?.stderr.contains("only a part"));
+    fs::rename(&aside, &files[0])?;
     let file = &files[1];
     let fork = Command::new("python3").args(["-c", FORK, file]).output()?;
     let fork = String::from_utf8(fork.stdout)?;

@@ -339,6 +339,8 @@ fn invalid_usage_exits_with_2_and_points_to_the_help() {
     for line in [
         "user invite bob --role developer --environment staging",
         "journal verify a.jsonl --archive b",
+        "journal verify a.jsonl --partitions 1",
+        "journal verify --partial",
     ] {
         ends(&tidemill(&line.split(' ').collect::<Vec<_>>()), 2);
     }

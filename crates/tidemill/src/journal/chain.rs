@@ -22,6 +22,7 @@ pub struct Chain {
     at_us: i64,
     times: Option<(i64, i64)>,
     restores: Vec<Restore>,
+    lost: u64,
 }
 
 /// The chain is broken at a record. The records after it prove nothing.
@@ -60,6 +61,7 @@ impl Chain {
             at_us: i64::MIN,
             times: None,
             restores: Vec::new(),
+            lost: 0,
         }
     }
 
@@ -96,6 +98,11 @@ impl Chain {
     /// Returns the restores that the records report.
     pub fn restores(&self) -> &[Restore] {
         &self.restores
+    }
+
+    /// Returns the number of the last record whose loss the records report, or 0.
+    pub fn lost(&self) -> u64 {
+        self.lost
     }
 
     /// Verifies the next record and appends it.
@@ -139,6 +146,9 @@ impl Chain {
         let (first, last) = self.times.unwrap_or((self.at_us, self.at_us));
         self.times = Some((first.min(self.at_us), last.max(self.at_us)));
         self.restores.extend(Restore::of(&decoded));
+        if reports_loss(&decoded) {
+            self.lost = self.lost.max(decoded.number);
+        }
         Ok(decoded)
     }
 
@@ -158,6 +168,16 @@ impl Chain {
         // The unknown record may have set the time back.
         self.at_us = 0;
         Ok(())
+    }
+}
+
+/// Returns whether a record says that no archive has the records that end with its `number`.
+fn reports_loss(record: &JournalRecord) -> bool {
+    match record.kind.as_str() {
+        "journal.archive_lost" => true,
+        // The removal of archived records has no detail.
+        "journal.removed" => !record.detail.is_empty(),
+        _ => false,
     }
 }
 

@@ -19,6 +19,7 @@ pub struct Piece {
     /// The time of the latest record, in microseconds.
     pub at_us: i64,
     restores: Vec<Restore>,
+    lost: u64,
 }
 
 impl Piece {
@@ -30,6 +31,7 @@ impl Piece {
             file: String::new(),
             at_us: i64::MIN,
             restores: Vec::new(),
+            lost: 0,
         }
     }
 }
@@ -70,6 +72,8 @@ pub struct History {
     pub proven: BTreeSet<Place>,
     /// The restores in the files from which a chain leads to the last record.
     pub restores: Vec<Restore>,
+    /// The number of the last record whose loss these files report, or 0.
+    pub lost: u64,
 }
 
 impl Joined {
@@ -90,6 +94,7 @@ impl Joined {
                     file: file.to_owned(),
                     at_us: chain.times().map_or(i64::MIN, |(_, last)| last),
                     restores: chain.restores().to_vec(),
+                    lost: chain.lost(),
                 };
                 self.pieces.entry(*partition).or_default().insert(piece);
             }
@@ -130,6 +135,7 @@ impl Joined {
             overlaps: BTreeMap::new(),
             proven: BTreeSet::new(),
             restores: Vec::new(),
+            lost: 0,
         };
         let mut used = BTreeSet::new();
         let mut proven = BTreeSet::from([end]);
@@ -162,6 +168,7 @@ impl Joined {
                 proven.insert(piece.start);
                 linked.insert(piece.end.0, piece);
                 history.restores.extend_from_slice(&piece.restores);
+                history.lost = history.lost.max(piece.lost);
             }
             used.insert((piece.start, piece.end));
             after = Some(piece);

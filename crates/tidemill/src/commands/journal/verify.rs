@@ -2,6 +2,7 @@
 
 mod archive;
 mod compare;
+mod extent;
 mod files;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,6 +16,7 @@ use tidemill_sdk::{
 };
 use tokio::task::JoinSet;
 
+use self::extent::Extent;
 use crate::{
     context::Context,
     failure::{Failure, Problem},
@@ -50,18 +52,38 @@ pub struct Verify {
     /// Verify only the records that the nodes still have.
     #[arg(long)]
     without_archive: bool,
+    /// Accept a folder or bucket that lacks its oldest files.
+    #[arg(long)]
+    partial: bool,
+    /// Partitions that must have files, such as 0,2,3.
+    #[arg(long, value_delimiter = ',', value_name = "N")]
+    partitions: Vec<u32>,
 }
 
 impl Verify {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
-        if self.sources == [LIVE] {
+        let is_live = self.sources == [LIVE];
+        let has_archive = !is_live
+            && self
+                .sources
+                .iter()
+                .any(|place| files::is_folder_or_bucket(place));
+        if !has_archive && (self.partial || !self.partitions.is_empty()) {
+            Err(Failure::usage(
+                "--partial and --partitions need a folder or bucket that exists",
+            ))
+        } else if is_live {
             self.live(context).await
         } else if self.archive.is_some() || self.without_archive || self.reachable_only {
             Err(Failure::usage(
                 "--archive, --without-archive and --reachable-only are for the cluster, not for files",
             ))
         } else {
-            files::files(context, &self.sources).await
+            let extent = Extent {
+                needs_beginnings: has_archive && !self.partial,
+                partitions: self.partitions,
+            };
+            files::files(context, &self.sources, &extent).await
         }
     }
 }

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use tidemill_backup::Archive;
 use tokio::task::spawn_blocking;
 
+use super::extent::{self, Extent};
 use crate::{
     context::Context,
     failure::{Failure, Problem},
@@ -94,10 +95,9 @@ impl Source {
 }
 
 /// Verifies the file, or all of them if there are several. A folder or a bucket stands for all files in it.
-pub async fn files(context: &Context, places: &[String]) -> Result<(), Failure> {
+pub async fn files(context: &Context, places: &[String], extent: &Extent) -> Result<(), Failure> {
     if let [place] = places
-        && !is_bucket(place)
-        && !Path::new(place).is_dir()
+        && !is_folder_or_bucket(place)
     {
         return single(context, place).await;
     }
@@ -126,6 +126,9 @@ pub async fn files(context: &Context, places: &[String]) -> Result<(), Failure> 
             )
         }));
     }
+    let (lacking, notes) = extent.check(&histories);
+    let hint = if lacking.is_empty() { "" } else { extent::HINT };
+    problems.extend(lacking.into_iter().map(|message| problem("", message)));
     context.output.either(
         || {
             let partitions = histories.iter().map(|(partition, history)| {
@@ -139,6 +142,7 @@ pub async fn files(context: &Context, places: &[String]) -> Result<(), Failure> 
             json!({
                 "verified": problems.is_empty(),
                 "hidden": joined.hidden,
+                "notes": notes,
                 "partitions": partitions.collect::<Vec<_>>(),
             })
         },
@@ -158,11 +162,14 @@ pub async fn files(context: &Context, places: &[String]) -> Result<(), Failure> 
     )?;
     if !problems.is_empty() {
         let message = "the files failed verification";
-        return Err(Failure::invalid("NOT_VERIFIED", message, problems));
+        return Err(Failure::invalid("NOT_VERIFIED", message, problems).hint(hint));
     }
     let sound = "verified: the files join, and no record between them is missing or changed";
     let sound = Style::Green.paint(sound, context.output.color);
     context.output.note(sound);
+    for note in notes {
+        context.output.note(note);
+    }
     note_hidden(context, joined.hidden);
     Ok(())
 }
@@ -268,6 +275,11 @@ fn in_lines(name: &str, verdict: Verdict) -> impl Iterator<Item = Problem> {
         pointer: format!("line {}", found.line),
         ..problem(name, found.message)
     })
+}
+
+/// Returns whether a place is a folder or a bucket, and not a single file.
+pub fn is_folder_or_bucket(place: &str) -> bool {
+    is_bucket(place) || Path::new(place).is_dir()
 }
 
 fn is_bucket(place: &str) -> bool {
