@@ -52,13 +52,24 @@ impl From<Refusal> for Status {
             Refusal::Disabled => "the account of this token is disabled",
             Refusal::Invitation => "an invitation is no token: open its address in a browser",
             Refusal::Behind => {
-                let reason =
-                    "this node cannot check tokens until it reaches the leader of the catalog";
+                let reason = "this node cannot check tokens until it reaches the leader of the catalog and has stored its \
+                              changes; `tidemill cluster status` shows whether the network or a disk is the cause";
                 return status(AskError::Unavailable(reason.into()));
             }
             Refusal::NoData => return status(AskError::Unavailable(WITHOUT_DATA.into())),
         };
         let details = ErrorDetails::with_error_info("TM0119", DOMAIN, HashMap::new());
         Self::with_error_details(grpc_code(ErrorClass::NotSignedIn), reason, details)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_that_is_behind_does_not_blame_only_the_network() {
+        let status = Status::from(Refusal::Behind);
+        assert!(status.message().contains("or a disk"), "{status}");
     }
 }

@@ -191,10 +191,12 @@ impl Health {
                 _ if self.replica.disk_hangs() => {}
                 Kind::NoLeader | Kind::NoVote if !reaches_majority => {}
                 _ if kind.is_about_election() && !reaches_majority => {}
+                Kind::DisksBlockElection if found.problems.iter().any(|p| p.text == text) => {}
                 // Any node can be the leader, so this concerns all of them.
                 Kind::Electing
                 | Kind::ElectionsFail
                 | Kind::TooFewReplicas
+                | Kind::DisksBlockElection
                 | Kind::OldCopy
                 | Kind::PartitionDown => found.everywhere(kind, text),
                 // Waiting does not help a node that has no room for the entries.

@@ -82,6 +82,13 @@ impl Replica {
         self.directory.has_stopped(node, id)
     }
 
+    /// Returns whether another node has reported that its disk hangs.
+    #[must_use]
+    pub fn reports_hanging_disk(&self, node: NodeId) -> bool {
+        let reports = self.directory.reports.all();
+        reports.get(&node).is_some_and(|status| status.disk_hangs)
+    }
+
     /// Returns the partitions whose replicas this node keeps failing to create or delete, with the last error.
     #[must_use]
     pub fn hosting_faults(&self) -> Vec<(PartitionId, String)> {

@@ -10,7 +10,11 @@ impl Kind {
     pub(super) const fn is_about_election(self) -> bool {
         matches!(
             self,
-            Self::Electing | Self::ElectionsFail | Self::TooFewReplicas | Self::LeaderUnheard
+            Self::Electing
+                | Self::ElectionsFail
+                | Self::TooFewReplicas
+                | Self::DisksBlockElection
+                | Self::LeaderUnheard
         )
     }
 }
@@ -26,24 +30,49 @@ pub(super) fn cause(
         return Some((Kind::LeaderUnheard, text));
     }
     let has_stopped = |node| replica.has_stopped(node, id);
-    let why = lacking(&replica.nodes_of(id), missing, has_stopped)?;
-    let text = format!("partition {id} has no leader: too few of its replicas work ({why})");
-    Some((Kind::TooFewReplicas, text))
+    let hangs = |node| replica.reports_hanging_disk(node);
+    lacking(id, &replica.nodes_of(id), missing, has_stopped, hangs)
 }
 
 /// Names the voters that cannot vote, if the others are no majority.
 pub(super) fn lacking(
+    id: PartitionId,
     voters: &[NodeId],
     missing: &[NodeId],
     has_stopped: impl Fn(NodeId) -> bool,
-) -> Option<String> {
-    let mut reasons = Vec::new();
+    disk_hangs: impl Fn(NodeId) -> bool,
+) -> Option<(Kind, String)> {
+    let (mut hanging, mut reasons) = (Vec::new(), Vec::new());
     for &node in voters {
         if missing.contains(&node) {
             reasons.push(format!("node {node} is missing"));
+        } else if disk_hangs(node) {
+            // Such a replica also counts as stopped, but it continues by itself, so the advice to replace it would be wrong.
+            hanging.push(node.to_string());
         } else if has_stopped(node) {
             reasons.push(format!("the replica on node {node} has stopped"));
         }
     }
-    (!reasons.is_empty() && 2 * reasons.len() >= voters.len()).then(|| reasons.join(", "))
+    let count = hanging.len() + reasons.len();
+    if count == 0 || 2 * count < voters.len() {
+        return None;
+    }
+    let disks = match hanging.as_slice() {
+        [] => {
+            let why = reasons.join(", ");
+            let text =
+                format!("partition {id} has no leader: too few of its replicas work ({why})");
+            return Some((Kind::TooFewReplicas, text));
+        }
+        [node] => format!("the disk of node {node} hangs"),
+        [nodes @ .., last] => format!(
+            "the disks of the nodes {} and {last} hang",
+            nodes.join(", ")
+        ),
+    };
+    reasons.insert(0, disks);
+    // The text names no partition, so that one line stands for all partitions with the same cause.
+    let why = reasons.join(", ");
+    let text = format!("{why}, so too few replicas work to elect a leader");
+    Some((Kind::DisksBlockElection, text))
 }

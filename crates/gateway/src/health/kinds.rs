@@ -45,6 +45,7 @@ kinds! {
     PartitionDown "partition_down" true false
         "start the nodes with its replicas, or repair the network; only partitions with a leader continue (docs/scaling.md)";
     TooFewReplicas "too_few_replicas" true true "start the missing nodes first, and only then replace a node with a stopped replica, unless that node gives other advice";
+    DisksBlockElection "disks_block_election" true true "repair the disks first, and start any missing nodes; replace no node while there is no leader (docs/operations.md, \"TidemillDiskHangs\")";
     LeaderUnheard "leader_unheard" true true "repair the network between the two, or move the leader with `tidemill cluster transfer`";
     LeaderUnreachable "leader_unreachable" true true
         "repair the firewall or the network from this node to the leader, or move the leader with `tidemill cluster transfer` at another node";

@@ -190,14 +190,33 @@ fn two_voters_are_reported_for_the_cluster_or_its_partitions() {
 fn missing_nodes_and_stopped_replicas_are_named_when_no_majority_is_left() {
     let voters = [1, 2, 3].map(NodeId);
     let lacking = |missing: &[NodeId], stopped: u64| {
-        election::lacking(&voters, missing, |node| node == NodeId(stopped))
+        let has_stopped = |node| node == NodeId(stopped);
+        election::lacking(PartitionId(1), &voters, missing, has_stopped, |_| false)
     };
     assert_eq!(lacking(&[], 3), None);
     assert_eq!(lacking(&[NodeId(3), NodeId(4)], 3), None);
-    assert_eq!(
-        lacking(&[NodeId(2)], 3).as_deref(),
-        Some("node 2 is missing, the replica on node 3 has stopped")
-    );
+    let (kind, text) = lacking(&[NodeId(2)], 3).expect("no majority");
+    assert_eq!(kind, Kind::TooFewReplicas);
+    let why = "(node 2 is missing, the replica on node 3 has stopped)";
+    assert!(text.ends_with(why), "{text}");
+}
+
+#[test]
+fn hanging_disks_are_named_first_and_not_called_stopped_replicas() {
+    let voters = [1, 2, 3].map(NodeId);
+    let lacking = |id, missing: &[NodeId], hanging: &[u64]| {
+        let hangs = |node: NodeId| hanging.contains(&node.0);
+        election::lacking(PartitionId(id), &voters, missing, hangs, hangs)
+    };
+    assert_eq!(lacking(0, &[], &[3]), None);
+    let (kind, text) = lacking(0, &[], &[2, 3]).expect("no majority");
+    assert_eq!(kind, Kind::DisksBlockElection);
+    let cause = "the disks of the nodes 2 and 3 hang, so";
+    assert!(text.starts_with(cause), "{text}");
+    assert_eq!(lacking(1, &[], &[2, 3]), Some((kind, text)));
+    let (_, text) = lacking(0, &[NodeId(2)], &[3]).expect("no majority");
+    let cause = "the disk of node 3 hangs, node 2 is missing, so";
+    assert!(text.starts_with(cause), "{text}");
 }
 
 #[test]
