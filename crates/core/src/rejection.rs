@@ -154,6 +154,16 @@ pub enum Rejection {
         /// The version that is active, or was active last.
         current: u32,
     },
+    /// The source of a promotion runs another version than the one that the client has checked.
+    #[error("{flow} now runs version {current}, not {expected}: check the promotion again")]
+    OtherVersionElsewhere {
+        /// Name of the flow in that environment, such as `orders@staging`.
+        flow: String,
+        /// The version in the request.
+        expected: u32,
+        /// The version that is active there.
+        current: u32,
+    },
     /// The active version asks senders for another proof than the one that a webhook request was checked for.
     #[error("the webhook of the flow has changed in the meantime: send the request again")]
     WebhookChanged,
@@ -354,9 +364,10 @@ impl Rejection {
             Self::StaleActivation { .. } => "TM0109",
             Self::Quarantined(_) => "TM0110",
             Self::NameTaken { .. } => "TM0111",
-            Self::RevisionMismatch { .. } | Self::OtherVersion { .. } | Self::WebhookChanged => {
-                "TM0112"
-            }
+            Self::RevisionMismatch { .. }
+            | Self::OtherVersion { .. }
+            | Self::OtherVersionElsewhere { .. }
+            | Self::WebhookChanged => "TM0112",
             Self::NothingPublished(_) => "TM0113",
             Self::VersionNotFound { .. } => "TM0114",
             Self::WrongStatus { .. } | Self::WrongStatusElsewhere { .. } => "TM0115",
@@ -422,6 +433,7 @@ impl Rejection {
             | Self::WrongStatusElsewhere { .. }
             | Self::NotDeployed(_)
             | Self::OtherVersion { .. }
+            | Self::OtherVersionElsewhere { .. }
             | Self::WebhookChanged
             | Self::TakenBack { .. }
             | Self::ResourceInUse { .. }

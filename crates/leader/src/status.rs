@@ -92,6 +92,7 @@ pub fn status(error: AskError) -> Status {
                 | Rejection::WrongStatusElsewhere { .. }
                 | Rejection::NotDeployed(_)
                 | Rejection::OtherVersion { .. }
+                | Rejection::OtherVersionElsewhere { .. }
                 | Rejection::WebhookChanged
                 | Rejection::TakenBack { .. }
                 | Rejection::PermissionElsewhere { .. }

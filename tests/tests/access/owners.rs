@@ -1,9 +1,9 @@
 //! Users who do not own a private flow must not notice that it exists.
 
 use tidemill_sdk::api::{
-    Alert, ApplyFlowRequest, ChangeFlowOwnersRequest, DeleteFlowRequest, DeployFlowRequest,
-    Environment, FlowOwner, GetExecutionRequest, GetFlowRequest, ListFlowsRequest, Message,
-    PushCodeRequest, StopFlowRequest, WaitExecutionRequest,
+    Alert, ApplyFlowRequest, ChangeFlowOwnersRequest, DeleteFlowRequest, Environment, FlowOwner,
+    GetExecutionRequest, GetFlowRequest, ListFlowsRequest, Message, PushCodeRequest,
+    StopFlowRequest, WaitExecutionRequest,
 };
 use tidemill_types::{ExecutionId, FlowId};
 
@@ -312,7 +312,9 @@ graph:
     let guarded = Guarded::start().await?;
     let bob = Token::new(&guarded.user("bob", "developer").await?)?;
     let bob = Client::builder(guarded.cluster.endpoints()).token(bob);
-    let (ada, bob) = (&guarded.admin, bob.connect().await?);
+    let token = guarded.user("eve", "admin").await?;
+    let eve = Client::builder(guarded.cluster.endpoints()).token(Token::new(&token)?);
+    let (eve, bob) = (eve.connect().await?, bob.connect().await?);
     let error_codes = async || -> Result<Vec<String>> {
         let mut codes = Vec::new();
         for node in ["call", "tell"] {
@@ -338,8 +340,8 @@ graph:
     guarded
         .apply("staging", Environment::default().into())
         .await?;
-    ada.apply_and_start(PAYROLL).await?;
-    ada.apply_and_start(ORDERS).await?;
+    eve.apply_and_start(PAYROLL).await?;
+    eve.apply_and_start(ORDERS).await?;
 
     bob.apply(PLANTED).await?;
     let publish = PublishFlowRequest {
@@ -348,12 +350,12 @@ graph:
     };
     bob.send(publish).await?;
     bob.send(start("orders@staging")).await?;
-    let promote = DeployFlowRequest {
-        flow: "orders".into(),
-        from: "staging".into(),
-        ..DeployFlowRequest::default()
-    };
-    ensure!(ada.send(promote).await?.changed);
+    // The command line checks first, and its second request must still be a promotion.
+    let cli = guarded.cluster.cli();
+    let mut promote = cli.command(&["deploy", "orders", "--from", "staging"]);
+    let promoted = promote.env("TIDEMILL_TOKEN", &token).output().await?;
+    let printed = String::from_utf8_lossy(&promoted.stdout);
+    ensure!(printed.contains("started version 2"), "{promoted:?}");
     assert_eq!(error_codes().await?, ["", ""]);
 
     let hide = ChangeFlowOwnersRequest {
@@ -361,10 +363,10 @@ graph:
         remove: vec![owner("tenant", "")],
         ..ChangeFlowOwnersRequest::default()
     };
-    assert_eq!(ada.send(hide).await?.owners, [owner("user", "ada")]);
+    assert_eq!(eve.send(hide).await?.owners, [owner("user", "eve")]);
     assert_eq!(error_codes().await?, ["SUBFLOW_NOT_ACTIVE"; 2]);
 
-    ensure!(ada.send(start("orders")).await?.changed);
+    ensure!(eve.send(start("orders")).await?.changed);
     assert_eq!(error_codes().await?, ["", ""]);
     Ok(())
 }

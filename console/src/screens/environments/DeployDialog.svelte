@@ -23,7 +23,7 @@
   // The answer may arrive after the dialog has been closed.
   const { environment, verb } = untrack(() => ({ ...purpose }))
 
-  /** The error codes for a component that no worker serves, and for `expected_version`. */
+  /** The error codes for a component that no worker serves, and for a version that has changed since the check. */
   const NOT_SERVED = 'TM0107'
   const OTHER_VERSION = 'TM0112'
 
@@ -38,10 +38,11 @@
   // An inactive flow has no version that a request could expect. So the check is repeated when somebody starts it.
   const isInactive = $derived(!deploymentIn(flow, environment)?.version)
 
+  const from = $derived(choices.find(({ version }) => version === chosen)?.from)
+
   const check = load(
     (signal) => {
       // With `from`, the server also compares the connections of both environments.
-      const from = choices.find(({ version }) => version === chosen)?.from
       const wish = back ? { back } : from ? { from } : { version: chosen }
       // With `force`, a version that was taken back gets its notes too. The check changes nothing.
       return flows.deployFlow({ flow: target, ...wish, force: !back, withoutWorkers, checkOnly: true }, { signal })
@@ -78,7 +79,8 @@
 
   async function submit() {
     if (!isReady) return
-    const wish = back ? { back, reason: reason.trim() } : { version, force: takenBack !== undefined }
+    // Without `from`, the version of another environment would get the private flows of the person who promotes it.
+    const wish = back ? { back, reason: reason.trim() } : { version, from: from ?? '', force: takenBack !== undefined }
     const answer = await deploy.run({ flow: target, ...wish, expectedVersion: active, withoutWorkers })
     if (!answer) onchange()
     else if (isOpen) onclose()

@@ -190,17 +190,24 @@ impl Catalog {
             }
             .into());
         }
+        if request.version != 0 && request.version != source.version {
+            return Err(Rejection::OtherVersionElsewhere {
+                flow,
+                expected: request.version,
+                current: source.version,
+            }
+            .into());
+        }
         Ok(source.version)
     }
 }
 
 /// Checks everything that depends only on the request.
 fn check(request: &DeployFlowRequest) -> Result<(), Rejection> {
-    let chosen = [request.version > 0, !request.from.is_empty(), request.back];
-    if chosen.into_iter().filter(|is_set| *is_set).count() > 1 {
+    if request.back && (request.version > 0 || !request.from.is_empty()) {
         return Err(Rejection::invalid(
             "version",
-            "only one of `version`, `from` and `back` may be set",
+            "neither `version` nor `from` may be set together with `back`",
         ));
     }
     for (field, name) in [("from", &request.from), ("group", &request.group)] {

@@ -284,7 +284,8 @@ pub async fn deploy_all(
     for (name, mut request, plan) in checked.into_iter().filter(|_| !is_dry_run) {
         request.expected_version = plan.flow.as_ref().map_or(0, |flow| flow.active_version);
         if !request.back {
-            (request.version, request.from) = (plan.version, String::new());
+            // `from` stays. Without it, the version would count as the caller's choice, and get the caller's private flows.
+            request.version = plan.version;
         }
         match client.send(request.clone()).await {
             Ok(DeployFlowResponse { changed, .. }) => {

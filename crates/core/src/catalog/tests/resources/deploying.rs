@@ -144,6 +144,19 @@ fn promotion_starts_exactly_the_version_of_the_other_environment() {
 }
 
 #[test]
+fn version_of_a_promotion_is_only_a_condition() {
+    let mut bench = Bench::with_versions(2);
+    bench.deploy(to("orders@staging")).expect("started");
+    let checked = |version| DeployFlowRequest {
+        version,
+        ..from_staging()
+    };
+    assert_eq!(code(bench.deploy(checked(1))), "TM0112");
+    assert_eq!(bench.runs("orders"), 0);
+    assert_eq!(bench.deploy(checked(2)), Ok(2));
+}
+
+#[test]
 fn check_changes_nothing_and_gets_the_same_errors() {
     let mut bench = Bench::with_versions(1);
     let (records, effects) = (bench.kinds(), bench.effects.len());
