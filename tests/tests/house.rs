@@ -6,4 +6,5 @@ mod error_pages;
 mod imports;
 mod limits_table;
 mod packages;
+mod pasted_commands;
 mod unused_dependencies;

@@ -56,7 +56,7 @@ const SYSTEM_READERS: &[&str] = &[
 ];
 
 /// Returns the files of a crate by their paths below `src`, without comments and tests.
-fn sources(package: &str) -> Vec<(String, String)> {
+pub(super) fn sources(package: &str) -> Vec<(String, String)> {
     let folder = root().join("crates").join(package).join("src");
     let read = files(&[".rs"]).into_iter().filter_map(|path| {
         let name = path.strip_prefix(&folder).ok()?.display().to_string();

@@ -143,10 +143,10 @@ impl Catalog {
         let Some(call) = carried.objection else {
             return Ok(carried.co_starters);
         };
-        let name = found.name();
+        let word = found.argument();
         let reason = format!(
-            "{call}: check it with `tidemill flow get {name} --document --flow-version {version}`, and start it with \
-             `tidemill deploy {name} {remedy}`"
+            "{call}: check it with `tidemill flow get {word} --document --flow-version {version}`, and start it with \
+             `tidemill deploy {word} {remedy}`"
         );
         Err(Rejection::invalid(field, reason).into())
     }

@@ -5,6 +5,7 @@ use tidemill_agent::{Folder, Invitation};
 use tidemill_node::config::KeySource;
 use tidemill_sdk::Client;
 use tidemill_server::{Config, Running};
+use tidemill_types::text::shell_word;
 
 use super::{
     agent,
@@ -170,7 +171,8 @@ fn greeting(running: &Running) -> String {
         format!(
             "Create your account in another terminal. This prints a link for your browser:
 
-    tidemill admin create ada --link --data-dir {data}"
+    tidemill admin create ada --link --data-dir {}",
+            shell_word(&data.to_string())
         )
     } else {
         let endpoint = match grpc.to_string() {

@@ -187,6 +187,20 @@ fn promotion_and_rollback_do_not_lend_private_flows_to_a_planted_call() {
 }
 
 #[test]
+fn name_of_a_flow_is_one_harmless_argument_of_a_suggested_command() {
+    let mut bench = Bench::with_users();
+    let mut find = |name: &str| {
+        bench.apply(&DOCUMENT.replace("orders", name));
+        let found = bench.catalog.find(&Scope::open(), name, &bench.rows);
+        found.expect("a flow")
+    };
+    assert_eq!(find("orders").argument(), "orders");
+    assert_eq!(find("a$(id) b").argument(), "'a$(id) b'");
+    let option = find("--force");
+    assert_eq!(option.argument(), option.flow.to_string());
+}
+
+#[test]
 fn push_keeps_the_earlier_starter_of_a_call_whose_flow_is_still_public() {
     let mut bench = Bench::with_users();
     let payroll = DOCUMENT.replace("orders", "payroll");

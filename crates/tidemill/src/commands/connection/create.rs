@@ -4,6 +4,7 @@ use std::{fs::OpenOptions, io::Write as _, path::PathBuf};
 
 use clap::{Args, builder::PossibleValuesParser};
 use serde_json::json;
+use tidemill_types::text::shell_word;
 
 use crate::{context::Context, failure::Failure, table::Table};
 
@@ -51,7 +52,8 @@ impl Create {
         written
             .map_err(|error| Failure::failed("FILE", format!("cannot create {file}: {error}")))?;
         let text = format!(
-            "Wrote {file}. Its comments say where to get the secrets. Then run: tidemill apply -f {file}"
+            "Wrote {file}. Its comments say where to get the secrets. Then run: tidemill apply -f {}",
+            shell_word(&file.to_string())
         );
         context
             .output

@@ -12,6 +12,7 @@ use tidemill_sdk::{
         StartFlowRequest,
     },
 };
+use tidemill_types::text::shell_word;
 
 use super::{
     owners::owner,
@@ -106,8 +107,11 @@ impl Apply {
                 let message = format!(
                     "{name} does not only contain flows, but also resources, such as connections"
                 );
-                return Err(Failure::failed("NOT_A_FLOW", message)
-                    .hint(format!("`tidemill apply -f {name}` applies all of them")));
+                let hint = format!(
+                    "`tidemill apply -f {}` applies all of them",
+                    shell_word(name)
+                );
+                return Err(Failure::failed("NOT_A_FLOW", message).hint(hint));
             }
             errors.extend(file.errors.iter().cloned());
             for warning in &file.warnings {

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use serde_json::{Value, json};
+use tidemill_types::text::shell_word;
 
 use super::read::read;
 use crate::{
@@ -79,7 +80,8 @@ impl Validate {
             }
             if file.resources > 0 {
                 output.note(format!(
-                    "{name}: only its flows were checked; `tidemill apply -f {name}` also checks the other documents"
+                    "{name}: only its flows were checked; `tidemill apply -f {}` also checks the other documents",
+                    shell_word(name)
                 ));
             }
         }
