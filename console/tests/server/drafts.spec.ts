@@ -3,6 +3,12 @@
 import type { Page } from '@playwright/test'
 import { expect, test } from './test'
 
+const logging = (name: string, message = 'm') =>
+  `{name: ${name}, graph: {nodes: [{id: a, componentId: log, function: write, fields: {message: ${message}}}]}}`
+
+/** The page of a flow fetches it every 10 seconds. */
+const FETCHED = { timeout: 20_000 }
+
 /** Holds back the drafts that a page saves. Returns a function that lets them go. */
 async function holdDrafts(page: Page): Promise<() => void> {
   let release = () => {}
@@ -44,8 +50,6 @@ test.describe('new alert', () => {
 
   test('never starts a draft that somebody else has stored', async ({ page, server }) => {
     const apply = (input: string) => server.command(['apply', '-f', '-'], { input })
-    const logging = (name: string) =>
-      `{name: ${name}, graph: {nodes: [{id: a, componentId: log, function: write, fields: {message: m}}]}}`
     await apply('{name: chat, connection: {baseUrl: "https://chat.example"}}')
     await apply(logging('orders'))
     await page.route('**/tidemill.v1.FlowService/PublishFlow', async (route) => {
@@ -61,3 +65,18 @@ test.describe('new alert', () => {
     await expect(page.getByRole('dialog').getByRole('alert')).toContainText('revision')
   })
 })
+
+for (const way of ['With another message', 'With the next request']) {
+  test(`"${way}" does not play a draft that somebody else has stored meanwhile`, async ({ page, server }) => {
+    await server.command(['flow', 'apply', '-', '--publish', '--start'], { input: logging('orders') })
+    await page.goto('flows/orders/document')
+    await expect(page.getByText('componentId')).toBeVisible()
+    await page.getByRole('button', { name: 'More ways to play' }).click()
+    await page.getByText(way).click()
+    const dialog = page.getByRole('dialog')
+    await expect(dialog).toBeVisible()
+    await server.command(['flow', 'apply', '-'], { input: logging('orders', 'other') })
+    await expect(dialog.getByRole('alert')).toContainText('Somebody else has changed the draft', FETCHED)
+    await expect(dialog.getByRole('button', { name: 'Play', exact: true, disabled: false })).toHaveCount(0)
+  })
+}

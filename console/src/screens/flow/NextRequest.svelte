@@ -14,6 +14,7 @@
   import StateIcon from '../../ui/StateIcon.svelte'
   import { lastExecutions } from './last-executions'
   import { firstMessage } from './play'
+  import { CHANGED, watchDraft } from './seen-draft'
   import WebhookAddress from './WebhookAddress.svelte'
 
   interface Props {
@@ -24,6 +25,8 @@
     onclose: () => void
   }
   let { flow, onplay, onpublish, onclose }: Props = $props()
+
+  const isChanged = watchDraft(() => flow)
 
   // The flow is fetched again and again. These values change less often.
   const stored = $derived(reference(flow))
@@ -55,13 +58,15 @@
   )
   $effect(() => {
     const message = next.data?.message
-    if (message) untrack(() => onplay(message))
+    if (message && !isChanged()) untrack(() => onplay(message))
   })
 </script>
 
 <!-- @component Waits until the active version gets a webhook request, and plays the draft with a copy of it. -->
 <Dialog title="Play with the next request" subtitle={name} width={560} {onclose}>
-  {#if isOpen.data === false}
+  {#if isChanged()}
+    <p role="alert">{CHANGED}</p>
+  {:else if isOpen.data === false}
     <p>
       {version === 0 ? 'This flow is not active' : `Version ${version} has no webhook`}, so its address rejects all
       requests. A draft has no address of its own.

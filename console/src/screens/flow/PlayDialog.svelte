@@ -20,6 +20,7 @@
   import FormFields from './FormFields.svelte'
   import { lastExecutions } from './last-executions'
   import { firstMessage, messageOf } from './play'
+  import { CHANGED, watchDraft } from './seen-draft'
   import { lastMessage } from './used-messages'
 
   interface Props {
@@ -101,8 +102,12 @@
   /** Until the chosen message is there, the fields have another one. */
   const isLoading = $derived(from !== '' && taken === undefined)
 
+  const isChanged = watchDraft(() => flow)
+  const isOutdated = $derived(what === 'draft' && isChanged())
+  const isReady = $derived(!isLoading && !isOutdated)
+
   function submit() {
-    if (isLoading) return
+    if (!isReady) return
     if (isLarge && taken) return onplay(what === 'draft', taken)
     isChecked = true
     if (isForm ? filled.wrong.size > 0 : !json) return
@@ -176,13 +181,14 @@
     <CodeEditor label="Data of the message" value={text} language="json" onchange={(next) => (text = next)} />
     {#if !json}<p class="wrong">This is not JSON.</p>{/if}
   {/if}
+  {#if isOutdated}<p class="wrong" role="alert">{CHANGED}</p>{/if}
   {#snippet footer()}
     <span class="what-happens">
       {#if what === 'draft'}The draft runs once. Its trigger stays as it is.
       {:else}<b>Version {flow.activeVersion} runs for real</b>, with this data.{/if}
     </span>
     <button type="button" class="button" onclick={onclose}>Cancel</button>
-    <button type="submit" class="button first" disabled={isLoading || (!json && !isLarge && !isForm)}>Play</button>
+    <button type="submit" class="button first" disabled={!isReady || (!json && !isLarge && !isForm)}>Play</button>
   {/snippet}
 </Dialog>
 

@@ -40,6 +40,7 @@ export async function play(
   wish: Play,
 ): Promise<string | undefined> {
   const ask = askHere()
+  const received = draft?.receivedRevision
   const message = wish.message ?? (await usualMessage(reference(flow), wish.like))
   if (!wish.draft) {
     const answer = await executions.startExecution({ flow: reference(flow), message, requestId, byHand: true })
@@ -48,6 +49,8 @@ export async function play(
   if (draft && !(await draft.flush())) {
     throw new ApiError('invalid', `The draft cannot be played yet: ${draft.reason || 'it could not be saved.'}`)
   }
+  // The page may have fetched the draft again since the click.
+  if (draft?.receivedRevision !== received) throw new ApiError('rejected', 'Somebody else has changed the draft.')
   const { draftRevision: expectedRevision, document } = draft?.flow ?? flow
   // The message may come from the check of `code push`. With its header, a trial only loads the code.
   const { 'x-tidemill-install': _, ...headers } = message.headers
