@@ -80,3 +80,18 @@ for (const way of ['With another message', 'With the next request']) {
     await expect(dialog.getByRole('button', { name: 'Play', exact: true, disabled: false })).toHaveCount(0)
   })
 }
+
+test.describe('name of a flow', () => {
+  // The page may fetch the flow while it does not exist.
+  test.use({ expected: /status of 4\d\d/ })
+
+  test('dialog for publishing closes when another flow takes the name', async ({ page, server }) => {
+    await server.command(['flow', 'apply', '-'], { input: logging('orders') })
+    await page.goto('flows/orders')
+    await page.getByRole('button', { name: 'Publish and deploy' }).click()
+    await expect(page.getByRole('dialog')).toContainText('This becomes the first version')
+    await server.command(['flow', 'delete', 'orders'])
+    await server.command(['flow', 'apply', '-'], { input: logging('orders', 'other') })
+    await expect(page.getByRole('dialog')).toBeHidden(FETCHED)
+  })
+})

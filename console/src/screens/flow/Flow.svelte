@@ -91,6 +91,8 @@
       if (!into.flow || isSame(into.flow, stored)) return into.receive(stored)
       // Somebody has gone to another flow or environment. The text that was typed there is saved.
       into.end()
+      // Another flow may also have taken the name. An open dialog would then publish that one.
+      dialog = undefined
       if (tools) draft = new tools.Draft(mayWrite)
     })
   })
