@@ -95,3 +95,17 @@ test.describe('name of a flow', () => {
     await expect(page.getByRole('dialog')).toBeHidden(FETCHED)
   })
 })
+
+test('Deploy does not start a version that differs from the draft on the page', async ({ page, server }) => {
+  await server.command(['flow', 'apply', '-', '--publish'], { input: logging('orders', 'other') })
+  await server.command(['flow', 'apply', '-'], { input: logging('orders') })
+  // The page asks by name and gets no answer, so it knows of no changes.
+  await page.route('**/tidemill.v1.FlowService/GetFlowVersion', async (route) => {
+    if (!route.request().postDataBuffer()?.includes('orders')) await route.continue()
+  })
+  await page.goto('flows/orders')
+  await page.getByRole('button', { name: 'Deploy', exact: true }).click()
+  const dialog = page.getByRole('dialog')
+  await dialog.getByRole('button', { name: 'Deploy', exact: true }).click()
+  await expect(dialog.getByRole('alert')).toContainText('Version 1 differs from the draft')
+})

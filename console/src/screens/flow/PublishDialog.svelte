@@ -1,6 +1,7 @@
 <script lang="ts">
   import { executions, flows } from '../../api/client'
   import { environments } from '../../api/environments.svelte'
+  import { ApiError } from '../../api/error'
   import { ExecutionState } from '../../api/generated/tidemill/v1/execution_pb'
   import type { Flow } from '../../api/generated/tidemill/v1/flow_pb'
   import { announce } from '../../lib/announce.svelte'
@@ -65,6 +66,12 @@
       const expectedRevision = await review.revision()
       const answer = await flows.publishFlow({ flow: id, expectedRevision, requestId })
       version = answer.version?.version ?? version
+    } else {
+      // `changes` is also empty if the page lacks the version, or has that of another flow with this name.
+      const seen = flow.document
+      const found = await flows.getFlowVersion({ flow: id, version })
+      if (jsonDifferences(found.version?.document ?? '{}', seen).length > 0)
+        throw new ApiError('rejected', `Version ${version} differs from the draft. Check it under Versions.`)
     }
     if (deploys) await flows.startFlow({ flow: id, version, withoutWorkers, requestId: `${requestId}-start` })
     announce(deploys ? `Version ${version} is active` : `Version ${version} is published`, { always: true })
