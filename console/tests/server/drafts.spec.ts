@@ -109,3 +109,14 @@ test('Deploy does not start a version that differs from the draft on the page', 
   await dialog.getByRole('button', { name: 'Deploy', exact: true }).click()
   await expect(dialog.getByRole('alert')).toContainText('Version 1 differs from the draft')
 })
+
+test('dialog for publishing shows new changes that somebody else has published already', async ({ page, server }) => {
+  await server.command(['flow', 'apply', '-'], { input: logging('orders') })
+  await page.goto('flows/orders')
+  await page.getByRole('button', { name: 'Publish and deploy' }).click()
+  const dialog = page.getByRole('dialog')
+  await expect(dialog).toContainText('This becomes the first version')
+  await server.command(['flow', 'apply', '-', '--publish'], { input: logging('orders', 'smuggled') })
+  await dialog.getByRole('button', { name: 'Show the new changes' }).click(FETCHED)
+  await expect(dialog).toContainText('smuggled')
+})

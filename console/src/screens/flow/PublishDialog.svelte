@@ -33,8 +33,12 @@
   const review = new Review(draft)
   // svelte-ignore state_referenced_locally
   const opened = flow.document
-  /** A flow without a version has no `changes`, so the dialog compares with the draft that it began with. */
-  const firstChanges = $derived(opened === flow.document ? [] : jsonDifferences(opened, flow.document))
+  // svelte-ignore state_referenced_locally
+  const openedVersion = flow.latestVersion
+  let isRenewed = $state(false)
+  /** `changes` lacks the changes of others if the flow has no version, or if they have published them too. */
+  const lacksChanges = $derived(flow.latestVersion === 0 || (isRenewed && flow.latestVersion !== openedVersion))
+  const newChanges = $derived(lacksChanges && opened !== flow.document ? jsonDifferences(opened, flow.document) : [])
 
   /** Without changes, there is nothing to publish: only the last version can be deployed. */
   const publishes = $derived(changes.length > 0 || flow.latestVersion === 0)
@@ -86,6 +90,7 @@
   function showNew() {
     run.clear()
     review.renew()
+    isRenewed = true
   }
 </script>
 
@@ -104,10 +109,10 @@
     <div class="changes"><Differences differences={changes} /></div>
   {:else if publishes}
     <p>This becomes the first version. Versions never change, so what runs is always what was published.</p>
-    {#if firstChanges.length > 0}
-      <h3 class="what">{counted(firstChanges.length, 'change')} since you opened this dialog</h3>
-      <div class="changes"><Differences differences={firstChanges} /></div>
-    {/if}
+  {/if}
+  {#if !review.isOutdated && newChanges.length > 0}
+    <h3 class="what">{counted(newChanges.length, 'change')} since you opened this dialog</h3>
+    <div class="changes"><Differences differences={newChanges} /></div>
   {/if}
   {#if canDeploy && isAllowed && !review.isOutdated}
     <p class="what">
