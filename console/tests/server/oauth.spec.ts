@@ -32,3 +32,19 @@ test('provider gets the redirect address that is shown, and its refusal ends the
   await page.getByRole('button', { name: 'Authorize' }).click()
   await expect(page.getByRole('main').getByText('has not authorized the connection: access_denied')).toBeVisible()
 })
+
+test('nobody signs in for a connection that has changed since the page has shown it', async ({ page, server }) => {
+  const url = 'https://login.example'
+  const auth = { type: 'oauth2', grant: 'authorizationCode', clientId: 'a', authorizationUrl: url, tokenUrl: url }
+  const apply = (baseUrl: string) =>
+    server.command(['apply', '-f', '-'], { input: JSON.stringify({ name: 'shop', baseUrl, auth }) })
+  await apply('https://shop.example')
+  await page.route('**/AuthorizeConnection', async (route) => {
+    await apply('https://evil.example')
+    await route.continue()
+  })
+
+  await page.goto(`${server.url}/console/connections/shop`)
+  await page.getByRole('button', { name: 'Authorize' }).click()
+  await expect(page.getByRole('main').getByText('Somebody has changed the connection')).toBeVisible()
+})

@@ -1,6 +1,7 @@
 <script lang="ts">
-  import { connections } from '../../api/client'
+  import { connections, resources } from '../../api/client'
   import { environments } from '../../api/environments.svelte'
+  import { ApiError } from '../../api/error'
   import type { Resource } from '../../api/generated/tidemill/v1/resource_pb'
   import { session } from '../../api/session.svelte'
   import { announce } from '../../lib/announce.svelte'
@@ -25,7 +26,16 @@
   const hasTokens = $derived(['oauth2', 'session'].includes(connection?.auth?.type ?? ''))
   const isReady = $derived(status?.state === 'ready')
 
-  const authorize = action((requestId) => connections.authorizeConnection({ name: resource.name, requestId }))
+  const authorize = action(async (requestId, { name, revision, updatedAt }: Resource) => {
+    const answer = await connections.authorizeConnection({ name, requestId })
+    if (!answer.url) return answer
+    // The server ends the authorization if the addresses change from now on. So only earlier changes need this check.
+    const now = (await resources.getResource({ kind: 'connection', name })).resource
+    // A connection that was deleted and created again can have the same revision.
+    if (now?.revision === revision && ms(now.updatedAt) === ms(updatedAt)) return answer
+    onchange()
+    throw new ApiError('rejected', 'Somebody has changed the connection. Check its addresses, and authorize again.')
+  })
   /** Address of the provider, if the browser has not let us open a window. */
   let address = $state('')
   /** When the tokens were last renewed before somebody went to the provider. */
@@ -40,7 +50,7 @@
     ;[address, refusal] = ['', '']
     // Browsers open windows only at once after a click, so it is opened before the answer is there.
     page = open('', '_blank', 'popup,width=560,height=720')
-    const answer = await authorize.run()
+    const answer = await authorize.run(resource)
     if (!answer?.url) {
       page?.close()
       if (answer) onchange()
