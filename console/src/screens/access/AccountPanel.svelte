@@ -68,7 +68,10 @@
   }
 
   async function askRemove() {
-    const text = 'All tokens and logins of the account end. What it has created stays.'
+    const text =
+      'All tokens and logins of the account end. What it has created stays. ' +
+      'Private flows that only it owns stay hidden, and other flows cannot call them, until an administrator takes them over. ' +
+      'The command “tidemill flow list --hidden” shows them.'
     if (!(await ask({ title: `Remove ${name}?`, text, verb: 'Remove' }))) return
     if (!(await remove.run())) return
     onchange()

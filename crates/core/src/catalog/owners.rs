@@ -406,8 +406,8 @@ impl Catalog {
         Ok(flows)
     }
 
-    /// Removes a deleted account from the owners of its private flows. The tenant takes over those that have no other
-    /// owner.
+    /// Removes a deleted account from the owners of its private flows. Those that have no other owner stay private, so
+    /// no account sees them until an administrator takes them over.
     pub(super) fn leave_flows(
         &mut self,
         scope: &Scope,
@@ -422,7 +422,6 @@ impl Catalog {
         for (id, row) in flows {
             let mut owners = row.owners.clone();
             owners.accounts.retain(|owner| *owner != account);
-            owners.is_private = !owners.accounts.is_empty();
             self.set_owners(scope, id, row, owners, request_id, rows)?;
         }
         Ok(())
@@ -459,7 +458,8 @@ impl Catalog {
     ) {
         let accounts = owners.accounts.iter().map(String::as_str);
         let tenant = (!owners.is_private).then_some(TENANT);
-        let all: Vec<&str> = accounts.chain(tenant).collect();
+        let nobody = (owners.is_private && owners.accounts.is_empty()).then_some("nobody");
+        let all: Vec<&str> = accounts.chain(tenant).chain(nobody).collect();
         self.record(
             scope.tenant,
             id,

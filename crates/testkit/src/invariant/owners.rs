@@ -16,7 +16,7 @@ const NAME: &str = "I18 home partitions know the owners of their flows";
 /// Checks the index of private flows.
 ///
 /// # Errors
-/// If an entry is missing or wrong, or if a private flow has no owner.
+/// If an entry is missing or wrong.
 pub fn index(rows: &MemoryRows) -> Checked {
     let mut expected = BTreeSet::new();
     for (key, value) in view::table(rows, PartitionId::CATALOG, Table::Flow) {
@@ -24,9 +24,6 @@ pub fn index(rows: &MemoryRows) -> Checked {
         let Some(id) = flow_of_key(&key).filter(|_| row.owners.is_private) else {
             continue;
         };
-        if row.owners.accounts.is_empty() {
-            return Err(Violation::new(NAME, format!("nobody sees flow {id}")));
-        }
         let accounts = row.owners.accounts.into_iter();
         expected.extend(accounts.map(|account| (row.tenant, account, id)));
     }

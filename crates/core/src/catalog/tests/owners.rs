@@ -286,7 +286,7 @@ fn administrator_of_accounts_takes_over_a_private_flow() {
 }
 
 #[test]
-fn tenant_takes_over_a_private_flow_when_its_last_owner_is_deleted() {
+fn flow_stays_private_when_its_last_owner_is_deleted() {
     let mut bench = Bench::with_users();
     let both = ["user:ada", "user:bob"];
     bench
@@ -298,12 +298,25 @@ fn tenant_takes_over_a_private_flow_when_its_last_owner_is_deleted() {
     assert!(owners.is_private);
     bench.delete_user("bob");
     let owners = bench.row().owners;
-    assert!(owners.accounts.is_empty() && !owners.is_private);
-    assert_eq!(bench.recorded_owners().1, "tenant");
+    assert!(owners.accounts.is_empty() && owners.is_private);
+    assert_eq!(bench.recorded_owners().1, "nobody");
     // Somebody else with the same name must not become an owner.
     bench.add_user("ada");
-    let private = bench.change_owners(&developer("eve"), &[], &["tenant"]);
-    assert!(matches!(private, Err(Rejection::Invalid { .. })));
+    bench.add_user("bob");
+    for name in ["ada", "bob", "eve"] {
+        let shared = bench.change_owners(&developer(name), &["tenant"], &[]);
+        assert_eq!(shared, Err(Rejection::FlowNotFound("orders".into())));
+    }
+    bench.add_user("eve");
+    let admin = Scope {
+        permissions: Permissions::named("access.write").expect("a permission"),
+        ..developer("eve")
+    };
+    let taken = bench.change_owners(&admin, &["user:eve"], &[]);
+    assert!(taken.expect("accepted").changed);
+    let owners = bench.row().owners;
+    assert_eq!(owners.accounts, ["user:eve"]);
+    assert!(owners.is_private);
 }
 
 #[test]
