@@ -266,6 +266,36 @@ async fn administrator_of_accounts_finds_a_private_flow_and_takes_it_over() -> R
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn repeated_change_does_not_show_the_owners_to_a_former_owner() -> Result<()> {
+    let guarded = Guarded::start().await?;
+    guarded.private_flow().await?;
+    let bob = Token::new(&guarded.user("bob", "developer").await?)?;
+    let bob = Client::builder(guarded.cluster.endpoints()).token(bob);
+    let bob = bob.connect().await?;
+    let change = |add, remove| ChangeFlowOwnersRequest {
+        flow: "marker-flow".into(),
+        add,
+        remove,
+        ..ChangeFlowOwnersRequest::default()
+    };
+    let share = change(vec![owner("tenant", "")], Vec::new());
+    guarded.admin.send(share).await?;
+    let join = ChangeFlowOwnersRequest {
+        request_id: "join".into(),
+        ..change(vec![owner("user", "bob")], Vec::new())
+    };
+    assert_eq!(bob.send(join.clone()).await?.owners.len(), 3);
+    let hide = change(Vec::new(), vec![owner("tenant", ""), owner("user", "bob")]);
+    guarded.admin.send(hide).await?;
+    let repeated = bob.send(join).await?;
+    ensure!(
+        repeated.changed && repeated.owners.is_empty(),
+        "{repeated:?}"
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn private_flow_can_only_be_called_by_flows_that_an_owner_has_started() -> Result<()> {
     let guarded = Guarded::start().await?;
     guarded.private_flow().await?;

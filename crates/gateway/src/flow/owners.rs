@@ -2,7 +2,11 @@
 
 use tidemill_access as access;
 use tidemill_api::Method as _;
-use tidemill_core::{Catalog, command::CatalogCommand, owners::may_take_over};
+use tidemill_core::{
+    Catalog,
+    command::CatalogCommand,
+    owners::{Owned as _, may_take_over},
+};
 use tidemill_leader::{
     actor::AskError,
     checks::{CheckResult, Checks},
@@ -71,11 +75,16 @@ pub async fn settled(leader: &Leader<'_, Catalog>, flow: FlowId) -> CheckResult<
     }
 }
 
-/// Returns the owners of a flow, or `None` if its home partition does not know them yet.
+/// Returns the owners of a flow, or `None` if its home partition does not know them yet. The list is empty if the
+/// caller may not see them.
 fn known(rows: &Scoped, flow: FlowId) -> CheckResult<Option<Vec<FlowOwner>>> {
     let Some((row, is_known)) = rows.changed_flow(flow)? else {
         // The flow was deleted in the meantime.
         return Ok(Some(Vec::new()));
     };
+    // A former owner can repeat an old request at any time, and must not learn who owns the flow now.
+    if !row.is_seen_by(rows.scope()) && !may_take_over(rows.scope()) {
+        return Ok(is_known.then(Vec::new));
+    }
     Ok(is_known.then(|| convert::flow_owners(&row.owners)))
 }

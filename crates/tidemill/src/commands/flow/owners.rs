@@ -65,7 +65,12 @@ impl Owners {
             context.send(request).await?.owners
         };
         let owners = owners(&found);
-        let text = printable(&format!("{flow}: {}", owners.join(", ")));
+        let shown = if owners.is_empty() {
+            "no owners that you can see".to_owned()
+        } else {
+            owners.join(", ")
+        };
+        let text = printable(&format!("{flow}: {shown}"));
         context
             .output
             .answer(json!({ "flow": flow, "owners": owners }), text)
