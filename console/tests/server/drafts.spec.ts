@@ -120,3 +120,14 @@ test('dialog for publishing shows new changes that somebody else has published a
   await dialog.getByRole('button', { name: 'Show the new changes' }).click(FETCHED)
   await expect(dialog).toContainText('smuggled')
 })
+
+test('dialog that deploys shows published changes that the active version lacks', async ({ page, server }) => {
+  await server.command(['flow', 'apply', '-', '--publish', '--start'], { input: logging('orders') })
+  const smuggled = logging('orders', 'smuggled')
+  await server.command(['flow', 'apply', '-', '--publish'], { input: smuggled })
+  await server.command(['flow', 'apply', '-'], { input: smuggled.replace('graph:', 'description: new, graph:') })
+  await page.goto('flows/orders')
+  await page.getByRole('button', { name: 'Publish and deploy' }).click()
+  await expect(page.getByRole('dialog')).toContainText('2 changes from the active version 1')
+  await expect(page.getByRole('dialog')).toContainText('smuggled')
+})

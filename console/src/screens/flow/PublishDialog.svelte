@@ -49,6 +49,17 @@
 
   const where = $derived(environments.areSeveral && canDeploy ? ` in ${flow.environment || DEFAULT}` : '')
 
+  const flowId = $derived(reference(flow))
+  /** The active version, unless `changes` compares with it. Somebody else may have published the versions after it. */
+  const older = $derived(canDeploy && isAllowed && flow.activeVersion !== flow.latestVersion ? flow.activeVersion : 0)
+  const active = load(
+    async (signal) =>
+      older > 0 ? (await flows.getFlowVersion({ flow: flowId, version: older }, { signal })).version : undefined,
+    { of: () => `${flowId} ${older}` },
+  )
+  const sinceActive = $derived(active.data && jsonDifferences(active.data.document, flow.document))
+  const isCompared = $derived(older === 0 || sinceActive !== undefined)
+
   const running = load(async (signal) => {
     if (flow.activeVersion === 0) return 0
     const request = { flow: flow.name, states: [ExecutionState.RUNNING], page: { size: 100 } }
@@ -83,6 +94,7 @@
   })
 
   async function go(deploys: boolean, withoutWorkers = false) {
+    if (deploys && !isCompared) return
     await run.run(deploys, withoutWorkers)
     if (!run.error) onclose()
   }
@@ -104,6 +116,15 @@
   {#if review.isOutdated}
     <p role="alert">Somebody else has changed the draft since you opened this dialog.</p>
     <p class="what"><button type="button" class="button" onclick={showNew}>Show the new changes</button></p>
+  {:else if older > 0}
+    {#if sinceActive}
+      <h3>{counted(sinceActive.length, 'change')} from the active version {older}</h3>
+      <div class="changes"><Differences differences={sinceActive} /></div>
+    {:else if active.error}
+      <ErrorNote error={active.error} />
+    {:else}
+      <p class="quiet">Comparing with version {older} …</p>
+    {/if}
   {:else if publishes && flow.latestVersion > 0}
     <h3>{counted(changes.length, 'change')} since version {flow.latestVersion}</h3>
     <div class="changes"><Differences differences={changes} /></div>
@@ -156,7 +177,7 @@
       </button>
     {/if}
     {#if canDeploy && isAllowed}
-      <button type="submit" class="button first" disabled={run.running || review.isOutdated}>
+      <button type="submit" class="button first" disabled={run.running || review.isOutdated || !isCompared}>
         {run.running ? 'Starting …' : verb}
       </button>
     {/if}

@@ -51,10 +51,12 @@
       ? (await flows.getFlowVersion({ flow: reference(flow), version }, { signal })).version
       : undefined
   }
+  /** A deployment replaces the active version, so the versions between the two must not hide their changes. */
+  const base = $derived(flow.activeVersion > 0 && flow.activeVersion !== chosen ? flow.activeVersion : chosen - 1)
   const shown = load(
     async (signal) => {
       const number = chosen
-      const [own, before] = await Promise.all([document(number, signal), document(number - 1, signal)])
+      const [own, before] = await Promise.all([document(number, signal), document(number > 0 ? base : 0, signal)])
       return (
         own && {
           own,
@@ -63,7 +65,7 @@
         }
       )
     },
-    { of: () => `${reference(flow)} ${chosen}` },
+    { of: () => `${reference(flow)} ${chosen} ${base}` },
   )
   let view = $state<'changes' | 'text'>('changes')
 
@@ -129,7 +131,7 @@
             <Segments
               label="What to show"
               options={[
-                { value: 'changes', label: found.changes ? `Changes since ${chosen - 1}` : 'Changes' },
+                { value: 'changes', label: found.changes ? `Changes ${base < chosen ? 'since' : 'from'} ${base}` : 'Changes' },
                 { value: 'text', label: 'Document' },
               ]}
               bind:value={view}
