@@ -537,26 +537,29 @@ async fn each_environment_has_its_own_secret_for_signatures() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn start_warns_if_the_newest_version_was_reverted() -> Result<()> {
+async fn start_rejects_a_new_version_that_differs_from_the_draft() -> Result<()> {
     let cluster = Cluster::builder(1).start().await?;
     let cli = cluster.cli();
-    for (function, warns) in [("good", false), ("bad", false), ("good", true)] {
+    let apply = async |function: &str| {
         let flow = format!(
             "{{name: f, graph: {{nodes: [{{id: a, componentId: w, function: {function}}}]}}}}"
         );
         cli.run_with_input(&["flow", "apply", "-", "--publish"], &flow)
             .await?
-            .success()?;
-        let started = cli
-            .run(&["flow", "start", "f", "--without-workers"])
-            .await?
-            .success()?;
-        assert_eq!(
-            started.stderr.contains("differs from the draft"),
-            warns,
-            "{started}"
-        );
-    }
+            .success()
+    };
+    let start = ["flow", "start", "f", "--without-workers"];
+    apply("good").await?;
+    cli.json(&start).await?;
+    apply("bad").await?;
+    apply("good").await?;
+    let rejected = cli.run(&start).await?;
+    ensure!(rejected.code == 1, "{rejected}");
+    ensure!(rejected.stderr.contains("--flow-version 2"), "{rejected}");
+    ensure!(cli.json(&["flow", "get", "f"]).await?["active_version"] == 1);
+    cli.json(&[&start[..], &["--flow-version", "2"]].concat())
+        .await?;
+    ensure!(cli.json(&start).await?["changed"] == false);
     Ok(())
 }
 

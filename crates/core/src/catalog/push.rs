@@ -213,7 +213,8 @@ impl Catalog {
         let name = found.name();
         let reason = format!(
             "the draft has other changes than this code, which {name} has not run yet, and somebody else may have made them: push \
-             with --no-start, check the version with `tidemill flow get`, and start it with `tidemill flow start` or `tidemill deploy`"
+             with --no-start, check the version with `tidemill flow get --document --flow-version N`, and start it with \
+             `tidemill flow start --flow-version N`"
         );
         Err(Rejection::invalid("flow", reason).into())
     }
@@ -233,7 +234,8 @@ impl Catalog {
             && self.check_start(scope, found, id, &deployment, version, rows)?
         {
             let reason = format!(
-                "{call}: push with --no-start, check the version with `tidemill flow get`, and start it with `tidemill flow start`"
+                "{call}: push with --no-start, check the version with `tidemill flow get --document --flow-version N`, and start it \
+                 with `tidemill flow start --flow-version N`"
             );
             return Err(Rejection::invalid("flow", reason).into());
         }

@@ -1,10 +1,11 @@
 //! `tidemill flow start`
 
 use clap::Args;
-use serde_json::json;
+use serde_json::{Value, json};
 use tidemill_sdk::api::{
     Flow, FlowStatus, GetFlowRequest, GetFlowVersionRequest, StartFlowRequest,
 };
+use tidemill_types::environment;
 
 use super::RequestId;
 use crate::{
@@ -20,7 +21,7 @@ use crate::{
 pub struct Start {
     /// Id or name of the flow.
     flow: String,
-    /// Version to start; default: the newest.
+    /// Version to start; default: the newest, if it equals the draft or is active.
     #[arg(
         long,
         default_value_t = 0,
@@ -40,10 +41,14 @@ pub struct Start {
 
 impl Start {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
+        let (flow, version) = match self.flow_version {
+            0 => checked_newest(context, &self.flow).await?,
+            version => (self.flow.clone(), version),
+        };
         let answer = context
             .send(StartFlowRequest {
-                flow: self.flow.clone(),
-                version: self.flow_version,
+                flow,
+                version,
                 request_id: self.request.request_id,
                 without_workers: self.without_workers,
                 no_wait: self.no_wait,
@@ -54,31 +59,61 @@ impl Start {
         if flow.status() != FlowStatus::Active && !is_pending {
             return Err(not_started(&flow));
         }
-        show(context, &self.flow, &flow, answer.changed)?;
-        // The flow has started, so a failure here costs only the warning.
-        if self.flow_version == 0 && is_draft(context, &flow).await == Some(false) {
-            context.output.note(format!(
-                "Warning: version {} is the newest one, but differs from the draft. To run the draft, publish it, and start \
-                 the printed version with --flow-version.",
-                flow.active_version
-            ));
-        }
-        Ok(())
+        show(context, &self.flow, &flow, answer.changed)
     }
 }
 
-/// Returns whether the active version equals the draft. A draft that was reverted has an earlier number than the newest.
-async fn is_draft(context: &Context, flow: &Flow) -> Option<bool> {
-    let draft = GetFlowRequest {
-        flow: flow.id.clone(),
+/// Returns the id of a flow and its newest version, so that no other flow or version can take their place before the start.
+/// Rejects a version that would replace the active one but differs from the draft, because `flow get` shows only the draft.
+async fn checked_newest(context: &Context, name: &str) -> Result<(String, u32), Failure> {
+    let request = GetFlowRequest {
+        flow: name.to_owned(),
     };
-    let active = GetFlowVersionRequest {
-        flow: flow.id.clone(),
-        version: flow.active_version,
+    let flow = context.send(request).await?.flow.unwrap_or_default();
+    let version = flow.latest_version;
+    if version == 0 {
+        // The server would take 0 for a version that somebody publishes meanwhile.
+        let message =
+            format!("{name} has no published version; publish it with `tidemill flow publish`");
+        return Err(Failure::failed("TM0113", message));
+    }
+    let id = reference(&flow);
+    if version == flow.active_version {
+        return Ok((id, version));
+    }
+    let request = GetFlowVersionRequest {
+        flow: id.clone(),
+        version,
     };
-    let draft = context.send(draft).await.ok()?.flow?;
-    let active = context.send(active).await.ok()?.version?;
-    Some(draft.document == active.document)
+    let newest = context.send(request).await?.version.unwrap_or_default();
+    if content(&newest.document).is_some_and(|newest| Some(newest) == content(&flow.document)) {
+        return Ok((id, version));
+    }
+    let message = format!(
+        "version {version} of {name} is the newest one, but differs from the draft, so nothing was started"
+    );
+    Err(Failure::failed("DRAFT_DIFFERS", message).hint(format!(
+        "Check it with `tidemill flow get {id} --document --flow-version {version}`, and start it with \
+         `tidemill flow start {id} --flow-version {version}`. To run the draft, publish it, and start the printed version \
+         with --flow-version."
+    )))
+}
+
+/// Returns the id of a flow in its environment. Before its first start there, that is the id in `default` with the environment.
+fn reference(flow: &Flow) -> String {
+    let mut deployments = flow.deployments.iter();
+    match deployments.find(|each| each.environment == environment::shown("")) {
+        Some(default) if flow.id.is_empty() => format!("{}@{}", default.id, flow.environment),
+        None if flow.id.is_empty() => flow.name.clone(),
+        _ => flow.id.clone(),
+    }
+}
+
+/// Returns a document without its name, because a new name needs no new version.
+fn content(document: &str) -> Option<Value> {
+    let mut document: Value = serde_json::from_str(document).ok()?;
+    document.as_object_mut()?.remove("name");
+    Some(document)
 }
 
 /// Returns the failure for a flow that is not active after its start.
