@@ -163,6 +163,38 @@ async fn redrive_of_many_executions_leaves_trials_out() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn start_with_the_request_id_of_a_copy_replaces_the_old_execution() -> Result<()> {
+    let cluster = Cluster::start(1).await?;
+    let client = cluster.client().await?;
+    client.apply_and_start(BAD).await?;
+    let request = StartExecutionRequest {
+        flow: "bad".to_owned(),
+        wait_ms: 30_000,
+        ..StartExecutionRequest::default()
+    };
+    let started = client.send(request).await?;
+    ensure!(started.ended, "{started:?}");
+    let old = started.execution_id.as_str();
+    let request_id = format!("anew-{old}-1");
+    let start = ["execution", "start", "bad", "--request-id", &request_id];
+    let cli = cluster.cli();
+
+    let many = cli.run(&[&start[..], &["--count", "2"]].concat()).await?;
+    ensure!(many.stderr.contains("remove --count"), "{}", many.stderr);
+
+    let like = [&start[..], &["--like", old, "--repeat-steps"]].concat();
+    let copy = cli.json(&like).await?;
+    let shown = cli.json(&["execution", "get", old]).await?;
+    ensure!(
+        copy["id"].is_string() && shown["replaced_by"] == copy["id"],
+        "{shown}"
+    );
+    let redrive = cli.run(&["execution", "redrive", old]).await?;
+    ensure!(redrive.stderr.contains("TM0126"), "{}", redrive.stderr);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn redrive_of_many_executions_leaves_out_calls_that_no_caller_wants() -> Result<()> {
     let cluster = Cluster::start(1).await?;
     let client = cluster.client().await?;

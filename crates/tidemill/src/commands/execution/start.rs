@@ -58,7 +58,14 @@ pub struct Start {
 impl Start {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
         let data = read_json(&self.data)?;
+        // The server links a copy to the execution that it replaces only if the copy was started by hand.
+        let is_copy = self.request.request_id.starts_with("anew-exe_");
         if self.count > 1 {
+            if is_copy {
+                return Err(Failure::usage(
+                    "a request id `anew-EXECUTION-VERSION` starts one copy: remove --count",
+                ));
+            }
             let many = StartMany {
                 flow: self.flow,
                 data,
@@ -81,6 +88,7 @@ impl Start {
             flow: self.flow,
             message: Some(message),
             request_id: self.request.request_id,
+            by_hand: is_copy,
             trace: (!self.trace.is_empty()).then(|| TraceContext {
                 traceparent: self.trace,
                 tracestate: String::new(),
