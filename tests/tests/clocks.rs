@@ -243,7 +243,9 @@ async fn node_that_restarts_after_all_clocks_have_jumped_ends_no_wait() -> Resul
     let address = &cluster.node(1).http;
     within(PATIENCE, "the node says why it waits", async || {
         let (_, body) = http::get(address, "/ready").await.ok()?;
-        body.contains("leads nothing").then_some(())
+        // The node cannot know whether the jump was an error or a correction.
+        let advice = "if all clocks show the true time, wait";
+        (body.contains("leads nothing") && body.contains(advice)).then_some(())
     })
     .await?;
     for clock in &clocks {

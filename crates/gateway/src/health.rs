@@ -346,7 +346,13 @@ impl Health {
         let is_wrong = self.replica.is_clock_wrong();
         if is_wrong && self.replica.slot(PartitionId::CATALOG).awaits_clocks() {
             let text = "it leads nothing, because it has started with a time that too few nodes confirm: the others have earlier clocks, or do not follow a jump yet";
-            found.here(Kind::ClockWrong, text);
+            // The jump may have been a correction. The usual advice would then make the operator undo it.
+            found.problems.push(ClusterProblem {
+                node: found.node,
+                text: text.to_owned(),
+                remedy: "if all clocks show the true time, wait up to 10 minutes, and restart no other node; otherwise correct the wrong ones (docs/operations.md, \"Clocks\")".to_owned(),
+                ..Kind::ClockWrong.problem()
+            });
         } else if let Some((kind, text)) = check_clock(is_wrong, jumped.get(), differs.get()) {
             found.here(kind, text);
         }

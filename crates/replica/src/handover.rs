@@ -179,7 +179,8 @@ pub(crate) async fn why_unfit(
     let why = if status.disk_low {
         "its disk is nearly full"
     } else if status.clock_wrong {
-        "its clock is wrong"
+        // Its clock may be right, if the others do not follow a correction yet.
+        "too few nodes confirm its time"
     } else if status.lacks_key && partition.is_catalog() {
         "it lacks a key for secrets"
     } else {

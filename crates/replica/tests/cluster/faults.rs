@@ -237,7 +237,7 @@ async fn transfer_is_rejected_if_the_node_would_not_stay_the_leader() {
     unfit.replica().set_clock_wrong(true);
     let transferred = unfit.replica().transfer_leadership(GROUP, unfit.id).await;
     assert!(
-        matches!(&transferred, Err(ChangeError::Conflict(why)) if why.contains("clock is wrong")),
+        matches!(&transferred, Err(ChangeError::Conflict(why)) if why.contains("too few nodes confirm its time")),
         "{transferred:?}"
     );
     stop(&mut nodes).await;
