@@ -85,7 +85,7 @@ impl FlowRow {
 stored! {
     /// The owners of a flow. The whole tenant is one of them, unless the flow is private.
     pub struct FlowOwners {
-        /// The accounts among the owners, as in the journal: `user:ada`. Sorted, and never empty if the flow is private.
+        /// The accounts among the owners, as in the journal: `user:ada`. Sorted. A private flow has none after the deletion of its last owner.
         accounts: Vec<String> = 1,
         /// Whether only these accounts see the flow.
         is_private: bool = 2,
