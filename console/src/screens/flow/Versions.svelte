@@ -131,7 +131,10 @@
             <Segments
               label="What to show"
               options={[
-                { value: 'changes', label: found.changes ? `Changes ${base < chosen ? 'since' : 'from'} ${base}` : 'Changes' },
+                {
+                  value: 'changes',
+                  label: found.changes ? `Changes ${base < chosen ? 'since' : 'from'} ${base}` : 'Changes',
+                },
                 { value: 'text', label: 'Document' },
               ]}
               bind:value={view}
