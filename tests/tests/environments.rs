@@ -559,7 +559,8 @@ async fn start_rejects_a_new_version_that_differs_from_the_draft() -> Result<()>
     ensure!(cli.json(&["flow", "get", "f"]).await?["active_version"] == 1);
     cli.json(&[&start[..], &["--flow-version", "2"]].concat())
         .await?;
-    ensure!(cli.json(&start).await?["changed"] == false);
+    let rejected = cli.run(&start).await?;
+    ensure!(rejected.stderr.contains("--flow-version 2"), "{rejected}");
     Ok(())
 }
 

@@ -21,7 +21,7 @@ use crate::{
 pub struct Start {
     /// Id or name of the flow.
     flow: String,
-    /// Version to start; default: the newest, if it equals the draft or is active.
+    /// Version to start; default: the newest, if it equals the draft.
     #[arg(
         long,
         default_value_t = 0,
@@ -64,7 +64,8 @@ impl Start {
 }
 
 /// Returns the id of a flow and its newest version, so that no other flow or version can take their place before the start.
-/// Rejects a version that would replace the active one but differs from the draft, because `flow get` shows only the draft.
+/// Rejects a version that differs from the draft, because `flow get` shows only the draft. Even the start of the active version
+/// matters: it lends the caller's private flows.
 async fn checked_newest(context: &Context, name: &str) -> Result<(String, u32), Failure> {
     let request = GetFlowRequest {
         flow: name.to_owned(),
@@ -78,9 +79,6 @@ async fn checked_newest(context: &Context, name: &str) -> Result<(String, u32), 
         return Err(Failure::failed("TM0113", message));
     }
     let id = reference(&flow);
-    if version == flow.active_version {
-        return Ok((id, version));
-    }
     let request = GetFlowVersionRequest {
         flow: id.clone(),
         version,
