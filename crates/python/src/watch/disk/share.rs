@@ -187,8 +187,9 @@ impl Space {
                 .filter(|&position| hides(position))
                 .collect()
         };
-        if self.bytes <= self.bytes_of_others() {
-            // The estimates may be too small: the kernel forgets the writes of a child whose parent ignores `SIGCHLD`.
+        if self.bytes <= self.bytes_of_others() || self.files <= self.reserved {
+            // The estimates may be too small: the kernel forgets the writes of a child whose parent ignores `SIGCHLD`, and
+            // empty files need none.
             return hiding();
         }
         let groups_with_too_much = |is_estimated: &dyn Fn(usize) -> bool| -> HashSet<u64> {
@@ -297,6 +298,11 @@ mod tests {
         assert_eq!(with_room(50), [0; 0]);
         assert_eq!(with_room(49), [1, 2]);
         assert_eq!(with_room(0), [0, 1, 2]);
+        let with_free = |files: u64| {
+            Space { files, ..EMPTY }.hides_too_much(&held, &[0; 5], &|position| position < 3)
+        };
+        assert_eq!(with_free(EMPTY.reserved + 1), [0; 0]);
+        assert_eq!(with_free(EMPTY.reserved), [0, 1, 2]);
     }
 
     #[test]
