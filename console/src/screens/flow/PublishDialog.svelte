@@ -145,6 +145,9 @@
           {flow.activeVersion}{/if}. New executions run version {next}.
       {:else}
         The flow becomes active with version {next}. From then on, its schedule or its webhook starts it.
+        {#if flow.latestVersion > 0}
+          No version is active here, so this dialog cannot show what others have published. Check the whole graph.
+        {/if}
       {/if}
     </p>
   {/if}
