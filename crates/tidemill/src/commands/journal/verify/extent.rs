@@ -37,8 +37,10 @@ impl Extent {
                 problems.push(format!("partition {partition} has no intact file"));
             }
         }
-        if self.needs_beginnings && self.partitions.is_empty() {
-            let unknown = "the files cannot show whether a whole partition is missing: name all that you expect with --partitions";
+        // People mistake the list for the number of partitions.
+        let is_listed = |(partition, _): &(u32, History)| self.partitions.contains(partition);
+        if self.needs_beginnings && !histories.iter().all(is_listed) {
+            let unknown = "the files cannot show whether a whole partition is missing: list all that you expect, as in --partitions 0,1,2";
             notes.push(unknown.to_owned());
         }
         (problems, notes)
@@ -123,5 +125,10 @@ mod tests {
             named.check(&histories).0,
             ["partition 6 has no intact file"]
         );
+        let counted = Extent {
+            partitions: vec![5],
+            ..WHOLE
+        };
+        assert!(counted.check(&histories).1[0].contains("list all"));
     }
 }
