@@ -294,8 +294,11 @@ async fn loaded_file_that_hides_files_ends_when_the_disk_is_nearly_full() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn run_cannot_use_up_the_files_of_the_disk() {
-    let attack =
-        "    for number in range(51000): open(str(number), 'w').close()\n    time.sleep(1000)";
+    // Each file waits for the keeper. On a busy machine, a single thread could reach the time limit first.
+    let attack = "    def create(first):\n        \
+                      for number in range(first, 51000, 8): os.close(os.open(str(number), os.O_CREAT))\n    \
+                  for first in range(8): threading.Thread(target=create, args=(first,)).start()\n    \
+                  time.sleep(1000)";
     let reason = "more than 50000 files and folders";
     assert_ended(attack, "PYTHON_LIMIT", reason).await;
 }
