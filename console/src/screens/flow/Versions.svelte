@@ -51,8 +51,8 @@
       ? (await flows.getFlowVersion({ flow: reference(flow), version }, { signal })).version
       : undefined
   }
-  /** A deployment replaces the active version, so the versions between the two must not hide their changes. */
-  const base = $derived(flow.activeVersion > 0 && flow.activeVersion !== chosen ? flow.activeVersion : chosen - 1)
+  /** Versions between the active one and a newer one must not hide their changes. An older one shows its own. */
+  const base = $derived(flow.activeVersion > 0 && flow.activeVersion < chosen ? flow.activeVersion : chosen - 1)
   const shown = load(
     async (signal) => {
       const number = chosen
@@ -131,10 +131,7 @@
             <Segments
               label="What to show"
               options={[
-                {
-                  value: 'changes',
-                  label: found.changes ? `Changes ${base < chosen ? 'since' : 'from'} ${base}` : 'Changes',
-                },
+                { value: 'changes', label: found.changes ? `Changes since ${base}` : 'Changes' },
                 { value: 'text', label: 'Document' },
               ]}
               bind:value={view}
