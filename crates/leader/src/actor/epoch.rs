@@ -12,7 +12,9 @@ use tidemill_rows::Epoch;
 use tidemill_types::{
     Timestamp,
     level::Feature,
-    limits::{COMMANDS_PER_TURN_MAX, MAILBOX_COMMANDS_MAX, WITHOUT_BATCH_MS_MAX},
+    limits::{
+        CLOCK_JUMP_MS_MAX, COMMANDS_PER_TURN_MAX, MAILBOX_COMMANDS_MAX, WITHOUT_BATCH_MS_MAX,
+    },
 };
 use tokio::{sync::oneshot, time::Instant};
 
@@ -28,12 +30,12 @@ use super::{
     supervised::{Sequences, Supervised, digest},
 };
 
-/// Timers are checked at least this often, because the clock may jump.
+/// A leader takes a turn at least this often, also without timers, because the clock may jump.
 const TIMER_CHECK: Duration = Duration::from_secs(1);
 const LEVEL_CHECK: Duration = Duration::from_secs(1);
 const WITHOUT_BATCH_MAX: Duration = Duration::from_millis(WITHOUT_BATCH_MS_MAX);
-/// An idle leader that could not record its time tries again after this pause.
-const RECORD_RETRY: Duration = Duration::from_secs(60);
+/// An idle leader records its time this often while the node's time is behind.
+const RECORD_WHILE_BEHIND: Duration = Duration::from_secs(5);
 /// After this time, a turn decides no further commands. A longer turn is reported to the decider. Most turns take less
 /// than 1 ms.
 pub(super) const BUSY: Duration = Duration::from_millis(20);
@@ -62,14 +64,20 @@ pub(super) struct EpochRun<'a, D: Supervised> {
     one_item_until: Option<Instant>,
     /// When to look whether the level of the cluster has risen.
     level_due: Instant,
-    /// When to record the time, unless a batch is proposed before. A new epoch waits the full time too, however old the last
-    /// batch is: its node may have started with a wrong clock, which should be corrected before an idle partition stores it.
-    record_due: Instant,
+    /// When the last batch was proposed. A new epoch counts from its beginning, however old the last batch is: its node may
+    /// have started with a wrong clock, which should be corrected before an idle partition stores it.
+    recorded_at: Instant,
+    /// The time of the last batch, if this epoch has begun long after it and has proposed nothing yet. That gap is an outage,
+    /// or the error of a clock that is ahead.
+    before_gap: Option<Timestamp>,
 }
 
 impl<'a, D: Supervised> EpochRun<'a, D> {
     pub(super) fn new(actor: &'a mut Actor<D>, epoch: Epoch, decider: D, rows: SharedRows) -> Self {
         let now = Instant::now();
+        let (last, node_time) = (decider.now(), (actor.options.clock)());
+        let has_gap =
+            last != Timestamp::default() && node_time.millis_since(last) > WITHOUT_BATCH_MS_MAX;
         Self {
             gauges: LeaderGauges::new(&actor.counts),
             begun: now,
@@ -80,7 +88,7 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
                 queue: CommandQueue::default(),
                 rests: Rests::new(now),
                 batch_size: BatchSize::new(now),
-                sequences: Sequences::new((actor.options.clock)()),
+                sequences: Sequences::new(node_time),
                 stopping: false,
                 turn_begun: now,
                 thread_time_before: Duration::ZERO,
@@ -91,7 +99,8 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
             incoming: Vec::with_capacity(COMMANDS_PER_TURN_MAX),
             ends_with: None,
             level_due: now,
-            record_due: now + WITHOUT_BATCH_MAX,
+            recorded_at: now,
+            before_gap: has_gap.then_some(last),
         }
     }
 
@@ -222,15 +231,29 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
         let backlog = self.proposer.decider.backlog();
         self.gauges.show(backlog, now, node_time);
         let seq = self.proposer.seq;
-        // A time that is ahead of the node's may be wrong. A full disk would reject the batch, which ends the epoch.
-        if begun >= self.record_due && turn.may_tick && now <= node_time && !is_near_reserve {
+        // A full disk would reject the batch, which ends the epoch.
+        if self.must_record(begun, now, node_time) && turn.may_tick && !is_near_reserve {
             self.proposer.record_time(now, &mut self.io)?;
         }
         self.proposer.propose(&mut self.io)?;
         if self.proposer.seq != seq {
-            self.record_due = begun + WITHOUT_BATCH_MAX;
+            (self.recorded_at, self.before_gap) = (begun, None);
         }
         Ok(())
+    }
+
+    /// Returns whether an idle leader must record the partition's time `now`.
+    ///
+    /// The next leader continues from the last batch or from its node's time, whichever is later. So while the node's time is
+    /// behind, only frequent batches keep a change of leader from turning the time back.
+    fn must_record(&self, begun: Instant, now: Timestamp, node_time: Timestamp) -> bool {
+        let idle = begun - self.recorded_at;
+        if now.millis_since(node_time) <= CLOCK_JUMP_MS_MAX {
+            return idle >= WITHOUT_BATCH_MAX;
+        }
+        // A clock that goes back into the gap may have been corrected. Then the partition's time is the wrong one.
+        let may_be_corrected = self.before_gap.is_some_and(|last| node_time >= last);
+        idle >= RECORD_WHILE_BEHIND && !may_be_corrected
     }
 
     /// Sets the partition's time back to the node's time, and ends the epoch after that: everything in the decider's memory
@@ -267,8 +290,7 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
         let due = can_decide.then(|| {
             let rested = self.io.rests.next_end();
             let rested = rested.map(|end| end.saturating_duration_since(Instant::now()));
-            let record = self.record_due.saturating_duration_since(Instant::now());
-            let waits = [self.until_due(), rested, Some(record.max(RECORD_RETRY))];
+            let waits = [self.until_due(), rested, Some(TIMER_CHECK)];
             waits.into_iter().flatten().min()
         });
         // Only the disk keeps a batch back while nothing is in flight, and no event reports the end of that wait.
@@ -338,7 +360,7 @@ impl<'a, D: Supervised> EpochRun<'a, D> {
         let now = self.proposer.clock.now(self.begun.elapsed());
         let due = self.proposer.decider.next_due()?;
         let micros = u64::try_from(due.0.saturating_sub(now.0)).unwrap_or(0);
-        let mut wait = Duration::from_micros(micros).min(TIMER_CHECK);
+        let mut wait = Duration::from_micros(micros);
         if let Some(after) = self.io.actor.ticks_after {
             wait = wait.max(after.saturating_duration_since(Instant::now()));
         }

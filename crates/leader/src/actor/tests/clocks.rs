@@ -8,8 +8,8 @@ use super::*;
 /// Lets the time pass after which an idle leader records its time, on the node's clock and on the steady one.
 async fn pass_idle_time(fixture: &Fixture) {
     let idle = Duration::from_millis(WITHOUT_BATCH_MS_MAX);
-    fixture.advance(idle);
-    tokio::time::sleep(idle + Duration::from_millis(100)).await; // the paused clock passes this time
+    fixture.run_clock();
+    tokio::time::sleep(idle + Duration::from_secs(2)).await; // the paused clock passes this time
 }
 
 #[tokio::test(start_paused = true)]
@@ -41,8 +41,47 @@ async fn idle_leader_does_not_record_a_clock_that_was_ahead_at_its_start() {
     // The leader takes a turn with the wrong time, but changes nothing.
     assert!(fixture.handle.ask(Add::one("reject")).await.is_err());
     fixture.set_back(wrong);
+    // Otherwise the leader would set the time back, which needs a batch too.
+    fixture.log.clock_may_be_behind.store(true, SeqCst);
     pass_idle_time(&fixture).await;
     assert_eq!(fixture.log.proposed(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn next_leader_continues_the_time_of_an_idle_one_while_the_clock_is_behind() {
+    let minutes = |count: u64| Duration::from_secs(60 * count);
+    // The first number is the outage between the last batch and the idle leader. `None` stands for a new partition.
+    for (outage, behind) in [(Some(0), 30), (Some(0), 900), (Some(600), 900), (None, 30)] {
+        let fixture = Fixture::leader();
+        fixture.advance(minutes(1_000));
+        if let Some(outage) = outage {
+            assert_eq!(fixture.handle.ask(Add::one("a")).await, Ok(1));
+            fixture.advance(minutes(outage));
+            fixture.log.lead(false, None);
+            settled(|| fixture.epochs_ended() == 1).await;
+            fixture.log.lead(true, None);
+        }
+        fixture.run_clock();
+        tokio::time::sleep(minutes(60)).await; // the paused clock passes an idle hour
+        fixture.set_back(minutes(behind));
+        tokio::time::sleep(minutes(1)).await; // the partition's time loses 6 seconds
+        let ended = fixture.epochs_ended();
+        fixture.log.lead(false, None);
+        settled(|| fixture.epochs_ended() > ended).await;
+        fixture.log.lead(true, None);
+        assert_eq!(fixture.handle.ask(Add::one("b")).await, Ok(1));
+        let true_time =
+            Timestamp::from_millis(1_000).plus_millis((1_000 + outage.unwrap_or(0) + 61) * 60_000);
+        let lost_ms = true_time.millis_since(fixture.log.time());
+        assert!(lost_ms <= 15_000, "{outage:?}, {behind}: {lost_ms}");
+
+        // After the correction, the leader is quiet again.
+        fixture.advance(minutes(behind));
+        tokio::time::sleep(Duration::from_secs(2)).await; // the leader takes a turn
+        let proposed = fixture.log.proposed();
+        tokio::time::sleep(minutes(10)).await; // the paused clock passes this time
+        assert_eq!(fixture.log.proposed(), proposed);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -207,8 +207,10 @@ impl Decider for Counters {
             return Err(Damage::Missing("a row".into()));
         }
         self.time = self.time.max(now);
-        self.due = None;
-        self.state.ticks.fetch_add(1, SeqCst);
+        // A leader that records its time ticks too, although nothing is due.
+        if self.due.take_if(|due| *due <= now).is_some() {
+            self.state.ticks.fetch_add(1, SeqCst);
+        }
         Ok(())
     }
 

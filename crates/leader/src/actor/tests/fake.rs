@@ -3,7 +3,7 @@
 use std::{
     collections::VecDeque,
     sync::{
-        Mutex, RwLock,
+        Mutex, OnceLock, RwLock,
         atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering::SeqCst},
     },
     time::Duration,
@@ -17,7 +17,7 @@ use tidemill_rows::{
     key::{self, Table},
 };
 use tidemill_types::Timestamp;
-use tokio::sync::Notify;
+use tokio::{sync::Notify, time::Instant};
 
 use super::{
     super::*,
@@ -164,6 +164,11 @@ impl FakeLog {
 
     pub(super) fn proposed(&self) -> usize {
         self.proposed.load(SeqCst)
+    }
+
+    /// Returns the time of the last batch.
+    pub(super) fn time(&self) -> Timestamp {
+        self.fence.lock().expect("not poisoned").time
     }
 
     pub(super) fn barriers(&self) -> usize {
@@ -366,6 +371,7 @@ pub(super) struct Fixture {
     pub(super) task: Option<JoinHandle<()>>,
     sink: Arc<Sink>,
     time: Arc<AtomicI64>,
+    clock_runs_since: Arc<OnceLock<Instant>>,
 }
 
 impl Fixture {
@@ -408,12 +414,17 @@ impl Fixture {
         let disk = Arc::<DiskSpace>::default();
         let stop = CancellationToken::new();
         let time = Arc::new(AtomicI64::new(1_000_000));
-        let clock = Arc::clone(&time);
+        let clock_runs_since = Arc::<OnceLock<Instant>>::default();
+        let (base, since) = (Arc::clone(&time), Arc::clone(&clock_runs_since));
+        let clock = move || {
+            let passed = since.get().map_or(Duration::ZERO, Instant::elapsed);
+            Timestamp(base.load(SeqCst) + passed.as_micros() as i64)
+        };
         let options = ActorOptions {
             config: Arc::clone(&state),
             sink: Arc::clone(&sink) as Arc<dyn EffectSink<String>>,
             metrics: Arc::clone(&metrics),
-            clock: Arc::new(move || Timestamp(clock.load(SeqCst))),
+            clock: Arc::new(clock),
             disk: Arc::clone(&disk),
             stop: stop.clone(),
         };
@@ -432,6 +443,7 @@ impl Fixture {
             task: Some(task),
             sink,
             time,
+            clock_runs_since,
         }
     }
 
@@ -454,6 +466,11 @@ impl Fixture {
 
     pub(super) fn epochs_ended(&self) -> usize {
         self.sink.ended.load(SeqCst)
+    }
+
+    /// Lets the node's time run with Tokio's clock from now on. Until then, it stands still.
+    pub(super) fn run_clock(&self) {
+        self.clock_runs_since.get_or_init(Instant::now);
     }
 
     pub(super) fn advance(&self, by: Duration) {
