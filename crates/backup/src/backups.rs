@@ -36,7 +36,7 @@ pub struct Backups {
 pub struct Found {
     /// Name of the backup.
     pub name: String,
-    /// The backup, or why its manifest cannot be read.
+    /// The backup, or why it cannot be used.
     pub backup: Result<Backup, BackupError>,
 }
 
@@ -103,6 +103,25 @@ impl Backups {
             found.push(Found { name, backup });
         }
         Ok(found)
+    }
+
+    /// Returns the same as [`Self::list`], but a backup counts as damaged if one of its files is absent or has another length.
+    /// Does not read these files.
+    ///
+    /// # Errors
+    /// [`BackupError::Storage`] if the place or the newest manifest cannot be read.
+    pub async fn list_checked(&self) -> Result<Vec<Found>, BackupError> {
+        // The manifests come first. Otherwise, a backup that ends in between would seem to lack its files.
+        let mut all = self.list().await?;
+        let stored = Listing::of(&self.storage, &FILES).await?;
+        for found in &mut all {
+            let backup = found.backup.as_ref().ok();
+            if let Some(place) = backup.and_then(|backup| stored.missing(backup)) {
+                let why = format!("{place} is missing or has another length");
+                found.backup = Err(BackupError::Damaged(why));
+            }
+        }
+        Ok(all)
     }
 
     /// Returns the names of all backups, newest first.

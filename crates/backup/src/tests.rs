@@ -180,8 +180,12 @@ async fn changed_byte_is_found_in_every_file() {
         } else {
             let verified = backups.verify(&backup).await;
             assert!(matches!(verified, Err(BackupError::Damaged(_))));
+            let listed = backups.list_checked().await.expect("a list");
+            let is_shown = matches!(&listed[0].backup, Err(BackupError::Damaged(why)) if why.starts_with(&stored.name));
+            assert!(is_shown, "{}: {listed:?}", stored.name);
         }
         std::fs::write(&path, whole).expect("written");
+        assert_eq!(backups.list_checked().await, backups.list().await);
     }
     assert_eq!(backups.verify(&backup).await, Ok(()));
 }

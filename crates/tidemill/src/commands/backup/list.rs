@@ -20,7 +20,7 @@ pub struct List {
 
 impl List {
     pub async fn run(self, context: &Context) -> Result<(), Failure> {
-        let found = self.location.open()?.list().await?;
+        let found = self.location.open()?.list_checked().await?;
         context.output.either(
             || found.iter().map(value).collect(),
             || {
