@@ -101,11 +101,21 @@ impl Chosen {
 fn newest(mut all: Vec<Stored>, cluster: Option<&str>, now: Timestamp) -> Result<Stored, Failure> {
     let clusters: BTreeSet<String> = all.iter().map(|backup| backup.cluster.clone()).collect();
     all.retain(|backup| cluster.map_or(clusters.len() == 1, |name| name == backup.cluster));
+    // A date in the future is wrong if a backup with a plausible date continues that backup.
+    let is_future = |backup: &Stored| backup.taken_at > now.plus_millis(AHEAD_MS_MAX);
+    while let Some(first) = all.first()
+        && is_future(first)
+        && all
+            .iter()
+            .any(|other| !is_future(other) && continues(other, first))
+    {
+        all.remove(0);
+    }
     let Some(newest) = all.first() else {
         let text = format!("the location has backups of the clusters {clusters:?}");
         return Err(Failure::usage(text).hint("choose one of them with --of-cluster"));
     };
-    if newest.taken_at > now.plus_millis(AHEAD_MS_MAX) {
+    if is_future(newest) {
         let text = format!(
             "the backup {} is dated in the future, so it may not be the newest",
             newest.name
@@ -118,6 +128,11 @@ fn newest(mut all: Vec<Stored>, cluster: Option<&str>, now: Timestamp) -> Result
         return Err(Failure::usage(text).hint(hint));
     }
     Ok(newest.clone())
+}
+
+/// Returns whether the journals show that `later` was made after `earlier`, whatever their dates are.
+fn continues(later: &Stored, earlier: &Stored) -> bool {
+    later.fork == earlier.fork && later.may_follow(earlier) && later.records() > earlier.records()
 }
 
 /// Returns a warning if the newest backup cannot be a successor of all others with its cluster's name.
@@ -143,7 +158,7 @@ fn other_history(newest: &Stored, all: &[Stored]) -> Option<String> {
     let ahead = namesakes.find(|other| other.records() > newest.records())?;
     Some(format!(
         "the newest backup, {}, has {} journal records, but {} has {}: the cluster was created again, was restored \
-         from an earlier backup, or shares its name with another one",
+         from an earlier backup, shares its name with another one, or has made a backup with a wrong clock",
         newest.name,
         newest.records(),
         ahead.name,
@@ -262,6 +277,31 @@ mod tests {
         assert_eq!(forked([(5, Some(5)), (4, None), (3, None)]), None);
         assert_eq!(forked([(5, Some(3)), (4, None), (3, Some(3))]), None);
         assert!(forked([(5, Some(4)), (4, Some(4)), (3, None)]).is_some());
+    }
+
+    #[test]
+    fn backup_from_the_future_is_passed_over_once_another_one_continues_it() {
+        let day = |day: i64| Timestamp(day * 86_400_000_000);
+        let backup = |date, seq| Stored {
+            name: format!("day-{date}"),
+            taken_at: day(date),
+            partitions: vec![tidemill_backup::PartitionCopy {
+                seq,
+                ..Default::default()
+            }],
+            ..Stored::default()
+        };
+        let chosen = |real: Stored| {
+            let all = vec![backup(901, 21), backup(900, 20), real, backup(3, 10)];
+            Some(newest(all, None, day(5)).ok()?.name)
+        };
+        assert_eq!(chosen(backup(5, 30)).as_deref(), Some("day-5"));
+        assert_eq!(chosen(backup(5, 15)), None);
+        let forked = Stored {
+            fork: Some(day(4)),
+            ..backup(5, 30)
+        };
+        assert_eq!(chosen(forked), None);
     }
 
     #[test]
