@@ -25,6 +25,9 @@ use crate::{
     write_buffer::{Damage, Rows},
 };
 
+/// Stands for a co-starter that is not known or no longer exists. No account has this name, so it owns no private flow.
+pub(super) const UNKNOWN_ACCOUNT: &str = "";
+
 impl Catalog {
     /// Returns whether a resource is an alert that would see more private flows if it acted for the caller.
     pub(super) fn alert_would_see_more(
@@ -129,7 +132,7 @@ impl Catalog {
                 || names.is_subset(&self.called_names(trusted.flow, trusted.version, rows)?));
         let co_starters = match is_known {
             true => self.other_starters(scope, trusted, rows)?,
-            false => vec![String::new()],
+            false => vec![UNKNOWN_ACCOUNT.to_owned()],
         };
         let mut objection = None;
         for name in names {
@@ -154,8 +157,8 @@ impl Catalog {
         })
     }
 
-    /// Returns the starter and the co-starters of a deployment, except for the caller. Returns only an empty name if no
-    /// private flow can belong to all of them and to the caller.
+    /// Returns the starter and the co-starters of a deployment, except for the caller. Returns only [`UNKNOWN_ACCOUNT`]
+    /// if no private flow can belong to all of them and to the caller.
     fn other_starters(
         &self,
         scope: &Scope,
@@ -166,12 +169,12 @@ impl Catalog {
         accounts.push(row.started_by.to_string());
         for account in &accounts {
             if !self.exists_since(scope.tenant, account, row.updated_at, rows)? {
-                return Ok(vec![String::new()]);
+                return Ok(vec![UNKNOWN_ACCOUNT.to_owned()]);
             }
         }
         accounts.retain(|account| account.as_str() != &*scope.actor);
         if accounts.len() >= FLOW_OWNERS_MAX {
-            return Ok(vec![String::new()]);
+            return Ok(vec![UNKNOWN_ACCOUNT.to_owned()]);
         }
         Ok(accounts)
     }

@@ -17,7 +17,10 @@ use tidemill_rows::{
 };
 use tidemill_types::{FlowId, Scope, limits::LATE_STARTS_PER_TURN_MAX};
 
-use super::{Catalog, FlowIn, SYSTEM, deploy::note_active, fingerprint, publish::parse_draft};
+use super::{
+    Catalog, FlowIn, SYSTEM, acting::UNKNOWN_ACCOUNT, deploy::note_active, fingerprint,
+    publish::parse_draft,
+};
 use crate::{
     DecideError, Decider as _, Rejection,
     command::{CatalogEffect, CatalogReply},
@@ -72,7 +75,7 @@ impl Catalog {
     }
 
     /// Starts a version of a flow that the caller sees.
-    pub(super) fn start_version(
+    fn start_version(
         &mut self,
         scope: &Scope,
         found: &FlowIn,
@@ -193,7 +196,7 @@ impl Catalog {
         }
         for account in &mut row.co_starters {
             if !self.exists_since(row.tenant, account, row.updated_at, rows)? {
-                account.clear();
+                UNKNOWN_ACCOUNT.clone_into(account);
             }
         }
         let deadline = self.writes.now().plus_millis(self.config.start_deadline_ms);

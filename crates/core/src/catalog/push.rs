@@ -140,22 +140,10 @@ impl Catalog {
             environment,
         };
         let mut flow = found.deployment_id().unwrap_or(id);
-        let co_starters = if request.no_start {
-            Vec::new()
-        } else {
-            require_in(scope, CONTROL, &found.environment)?;
-            self.co_starters_of_push(scope, &found, version, rows)?
-        };
         // A start also changes memory that cannot be taken back, so it is the last part.
-        if !(request.no_start || request.check_only) {
-            let wish = Wish {
-                version,
-                without_workers: false,
-                co_starters,
-            };
-            flow = self
-                .start_version(scope, &found, wish, request_id, rows)?
-                .flow;
+        if !request.no_start {
+            let started = self.start_pushed(scope, &found, version, request, rows)?;
+            flow = started.unwrap_or(flow);
         }
         Ok(CatalogReply {
             flow,
@@ -219,27 +207,41 @@ impl Catalog {
         Err(Rejection::invalid("flow", reason).into())
     }
 
-    /// Returns the accounts that limit the calls of a pushed version, and rejects a push whose calls need more rights. To keep
-    /// only the earlier account instead would lend that account's private flows to the pushed code.
-    fn co_starters_of_push(
-        &self,
+    /// Starts a pushed version, and returns the id of its deployment if that has changed. Rejects a push whose calls need more
+    /// rights. To keep only the earlier account instead would lend that account's private flows to the pushed code.
+    fn start_pushed(
+        &mut self,
         scope: &Scope,
         found: &FlowIn,
         version: u32,
+        request: &PushCodeRequest,
         rows: &dyn Rows,
-    ) -> Result<Vec<String>, DecideError> {
+    ) -> Result<Option<FlowId>, DecideError> {
+        require_in(scope, CONTROL, &found.environment)?;
         let (id, deployment) = self.deployment_or_new(found, rows)?;
         let carried = self.carry_over(scope, version, &deployment, rows)?;
-        if let Some(call) = carried.objection
-            && self.check_start(scope, found, id, &deployment, version, rows)?
-        {
+        // A check that passes this point has an objection, so it never reaches the start.
+        if request.check_only && carried.objection.is_none() {
+            return Ok(None);
+        }
+        if !self.check_start(scope, found, id, &deployment, version, rows)? {
+            return Ok(None);
+        }
+        if let Some(call) = carried.objection {
             let reason = format!(
                 "{call}: push with --no-start, check the version with `tidemill flow get --document --flow-version N`, and start it \
                  with `tidemill flow start --flow-version N`"
             );
             return Err(Rejection::invalid("flow", reason).into());
         }
-        Ok(carried.co_starters)
+        let wish = Wish {
+            version,
+            without_workers: false,
+            co_starters: carried.co_starters,
+        };
+        self.add_deployment(scope, found, id, &request.request_id);
+        self.begin_start(scope, id, deployment, wish, &request.request_id, rows)?;
+        Ok(Some(id))
     }
 
     /// Creates a flow that runs only this code.

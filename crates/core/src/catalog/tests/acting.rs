@@ -6,6 +6,7 @@ use tidemill_api::v1::{
 };
 
 use super::*;
+use crate::catalog::acting::UNKNOWN_ACCOUNT;
 
 fn user(name: &str) -> Scope {
     Scope {
@@ -14,7 +15,27 @@ fn user(name: &str) -> Scope {
     }
 }
 
+/// Returns a wish for [`Bench::deploy_orders_as`]. `environment` is empty or begins with `@`.
+fn start(environment: &str, version: u32) -> DeployFlowRequest {
+    DeployFlowRequest {
+        flow: environment.into(),
+        version,
+        ..DeployFlowRequest::default()
+    }
+}
+
 impl Bench {
+    /// Creates the environment `staging` and two versions of `orders`. Only the second one calls `payroll`.
+    fn with_call_in_version_2() -> Self {
+        let mut bench = Self::with_users();
+        let staging = bench.store("staging", Environment::default());
+        staging.expect("created");
+        bench.apply(DOCUMENT);
+        bench.publish().expect("published");
+        bench.plant_call();
+        bench
+    }
+
     fn add_private_flow(&mut self, name: &str, owner: &str) {
         let (scope, document) = (user(owner), DOCUMENT.replace("orders", name));
         self.apply_for(&scope, &document, None, &[&scope.actor])
@@ -151,18 +172,8 @@ fn colleagues_push_in_turn_if_both_see_the_called_flow() {
 
 #[test]
 fn promotion_and_rollback_do_not_lend_private_flows_to_a_planted_call() {
-    let mut bench = Bench::with_users();
-    let staging = bench.store("staging", Environment::default());
-    staging.expect("created");
+    let mut bench = Bench::with_call_in_version_2();
     bench.add_private_flow("payroll", "ada");
-    bench.apply(DOCUMENT);
-    bench.publish().expect("published");
-    bench.plant_call();
-    let start = |environment: &str, version: u32| DeployFlowRequest {
-        flow: environment.into(),
-        version,
-        ..DeployFlowRequest::default()
-    };
     let promote = DeployFlowRequest {
         from: "staging".into(),
         force: true,
@@ -235,18 +246,8 @@ fn push_keeps_the_earlier_starter_of_a_call_whose_flow_is_still_public() {
 
 #[test]
 fn promotion_rollback_and_failed_start_keep_the_earlier_starters() {
-    let mut bench = Bench::with_users();
-    let staging = bench.store("staging", Environment::default());
-    staging.expect("created");
+    let mut bench = Bench::with_call_in_version_2();
     bench.apply(&DOCUMENT.replace("orders", "payroll"));
-    bench.apply(DOCUMENT);
-    bench.publish().expect("published");
-    bench.plant_call();
-    let start = |environment: &str, version: u32| DeployFlowRequest {
-        flow: environment.into(),
-        version,
-        ..DeployFlowRequest::default()
-    };
     let in_staging = start("@staging", 2);
     bench.deploy_orders_as("bob", &in_staging).expect("started");
     let promote = DeployFlowRequest {
@@ -277,7 +278,11 @@ fn promotion_rollback_and_failed_start_keep_the_earlier_starters() {
         ..DeployFlowRequest::default()
     };
     bench.deploy_orders_as("ada", &back).expect("taken back");
-    assert_eq!(bench.deployment().co_starters, [""], "no history names him");
+    assert_eq!(
+        bench.deployment().co_starters,
+        [UNKNOWN_ACCOUNT],
+        "no history names him"
+    );
 }
 
 #[test]
