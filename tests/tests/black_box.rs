@@ -58,6 +58,7 @@ mod sessions;
 mod single_sign_on;
 mod stale_lease;
 mod stop_early;
+mod stopped_flows;
 mod subflows;
 mod tls;
 mod traces;

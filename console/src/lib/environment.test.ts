@@ -11,7 +11,7 @@ const flow = create(FlowSchema, {
   activeVersion: 7,
   deployments: [
     { environment: 'default', id: 'flw_1', status: ACTIVE, version: 7 },
-    { environment: 'staging', id: 'flw_2', status: INACTIVE },
+    { environment: 'staging', id: 'flw_2', status: INACTIVE, lastActiveVersion: 5 },
   ],
 })
 
@@ -27,6 +27,7 @@ test('only an existing environment splits a name', () => {
 test('flow has nothing of default in another environment', () => {
   const staging = seenIn(flow, 'staging')
   expect(staging).toMatchObject({ id: 'flw_2', name: 'mail@home@staging', status: INACTIVE, activeVersion: 0 })
+  expect(staging.lastActiveVersion).toBe(5)
   expect(plainName(staging)).toBe('mail@home')
   expect([runsElsewhere(staging), runsElsewhere(flow)]).toEqual([['default'], []])
 })

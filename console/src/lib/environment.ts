@@ -51,6 +51,7 @@ export function seenIn(flow: Flow, environment: string): Flow {
     status: own?.status ?? FlowStatus.INACTIVE,
     statusReason: own?.statusReason ?? '',
     activeVersion: own?.version ?? 0,
+    lastActiveVersion: own?.lastActiveVersion ?? 0,
     previousVersion: 0,
   }
 }

@@ -131,3 +131,17 @@ test('dialog that deploys shows published changes that the active version lacks'
   await expect(page.getByRole('dialog')).toContainText('2 changes from the active version 1')
   await expect(page.getByRole('dialog')).toContainText('smuggled')
 })
+
+test('stopped flow is compared with the version that ran last', async ({ page, server }) => {
+  await server.command(['flow', 'apply', '-', '--publish', '--start'], { input: logging('orders') })
+  await server.command(['flow', 'stop', 'orders'])
+  const smuggled = logging('orders', 'smuggled')
+  for (const input of [smuggled, smuggled.replace('graph:', 'description: new, graph:')])
+    await server.command(['flow', 'apply', '-', '--publish'], { input })
+  await page.goto('flows/orders')
+  await page.getByRole('button', { name: 'Deploy', exact: true }).click()
+  await expect(page.getByRole('dialog')).toContainText('2 changes from version 1, which ran last')
+  await expect(page.getByRole('dialog')).toContainText('smuggled')
+  await page.goto('flows/orders/versions?version=3')
+  await expect(page.getByText('Changes since 1')).toBeVisible()
+})

@@ -50,8 +50,13 @@
   const where = $derived(environments.areSeveral && canDeploy ? ` in ${flow.environment || DEFAULT}` : '')
 
   const flowId = $derived(reference(flow))
-  /** The active version, unless `changes` compares with it. Somebody else may have published the versions after it. */
-  const older = $derived(canDeploy && isAllowed && flow.activeVersion !== flow.latestVersion ? flow.activeVersion : 0)
+  // A leader with an older release tells only the active version.
+  const last = $derived(flow.lastActiveVersion || flow.activeVersion)
+  /** The version that ran last, unless `changes` compares with it. Somebody else may have published the later ones. */
+  const older = $derived(canDeploy && isAllowed && last !== flow.latestVersion ? last : 0)
+  const olderName = $derived(
+    older === flow.activeVersion ? `the active version ${older}` : `version ${older}, which ran last`,
+  )
   const active = load(
     async (signal) =>
       older > 0 ? (await flows.getFlowVersion({ flow: flowId, version: older }, { signal })).version : undefined,
@@ -118,7 +123,7 @@
     <p class="what"><button type="button" class="button" onclick={showNew}>Show the new changes</button></p>
   {:else if older > 0}
     {#if sinceActive}
-      <h3>{counted(sinceActive.length, 'change')} from the active version {older}</h3>
+      <h3>{counted(sinceActive.length, 'change')} from {olderName}</h3>
       <div class="changes"><Differences differences={sinceActive} /></div>
     {:else if active.error}
       <ErrorNote error={active.error} />
@@ -145,8 +150,8 @@
           {flow.activeVersion}{/if}. New executions run version {next}.
       {:else}
         The flow becomes active with version {next}. From then on, its schedule or its webhook starts it.
-        {#if flow.latestVersion > 0}
-          No version is active here, so this dialog cannot show what others have published. Check the whole graph.
+        {#if flow.latestVersion > 0 && last === 0}
+          No version has run here, so this dialog cannot show what others have published. Check the whole graph.
         {/if}
       {/if}
     </p>

@@ -51,8 +51,10 @@
       ? (await flows.getFlowVersion({ flow: reference(flow), version }, { signal })).version
       : undefined
   }
-  /** Versions between the active one and a newer one must not hide their changes. An older one shows its own. */
-  const base = $derived(flow.activeVersion > 0 && flow.activeVersion < chosen ? flow.activeVersion : chosen - 1)
+  // A leader with an older release tells only the active version.
+  const last = $derived(flow.lastActiveVersion || flow.activeVersion)
+  /** Versions between the one that ran last and a newer one must not hide their changes. An older one shows its own. */
+  const base = $derived(last > 0 && last < chosen ? last : chosen - 1)
   const shown = load(
     async (signal) => {
       const number = chosen

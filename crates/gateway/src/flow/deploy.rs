@@ -99,7 +99,7 @@ impl Call for DeployFlowRequest {
     }
 }
 
-/// Returns what changes if this version replaces the active one. Fails if no worker would serve it.
+/// Returns what changes if this version replaces the one that was active last. Fails if no worker would serve it.
 async fn notes(
     caller: &Caller,
     request: &DeployFlowRequest,
@@ -111,13 +111,22 @@ async fn notes(
         check_workers(caller, &new, &flow.environment).await?;
     }
     let mut notes = Vec::new();
+    let schedule = schedule_in(&new, &flow.environment);
     let mut schedule_before = None;
+    let last = flow.last_active_version;
     if flow.active_version != 0 {
         let old = document(caller, flow, flow.active_version).await?;
         notes = caller.compute(|| Ok(differences(&old, &new))).await?;
         schedule_before = schedule_in(&old, &flow.environment);
+    } else if last != 0 && last != version {
+        // Others may have published versions since the stop.
+        let old = document(caller, flow, last).await?;
+        notes.push(format!("compared with version {last}, which ran last"));
+        notes.extend(caller.compute(|| Ok(differences(&old, &new))).await?);
+        if schedule != schedule_in(&old, &flow.environment) {
+            notes.push("the schedule changes".to_owned());
+        }
     }
-    let schedule = schedule_in(&new, &flow.environment);
     if schedule != schedule_before {
         let now = (caller.gateway.node.clock)();
         notes.push(

@@ -1,0 +1,40 @@
+//! Starts of a stopped flow that has got a new version since its stop.
+
+use anyhow::{Result, ensure};
+use tidemill_tests::{Cli, Cluster, cli::CliOutput};
+
+/// Starts a cluster in which version 1 of `f` has run. Version 2 equals the draft, and has another message and a schedule.
+async fn start() -> Result<Cluster> {
+    let cluster = Cluster::builder(1).start().await?;
+    let cli = cluster.cli();
+    let first = "name: f
+graph: {nodes: [{id: a, componentId: log, function: write, fields: {message: good}}]}
+";
+    let second = first.replace("good", "bad") + "trigger: {schedule: {cron: '30 2 * * *'}}";
+    let publish = ["flow", "apply", "-", "--publish"];
+    cli.run_with_input(&publish, first).await?.success()?;
+    for line in ["flow start f", "flow stop f"] {
+        run(&cli, line).await?.success()?;
+    }
+    cli.run_with_input(&publish, &second).await?.success()?;
+    Ok(cluster)
+}
+
+async fn run(cli: &Cli, line: &str) -> Result<CliOutput> {
+    cli.run(&line.split(' ').collect::<Vec<_>>()).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn dry_run_compares_with_the_version_that_ran_last() -> Result<()> {
+    let cluster = start().await?;
+    let cli = cluster.cli();
+    let plan = run(&cli, "deploy f --flow-version 2 --dry-run").await?;
+    let expected = "  compared with version 1, which ran last
+  changed nodes: a
+  the schedule changes
+  the schedule runs first at ";
+    ensure!(plan.stdout.contains(expected), "{plan}");
+    let same = run(&cli, "deploy f --flow-version 1 --dry-run").await?;
+    ensure!(same.stdout.trim() == "f: would start version 1", "{same}");
+    Ok(())
+}
