@@ -71,19 +71,14 @@ async fn checked_newest(context: &Context, name: &str) -> Result<(String, u32), 
         flow: name.to_owned(),
     };
     let flow = context.send(request).await?.flow.unwrap_or_default();
-    let version = flow.latest_version;
-    if version == 0 {
-        // The server would take 0 for a version that somebody publishes meanwhile.
-        let message =
-            format!("{name} has no published version; publish it with `tidemill flow publish`");
-        return Err(Failure::failed("TM0113", message));
-    }
     let id = reference(&flow);
+    // 0 means the newest version. The server rejects the request if there is none.
     let request = GetFlowVersionRequest {
         flow: id.clone(),
-        version,
+        version: 0,
     };
     let newest = context.send(request).await?.version.unwrap_or_default();
+    let version = newest.version;
     if content(&newest.document).is_some_and(|newest| Some(newest) == content(&flow.document)) {
         return Ok((id, version));
     }
@@ -101,7 +96,9 @@ async fn checked_newest(context: &Context, name: &str) -> Result<(String, u32), 
 fn reference(flow: &Flow) -> String {
     let mut deployments = flow.deployments.iter();
     match deployments.find(|each| each.environment == environment::shown("")) {
-        Some(default) if flow.id.is_empty() => format!("{}@{}", default.id, flow.environment),
+        Some(default) if flow.id.is_empty() => {
+            environment::qualified(&default.id, &flow.environment)
+        }
         None if flow.id.is_empty() => flow.name.clone(),
         _ => flow.id.clone(),
     }
