@@ -38,3 +38,24 @@ async fn dry_run_compares_with_the_version_that_ran_last() -> Result<()> {
     ensure!(same.stdout.trim() == "f: would start version 1", "{same}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn start_needs_a_version_if_the_newest_one_did_not_run_last() -> Result<()> {
+    let cluster = start().await?;
+    let cli = cluster.cli();
+    let rejected = run(&cli, "flow start f").await?;
+    ensure!(rejected.code == 1, "{rejected}");
+    for option in ["--flow-version 1", "--flow-version 2"] {
+        ensure!(rejected.stderr.contains(option), "{rejected}");
+    }
+    ensure!(cli.json(&["flow", "get", "f"]).await?["active_version"] == 0);
+    for line in [
+        "flow start f --flow-version 2",
+        "flow stop f",
+        "flow start f",
+    ] {
+        run(&cli, line).await?.success()?;
+    }
+    ensure!(cli.json(&["flow", "get", "f"]).await?["active_version"] == 2);
+    Ok(())
+}

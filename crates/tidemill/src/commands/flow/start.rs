@@ -79,6 +79,7 @@ async fn checked_newest(context: &Context, name: &str) -> Result<(String, u32), 
     };
     let newest = context.send(request).await?.version.unwrap_or_default();
     let version = newest.version;
+    check_resumed(&flow, &id, version)?;
     if content(&newest.document).is_some_and(|newest| Some(newest) == content(&flow.document)) {
         return Ok((id, version));
     }
@@ -89,6 +90,25 @@ async fn checked_newest(context: &Context, name: &str) -> Result<(String, u32), 
         "Check it with `tidemill flow get {id} --document --flow-version {version}`, and start it with \
          `tidemill flow start {id} --flow-version {version}`. To run the draft, publish it, and start the printed version \
          with --flow-version."
+    )))
+}
+
+/// Rejects the start of a stopped flow with another version than the one that ran last. The caller may want to resume the flow,
+/// or to run the newest version, and either guess could start the wrong graph.
+fn check_resumed(flow: &Flow, id: &str, newest: u32) -> Result<(), Failure> {
+    let last = flow.last_active_version;
+    let is_stopped = matches!(flow.status(), FlowStatus::Inactive | FlowStatus::Stopping);
+    if !is_stopped || last == 0 || last == newest {
+        return Ok(());
+    }
+    let message = format!(
+        "version {last} of {} ran last, but version {newest} is the newest one, so nothing was started",
+        flow.name
+    );
+    Err(Failure::failed("NEWER_VERSION", message).hint(format!(
+        "Resume with `tidemill flow start {id} --flow-version {last}`. Or check the newest version with \
+         `tidemill flow get {id} --document --flow-version {newest}`, and start it with \
+         `tidemill flow start {id} --flow-version {newest}`."
     )))
 }
 
