@@ -76,6 +76,31 @@ test('version goes from staging to default, is taken back, and returns only if s
 test.describe('with a login', () => {
   test.use({ login: true })
 
+  test('Deploy on the page of a flow lends no private flows to the version of staging', async ({ page, server }) => {
+    const token = await server.command(['admin', 'create', 'ada', '--data-dir', server.folder])
+    const run = (args: string[], input?: string) =>
+      server.command(args, { input, variables: { TIDEMILL_TOKEN: token } })
+    await run(['apply', '-f', '-'], '{name: staging, environment: {}}')
+    await run(['apply', '-f', '-'], '{name: bob, user: {grants: [{role: developer}]}}')
+    // A missing flow counts like a private one.
+    const call = '{id: a, componentId: subflow, function: run, fields: {flow: payroll}}'
+    await run(['flow', 'apply', '-', '--publish'], `{name: orders, graph: {nodes: [${call}]}}`)
+    await run(['flow', 'start', 'orders@staging'])
+    await page.goto(await run(['user', 'invite', 'bob']))
+    for (const field of await page.locator('input[type="password"]').all()) await field.fill('correct horse battery')
+    await button(page, 'Set the password').click()
+    await expect(page.getByLabel('Environment', { exact: true })).toBeVisible()
+
+    const confirm = page.getByRole('dialog').getByRole('button', { name: 'Deploy', exact: true })
+    for (const path of ['flows/orders', 'flows/orders/versions?version=1']) {
+      await page.goto(path)
+      if (path.includes('versions')) await expect(page.getByText('This is the first version.')).toBeVisible()
+      await button(page, 'Deploy').last().click()
+      await confirm.click()
+      await expect(page.getByText('"payroll" with your rights').first()).toBeVisible()
+    }
+  })
+
   test('person with a grant for staging works there, and is offered nothing in default', async ({ page, server }) => {
     const token = await server.command(['admin', 'create', 'ada', '--data-dir', server.folder])
     const run = (args: string[], input?: string) =>

@@ -16,6 +16,7 @@
   import type { Draft } from './draft.svelte'
   import { hasOpenWebhook } from './open-webhook'
   import { Review } from './review.svelte'
+  import { startVersion } from './start-version'
 
   interface Props {
     flow: Flow
@@ -79,7 +80,9 @@
   const run = action(async (requestId, deploys: boolean, withoutWorkers: boolean) => {
     // A repeated request comes here too, and `flow` may have the version of somebody else by then.
     review.check()
-    const id = reference(flow)
+    // The page can show another flow by the time of the start.
+    const target = flow
+    const id = reference(target)
     let version = flow.latestVersion
     if (publishes) {
       // The server rejects this revision if it has a newer one that the page has not fetched yet.
@@ -93,7 +96,7 @@
       if (jsonDifferences(found.version?.document ?? '{}', seen).length > 0)
         throw new ApiError('rejected', `Version ${version} differs from the draft. Check it under Versions.`)
     }
-    if (deploys) await flows.startFlow({ flow: id, version, withoutWorkers, requestId: `${requestId}-start` })
+    if (deploys) await startVersion(target, version, `${requestId}-start`, withoutWorkers)
     announce(deploys ? `Version ${version} is active` : `Version ${version} is published`, { always: true })
     ondone()
   })

@@ -21,6 +21,7 @@
   import CodeEditor from './CodeEditor.svelte'
   import Differences from './Differences.svelte'
   import type { Draft } from './draft.svelte'
+  import { startVersion } from './start-version'
 
   interface Props {
     flow: Flow
@@ -72,7 +73,8 @@
   let view = $state<'changes' | 'text'>('changes')
 
   const deploy = action(async (requestId, version: number) => {
-    const id = reference(flow)
+    // The page can show another flow by the time of the answer.
+    const target = flow
     const question = {
       title: `Deploy version ${version}${environments.areSeveral ? ` to ${flow.environment || DEFAULT}` : ''}?`,
       text:
@@ -80,7 +82,7 @@
       verb: 'Deploy',
     }
     if (!(await ask(question))) return
-    await flows.startFlow({ flow: id, version, requestId })
+    await startVersion(target, version, requestId)
     announce(`Version ${version} is active`, { always: true })
     onchanged()
   })
