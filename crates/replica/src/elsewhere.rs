@@ -1,7 +1,7 @@
 //! Finds the leaders of partitions that have no working replica on this node, so that its clients and workers reach them.
 //!
-//! In a cluster with a plan, leaders announce themselves to all nodes. In others, only a node on which a partition has stopped
-//! needs this, so it asks.
+//! In a cluster with a plan, leaders announce themselves to all nodes. In others, only a node on which a partition has stopped,
+//! or whose disk hangs, needs this. So it asks.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -12,13 +12,13 @@ use tokio::time::timeout;
 
 use crate::{directory::Directory, handover::ask, seats::HEARD_LASTS, space::INTERVAL};
 
-/// Forgets silent leaders, and asks for those of stopped partitions. Runs until it is dropped.
+/// Forgets silent leaders, and asks for those that Raft cannot report. Runs until it is dropped.
 pub(crate) async fn follow(directory: Arc<Directory>) {
     let mut tick = directory.tasks().interval(INTERVAL);
     loop {
         tick.tick().await;
         directory.seats.forget_silent();
-        if directory.stopped_ids().is_empty() {
+        if directory.stopped_ids().is_empty() && !*directory.disk_hangs.borrow() {
             continue;
         }
         let directory = &directory;
@@ -76,6 +76,11 @@ pub(crate) fn hear(directory: &Directory, node: NodeId, terms: impl Iterator<Ite
 
 /// Returns whether Raft tells this node about the leader. Raft notices a lost one sooner.
 fn has_working_voter(directory: &Directory, id: PartitionId) -> bool {
+    // A replica follows a new leader only after it has stored its vote. The catalog must stay without a leader then, because
+    // the node accepts tokens as long as it knows one.
+    if *directory.disk_hangs.borrow() && !id.is_catalog() {
+        return false;
+    }
     let Some(group) = directory.get(id).filter(|group| group.fault().is_none()) else {
         return false;
     };

@@ -55,7 +55,10 @@ impl Handle for GetHeadsRequest {
         let mut behind = Vec::new();
         for ((partition, group), lag) in groups.into_iter().zip(lags) {
             heads.push(head_of(&group)?);
-            behind.extend(lag.map(|_| u32::from(partition.0)));
+            // A replica whose disk hangs may not know how much a new leader has committed.
+            if lag.is_some() || node.replica.disk_hangs() {
+                behind.push(u32::from(partition.0));
+            }
         }
         if !self.own_replicas {
             let others = try_join_all(absent.iter().map(|id| head_elsewhere(node, *id))).await?;

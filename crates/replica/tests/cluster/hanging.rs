@@ -113,6 +113,25 @@ async fn node_reports_its_disk_while_its_vote_in_the_catalog_waits_for_it() {
     stop(&mut nodes).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_with_a_hanging_disk_finds_the_next_leader() {
+    let (mut nodes, logs) = cluster_with_logs().await;
+    let at = leader(&nodes, GROUP).await;
+    let (release, released) = sync_channel::<()>(0);
+    logs[at].barrier(Box::new(move |_| released.recv().unwrap_or_default()));
+    let reported = nodes[at].replica().until_disk_hangs();
+    timeout(PATIENCE, reported).await.expect("hang is reported");
+
+    let mut known = nodes[at].replica().leadership(GROUP);
+    let found = known.wait_for(|now| now.leader.is_some() && !now.is_self);
+    let is_found = timeout(PATIENCE, found).await.is_ok_and(|now| now.is_ok());
+    assert!(is_found, "the node knows no other leader");
+
+    drop(release);
+    drop(logs);
+    stop(&mut nodes).await;
+}
+
 /// Proposes rows of this size until another node leads. Returns the backlog of the former leader.
 async fn backlog_at_the_transfer(row_bytes: usize) -> LogBacklog {
     let (mut nodes, logs) = cluster_with_logs().await;
