@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use futures::future::try_join_all;
 use serde_json::json;
+use tidemill_sdk::api::{ApplyResourceRequest, Connection, Resource, StartExecutionRequest};
 use tidemill_tests::{
-    Cluster, Load, Node,
+    Api, Cluster, Load, Node, Reaction,
     campaign::tools::{Switches, Tools},
-    http::Http,
+    http::{Http, metrics},
     within,
 };
 use tokio::task::JoinSet;
@@ -25,6 +26,12 @@ import os
 def workflow(_request, settings):
     return {"status_code": 200, "headers": {"X-Folder": os.getcwd()}, "body": b"ok"}
 "#;
+const CALLING: &str = "
+name: call
+graph:
+  nodes: [{id: call, componentId: http, function: request, connection: shop, fields: {path: /}}]
+  edges: []
+";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_continues_while_the_disk_of_its_leader_hangs() -> Result<()> {
@@ -41,15 +48,7 @@ async fn node_runs_no_code_while_its_disk_hangs() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let tools = Tools::build(folder.path())?;
     let disk = Switches::create(folder.path().join("1"))?;
-    let builder = Cluster::builder(3).settings("[python]\nenabled = true");
-    let mut cluster = builder.prepare()?;
-    cluster.node_mut(1).preload(&tools, &disk);
-    for node in &mut cluster.nodes {
-        node.launch()?;
-    }
-    for node in &mut cluster.nodes {
-        node.await_ready().await?;
-    }
+    let mut cluster = start("[python]\nenabled = true", &tools, &disk).await?;
     let client = cluster.client().await?;
     client.apply_and_start(&document()).await?;
     // The node notices the hang only if it has something to write. `Load::finish` would reject the other flow's executions.
@@ -81,6 +80,84 @@ async fn node_runs_no_code_while_its_disk_hangs() -> Result<()> {
     load.stop_starts().await?;
     cluster.verified_journal().await?;
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_sends_no_requests_while_its_disk_hangs() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let tools = Tools::build(folder.path())?;
+    let disk = Switches::create(folder.path().join("1"))?;
+    let cluster = start("", &tools, &disk).await?;
+    let api = Api::start(|_, _| Reaction::Late(Duration::from_millis(200), json!({}))).await?;
+    let connection = Connection {
+        base_url: api.url.clone(),
+        networks: vec!["127.0.0.0/8".into()],
+        ..Connection::default()
+    };
+    let apply = ApplyResourceRequest {
+        resource: Some(Resource {
+            name: "shop".into(),
+            spec: Some(connection.into()),
+            ..Resource::default()
+        }),
+        ..ApplyResourceRequest::default()
+    };
+    let client = cluster.client_of(2).await?;
+    client.send(apply).await?;
+    client.apply_and_start(CALLING).await?;
+    // The node notices the hang only if it has something to write.
+    let mut load = Load::start(&cluster, 2).await?;
+    let hanging = cluster.node(1);
+    let attempts = async || {
+        let metrics = metrics(&hanging.http).await?;
+        anyhow::Ok(metrics.get("tidemill_http_step_total").copied())
+    };
+    let gets_steps = async || {
+        let before = attempts().await?;
+        let request = StartExecutionRequest {
+            flow: "call".into(),
+            ..StartExecutionRequest::default()
+        };
+        let runs = try_join_all((0..RUNS).map(|_| client.run(request.clone(), PATIENCE))).await?;
+        ensure!(runs.iter().all(|run| run.ended), "{runs:?}");
+        anyhow::Ok(attempts().await?.unwrap_or_default() > before.unwrap_or_default())
+    };
+    within(PATIENCE, "the node gets steps", async || {
+        gets_steps().await.ok()?.then_some(())
+    })
+    .await?;
+
+    disk.sync_delay(Duration::from_secs(3_600))?;
+    within(PATIENCE, "the node asks for no steps", async || {
+        let text = "because the disk of this one hangs";
+        hanging.log_text().contains(text).then_some(())
+    })
+    .await?;
+    load.acknowledged_since(Instant::now()).await?;
+    let has_got = within(PATIENCE, "the other nodes get steps", async || {
+        gets_steps().await.ok()
+    });
+    ensure!(!has_got.await?, "the node has got a step");
+
+    disk.sync_delay(Duration::ZERO)?;
+    within(PATIENCE, "the node gets steps again", async || {
+        gets_steps().await.ok()?.then_some(())
+    })
+    .await?;
+    load.stop_starts().await
+}
+
+/// Starts three nodes. `disk` controls the disk of node 1.
+async fn start(settings: &str, tools: &Tools, disk: &Switches) -> Result<Cluster> {
+    let mut cluster = Cluster::builder(3).settings(settings).prepare()?;
+    cluster.node_mut(1).preload(tools, disk);
+    for node in &mut cluster.nodes {
+        node.launch()?;
+    }
+    for node in &mut cluster.nodes {
+        node.await_ready().await?;
+    }
+    Ok(cluster)
 }
 
 fn document() -> String {

@@ -44,6 +44,8 @@ const RENEW_EVERY: Duration = Duration::from_millis(LEASE_MS_DEFAULT as u64 / 3)
 /// How long a step waits for this node to catch up with the catalog, and how often it looks.
 const CATCH_UP_WAIT: Duration = Duration::from_secs(2);
 const CATCH_UP_LOOK: Duration = Duration::from_millis(20);
+/// How often a node whose disk hangs checks whether it works again.
+const DISK_LOOK: Duration = Duration::from_millis(200);
 /// How long a leader holds back the steps of a connection whose pause only this node knows.
 const PAUSED_FOR: Duration = Duration::from_secs(1);
 /// Number of answers to the completion of one step that may wait. A completion is sent again only after its answer.
@@ -138,6 +140,8 @@ enum Intake<'a> {
     Keyless(Instant),
     /// The node gets no changes of the catalog.
     Behind,
+    /// The node's disk hangs. Somebody may switch it off, and the outcomes of its requests would then be unknown.
+    DiskHangs,
     /// The node leaves, but steps may still be on their way to it until this future ends.
     Closing(BoxFuture<'a, ()>),
     /// The node leaves, and no further step arrives.
@@ -150,6 +154,11 @@ impl Intake<'_> {
         match self {
             Self::Keyless(until) => sleep_until(*until).await,
             Self::Behind => caught_up(node).await,
+            Self::DiskHangs => {
+                while node.replica.disk_hangs() {
+                    sleep(DISK_LOOK).await;
+                }
+            }
             Self::Closing(all_arrived) => all_arrived.await,
             // The removal has failed.
             Self::Closed if !node.finishing.is_cancelled() => node.pause.over().await,
@@ -177,7 +186,7 @@ impl Worker {
         let mut is_stopping = false;
         loop {
             let is_closed = matches!(intake, Intake::Closed);
-            let may_close = matches!(intake, Intake::Open | Intake::Keyless(_) | Intake::Behind);
+            let may_close = !matches!(intake, Intake::Closing(_) | Intake::Closed);
             if is_closed && self.running.is_empty() && !inside.has_steps() {
                 if is_stopping {
                     inside.give_back_rest();
@@ -200,6 +209,11 @@ impl Worker {
                     inside.accept(0);
                     intake = Intake::Behind;
                 }
+                () = node.replica.until_disk_hangs(), if matches!(intake, Intake::Open) => {
+                    tracing::warn!("other nodes run the http steps now, because the disk of this one hangs");
+                    inside.accept(0);
+                    intake = Intake::DiskHangs;
+                }
                 () = leaves(&node), if may_close => {
                     if !node.finishing.is_cancelled() {
                         tracing::info!("the node takes no http steps for a while, because somebody removes it from the cluster");
@@ -216,7 +230,7 @@ impl Worker {
                 }
                 () = intake.ends(&node) => intake = match intake {
                     Intake::Closing(_) => Intake::Closed,
-                    Intake::Open | Intake::Keyless(_) | Intake::Behind | Intake::Closed => self.open(),
+                    Intake::Open | Intake::Keyless(_) | Intake::Behind | Intake::DiskHangs | Intake::Closed => self.open(),
                 },
             }
         }
@@ -322,6 +336,7 @@ async fn run(
     let place = tokio::select! {
         biased;
         () = leaves(&steps.node) => None,
+        () = steps.node.replica.until_disk_hangs() => None,
         place = steps.places.acquire() => place.ok(),
     };
     let (ended, sent) = match place {
