@@ -239,6 +239,15 @@ async fn archive_and_nodes_have_all_records_although_leaders_are_killed() -> Res
             wrong.stderr
         );
     }
+    // The name of the lost file begins with its first and last number.
+    let name = file.rsplit('/').next().context("a name")?;
+    let lost = format!("{home}:{}", &name[..25]);
+    let accepted = cli.run(&["journal", "verify", "--lost", &lost]).await?;
+    let notes = accepted.success()?.stderr;
+    ensure!(
+        notes.contains("--lost accepts") && notes.contains("NOT verified"),
+        "{notes}"
+    );
     Ok(())
 }
 

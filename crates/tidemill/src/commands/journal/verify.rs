@@ -16,7 +16,7 @@ use tidemill_sdk::{
 };
 use tokio::task::JoinSet;
 
-use self::extent::Extent;
+use self::{archive::Lost, extent::Extent};
 use crate::{
     context::Context,
     failure::{Failure, Problem},
@@ -52,6 +52,9 @@ pub struct Verify {
     /// Verify only the records that the nodes still have.
     #[arg(long)]
     without_archive: bool,
+    /// Accept that the cluster's archive lacks these records, such as 2:101-200.
+    #[arg(long, value_name = "RANGE", conflicts_with = "without_archive")]
+    lost: Vec<Lost>,
     /// Accept a folder or bucket that lacks its oldest files.
     #[arg(long)]
     partial: bool,
@@ -74,9 +77,13 @@ impl Verify {
             ))
         } else if is_live {
             self.live(context).await
-        } else if self.archive.is_some() || self.without_archive || self.reachable_only {
+        } else if self.archive.is_some()
+            || self.without_archive
+            || self.reachable_only
+            || !self.lost.is_empty()
+        {
             Err(Failure::usage(
-                "--archive, --without-archive and --reachable-only are for the cluster, not for files",
+                "--archive, --without-archive, --lost and --reachable-only are for the cluster, not for files",
             ))
         } else {
             let extent = Extent {
@@ -208,7 +215,15 @@ impl Verify {
             let restores = restores.cloned().collect();
             let place = self.archive.as_deref();
             notes.extend(
-                archive::verify(place, &nodes, restores, &mut problems, &mut unverified).await?,
+                archive::verify(
+                    place,
+                    &self.lost,
+                    &nodes,
+                    restores,
+                    &mut problems,
+                    &mut unverified,
+                )
+                .await?,
             );
         }
         show(
@@ -237,7 +252,8 @@ impl Verify {
         {
             archive::FOREIGN_HINT
         } else {
-            "--reachable-only skips unreachable nodes, --archive names the place of the archive, and --without-archive skips it"
+            "--reachable-only skips unreachable nodes, --archive names the place of the archive, and --without-archive skips it. \
+             --lost PARTITION:FIRST-LAST accepts records that the archive has lost for good"
         };
         Err(Failure::invalid("NOT_VERIFIED", message, problems).hint(hint))
     }

@@ -1,6 +1,9 @@
 //! Verifies the archive of a running cluster, and that the journals of the nodes continue it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    str::FromStr,
+};
 
 use tidemill_sdk::api::{JournalCut, ReadJournalRequest};
 
@@ -22,6 +25,35 @@ pub const FOREIGN_HINT: &str = "a file outside the history is probably from an a
     disks, or another cluster with the same archive. It could also be forged. Read it, then move it out of the archive and keep \
     it, or verify a copy without it (--archive). docs/journal.md, \"Files of an abandoned history\", explains it";
 
+/// Records of a partition whose loss the user accepts.
+#[derive(Clone, Copy, Debug)]
+pub struct Lost {
+    partition: u32,
+    first: u64,
+    last: u64,
+}
+
+impl Lost {
+    fn covers(self, partition: u32, from: u64, to: u64) -> bool {
+        self.partition == partition && self.first <= from && to <= self.last
+    }
+}
+
+impl FromStr for Lost {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let wrong = "must be PARTITION:FIRST-LAST, such as 2:101-200";
+        let (partition, records) = text.split_once(':').ok_or(wrong)?;
+        let (first, last) = records.split_once('-').ok_or(wrong)?;
+        Ok(Self {
+            partition: partition.parse().map_err(|_| wrong)?,
+            first: first.parse().map_err(|_| wrong)?,
+            last: last.parse().map_err(|_| wrong)?,
+        })
+    }
+}
+
 /// Verifies all files of the archive. Returns notes about records that no archive has.
 ///
 /// [`super::walk`] has checked that the nodes have the last record of the archive. Here, the files must form one history
@@ -29,6 +61,7 @@ pub const FOREIGN_HINT: &str = "a file outside the history is probably from an a
 /// not prove although the journal explains them, with the reason.
 pub async fn verify(
     archive: Option<&str>,
+    lost: &[Lost],
     nodes: &[Node],
     mut restores: Vec<Restore>,
     problems: &mut Vec<Problem>,
@@ -144,7 +177,9 @@ pub async fn verify(
             let lacks = format!(
                 "partition {partition}: the archive at {archive} lacks the records {from} to {to}"
             );
-            if *from <= cut.before_loss_seq || *to > cut.lost_seq {
+            if lost.iter().any(|lost| lost.covers(partition, *from, *to)) {
+                notes.push(format!("{lacks}, which --lost accepts"));
+            } else if *from <= cut.before_loss_seq || *to > cut.lost_seq {
                 problems.push(problem(lacks));
             } else {
                 notes.push(format!("{lacks}, whose loss the journal has recorded"));
@@ -375,6 +410,18 @@ mod tests {
         let (names, problems) = foreign_in(folder, &history).await;
         assert_eq!(names, ["forged"]);
         assert!(problems[0].message.contains("has changed"), "{problems:?}");
+    }
+
+    #[test]
+    fn accepted_loss_covers_only_its_own_records() {
+        let lost: Lost = "2:101-200".parse().expect("a range");
+        assert!(lost.covers(2, 101, 200));
+        for (partition, from, to) in [(1, 101, 200), (2, 100, 200), (2, 101, 201)] {
+            assert!(!lost.covers(partition, from, to));
+        }
+        for wrong in ["101-200", "2:101", "2:101-"] {
+            assert!(wrong.parse::<Lost>().is_err(), "{wrong}");
+        }
     }
 
     #[test]
